@@ -46,8 +46,8 @@ pub struct Fault {
 }
 
 impl Fault {
-    /// Returns a fault of `kind`. The message may quote any input: it is escaped, truncated and
-    /// redacted here by [`text::message`](crate::text::message).
+    /// Creates an error of `kind`. The message may quote untrusted input, because
+    /// [`text::message`](crate::text::message) escapes and truncates it and redacts credentials.
     pub fn new(kind: FaultKind, message: impl Into<String>) -> Fault {
         Fault { kind, message: crate::text::message(&message.into()) }
     }

@@ -22,8 +22,8 @@ struct TemplateTopics {
 }
 
 impl IdleTopics {
-    /// Replaces the idle timeouts (in milliseconds, by template). Topics of templates that are not
-    /// listed are no longer tracked.
+    /// Sets the idle timeout of each topic template, in milliseconds. Topics of templates that are
+    /// not listed are no longer tracked.
     ///
     /// Returns the templates that were not tracked before. The caller must report their existing
     /// topics with [`mark_idle`](Self::mark_idle).
@@ -33,12 +33,12 @@ impl IdleTopics {
     ) -> BTreeSet<TopicPattern> {
         self.0.retain(|pattern, _| timeouts.contains_key(pattern));
         let mut new = BTreeSet::new();
-        for (pattern, after_ms) in timeouts {
+        for (pattern, timeout_ms) in timeouts {
             let topics = self.0.entry(pattern).or_insert_with_key(|pattern| {
                 new.insert(pattern.clone());
-                TemplateTopics { timeout_ms: after_ms, idle_since: BTreeMap::new() }
+                TemplateTopics { timeout_ms, idle_since: BTreeMap::new() }
             });
-            topics.timeout_ms = after_ms;
+            topics.timeout_ms = timeout_ms;
         }
         new
     }
@@ -81,12 +81,12 @@ mod tests {
     }
 
     #[test]
-    fn a_topic_is_due_when_its_time_has_passed_since_it_was_used() {
+    fn a_topic_is_due_once_its_idle_timeout_has_elapsed() {
         let (all, other) = (pattern("/a/**"), pattern("/b/**"));
         let mut idle = IdleTopics::default();
         let timeouts = BTreeMap::from([(all.clone(), 100)]);
         assert_eq!(idle.set_timeouts(timeouts.clone()), BTreeSet::from([all.clone()]));
-        assert!(idle.set_timeouts(timeouts).is_empty(), "known already");
+        assert!(idle.set_timeouts(timeouts).is_empty(), "the template is already tracked");
         idle.mark_idle(Tick(0), &all, &topic("/a/x-part-0"));
         idle.mark_idle(Tick(10), &all, &topic("/a/y"));
         idle.mark_idle(Tick(10), &other, &topic("/b/z"));
@@ -95,7 +95,7 @@ mod tests {
         assert!(idle.take_due(Tick(109), 9).is_empty());
         assert_eq!(idle.take_due(Tick(110), 9), [topic("/a/y")]);
         assert_eq!(idle.take_due(Tick(150), 9), [topic("/a/x")]);
-        assert!(idle.take_due(Tick(1_000), 9).is_empty(), "each once");
+        assert!(idle.take_due(Tick(1_000), 9).is_empty(), "a topic is returned only once");
     }
 
     #[test]

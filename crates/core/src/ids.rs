@@ -87,34 +87,35 @@ impl NodeId {
         *self == NodeId::STANDALONE
     }
 
-    /// Returns [`STANDALONE`](Self::STANDALONE), as the serde default for records that have no
-    /// broker id.
+    /// Returns the id of a standalone broker. It is the serde default for stored records that have
+    /// no broker id.
     pub fn alone() -> NodeId {
         NodeId::STANDALONE
     }
 }
 
 impl SubscriptionId {
-    /// Reserved id that records which messages of a dead-letter topic have been replayed.
+    /// A pseudo-subscription of a dead-letter topic, whose acks record which messages have been
+    /// replayed.
     pub const REPLAY: SubscriptionId = SubscriptionId(0);
-    /// Reserved id whose cursor is the end offset of an unfinished dead-letter replay, or 0 if
-    /// there is none.
+    /// A pseudo-subscription whose cursor stores the offset at which an interrupted dead-letter
+    /// replay must end, or 0 if there is none.
     pub const REPLAY_END: SubscriptionId = SubscriptionId(u32::MAX);
 
-    /// Reserved id whose cursor is the first offset of a topic after a purge.
+    /// A pseudo-subscription whose cursor stores the offset up to which the topic was purged.
     pub const PURGED: SubscriptionId = SubscriptionId(u32::MAX - 1);
 
-    /// Reserved id whose keys record when each schedule last fired and which task features the
-    /// topic uses.
+    /// A pseudo-subscription whose deduplication entries store when each schedule last fired and
+    /// which task features the topic uses.
     pub const TASKS: SubscriptionId = SubscriptionId(u32::MAX - 2);
 
-    /// Reserved id whose cursor is the log sequence number at which this log adopted the topic's
-    /// segments from a failed broker.
+    /// A pseudo-subscription whose cursor stores the log sequence number at which this broker took
+    /// over the topic's segment files from a failed broker.
     pub const ADOPTED: SubscriptionId = SubscriptionId(u32::MAX - 3);
 
-    /// Returns whether this id is reserved for the broker's own bookkeeping. The catalog never
-    /// assigns it to a subscription. Progress stored under it stays with the topic and does not
-    /// hold back retention.
+    /// Returns whether this id denotes a pseudo-subscription, in which the broker stores its own
+    /// per-topic state. Such an id is never given to a real subscription. Its state stays with the
+    /// topic and does not prevent retention from deleting messages.
     pub fn is_reserved(self) -> bool {
         self == SubscriptionId::REPLAY || self >= SubscriptionId::ADOPTED
     }
@@ -216,7 +217,7 @@ mod tests {
     /// The expected partitions follow from the published FNV-1a hashes `af63dc4c8601ec8c` and
     /// `85944171f73967e8`.
     #[test]
-    fn keys_go_where_the_other_clients_send_them() {
+    fn key_partitioning_matches_the_upstream_clients() {
         assert_eq!(partition_of("a", 3), 1);
         assert_eq!(partition_of("foobar", 7), 6);
         assert_eq!(partition_of("anything", 1), 0);
@@ -232,7 +233,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn ids_are_positive_signed_numbers_and_name_their_topic(
+        fn ids_fit_a_positive_i64_and_encode_their_topic(
             topic in any::<u32>(), subscription in ".*", consumer in ".*",
         ) {
             let id = ConsumerId::derive(TopicId(topic), &subscription, &consumer);

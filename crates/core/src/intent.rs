@@ -46,8 +46,8 @@ impl Delivery {
     }
 }
 
-/// How far a publish is written to the local log before it is acknowledged. Variants are ordered
-/// from least to most durable.
+/// How durably a message is written to the local write-ahead log before its publish is
+/// acknowledged. Variants are ordered from least to most durable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum WalSyncMode {
@@ -70,8 +70,8 @@ impl WalSyncMode {
         }
     }
 
-    /// Describes the failures that a publish acknowledged in this mode survives, as text that
-    /// follows the word "survives".
+    /// Returns help text that says which failures a message survives once it is acknowledged in
+    /// this sync mode. The text completes a sentence that begins with "survives".
     pub fn survives(self) -> &'static str {
         match self {
             WalSyncMode::Async => {
@@ -119,8 +119,8 @@ pub enum Persistence {
     /// A publish is acknowledged once it is in the local journal, and is uploaded to the object
     /// store in the background. The upload lag is bounded.
     WalShipped,
-    /// A publish is acknowledged once it is in the local journal and in the write buffer, which
-    /// keeps it until it is uploaded to the object store.
+    /// A publish is acknowledged once it is in the local journal and in the external write buffer
+    /// (such as Valkey), which keeps it until it is uploaded to the object store.
     WalBuffered,
     /// A publish is acknowledged once it is in the object store.
     Tier,
@@ -179,8 +179,9 @@ impl Persistence {
         self >= Persistence::WalShipped
     }
 
-    /// Describes the failures that a publish acknowledged at this level and sync mode survives, as
-    /// text that follows the word "survives".
+    /// Returns help text that says which failures a message survives once it is acknowledged at
+    /// this persistence level and sync mode. The text completes a sentence that begins with
+    /// "survives".
     pub fn survives(self, mode: WalSyncMode) -> String {
         match self {
             Persistence::None | Persistence::Wal => mode.survives().to_owned(),
@@ -217,7 +218,8 @@ pub enum Intent {
     AuditLog,
 }
 
-/// The accepted names of each intent: its canonical name and its aliases.
+/// The names by which users can select each intent (workload profile): its canonical name and its
+/// aliases.
 pub const INTENT_NAMES: [(Intent, &str, &[&str]); 4] = [
     (Intent::Realtime, "realtime", &["telemetry_firehose", "firehose", "telemetry", "ephemeral"]),
     (
@@ -265,7 +267,7 @@ impl Intent {
         }
     }
 
-    /// Returns the delivery guarantee of topics with this intent.
+    /// Returns the delivery guarantee of topics with this workload profile.
     pub fn delivery(self) -> Delivery {
         match self {
             Intent::Realtime => Delivery::NonReliable,
@@ -273,14 +275,15 @@ impl Intent {
         }
     }
 
-    /// Returns whether messages published before the first subscription exists must still be
-    /// delivered.
+    /// Returns whether a topic with this workload profile must keep the messages published before
+    /// it has any subscription, and deliver them once one is created.
     pub fn waits_for_subscription(self) -> bool {
         matches!(self, Intent::TaskQueue | Intent::AuditLog)
     }
 
-    /// Expands the intent into the settings stored with `topic`. A dead-letter topic has no
-    /// dead-letter topic of its own: a poison message there blocks until an operator resolves it.
+    /// Returns the concrete durability and retry settings that this workload profile implies for
+    /// `topic`. If `topic` is itself a dead-letter topic, poison messages block delivery instead of
+    /// being dead-lettered again.
     pub fn expand(self, topic: &TopicName) -> StreamSettings {
         use PoisonPolicy::{Block, DeadLetter};
         use WalSyncMode::{Async, FsyncBatch, OsCacheFlush};
@@ -317,8 +320,9 @@ impl fmt::Display for Intent {
     }
 }
 
-/// The settings expanded from a topic's intent, exposed at `/topics/{ns}/{topic}/intent`. The
-/// owning broker reads them each time it loads the topic and cannot override them.
+/// The durability and retry settings derived from a topic's intent (workload profile), exposed at
+/// `/topics/{ns}/{topic}/intent`. The owning broker reads them each time it loads the topic and
+/// cannot override them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StreamSettings {
     pub intent: Intent,
@@ -335,8 +339,8 @@ pub struct StreamSettings {
 }
 
 impl StreamSettings {
-    /// Raises the persistence from `wal` to `level`, for use when an object store is configured.
-    /// Leaves any other level unchanged.
+    /// Raises the persistence level to `level` if it is the local-only default, `wal`. Used when
+    /// the broker has an object store.
     pub fn upgrade_persistence(&mut self, level: Persistence) {
         if self.persistence == Persistence::Wal {
             self.persistence = level;

@@ -13,8 +13,9 @@ pub const HEARTBEAT_TIMEOUT_MS: u64 = 5_000;
 /// and data in transit.
 const LEASE_MARGIN_MS: u64 = 500;
 
-/// Returns the length of a lease granted `silent_ms` after the leader last heard from the broker.
-/// The broker must measure the lease from when it *sent the request*, not from the response.
+/// Returns how long a broker may keep serving its topics, in milliseconds, if the leader grants it
+/// a lease `silent_ms` after its last heartbeat. The broker must measure the lease from when it
+/// *sent the request*, not from the response.
 pub fn lease_ms(silent_ms: u64) -> u64 {
     (HEARTBEAT_TIMEOUT_MS - LEASE_MARGIN_MS).saturating_sub(silent_ms)
 }
@@ -50,7 +51,7 @@ mod tests {
     }
 
     fn next(state: LeaseModel, bug: Option<InjectedBug>) -> [LeaseModel; 6] {
-        let is = |fault| bug == Some(fault);
+        let is = |candidate| bug == Some(candidate);
         let older = |ms: u64| (ms + STEP_MS).min(HEARTBEAT_TIMEOUT_MS);
         let renewal = match state.request {
             None => LeaseModel { request: Some((0, None)), ..state },
@@ -70,11 +71,11 @@ mod tests {
                 }
             }
         };
-        let asked = state.request.map(|(age, answer)| (older(age), answer));
+        let aged_request = state.request.map(|(age, granted)| (older(age), granted));
         let time = LeaseModel {
             silent: older(state.silent),
             left: state.left.saturating_sub(STEP_MS),
-            request: asked,
+            request: aged_request,
             ..state
         };
         let (heartbeat, loss) =
@@ -83,17 +84,17 @@ mod tests {
             silent: if is(InjectedBug::NoGraceAfterElection) { HEARTBEAT_TIMEOUT_MS } else { 0 },
             ..state
         };
-        let verdict = LeaseModel {
+        let failure_detection = LeaseModel {
             is_declared_dead: state.is_declared_dead || state.silent >= HEARTBEAT_TIMEOUT_MS,
             ..state
         };
-        [renewal, time, heartbeat, loss, election, verdict]
+        [renewal, time, heartbeat, loss, election, failure_detection]
     }
 
     fn two_owners(bug: Option<InjectedBug>) -> Option<LeaseModel> {
-        let (mut seen, mut open) = (BTreeSet::new(), vec![LeaseModel::default()]);
-        while let Some(world) = open.pop() {
-            open.extend(next(world, bug).into_iter().filter(|state| seen.insert(*state)));
+        let (mut seen, mut frontier) = (BTreeSet::new(), vec![LeaseModel::default()]);
+        while let Some(model) = frontier.pop() {
+            frontier.extend(next(model, bug).into_iter().filter(|state| seen.insert(*state)));
         }
         seen.into_iter().find(|state| state.is_declared_dead && state.left > 0)
     }
@@ -104,7 +105,7 @@ mod tests {
         assert_eq!(two_owners(None), None);
         for bug in [CountedFromReceipt, SilenceNotDeducted, NoGraceAfterElection, GrantedWhileDead]
         {
-            assert!(two_owners(Some(bug)).is_some(), "{bug:?} goes unseen");
+            assert!(two_owners(Some(bug)).is_some(), "{bug:?} was not detected");
         }
     }
 }

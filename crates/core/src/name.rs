@@ -168,8 +168,8 @@ impl TopicName {
         TopicName::parse(self.0.strip_suffix(DEAD_LETTER_SUFFIX)?).ok()
     }
 
-    /// Returns the name of the topic's placement group: the base name that a topic, its partitions
-    /// and its dead-letter topic have in common.
+    /// Returns the name that identifies the topic's placement group, the set of topics that are
+    /// assigned to brokers together. It is the name without any partition or dead-letter suffix.
     #[must_use]
     pub fn placement_group(&self) -> TopicName {
         let base = self.base();
@@ -394,7 +394,7 @@ mod tests {
         }
 
         #[test]
-        fn a_partition_knows_its_base(index in any::<u32>()) {
+        fn a_partition_name_splits_into_base_and_index(index in any::<u32>()) {
             let base = TopicName::parse("/default/orders").expect("well formed");
             let partition = base.with_partition(index).expect("fits");
             prop_assert_eq!(partition.partition(), Some((base.clone(), index)));

@@ -26,13 +26,14 @@ pub enum LifecycleState {
     Loading,
     /// The topic's actor is running and handles requests.
     Serving,
-    /// The topic's actor is stopping. It exits once all its pending log writes have completed.
+    /// The topic's actor is shutting down. It exits once all its pending log writes have completed.
     Draining(DrainReason),
     /// The topic is assigned to another broker.
     Elsewhere(NodeId),
 }
 
-/// The reason for draining a topic. If two reasons apply, the one declared later takes precedence.
+/// The reason for shutting down a topic on this broker. If two reasons apply, the variant declared
+/// later takes precedence.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum DrainReason {
     /// The topic is idle. The next request loads it again.
@@ -52,15 +53,16 @@ pub enum DrainReason {
 pub enum LifecycleEvent {
     /// A request needs the topic to be loaded.
     Needed,
-    /// Prevents the topic from loading until `Release`. Ignored unless the topic is unloaded.
+    /// The broker wants to keep the topic unloaded, until `Release`, while it decides whether to
+    /// delete it. Ignored if the topic is not currently unloaded.
     Hold,
-    /// Ends a hold, so that the topic can be loaded again.
+    /// The broker no longer needs to keep the topic unloaded, so requests can load it again.
     Release,
     /// The topic's actor was created.
     Loaded,
     /// Creating the topic's actor failed.
     LoadFailed,
-    /// The topic's actor must stop.
+    /// The topic must be shut down on this broker, for the given reason.
     Drain(DrainReason),
     /// The topic's actor has exited, and all its log writes have completed.
     Ended,
@@ -81,7 +83,8 @@ pub enum LifecycleEffect {
     Serve,
     /// Make the request wait until the topic's state changes.
     Wait,
-    /// Reject the request. The topic's state gives the reason.
+    /// Reject the request, because the topic is on another broker or is being moved, deleted or
+    /// shut down.
     Refuse,
     /// Stop the topic's actor, then report [`LifecycleEvent::Ended`].
     Stop,
@@ -175,7 +178,7 @@ mod tests {
         LifecycleEvent::Assigned(Some(THREE)),
     ];
 
-    /// Abbreviates a state for the transition table.
+    /// Returns a short name for a topic lifecycle state, as used in the expected transition table.
     fn short(state: LifecycleState) -> &'static str {
         match state {
             LifecycleState::Absent => "absent",
@@ -196,7 +199,7 @@ mod tests {
     /// Checks the full transition table. A cell shows the next state (`-` if unchanged) and the
     /// effect, if any.
     #[test]
-    fn every_state_takes_every_event() {
+    fn the_transition_table_is_pinned() {
         let cell = |state: LifecycleState, event: LifecycleEvent| {
             let (next, effect) = step(state, event);
             let next = if next == state { "-" } else { short(next) };
@@ -227,7 +230,7 @@ mod tests {
 
     /// Checks that no sequence of events starts a second actor for a topic.
     #[test]
-    fn there_is_one_actor_at_most() {
+    fn a_topic_never_has_two_actors() {
         // The reachable states, each with its number of running actors.
         let mut reached = vec![(LifecycleState::Absent, 0_u32)];
         let mut at = 0;
@@ -255,13 +258,13 @@ mod tests {
                 assert!(actors <= 1, "{state:?} and {event:?} start a second actor");
                 assert!(
                     effect != LifecycleEffect::Load || actors == 0,
-                    "{state:?} loads beside an actor"
+                    "{state:?} loads while an actor is running"
                 );
                 let is_unloaded = matches!(
                     next,
                     LifecycleState::Absent | LifecycleState::Held | LifecycleState::Elsewhere(_)
                 );
-                assert!(!is_unloaded || actors == 0, "{state:?} and {event:?} forget an actor");
+                assert!(!is_unloaded || actors == 0, "{state:?} and {event:?} leak an actor");
                 if !reached.contains(&(next, actors)) {
                     reached.push((next, actors));
                 }

@@ -60,7 +60,11 @@ impl TopicPattern {
             match part {
                 "*" => {}
                 "**" if parts.peek().is_none() => {}
-                "**" => return invalid("has `**` before its end; write `*` for each part there"),
+                "**" => {
+                    return invalid(
+                        "has `**` before its end; only the last part may be `**`, so use `*` for the others",
+                    );
+                }
                 part if part.contains('*') => {
                     return invalid(
                         "mixes `*` with other characters; `*` stands for a whole part, so \
@@ -164,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn two_stars_are_any_number_of_parts_and_one_is_one() {
+    fn double_star_matches_any_number_of_parts_and_star_matches_one() {
         for (text, topic, expected) in [
             ("/agents/**", "/agents/a", true),
             ("/agents/**", "/agents/a/b/c", true),
@@ -212,7 +216,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_matches_what_a_naive_matcher_matches(
+        fn matching_agrees_with_a_naive_matcher(
             text in "(/(a|b|\\*)){1,4}(/\\*\\*)?",
             topic in "(/(a|b)){2,5}",
         ) {
@@ -229,10 +233,10 @@ mod tests {
             topic in "(/(a|b)){2,5}",
         ) {
             let name = TopicName::parse(&topic).expect("well formed");
-            let itself = pattern(&topic);
-            prop_assert_eq!(itself.as_literal(), Some(name.clone()));
+            let exact = pattern(&topic);
+            prop_assert_eq!(exact.as_literal(), Some(name.clone()));
             if let Ok(pattern) = TopicPattern::parse(&text) && pattern.matches(&name) {
-                prop_assert!(itself <= pattern);
+                prop_assert!(exact <= pattern);
             }
         }
 

@@ -1,6 +1,7 @@
 //! Subscription types and failure policies (ack timeout, redelivery backoff, poison messages).
 //!
-//! [`FailurePolicy::default`] is the broker's fallback for topics without an intent.
+//! [`FailurePolicy::default`] applies to topics that were created without an intent (workload
+//! profile).
 
 use crate::fault::Fault;
 use crate::name::TopicName;
@@ -120,7 +121,7 @@ pub struct FailurePolicy {
 pub enum PolicySource {
     /// The value is the broker's built-in default.
     Fallback,
-    /// The value comes from the intent that the topic was created with.
+    /// The value comes from the intent (workload profile) that the topic was created with.
     Intent,
     /// The value was set with `set-failure-policy` and differs from the inherited one.
     Override,
@@ -164,9 +165,9 @@ impl Default for FailurePolicy {
 }
 
 impl FailurePolicy {
-    /// Returns the origin of each field by comparing this policy with `inherited`, the topic's
-    /// default for its subscriptions. `from_intent` says whether `inherited` derives from an
-    /// intent.
+    /// Returns where the value of each field comes from: an override, the topic's intent (workload
+    /// profile) or the built-in default. `inherited` is the policy that the topic gives new
+    /// subscriptions, and `from_intent` says whether that derives from an intent.
     pub fn sources(&self, inherited: &FailurePolicy, from_intent: bool) -> PolicySources {
         let source = |is_same: bool, can_be_intent: bool| match (is_same, can_be_intent) {
             (false, _) => PolicySource::Override,
@@ -198,14 +199,14 @@ impl FailurePolicy {
     /// failed. A delay requested by the client is a lower bound, and `max_redelivery_delay_ms` caps
     /// the result.
     pub fn redelivery_delay_ms(&self, attempt: u32, requested_ms: Option<u64>) -> u64 {
-        let own = match self.backoff_strategy {
+        let backoff_ms = match self.backoff_strategy {
             Backoff::Fixed => self.base_redelivery_delay_ms,
             Backoff::Exponential => {
                 let factor = 1_u64.checked_shl(attempt.saturating_sub(1)).unwrap_or(u64::MAX);
                 self.base_redelivery_delay_ms.saturating_mul(factor)
             }
         };
-        own.max(requested_ms.unwrap_or(0)).min(self.max_redelivery_delay_ms)
+        backoff_ms.max(requested_ms.unwrap_or(0)).min(self.max_redelivery_delay_ms)
     }
 
     /// Returns whether a message that failed on delivery `attempt` has no redeliveries left.
@@ -223,7 +224,7 @@ impl FailurePolicy {
         }
         if self.poison_policy == PoisonPolicy::DeadLetter && self.dead_letter_topic.is_none() {
             return Err(Fault::invalid(
-                "poison policy `dead_letter` needs a dead_letter_topic; name one",
+                "poison policy `dead_letter` requires dead_letter_topic to be set",
             ));
         }
         if self.poison_policy == PoisonPolicy::None {
@@ -242,9 +243,9 @@ mod tests {
     #[test]
     fn exponential_delays_double_up_to_the_cap_and_never_overflow() {
         let policy = FailurePolicy::default();
-        let gaps: Vec<u64> =
+        let delays: Vec<u64> =
             (1..=8).map(|attempt| policy.redelivery_delay_ms(attempt, None)).collect();
-        assert_eq!(gaps, [1_000, 2_000, 4_000, 8_000, 16_000, 32_000, 60_000, 60_000]);
+        assert_eq!(delays, [1_000, 2_000, 4_000, 8_000, 16_000, 32_000, 60_000, 60_000]);
         for attempt in [0, 63, 64, 65, 66, u32::MAX] {
             let delay = policy.redelivery_delay_ms(attempt, None);
             assert!((1_000..=60_000).contains(&delay), "attempt {attempt}: {delay}");
@@ -278,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn every_value_says_where_it_comes_from() {
+    fn each_field_reports_its_source() {
         use PolicySource::{Fallback, Intent, Override};
         let inherited = FailurePolicy { max_redelivery_count: 3, ..FailurePolicy::default() };
         let set = FailurePolicy { ack_timeout_ms: 7, ..inherited.clone() };

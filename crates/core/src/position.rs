@@ -123,7 +123,8 @@ fn check_digits(text: &[u8]) -> Option<()> {
 }
 
 /// Parses a time such as `2026-11-30T12:00:00.5+01:00` into Unix milliseconds, truncating finer
-/// digits. The error text completes a sentence about the input.
+/// digits. The error is a phrase such as "has a time before 1970", which the caller appends to the
+/// quoted input.
 fn parse_rfc3339(text: &str) -> Result<WallMs, &'static str> {
     let bytes = text.as_bytes();
     let number = |at: usize, len: usize| -> Result<i64, &'static str> {
@@ -235,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn every_spelling_is_read() {
+    fn all_position_forms_parse() {
         for (text, position) in [
             ("earliest", Position::Earliest),
             ("latest", Position::Latest),
@@ -306,7 +307,7 @@ mod tests {
         }
 
         #[test]
-        fn no_text_makes_it_panic(text in "(time:|offset:)?[0-9TZ:+. -]{0,30}", any in "\\PC{0,30}") {
+        fn parsing_never_panics(text in "(time:|offset:)?[0-9TZ:+. -]{0,30}", any in "\\PC{0,30}") {
             let _ = Position::parse(&text);
             let _ = Position::parse(&any);
         }

@@ -13,7 +13,7 @@ use std::sync::Arc;
 const CACHE_LINE_LEN: usize = 64;
 /// Size of the reference counts that precede the value in an [`Arc`] allocation.
 const REF_COUNTS_LEN: usize = 2 * size_of::<usize>();
-/// Maximum number of list items to prefetch.
+/// Maximum number of items of a vector or queue to prefetch into the CPU cache.
 const ITEMS_MAX: usize = 2;
 
 /// A range of CPU cache lines, packed as the address of the first line with the line count in its
@@ -55,7 +55,8 @@ impl CacheLines {
         CacheLines::new(list.as_ptr().addr(), size_of::<T>() * list.capacity().min(ITEMS_MAX))
     }
 
-    /// Returns the cache lines of a queue's last item and of the slot after it.
+    /// Returns the CPU cache lines of a queue's last item and of the position that the next push
+    /// writes to.
     pub fn end<T>(queue: &VecDeque<T>) -> CacheLines {
         let last = queue.back().map_or(queue.as_slices().0.as_ptr(), std::ptr::from_ref);
         CacheLines::new(last.addr(), size_of::<T>() * queue.capacity().min(ITEMS_MAX))
@@ -71,8 +72,8 @@ impl CacheLines {
     }
 }
 
-/// Up to `N` memory ranges that an operation touches. They are recorded once, so that they can all
-/// be prefetched without following pointers.
+/// Up to `N` memory ranges to prefetch into the CPU cache before an operation. The addresses are
+/// recorded once, so that prefetching them needs no pointer chasing.
 #[derive(Debug, Clone, Copy)]
 pub struct Footprint<const N: usize = 6>([CacheLines; N]);
 
@@ -103,11 +104,11 @@ mod tests {
 
     #[test]
     fn a_range_covers_every_touched_line_up_to_the_cap() {
-        let named = |address, len| CacheLines::new(address, len).0;
+        let packed = |address, len| CacheLines::new(address, len).0;
         assert_eq!(
-            [named(640, 0), named(640, 64), named(641, 64), named(703, 1)],
+            [packed(640, 0), packed(640, 64), packed(641, 64), packed(703, 1)],
             [640, 641, 642, 641]
         );
-        assert_eq!(named(640, 1 << 20), 640 + 63);
+        assert_eq!(packed(640, 1 << 20), 640 + 63);
     }
 }

@@ -2,8 +2,8 @@
 
 use crate::fault::Fault;
 
-/// Parses a duration such as `7d`, `12h`, `30m`, `45s` or `500ms` into milliseconds. `forever` is
-/// 0.
+/// Parses a duration such as `7d`, `12h`, `30m`, `45s` or `500ms` into milliseconds. Returns 0 for
+/// `forever`.
 ///
 /// # Errors
 /// Returns [`Invalid`](crate::FaultKind::Invalid), with examples of the syntax.
@@ -37,7 +37,7 @@ pub fn lifetime_s(text: &str) -> Result<u64, Fault> {
     })
 }
 
-/// Parses a size such as `10GiB`, `500MB` or `1024` into bytes. `unlimited` is 0.
+/// Parses a size such as `10GiB`, `500MB` or `1024` into bytes. Returns 0 for `unlimited`.
 ///
 /// # Errors
 /// Returns [`Invalid`](crate::FaultKind::Invalid), with examples of the syntax.
@@ -76,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn quantities_are_taken_with_their_units_only() {
+    fn quantities_parse_only_with_valid_units() {
         assert_eq!(duration_ms("7d"), Ok(604_800_000));
         assert_eq!(duration_ms("500ms"), Ok(500));
         assert_eq!(duration_ms("forever"), Ok(0));

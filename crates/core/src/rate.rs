@@ -10,7 +10,7 @@ pub struct RateLimit {
     per_second: u32,
     /// Available tokens, in thousandths. Negative after an overdraft.
     credit: i64,
-    /// When `credit` was last refilled.
+    /// When the token bucket was last refilled.
     refilled_at: Option<Tick>,
 }
 
@@ -20,7 +20,8 @@ impl RateLimit {
         RateLimit { per_second, credit: i64::from(per_second) * 1000, refilled_at: None }
     }
 
-    /// Changes the rate. An existing overdraft must still be paid back.
+    /// Sets the rate in tokens per second. If the token balance is negative, it stays so until it
+    /// has been refilled.
     pub fn set(&mut self, per_second: u32) {
         if self.per_second == 0 {
             *self = RateLimit::new(per_second);
@@ -40,8 +41,8 @@ impl RateLimit {
             return 0;
         }
         let rate = i64::from(self.per_second);
-        let passed = self.refilled_at.map_or(0, |at| now.0.saturating_sub(at.0));
-        let earned = i64::try_from(passed).unwrap_or(i64::MAX).saturating_mul(rate);
+        let elapsed_ms = self.refilled_at.map_or(0, |at| now.0.saturating_sub(at.0));
+        let earned = i64::try_from(elapsed_ms).unwrap_or(i64::MAX).saturating_mul(rate);
         self.credit = self.credit.saturating_add(earned).min(rate * 1000);
         self.refilled_at = Some(now);
         if self.credit > 0 {
@@ -97,13 +98,13 @@ mod tests {
     #[test]
     fn throughput_never_exceeds_the_rate() {
         let mut limit = RateLimit::new(7);
-        let mut gone = 0_u64;
+        let mut allowed = 0_u64;
         for ms in 0..60_000 {
             while limit.wait_ms(Tick(ms)) == 0 {
                 limit.take(1);
-                gone += 1;
+                allowed += 1;
             }
         }
-        assert!((7 * 60..=7 * 61 + 1).contains(&gone), "{gone}");
+        assert!((7 * 60..=7 * 61 + 1).contains(&allowed), "{allowed}");
     }
 }

@@ -1,6 +1,8 @@
-//! Retention policies and their defaults for each intent. The log enforces them.
+//! Retention policies, and their defaults for each intent (workload profile). The log enforces
+//! them.
 //!
-//! A message that a subscription has not finished is kept regardless of its age, unless the policy
+//! A message is *finished* once a subscription has acknowledged, dead-lettered or skipped it. A
+//! message that any subscription has not finished is kept regardless of its age, unless the policy
 //! sets `past_unfinished`.
 //!
 //! | topic | finished messages | age limit | size limit |
@@ -26,10 +28,11 @@ pub struct Retention {
     pub time_ms: Option<u64>,
     /// Stored size of the topic, in bytes, above which its oldest messages may be deleted.
     pub bytes: Option<u64>,
-    /// Whether a message may be deleted as soon as every subscription has finished it. A topic
-    /// without subscriptions keeps its messages.
+    /// Whether a message may be deleted as soon as every subscription has acknowledged or otherwise
+    /// settled it. A topic without subscriptions keeps its messages.
     pub drop_finished: bool,
-    /// Whether the age and size limits also delete messages that a subscription has not finished.
+    /// Whether the age and size limits also delete messages that a subscription has not yet
+    /// consumed.
     pub past_unfinished: bool,
 }
 
@@ -38,9 +41,10 @@ impl Retention {
     pub const FOREVER: Retention =
         Retention { time_ms: None, bytes: None, drop_finished: false, past_unfinished: false };
 
-    /// Adjusts the policy for a topic with task trees, whose finished tasks are visible only while
-    /// retained. Replaces `drop_finished` with age and size limits (1 hour and 512 MiB unless
-    /// already set).
+    /// Adjusts the policy for a topic whose tasks have parent-child links (`has_trees`), so that
+    /// completed tasks can still be shown in their task tree. Instead of being deleted on
+    /// completion, they are kept up to the age and size limits (1 hour and 512 MiB unless already
+    /// set).
     #[must_use]
     pub fn with_trees(self, has_trees: bool) -> Retention {
         if !(has_trees && self.drop_finished) {
@@ -50,7 +54,7 @@ impl Retention {
         Retention { time_ms, bytes, drop_finished: false, ..self }
     }
 
-    /// Returns the default retention of `topic`, based on its intent.
+    /// Returns the default retention of `topic`, based on its intent (workload profile).
     pub fn by_default(topic: &TopicName, settings: Option<&StreamSettings>) -> Retention {
         if topic.is_dead_letter() {
             return Retention { time_ms: Some(30 * DAY_MS), ..Retention::FOREVER };
@@ -73,7 +77,7 @@ mod tests {
     use expect_test::expect;
 
     #[test]
-    fn each_intent_keeps_what_it_is_for() {
+    fn default_retention_per_intent_is_pinned() {
         let mut table = String::new();
         let intents = [Intent::Realtime, Intent::EventStream, Intent::TaskQueue, Intent::AuditLog];
         for topic in ["/default/jobs", "/default/jobs-dlq"] {

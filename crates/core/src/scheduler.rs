@@ -35,7 +35,7 @@ struct ScheduledQueue {
     is_scheduled: bool,
 }
 
-/// The amount that one queue may send in its turn.
+/// How many messages and bytes one queue may send on a shared connection in its round-robin turn.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SendQuota {
     /// The id of the queue whose turn it is.
@@ -63,7 +63,8 @@ impl FairScheduler {
         queues
     }
 
-    /// Adds a queue to a consumer and marks it ready. Returns `false` if the consumer is unknown.
+    /// Registers one of a consumer's per-topic queues and schedules it to send. Returns `false` if
+    /// the consumer is unknown.
     pub fn add_queue(&mut self, consumer: u32, queue: u32) -> bool {
         let Some(entry) = self.consumers.get_mut(&consumer) else { return false };
         entry.queues.insert(queue);
@@ -74,21 +75,19 @@ impl FairScheduler {
 
     /// Removes a queue from the schedule.
     pub fn remove_queue(&mut self, queue: u32) {
-        let Some(ScheduledQueue { consumer, is_scheduled: is_in_line }) =
-            self.queues.remove(&queue)
-        else {
+        let Some(ScheduledQueue { consumer, is_scheduled }) = self.queues.remove(&queue) else {
             return;
         };
         if let Some(entry) = self.consumers.get_mut(&consumer) {
             entry.queues.remove(&queue);
-            if is_in_line {
+            if is_scheduled {
                 entry.ready_queues.retain(|other| *other != queue);
             }
         }
         self.schedule_if_ready(consumer);
     }
 
-    /// Adds message and byte credit to a consumer.
+    /// Adds flow-control credit, in messages and bytes, that a consumer has granted.
     pub fn add_credit(&mut self, consumer: u32, messages: u64, bytes: u64) {
         // Credit for a closed consumer is ignored.
         let Some(entry) = self.consumers.get_mut(&consumer) else { return };
@@ -118,8 +117,9 @@ impl FairScheduler {
         }
     }
 
-    /// Returns the next queue to send and its fair share of `capacity` messages. The caller must
-    /// then call [`finish_turn`](Self::finish_turn) or [`remove_queue`](Self::remove_queue).
+    /// Picks the queue that sends next, and limits it to a fair share of the `capacity` messages
+    /// that the connection can take. The caller must then call [`finish_turn`](Self::finish_turn)
+    /// or [`remove_queue`](Self::remove_queue).
     pub fn next(&mut self, capacity: u64) -> Option<SendQuota> {
         loop {
             let consumer = self.ready_consumers.pop_front()?;
@@ -163,12 +163,12 @@ mod tests {
         Arrive(u32, u64),
         /// The consumer grants credit.
         Grant(u64),
-        /// A frame with capacity for this many messages is filled.
+        /// The connection sends a frame of up to this many messages.
         Fill(u64),
         Leave(u32),
     }
 
-    fn happening() -> impl Strategy<Value = SchedulerInput> {
+    fn input() -> impl Strategy<Value = SchedulerInput> {
         prop_oneof![
             4 => (1_u32..8, 1_u64..40).prop_map(|(queue, count)| SchedulerInput::Arrive(queue, count)),
             2 => (0_u64..30).prop_map(SchedulerInput::Grant),
@@ -180,49 +180,49 @@ mod tests {
     proptest! {
         #[test]
         fn no_queue_gets_two_turns_before_another_gets_one(
-            happenings in prop::collection::vec(happening(), 1..200),
+            inputs in prop::collection::vec(input(), 1..200),
         ) {
-            let mut turns = FairScheduler::default();
-            prop_assert!(turns.add_consumer(1) && !turns.add_consumer(1));
+            let mut scheduler = FairScheduler::default();
+            prop_assert!(scheduler.add_consumer(1) && !scheduler.add_consumer(1));
             let mut work: BTreeMap<u32, u64> = BTreeMap::new();
             // For each ready queue, the turns that other queues have had while it waited.
             let mut passed: BTreeMap<u32, BTreeMap<u32, u32>> = BTreeMap::new();
             let mut credit = 0;
             for queue in 1..8 {
-                prop_assert!(turns.add_queue(1, queue));
+                prop_assert!(scheduler.add_queue(1, queue));
                 work.insert(queue, 0);
             }
-            for happening in happenings {
-                match happening {
+            for input in inputs {
+                match input {
                     SchedulerInput::Arrive(queue, count) => {
                         if let Some(waiting) = work.get_mut(&queue) {
                             *waiting += count;
-                            turns.mark_ready(queue);
+                            scheduler.mark_ready(queue);
                         }
                     }
                     SchedulerInput::Grant(messages) => {
                         credit += messages;
-                        turns.add_credit(1, messages, messages * 100);
+                        scheduler.add_credit(1, messages, messages * 100);
                     }
                     SchedulerInput::Leave(queue) => {
-                        turns.remove_queue(queue);
+                        scheduler.remove_queue(queue);
                         work.remove(&queue);
                         passed.remove(&queue);
                     }
                     SchedulerInput::Fill(mut capacity) => {
-                        while capacity > 0 && let Some(share) = turns.next(capacity) {
-                            prop_assert!((1..=capacity.min(credit)).contains(&share.messages));
-                            let waiting = work.get_mut(&share.queue).expect("it has not left");
-                            let sent = share.messages.min(*waiting);
+                        while capacity > 0 && let Some(quota) = scheduler.next(capacity) {
+                            prop_assert!((1..=capacity.min(credit)).contains(&quota.messages));
+                            let waiting = work.get_mut(&quota.queue).expect("the queue exists");
+                            let sent = quota.messages.min(*waiting);
                             *waiting -= sent;
-                            turns.finish_turn(share.queue, sent, sent, *waiting > 0);
+                            scheduler.finish_turn(quota.queue, sent, sent, *waiting > 0);
                             (capacity, credit) = (capacity - sent, credit - sent);
-                            passed.remove(&share.queue);
-                            for (queue, _) in work.iter().filter(|(q, left)| **q != share.queue && **left > 0) {
+                            passed.remove(&quota.queue);
+                            for (queue, _) in work.iter().filter(|(q, left)| **q != quota.queue && **left > 0) {
                                 let times = passed.entry(*queue).or_default();
-                                let times = times.entry(share.queue).or_default();
+                                let times = times.entry(quota.queue).or_default();
                                 *times += u32::from(sent > 0);
-                                prop_assert!(*times < 2, "queue {queue} waits while {} has two turns", share.queue);
+                                prop_assert!(*times < 2, "queue {queue} waits while {} has two turns", quota.queue);
                             }
                         }
                         let left: u64 = work.values().sum();
@@ -234,35 +234,35 @@ mod tests {
     }
 
     #[test]
-    fn a_consumer_with_one_queue_is_not_behind_one_with_a_thousand() {
-        let mut turns = FairScheduler::default();
+    fn consumers_alternate_regardless_of_their_queue_count() {
+        let mut scheduler = FairScheduler::default();
         for (consumer, queues) in [(1, 1..1_001), (2, 2_000..2_001)] {
-            turns.add_consumer(consumer);
-            queues.for_each(|queue| assert!(turns.add_queue(consumer, queue)));
-            turns.add_credit(consumer, 10_000, 10_000);
+            scheduler.add_consumer(consumer);
+            queues.for_each(|queue| assert!(scheduler.add_queue(consumer, queue)));
+            scheduler.add_credit(consumer, 10_000, 10_000);
         }
         let order = [0; 4].map(|_| {
-            let share = turns.next(512).expect("both have work");
-            turns.finish_turn(share.queue, 1, 1, true);
-            share.queue
+            let quota = scheduler.next(512).expect("both have work");
+            scheduler.finish_turn(quota.queue, 1, 1, true);
+            quota.queue
         });
         assert_eq!(order, [1, 2_000, 2, 2_000]);
     }
 
     #[test]
     fn a_single_queue_gets_all_credit_and_several_share_it() {
-        let mut turns = FairScheduler::default();
-        turns.add_consumer(1);
-        turns.add_queue(1, 10);
-        assert_eq!(turns.next(512), None, "no credit was granted");
-        turns.add_credit(1, 100, 1_000);
-        assert_eq!(turns.next(512), Some(SendQuota { queue: 10, messages: 100, bytes: 1_000 }));
-        turns.finish_turn(10, 20, 2_000, true);
-        assert_eq!(turns.next(512), None, "the last message used up the byte credit");
-        (11..14).for_each(|queue| assert!(turns.add_queue(1, queue)));
-        turns.add_credit(1, 0, 1_000);
-        assert_eq!(turns.next(512), Some(SendQuota { queue: 10, messages: 20, bytes: 1_000 }));
-        assert_eq!(turns.remove_consumer(1), BTreeSet::from([10, 11, 12, 13]));
-        assert_eq!((turns.next(512), turns.add_queue(1, 14)), (None, false));
+        let mut scheduler = FairScheduler::default();
+        scheduler.add_consumer(1);
+        scheduler.add_queue(1, 10);
+        assert_eq!(scheduler.next(512), None, "no credit was granted");
+        scheduler.add_credit(1, 100, 1_000);
+        assert_eq!(scheduler.next(512), Some(SendQuota { queue: 10, messages: 100, bytes: 1_000 }));
+        scheduler.finish_turn(10, 20, 2_000, true);
+        assert_eq!(scheduler.next(512), None, "the last message used up the byte credit");
+        (11..14).for_each(|queue| assert!(scheduler.add_queue(1, queue)));
+        scheduler.add_credit(1, 0, 1_000);
+        assert_eq!(scheduler.next(512), Some(SendQuota { queue: 10, messages: 20, bytes: 1_000 }));
+        assert_eq!(scheduler.remove_consumer(1), BTreeSet::from([10, 11, 12, 13]));
+        assert_eq!((scheduler.next(512), scheduler.add_queue(1, 14)), (None, false));
     }
 }

@@ -41,7 +41,7 @@ impl SubjectName {
             ));
         }
         if text.trim() != text {
-            return refused("begins or ends with white space; leave it out".to_owned());
+            return refused("begins or ends with whitespace; remove it".to_owned());
         }
         match text.chars().find(|c| c.is_control()) {
             Some(c) => refused(format!("contains {c:?}; control characters are not allowed")),
@@ -195,7 +195,7 @@ pub enum JsonLevel {
 
 impl_spellings!(
     JsonLevel,
-    "level for JSON Schema",
+    "JSON Schema compatibility level",
     "lenient or strict",
     Lenient = "lenient",
     Strict = "strict"
@@ -212,10 +212,16 @@ pub enum ProtobufLevel {
     Json,
 }
 
-impl_spellings!(ProtobufLevel, "level for Protobuf", "wire or json", Wire = "wire", Json = "json");
+impl_spellings!(
+    ProtobufLevel,
+    "Protobuf compatibility level",
+    "wire or json",
+    Wire = "wire",
+    Json = "json"
+);
 
-/// A subject's strictness settings for compatibility checks, one for each schema language that has
-/// any.
+/// Per-subject settings for how strict the schema compatibility check is, for JSON Schema and for
+/// Protobuf.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
 pub struct CompatibilityLevels {
     #[serde(default)]
@@ -251,7 +257,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_wire_spelling_is_read_and_only_the_canonical_one_is_written() {
+    fn aliases_parse_and_canonical_names_round_trip() {
         for (spelling, kind) in [
             ("avro", SchemaType::Avro),
             ("AVRO", SchemaType::Avro),

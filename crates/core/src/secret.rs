@@ -15,7 +15,7 @@ pub const REDACTED: &str = "<redacted>";
 pub struct Secret(String);
 
 impl Secret {
-    /// Returns the value. The caller must not print or log it.
+    /// Returns the secret in plain text. The caller must not print or log it.
     pub fn expose(&self) -> &str {
         &self.0
     }
@@ -89,8 +89,9 @@ fn redact_word(word: &str) -> Cow<'_, str> {
     })
 }
 
-/// Returns whether the text after `://` begins with credentials, as opposed to a host whose path
-/// has an `@`. A colon that no port follows is the start of a password with a `/` in it.
+/// Returns whether the part of a URL after `://` begins with credentials, as opposed to a host
+/// whose path contains an `@`. A colon that is not followed by a port number is taken to start a
+/// password that contains a `/`.
 fn has_user(rest: &str) -> bool {
     let authority = rest.split('/').next().unwrap_or_default();
     let after_ipv6 = authority.rsplit(']').next().unwrap_or_default();
@@ -103,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_address_loses_its_credentials_however_it_is_written() {
+    fn credentials_are_redacted_in_every_url_form() {
         for (url, shown) in [
             ("redis://ann:pw@host:1/2", "redis://<redacted>@host:1/2"),
             ("redis://ann:12/p@w d@host", "redis://<redacted>@host"),

@@ -17,8 +17,9 @@ use std::fmt;
 /// Maximum number of producers tracked per topic. Beyond it, the least recently used producer is
 /// evicted and must be opened again.
 pub const PRODUCERS_MAX: usize = 10_000;
-/// Maximum number of sequence ranges kept per producer. It also limits a client's unacknowledged
-/// batches, because the offsets of each must be available if it is resent.
+/// Maximum number of sequence-to-offset mappings kept per idempotent producer. It also limits a
+/// client's unacknowledged batches, because the broker must return the original offsets of any
+/// batch that is resent.
 pub const RUNS_MAX: usize = 64;
 
 /// The producer identity and sequence numbers that accompany a published batch.
@@ -27,8 +28,8 @@ pub struct BatchOrigin {
     pub producer: ProducerId,
     /// The producer's epoch, from [`ProducerSequences::open`].
     pub epoch: u32,
-    /// Sequence number of the preceding message that must be stored first. It is
-    /// `first_sequence - 1`, or lower if the messages in between were permanently rejected.
+    /// Sequence number of the producer's previous message, which must be stored before this batch.
+    /// It is `first_sequence - 1`, or lower if the messages in between were permanently rejected.
     pub after: u64,
     /// Sequence number of the batch's first message.
     pub first_sequence: u64,
@@ -90,7 +91,8 @@ impl fmt::Display for SequenceRefusal {
     }
 }
 
-/// The state returned to a producer when it opens.
+/// The epoch and last sequence number that the broker returns to an idempotent producer when it
+/// connects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct OpenedProducer {
     /// The producer's new epoch. Streams with a lower epoch are fenced.
@@ -123,7 +125,7 @@ struct ProducerState {
     written: u64,
     /// The most recently stored sequence ranges, oldest first.
     runs: VecDeque<SequenceRun>,
-    /// Value of the use counter when this producer was last active, for LRU eviction.
+    /// A logical timestamp of the producer's last activity, for LRU eviction.
     used: u64,
 }
 
@@ -164,16 +166,16 @@ impl ProducerState {
 pub struct ProducerSequences {
     producers: SmallMap<ProducerId, ProducerState>,
     uses: u64,
-    /// Eviction candidates with their use counter, least recently used last. A candidate that has
-    /// been active since is skipped. The list is built in bulk, because maintaining LRU order would
-    /// slow down every batch.
+    /// Producers to evict, each with the logical time of its last activity, least recently used
+    /// last. A producer that has been active since is skipped. The list is built in bulk, because
+    /// maintaining LRU order would slow down every batch.
     eviction_order: Vec<(u64, ProducerId)>,
 }
 
 impl PartialEq for ProducerSequences {
     fn eq(&self, other: &ProducerSequences) -> bool {
-        let all = |of: &ProducerSequences| -> Vec<_> {
-            let each = of.export();
+        let all = |sequences: &ProducerSequences| -> Vec<_> {
+            let each = sequences.export();
             each.map(|(id, epoch, last, runs)| (id, epoch, last, runs.collect::<Vec<_>>()))
                 .collect()
         };
@@ -230,7 +232,8 @@ impl ProducerSequences {
         });
     }
 
-    /// Rolls back all batches that were admitted but not stored, after a failed write.
+    /// Forgets the sequence numbers of all batches that were accepted but not stored, so that
+    /// producers can resend them after a failed write.
     pub fn roll_back(&mut self) {
         self.producers.values_mut().for_each(|state| state.written = state.last);
     }
@@ -283,8 +286,9 @@ impl ProducerSequences {
         state
     }
 
-    /// Evicts the next LRU candidate unless it has been active since, or rebuilds the candidate
-    /// list if it is empty. Call it repeatedly until a producer is evicted.
+    /// Performs one step of LRU eviction: evicts the next candidate producer unless it has been
+    /// active since, or rebuilds the candidate list if it is empty. Call it repeatedly until a
+    /// producer is evicted.
     fn evict_oldest(&mut self) {
         let Some((used, id)) = self.eviction_order.pop() else {
             self.eviction_order =

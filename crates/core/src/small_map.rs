@@ -10,7 +10,7 @@ use std::ops::RangeBounds;
 /// An ordered map that behaves like a [`BTreeMap`] but does not allocate for a single entry.
 #[derive(Debug, Clone)]
 pub struct SmallMap<K, V> {
-    /// The inline entry. It is `Some` only while `many` is empty.
+    /// The map's only entry, stored without an allocation. It is `Some` only while `many` is empty.
     inline: Option<(K, V)>,
     many: BTreeMap<K, V>,
 }
@@ -63,8 +63,8 @@ impl<K: Ord, V> SmallMap<K, V> {
         self.many.entry(key).or_insert_with(new)
     }
 
-    /// Returns whether `key` would be the map's only key. If not, moves the inline entry into the
-    /// tree.
+    /// Returns whether `key` can be stored in the inline entry, because the map has no other key.
+    /// If it cannot, moves any inline entry into the `BTreeMap`.
     fn fits_inline(&mut self, key: &K) -> bool {
         if let Some((other, value)) = self.inline.take_if(|(lone, _)| lone != key) {
             self.many.insert(other, value);
@@ -77,9 +77,9 @@ impl<K: Ord, V> SmallMap<K, V> {
         lone.map(|(_, value)| value).or_else(|| self.many.remove(key))
     }
 
-    pub fn retain(&mut self, mut stays: impl FnMut(&K, &mut V) -> bool) {
-        self.inline.take_if(|(key, value)| !stays(key, value));
-        self.many.retain(stays);
+    pub fn retain(&mut self, mut keep: impl FnMut(&K, &mut V) -> bool) {
+        self.inline.take_if(|(key, value)| !keep(key, value));
+        self.many.retain(keep);
     }
 
     pub fn iter(&self) -> impl Iterator<Item = (&K, &V)> + Clone {
@@ -125,7 +125,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn agrees_with_a_tree(steps in prop::collection::vec((0_u8..5, 0_u8..3), 0..60)) {
+        fn behaves_like_a_btree_map(steps in prop::collection::vec((0_u8..5, 0_u8..3), 0..60)) {
             let (mut map, mut tree) = (SmallMap::default(), BTreeMap::new());
             for (value, (step, key)) in steps.into_iter().enumerate() {
                 match step {

@@ -22,18 +22,21 @@ pub fn is_unsafe(c: char) -> bool {
     c.is_control() || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
-/// Escapes every unsafe character, as `\n` or `\u{1b}`, so that the result is one line.
+/// Escapes line breaks, control characters and bidirectional overrides, as `\n` or `\u{1b}`, so
+/// that the result is one printable line.
 pub fn escape_line(text: &str) -> Cow<'_, str> {
     escape(text, false, |c, out| out.extend(c.escape_default()))
 }
 
-/// Escapes as [`escape_line`] does, but keeps tabs and line ends.
+/// Escapes control characters and bidirectional overrides like [`escape_line`], but keeps tabs and
+/// line breaks.
 pub fn escape_lines(text: &str) -> Cow<'_, str> {
     escape(text, true, |c, out| out.extend(c.escape_default()))
 }
 
-/// Escapes unsafe characters as `\u001b`, and keeps tabs and line ends. In JSON, and in YAML with
-/// double-quoted strings, the result parses to the same value.
+/// Escapes control characters and bidirectional overrides as `\u001b`, but keeps tabs and line
+/// breaks. A JSON document, or a YAML one with double-quoted strings, still parses to the same
+/// value.
 pub fn escape_document(text: &str) -> Cow<'_, str> {
     escape(text, true, |c, out| {
         let _ = write!(out, "\\u{:04x}", u32::from(c));
@@ -68,14 +71,15 @@ pub fn truncate(text: &str, len_max: usize) -> Cow<'_, str> {
     Cow::Owned(format!("{}{ELLIPSIS}{}", &text[..head], &text[tail..]))
 }
 
-/// Escapes as [`escape_line`] does, and truncates the result to `len_max` bytes.
+/// Returns `text` as one printable line of at most `len_max` bytes, escaped by [`escape_line`] and
+/// truncated in the middle.
 pub fn excerpt(text: &str, len_max: usize) -> String {
     // Escaping can multiply the length by six, so it runs on the truncated text.
     truncate(&escape_line(&truncate(text, len_max)), len_max).into_owned()
 }
 
-/// Makes `text` fit for an error, a log field or an audit field: one line of at most
-/// [`MESSAGE_LEN_MAX`] bytes, without the credentials of any URL in it.
+/// Sanitizes `text` for an error message, log field or audit field: returns one line of at most
+/// [`MESSAGE_LEN_MAX`] bytes, with the credentials of any URL redacted.
 pub fn message(text: &str) -> String {
     // Redaction comes first: truncation could remove the `@` that identifies a password.
     let text = redact_urls(text);
@@ -116,13 +120,15 @@ pub fn shell_word(word: &str) -> Cow<'_, str> {
     Cow::Owned(quoted + "'")
 }
 
-/// Returns `--flag value` for a shell, or `--flag=value` if the value could be taken for a flag.
+/// Formats a command-line option as shell-quoted `--flag value`, or as `--flag=value` if the value
+/// starts with `-`.
 pub fn shell_flag(flag: &str, value: &str) -> String {
     let separator = if value.starts_with('-') { '=' } else { ' ' };
     format!("--{flag}{separator}{}", shell_word(value))
 }
 
-/// Returns the last, positional argument of a command, after `--` if it could be taken for a flag.
+/// Shell-quotes the final positional argument of a command, and prefixes it with `--` if it starts
+/// with `-`.
 pub fn shell_operand(value: &str) -> String {
     let separator = if value.starts_with('-') { "-- " } else { "" };
     format!("{separator}{}", shell_word(value))

@@ -14,7 +14,7 @@
 
 use std::collections::BTreeMap;
 
-/// Maximum number of concurrent object uploads per log owner.
+/// Maximum number of journal objects that a broker uploads to the object store concurrently.
 const IN_FLIGHT_MAX: usize = 4;
 
 /// A unique id of one upload. It is stored in the object, so that the writer can recognize its own
@@ -42,29 +42,32 @@ pub enum CreateOutcome {
     Unknown,
 }
 
-/// The kind of object found at a number in the uploaded log.
+/// What an object in a broker's uploaded log contains: journal data or a fence.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ObjectContent {
     /// Journal data uploaded by the log's owner.
     Batch(WriteId),
-    /// A fence, written by a successor to end the log.
+    /// A marker written by the broker that takes over after a failover. It ends the log, so that
+    /// the previous owner cannot append to it.
     Fence,
 }
 
-/// The reason why a log's owner has stopped uploading.
+/// The reason why a broker has stopped uploading its log to the object store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum UploadStop {
-    /// A successor has fenced the log and taken over.
+    /// Another broker has taken over after a failover and has fenced the log against further
+    /// uploads.
     Fenced,
     /// Another writer created the object with this number. This should be impossible, because
     /// object names include the owner's incarnation.
     Foreign(u64),
 }
 
-/// Tracks the owner's numbered uploads, and the highest number up to which all are stored.
+/// Tracks a broker's consecutively numbered log uploads, and the highest number up to which all of
+/// them are in the object store.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct UploadTracker {
-    /// Number of the most recently started upload.
+    /// Sequence number of the most recently started upload.
     last: u64,
     /// All objects up to and including this number are stored.
     stored: u64,
@@ -120,7 +123,8 @@ impl UploadTracker {
         None
     }
 
-    /// Returns whether the outcome of upload `number` is still needed.
+    /// Returns whether the upload numbered `number` is still unconfirmed. Always `false` once
+    /// uploading has stopped.
     fn is_pending(&self, number: u64) -> bool {
         self.stop_reason.is_none() && self.in_flight.get(&number).is_some_and(|(_, exists)| !exists)
     }
@@ -138,8 +142,8 @@ impl UploadTracker {
         }
     }
 
-    /// Returns the number up to which all objects are stored. Writes in those objects may be
-    /// acknowledged.
+    /// Returns the highest object number up to which every upload is in the object store. Publishes
+    /// contained in those objects may be acknowledged.
     pub fn stored(&self) -> u64 {
         self.stored
     }
@@ -150,8 +154,8 @@ impl UploadTracker {
     }
 }
 
-/// The state of a successor that is fencing the previous owner's log: it searches for the first
-/// free object number and creates a fence there.
+/// Fences a failed broker's uploaded log during failover: searches for the first unused object
+/// number and creates a fence object there, so that the failed broker can append nothing more.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LogFencer {
     at: u64,
@@ -172,8 +176,8 @@ impl LogFencer {
         (!self.is_fenced).then_some(ObjectRequest::Read(self.at))
     }
 
-    /// Handles the result of reading the object at the fence's intended number, and returns the
-    /// follow-up request, if any.
+    /// Handles the result of reading the object at the number where the fence was to be created.
+    /// Returns the next create request, or `None` if the log is already fenced there.
     pub fn on_read(&mut self, found: Option<ObjectContent>) -> Option<ObjectRequest> {
         match found {
             None => {}
@@ -184,8 +188,8 @@ impl LogFencer {
         (!self.is_fenced).then_some(ObjectRequest::Create(self.at))
     }
 
-    /// Returns the number of the fence once it exists. Only the owner's objects below that number
-    /// are part of the log.
+    /// Returns the object number of the fence, or `None` until it exists. Only objects below that
+    /// number are part of the log.
     pub fn fence_number(&self) -> Option<u64> {
         self.is_fenced.then_some(self.at)
     }

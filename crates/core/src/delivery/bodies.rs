@@ -13,26 +13,29 @@ use super::{DeliveryEngine, DeliveryNotice, EngineConfig, EngineEffect, FetchedM
 use crate::ids::{Offset, Tick};
 use std::collections::VecDeque;
 
-/// Maximum number of concurrent log reads for evicted message bodies.
+/// Maximum number of concurrent log reads that reload message bodies evicted from memory.
 const READS_MAX: usize = 16;
-/// Maximum number of evicted messages that are requested together or read in one refetch.
+/// Maximum number of messages in one log read that reloads bodies evicted from memory.
 pub(super) const READ_LEN_MAX: u32 = 64;
 
-/// Accounts for the cached message bodies of a subscription, and tracks refetches of evicted ones.
+/// Tracks how much memory a subscription's cached message bodies use, and which evicted bodies are
+/// being reloaded from the log.
 #[derive(Debug, Clone, Default)]
 pub(super) struct BodyCache {
-    /// Total size of the bodies that the driver caches for this subscription.
+    /// Total size, in bytes, of the message bodies that the broker caches for this subscription.
     pub bytes: u64,
-    /// Offsets from the latest fetch that have not yet been considered for eviction.
+    /// Offsets of the messages from the latest log read. At the end of the engine step, their
+    /// bodies are evicted if memory is short.
     pub newest: Vec<Offset>,
-    /// Number of tracked messages whose evicted body has been requested.
+    /// Number of messages whose body was evicted from memory and is waiting to be reloaded.
     pub requested: u32,
-    /// Offsets whose refetch has not been issued yet, in request order.
+    /// Offsets of the messages to reload whose log read has not been issued yet, oldest request
+    /// first.
     refetch_queue: VecDeque<Offset>,
     reads: Vec<BodyRead>,
 }
 
-/// A read of evicted messages that is in progress, or has failed and will be retried.
+/// A log read that reloads evicted message bodies. It is either in progress or waiting for a retry.
 #[derive(Debug, Clone, Copy)]
 struct BodyRead {
     from: Offset,
@@ -42,7 +45,7 @@ struct BodyRead {
 }
 
 impl BodyCache {
-    /// Queues the message at `offset` for a refetch.
+    /// Queues a log read that reloads the body of the message at `offset`.
     pub fn request(&mut self, offset: Offset) {
         self.refetch_queue.push_back(offset);
     }
@@ -59,17 +62,18 @@ impl BodyCache {
         self.bytes > config.body_bytes_max / 2
     }
 
-    /// Returns when the earliest failed refetch is due for a retry.
+    /// Returns the earliest time at which a failed reload of message bodies is retried.
     pub fn retry(&self) -> Option<Tick> {
         self.reads.iter().filter_map(|read| read.retry).min()
     }
 
-    /// Returns whether a refetch is queued or in progress.
+    /// Returns whether a log read that reloads message bodies is queued or in progress.
     pub fn is_reading(&self) -> bool {
         !self.refetch_queue.is_empty() || self.reads.iter().any(|read| read.retry.is_none())
     }
 
-    /// Returns the request time and first offset of the oldest refetch in progress.
+    /// Returns the request time and first offset of the oldest pending log read that reloads
+    /// message bodies.
     pub fn oldest_read(&self) -> Option<(Tick, Offset)> {
         let pending = self.reads.iter().filter(|read| read.retry.is_none());
         pending.map(|read| (read.requested_at, read.from)).min()
@@ -77,7 +81,8 @@ impl BodyCache {
 }
 
 impl DeliveryEngine {
-    /// Queues a refetch of a message's body, unless it is cached or already requested.
+    /// Queues a log read that reloads a message's body, unless the body is cached or already
+    /// requested.
     pub(super) fn request_body(&mut self, id: SlotId) {
         let slot = self.slots.get_mut(id);
         if !slot.has_body && !slot.is_body_requested {
@@ -87,7 +92,8 @@ impl DeliveryEngine {
         }
     }
 
-    /// Issues the queued refetches, merging consecutive offsets.
+    /// Issues the queued log reads that reload message bodies, one read per run of consecutive
+    /// offsets.
     ///
     /// A policy change can dead-letter thousands of evicted messages at once. While the body cache
     /// is full, further reads therefore wait for the pending dead-letter copies.
@@ -115,7 +121,7 @@ impl DeliveryEngine {
         }
     }
 
-    /// Reissues the failed refetches whose retry time has come.
+    /// Retries the failed log reads of evicted message bodies whose retry delay has elapsed.
     pub(super) fn retry_refetches(&mut self, now: Tick, out: &mut Vec<EngineEffect>) {
         for index in (0..self.bodies.reads.len()).rev() {
             let BodyRead { from, end, retry, .. } = self.bodies.reads[index];
@@ -184,7 +190,8 @@ impl DeliveryEngine {
         }
     }
 
-    /// Skips a tracked message that is no longer in the log, and reports it as a gap.
+    /// Gives up on a message that could not be reloaded because it is no longer in the log: the
+    /// cursor may pass it, and a gap is reported.
     fn skip_missing(&mut self, offset: Offset, out: &mut Vec<EngineEffect>) {
         if let Some(id) = self.slots.find(offset) {
             out.push(EngineEffect::Note(DeliveryNotice::Gap { first: offset, end: offset.next() }));
@@ -194,8 +201,9 @@ impl DeliveryEngine {
         }
     }
 
-    /// Evicts the body of a just-dispatched message if memory is tight, since the stream's queue
-    /// has its own reference. Also prefetches the body of the next message with the same key.
+    /// Evicts the body of a message that was just dispatched if memory is short, since the
+    /// consumer's send queue holds its own reference. Also starts reloading the body of the next
+    /// message with the same key.
     pub(super) fn evict_sent(&mut self, id: SlotId, out: &mut Vec<EngineEffect>) {
         if self.bodies.is_tight(&self.config) {
             self.evict(id, out);
@@ -207,8 +215,9 @@ impl DeliveryEngine {
         }
     }
 
-    /// Evicts undelivered bodies of the latest fetch, newest first. Above half of the memory budget
-    /// it evicts messages that wait behind others; at the full budget, any ready message.
+    /// Frees memory by evicting the bodies of undelivered messages from the latest log read, newest
+    /// first. Above half of the memory budget it evicts only messages that are not next in line; at
+    /// the full budget, any undelivered message.
     pub(super) fn evict_newest(&mut self, out: &mut Vec<EngineEffect>) {
         let newest = std::mem::take(&mut self.bodies.newest);
         for is_last_resort in [false, true] {

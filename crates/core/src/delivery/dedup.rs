@@ -17,8 +17,9 @@ use crate::task::{Keep, KeyHash, TaskOptions};
 pub const DEDUP_KEYS_MAX: usize = 100_000;
 
 impl DeliveryEngine {
-    /// Applies deduplication to a message that was just read. Returns `true` if the message is
-    /// dropped as a duplicate or must wait for an earlier one with the same key.
+    /// Checks a task that was just read from the log against earlier tasks with its deduplication
+    /// key. Returns `true` if it must not be delivered now, because it was dropped as a duplicate
+    /// or must wait for an earlier task.
     pub(super) fn deduplicate(
         &mut self,
         offset: Offset,
@@ -26,7 +27,7 @@ impl DeliveryEngine {
         out: &mut Vec<EngineEffect>,
     ) -> bool {
         let Some(key) = task.dedup_key else { return false };
-        let after = match self.progress.tasks().keys.get(&key).copied() {
+        let predecessor = match self.progress.tasks().keys.get(&key).copied() {
             Some(existing) if offset < existing.offset => None,
             Some(existing) if offset == existing.offset => existing.after,
             existing => {
@@ -42,13 +43,15 @@ impl DeliveryEngine {
                 entry.after
             }
         };
-        let after = after.filter(|after| !self.progress.is_finished(*after));
-        self.deferred.followers.extend(after.map(|after| (after, offset)));
-        after.is_some()
+        let predecessor =
+            predecessor.filter(|predecessor| !self.progress.is_finished(*predecessor));
+        self.deferred.followers.extend(predecessor.map(|predecessor| (predecessor, offset)));
+        predecessor.is_some()
     }
 
-    /// Returns the new deduplication entry if the message at `offset` should run, or `None` if it
-    /// is a duplicate. With `Keep::Latest`, ends the message that it replaces.
+    /// Decides whether the task at `offset` runs. Returns the entry to store for its deduplication
+    /// key, or `None` if it is dropped as a duplicate. With `Keep::Latest`, also drops the earlier
+    /// task that it replaces.
     fn next_dedup_entry(
         &mut self,
         existing: Option<DedupEntry>,
@@ -92,8 +95,8 @@ impl DeliveryEngine {
             || self.progress.tasks().saved.contains_key(&offset)
     }
 
-    /// Checks up to two deduplication keys for expiry. It runs once per new key, so keys can be
-    /// removed faster than they are added.
+    /// Examines the two deduplication keys that expire first, and removes them if they are no
+    /// longer needed. It is called for each new key, so cleanup outpaces insertion.
     fn expire_dedup_keys(&mut self, now: WallMs, out: &mut Vec<EngineEffect>) {
         for _ in 0..2 {
             let is_full = self.dedup_expiries.len() >= DEDUP_KEYS_MAX;

@@ -1,13 +1,13 @@
-//! Messages that were read but must wait: for their delivery time, to be resumed, or for an earlier
-//! duplicate to finish.
+//! Deferred messages: those that were read from the log but cannot be delivered yet, because they
+//! have a future delivery time, are parked (suspended), or wait for an earlier duplicate.
 //!
 //! A deferred message has no slot and no cached body, so it counts against neither the unacked
 //! window nor the look-ahead; a timed entry takes 16 bytes. When its wait ends, the message is
 //! *recalled*: read from the log again and evaluated like a new one. Stale entries are therefore
 //! harmless, and nothing here is journaled.
 //!
-//! Invariant: a wall-clock time counts as reached only after the driver has reported such a clock
-//! reading.
+//! Invariant: a message is never delivered early. Its delivery time is compared only with
+//! wall-clock readings that the broker has reported, never with an extrapolated time.
 
 use super::dispatcher::Dispatcher;
 use super::records::take_range;
@@ -20,7 +20,8 @@ use std::collections::{BTreeMap, BTreeSet, BinaryHeap, VecDeque};
 /// Maximum number of messages waiting for their delivery time. At this limit, the subscription
 /// stops reading the log.
 pub(super) const DEFERRED_MAX: usize = 4_000_000;
-/// Maximum number of deferred messages being read back from the log at once.
+/// Maximum number of deferred messages that have become due and are being reread from the log at
+/// once.
 const RECALLED_MAX: usize = 256;
 /// Maximum interval between wall-clock checks while messages wait for a delivery time, in
 /// milliseconds, in case the system clock is adjusted.
@@ -29,15 +30,17 @@ const CLOCK_CHECK_MS: u64 = 10_000;
 #[derive(Debug, Clone)]
 pub(super) struct DeferredMessages {
     by_time: BinaryHeap<Reverse<(WallMs, Offset)>>,
-    /// Messages whose delivery time passed before the engine started. They are released at a
-    /// limited rate.
+    /// Scheduled messages whose delivery time passed while the topic was not loaded. They are
+    /// released at a limited rate, to avoid a burst.
     pub overdue: VecDeque<Offset>,
     overdue_limit: RateLimit,
-    /// Maps an unfinished message to the duplicate that waits for it to finish.
+    /// Maps the offset of a running task to the offset of the task with the same deduplication key
+    /// that runs after it.
     pub followers: BTreeMap<Offset, Offset>,
-    /// Deferred messages that are being read back from the log.
+    /// Offsets of deferred messages that have become due and are being reread from the log.
     pub recalled: BTreeSet<Offset>,
-    /// When the next deferred message becomes due, if time is all that it waits for.
+    /// When to check again for deferred messages that have become due. `None` if no timer is
+    /// needed, for example because no consumer is connected.
     pub timer: Option<Tick>,
 }
 
@@ -60,19 +63,21 @@ impl DeferredMessages {
         self.by_time.push(Reverse((at, offset)));
     }
 
-    /// Makes a deferred message due immediately.
+    /// Ends the wait of the deferred message at `offset`, so that it is delivered as soon as
+    /// possible.
     pub fn release(&mut self, offset: Offset) {
         self.defer_until(WallMs(0), offset);
     }
 
-    /// Releases the messages that were waiting for the offsets `first..end` to finish.
+    /// Makes due the duplicate tasks that were waiting for a task in `first..end` to complete.
     pub fn finish(&mut self, first: Offset, end: Offset) {
         take_range(&mut self.followers, first, end, |follower| {
             self.by_time.push(Reverse((WallMs(0), follower)))
         });
     }
 
-    /// Returns the number of messages that wait for their delivery time or are overdue.
+    /// Returns the number of messages that wait for their delivery time, including those already
+    /// due.
     pub fn len(&self) -> usize {
         self.by_time.len() + self.overdue.len()
     }
@@ -83,8 +88,8 @@ impl DeferredMessages {
         overdue.or(self.by_time.peek().map(|first| first.0))
     }
 
-    /// Removes and returns a message that is due. Otherwise the error holds the time at which to
-    /// check again, if any.
+    /// Removes and returns the offset of a deferred message whose delivery time has come. If there
+    /// is none, returns `Err` with the time at which to check again, if any.
     fn pop(&mut self, now: Tick, (read_at, wall): (Tick, WallMs)) -> Result<Offset, Option<Tick>> {
         let first = self.by_time.peek().map(|first| first.0);
         if let Some((_, offset)) = first.filter(|(at, _)| *at <= wall) {
@@ -103,8 +108,8 @@ impl DeferredMessages {
 }
 
 impl DeliveryEngine {
-    /// Queues deferred messages that are due for a read from the log, as far as the look-ahead has
-    /// capacity.
+    /// Starts rereading from the log the deferred messages that have become due, as many as the
+    /// read-ahead limit allows.
     pub(super) fn recall(&mut self, now: Tick) {
         self.deferred.timer = None;
         if self.deferred.len() == 0 {
@@ -144,8 +149,9 @@ impl DeliveryEngine {
             && self.slots.find(offset).is_none()
     }
 
-    /// Removes deferred entries of cancelled, replaced or purged messages: always from the front of
-    /// the heap, and everywhere once most entries are stale.
+    /// Removes the delivery timers of messages that were cancelled, replaced or purged. It always
+    /// cleans the front of the heap, and rebuilds the whole heap once most of its entries are
+    /// stale.
     fn drop_finished(&mut self) {
         let (by_time, progress) = (&mut self.deferred.by_time, &self.progress);
         while by_time.peek().is_some_and(|Reverse((_, offset))| progress.is_finished(*offset)) {
@@ -162,8 +168,9 @@ impl DeliveryEngine {
         }
     }
 
-    /// Defers a message that was just read if its delivery time `at` is in the future, or passed
-    /// before the engine started. Returns whether it was deferred.
+    /// Postpones a message that was just read if its delivery time `at` is in the future. A message
+    /// whose time passed before the engine started is postponed too, for rate-limited release.
+    /// Returns whether the message was postponed.
     pub(super) fn defer_if_not_due(
         &mut self,
         at: WallMs,
@@ -181,8 +188,8 @@ impl DeliveryEngine {
         true
     }
 
-    /// Returns whether a message that was just read is still parked. If its park timeout has
-    /// expired, resumes it with its default value.
+    /// Returns whether a task that was just read from the log is still parked (suspended). If its
+    /// park timeout has expired, resumes it with its default resume value.
     pub(super) fn stays_parked(&mut self, offset: Offset, out: &mut Vec<EngineEffect>) -> bool {
         let Some(parked) = self.progress.tasks().parked(offset) else { return false };
         let stays = parked.until.is_none_or(|until| self.defer_if_not_due(until, offset, true));

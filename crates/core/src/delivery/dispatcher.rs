@@ -25,15 +25,16 @@ use std::sync::Arc;
 pub(super) enum DispatchDecision {
     /// Send this message to this consumer.
     Send(SlotId, ConsumerId),
-    /// No consumer's filters match this message's key, so it must be skipped.
+    /// The message must be skipped, because its key matches no consumer's key filters.
     Unmatched(SlotId),
-    /// This message is next, but its evicted body must be read first; see [`Dispatcher::to_read`].
+    /// The message is next in line, but its body was evicted from memory and must be reloaded
+    /// first; see [`Dispatcher::to_read`].
     Read(SlotId),
     /// No message can be dispatched now.
     Wait,
 }
 
-/// Orders the ready messages of a subscription for delivery.
+/// The strategy that picks which of a subscription's deliverable messages is sent next.
 #[derive(Debug, Clone)]
 pub(super) enum Dispatcher {
     InOrder(InOrderDispatcher),
@@ -55,8 +56,8 @@ impl Dispatcher {
         }
     }
 
-    /// Returns the id of `key`, or 0 for in-order dispatch, which ignores keys. The caller must
-    /// then add a message with this key.
+    /// Interns a message key and returns its id, or 0 for in-order dispatch, which ignores keys.
+    /// The caller must then insert a message with this key, or the id is never freed.
     pub fn key_id(&mut self, key: &Arc<str>) -> KeyId {
         match self {
             Dispatcher::InOrder(_) => 0,
@@ -65,7 +66,8 @@ impl Dispatcher {
         }
     }
 
-    /// Returns the text of a key id, or an empty string for in-order dispatch, which ignores keys.
+    /// Returns the message key that was interned as `id`, or an empty string for in-order dispatch,
+    /// which ignores keys.
     pub fn key(&self, id: KeyId) -> Arc<str> {
         match self {
             Dispatcher::InOrder(_) => Arc::from(""),
@@ -83,7 +85,8 @@ impl Dispatcher {
         }
     }
 
-    /// Makes a message ready again after a failed, released or delayed delivery.
+    /// Makes a message eligible for dispatch again, after its delivery failed or was given back, or
+    /// its redelivery delay ended.
     pub fn requeue(&mut self, slots: &mut Slots, id: SlotId, was_delayed: bool) {
         match self {
             Dispatcher::InOrder(dispatcher) => {
@@ -98,7 +101,8 @@ impl Dispatcher {
         }
     }
 
-    /// Removes a message from the ready set, because it was dispatched, delayed or poisoned.
+    /// Removes a message from those waiting for dispatch, because it was sent, must wait for a
+    /// redelivery delay, or has exhausted its redeliveries.
     pub fn take(&mut self, slots: &mut Slots, id: SlotId) {
         match self {
             Dispatcher::InOrder(dispatcher) => dispatcher.remove_ready(slots, id),
@@ -107,7 +111,7 @@ impl Dispatcher {
         }
     }
 
-    /// Removes a message that the engine no longer tracks, whatever its state.
+    /// Removes a message from the dispatcher for good, whatever its delivery state.
     pub fn remove(&mut self, slots: &mut Slots, id: SlotId) {
         match self {
             Dispatcher::InOrder(dispatcher) if slots.get(id).is_ready() => {
@@ -145,8 +149,9 @@ impl Dispatcher {
         }
     }
 
-    /// Returns the messages to refetch when the body of `id` is needed: `id` and, if predictable,
-    /// those dispatched after it. Fair dispatch adds none while the body cache is full.
+    /// Returns the messages whose evicted bodies should be reloaded in one batch: `id` and, if
+    /// predictable, those that will be dispatched after it. Fair dispatch returns only `id` while
+    /// the body cache is full.
     pub fn to_read(&self, slots: &Slots, id: SlotId, is_full: bool) -> Vec<SlotId> {
         let dispatcher = match self {
             Dispatcher::InOrder(dispatcher) => dispatcher,
@@ -162,7 +167,8 @@ impl Dispatcher {
         ready.range(offset..).take(READ_LEN_MAX as usize).map(|(_, id)| *id).collect()
     }
 
-    /// Reassigns keys after consumers joined, left or changed their filters.
+    /// Recomputes which consumer owns each message key, after consumers joined, left or changed
+    /// their key filters.
     pub fn members_changed(&mut self, slots: &Slots) {
         if let Dispatcher::PerKey(dispatcher) = self {
             dispatcher.reassign_keys(slots);
@@ -198,8 +204,8 @@ impl Dispatcher {
         }
     }
 
-    /// Returns whether a message could be dispatched if the unacked window and the consumers had
-    /// capacity.
+    /// Returns whether any message is eligible for dispatch, disregarding the limit on
+    /// unacknowledged messages and whether consumers have capacity.
     pub fn has_sendable(&self, slots: &Slots) -> bool {
         match self {
             Dispatcher::InOrder(dispatcher) => {
@@ -210,8 +216,8 @@ impl Dispatcher {
         }
     }
 
-    /// Returns whether dispatch could proceed right now, given space in the unacked window. If this
-    /// stays true after a step, the engine has stalled.
+    /// Returns whether a message is eligible for dispatch and a consumer can take it, disregarding
+    /// the limit on unacknowledged messages. Used to detect a stalled subscription.
     pub fn can_dispatch(
         &self,
         slots: &Slots,
@@ -247,7 +253,8 @@ impl Dispatcher {
         }
     }
 
-    /// Returns the next ready message with the same key as `id` in a `KeyShared` subscription.
+    /// Returns the next undelivered message with the same key as the message `id`. Returns `None`
+    /// unless the subscription is `KeyShared`.
     pub fn follower(&self, slots: &Slots, id: SlotId) -> Option<SlotId> {
         match self {
             Dispatcher::InOrder(_) | Dispatcher::Fair(_) => None,
@@ -255,8 +262,8 @@ impl Dispatcher {
         }
     }
 
-    /// Returns whether a ready message must wait for an earlier one with its key, or for its turn
-    /// in fair scheduling.
+    /// Returns whether an undelivered message is not next in line: an earlier message has the same
+    /// key, or fair scheduling picks another message first.
     pub fn is_behind(&self, slots: &Slots, id: SlotId) -> bool {
         match self {
             Dispatcher::InOrder(_) => false,
@@ -269,21 +276,24 @@ impl Dispatcher {
 /// How urgently a dispatcher needs more messages from the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum FetchDemand {
-    /// Enough messages are ready, so no fetch is needed.
+    /// Enough messages are waiting for dispatch, so no log read is needed.
     None,
-    /// Fetch more messages if the body cache has space.
+    /// Read more messages from the log, unless the cache of message bodies is full.
     Some,
-    /// A consumer is idle, so fetch even if the body cache is full.
+    /// A consumer has nothing to receive, so read from the log even if the cache of message bodies
+    /// is full.
     Starving,
-    /// Fetch as much as possible, because the newest message may have the highest priority.
+    /// Read as much of the log as possible, because the newest message may have the highest
+    /// priority.
     All,
 }
 
-/// Dispatches ready messages in offset order, up to the first blocked message.
+/// Dispatches messages in offset order, and stops at the first poison message that blocks the
+/// subscription.
 #[derive(Debug, Clone)]
 pub(super) struct InOrderDispatcher {
     kind: SubscriptionType,
-    /// Ready messages that have not been dispatched since they were fetched.
+    /// Messages that have been read from the log and wait for their first dispatch.
     fresh: SlotList,
     /// Messages that are ready for redelivery.
     returned: BTreeMap<Offset, SlotId>,
@@ -304,14 +314,16 @@ impl InOrderDispatcher {
         self.may_pass(slots.get(first).offset).then_some(first)
     }
 
-    /// Returns the evicted redelivery that would be next in offset order if its body were cached.
+    /// Returns the message due for redelivery that would be dispatched next if its body had not
+    /// been evicted from memory.
     fn first_due(&self, slots: &Slots) -> Option<SlotId> {
         let (offset, due) = self.due.first_key_value()?;
         let is_next = self.first(slots).is_none_or(|first| *offset < slots.get(first).offset);
         (is_next && self.may_pass(*offset)).then_some(*due)
     }
 
-    /// Returns whether no blocked message is at or before `offset`.
+    /// Returns whether the message at `offset` precedes every poison message that blocks the
+    /// subscription.
     fn may_pass(&self, offset: Offset) -> bool {
         self.blocked.first().is_none_or(|blocked| offset < *blocked)
     }
@@ -340,8 +352,8 @@ impl InOrderDispatcher {
     }
 }
 
-/// Picks a consumer for the message `first`, ignoring keys, or asks for its body if that is
-/// evicted.
+/// Decides what to do with the next message, `first`: send it to a consumer chosen without regard
+/// to its key, reload its evicted body, or wait.
 #[inline]
 fn offer(
     first: Option<SlotId>,

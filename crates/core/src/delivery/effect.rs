@@ -1,4 +1,5 @@
-//! The outputs of [`DeliveryEngine::step`](super::DeliveryEngine::step).
+//! The actions that [`DeliveryEngine::step`](super::DeliveryEngine::step) asks the broker to
+//! perform.
 //!
 //! The driver performs them in order. It caches the body of every fetched message until the
 //! matching [`EngineEffect::Release`] or [`EngineEffect::Evict`].
@@ -7,58 +8,63 @@ use super::event::AttemptId;
 use super::progress::ProgressStep;
 use crate::ids::{ConsumerId, Offset};
 
-/// An action that the delivery engine asks its driver in the broker to perform.
+/// An action that the IO-free delivery engine asks the broker to perform.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum EngineEffect {
-    /// Read messages from the log, then report `Fetched` or `FetchFailed`. At most one fetch is
-    /// outstanding.
+    /// The broker must read messages from the log and respond with the event `Fetched` or
+    /// `FetchFailed`. At most one such read is outstanding.
     Fetch {
         /// The first offset to read.
         from: Offset,
         /// Maximum number of messages to read.
         max: u32,
     },
-    /// Append a message to a consumer's send queue. It uses one unit of the queue's capacity until
-    /// `Drained` is reported.
+    /// The broker must append a message to a consumer's send queue. The message counts against the
+    /// queue's capacity until the broker reports it in a `Drained` event.
     Deliver {
         consumer: ConsumerId,
         offset: Offset,
         /// The delivery attempt number, starting at 1.
         attempt: u32,
-        /// Identifies this send queue entry. The engine never reuses a ticket.
+        /// A unique number for this entry in the consumer's send queue, by which it can be
+        /// cancelled.
         ticket: u64,
     },
-    /// Cancel an entry in a consumer's send queue, because its message was settled in another way
-    /// or a seek occurred. It must not be sent, but it occupies capacity until the driver skips it
-    /// in queue order and reports it as `Drained`.
+    /// The broker must not send a message that is still in a consumer's send queue, because it was
+    /// acked, nacked or invalidated by a seek. The entry counts against the queue's capacity until
+    /// the broker skips it and reports it in a `Drained` event.
     CancelQueued {
         consumer: ConsumerId,
-        /// The ticket from the `Deliver` effect that queued the entry.
+        /// The number that the `Deliver` effect assigned to the send queue entry.
         ticket: u64,
     },
-    /// Notify a consumer that it has lost its lease on a delivery, if its protocol supports that.
+    /// The broker must notify a consumer that its lease on a message is revoked, if the consumer's
+    /// protocol supports that.
     Revoke {
         offset: Offset,
         /// The delivery attempt that is revoked, including its consumer.
         attempt: AttemptId,
     },
-    /// Drop the cached body of a message that the engine no longer tracks. The message may still be
-    /// in a send queue, which must keep its own reference.
+    /// The broker must drop a message's body from its cache, because the engine is done with the
+    /// message. A send queue that still holds the message must keep its own reference.
     Release { offset: Offset },
-    /// Drop the cached body of a message to save memory. The engine still tracks the message and
-    /// refetches it when needed. A send queue may still reference the body.
+    /// The broker must drop a message's body from its cache to save memory. The message is still
+    /// pending, and the engine asks to reload it when needed. A send queue may still reference the
+    /// body.
     Evict { offset: Offset },
-    /// Read evicted messages from the log again, then report `Refetched` or `RefetchFailed`.
-    /// Several refetches may be outstanding.
+    /// The broker must reload evicted messages from the log and respond with the event `Refetched`
+    /// or `RefetchFailed`. Several such reads may be outstanding.
     Refetch {
         /// The first offset to read.
         from: Offset,
         /// Number of consecutive offsets to read.
         max: u32,
     },
-    /// Append a change of the subscription's progress to the journal.
+    /// The broker must persist a change of the subscription's state, such as an ack, in the
+    /// journal.
     Record(ProgressStep),
-    /// Copy a message to the dead-letter topic, then report `DeadLettered` or `DeadLetterFailed`.
+    /// The broker must copy a message to the dead-letter topic and respond with the event
+    /// `DeadLettered` or `DeadLetterFailed`.
     DeadLetter {
         offset: Offset,
         /// Number of delivery attempts made.
@@ -66,7 +72,7 @@ pub enum EngineEffect {
         /// The reason why the last delivery failed, if one was given.
         reason: Option<String>,
     },
-    /// Record an event in metrics or logs.
+    /// The broker should count or log a delivery event.
     Note(DeliveryNotice),
 }
 
@@ -83,11 +89,12 @@ pub enum DeliveryNotice {
     Redelivery(Offset),
     /// The message failed and has no redeliveries left.
     RetryExhausted(Offset),
-    /// The message was copied to the dead-letter topic and is finished.
+    /// The message was copied to the dead-letter topic and will not be delivered again.
     DeadLetter(Offset),
     /// Writing the dead-letter copy of the message failed and will be retried.
     DeadLetterFailed(Offset),
-    /// The poison message now blocks the subscription, or only its key in `KeyShared`.
+    /// The message has exhausted its redeliveries and now stops delivery for the subscription, or
+    /// only for its key in `KeyShared`.
     Blocked(Offset),
     /// The poison message was discarded by the `drop` policy.
     Dropped(Offset),

@@ -1,4 +1,4 @@
-//! The inputs of [`DeliveryEngine::step`](super::DeliveryEngine::step).
+//! The events that the broker passes to [`DeliveryEngine::step`](super::DeliveryEngine::step).
 //!
 //! Events come from the log, from consumer streams and from clients, in any order and with
 //! untrusted values. The `on_*` modules handle them.
@@ -14,21 +14,22 @@ use std::sync::Arc;
 /// An input to a subscription's delivery engine.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum EngineEvent {
-    /// The readable end of the log advanced.
+    /// New messages were appended to the topic's log and can be read.
     Tail {
         /// The offset after the last message.
         next: Offset,
     },
-    /// A range of offsets will never have messages, because a power loss destroyed them after they
-    /// were assigned. The range is skipped and does not count as backlog. Report it before the tail
-    /// moves past it, and again to each new engine.
+    /// A range of offsets will never have messages, because a power loss destroyed them after the
+    /// offsets were assigned. The subscription skips the range and does not count it as backlog.
+    /// The broker must send this before a `Tail` event beyond the range, and again after each
+    /// restart.
     Gap {
         /// The first missing offset.
         first: Offset,
         /// The offset after the last missing one.
         end: Offset,
     },
-    /// The result of [`EngineEffect::Fetch`](super::EngineEffect::Fetch).
+    /// A log read requested by [`EngineEffect::Fetch`](super::EngineEffect::Fetch) has completed.
     Fetched {
         /// The messages read, in offset order. Any other offset between the start of the fetch and
         /// `next` is missing from the log, and is skipped and reported as a gap.
@@ -38,19 +39,21 @@ pub enum EngineEvent {
     },
     /// Reading the log failed. The engine retries after one second.
     FetchFailed,
-    /// The result of [`EngineEffect::Refetch`](super::EngineEffect::Refetch).
+    /// A reload of evicted messages requested by
+    /// [`EngineEffect::Refetch`](super::EngineEffect::Refetch) has completed.
     Refetched {
-        /// The first offset of the refetch request.
+        /// The first offset of the log read that this event responds to.
         from: Offset,
         /// The messages read, in offset order. Any other offset in `from..next` is no longer in the
         /// log, and is skipped and reported as a gap.
         items: Vec<FetchedMessage>,
-        /// The offset after the last one read. Requested offsets from here on are requested again.
+        /// The offset after the last one read. If the read stopped short, the engine requests the
+        /// remaining messages again.
         next: Offset,
     },
     /// Reading evicted messages from the log failed. The engine retries after one second.
     RefetchFailed {
-        /// The first offset of the refetch request.
+        /// The first offset of the log read that failed.
         from: Offset,
     },
     /// A consumer subscribed. If it is already attached, its key filters are replaced.
@@ -60,8 +63,8 @@ pub enum EngineEvent {
         /// keys.
         key_filters: Vec<String>,
     },
-    /// A consumer opened a stream. It replaces any earlier stream of that consumer, for which the
-    /// driver must no longer report `Drained` or `Closed`.
+    /// A consumer opened the stream on which it receives messages. It replaces any earlier stream
+    /// of that consumer, for which the broker must no longer send `Drained` or `Closed`.
     Opened {
         consumer: ConsumerId,
         /// Capacity of the stream's send queue, in messages.
@@ -72,23 +75,26 @@ pub enum EngineEvent {
     /// only once the application could have seen it.
     ReadsAhead { consumer: ConsumerId },
     /// The consumer is a task worker: it receives no more messages than it can run at once, and
-    /// each delivery is a lease that survives reconnects and broker restarts. Report this in the
-    /// same step as `Opened`.
+    /// each delivery is a lease that survives reconnects and broker restarts. The broker must send
+    /// this in the same batch of events as `Opened`.
     WorkerOpened {
         consumer: ConsumerId,
         /// Maximum number of messages that the worker may hold at once.
         concurrency: u32,
     },
-    /// A worker is not reading the messages [stranded](super::DeliveryEngine::stranded) in its send
-    /// queue, so they are offered to other workers. The driver has already cancelled those entries.
-    /// The worker receives nothing until it drains them.
+    /// A worker is too busy to read the messages in its send queue (see
+    /// [`stranded`](super::DeliveryEngine::stranded)), so the engine reassigns them to other
+    /// workers. The broker has already cancelled those queue entries. The worker receives nothing
+    /// new until it reads from its queue again.
     WorkerBusy { consumer: ConsumerId },
-    /// A reconnected worker has renewed all leases that it holds. Its other leases are for
-    /// deliveries that never reached it, and are released.
+    /// A reconnected worker has finished renewing the leases of the tasks that it is running. Any
+    /// lease that it did not renew is for a delivery that never reached it, so that message is
+    /// redelivered.
     LeasesReclaimed { consumer: ConsumerId },
-    /// The connection took messages from a consumer's send queue, in delivery order.
+    /// The network connection has taken `count` messages from the front of a consumer's send queue,
+    /// which frees their capacity.
     Drained { consumer: ConsumerId, count: u32 },
-    /// A consumer's stream ended.
+    /// The stream on which a consumer receives messages has ended. The consumer stays subscribed.
     Closed {
         consumer: ConsumerId,
         /// Whether the consumer closed gracefully. If so, its unacknowledged deliveries do not
@@ -113,7 +119,7 @@ pub enum EngineEvent {
         /// The failure reason given by the client.
         reason: Option<String>,
     },
-    /// A client asked to extend the lease of an in-flight message.
+    /// A client asked for more time to process a message, by extending its lease (ack deadline).
     Extended {
         offset: Offset,
         /// The delivery attempt to extend, if the client's protocol identifies it.
@@ -123,16 +129,17 @@ pub enum EngineEvent {
         /// counting the attempt.
         by_ms: u64,
     },
-    /// A client sent a heartbeat for a task, optionally with a checkpoint or status. It extends the
-    /// lease like `Extended`, and always journals it so that it survives a restart.
+    /// A client sent a heartbeat for a running task, optionally with a checkpoint or status text.
+    /// It extends the task's lease, and the extension is always persisted so that it survives a
+    /// restart.
     Reported {
         offset: Offset,
         /// The delivery attempt that the heartbeat is for, if the client's protocol identifies it.
         attempt: Option<AttemptId>,
         report: Box<TaskHeartbeat>,
     },
-    /// A task is suspended until it is resumed. A delivery in flight ends and does not count as an
-    /// attempt.
+    /// A client asked to park a task, which suspends it until it is resumed. A delivery in progress
+    /// ends and does not count as an attempt.
     Parked {
         offset: Offset,
         /// The current delivery attempt, if the request comes from the worker that holds it.
@@ -142,24 +149,25 @@ pub enum EngineEvent {
     /// A parked (suspended) task is resumed and can be delivered again.
     Resumed {
         offset: Offset,
-        /// The resume value, which is attached to the task's later deliveries.
+        /// The value supplied by the client that resumes the task. It is attached to the task's
+        /// later deliveries.
         answer: Arc<[u8]>,
     },
-    /// A task tree was cancelled. For messages fetched later, the driver must set `is_cancelled`
-    /// itself.
+    /// A task and all its descendants (its task tree) were cancelled. The engine cancels those that
+    /// it has already read; the broker must set `is_cancelled` on those that it reads later.
     Cancelled {
         /// The id of the tree's root task.
         root: Arc<str>,
         /// The offset of the root task, if it is in this topic partition.
         offset: Option<Offset>,
     },
-    /// The topic uses scheduling attributes or settings, such as priorities, so messages may be
-    /// delivered out of log order. This cannot be undone.
+    /// The topic has started to use scheduling features such as priorities, so a `Shared`
+    /// subscription switches from log order to fair scheduling. It never switches back.
     Reorders,
-    /// Prefetching clients extend leases on this topic, so their deliveries are journaled as
-    /// leases, like those of workers. This cannot be undone.
+    /// The topic's consumers extend leases, or a lease limit is configured. From now on, deliveries
+    /// to prefetching clients are persisted as leases that survive a reconnect or restart.
     UsesLeases,
-    /// The topic's queue policy changed.
+    /// The topic's task queue settings (scheduling, deduplication and lease limits) changed.
     QueueChanged(Arc<QueuePolicy>),
     /// The dead-letter copy of a message was written as durably as the dead-letter topic requires.
     DeadLettered { offset: Offset },
@@ -171,12 +179,13 @@ pub enum EngineEvent {
     },
     /// The subscription's failure policy changed.
     PolicyChanged(FailurePolicy),
-    /// `max_unacked_messages` changed; 0 is treated as 1. The look-ahead grows with it.
+    /// The limit `max_unacked_messages` changed to this value; 0 is treated as 1. The read-ahead
+    /// limit grows with it.
     WindowChanged(u32),
     /// `max_subscription_dispatch_rate` changed; 0 means unlimited.
     RateChanged(u32),
-    /// The topic was purged up to `to`. All earlier messages count as finished, even those in
-    /// flight. Later messages are unaffected.
+    /// All messages below the offset `to` were purged from the topic. They are never delivered
+    /// again, even if they are in flight.
     Purged {
         /// The first offset that remains after the purge.
         to: Offset,
@@ -195,8 +204,8 @@ pub enum EngineEvent {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FetchedMessage {
     pub offset: Offset,
-    /// The message's routing key, or its producer's name if it has none. If the engine [schedules
-    /// fairly](super::DeliveryEngine::is_fair), this is the fairness key.
+    /// The message's routing key, or its producer's name if it has none. If the subscription uses
+    /// [fair scheduling](super::DeliveryEngine::is_fair), this is the fairness key instead.
     pub key: Arc<str>,
     /// Size of the message body in bytes.
     pub len: u32,
@@ -210,7 +219,8 @@ pub struct TaskHeartbeat {
     /// Requested lease time from now, in milliseconds. 0 means the ack timeout or the remaining
     /// lease time, whichever is longer.
     pub by_ms: u64,
-    /// A new checkpoint that replaces the task's previous one.
+    /// Opaque progress data from which a later attempt of the task can resume. It replaces the
+    /// previous checkpoint.
     pub checkpoint: Option<Arc<[u8]>>,
     /// A new status text that replaces the task's previous one.
     pub status: Option<Arc<str>>,
@@ -223,11 +233,13 @@ pub struct ParkOptions {
     pub reason: Arc<str>,
     /// Time after which the task resumes automatically, in milliseconds.
     pub timeout_ms: Option<u64>,
-    /// The resume value that is used if the timeout expires.
+    /// The value with which the task is resumed if its park timeout expires before a client resumes
+    /// it.
     pub default: Arc<[u8]>,
 }
 
-/// Identifies one delivery of a message. Only clients of the native protocol send it.
+/// Identifies one delivery of a message in an ack, nack or lease extension. Only clients of the
+/// native protocol send it.
 ///
 /// The attempt number alone is ambiguous: a released delivery has the same number as the next one,
 /// and a seek resets the numbers.
@@ -237,8 +249,9 @@ pub struct AttemptId {
     pub number: u32,
     /// The consumer that received the delivery.
     pub consumer: ConsumerId,
-    /// The [engine's epoch](super::DeliveryEngine::epoch) at the time of the delivery, or the
-    /// lease's epoch if the delivery has a lease.
+    /// Distinguishes deliveries with the same attempt number. It is the lease's epoch if the
+    /// delivery has a lease, and otherwise the [seek epoch](super::DeliveryEngine::epoch) at the
+    /// time of the delivery.
     pub epoch: u32,
 }
 
@@ -248,10 +261,12 @@ pub struct AttemptId {
 pub enum EventOutcome {
     /// The event took effect.
     Applied,
-    /// The ack or nack named no delivery attempt, and its message is already finished, unknown or
-    /// not in flight. The compatible API reports success.
+    /// The ack or nack had no effect, because its message is already settled, unknown or not in
+    /// flight. Returned instead of `Stale` if the request has no attempt id; the client is told
+    /// that it succeeded.
     Unchanged,
-    /// The client no longer holds this delivery, so the request was ignored.
+    /// The request was ignored, because the delivery that it refers to has ended, for example by an
+    /// ack timeout.
     Stale,
     /// The lease was extended.
     Extended {

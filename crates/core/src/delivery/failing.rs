@@ -5,7 +5,7 @@ use super::slot::{Slot, SlotState};
 use crate::ids::{Offset, Tick};
 use std::sync::Arc;
 
-/// An unfinished message with at least one failed delivery.
+/// A message whose delivery has failed at least once and that is still pending.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FailingMessage {
     pub offset: Offset,
@@ -18,15 +18,16 @@ pub struct FailingMessage {
     pub reason: String,
     /// Whether the message has exhausted its redeliveries and blocks its key or the subscription.
     pub blocked: bool,
-    /// How long the message has been blocking, in milliseconds, if known.
+    /// How long this poison message has been holding up delivery, in milliseconds, if known.
     pub for_ms: Option<u64>,
     /// Milliseconds until the next redelivery, if one is scheduled.
     pub in_ms: Option<u64>,
 }
 
 impl DeliveryEngine {
-    /// Returns up to `len_max` unfinished messages that have failed: blocking ones first, then the
-    /// rest by offset. Takes time linear in the number of failed messages.
+    /// Returns up to `len_max` pending messages whose delivery has failed: first the poison
+    /// messages that block delivery, then the rest by offset. Takes time linear in the number of
+    /// failed messages.
     pub fn failing(&self, now: Tick, len_max: usize) -> Vec<FailingMessage> {
         let failures = || self.progress.failures().filter(|(_, a)| a.count > 0 || a.blocked);
         let blocked = failures().filter(|(_, attempts)| attempts.blocked);

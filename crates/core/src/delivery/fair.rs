@@ -17,16 +17,17 @@ use crate::task::{KeyLimits, Priority, PriorityMode, QueuePolicy, TaskOptions};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// Number of messages that fair scheduling reads ahead and chooses among.
+/// Maximum number of messages that fair scheduling reads ahead from the log and chooses among.
 pub(super) const FAIR_LOOKAHEAD: u32 = 1 << 20;
 
 const LEVELS: usize = Priority::ALL.len();
-/// Virtual time charged for a cost of 1 at weight 1. It is divisible by every weight up to 16.
+/// How far one delivery of cost 1 advances the virtual time of a key of weight 1 in fair queueing.
+/// It is divisible by every weight up to 16, which avoids rounding.
 const STRIDE: u128 = 720_720;
 const NANOS_PER_MS: u128 = 1_000_000;
 
-/// A key's position in the schedule: its virtual start time, then its arrival number as a
-/// tie-breaker.
+/// The sort key of a fairness key in the fair queueing schedule: its virtual start time, then the
+/// order in which it was scheduled as a tie-breaker.
 type SchedulePosition = (u128, u64);
 
 #[derive(Debug, Clone, Default)]
@@ -41,7 +42,8 @@ pub(super) struct FairDispatcher {
     /// The virtual clock for weighted scheduling among priority levels.
     clock: u128,
     arrivals: u64,
-    /// When each rate-limited or empty key must be checked again.
+    /// When to revisit each fairness key: a rate-limited key when it may send again, and a key
+    /// without messages when it can be freed.
     timers: BTreeSet<(Tick, KeyId)>,
     now: Tick,
     /// Whether dispatching is paused for all keys.
@@ -53,41 +55,44 @@ struct PriorityLevel {
     schedule: BTreeMap<SchedulePosition, KeyId>,
     /// The virtual clock for scheduling among the keys of this priority level.
     clock: u128,
-    /// The virtual time of this priority level's next turn.
+    /// The virtual time at which weighted scheduling next serves this priority level.
     next: u128,
 }
 
 #[derive(Debug, Clone)]
 struct FairKeyQueue {
     key: Arc<str>,
-    /// The limits requested in the attributes of this key's latest messages.
+    /// The weight, concurrency and rate limit that producers set in the attributes of this fairness
+    /// key's latest messages.
     requested_limits: KeyLimits,
     ready: [SlotList; LEVELS],
-    /// The key's schedule position for each priority level. The arrival number is 0 while the key
-    /// is not scheduled there.
+    /// The fairness key's position in the schedule of each priority level. The second element is 0
+    /// while the key is not in that schedule.
     positions: [SchedulePosition; LEVELS],
-    /// Number of tracked messages with this key. `out` counts those that are queued or in flight.
+    /// Number of pending messages with this fairness key, in any delivery state.
     held: u32,
+    /// Number of messages with this fairness key that are in a send queue or in flight.
     out: u32,
-    /// When the key's token bucket is full again, in nanoseconds.
+    /// The time, in nanoseconds, at which the token bucket of the key's rate limit will be full
+    /// again.
     full_at: u128,
     timer: Option<Tick>,
 }
 
 impl FairDispatcher {
     pub fn set_policy(&mut self, policy: &Arc<QueuePolicy>) {
-        let is_other_rate = self.policy.per_key.rate != policy.per_key.rate;
+        let rate_changed = self.policy.per_key.rate != policy.per_key.rate;
         self.policy = Arc::clone(policy);
         for key in self.key_ids.values().copied().collect::<Vec<_>>() {
-            if is_other_rate {
+            if rate_changed {
                 self.queues[key as usize].full_at = 0;
             }
             self.refresh(key);
         }
     }
 
-    /// Returns the id of `key`, allocating one if needed. The caller must then add a message with
-    /// this key.
+    /// Interns a fairness key and returns its id. The caller must then insert a message with this
+    /// key, or the id is never freed.
     pub fn key_id(&mut self, key: &Arc<str>) -> KeyId {
         if let Some(id) = self.key_ids.get(key) {
             return *id;
@@ -115,7 +120,8 @@ impl FairDispatcher {
         Arc::clone(&self.queues[id as usize].key)
     }
 
-    /// Adds a message in any state to its key's queue.
+    /// Adds a message to the queue of its fairness key. A message that is already dispatched counts
+    /// against the key's concurrency limit.
     pub fn insert(&mut self, slots: &mut Slots, id: SlotId, task: Option<&TaskOptions>) {
         let slot = *slots.get(id);
         let rank = task.map_or_else(Default::default, |task| (task.priority, task.cost));
@@ -155,7 +161,8 @@ impl FairDispatcher {
         self.refresh(slots.get(id).key);
     }
 
-    /// Increments or decrements the number of a key's messages that are queued or in flight.
+    /// Updates the count that a fairness key's concurrency limit applies to, when one of its
+    /// messages is dispatched (`is_out`) or its delivery ends.
     pub fn set_out(&mut self, key: KeyId, is_out: bool) {
         let queue = &mut self.queues[key as usize];
         queue.out = if is_out { queue.out + 1 } else { queue.out - 1 };
@@ -176,8 +183,8 @@ impl FairDispatcher {
         self.clock = self.clock.max(level.next);
         level.next = self.clock + (1 << rank);
         if let Some(rate) = limits.rate {
-            let takes = cost * nanos(rate.period_ms) / u128::from(rate.count.max(1));
-            queue.full_at = queue.full_at.max(nanos(self.now.0)).saturating_add(takes);
+            let refill_nanos = cost * nanos(rate.period_ms) / u128::from(rate.count.max(1));
+            queue.full_at = queue.full_at.max(nanos(self.now.0)).saturating_add(refill_nanos);
         }
     }
 
@@ -213,13 +220,15 @@ impl FairDispatcher {
     pub fn upcoming(&self, slots: &Slots, first: SlotId) -> Vec<SlotId> {
         let rank = self.ranks[first as usize].0 as usize;
         let keys = self.levels[rank].schedule.values().take(READ_LEN_MAX as usize);
-        let of_each = READ_LEN_MAX as usize / keys.len().max(1);
-        let behind = |id: &SlotId| Some(slots.get(*id).next).filter(|next| *next != NIL);
+        let per_key = READ_LEN_MAX as usize / keys.len().max(1);
+        let next_in_list = |id: &SlotId| Some(slots.get(*id).next).filter(|next| *next != NIL);
         let heads = keys.map(|key| self.queues[*key as usize].ready[rank].first);
-        heads.flat_map(|head| std::iter::successors(Some(head), behind).take(of_each)).collect()
+        heads
+            .flat_map(|head| std::iter::successors(Some(head), next_in_list).take(per_key))
+            .collect()
     }
 
-    /// Returns the concurrency or rate limit that currently holds back a key, if any.
+    /// Returns the concurrency or rate limit that a fairness key has reached, if any.
     pub fn limit(&self, key: KeyId) -> Option<KeyLimit> {
         let queue = &self.queues[key as usize];
         let limits = self.policy.limits(&queue.key).or(queue.requested_limits);
@@ -228,9 +237,9 @@ impl FairDispatcher {
         }
         // One token is enough: a costlier message overdraws the bucket, which delays the next one.
         let rate = limits.rate?;
-        let all_but_one =
+        let burst_nanos =
             nanos(rate.period_ms) - nanos(rate.period_ms) / u128::from(rate.count.max(1));
-        let at = tick(queue.full_at.saturating_sub(all_but_one));
+        let at = tick(queue.full_at.saturating_sub(burst_nanos));
         (self.now < at).then(|| KeyLimit::Rate { in_ms: at.0 - self.now.0 })
     }
 
@@ -238,16 +247,17 @@ impl FairDispatcher {
         &mut self.queues[slots.get(id).key as usize].ready[self.ranks[id as usize].0 as usize]
     }
 
-    /// Updates a key's schedule positions and timer after its state changed, and frees the key once
-    /// it is unused.
+    /// Adds a fairness key to the schedule or removes it, depending on whether it can send now, and
+    /// resets its timer. Frees the key once it has no messages and its rate limit has recovered.
     fn refresh(&mut self, key: KeyId) {
         let limit = self.limit(key);
         let queue = &mut self.queues[key as usize];
         for ((level, position), ready) in
             self.levels.iter_mut().zip(&mut queue.positions).zip(queue.ready)
         {
-            let (is_scheduled, belongs) = (position.1 > 0, limit.is_none() && !ready.is_empty());
-            if belongs && !is_scheduled {
+            let (is_scheduled, is_eligible) =
+                (position.1 > 0, limit.is_none() && !ready.is_empty());
+            if is_eligible && !is_scheduled {
                 self.arrivals += 1;
                 // Start one round after the current turn. Otherwise a stream of new keys would keep
                 // the virtual clock from advancing.
@@ -256,7 +266,7 @@ impl FairDispatcher {
                     self.arrivals,
                 );
                 level.schedule.insert(*position, key);
-            } else if is_scheduled && !belongs {
+            } else if is_scheduled && !is_eligible {
                 level.schedule.remove(position);
                 position.1 = 0;
             }
@@ -283,7 +293,7 @@ impl FairDispatcher {
     }
 }
 
-/// The limit that currently holds back the tasks of a fairness key.
+/// A limit that a fairness key (such as a tenant) has reached, so that its tasks must wait.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum KeyLimit {
     /// The key has reached its maximum number of running tasks.

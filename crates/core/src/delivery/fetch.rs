@@ -17,8 +17,8 @@ use crate::ids::{Offset, Tick};
 const FETCH_LEN_MAX: u32 = 1_024;
 /// Minimum number of messages per fetch, unless the fetch reaches the end of the log.
 const FETCH_LEN_MIN: u32 = 64;
-/// Default look-ahead of a `KeyShared` subscription, in messages. Other keys keep flowing until
-/// this many messages have accumulated behind blocked keys.
+/// Default number of pending messages that a `KeyShared` subscription reads ahead. When this many
+/// have accumulated behind blocked keys, delivery stops for all keys.
 pub const LOOKAHEAD_MAX: u32 = 65_536;
 /// Delay before a failed log read is retried, in milliseconds.
 pub(super) const FETCH_RETRY_MS: u64 = 1_000;
@@ -67,7 +67,7 @@ impl ReadAhead {
         }
     }
 
-    /// Returns the first offset that has not been read.
+    /// Returns the offset at which the subscription's next log read starts.
     pub fn next(&self) -> Offset {
         self.next
     }
@@ -87,7 +87,7 @@ impl ReadAhead {
 }
 
 impl DeliveryEngine {
-    /// Requests a fetch if the log has unread messages and the look-ahead has capacity for them.
+    /// Requests the next log read if there are unread messages and the read-ahead limit allows it.
     pub(super) fn fetch(&mut self, now: Tick, out: &mut Vec<EngineEffect>) {
         let lookahead_max = self.config.lookahead_max.max(1);
         let capacity = self.fetch_capacity();
@@ -98,9 +98,9 @@ impl DeliveryEngine {
         }
         let from = self.progress.first_unfinished(self.reader.next);
         let left = self.tail.0.saturating_sub(from.0);
-        let worthwhile = FETCH_LEN_MIN.min(lookahead_max.div_ceil(2));
+        let batch_len_min = FETCH_LEN_MIN.min(lookahead_max.div_ceil(2));
         if left == 0
-            || (capacity < worthwhile && u64::from(capacity) < left)
+            || (capacity < batch_len_min && u64::from(capacity) < left)
             || !self.should_fetch()
         {
             return;
@@ -110,7 +110,8 @@ impl DeliveryEngine {
         out.push(EngineEffect::Fetch { from, max });
     }
 
-    /// Returns how many more messages the look-ahead can hold.
+    /// Returns how many more messages may be read from the log before the read-ahead limit is
+    /// reached.
     pub(super) fn lookahead_capacity(&self) -> u32 {
         let held = self.slots.len() + self.deferred.recalled.len()
             - self.delayed_outside_window() as usize;
@@ -125,17 +126,17 @@ impl DeliveryEngine {
         }
     }
 
-    /// Returns whether fair scheduling must first read more of the backlog, which built up without
-    /// consumers, to know which message has the highest priority.
+    /// Returns whether fair scheduling must pause until it has read the backlog that built up while
+    /// no consumer was connected, because any of those messages may have the highest priority.
     pub(super) fn is_catching_up(&self) -> bool {
         self.is_fair()
             && self.progress.first_unfinished(self.reader.next) < self.catch_up_end
             && self.fetch_capacity() >= FETCH_LEN_MIN
     }
 
-    /// Returns whether to fetch more, given the dispatcher's demand and the body cache. An idle
-    /// consumer justifies a fetch even if the cache is full, because undeliverable bodies are
-    /// evicted.
+    /// Returns whether to read more messages from the log, given the dispatcher's demand and the
+    /// memory used by cached bodies. An idle consumer justifies a read even if the cache is full,
+    /// because the bodies of undeliverable messages are evicted.
     fn should_fetch(&self) -> bool {
         let window_max = self.config.window_max.max(1);
         let demand = self.dispatcher.fetch_demand(window_max.max(FETCH_LEN_MIN));
@@ -216,8 +217,9 @@ impl DeliveryEngine {
         }
     }
 
-    /// Returns whether a message that was just read needs a slot. It does not if it already has
-    /// one, or is finished or deferred. Applies cancellation and deduplication on the way.
+    /// Returns whether a message that was just read from the log must be queued for delivery. It
+    /// must not if it is already queued, is settled, or has to wait. As a side effect, drops the
+    /// message if it is cancelled or a duplicate.
     fn needs_slot(
         &mut self,
         item: &FetchedMessage,
@@ -247,8 +249,8 @@ impl DeliveryEngine {
         !self.stays_parked(offset, out)
     }
 
-    /// Gives the fair dispatcher the key and priority of a message that it tracked before reading
-    /// it, such as one restored from a lease.
+    /// Sets the fairness key and priority of a message once it has been read from the log. Needed
+    /// for a message that was restored from a lease before its attributes were known.
     fn update_schedule_key(&mut self, id: SlotId, item: &FetchedMessage) {
         if let Dispatcher::Fair(dispatcher) = &mut self.dispatcher {
             dispatcher.remove(&mut self.slots, id);
@@ -257,8 +259,8 @@ impl DeliveryEngine {
         }
     }
 
-    /// Releases the body of a fetched message, unless a slot already uses a cached body for that
-    /// offset.
+    /// Drops the cached body of a message that was read but is not needed. Does nothing if the
+    /// engine already uses a cached body for that offset.
     pub(super) fn release_untracked(&self, offset: Offset, out: &mut Vec<EngineEffect>) {
         let id = self.slots.find(offset);
         if id.is_none_or(|id| !self.slots.get(id).has_body) {
@@ -266,8 +268,9 @@ impl DeliveryEngine {
         }
     }
 
-    /// Marks the unread part of a range of missing offsets as finished. The range gets no journal
-    /// record of its own, so it may be reported again after a restart.
+    /// Skips the offsets `first..end`, which were lost from the log, unless the subscription has
+    /// already read past them. The skip is not persisted by itself, so the broker reports the gap
+    /// again after a restart.
     pub(super) fn on_gap(&mut self, first: Offset, end: Offset) {
         let first = first.max(self.reader.next);
         if first >= end {
@@ -282,7 +285,8 @@ impl DeliveryEngine {
         self.progress.apply(&ProgressStep::Finished { first, end });
     }
 
-    /// Marks offsets that are missing from the log as finished, so that the cursor can pass them.
+    /// Skips offsets that a log read showed to be missing, so that the cursor can pass them, and
+    /// reports them as a gap.
     pub(super) fn skip(&mut self, first: Offset, end: Offset, out: &mut Vec<EngineEffect>) {
         let mut first = self.progress.first_unfinished(first);
         while first < end {

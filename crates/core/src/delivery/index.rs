@@ -1,4 +1,4 @@
-//! Maps a message's offset to its slot.
+//! Maps a message's offset to its slot, the entry that holds its in-memory delivery state.
 //!
 //! Tracked offsets are usually dense, so the index groups them into pages. Consecutive offsets cost
 //! a few bytes each, and an isolated offset costs one small page. Empty pages are removed.
@@ -19,7 +19,7 @@ pub(super) struct SlotIndex {
 
 #[derive(Debug, Clone)]
 struct IndexPage {
-    /// A bitmap of the page's offsets that have a slot.
+    /// A bitmap in which bit `i` is set if the page has an entry for its `i`-th offset.
     taken: u32,
     slots: Box<[SlotId; PAGE_LEN]>,
 }
@@ -50,7 +50,7 @@ impl SlotIndex {
         }
     }
 
-    /// Returns the slot ids in offset order.
+    /// Iterates over the slot ids of all indexed messages, in offset order.
     pub fn iter(&self) -> impl Iterator<Item = SlotId> {
         self.pages.values().flat_map(|page| {
             let bits = (0..PAGE_LEN).filter(|bit| page.taken & 1 << bit != 0);

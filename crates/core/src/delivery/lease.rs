@@ -21,12 +21,13 @@ pub const RECONNECT_GRACE_MS_MAX: u64 = 15_000;
 const RECORDED_MS_MIN: u64 = 10_000;
 
 impl DeliveryEngine {
-    /// Returns the journaled lease of the message at `offset`, if any.
+    /// Returns the persisted lease that a consumer holds on the message at `offset`, if any.
     pub fn lease(&self, offset: Offset) -> Option<&Lease> {
         self.progress.tasks().leases.get(&offset)
     }
 
-    /// Puts messages with journaled leases back in flight. Called on the engine's first step.
+    /// Marks the messages that were leased before a restart as in flight again, so that they are
+    /// not redelivered while their consumers reconnect. Called on the engine's first step.
     pub(super) fn restore_leases(&mut self, now: Tick) {
         // Scramble the start time, so that an engine started slightly later does not reuse lease
         // epochs.
@@ -76,14 +77,15 @@ impl DeliveryEngine {
         }
     }
 
-    /// Journals the lease of a new delivery, which its consumer has not extended yet.
+    /// Persists a lease for a message that was just dispatched. The lease has no stored expiry
+    /// until its consumer extends it.
     pub(super) fn grant_lease(&mut self, now: Tick, id: SlotId, out: &mut Vec<EngineEffect>) {
         let Some(holder) = self.holder(id) else { return };
         let holder = AttemptId { epoch: self.lease_epoch, ..holder };
         self.record_lease(id, holder, self.wall(now), WallMs(0), out);
     }
 
-    /// Journals that the lease of an in-flight message lasts until `end`.
+    /// Persists that the lease of an in-flight message was extended until `end`.
     fn record_extension(&mut self, id: SlotId, end: Tick, out: &mut Vec<EngineEffect>) {
         let Some(holder) = self.holder(id) else { return };
         let until = self.wall(end);
@@ -105,8 +107,8 @@ impl DeliveryEngine {
         self.record(TaskStep::Leased(slot.offset, lease).into(), out);
     }
 
-    /// Returns whether a client that cannot identify its delivery attempt has lost the message's
-    /// lease to another consumer.
+    /// Returns whether to reject a request that has no attempt id, because the message is now
+    /// leased to a different consumer than the one that sent the request.
     ///
     /// Such a client is identified by its connection, and `is_own` selects that connection's
     /// consumers. The lease is lost if a worker holds it, or if the connection has consumers and
@@ -116,10 +118,10 @@ impl DeliveryEngine {
         let Some(lease) = self.lease(offset) else { return false };
         // A holder without a stream may be about to open one on that connection.
         let Some(holder) = self.streams.of(lease.consumer) else { return false };
-        let was_out_before = lease.attempt > 1
+        let is_redelivery = lease.attempt > 1
             || self.progress.tasks().saved.get(&offset).is_some_and(|saved| saved.answer.is_some());
         holder.concurrency.is_some()
-            || (was_out_before
+            || (is_redelivery
                 && !is_own(holder.consumer)
                 && self.streams.iter().any(|stream| is_own(stream.consumer)))
     }
@@ -131,11 +133,11 @@ impl DeliveryEngine {
     /// even if a long task from another topic occupies the worker.
     pub fn stranded(&self) -> Vec<(ConsumerId, u64)> {
         let workers = || self.streams.iter().filter(|stream| stream.concurrency.is_some());
-        let may_move = !self.progress.tasks().leases.is_empty()
+        let can_reassign = !self.progress.tasks().leases.is_empty()
             && self.slots.counts().queued > 0
             && self.config.kind == SubscriptionType::Shared
             && workers().any(|stream| stream.has_capacity() && stream.queued().next().is_none());
-        if !may_move {
+        if !can_reassign {
             return Vec::new();
         }
         workers()
@@ -157,7 +159,8 @@ impl DeliveryEngine {
         }
     }
 
-    /// Keeps a leased message in flight for a grace period after its consumer's stream broke.
+    /// Keeps a message leased to a consumer that has disconnected, for a grace period in which it
+    /// can reconnect.
     pub(super) fn keep_for_holder(&mut self, now: Tick, id: SlotId) {
         let last = now.after_ms(RECONNECT_GRACE_MS_MAX);
         self.update_lease(id, DISCONNECTED, |until| until.min(last));
@@ -168,22 +171,23 @@ impl DeliveryEngine {
         let own =
             self.progress.tasks().leases.iter().filter(|(_, lease)| lease.consumer == consumer);
         let own: Vec<_> = own.map(|(offset, lease)| (*offset, lease.until)).collect();
-        for (offset, promised) in own {
+        for (offset, expires_at) in own {
             let (Some(id), Some(stream)) = (self.slots.find(offset), self.streams.get_mut(number))
             else {
                 continue;
             };
             stream.unrenewed_leases.insert(offset);
             let left_ms =
-                promised.0.saturating_sub(self.wall(now).0).min(self.config.queue.lease_ms_max);
+                expires_at.0.saturating_sub(self.wall(now).0).min(self.config.queue.lease_ms_max);
             self.update_lease(id, number, |until| until.max(now.after_ms(left_ms)));
         }
     }
 
-    /// Treats the never-extended leases of a reconnected prefetching client as still buffered, so
-    /// that their ack timeouts start one after another as before.
+    /// Moves the messages that a reconnected prefetching client has leased but never extended back
+    /// to the queued state. They may still be in its buffer, so their ack timeouts must start one
+    /// at a time, not all at once.
     pub(super) fn reattach_prefetched(&mut self, number: StreamId) {
-        let inherited =
+        let unrenewed =
             self.streams.get(number).into_iter().flat_map(|stream| &stream.unrenewed_leases);
         let granted = |offset: &Offset| {
             let lease = self.lease(*offset).filter(|lease| !lease.is_extended())?;
@@ -191,17 +195,17 @@ impl DeliveryEngine {
             matches!(self.slots.get(id).state(), SlotState::InFlight { stream, .. } if stream == number)
                 .then_some((lease.since, id))
         };
-        let mut buffered: Vec<_> = inherited.filter_map(granted).collect();
+        let mut buffered: Vec<_> = unrenewed.filter_map(granted).collect();
         buffered.sort_by_key(|(since, _)| *since);
         for (_, id) in buffered {
             self.tickets += 1;
             let (slot, ticket) = (self.slots.get_mut(id), self.tickets);
             slot.attempts = slot.attempts.saturating_sub(1);
             self.transition(id, SlotState::Queued { stream: number, ticket });
-            if let Some(ahead) =
+            if let Some(prefetched) =
                 self.streams.get_mut(number).and_then(|stream| stream.prefetched.as_mut())
             {
-                ahead.push_back((id, ticket));
+                prefetched.push_back((id, ticket));
             }
         }
     }
@@ -219,8 +223,8 @@ impl DeliveryEngine {
         }
     }
 
-    /// Extends a lease for a client that identifies its deliveries. Such a client renews its leases
-    /// after a broker restart, so short extensions are not journaled.
+    /// Handles a request to extend a lease. Short extensions are not persisted, because the client
+    /// renews its leases after a broker restart anyway.
     pub(super) fn on_renewed(
         &mut self,
         now: Tick,
@@ -229,8 +233,8 @@ impl DeliveryEngine {
         by_ms: u64,
         out: &mut Vec<EngineEffect>,
     ) -> EventOutcome {
-        let answer = self.on_extended(now, offset, attempt, by_ms, out);
-        if let EventOutcome::Extended { for_ms } = answer
+        let outcome = self.on_extended(now, offset, attempt, by_ms, out);
+        if let EventOutcome::Extended { for_ms } = outcome
             && self
                 .lease(offset)
                 .is_some_and(|lease| for_ms >= RECORDED_MS_MIN || lease.is_extended())
@@ -238,7 +242,7 @@ impl DeliveryEngine {
         {
             self.record_extension(id, now.after_ms(for_ms), out);
         }
-        answer
+        outcome
     }
 
     pub(super) fn on_reported(
@@ -255,8 +259,8 @@ impl DeliveryEngine {
             self.slots.get(id).state().timer().map_or(0, |until| until.0.saturating_sub(now.0));
         let by_ms =
             if by_ms > 0 { by_ms } else { left_ms.max(self.config.policy.ack_timeout_ms).max(1) };
-        let answer = self.on_extended(now, offset, attempt, by_ms, out);
-        let EventOutcome::Extended { for_ms } = answer else { return answer };
+        let outcome = self.on_extended(now, offset, attempt, by_ms, out);
+        let EventOutcome::Extended { for_ms } = outcome else { return outcome };
         self.record_extension(id, now.after_ms(for_ms), out);
         if checkpoint.is_some() || status.is_some() {
             let reported = self.wall(now);
@@ -266,6 +270,6 @@ impl DeliveryEngine {
                 saved.status = status.unwrap_or_else(|| saved.status.clone());
             });
         }
-        answer
+        outcome
     }
 }

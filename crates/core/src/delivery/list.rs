@@ -1,11 +1,12 @@
-//! An intrusive doubly linked list of ready slots, which needs no memory beyond the slots.
+//! An intrusive doubly linked list of messages waiting for dispatch. The links are stored in the
+//! messages' slots, so the list does not allocate.
 //!
 //! Invariant: a slot is in at most one list, and in none while it has a timer, because timers use
 //! the same links.
 
 use super::slot::{NIL, SlotId, Slots};
 
-/// A doubly linked list of ready messages, with the links stored in their slots.
+/// An intrusive doubly linked list of messages waiting for dispatch.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct SlotList {
     pub first: SlotId,
@@ -64,23 +65,23 @@ mod tests {
         let mut slots = Slots::default();
         let ids: Vec<SlotId> = (0..6).map(|o| slots.insert(Offset(o), 0, 0, 0)).collect();
         let mut list = SlotList::EMPTY;
-        let shown = |slots: &Slots, list: SlotList| {
-            let mut shown = Vec::new();
+        let offsets = |slots: &Slots, list: SlotList| {
+            let mut offsets = Vec::new();
             let mut id = list.first;
             while id != NIL {
-                shown.push(slots.get(id).offset.0);
+                offsets.push(slots.get(id).offset.0);
                 id = slots.get(id).next;
             }
-            shown
+            offsets
         };
         for offset in [3, 5, 0, 4, 1, 2] {
             list.insert(&mut slots, ids[offset]);
         }
-        assert_eq!(shown(&slots, list), [0, 1, 2, 3, 4, 5]);
+        assert_eq!(offsets(&slots, list), [0, 1, 2, 3, 4, 5]);
         for offset in [0, 5, 2] {
             list.remove(&mut slots, ids[offset]);
         }
-        assert_eq!(shown(&slots, list), [1, 3, 4]);
+        assert_eq!(offsets(&slots, list), [1, 3, 4]);
         assert_eq!((list.first, list.last), (ids[1], ids[4]));
         for offset in [1, 4, 3] {
             list.remove(&mut slots, ids[offset]);

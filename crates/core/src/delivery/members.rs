@@ -10,22 +10,24 @@ use crate::policy::SubscriptionType;
 use crate::small_map::SmallMap;
 use std::fmt;
 
-/// How long a consumer that has subscribed but not yet opened its stream counts as live, in
-/// milliseconds. The upstream clients open it immediately.
+/// How long a consumer that has subscribed but not yet opened its message stream is treated as
+/// connected, in milliseconds. Clients normally open the stream immediately.
 pub const OPEN_GRACE_MS: u64 = 10_000;
 
 /// The consumers of one subscription.
 #[derive(Debug, Clone, Default)]
 pub struct ConsumerSet {
     by_id: SmallMap<ConsumerId, AttachedConsumer>,
-    /// Consumers with an open stream, keyed by their position in the attach order.
+    /// The connected consumers, keyed by the sequence number that records the order in which they
+    /// joined.
     open_by_position: SmallMap<u64, ConsumerId>,
-    /// The last position assigned in the attach order.
+    /// The last sequence number given to a joining consumer.
     last_position: u64,
     /// The consumer that receives all messages in `Exclusive` and `Failover`. It stays active while
     /// its stream is open.
     active: Option<ConsumerId>,
-    /// Attach-order position of the consumer that was served last in the `Shared` round-robin.
+    /// The join sequence number of the consumer that received the last message in the `Shared`
+    /// round-robin.
     served: Option<u64>,
     /// The hash rings that assign keys to consumers, built on first use.
     rings: Option<KeyRings>,
@@ -34,9 +36,9 @@ pub struct ConsumerSet {
 /// The consistent hash rings of the consumers with an open stream.
 #[derive(Debug, Clone, Default)]
 struct KeyRings {
-    /// The ring of consumers without key filters.
+    /// The hash ring of the consumers that have no key filters.
     unfiltered: HashRing,
-    /// The ring of consumers with key filters.
+    /// The hash ring of the consumers that have key filters.
     filtered: HashRing,
 }
 
@@ -49,10 +51,12 @@ impl KeyRings {
 #[derive(Debug, Clone)]
 struct AttachedConsumer {
     key_filters: Vec<String>,
-    /// The consumer's position in the attach order. It moves to the end when its stream closes.
+    /// A sequence number that orders consumers by when they joined. A consumer that disconnects
+    /// gets a new one, which puts it last.
     position: u64,
     is_open: bool,
-    /// The time until which the consumer counts as live although it has not opened a stream.
+    /// The deadline by which a newly subscribed consumer must open its stream. Until then it is
+    /// treated as connected.
     expected_until: Option<Tick>,
 }
 
@@ -67,7 +71,7 @@ impl AttachedConsumer {
 pub enum ConsumerPick {
     /// The message goes to this consumer.
     To(ConsumerId),
-    /// This consumer should receive the message but has no capacity.
+    /// The message is assigned to this consumer, but must wait because its send queue is full.
     Full(ConsumerId),
     /// Consumers are attached, but the message's key matches none of their filters.
     NoMatch,
@@ -79,7 +83,7 @@ pub enum ConsumerPick {
 /// The error for a consumer that tries to join an `Exclusive` subscription that is in use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ExclusiveConflict {
-    /// The live consumer that holds the subscription.
+    /// The consumer that is using the exclusive subscription.
     pub holder: ConsumerId,
 }
 
@@ -117,8 +121,8 @@ impl ConsumerSet {
         self.by_id.insert(consumer, member);
     }
 
-    /// Marks a consumer's stream as open. An unknown consumer is first attached without key
-    /// filters.
+    /// Records that a consumer has opened its message stream. An unknown consumer is first added,
+    /// without key filters.
     pub fn open(&mut self, consumer: ConsumerId) {
         let mut member = self.by_id.remove(&consumer).unwrap_or_else(|| AttachedConsumer {
             key_filters: Vec::new(),
@@ -136,7 +140,8 @@ impl ConsumerSet {
         self.elect();
     }
 
-    /// Marks a consumer's stream as closed and moves the consumer to the end of the attach order.
+    /// Records that a consumer's message stream has closed, and moves the consumer to the end of
+    /// the failover and round-robin order.
     pub fn close(&mut self, consumer: ConsumerId) {
         let position = self.next_position();
         let Some(mut member) = self.by_id.remove(&consumer) else { return };
@@ -232,7 +237,7 @@ impl ConsumerSet {
         !self.open_by_position.is_empty()
     }
 
-    /// Returns the consumers with an open stream, in attach order.
+    /// Returns the consumers that have an open stream, in the order in which they joined.
     pub fn open_consumers(&self) -> impl Iterator<Item = ConsumerId> {
         self.open_by_position.values().copied()
     }
@@ -345,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn shared_takes_turns_and_passes_over_the_full() {
+    fn shared_round_robin_skips_full_consumers() {
         let mut members = open(&[A, B, C]);
         let mut turn = |full: ConsumerId| members.pick(Shared, "k", |c| c != full);
         let none = ConsumerId(0);
@@ -358,18 +363,18 @@ mod tests {
         assert_eq!(
             members.pick(Shared, "k", |_| true),
             ConsumerPick::To(B),
-            "a refused turn is not lost"
+            "a failed pick must not advance the round-robin"
         );
         assert_eq!(open(&[]).pick(Shared, "k", |_| true), ConsumerPick::NoConsumer);
     }
 
     #[test]
-    fn the_active_consumer_stays_until_its_stream_ends_and_comes_back_last() {
+    fn failover_switches_on_disconnect_and_a_reconnected_consumer_is_last() {
         let mut members = open(&[B, A, C]);
         assert_eq!(members.pick(Failover, "k", |_| true), ConsumerPick::To(B));
         assert_eq!(members.pick(Failover, "k", |_| false), ConsumerPick::Full(B));
         members.open(B);
-        assert_eq!(members.active(), Some(B), "a takeover by the same name keeps the place");
+        assert_eq!(members.active(), Some(B), "reopening its stream keeps a consumer active");
         members.close(B);
         members.open(B);
         assert_eq!(members.active(), Some(A));
@@ -393,16 +398,16 @@ mod tests {
     }
 
     #[test]
-    fn exclusive_admits_another_name_once_the_holder_is_gone() {
+    fn exclusive_admits_another_consumer_after_the_holder_disconnects() {
         let mut members = ConsumerSet::default();
         assert_eq!(members.admits(Exclusive, Tick(0), A), Ok(()));
         members.attach(Tick(0), A, Vec::new());
         let refused = Err(ExclusiveConflict { holder: A });
-        assert_eq!(members.admits(Exclusive, Tick(9_999), B), refused, "it may still open");
-        assert_eq!(members.admits(Exclusive, Tick(10_000), B), Ok(()), "it never did");
+        assert_eq!(members.admits(Exclusive, Tick(9_999), B), refused, "within the grace period");
+        assert_eq!(members.admits(Exclusive, Tick(10_000), B), Ok(()), "grace period expired");
         members.open(A);
         assert_eq!(members.admits(Exclusive, Tick(1 << 40), B), refused);
-        assert_eq!(members.admits(Exclusive, Tick(1 << 40), A), Ok(()), "its own name may");
+        assert_eq!(members.admits(Exclusive, Tick(1 << 40), A), Ok(()), "the holder may rejoin");
         assert_eq!(members.admits(Shared, Tick(0), B), Ok(()));
         members.close(A);
         assert_eq!(members.admits(Exclusive, Tick(1), B), Ok(()));
@@ -427,7 +432,7 @@ mod tests {
         assert_eq!(
             members.pick(KeyShared, "a1", |_| true),
             ConsumerPick::NoConsumer,
-            "it may come back"
+            "the disconnected consumer may reconnect"
         );
         assert_eq!(members.pick(KeyShared, "c", |_| true), ConsumerPick::NoMatch);
         members.detach(A);

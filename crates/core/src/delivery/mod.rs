@@ -7,10 +7,11 @@
 //! picks a message.
 //!
 //! Terms:
-//! - A message is *finished* once it is acked, dead-lettered, dropped, skipped, purged or
-//!   cancelled.
+//! - A message is *finished*, or *settled*, once it is acked, dead-lettered, dropped, skipped,
+//!   purged or cancelled. Until then it is *pending*.
 //! - The *window* limits unacknowledged messages (`max_unacked_messages`).
-//! - The *look-ahead* limits the messages that are fetched and not finished. Each has a *slot*.
+//! - The *look-ahead* (read-ahead limit) limits the pending messages that have been read from the
+//!   log. The in-memory state of each is its *slot*.
 //!
 //! Modules:
 //! - Message states and timeouts: [`slot`], [`timers`], [`poison`].
@@ -103,25 +104,25 @@ pub struct EngineConfig {
     /// `max_unacked_messages`: the maximum number of messages that are queued for sending, in
     /// flight, blocked or being dead-lettered. 0 is treated as 1.
     pub window_max: u32,
-    /// Maximum number of messages that are fetched and not finished, excluding those waiting for
-    /// redelivery; 0 is treated as 1. In `KeyShared`, all keys stop once this many messages have
-    /// accumulated behind blocked keys.
+    /// Read-ahead limit: the maximum number of messages that have been read from the log and are
+    /// still pending, excluding those waiting for redelivery; 0 is treated as 1. In `KeyShared`,
+    /// all keys stop once this many messages have accumulated behind blocked keys.
     pub lookahead_max: u32,
-    /// Maximum number of messages that may wait for redelivery without counting against
-    /// `window_max`.
+    /// Maximum number of messages that may wait for redelivery without counting against the limit
+    /// on unacknowledged messages (`window_max`).
     pub delayed_max: u32,
     /// Memory budget for cached message bodies, in bytes. Bodies not needed soon are evicted to
     /// stay within it.
     pub body_bytes_max: u64,
     /// The topic's settings for task scheduling, deduplication and leases.
     pub queue: Arc<QueuePolicy>,
-    /// Whether to journal the outcome of messages that finish without an ack, such as cancelled or
-    /// dead-lettered ones.
+    /// Whether to persist why a message ended without an ack, such as cancellation or
+    /// dead-lettering, so that task status queries can report it.
     pub records_end_reasons: bool,
 }
 
 impl EngineConfig {
-    /// Creates a configuration with default look-ahead and memory limits.
+    /// Creates a configuration with the default read-ahead and memory limits.
     pub fn new(kind: SubscriptionType, policy: FailurePolicy, window_max: u32) -> EngineConfig {
         let mut config = EngineConfig {
             kind,
@@ -145,7 +146,8 @@ impl EngineConfig {
         has_one_consumer && self.window_max <= 1
     }
 
-    /// Sets the unacked window, and grows the look-ahead to match.
+    /// Sets the limit on unacknowledged messages, and raises the read-ahead limit if it is too
+    /// small for it.
     fn set_window(&mut self, window_max: u32) {
         self.window_max = window_max;
         let lookahead_min = match self.kind {
@@ -174,19 +176,22 @@ pub struct DeliveryEngine {
     failed_copies: BTreeMap<Offset, DeadLetterFailure>,
     /// Ranges of offsets that are missing from the log, mapping each exclusive end to its start.
     gaps: BTreeMap<Offset, Offset>,
-    /// Incremented by each seek, to invalidate earlier deliveries.
+    /// The number of seeks so far. Acks and nacks of deliveries made before the last seek are
+    /// rejected.
     epoch: u32,
     /// Time of the engine's first step. Redelivery delays restored from the journal count from
     /// here.
     started_at: Option<Tick>,
-    /// Messages below this offset may have been in flight when the broker last stopped. 0 after a
-    /// seek.
+    /// Messages below this offset may have been delivered before the broker last restarted, so acks
+    /// for them are accepted. Reset to 0 by a seek.
     maybe_delivered_end: Offset,
-    /// The last ticket issued to identify a send queue entry.
+    /// The last unique number (ticket) given to an entry in a consumer's send queue.
     tickets: u64,
-    /// A range of offsets that finished in the current step and is not journaled yet.
+    /// Consecutive offsets that were acked or otherwise settled in the current engine step. They
+    /// are collected so that one journal record covers them all.
     unrecorded_range: Option<(Offset, Offset)>,
-    /// Streams of prefetching clients whose last in-flight message ended in the current step.
+    /// Streams of prefetching clients that were left with no message in flight during the current
+    /// engine step. The ack timeout of each one's next buffered message must start.
     idle_streams: Vec<StreamId>,
     /// The dispatch rate limit, in messages per second.
     rate: RateLimit,
@@ -194,25 +199,28 @@ pub struct DeliveryEngine {
     paused_until: Option<Tick>,
     /// The latest pair of monotonic and wall-clock times reported by the driver.
     clock: (Tick, WallMs),
-    /// The end of the log when the engine started. 0 after a seek.
+    /// The offset after the last message in the log when the engine started. Reset to 0 by a seek.
     first_tail: Offset,
-    /// Fair dispatch is paused until the log has been read up to this offset.
+    /// Fair scheduling delivers nothing until the log has been read up to this offset, so that it
+    /// knows the priorities of the whole backlog.
     catch_up_end: Offset,
-    /// The epoch that the next granted lease will carry.
+    /// The epoch of the next lease to be granted, which distinguishes it from earlier leases with
+    /// the same attempt number.
     lease_epoch: u32,
     /// Whether deliveries to prefetching clients are journaled as leases; see
     /// [`EngineEvent::UsesLeases`].
     uses_leases: bool,
     deferred: DeferredMessages,
-    /// The task tree root id of each message that was read and is not finished.
+    /// Maps each pending task that has been read to the id of its root task, for cancelling a whole
+    /// task tree.
     roots: BTreeMap<Offset, Arc<str>>,
     /// Deduplication keys, ordered by the earliest time at which they can expire.
     dedup_expiries: BTreeSet<(WallMs, KeyHash)>,
 }
 
 impl DeliveryEngine {
-    /// Creates an engine that resumes from `progress` in a log that ends at `tail`. It has no
-    /// consumers and does nothing until its first step.
+    /// Creates a delivery engine that resumes from the persisted `progress`, in a log whose end
+    /// offset is `tail`. It has no consumers and does nothing until it receives its first event.
     pub fn new(config: EngineConfig, progress: Progress, tail: Offset) -> DeliveryEngine {
         DeliveryEngine {
             dispatcher: Dispatcher::new(config.kind),
@@ -251,8 +259,8 @@ impl DeliveryEngine {
         }
     }
 
-    /// Reports the current wall-clock time. Call it before the first step and before each
-    /// [`EngineEvent::Deadline`].
+    /// Sets the engine's wall-clock time, since it has no clock of its own. Call it before the
+    /// first event and before each [`EngineEvent::Deadline`].
     pub fn set_clock(&mut self, now: Tick, wall: WallMs) {
         self.clock = (now, wall);
     }
@@ -270,9 +278,9 @@ impl DeliveryEngine {
         event: EngineEvent,
         out: &mut Vec<EngineEffect>,
     ) -> EventOutcome {
-        let mut answer = EventOutcome::Unchanged;
-        self.step_all(now, std::iter::once(event), |result| answer = result, out);
-        answer
+        let mut outcome = EventOutcome::Unchanged;
+        self.step_all(now, std::iter::once(event), |result| outcome = result, out);
+        outcome
     }
 
     /// Handles a batch of events and passes the outcome of each to `on_outcome`. Unlike repeated
@@ -369,14 +377,16 @@ impl DeliveryEngine {
         EventOutcome::Applied
     }
 
-    /// Returns when the driver must send [`EngineEvent::Deadline`]. Any step can change this time.
+    /// Returns when the engine's next timer expires. The broker must send [`EngineEvent::Deadline`]
+    /// at that time, and query it again after every event.
     pub fn next_deadline(&self) -> Option<Tick> {
-        let bucket = if let Dispatcher::Fair(dispatcher) = &self.dispatcher {
+        let key_rate_timer = if let Dispatcher::Fair(dispatcher) = &self.dispatcher {
             dispatcher.next_timer()
         } else {
             None
         };
-        let retries = [self.reader.retry(), self.bodies.retry(), self.deferred.timer, bucket];
+        let retries =
+            [self.reader.retry(), self.bodies.retry(), self.deferred.timer, key_rate_timer];
         let waits = retries.into_iter().flatten().chain(self.paused_until);
         self.timers.next().into_iter().chain(waits).min()
     }
@@ -410,19 +420,20 @@ impl DeliveryEngine {
         streams.chain(self.slots.cache_lines()).chain([CacheLines::list(&self.bodies.newest)])
     }
 
-    /// Returns the seek epoch, which each seek increments. Deliveries from an earlier epoch are
-    /// invalid.
+    /// Returns a counter that each seek increments. Acks and nacks that carry an earlier value are
+    /// rejected.
     pub fn epoch(&self) -> u32 {
         self.epoch
     }
 
-    /// Returns the subscription's durable state: its cursor, finished ranges and failed attempts.
+    /// Returns the subscription's durable state: its cursor, the acknowledged ranges beyond the
+    /// cursor, and failed attempts.
     pub fn progress(&self) -> &Progress {
         &self.progress
     }
 
-    /// Dispatches messages until the unacked window, the rate limit, the dispatcher or the
-    /// consumers' capacity prevents it.
+    /// Sends messages to consumers until none is eligible, no consumer has capacity, or the rate
+    /// limit or the limit on unacknowledged messages is reached.
     fn dispatch(&mut self, now: Tick, out: &mut Vec<EngineEffect>) {
         self.paused_until = None;
         let is_catching_up = self.is_catching_up();
@@ -465,7 +476,7 @@ impl DeliveryEngine {
         consumer: ConsumerId,
         out: &mut Vec<EngineEffect>,
     ) {
-        let number = self.streams.number(consumer).expect("the gate sends to open streams");
+        let number = self.streams.number(consumer).expect("the dispatcher picks only open streams");
         self.tickets += 1;
         self.rate.take(1);
         let ticket = self.tickets;
@@ -542,7 +553,8 @@ impl DeliveryEngine {
         }
     }
 
-    /// Stops tracking a message and releases its body, without marking it as finished.
+    /// Removes a message from the engine's memory and drops its cached body. The cursor does not
+    /// move, so the message can be read from the log again.
     fn untrack(&mut self, id: SlotId, out: &mut Vec<EngineEffect>) {
         self.cancel_queued(id, out);
         self.dispatcher.remove(&mut self.slots, id);
@@ -559,15 +571,16 @@ impl DeliveryEngine {
         }
     }
 
-    /// Marks a tracked message as finished and frees its slot, whatever its state.
+    /// Settles a message for good, whatever its delivery state: removes it from memory and lets the
+    /// cursor pass it.
     fn finish(&mut self, id: SlotId, out: &mut Vec<EngineEffect>) {
         let offset = self.slots.get(id).offset;
         self.untrack(id, out);
         self.finish_range(offset, offset.next(), out);
     }
 
-    /// Marks the offsets `first..end` as finished. Adjacent ranges from one step are merged into
-    /// one journal record.
+    /// Marks the offsets `first..end` as settled, so that they are never delivered again. Adjacent
+    /// ranges from one engine step are merged into one journal record.
     fn finish_range(&mut self, first: Offset, end: Offset, out: &mut Vec<EngineEffect>) {
         self.progress.apply(&ProgressStep::Finished { first, end });
         take_range(&mut self.roots, first, end, drop);
@@ -589,15 +602,17 @@ impl DeliveryEngine {
         }
     }
 
-    /// Applies and journals a progress change. Use `finish_range` for finished offsets.
+    /// Applies a change to the subscription's durable state and writes it to the journal. To mark
+    /// offsets as settled, use `finish_range` instead.
     fn record(&mut self, step: ProgressStep, out: &mut Vec<EngineEffect>) {
         self.progress.apply(&step);
         out.push(EngineEffect::Record(step));
     }
 }
 
-/// Returns the end of the offset range that may have been in flight before a restart. The range
-/// covers one look-ahead of unfinished messages, plus those that were delayed or parked.
+/// Returns the offset below which messages may have been delivered before a restart. From the
+/// cursor, it allows for `lookahead_max` pending messages plus those that were waiting for
+/// redelivery or parked.
 fn maybe_delivered_end(progress: &Progress, lookahead_max: u32) -> Offset {
     let delayed = progress.failures().filter(|(_, attempts)| attempts.delay_ms > 0).count();
     let delayed = delayed + progress.tasks().saved.len();

@@ -54,7 +54,8 @@ impl DeliveryEngine {
         self.holder(id) == Some(attempt)
     }
 
-    /// Returns the message's current delivery attempt, if it is queued for sending or in flight.
+    /// Returns the id (consumer, attempt number and epoch) of the message's current delivery, or
+    /// `None` if it is neither in a send queue nor in flight.
     pub(super) fn holder(&self, id: SlotId) -> Option<AttemptId> {
         let slot = self.slots.get(id);
         let (stream, number) = match slot.state() {

@@ -10,8 +10,9 @@ use crate::ids::{Offset, Tick};
 use crate::policy::FailurePolicy;
 
 impl DeliveryEngine {
-    /// Moves the cursor to `to` and discards all delivery state. Cancelled send queue entries
-    /// occupy capacity until they are drained.
+    /// Handles a seek: moves the cursor to `to` and discards all delivery state. Messages still in
+    /// send queues are cancelled, but count against the queues' capacity until the broker skips
+    /// them.
     pub(super) fn on_seek(&mut self, to: Offset, out: &mut Vec<EngineEffect>) {
         for id in self.find_slots(|_| true) {
             self.untrack(id, out);
@@ -28,7 +29,7 @@ impl DeliveryEngine {
         }
     }
 
-    /// Marks all messages below `to` as finished after a purge. Consumers that are processing one
+    /// Handles a purge: marks all messages below `to` as settled. Consumers that are processing one
     /// are neither interrupted nor waited for.
     pub(super) fn on_purged(&mut self, to: Offset, out: &mut Vec<EngineEffect>) {
         for id in self.find_slots(|slot| slot.offset < to) {
@@ -74,7 +75,7 @@ impl DeliveryEngine {
         }
     }
 
-    /// Returns the ids of the slots that match `predicate`, in offset order.
+    /// Returns the ids of the in-memory messages that match `predicate`, in offset order.
     pub(super) fn find_slots(&self, predicate: impl Fn(&Slot) -> bool) -> Vec<SlotId> {
         self.slots.iter().filter(|(_, slot)| predicate(slot)).map(|(id, _)| id).collect()
     }

@@ -1,4 +1,5 @@
-//! Handles lease extensions, which count from the time of the request.
+//! Handles requests to extend a message's lease (ack deadline). The new expiry is measured from the
+//! time of the request, not from the old expiry.
 //!
 //! Invariant: only the current holder can extend a lease, never beyond the configured total, and an
 //! expired lease cannot be revived.
@@ -45,15 +46,16 @@ impl DeliveryEngine {
             stream.unrenewed_leases.remove(&offset);
         }
         let (queue, policy) = (&self.config.queue, &self.config.policy);
-        let so_far_ms = u64::from(self.slots.get(id).held_ms).saturating_sub(until.0 - now.0);
-        let left_ms = queue.lease_total_ms_max.max(policy.ack_timeout_ms).saturating_sub(so_far_ms);
+        let elapsed_ms = u64::from(self.slots.get(id).held_ms).saturating_sub(until.0 - now.0);
+        let left_ms =
+            queue.lease_total_ms_max.max(policy.ack_timeout_ms).saturating_sub(elapsed_ms);
         let for_ms = by_ms.min(queue.lease_ms_max).min(left_ms);
         self.update_lease(id, stream, |_| now.after_ms(for_ms));
         EventOutcome::Extended { for_ms }
     }
 
-    /// Changes the stream or the lease expiry of an in-flight message, and keeps its original
-    /// delivery time.
+    /// Assigns an in-flight message to `stream` and sets its lease expiry to the result of `end`.
+    /// The time at which it was first delivered is kept, for the limit on total lease time.
     pub(super) fn update_lease(
         &mut self,
         id: SlotId,

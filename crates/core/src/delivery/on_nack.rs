@@ -92,7 +92,7 @@ mod tests {
     fn a_long_reason_is_truncated_at_a_character_boundary() {
         assert_eq!(truncate_reason("short".to_owned()), "short");
         assert_eq!(truncate_reason("x".repeat(2_000)).len(), REASON_LEN_MAX);
-        let cut = truncate_reason(format!("x{}", "ä".repeat(1_000)));
-        assert_eq!((cut.len(), cut.chars().last()), (1_023, Some('ä')));
+        let truncated = truncate_reason(format!("x{}", "ä".repeat(1_000)));
+        assert_eq!((truncated.len(), truncated.chars().last()), (1_023, Some('ä')));
     }
 }

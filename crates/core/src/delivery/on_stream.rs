@@ -1,4 +1,4 @@
-//! Handles the opening, draining and closing of consumer streams.
+//! Handles consumer streams: their opening, their closing, and messages leaving their send queues.
 //!
 //! A delivery attempt starts when the connection takes the message from the send queue, so waiting
 //! in that queue never uses up attempts. For a prefetching client it starts later, when the
@@ -53,7 +53,7 @@ impl DeliveryEngine {
                 continue;
             }
             match self.streams.get_mut(number).and_then(|stream| stream.prefetched.as_mut()) {
-                Some(ahead) => ahead.push_back((id, ticket)),
+                Some(prefetched) => prefetched.push_back((id, ticket)),
                 None => self.start_attempt(now, id, number, out),
             }
         }
@@ -71,8 +71,8 @@ impl DeliveryEngine {
         self.reattach_prefetched(number);
     }
 
-    /// Starts the delivery attempt of a prefetching client's oldest buffered message, if the client
-    /// has no message in flight.
+    /// Starts the ack timeout of the oldest message in a prefetching client's buffer, if the client
+    /// has no other message in flight. The application is assumed to be processing it now.
     pub(super) fn start_next_prefetched(
         &mut self,
         now: Tick,
@@ -89,8 +89,9 @@ impl DeliveryEngine {
         }
     }
 
-    /// Starts the delivery attempts of all messages that a prefetching client buffered before
-    /// `ticket`. A response to that delivery shows that the application has received them.
+    /// Starts the ack timeouts of all messages that a prefetching client received before the
+    /// delivery `ticket`. The client has responded to that delivery, so its application has seen
+    /// the earlier ones.
     pub(super) fn start_prefetched_before(
         &mut self,
         now: Tick,
@@ -107,22 +108,24 @@ impl DeliveryEngine {
         }
     }
 
-    /// Releases a prefetching client's buffered messages after an ack timeout, without counting
-    /// attempts. Applies only if other `Shared` consumers can take them, or if the expired lease
-    /// predates this stream, since its messages may never have arrived.
+    /// Takes back the messages in a prefetching client's buffer after the message at `offset` timed
+    /// out, without counting delivery attempts. It does so only if other `Shared` consumers can
+    /// take them, or if the expired lease is from an earlier connection, whose messages may never
+    /// have arrived.
     pub(super) fn release_prefetched(
         &mut self,
         number: StreamId,
         offset: Offset,
         out: &mut Vec<EngineEffect>,
     ) {
-        let others = self.config.kind == SubscriptionType::Shared && self.streams.len() > 1;
+        let has_other_consumers =
+            self.config.kind == SubscriptionType::Shared && self.streams.len() > 1;
         let Some(stream) = self.streams.get_mut(number) else { return };
-        if !stream.unrenewed_leases.remove(&offset) && !others {
+        if !stream.unrenewed_leases.remove(&offset) && !has_other_consumers {
             return;
         }
-        let ahead = stream.prefetched.as_mut().map(std::mem::take).unwrap_or_default();
-        for (id, ticket) in ahead {
+        let prefetched = stream.prefetched.as_mut().map(std::mem::take).unwrap_or_default();
+        for (id, ticket) in prefetched {
             if self.is_queued(id, number, ticket) {
                 self.release_delivery(id, out);
             }
@@ -178,8 +181,9 @@ impl DeliveryEngine {
         }
     }
 
-    /// Closes a consumer's stream, and releases, fails or keeps each of its messages. Returns
-    /// `false` if the consumer had no stream.
+    /// Closes a consumer's stream. Its unacknowledged messages are requeued, and count as failed
+    /// attempts unless the close was `clean`; leased messages stay with the consumer for a grace
+    /// period. Returns `false` if the consumer had no stream.
     fn end_stream(
         &mut self,
         now: Tick,
@@ -221,7 +225,8 @@ impl DeliveryEngine {
         self.fail(now, id, CONSUMER_GONE.to_owned(), 0, out);
     }
 
-    /// Makes a dispatched message ready again, without counting the delivery as an attempt.
+    /// Takes a message back from its consumer and requeues it, without counting the delivery as an
+    /// attempt.
     pub(super) fn release_delivery(&mut self, id: SlotId, out: &mut Vec<EngineEffect>) {
         let slot = self.slots.get_mut(id);
         let has_counted = matches!(slot.state(), SlotState::InFlight { .. });

@@ -34,19 +34,20 @@ impl DeliveryEngine {
         }
     }
 
-    /// Finishes a message without an ack, whether or not it has been read, and revokes its current
-    /// delivery.
+    /// Ends a message for a reason other than an ack, such as cancellation, so that it is never
+    /// delivered again. If a consumer holds it, revokes that delivery. The message need not have
+    /// been read from the log.
     pub(super) fn finish_unacked(
         &mut self,
         offset: Offset,
-        ending: EndReason,
+        reason: EndReason,
         out: &mut Vec<EngineEffect>,
     ) {
         if self.progress.is_finished(offset) {
             return;
         }
         if self.config.records_end_reasons {
-            self.record(TaskStep::Ended(offset, ending).into(), out);
+            self.record(TaskStep::Ended(offset, reason).into(), out);
         }
         if let Some(id) = self.slots.find(offset) {
             let holder = self.holder(id);
@@ -66,10 +67,12 @@ impl DeliveryEngine {
     ) -> EventOutcome {
         let id = self.slots.find(offset);
         let holder = id.and_then(|id| self.holder(id));
-        let is_ending =
+        let is_dead_lettering =
             |id: SlotId| matches!(self.slots.get(id).state(), SlotState::DeadLettering { .. });
-        let is_over = self.progress.is_finished(offset) || id.is_some_and(is_ending);
-        if is_over || offset >= self.tail || attempt.is_some_and(|claimed| Some(claimed) != holder)
+        let has_ended = self.progress.is_finished(offset) || id.is_some_and(is_dead_lettering);
+        if has_ended
+            || offset >= self.tail
+            || attempt.is_some_and(|claimed| Some(claimed) != holder)
         {
             return EventOutcome::Stale;
         }
@@ -112,7 +115,8 @@ impl DeliveryEngine {
         EventOutcome::Applied
     }
 
-    /// Returns the park state of a task, unless it is not parked or its park timeout has expired.
+    /// Returns since when, until when and why a task is parked (suspended), or `None` if it is not
+    /// parked or its park timeout has expired.
     pub(super) fn parked(&self, offset: Offset) -> Option<&ParkState> {
         let parked = self.progress.tasks().parked(offset);
         parked.filter(|parked| parked.until.is_none_or(|until| self.clock.1 < until))

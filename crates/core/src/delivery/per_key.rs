@@ -28,14 +28,15 @@ pub(super) struct PerKeyDispatcher {
     key_ids: BTreeMap<u64, KeyId>,
     queues: Vec<KeyQueue>,
     unused: Vec<KeyId>,
-    /// Keys whose next message still needs a consumer assigned. May contain stale entries.
+    /// Keys whose next message has not been assigned to a consumer yet. May contain stale entries.
     unassigned: VecDeque<KeyId>,
     unassigned_len: usize,
     /// The messages assigned to each consumer stream, indexed by stream id.
     owners: Vec<KeyOwner>,
     /// Number of keys whose next message is assigned to a consumer stream.
     owned_len: usize,
-    /// The oldest assigned message of each consumer stream that has capacity.
+    /// For each consumer stream that can accept a message, the offset of the oldest message
+    /// assigned to it. The first entry is dispatched next.
     front: BTreeMap<Offset, StreamId>,
     /// Number of consumer streams that have capacity.
     owners_with_capacity: usize,
@@ -43,8 +44,8 @@ pub(super) struct PerKeyDispatcher {
     reading_len: u32,
 }
 
-/// The next message of each key that one consumer stream owns, and whether that stream has
-/// capacity.
+/// The dispatch state of one consumer in a `KeyShared` subscription: the next message of each key
+/// that it owns, and whether it can accept a message.
 #[derive(Debug, Clone, Default)]
 struct KeyOwner {
     heads: BTreeMap<Offset, KeyId>,
@@ -66,8 +67,8 @@ struct KeyQueue {
     /// The next queue in the hash collision chain.
     next_same_hash: Option<KeyId>,
     ready: SlotList,
-    /// Number of the key's messages that are dispatched, delayed or poisoned. The key is held up
-    /// while this is not 0.
+    /// Number of this key's messages that are dispatched, waiting for redelivery or poison. While
+    /// it is not 0, no other message with the key is dispatched.
     out: u32,
     head: SlotId,
     head_state: HeadState,
@@ -82,7 +83,7 @@ enum HeadState {
     Owned(StreamId),
     /// No connected consumer can receive the key's next message.
     Unowned,
-    /// The evicted body of the key's next message is being read.
+    /// The key's next message cannot be sent until its evicted body has been reloaded from the log.
     Reading,
 }
 
@@ -250,18 +251,18 @@ impl PerKeyDispatcher {
         Some((self.owners[*number as usize].heads[offset], *number))
     }
 
-    /// Returns the number of keys that could be dispatched if the unacked window and the consumers
-    /// had capacity.
+    /// Returns the number of keys that have a message eligible for dispatch, disregarding the limit
+    /// on unacknowledged messages and whether consumers have capacity.
     pub fn sendable(&self) -> usize {
         self.owned_len + self.unassigned_len
     }
 
     pub fn can_dispatch(&self, slots: &Slots) -> bool {
-        let may_go = |(key, _)| {
+        let can_send = |(key, _)| {
             let head = self.queues[key as usize].head;
             slots.get(head).has_body || self.reading_len < READ_LEN_MAX
         };
-        self.unassigned_len > 0 || self.first().is_some_and(may_go)
+        self.unassigned_len > 0 || self.first().is_some_and(can_send)
     }
 
     /// Records whether a consumer stream can accept messages.
@@ -341,7 +342,8 @@ impl PerKeyDispatcher {
         }
     }
 
-    /// Applies `act` to a stream's assignments and keeps `front` and the capacity count in sync.
+    /// Applies `act` to the dispatch state of one consumer stream, then updates the index of each
+    /// stream's oldest message and the count of streams with capacity.
     fn change_owner(&mut self, number: StreamId, act: impl FnOnce(&mut KeyOwner)) {
         let index = number as usize;
         if index >= self.owners.len() {

@@ -19,7 +19,7 @@ const DEAD_LETTER_RETRY_MS_MAX: u64 = 30_000;
 #[derive(Debug, Clone, Default)]
 pub(super) struct DeadLetterFailure {
     pub tries: u32,
-    /// The error of the last attempt.
+    /// The error message of the last failed write to the dead-letter topic.
     pub error: String,
 }
 
@@ -60,7 +60,7 @@ impl DeliveryEngine {
         }
     }
 
-    /// Journals whether a failed message is blocked, if that differs from the recorded state.
+    /// Persists whether a failed message blocks delivery as a poison message, if that has changed.
     pub(super) fn set_recorded_block(
         &mut self,
         offset: Offset,
@@ -75,8 +75,8 @@ impl DeliveryEngine {
         }
     }
 
-    /// Requests the dead-letter copy of a message, or first a refetch of its body if that is
-    /// evicted.
+    /// Asks the broker to copy a message to the dead-letter topic. If the message's body was
+    /// evicted from memory, reloads it first.
     pub(super) fn dead_letter(&mut self, id: SlotId, out: &mut Vec<EngineEffect>) {
         self.transition(id, SlotState::DeadLettering { retry: None });
         let slot = self.slots.get(id);

@@ -10,21 +10,23 @@ use super::records::{TaskRecords, TaskStep, take_range};
 use crate::ids::{Offset, SubscriptionId};
 use std::collections::BTreeMap;
 
-/// A journal record with one change to a subscription's progress.
+/// A journal record of one change to a subscription's durable state, such as an ack or a failed
+/// delivery.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ProgressRecord {
     pub subscription: SubscriptionId,
     pub step: ProgressStep,
 }
 
-/// A change to the durable progress of a subscription.
+/// A change to a subscription's durable delivery state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ProgressStep {
-    /// All offsets of `first .. end` are finished: acknowledged, dead-lettered, dropped or skipped.
+    /// The messages at `first..end` will not be delivered again: they were acknowledged,
+    /// dead-lettered, dropped or skipped.
     Finished {
-        /// First finished offset.
+        /// The first offset of the settled range.
         first: Offset,
-        /// One past the last finished offset.
+        /// The offset after the last one of the settled range.
         end: Offset,
     },
     /// A delivery attempt of a message failed.
@@ -51,10 +53,10 @@ pub enum ProgressStep {
         /// again.
         delay_ms: u64,
     },
-    /// A seek moved the cursor. Everything below it is finished, everything from it on is
-    /// unfinished, and all attempt counts are reset.
+    /// A seek moved the cursor. No message below it will be delivered, every message from it on
+    /// will be, and all attempt counts are reset.
     Moved {
-        /// The first unfinished offset.
+        /// The offset from which delivery restarts.
         cursor: Offset,
     },
     /// A change to task state, such as a lease or checkpoint. A lease ends with the next `Failed`
@@ -68,7 +70,7 @@ impl From<TaskStep> for ProgressStep {
     }
 }
 
-/// The recorded delivery attempts of an unfinished message.
+/// The persisted delivery history of a message that is still pending.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Attempts {
     /// Number of delivery attempts so far.
@@ -81,40 +83,44 @@ pub struct Attempts {
     pub delay_ms: u64,
 }
 
-/// The durable state of a subscription: its cursor, the finished ranges above it, failed attempts
-/// and task state.
+/// The durable state of a subscription: its cursor, the ranges beyond the cursor that were
+/// acknowledged out of order, failed attempts and task state.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Progress {
-    /// The first unfinished offset. All earlier ones are finished.
+    /// The offset of the oldest pending message. All earlier ones are acknowledged or otherwise
+    /// settled.
     cursor: Offset,
-    /// Finished ranges above the cursor, mapping each start to its exclusive end. Adjacent ranges
-    /// are merged.
+    /// Offset ranges beyond the cursor that were settled out of order, mapping each start to its
+    /// exclusive end. Adjacent ranges are merged.
     finished: BTreeMap<Offset, Offset>,
-    /// Total number of offsets in the `finished` ranges.
+    /// Total number of messages beyond the cursor that were settled out of order.
     finished_len: u64,
-    /// The recorded delivery attempts of unfinished messages.
+    /// The delivery history of pending messages that have failed or were redelivered, by offset.
     attempts: BTreeMap<Offset, Attempts>,
     tasks: TaskRecords,
 }
 
 impl Progress {
-    /// Creates the progress of a subscription that starts at `cursor`.
+    /// Creates the durable state of a new subscription that starts at the offset `cursor`.
     pub fn at(cursor: Offset) -> Progress {
         Progress { cursor, ..Progress::default() }
     }
 
-    /// Returns the first unfinished offset.
+    /// Returns the subscription's cursor: the lowest offset that is not yet acknowledged or
+    /// otherwise settled.
     pub fn cursor(&self) -> Offset {
         self.cursor
     }
 
-    /// Returns whether the message at `offset` was acknowledged or otherwise finished.
+    /// Returns whether the message at `offset` will not be delivered again, because it was
+    /// acknowledged, dead-lettered, dropped or skipped.
     pub fn is_finished(&self, offset: Offset) -> bool {
         offset < self.cursor
             || self.finished.range(..=offset).next_back().is_some_and(|(_, end)| offset < *end)
     }
 
-    /// Returns the first unfinished offset at or after `offset`.
+    /// Returns the first offset at or after `offset` that is not yet acknowledged or otherwise
+    /// settled.
     pub fn first_unfinished(&self, offset: Offset) -> Offset {
         let offset = offset.max(self.cursor);
         match self.finished.range(..=offset).next_back() {
@@ -124,12 +130,13 @@ impl Progress {
         }
     }
 
-    /// Returns the exclusive end of the unfinished range that starts at `offset`, capped at `end`.
+    /// Returns the first offset in `offset..end` at which a range of settled messages starts, or
+    /// `end` if there is none.
     pub fn unfinished_end(&self, offset: Offset, end: Offset) -> Offset {
         self.finished.range(offset..end).next().map_or(end, |(first, _)| *first)
     }
 
-    /// Returns the recorded delivery attempts of an unfinished message, if any.
+    /// Returns the persisted delivery history of the pending message at `offset`, if it has any.
     pub fn attempts(&self, offset: Offset) -> Option<&Attempts> {
         self.attempts.get(&offset)
     }
@@ -139,23 +146,26 @@ impl Progress {
         &self.tasks
     }
 
-    /// Returns all unfinished messages with recorded attempts, in offset order.
+    /// Iterates over the pending messages that have a persisted delivery history, in offset order.
     pub fn failures(&self) -> impl Iterator<Item = (Offset, &Attempts)> {
         self.attempts.iter().map(|(offset, attempts)| (*offset, attempts))
     }
 
-    /// Returns the finished ranges above the cursor in order, each as start and exclusive end.
+    /// Iterates over the offset ranges beyond the cursor that were settled out of order, each as
+    /// start and exclusive end.
     pub fn finished_above_cursor(&self) -> impl Iterator<Item = (Offset, Offset)> {
         self.finished.iter().map(|(first, end)| (*first, *end))
     }
 
-    /// Returns the number of unfinished messages in `cursor..tail`.
+    /// Returns the number of messages between the cursor and `tail` that are not yet acknowledged
+    /// or otherwise settled.
     pub fn backlog(&self, tail: Offset) -> u64 {
         tail.0.saturating_sub(self.cursor.0).saturating_sub(self.finished_len)
     }
 
-    /// Returns steps that rebuild this progress from any state. Journal them when it is uncertain
-    /// which earlier records were written.
+    /// Returns a snapshot of the subscription's durable state as a list of journal changes, which
+    /// overwrite any earlier state. Write them when it is uncertain which earlier records reached
+    /// the disk.
     pub fn snapshot_steps(&self) -> Vec<ProgressStep> {
         let mut steps = vec![ProgressStep::Moved { cursor: self.cursor }];
         steps.extend(
@@ -178,7 +188,7 @@ impl Progress {
         steps
     }
 
-    /// Applies one journaled change to the progress.
+    /// Applies one journal record to the subscription's durable state.
     pub fn apply(&mut self, step: &ProgressStep) {
         if let ProgressStep::Failed { offset, .. } | ProgressStep::Delivered { offset, .. } = step {
             self.tasks.leases.remove(offset);
@@ -240,8 +250,8 @@ impl Progress {
         }
     }
 
-    /// Removes all finished ranges that overlap or touch `first..end`, and returns their union with
-    /// it.
+    /// Removes all settled offset ranges that overlap or touch `first..end`, and returns the single
+    /// range that covers them and `first..end`.
     fn merge_ranges(&mut self, mut first: Offset, mut end: Offset) -> (Offset, Offset) {
         while let Some((&left, &right)) = self.finished.range(..=end).next_back() {
             if right < first {
@@ -274,13 +284,13 @@ mod tests {
         assert_eq!(progress.cursor(), Offset(10));
         assert_eq!(progress.backlog(Offset(20)), 7);
         progress.apply(&finished(12, 13));
-        assert_eq!(progress.finished_above_cursor().count(), 1, "adjacent ranges are one");
+        assert_eq!(progress.finished_above_cursor().count(), 1, "adjacent ranges are merged");
         progress.apply(&finished(10, 11));
         assert_eq!((progress.cursor(), progress.backlog(Offset(20))), (Offset(15), 5));
     }
 
     #[test]
-    fn finishing_forgets_the_failures_and_moving_forgets_everything() {
+    fn finishing_clears_attempts_and_a_seek_resets_all_state() {
         let failed = |offset, attempt| ProgressStep::Failed {
             offset: Offset(offset),
             attempt,
@@ -300,14 +310,14 @@ mod tests {
     }
 
     #[test]
-    fn a_delivery_counts_and_ends_a_wait() {
+    fn a_delivery_updates_the_attempt_count_and_clears_the_delay() {
         let offset = Offset(3);
         let failed =
             ProgressStep::Failed { offset, attempt: 1, blocked: false, reason: "no".into() };
         let delayed = ProgressStep::Delayed { offset, delay_ms: 500 };
         let mut progress = Progress::at(Offset(0));
         progress.apply(&delayed);
-        assert_eq!(progress.attempts(offset), None, "what has not failed does not wait");
+        assert_eq!(progress.attempts(offset), None, "only a failed message can be delayed");
         progress.apply(&failed);
         progress.apply(&delayed);
         assert_eq!(progress.attempts(offset).map(|a| a.delay_ms), Some(500));
@@ -345,11 +355,11 @@ mod tests {
                 let first = (offset..).find(|o| !model.contains(o)).map(Offset);
                 prop_assert_eq!(Some(progress.first_unfinished(Offset(offset))), first);
             }
-            let mut restated = Progress::at(Offset(77));
+            let mut restored = Progress::at(Offset(77));
             for step in progress.snapshot_steps() {
-                restated.apply(&step);
+                restored.apply(&step);
             }
-            prop_assert_eq!(restated, progress);
+            prop_assert_eq!(restored, progress);
         }
     }
 }

@@ -9,24 +9,26 @@ use crate::task::KeyHash;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Maximum number of messages for which an outcome other than an ack is kept. The lowest offsets
-/// are evicted first.
+/// Maximum number of messages for which a subscription remembers why they ended without an ack. The
+/// lowest offsets are forgotten first.
 const END_REASONS_MAX: usize = 16_384;
 
 /// A journaled change to the task state of a subscription.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum TaskStep {
-    /// A consumer holds a lease on the message until it is finished, fails or is released.
+    /// The message at this offset was leased to a consumer. The lease lasts until the message is
+    /// acked, fails or is given back.
     Leased(Offset, Lease),
-    /// Replaces the message's saved task state.
+    /// Replaces the checkpoint, status text and park state of the task at this offset.
     Saved(Offset, SavedTaskState),
-    /// Sets the entry of a deduplication key, or removes it if `None`.
+    /// Records which task currently holds a deduplication key, or forgets the key if `None`.
     Dedup(KeyHash, Option<DedupEntry>),
-    /// Records why a message finished without an ack.
+    /// Records why the message at this offset ended without an ack, such as by cancellation.
     Ended(Offset, EndReason),
 }
 
-/// A journaled delivery, which survives a consumer reconnect and a broker restart.
+/// A consumer's exclusive, time-limited hold on a message. It is persisted, so it survives a
+/// consumer reconnect and a broker restart.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Lease {
     /// The consumer that holds the lease.
@@ -37,8 +39,8 @@ pub struct Lease {
     pub epoch: u32,
     /// When the lease was granted.
     pub since: WallMs,
-    /// When the lease expires if its holder reconnects without renewing it. 0 until an extension is
-    /// journaled.
+    /// The expiry time set by the last persisted extension of the lease, or 0 if there was none. It
+    /// applies again when the holder reconnects.
     pub until: WallMs,
     /// The message's ordering or fairness key, stored so that per-key limits apply before the
     /// message is read again after a restart.
@@ -48,7 +50,7 @@ pub struct Lease {
     pub root: Option<Arc<str>>,
 }
 
-/// The mutable state that is journaled for an unfinished task.
+/// The persisted state of a task that has not ended: its checkpoint, status text and park state.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct SavedTaskState {
     /// When a worker last saved a checkpoint or status, or 0 if none has.
@@ -75,7 +77,8 @@ pub struct ParkState {
     pub reason: Arc<str>,
 }
 
-/// The message that currently represents a deduplication key.
+/// The state of one deduplication key: the offset of the latest task accepted with that key, and
+/// how long it suppresses duplicates.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct DedupEntry {
     pub offset: Offset,
@@ -85,10 +88,10 @@ pub struct DedupEntry {
     pub until: WallMs,
 }
 
-/// The reason why a message finished without an ack.
+/// The reason why a message ended without being acknowledged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum EndReason {
-    /// The message's task tree was cancelled.
+    /// The task was cancelled, directly or through the root task that it descends from.
     Cancelled,
     /// The message was a duplicate, and another with the same deduplication key runs instead.
     Duplicate,
@@ -118,15 +121,15 @@ impl SavedTaskState {
 /// The task state of one subscription, built by applying its [`TaskStep`]s.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct TaskRecords {
-    /// The journaled leases, by message offset.
+    /// The persisted leases that consumers hold, by message offset.
     pub leases: BTreeMap<Offset, Lease>,
-    /// The saved state of unfinished tasks, by message offset.
+    /// The checkpoint, status text and park state of tasks that have not ended, by message offset.
     pub saved: BTreeMap<Offset, SavedTaskState>,
-    /// The sum of [`SavedTaskState::bytes`] over `saved`.
+    /// Approximate total journal size, in bytes, of the saved state of all tasks.
     pub saved_bytes: usize,
-    /// The current entry of each deduplication key.
+    /// For each deduplication key, the latest task accepted with it.
     pub keys: BTreeMap<KeyHash, DedupEntry>,
-    /// The outcomes of the most recent messages that finished without an ack.
+    /// Why each of the most recent messages that ended without an ack did so, by offset.
     pub end_reasons: BTreeMap<Offset, EndReason>,
 }
 
@@ -138,10 +141,10 @@ impl TaskRecords {
                 self.saved_bytes += saved.bytes();
                 self.saved_bytes -= self.saved.insert(offset, saved).map_or(0, |old| old.bytes());
             }
-            TaskStep::Dedup(key, Some(keyed)) => drop(self.keys.insert(key, keyed)),
+            TaskStep::Dedup(key, Some(entry)) => drop(self.keys.insert(key, entry)),
             TaskStep::Dedup(key, None) => drop(self.keys.remove(&key)),
-            TaskStep::Ended(offset, ending) => {
-                self.end_reasons.insert(offset, ending);
+            TaskStep::Ended(offset, reason) => {
+                self.end_reasons.insert(offset, reason);
                 if self.end_reasons.len() > END_REASONS_MAX {
                     self.end_reasons.pop_first();
                 }
@@ -160,12 +163,13 @@ impl TaskRecords {
         let saved =
             self.saved.iter().map(|(offset, value)| TaskStep::Saved(*offset, value.clone()));
         let keys = self.keys.iter().map(|(key, value)| TaskStep::Dedup(*key, Some(*value)));
-        let endings =
+        let end_reasons =
             self.end_reasons.iter().map(|(offset, value)| TaskStep::Ended(*offset, *value));
-        leases.chain(saved).chain(keys).chain(endings)
+        leases.chain(saved).chain(keys).chain(end_reasons)
     }
 
-    /// Returns the park state of the task at `offset`, if it is parked.
+    /// Returns since when, until when and why the task at `offset` is parked (suspended), or `None`
+    /// if it is not.
     pub fn parked(&self, offset: Offset) -> Option<&ParkState> {
         self.saved.get(&offset)?.parked.as_ref()
     }

@@ -116,7 +116,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_newcomer_takes_keys_only_to_itself(
+        fn adding_a_consumer_moves_keys_only_to_that_consumer(
             old in prop::collection::btree_set(1_u64..50, 1..8), new in 50_u64..60, key in ".*",
         ) {
             let consumers: Vec<u64> = old.into_iter().collect();
@@ -125,7 +125,7 @@ mod tests {
             ring.insert(ConsumerId(new));
             let with = ring.owner(&key, |_| true);
             prop_assert!(with == before || with == Some(ConsumerId(new)));
-            prop_assert_eq!(ring.owner(&key, |c| c.0 != new), before, "a restriction is a smaller ring");
+            prop_assert_eq!(ring.owner(&key, |c| c.0 != new), before, "excluding a consumer equals removing it");
             ring.remove(ConsumerId(new));
             prop_assert_eq!(ring.owner(&key, |_| true), before);
         }

@@ -1,4 +1,5 @@
-//! Slots: the in-memory state of each message that is fetched and not finished.
+//! Slots: the in-memory delivery state of each message that has been read from the log and is still
+//! pending.
 //!
 //! ```text
 //!            picked            drained           failed
@@ -16,34 +17,35 @@ use super::index::SlotIndex;
 use crate::ids::{Offset, Tick};
 use crate::prefetch::CacheLines;
 
-/// The id of a message's slot. It is reused after the slot is freed.
+/// The index of the slot that holds a message's in-memory delivery state. It is reused after the
+/// slot is freed.
 pub(super) type SlotId = u32;
 /// The id of an open consumer stream. It is reused after the stream closes.
 pub(super) type StreamId = u32;
-/// The id of a message key in a dispatcher. It is reused once no tracked message has that key.
+/// The id of an interned message key. It is reused once no pending message has that key.
 pub(super) type KeyId = u32;
 
 /// The null slot id, which ends a linked list.
 pub(super) const NIL: SlotId = SlotId::MAX;
 /// The placeholder stream id of a leased message whose consumer is disconnected.
 pub(super) const DISCONNECTED: StreamId = StreamId::MAX;
-/// Number of slots per allocation chunk.
+/// Number of per-message state entries (slots) in each separately allocated chunk.
 const CHUNK_LEN: usize = 256;
-/// Slot capacity that is kept when all slots are freed, so that a low-traffic queue does not
-/// allocate for every message.
+/// Number of per-message state entries (slots) that stay allocated when a subscription has no
+/// pending messages, so that a low-traffic queue does not allocate for every message.
 const RETAINED_SLOTS: usize = 16;
 
-/// The delivery state of a message that is fetched and not finished.
+/// The delivery state of a message that has been read from the log and is still pending.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum SlotState {
-    /// The message can be dispatched once the dispatcher, the unacked window and a consumer allow
-    /// it.
+    /// The message is waiting to be dispatched to a consumer.
     Ready,
     /// The message is in a consumer's send queue. No attempt is counted and no ack timeout runs
     /// yet.
     Queued {
         stream: StreamId,
-        /// Distinguishes this send queue entry from earlier entries of the same slot.
+        /// A unique number for this entry in the send queue, which distinguishes it from earlier
+        /// dispatches of the same message.
         ticket: u64,
     },
     /// The message is delivered and not acknowledged. The attempt times out at `until`.
@@ -84,16 +86,18 @@ enum StateTag {
     DeadLettering,
 }
 
-/// The compact in-memory state of a message that is fetched and not finished.
+/// The compact in-memory delivery state of a message that has been read from the log and is still
+/// pending.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Slot {
     pub offset: Offset,
-    /// The ticket, deadline or start time of the current state, depending on `tag`. [`u64::MAX`]
-    /// means no deadline.
+    /// The numeric field of the message's current [`SlotState`]: a send queue ticket, a deadline or
+    /// a start time, depending on `tag`. [`u64::MAX`] means no deadline.
     when: u64,
-    /// Links to the neighboring slots in a timer list or, if the slot has no timer, in a ready
-    /// list.
+    /// The previous slot in the intrusive list that holds this one: a timer list or, if the message
+    /// has no timer, a list of messages waiting for dispatch.
     pub prev: SlotId,
+    /// The next slot in the intrusive list that holds this one.
     pub next: SlotId,
     pub key: KeyId,
     /// Number of delivery attempts counted so far.
@@ -107,9 +111,10 @@ pub(super) struct Slot {
     /// Whether a consumer may have received the message since the last seek. If not, an ack for its
     /// offset is stale.
     pub was_dispatched: bool,
-    /// Whether the driver has the message body cached.
+    /// Whether the message body is cached in memory.
     pub has_body: bool,
-    /// Whether a refetch of the evicted body is queued or in progress.
+    /// Whether the message body was evicted from memory and a log read to reload it is queued or in
+    /// progress.
     pub is_body_requested: bool,
 }
 
@@ -170,14 +175,14 @@ impl SlotCounts {
         }
     }
 
-    /// Returns the number of messages that are queued, in flight or poison. These always count
-    /// against the unacked window.
+    /// Returns the number of messages that are in a send queue, in flight, blocking as poison or
+    /// being dead-lettered. These always count against the limit on unacknowledged messages.
     pub fn out(&self) -> u32 {
         self.queued + self.in_flight + self.blocked + self.dead_lettering
     }
 }
 
-/// A slab with the slots of all messages that a subscription tracks.
+/// A slab that holds the in-memory delivery state (slot) of each pending message of a subscription.
 #[derive(Debug, Clone)]
 pub(super) struct Slots {
     /// Slot storage. Every chunk except the last is full.
@@ -214,7 +219,8 @@ impl Slots {
         &mut self.chunks[id as usize / CHUNK_LEN][id as usize % CHUNK_LEN]
     }
 
-    /// Returns the state of a slot, without panicking if the slot has been deallocated.
+    /// Returns the delivery state stored in slot `id`, or `None` if the slot's memory has been
+    /// released.
     pub fn state_of(&self, id: SlotId) -> Option<SlotState> {
         Some(self.chunks.get(id as usize / CHUNK_LEN)?.get(id as usize % CHUNK_LEN)?.state())
     }
@@ -234,13 +240,13 @@ impl Slots {
         self.counts
     }
 
-    /// Returns the slots in offset order.
+    /// Iterates over the pending messages in offset order.
     pub fn iter(&self) -> impl Iterator<Item = (SlotId, &Slot)> {
         self.index.iter().map(|id| (id, self.get(id)))
     }
 
-    /// Allocates a slot for a fetched message in the ready state. `offset` must not have a slot
-    /// yet.
+    /// Stores the delivery state of a message that was just read from the log, as waiting for
+    /// dispatch. There must be no entry for `offset` yet.
     pub fn insert(&mut self, offset: Offset, key: KeyId, attempts: u32, len: u32) -> SlotId {
         let slot = Slot {
             offset,
@@ -277,8 +283,8 @@ impl Slots {
         (before + last.len() - 1) as SlotId
     }
 
-    /// Sets a slot's state and updates the counts. The slot must not be in a ready list or have a
-    /// timer.
+    /// Sets a message's delivery state and updates the per-state counts. The message must first be
+    /// unlinked from any dispatch list or timer list.
     pub fn set(&mut self, id: SlotId, state: SlotState) {
         let slot = self.get_mut(id);
         slot.was_dispatched |= matches!(state, SlotState::Queued { .. });
@@ -289,7 +295,8 @@ impl Slots {
         *self.counts.of(new_tag) += 1;
     }
 
-    /// Frees a slot and returns its contents. The slot must not be in a ready list or have a timer.
+    /// Removes and returns a message's delivery state. The message must first be unlinked from any
+    /// dispatch list or timer list.
     pub fn remove(&mut self, id: SlotId) -> Slot {
         let slot = *self.get(id);
         *self.counts.of(slot.tag) -= 1;

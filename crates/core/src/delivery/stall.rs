@@ -22,25 +22,27 @@ impl DeliveryEngine {
         let oldest_read = self.oldest_read();
         let read = oldest_read.map(|(since, from)| (since, OverdueOperation::Read { from }));
         let timer = self.next_deadline().map(|since| (since, OverdueOperation::Deadline));
-        if let Some((since, owed)) = read.into_iter().chain(timer).min_by_key(|(since, _)| *since) {
+        if let Some((since, operation)) =
+            read.into_iter().chain(timer).min_by_key(|(since, _)| *since)
+        {
             let for_ms = now.0.saturating_sub(since.0);
             if for_ms > OVERDUE_MS {
-                return Some(WaitReason::Overdue { operation: owed, for_ms });
+                return Some(WaitReason::Overdue { operation, for_ms });
             }
         }
         if !self.has_window() || oldest_read.is_some() || self.paused_until.is_some() {
             return None;
         }
         let is_reading = self.reader.retry().is_some() || self.bodies.is_reading();
-        let has_nothing =
+        let is_idle =
             self.slots.len() == 0 && !is_reading && self.deferred_wait_reason(now).is_none();
         let is_stalled =
-            has_nothing || self.dispatcher.can_dispatch(&self.slots, &self.members, &self.streams);
+            is_idle || self.dispatcher.can_dispatch(&self.slots, &self.members, &self.streams);
         is_stalled.then_some(WaitReason::Stalled)
     }
 
-    /// Returns when the oldest outstanding log read becomes overdue, so that the driver can check
-    /// for a stall even if no event arrives.
+    /// Returns when the oldest outstanding log read will count as overdue, so that the broker can
+    /// schedule a stall check even if no event arrives.
     pub fn overdue_at(&self) -> Option<Tick> {
         self.oldest_read().map(|(requested_at, _)| requested_at.after_ms(OVERDUE_MS + 1))
     }
@@ -66,22 +68,22 @@ mod tests {
         let mut effects = Vec::new();
         let consumer = ConsumerId(1);
         engine.step(Tick(0), EngineEvent::Opened { consumer, capacity: 5 }, &mut effects);
-        let owed = OverdueOperation::Read { from: Offset(0) };
+        let expected = OverdueOperation::Read { from: Offset(0) };
         assert_eq!(engine.overdue_at(), Some(Tick(10_001)));
         assert_eq!(engine.stall(Tick(10_000)), None);
         assert_eq!(
             engine.stall(Tick(10_001)),
-            Some(WaitReason::Overdue { operation: owed, for_ms: 10_001 })
+            Some(WaitReason::Overdue { operation: expected, for_ms: 10_001 })
         );
 
         let items = vec![FetchedMessage { offset: Offset(0), key: "k".into(), len: 1, task: None }];
         engine.step(Tick(20_000), EngineEvent::Fetched { items, next: Offset(1) }, &mut effects);
         engine.step(Tick(20_000), EngineEvent::Drained { consumer, count: 1 }, &mut effects);
         assert_eq!((engine.overdue_at(), engine.stall(Tick(31_000))), (None, None));
-        let owed = OverdueOperation::Deadline;
+        let expected = OverdueOperation::Deadline;
         assert_eq!(
             engine.stall(Tick(31_001)),
-            Some(WaitReason::Overdue { operation: owed, for_ms: 10_001 })
+            Some(WaitReason::Overdue { operation: expected, for_ms: 10_001 })
         );
         engine.step(Tick(31_001), EngineEvent::Deadline, &mut effects);
         assert_eq!(engine.stall(Tick(31_001)), None);

@@ -15,8 +15,8 @@ use std::collections::{BTreeSet, VecDeque};
 pub(super) struct ConsumerStream {
     pub consumer: ConsumerId,
     capacity: u32,
-    /// The send queue: the slot and ticket of each message that the connection has not taken yet,
-    /// in delivery order.
+    /// The send queue: the messages assigned to this consumer that have not been written to its
+    /// connection yet, in delivery order, each with its unique entry number (ticket).
     queue: VecDeque<(SlotId, u64)>,
     /// Number of messages that are delivered and not yet acknowledged or failed.
     pub in_flight: u32,
@@ -25,10 +25,11 @@ pub(super) struct ConsumerStream {
     pub prefetched: Option<VecDeque<(SlotId, u64)>>,
     /// For a task worker, the maximum number of messages that it may hold at once.
     pub concurrency: Option<u32>,
-    /// Whether the worker is occupied with tasks of other topics. Cleared when its connection next
-    /// takes a message.
+    /// Whether the worker has stopped reading this stream because tasks of other topics occupy it.
+    /// Cleared when it next reads a message.
     pub is_busy: bool,
-    /// Leases that the consumer held before this stream opened and has not renewed since.
+    /// Offsets of the messages that the consumer had leased before it reconnected, and whose leases
+    /// it has not renewed since.
     pub unrenewed_leases: BTreeSet<Offset>,
 }
 
@@ -58,16 +59,16 @@ impl ConsumerStream {
         self.prefetched.iter().flatten().chain(&self.queue).copied()
     }
 
-    /// Removes and returns the oldest message in the client's prefetch buffer, if its ticket is at
-    /// most `ticket`.
+    /// Removes and returns the oldest message in the client's prefetch buffer, unless it was
+    /// dispatched after the delivery numbered `ticket`.
     pub fn pop_prefetched(&mut self, ticket: u64) -> Option<(SlotId, u64)> {
         self.prefetched.as_mut()?.pop_front_if(|(_, oldest)| *oldest <= ticket)
     }
 
     /// Returns the number of messages that are in the send queue, prefetched or in flight.
     pub fn held(&self) -> u64 {
-        let ahead = self.prefetched.as_ref().map_or(0, VecDeque::len);
-        (self.queue.len() + ahead) as u64 + u64::from(self.in_flight)
+        let prefetched = self.prefetched.as_ref().map_or(0, VecDeque::len);
+        (self.queue.len() + prefetched) as u64 + u64::from(self.in_flight)
     }
 }
 

@@ -24,7 +24,8 @@ pub struct TaskDeliveryStatus {
 /// The lifecycle phase of a task in one subscription.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub enum TaskPhase {
-    /// The task waits for its delivery time or for its turn.
+    /// The task has not been dispatched yet, because its delivery time has not come or other tasks
+    /// are ahead of it.
     #[default]
     Waiting,
     /// The task's fairness key has reached its concurrency or rate limit.
@@ -43,8 +44,8 @@ pub enum TaskPhase {
     Parked(ParkState),
     /// The task has exhausted its redeliveries, and is blocked or being dead-lettered.
     Blocked,
-    /// The task is finished. `None` means that it was acknowledged, or that no other outcome is on
-    /// record.
+    /// The task has ended, for the given reason. `None` means that it was acknowledged, or that the
+    /// reason is no longer on record.
     Finished(Option<EndReason>),
 }
 
@@ -55,7 +56,10 @@ impl DeliveryEngine {
         let holder = self.slots.find(offset).and_then(|id| self.holder(id));
         TaskDeliveryStatus {
             phase: self.phase(now, offset),
-            attempts: holder.map(|entry| entry.number).or(failed.map(|it| it.count)).unwrap_or(0),
+            attempts: holder
+                .map(|entry| entry.number)
+                .or(failed.map(|attempts| attempts.count))
+                .unwrap_or(0),
             failure: failed.map(|entry| entry.reason.clone()).filter(|reason| !reason.is_empty()),
             saved: self.progress.tasks().saved.get(&offset).cloned().unwrap_or_default(),
         }
@@ -72,8 +76,10 @@ impl DeliveryEngine {
             return TaskPhase::Blocked;
         }
         let Some(id) = self.slots.find(offset) else {
-            let before = self.deferred.followers.iter().find(|(_, follower)| **follower == offset);
-            return before.map_or(TaskPhase::Waiting, |(before, _)| TaskPhase::Following(*before));
+            let predecessor =
+                self.deferred.followers.iter().find(|(_, follower)| **follower == offset);
+            return predecessor
+                .map_or(TaskPhase::Waiting, |(predecessor, _)| TaskPhase::Following(*predecessor));
         };
         let slot = self.slots.get(id);
         let until = slot.state().timer().map(|until| self.wall(until.max(now)));
@@ -92,8 +98,8 @@ impl DeliveryEngine {
         }
     }
 
-    /// Returns a sample of unfinished tasks: up to `len_max` each of the running, parked, failed
-    /// and oldest ones. An offset may occur more than once.
+    /// Returns the offsets of a sample of the tasks that have not ended: up to `len_max` each of
+    /// the running, parked, failed and oldest ones. An offset may occur more than once.
     pub fn unfinished(&self, len_max: usize) -> impl Iterator<Item = Offset> {
         let counts = self.slots.counts();
         let out = self

@@ -14,14 +14,14 @@ use super::{DeliveryEngine, EngineEffect};
 use crate::ids::{Offset, Tick};
 use crate::small_map::SmallMap;
 
-/// Default for the number of messages that may wait for redelivery without counting against the
-/// unacked window.
+/// Default number of messages that may wait for redelivery without counting against the limit on
+/// unacknowledged messages.
 pub const DELAYED_MAX: u32 = 65_536;
 
 /// The per-message timers of a subscription, ordered by deadline.
 #[derive(Debug, Clone, Default)]
 pub(super) struct SlotTimers {
-    /// The first slot for each deadline. Other slots with that deadline are linked from it.
+    /// Maps each deadline to the head of a linked list of the messages whose timers expire then.
     first: SmallMap<Tick, SlotId>,
 }
 
@@ -46,8 +46,8 @@ impl SlotTimers {
         due
     }
 
-    /// Starts the timer of a slot's current state, if it has one. The slot must not be in a ready
-    /// list.
+    /// Starts the timer that a message's delivery state requires, if any, such as its ack timeout.
+    /// The message must not be in a dispatch list, which uses the same links.
     pub fn start(&mut self, slots: &mut Slots, id: SlotId) {
         let Some(tick) = slots.get(id).state().timer() else { return };
         let next = self.first.insert(tick, id).unwrap_or(NIL);
@@ -58,7 +58,7 @@ impl SlotTimers {
         }
     }
 
-    /// Stops the timer of a slot's current state, if it has one.
+    /// Cancels a message's running timer, if it has one.
     pub fn stop(&mut self, slots: &mut Slots, id: SlotId) {
         let Some(tick) = slots.get(id).state().timer() else { return };
         let (prev, next) = (slots.get(id).prev, slots.get(id).next);
@@ -76,8 +76,9 @@ impl SlotTimers {
 }
 
 impl DeliveryEngine {
-    /// Schedules a failed message for redelivery at `until`. Up to one window of delayed messages
-    /// keep their bodies cached if memory allows, so that occasional failures need no second read.
+    /// Schedules a failed message for redelivery at `until`. Its body stays cached unless memory is
+    /// short or more than `window_max` messages are waiting, so that occasional failures need no
+    /// second log read.
     pub(super) fn delay(&mut self, id: SlotId, until: Tick, out: &mut Vec<EngineEffect>) {
         self.transition(id, SlotState::Delayed { until });
         let are_many = self.slots.counts().delayed > self.config.window_max;
@@ -86,8 +87,8 @@ impl DeliveryEngine {
         }
     }
 
-    /// Returns the number of messages waiting for redelivery that count against neither the unacked
-    /// window nor the look-ahead.
+    /// Returns how many of the messages waiting for redelivery are exempt from the limit on
+    /// unacknowledged messages and from the read-ahead limit.
     pub(super) fn delayed_outside_window(&self) -> u32 {
         match self.config.keeps_order() {
             true => 0,
@@ -95,13 +96,13 @@ impl DeliveryEngine {
         }
     }
 
-    /// Returns the number of messages that count against the unacked window.
+    /// Returns the number of messages that count against the limit on unacknowledged messages.
     pub(super) fn window_used(&self) -> u32 {
         let counts = self.slots.counts();
         counts.out() + counts.delayed - self.delayed_outside_window()
     }
 
-    /// Returns whether the unacked window has space for another message.
+    /// Returns whether the limit on unacknowledged messages allows another delivery.
     pub(super) fn has_window(&self) -> bool {
         self.window_used() < self.config.window_max.max(1)
     }
@@ -113,7 +114,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn timers_of_one_moment_come_in_offset_order_and_can_be_stopped() {
+    fn timers_with_equal_deadlines_fire_in_offset_order_and_can_be_cancelled() {
         let (mut slots, mut timers) = (Slots::default(), SlotTimers::default());
         let ids: Vec<SlotId> = (0..4).map(|o| slots.insert(Offset(o), 0, 0, 0)).collect();
         let put = |slots: &mut Slots, timers: &mut SlotTimers, id, state| {

@@ -20,17 +20,18 @@ pub enum WaitReason {
     Drained,
     /// No consumer has an open stream.
     NoConsumer,
-    /// Messages are ready, but the streams of their consumers have no capacity.
+    /// Messages are waiting for dispatch, but the consumers' send queues are full.
     ConsumersFull,
     /// Messages are ready, but the limit of unacknowledged messages is reached.
     WindowFull {
         /// The value of `max_unacked_messages`.
         max: u32,
     },
-    /// Messages are ready, but so many others wait for redelivery that they fill the unacked
-    /// window.
+    /// Messages are waiting for dispatch, but so many others wait for redelivery that they use up
+    /// the limit on unacknowledged messages.
     DelayedFull {
-        /// The number of messages that may wait for redelivery outside the window (`delayed_max`).
+        /// How many messages may wait for redelivery before they count against the limit on
+        /// unacknowledged messages.
         max: u32,
     },
     /// Messages are ready, but the subscription's dispatch rate limit is reached.
@@ -40,13 +41,13 @@ pub enum WaitReason {
     },
     /// Messages are ready, but all their fairness keys have reached a concurrency or rate limit.
     KeyLimited {
-        /// The fairness key of the oldest ready message.
+        /// The fairness key of the oldest message that is waiting for dispatch.
         key: Arc<str>,
         limit: KeyLimit,
     },
     /// All remaining messages have a delivery time in the future.
     NotDue {
-        /// The message that is due first.
+        /// The offset of the scheduled message with the earliest delivery time.
         offset: Offset,
         /// Milliseconds until the message is due.
         in_ms: u64,
@@ -54,7 +55,7 @@ pub enum WaitReason {
     /// So many messages wait for their delivery time that the subscription has stopped reading the
     /// log.
     DeferredFull,
-    /// The remaining tasks are parked and wait to be resumed.
+    /// All remaining tasks are parked (suspended) and wait to be resumed.
     Parked {
         /// The offset of one of the parked tasks.
         offset: Offset,
@@ -63,7 +64,7 @@ pub enum WaitReason {
     KeyBlocked {
         key: Arc<str>,
         offset: Offset,
-        /// How long the message has been blocking, in milliseconds.
+        /// How long the poison message has been holding up its key, in milliseconds.
         for_ms: u64,
         /// Number of delivery attempts made.
         attempts: u32,
@@ -73,7 +74,7 @@ pub enum WaitReason {
     /// A poison message blocks all later messages.
     Blocked {
         offset: Offset,
-        /// How long the message has been blocking, in milliseconds.
+        /// How long the poison message has been holding up the subscription, in milliseconds.
         for_ms: u64,
         /// Number of delivery attempts made.
         attempts: u32,
@@ -92,24 +93,24 @@ pub enum WaitReason {
     },
     /// A poison message is being written to the dead-letter topic.
     DeadLettering { offset: Offset },
-    /// The first unfinished message waits for its redelivery.
+    /// The oldest pending message has failed and waits for its redelivery delay to end.
     AwaitingRetry {
         offset: Offset,
         /// Milliseconds until the redelivery.
         in_ms: u64,
     },
-    /// The first unfinished message is in a consumer's send queue, and the connection has not taken
-    /// it.
+    /// The oldest pending message is in a consumer's send queue, but the consumer is not reading
+    /// from its connection.
     AwaitingDrain { offset: Offset, consumer: ConsumerId },
-    /// The first unfinished message is delivered and waits for an ack.
+    /// The oldest pending message has been delivered and waits for an ack.
     AwaitingAck {
         offset: Offset,
         consumer: ConsumerId,
         /// Milliseconds until the ack timeout.
         in_ms: u64,
     },
-    /// In a `KeyShared` subscription, the key of the first unfinished message matches only
-    /// disconnected consumers.
+    /// In a `KeyShared` subscription, the key of the oldest pending message matches only the
+    /// filters of disconnected consumers.
     NoConsumerForKey { key: Arc<str>, offset: Offset },
     /// Reading the log has failed and will be retried.
     ReadFailing {
@@ -167,7 +168,7 @@ pub enum OverdueOperation {
         /// The first offset of the read.
         from: Offset,
     },
-    /// A timer has expired, but the `Deadline` event has not arrived.
+    /// A timer has expired, but the broker has not sent the engine the `Deadline` event for it.
     Deadline,
 }
 
@@ -255,9 +256,9 @@ impl fmt::Display for WaitReason {
                 write!(f, "the log cannot be read, next try in {}", DisplaySeconds(*in_ms))
             }
             WaitReason::Fetching => f.write_str("reading the log"),
-            WaitReason::Overdue { operation: owed, for_ms } => {
+            WaitReason::Overdue { operation, for_ms } => {
                 f.write_str("stalled: ")?;
-                match owed {
+                match operation {
                     OverdueOperation::Read { from } => {
                         write!(f, "the read of the log from offset {from}")?
                     }
@@ -280,7 +281,7 @@ impl fmt::Display for KeyLimit {
                 write!(f, "the key's concurrency limit of {max}")
             }
             KeyLimit::Rate { in_ms } => {
-                write!(f, "the key's rate limit, {} more", DisplaySeconds(*in_ms))
+                write!(f, "the key's rate limit, which allows it in {}", DisplaySeconds(*in_ms))
             }
         }
     }
@@ -307,9 +308,10 @@ impl fmt::Display for ReasonSuffix<'_> {
 /// A snapshot of a subscription's message and consumer counts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct DeliveryStats {
-    /// Number of messages that are not finished.
+    /// Number of messages that are not yet acknowledged or otherwise settled.
     pub backlog: u64,
-    /// Number of fetched messages that are ready for dispatch or wait for their key.
+    /// Number of messages that have been read from the log and wait for dispatch, including those
+    /// behind an earlier message with the same key.
     pub ready: u64,
     /// Number of messages in the consumers' send queues.
     pub queued: u64,

@@ -50,15 +50,15 @@ fn nothing_overtakes_a_batch_whose_write_failed() {
 }
 
 #[test]
-fn messages_refused_for_good_leave_their_numbers_unused() {
+fn permanently_rejected_messages_leave_a_sequence_gap() {
     let mut sequences = ProducerSequences::default();
     sequences.open(P);
     assert_eq!(sequences.admit(&origin(1, 1), 2), SequenceAdmission::Append);
     sequences.mark_stored(&origin(1, 1), 2, Offset(0));
-    let behind = BatchOrigin { producer: P, epoch: 1, after: 2, first_sequence: 5 };
-    assert_eq!(sequences.admit(&behind, 1), SequenceAdmission::Append);
-    sequences.mark_stored(&behind, 1, Offset(2));
-    assert_eq!(sequences.admit(&behind, 1), SequenceAdmission::Duplicate(Offset(2)));
+    let after_gap = BatchOrigin { producer: P, epoch: 1, after: 2, first_sequence: 5 };
+    assert_eq!(sequences.admit(&after_gap, 1), SequenceAdmission::Append);
+    sequences.mark_stored(&after_gap, 1, Offset(2));
+    assert_eq!(sequences.admit(&after_gap, 1), SequenceAdmission::Duplicate(Offset(2)));
     assert_eq!(sequences.open(P).last_sequence, 5);
 }
 
@@ -101,14 +101,14 @@ fn state_survives_export_and_import() {
     for n in 1..10 {
         sequences.mark_stored(&origin(1, n), 1, Offset(n * n));
     }
-    let mut again = ProducerSequences::default();
+    let mut restored = ProducerSequences::default();
     for (id, epoch, last, runs) in sequences.export() {
-        again.import(id, epoch, last, runs.collect());
+        restored.import(id, epoch, last, runs.collect());
     }
     // The restored state gives the same epoch, sequence number and offsets.
-    assert_eq!(again.open(P), OpenedProducer { epoch: 2, last_sequence: 9 });
+    assert_eq!(restored.open(P), OpenedProducer { epoch: 2, last_sequence: 9 });
     for n in 1..10 {
-        assert_eq!(again.admit(&origin(2, n), 1), SequenceAdmission::Duplicate(Offset(n * n)));
+        assert_eq!(restored.admit(&origin(2, n), 1), SequenceAdmission::Duplicate(Offset(n * n)));
     }
 }
 
@@ -159,7 +159,7 @@ impl ProducerSim {
             SequenceAdmission::Duplicate(first) => {
                 let found = self.log[first.0 as usize..][..count as usize].to_vec();
                 let sent: Vec<u64> = (message..).take(count as usize).collect();
-                assert_eq!(found, sent, "a duplicate is answered with where it is");
+                assert_eq!(found, sent, "a duplicate must get its original offsets");
                 self.unacked.retain(|(first, ..)| *first != first_sequence);
             }
             SequenceAdmission::Refused(_) => {}
@@ -173,7 +173,8 @@ impl ProducerSim {
         }
         for (origin, count) in group {
             let at = self.unacked.iter().position(|(first, ..)| *first == origin.first_sequence);
-            let (_, _, message) = self.unacked.remove(at.expect("sent")).expect("there");
+            let (_, _, message) =
+                self.unacked.remove(at.expect("sent")).expect("the index is valid");
             let first = Offset(self.log.len() as u64);
             self.log.extend((message..).take(count as usize));
             self.sequences.mark_stored(&origin, count, first);
@@ -194,40 +195,40 @@ impl ProducerSim {
 proptest! {
     #[test]
     fn every_message_is_stored_once_and_in_order(acts in acts()) {
-        let mut world = ProducerSim { next_sequence: 1, ..ProducerSim::default() };
-        world.reconnect();
+        let mut sim = ProducerSim { next_sequence: 1, ..ProducerSim::default() };
+        sim.reconnect();
         for act in acts {
             match act {
-                SimStep::Send { messages } if world.unacked.len() < RUNS_MAX => {
-                    let (first, message) = (world.next_sequence, world.next_message);
-                    world.next_sequence += u64::from(messages);
-                    world.next_message += u64::from(messages);
-                    world.unacked.push_back((first, messages, message));
-                    world.offer(first, messages, message);
+                SimStep::Send { messages } if sim.unacked.len() < RUNS_MAX => {
+                    let (first, message) = (sim.next_sequence, sim.next_message);
+                    sim.next_sequence += u64::from(messages);
+                    sim.next_message += u64::from(messages);
+                    sim.unacked.push_back((first, messages, message));
+                    sim.offer(first, messages, message);
                 }
                 SimStep::Send { .. } => {}
-                SimStep::Group { written } => world.end_group(written),
-                SimStep::Reconnect => world.reconnect(),
+                SimStep::Group { written } => sim.end_group(written),
+                SimStep::Reconnect => sim.reconnect(),
                 SimStep::Restart => {
                     // The crash loses the current group commit. All other state is recovered from
                     // the log.
-                    world.sequences.roll_back();
-                    world.group.clear();
-                    let mut again = ProducerSequences::default();
-                    for (id, epoch, last, runs) in world.sequences.export() {
-                        again.import(id, epoch, last, runs.collect());
+                    sim.sequences.roll_back();
+                    sim.group.clear();
+                    let mut restored = ProducerSequences::default();
+                    for (id, epoch, last, runs) in sim.sequences.export() {
+                        restored.import(id, epoch, last, runs.collect());
                     }
-                    world.sequences = again;
-                    world.reconnect();
+                    sim.sequences = restored;
+                    sim.reconnect();
                 }
             }
         }
-        world.end_group(true);
-        while !world.unacked.is_empty() {
-            world.reconnect();
-            world.end_group(true);
+        sim.end_group(true);
+        while !sim.unacked.is_empty() {
+            sim.reconnect();
+            sim.end_group(true);
         }
-        let sent: Vec<u64> = (0..world.next_message).collect();
-        prop_assert_eq!(world.log, sent);
+        let sent: Vec<u64> = (0..sim.next_message).collect();
+        prop_assert_eq!(sim.log, sent);
     }
 }

@@ -18,13 +18,14 @@ use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
 
-/// Maximum size of a task checkpoint or resume value, in bytes.
+/// Maximum size, in bytes, of a task's checkpoint, and of the value with which a parked task is
+/// resumed.
 pub const CHECKPOINT_LEN_MAX: usize = 64 << 10;
 /// Maximum length of a fairness key, and of the root id of a cancellable task tree, in bytes.
 pub const KEY_LEN_MAX: usize = 512;
-/// Name prefix of temporary reply subscriptions. On a non-reliable topic, such a subscription is
-/// not recorded in the catalog and ends with its consumer. The upstream clients create one per
-/// request.
+/// Name prefix of the temporary subscriptions on which request-reply clients receive their replies.
+/// On a non-reliable topic, such a subscription is not persisted and ends with its consumer. The
+/// upstream Danube clients create one per request.
 pub const REPLY_SUBSCRIPTION: &str = "rr-sub-";
 
 /// The user-visible task states, in display order. `dead_lettered` and the states after it are
@@ -118,7 +119,7 @@ pub enum Keep {
 }
 
 impl Keep {
-    /// Returns the mode's name, as used in message attributes.
+    /// Returns the name of this deduplication mode, as used in message attributes.
     pub fn as_str(self) -> &'static str {
         ["first", "latest", "once_more"][self as usize]
     }
@@ -150,16 +151,17 @@ impl KeyHash {
 pub struct TaskOptions {
     /// The publish time reported by the producer, or 0 if it gave none.
     pub published: WallMs,
-    /// The root id of the task tree that the message belongs to.
+    /// The id of the top-level task from which this task descends.
     pub root: Option<Arc<str>>,
-    /// Whether the message's task tree has been cancelled.
+    /// Whether this task was cancelled as part of its task tree (a root task and its descendants).
     pub is_cancelled: bool,
     /// The earliest time at which the message may be delivered.
     pub deliver_at: Option<WallMs>,
     pub priority: Priority,
     /// The task's cost in fair scheduling and rate limits; 0 is treated as 1.
     pub cost: u32,
-    /// The limits that the message requests for its fairness key.
+    /// The weight, concurrency limit and rate limit that the message's attributes set for its
+    /// fairness key.
     pub limits: KeyLimits,
     /// Hash of the message's deduplication key.
     pub dedup_key: Option<KeyHash>,
@@ -173,8 +175,9 @@ pub struct TaskOptions {
 }
 
 impl TaskOptions {
-    /// Applies one message attribute, and ignores those that do not concern tasks. Attributes
-    /// defined by the upstream Danube project are free text and are never rejected.
+    /// Parses one message attribute into the task options, and ignores attributes that do not
+    /// concern tasks. Attributes defined by the upstream Danube project are free text and are never
+    /// rejected.
     ///
     /// # Errors
     /// Returns [`Invalid`](crate::FaultKind::Invalid) with the accepted values, and leaves `self`

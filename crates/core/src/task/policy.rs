@@ -11,7 +11,11 @@ use std::str::FromStr;
 
 /// The name, default value and help text of each queue setting.
 pub const QUEUE_SETTINGS: [(&str, &str, &str); 10] = [
-    ("priorities", "strict", "strict, or weighted: each level gets twice the turns of the next"),
+    (
+        "priorities",
+        "strict",
+        "strict (highest priority first) or weighted (the four priorities share deliveries 8:4:2:1)",
+    ),
     (
         "weights",
         "1 each",
@@ -21,10 +25,14 @@ pub const QUEUE_SETTINGS: [(&str, &str, &str); 10] = [
     ("rate_per_key", "no limit", "Rate limit per key in cost units, such as 10/s or 500/2m"),
     (
         "keep_finished",
-        "1h where there are trees",
+        "1h if the topic has task trees",
         "How long finished tasks are retained, so that they appear in their task trees",
     ),
-    ("dedup_keep", "first", "first, latest or once_more, for messages that do not specify it"),
+    (
+        "dedup_keep",
+        "first",
+        "Which duplicate task runs, unless the message specifies it: first, latest or once_more",
+    ),
     ("dedup_window", "10m", "How long the first submission of a job suppresses duplicates"),
     (
         "overdue_per_second",
@@ -53,17 +61,18 @@ impl FromStr for KeyRate {
 
     fn from_str(text: &str) -> Result<KeyRate, Fault> {
         let rate = text.split_once('/').and_then(|(units, period)| {
-            let one = if period.starts_with(char::is_alphabetic) { "1" } else { "" };
+            let implicit_count = if period.starts_with(char::is_alphabetic) { "1" } else { "" };
             Some(KeyRate {
                 count: parse_positive(units).ok()?,
-                period_ms: parse_duration_ms(&format!("{one}{period}")).ok()?,
+                period_ms: parse_duration_ms(&format!("{implicit_count}{period}")).ok()?,
             })
         });
         rate.ok_or_else(|| invalid_value(text, "a rate, such as 10/s, 500/m or 1/5s"))
     }
 }
 
-/// The scheduling weight and limits of one fairness key.
+/// The scheduling weight and limits of one fairness key, which identifies a group of tasks such as
+/// a tenant's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct KeyLimits {
     /// The key's share of deliveries relative to other keys. Defaults to 1.
@@ -95,7 +104,8 @@ pub enum PriorityMode {
     Weighted,
 }
 
-/// The parsed form of a topic's [`QUEUE_SETTINGS`].
+/// A topic's task queue settings (priorities, fairness, deduplication and lease limits), parsed
+/// from [`QUEUE_SETTINGS`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct QueuePolicy {
     /// How priority levels share deliveries. `None` means strict priority.
@@ -110,14 +120,16 @@ pub struct QueuePolicy {
     pub dedup_keep: Keep,
     /// The deduplication window for messages that do not specify one, in milliseconds.
     pub dedup_window_ms: u64,
-    /// Rate at which delayed tasks are released if they became due while the topic was not loaded.
+    /// Maximum deliveries per second of delayed tasks that became due while the topic was not
+    /// loaded.
     pub overdue_per_second: u32,
     /// Maximum lease extension per request, in milliseconds.
     pub lease_ms_max: u64,
     /// Maximum total lease time of one delivery, including extensions, in milliseconds. The failure
     /// policy's `ack_timeout_ms` applies instead if it is longer.
     pub lease_total_ms_max: u64,
-    /// Whether `lease_max` or `lease_total_max` was set explicitly.
+    /// Whether the user configured a lease limit (`lease_max` or `lease_total_max`), which
+    /// indicates that the topic's consumers extend leases.
     pub uses_leases: bool,
 }
 
@@ -146,14 +158,14 @@ impl QueuePolicy {
     pub fn parse(settings: &BTreeMap<String, String>) -> Result<QueuePolicy, Fault> {
         let mut policy = QueuePolicy::default();
         for (name, value) in settings {
-            let named = |fault: Fault| {
+            let with_setting_name = |fault: Fault| {
                 Fault::invalid(format!(
                     "queue setting `{}`: {}",
                     name.escape_debug(),
                     fault.message
                 ))
             };
-            policy.set(name, value).map_err(named)?;
+            policy.set(name, value).map_err(with_setting_name)?;
         }
         Ok(policy)
     }
@@ -220,10 +232,10 @@ fn parse_weights(text: &str) -> Result<BTreeMap<String, u32>, Fault> {
              message attributes"
         )));
     }
-    let one = |pair: &str| {
+    let parse_pair = |pair: &str| {
         let (key, weight) =
             pair.trim().rsplit_once('=').ok_or_else(|| invalid_value(pair, "KEY=WEIGHT"))?;
         Ok((key.to_owned(), parse_positive(weight)?))
     };
-    text.split(',').map(one).collect()
+    text.split(',').map(parse_pair).collect()
 }

@@ -38,7 +38,7 @@ fn documented_defaults_match_the_actual_defaults() {
 }
 
 #[test]
-fn rates_and_weights_are_read() {
+fn rates_and_weights_parse() {
     assert_eq!("10/s".parse(), Ok(KeyRate { count: 10, period_ms: 1_000 }));
     assert_eq!("1/5m".parse(), Ok(KeyRate { count: 1, period_ms: 300_000 }));
     let mut policy = QueuePolicy::default();

@@ -4,22 +4,25 @@
 use super::*;
 use std::collections::BTreeSet;
 
-/// The explored configurations, as (objects uploaded, successors). Raising both at once takes a
-/// minute and finds nothing more.
+/// The configurations that the model check explores, as (objects uploaded, brokers taking over).
+/// Raising both at once takes a minute and finds nothing more.
 const SCENARIOS: [(u64, usize); 2] = [(2, 1), (1, 2)];
 
 /// A protocol bug that the model check must detect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ProtocolBug {
-    /// The owner treats "already exists" as a successful create.
+    /// The uploading broker treats an "already exists" response as a successful create.
     TrustsExists,
-    /// The owner acknowledges objects as they are stored, without waiting for earlier ones.
+    /// The uploading broker acknowledges objects as they are stored, without waiting for earlier
+    /// ones.
     AcksOutOfOrder,
     /// Garbage collection deletes a fence.
     DeletesFences,
-    /// A successor records the end of the log in the catalog before the fence exists.
+    /// The broker that takes over records the end of the log in the catalog before its fence object
+    /// exists.
     SealsFirst,
-    /// A successor takes the end of the log from an object listing, which may be stale.
+    /// The broker that takes over finds the end of the log by listing objects, although a listing
+    /// may be stale.
     TrustsLists,
 }
 
@@ -45,9 +48,9 @@ struct UploadModel {
 }
 
 impl UploadModel {
-    fn begin((shipped, successors): (u64, usize)) -> UploadModel {
+    fn begin((upload_count, successors): (u64, usize)) -> UploadModel {
         UploadModel {
-            object_count: shipped,
+            object_count: upload_count,
             store: BTreeMap::new(),
             owner: UploadTracker::default(),
             successors: vec![None; successors],
@@ -91,7 +94,7 @@ impl UploadModel {
     }
 
     /// Returns all states reachable in one step.
-    fn next(&self, mistake: Option<ProtocolBug>) -> Vec<UploadModel> {
+    fn next(&self, bug: Option<ProtocolBug>) -> Vec<UploadModel> {
         let mut next = Vec::new();
         let mut owner = self.clone();
         if owner.owner.last < self.object_count {
@@ -102,36 +105,36 @@ impl UploadModel {
         }
         // Successors are interchangeable, so only the first unstarted one is started.
         if let Some(successor) = self.successors.iter().position(Option::is_none) {
-            let mut world = self.clone();
-            let (made, request) = LogFencer::after(0);
-            world.successors[successor] = Some(made);
-            world.send(Requester::Successor(successor), Some(request));
-            next.push(world);
+            let mut model = self.clone();
+            let (fencer, request) = LogFencer::after(0);
+            model.successors[successor] = Some(fencer);
+            model.send(Requester::Successor(successor), Some(request));
+            next.push(model);
         }
         for &(requester, request) in &self.pending {
-            let mut world = self.clone();
-            world.pending.remove(&(requester, request));
+            let mut model = self.clone();
+            model.pending.remove(&(requester, request));
             match request {
                 ObjectRequest::Read(number) => {
-                    let found = world.store.get(&number).copied();
-                    let then = match requester {
-                        Requester::Owner => world.owner.on_read(number, found),
-                        Requester::Successor(successor) => world.successors[successor]
+                    let found = model.store.get(&number).copied();
+                    let follow_up = match requester {
+                        Requester::Owner => model.owner.on_read(number, found),
+                        Requester::Successor(successor) => model.successors[successor]
                             .as_mut()
                             .and_then(|successor| successor.on_read(found)),
                     };
-                    world.send(requester, then);
-                    next.push(world);
+                    model.send(requester, follow_up);
+                    next.push(model);
                 }
                 ObjectRequest::Create(number) => {
-                    let exists = match (mistake, requester) {
+                    let exists = match (bug, requester) {
                         (Some(ProtocolBug::TrustsExists), Requester::Owner) => {
                             CreateOutcome::Created
                         }
                         _ => CreateOutcome::Exists,
                     };
                     // The request arrives, and the response is either delivered or lost.
-                    let mut arrived = world.clone();
+                    let mut arrived = model.clone();
                     let outcome = if arrived.arrive(requester, number) {
                         CreateOutcome::Created
                     } else {
@@ -140,7 +143,7 @@ impl UploadModel {
                     next.push(arrived.clone().respond_to_create(requester, number, outcome));
                     next.push(arrived.respond_to_create(requester, number, CreateOutcome::Unknown));
                     // The request may arrive later, and the response is anything but success.
-                    let mut late = world;
+                    let mut late = model;
                     late.late.insert((requester, number));
                     next.push(late.clone().respond_to_create(requester, number, exists));
                     next.push(late.respond_to_create(requester, number, CreateOutcome::Unknown));
@@ -148,23 +151,23 @@ impl UploadModel {
             }
         }
         for &(requester, number) in &self.late {
-            let mut world = self.clone();
-            world.late.remove(&(requester, number));
-            world.arrive(requester, number);
-            next.push(world);
+            let mut model = self.clone();
+            model.late.remove(&(requester, number));
+            model.arrive(requester, number);
+            next.push(model);
         }
-        if mistake == Some(ProtocolBug::DeletesFences) {
-            let mut world = self.clone();
-            world.store.retain(|_, object| *object != ObjectContent::Fence);
-            next.push(world);
+        if bug == Some(ProtocolBug::DeletesFences) {
+            let mut model = self.clone();
+            model.store.retain(|_, object| *object != ObjectContent::Fence);
+            next.push(model);
         }
         next
     }
 
     /// Returns the highest object number that the owner has acknowledged.
-    fn acked(&self, mistake: Option<ProtocolBug>) -> u64 {
+    fn acked(&self, bug: Option<ProtocolBug>) -> u64 {
         let created = self.owner.in_flight.iter().filter(|(_, (_, exists))| *exists);
-        match mistake {
+        match bug {
             Some(ProtocolBug::AcksOutOfOrder) => created.map(|(number, _)| *number).next_back(),
             _ => None,
         }
@@ -172,8 +175,8 @@ impl UploadModel {
     }
 
     /// Returns the object number at which each successor considers the log to end.
-    fn seals(&self, mistake: Option<ProtocolBug>) -> Vec<u64> {
-        let seal = |successor: &LogFencer| match mistake {
+    fn seals(&self, bug: Option<ProtocolBug>) -> Vec<u64> {
+        let seal = |successor: &LogFencer| match bug {
             Some(ProtocolBug::SealsFirst) => Some(successor.at),
             // The stalest possible listing is empty.
             Some(ProtocolBug::TrustsLists) => Some(1),
@@ -182,13 +185,13 @@ impl UploadModel {
         self.successors.iter().flatten().filter_map(seal).collect()
     }
 
-    fn holds_invariant(&self, mistake: Option<ProtocolBug>) -> bool {
-        let seals = self.seals(mistake);
+    fn holds_invariant(&self, bug: Option<ProtocolBug>) -> bool {
+        let seals = self.seals(bug);
         let holds = |seal: &u64| {
             let is_whole = (1..*seal).all(|number| {
                 matches!(self.store.get(&number), Some(ObjectContent::Batch(WriteId(id))) if *id == number.into())
             });
-            is_whole && self.acked(mistake) < *seal
+            is_whole && self.acked(bug) < *seal
         };
         seals.iter().all(holds) && seals.windows(2).all(|two| two[0] == two[1])
     }
@@ -196,16 +199,16 @@ impl UploadModel {
 
 /// Explores all reachable states. Returns their count, or the first state that violates the
 /// invariant.
-fn explore(mistake: Option<ProtocolBug>) -> Result<usize, Box<UploadModel>> {
-    let mut open: Vec<UploadModel> = SCENARIOS.map(UploadModel::begin).into();
-    let mut seen: BTreeSet<UploadModel> = open.iter().cloned().collect();
-    while let Some(world) = open.pop() {
-        if !world.holds_invariant(mistake) {
-            return Err(Box::new(world));
+fn explore(bug: Option<ProtocolBug>) -> Result<usize, Box<UploadModel>> {
+    let mut frontier: Vec<UploadModel> = SCENARIOS.map(UploadModel::begin).into();
+    let mut seen: BTreeSet<UploadModel> = frontier.iter().cloned().collect();
+    while let Some(model) = frontier.pop() {
+        if !model.holds_invariant(bug) {
+            return Err(Box::new(model));
         }
-        for next in world.next(mistake) {
+        for next in model.next(bug) {
             if seen.insert(next.clone()) {
-                open.push(next);
+                frontier.push(next);
             }
         }
     }
@@ -213,18 +216,18 @@ fn explore(mistake: Option<ProtocolBug>) -> Result<usize, Box<UploadModel>> {
 }
 
 #[test]
-fn what_was_acknowledged_is_below_every_fence_in_every_order_of_answers() {
+fn acknowledged_objects_precede_every_fence_in_all_interleavings() {
     match explore(None) {
-        Ok(worlds) => assert!(worlds > 1_000, "only {worlds} states were explored"),
-        Err(world) => panic!("{world:#?}"),
+        Ok(states) => assert!(states > 1_000, "only {states} states were explored"),
+        Err(model) => panic!("{model:#?}"),
     }
 }
 
 #[test]
 fn each_injected_bug_violates_the_invariant() {
     use ProtocolBug::{AcksOutOfOrder, DeletesFences, SealsFirst, TrustsExists, TrustsLists};
-    for mistake in [TrustsExists, AcksOutOfOrder, DeletesFences, SealsFirst, TrustsLists] {
-        assert!(explore(Some(mistake)).is_err(), "{mistake:?} went unnoticed");
+    for bug in [TrustsExists, AcksOutOfOrder, DeletesFences, SealsFirst, TrustsLists] {
+        assert!(explore(Some(bug)).is_err(), "{bug:?} went unnoticed");
     }
 }
 
@@ -248,8 +251,8 @@ fn an_owner_stops_at_a_fence_or_a_foreign_object() {
 #[test]
 fn concurrent_uploads_are_limited() {
     let mut owner = UploadTracker::default();
-    let begun = (1..).map_while(|id| owner.start_upload(WriteId(id))).count();
-    assert_eq!(begun, IN_FLIGHT_MAX);
+    let started = (1..).map_while(|id| owner.start_upload(WriteId(id))).count();
+    assert_eq!(started, IN_FLIGHT_MAX);
     assert_eq!(owner.on_create(2, CreateOutcome::Created), None);
     assert_eq!((owner.stored(), owner.start_upload(WriteId(9))), (0, None));
     assert_eq!(owner.on_create(1, CreateOutcome::Created), None);

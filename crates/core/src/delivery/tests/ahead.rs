@@ -13,13 +13,14 @@ const A: ConsumerId = ConsumerId(1);
 const B: ConsumerId = ConsumerId(2);
 const TIMEOUT_MS: u64 = 2_000;
 
-/// A test driver whose connections drain their send queues immediately.
+/// A stand-in for the broker that runs a delivery engine with prefetching clients, which read every
+/// message as soon as it is sent.
 struct PrefetchHarness {
     engine: DeliveryEngine,
     now: Tick,
     /// Deliveries that the test has not inspected yet.
     delivered: Vec<(ConsumerId, u64, u32)>,
-    /// The consumer of each delivery that has not been drained yet.
+    /// The consumer of each message that is still in a send queue, in delivery order.
     queued: VecDeque<ConsumerId>,
     dead: Vec<u64>,
 }
@@ -56,7 +57,7 @@ impl PrefetchHarness {
         self.step(EngineEvent::ReadsAhead { consumer });
     }
 
-    /// Sends one event to the engine, then drains all send queues.
+    /// Sends one event to the engine, then lets the clients read everything in their send queues.
     fn step(&mut self, event: EngineEvent) {
         self.send(event);
         while let Some(consumer) = self.queued.pop_front() {
@@ -112,11 +113,12 @@ impl PrefetchHarness {
     }
 }
 
-/// Fifty messages take half a second each, with an ack timeout of two seconds.
+/// A slow consumer needs half a second for each of 50 prefetched messages. None may hit the ack
+/// timeout of two seconds while it waits in the client's buffer.
 #[test]
-fn waiting_in_the_clients_buffer_is_no_failure() {
+fn messages_do_not_time_out_in_the_prefetch_buffer() {
     let mut harness = PrefetchHarness::open(SubscriptionType::Exclusive, 50, &[A]);
-    assert_eq!(harness.take().len(), 50, "the client took them all at once");
+    assert_eq!(harness.take().len(), 50, "all messages are prefetched");
     for offset in 0..50 {
         harness.pass(500);
         harness.ack(offset);
@@ -130,12 +132,12 @@ fn only_messages_the_application_has_seen_time_out() {
     let mut harness = PrefetchHarness::open(SubscriptionType::Exclusive, 3, &[A]);
     harness.take();
     harness.pass(TIMEOUT_MS + 100);
-    assert_eq!(harness.take(), [(A, 0, 2)], "the first one only: it is what the application has");
+    assert_eq!(harness.take(), [(A, 0, 2)], "only the message being processed times out");
     harness.ack(2);
     // The ack of the third message shows that the application has received the second.
     harness.pass(TIMEOUT_MS + 100);
-    let again: Vec<u64> = harness.take().iter().map(|(_, offset, _)| *offset).collect();
-    assert!(again.contains(&1), "{again:?}");
+    let redelivered: Vec<u64> = harness.take().iter().map(|(_, offset, _)| *offset).collect();
+    assert!(redelivered.contains(&1), "{redelivered:?}");
 }
 
 #[test]
@@ -153,7 +155,7 @@ fn a_crash_counts_only_against_messages_the_application_has_seen() {
         .iter()
         .map(|(_, offset, attempt)| (*offset, *attempt))
         .collect();
-    assert_eq!(last, [(0, 3), (1, 1), (2, 1), (3, 1)], "the neighbours keep their first attempt");
+    assert_eq!(last, [(0, 3), (1, 1), (2, 1), (3, 1)], "unseen messages stay at attempt 1");
     harness.step(EngineEvent::Closed { consumer: A, clean: false });
     harness.connect(A);
     assert_eq!(harness.dead, [0]);
@@ -174,8 +176,8 @@ fn a_stuck_clients_buffer_goes_to_other_consumers() {
     harness.pass(TIMEOUT_MS);
     // The first of A's three messages timed out. The other two are offered to both consumers,
     // without counting an attempt.
-    let again = harness.take();
-    let to_b = again.iter().filter(|(consumer, ..)| *consumer == B).count();
-    assert!(to_b >= 1, "{again:?}");
-    assert!(again.iter().all(|(_, _, attempt)| *attempt == 1), "{again:?}");
+    let redelivered = harness.take();
+    let to_b = redelivered.iter().filter(|(consumer, ..)| *consumer == B).count();
+    assert!(to_b >= 1, "{redelivered:?}");
+    assert!(redelivered.iter().all(|(_, _, attempt)| *attempt == 1), "{redelivered:?}");
 }

@@ -3,7 +3,8 @@
 use super::script::check;
 use expect_test::expect;
 
-/// A late ack finishes the message, and the second consumer's ack or nack then has no effect.
+/// An ack that arrives after the message was redelivered still settles it. The second consumer's
+/// ack or nack then has no effect.
 #[test]
 fn a_late_ack_finishes_a_redelivered_message() {
     for end in ["ack 0", "nack 0"] {
@@ -144,8 +145,8 @@ fn consumer_crashes_count_as_attempts() {
     );
 }
 
-/// Each message gets three deliveries and one dead-letter copy, and none is repeated after a
-/// restart.
+/// With two redeliveries allowed, a message that keeps failing is delivered three times and
+/// dead-lettered once. Neither is repeated after a restart.
 #[test]
 fn exact_number_of_deliveries() {
     check(
@@ -190,7 +191,8 @@ fn without_redeliveries_the_first_failure_is_final() {
     );
 }
 
-/// Redelivery delays are 1, 2, 4, 8, 16, 32, 60 and 60 seconds.
+/// Exponential backoff after nacks yields redelivery delays of 1, 2, 4, 8, 16, 32, 60 and 60
+/// seconds.
 #[test]
 fn exact_delays_after_nacks() {
     check(
@@ -244,7 +246,7 @@ fn exact_delays_after_timeouts() {
     );
 }
 
-/// Messages that wait in a slowly drained send queue use up no attempts.
+/// Messages that wait in the send queue of a slow consumer do not time out or use up attempts.
 #[test]
 fn waiting_in_the_send_queue_uses_no_attempt() {
     check(
@@ -491,8 +493,8 @@ fn failover_has_one_active_consumer() {
     );
 }
 
-/// A seek cancels in-flight deliveries, queued entries and timers. Queue capacity returns as the
-/// entries are drained.
+/// A seek cancels in-flight deliveries, send queue entries and timers. The cancelled entries free
+/// their queue capacity only as the connection reads past them.
 #[test]
 fn a_seek_cancels_all_deliveries() {
     check(
@@ -526,8 +528,8 @@ fn a_seek_cancels_all_deliveries() {
     );
 }
 
-/// A purge finishes earlier messages whether they are ready, queued, in flight or blocked, and
-/// leaves later ones unchanged.
+/// A purge settles all messages below its offset, whatever their delivery state, and leaves later
+/// ones unchanged.
 #[test]
 fn a_purge_finishes_only_earlier_messages() {
     check(
@@ -587,8 +589,8 @@ fn only_the_unacked_message_is_redelivered_after_a_restart() {
     );
 }
 
-/// A blocked message stays blocked after a restart, and an ack releases it even before it is read
-/// again.
+/// A poison message still blocks the subscription after a restart, and an ack unblocks it even
+/// before the message is reread from the log.
 #[test]
 fn a_block_survives_a_restart() {
     check(
@@ -644,7 +646,8 @@ fn a_policy_change_after_a_restart_unblocks_unread_messages() {
     );
 }
 
-/// A window filled by pending dead-letter copies must not be reported as a missing consumer.
+/// When pending dead-letter writes use up the limit on unacknowledged messages, the wait reason
+/// must name them, not a missing consumer.
 #[test]
 fn a_window_full_of_dead_letters_is_reported() {
     check(

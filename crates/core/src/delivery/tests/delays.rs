@@ -32,7 +32,7 @@ fn delayed_messages_do_not_count_against_the_window() {
 }
 
 #[test]
-fn one_message_at_a_time_keeps_the_order_over_retries() {
+fn a_window_of_one_preserves_order_across_retries() {
     check(
         "exclusive 5,30000,1000,60000,block window=1 lookahead=4
         join a
@@ -108,9 +108,10 @@ fn a_delayed_message_holds_its_key_and_no_other() {
     );
 }
 
-/// Other messages do not wait for the refetch of evicted redeliveries, which keep their log order.
+/// Delivery of other messages continues while the evicted bodies of redeliveries are reloaded. The
+/// redeliveries keep their log order.
 #[test]
-fn others_go_while_delayed_messages_are_read_again() {
+fn delivery_continues_while_evicted_redeliveries_are_reloaded() {
     check(
         "shared 5,30000,1000,60000,block window=1
         join a
@@ -192,8 +193,8 @@ fn restored_delays_do_not_hold_up_other_messages() {
     );
 }
 
-/// Offsets lost in a power failure are not backlog, before or after a seek. They are journaled as
-/// finished together with the next message.
+/// Offsets lost in a power failure do not count as backlog, before or after a seek. The journal
+/// marks them as skipped in the record that acks the next message.
 #[test]
 fn lost_offsets_are_not_backlog() {
     check(

@@ -11,34 +11,35 @@ use std::sync::Arc;
 #[test]
 fn thousands_behind_a_blocked_key_do_not_stop_other_keys() {
     let setup = "keyshared 0,30000,1000,60000,block lookahead=65536 bytes=10000";
-    let behind = 20_000_u64;
-    let key = |offset: u64| if offset <= behind { "k" } else { "j" };
-    let total = behind + 101;
-    let mut driver = EvictionHarness::new(setup, total, key);
+    let blocked_count = 20_000_u64;
+    let key = |offset: u64| if offset <= blocked_count { "k" } else { "j" };
+    let total = blocked_count + 101;
+    let mut harness = EvictionHarness::new(setup, total, key);
     let consumer = ConsumerId(1);
-    driver.step(EngineEvent::Opened { consumer, capacity: 10 });
-    driver.step(EngineEvent::Nacked {
+    harness.step(EngineEvent::Opened { consumer, capacity: 10 });
+    harness.step(EngineEvent::Nacked {
         offset: Offset(0),
         attempt: None,
         delay_ms: None,
         reason: None,
     });
-    let others = driver.delivered.split_off(1);
-    assert_eq!(others, (behind + 1..total).collect::<Vec<_>>());
+    let others = harness.delivered.split_off(1);
+    assert_eq!(others, (blocked_count + 1..total).collect::<Vec<_>>());
     assert!(matches!(
-        driver.engine.wait_reason(Tick(0)),
+        harness.engine.wait_reason(Tick(0)),
         WaitReason::KeyBlocked { offset: Offset(0), .. }
     ));
     // The budget is 100 bodies, which one fetch may exceed until eviction runs.
-    assert!(driver.bodies_max <= 1_024 + 100, "{} bodies were held", driver.bodies_max);
-    driver.delivered.clear();
-    driver.step(EngineEvent::Acked { offset: Offset(0), attempt: None });
-    assert_eq!(driver.delivered, (1..=behind).collect::<Vec<_>>());
-    assert_eq!(driver.engine.wait_reason(Tick(0)), WaitReason::Drained);
-    assert!(driver.bodies.is_empty());
+    assert!(harness.bodies_max <= 1_024 + 100, "{} bodies were cached", harness.bodies_max);
+    harness.delivered.clear();
+    harness.step(EngineEvent::Acked { offset: Offset(0), attempt: None });
+    assert_eq!(harness.delivered, (1..=blocked_count).collect::<Vec<_>>());
+    assert_eq!(harness.engine.wait_reason(Tick(0)), WaitReason::Drained);
+    assert!(harness.bodies.is_empty());
 }
 
-/// A test driver whose consumer acks every message except the first.
+/// A stand-in for the broker that runs a delivery engine with one consumer, which acks every
+/// message except the first.
 struct EvictionHarness<K> {
     engine: DeliveryEngine,
     total: u64,

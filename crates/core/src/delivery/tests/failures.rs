@@ -62,7 +62,7 @@ fn a_nack_counts_once_and_only_in_flight() {
 }
 
 #[test]
-fn others_of_the_window_go_on_while_one_waits() {
+fn delivery_continues_while_a_message_waits_for_redelivery() {
     check(
         "exclusive 5,30000,1000,60000,block window=3
         join a
@@ -195,7 +195,7 @@ fn a_seek_releases_a_blocked_message() {
 }
 
 #[test]
-fn drop_finishes_poison() {
+fn the_drop_policy_discards_a_poison_message() {
     check(
         "exclusive 1,30000,1000,60000,drop window=1 delayed=0
         join a

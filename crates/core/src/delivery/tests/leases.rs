@@ -88,7 +88,7 @@ fn extensions_are_capped_individually_and_in_total() {
 
 /// A lease expires by the clock, even if the extension is handled before the deadline event.
 #[test]
-fn an_extension_that_comes_with_the_timer_is_too_late() {
+fn an_extension_at_the_expiry_time_is_rejected() {
     check(
         "shared 5,2000,100,1000,dlq
         join a
@@ -157,7 +157,8 @@ fn a_seek_invalidates_earlier_attempt_ids() {
     );
 }
 
-/// A client's response may arrive before the `Drained` event for its delivery.
+/// A client's ack, nack or extension is accepted even if it arrives before the broker reports that
+/// the message left the send queue.
 #[test]
 fn a_response_may_arrive_before_the_drain() {
     check(
@@ -187,8 +188,7 @@ fn a_response_may_arrive_before_the_drain() {
     );
 }
 
-/// The compatible API cannot name an attempt, but can still extend the lease of an in-flight
-/// message.
+/// A client that sends no attempt id can still extend the lease of an in-flight message.
 #[test]
 fn an_extension_without_an_attempt_id_applies_to_the_current_delivery() {
     check(

@@ -63,7 +63,7 @@ fn the_window_limits_unacked_messages() {
 }
 
 #[test]
-fn exclusive_delivers_in_order_and_refuses_another_name_while_the_holder_lives() {
+fn exclusive_delivers_in_order_and_rejects_a_second_consumer() {
     check(
         "exclusive
         admits a
@@ -111,7 +111,7 @@ fn a_reconnecting_consumer_gets_its_unacked_messages_at_once() {
 }
 
 #[test]
-fn failover_hands_over_to_the_next_attached_and_the_returned_one_queues_behind() {
+fn failover_promotes_the_next_consumer_and_a_reconnected_one_is_standby() {
     check(
         "failover
         attach b
@@ -240,7 +240,7 @@ fn a_key_waits_for_an_attached_consumer_without_a_stream() {
 }
 
 #[test]
-fn a_full_owner_holds_its_keys_and_no_others() {
+fn a_full_consumer_delays_only_its_own_keys() {
     check(
         "keyshared
         join a room=1 filters=a*

@@ -19,7 +19,7 @@ const POLICIES: [&str; 5] = [
     "2,3000,200,300,dlq",
 ];
 
-/// The state of a dispatched, unfinished message in the model.
+/// The reference model's state for a message that has been dispatched and is not yet settled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ModelDelivery {
     Queued(ConsumerId),
@@ -43,7 +43,8 @@ struct DeliveryModel {
     log: Vec<Option<Arc<str>>>,
     journal: Vec<ProgressStep>,
     progress: Progress,
-    /// Finished offsets since the last seek, and everything below its target.
+    /// The settled offsets: everything below the last seek's target, and those acked or otherwise
+    /// settled since.
     finished: BTreeSet<u64>,
     /// The number of delivery attempts counted for each message.
     attempts: BTreeMap<Offset, u32>,
@@ -63,7 +64,8 @@ struct DeliveryModel {
     /// Outstanding reads of evicted messages.
     reads: Vec<(Offset, u32)>,
     copies: BTreeSet<Offset>,
-    /// Offsets that the engine is allowed to finish in the current step.
+    /// Offsets that the engine has a legitimate reason to settle in the current step. Settling any
+    /// other fails the test.
     may_finish: BTreeSet<u64>,
 }
 
@@ -104,10 +106,10 @@ impl DeliveryModel {
     }
 
     /// Performs the operation that three random bytes select.
-    fn operate(&mut self, (what, x, y): (u8, u8, u8)) {
+    fn operate(&mut self, (operation, x, y): (u8, u8, u8)) {
         let consumer = ConsumerId(u64::from(x % 4) + 1);
         let near = Offset((self.progress.cursor().0 + u64::from(y % 12)).saturating_sub(1));
-        match what {
+        match operation {
             0..=19 => {
                 let key = Arc::from(KEYS[usize::from(x) % KEYS.len()]);
                 self.log.push((y % 16 != 0).then_some(key));
@@ -202,8 +204,9 @@ impl DeliveryModel {
         *self.attempts.entry(offset).or_default() += 1;
     }
 
-    /// Starts the next prefetched message of a consumer that has nothing in flight other than
-    /// `leaving`.
+    /// Starts the attempt of the oldest message in a consumer's prefetch buffer, unless the
+    /// consumer has a message in flight. The message `leaving`, whose delivery is about to end, is
+    /// ignored.
     fn start_next_prefetched(&mut self, consumer: ConsumerId, leaving: Option<Offset>) {
         let has = |(offset, out): (&Offset, &ModelDelivery)| {
             matches!(out, ModelDelivery::InFlight(c, _) if *c == consumer)
@@ -218,8 +221,8 @@ impl DeliveryModel {
         }
     }
 
-    /// Models a response to a message whose attempt has not started: all messages prefetched before
-    /// it have been seen.
+    /// Models a client's response to the message at `offset` while it is still in the prefetch
+    /// buffer: starts the attempts of all messages buffered before it.
     fn start_prefetched_before(&mut self, offset: Offset) {
         let Some(ModelDelivery::Queued(consumer)) = self.out.get(&offset).copied() else { return };
         let ahead = self.streams.get_mut(&consumer).and_then(|stream| stream.ahead.as_mut());
@@ -244,12 +247,12 @@ impl DeliveryModel {
     fn end_stream(&mut self, consumer: ConsumerId, clean: bool) {
         self.streams.remove(&consumer);
         let held = |out: &ModelDelivery| matches!(out, ModelDelivery::Queued(c) | ModelDelivery::InFlight(c, _) if *c == consumer);
-        let back: Vec<(Offset, ModelDelivery)> =
+        let returned: Vec<(Offset, ModelDelivery)> =
             self.out.iter().filter(|(_, out)| held(out)).map(|(o, out)| (*o, *out)).collect();
-        for (offset, out) in back {
+        for (offset, out) in returned {
             self.out.remove(&offset);
             if clean && matches!(out, ModelDelivery::InFlight(..)) {
-                *self.attempts.get_mut(&offset).expect("it was counted when drained") -= 1;
+                *self.attempts.get_mut(&offset).expect("an in-flight message has an attempt") -= 1;
             }
             if !clean {
                 self.allow_finish_if_exhausted(offset);
@@ -262,8 +265,8 @@ impl DeliveryModel {
         self.step(EngineEvent::Closed { consumer, clean });
     }
 
-    /// Allows the engine to finish a message that has exhausted its redeliveries, as the `drop`
-    /// policy does.
+    /// Permits the engine to settle a message without an ack if it has exhausted its redeliveries,
+    /// which the `drop` policy does.
     fn allow_finish_if_exhausted(&mut self, offset: Offset) {
         if self.subscription.config().policy.is_exhausted(self.attempt_count(offset)) {
             self.may_finish.insert(offset.0);
@@ -332,12 +335,12 @@ impl DeliveryModel {
             .collect()
     }
 
-    fn complete_fetch(&mut self, fewer: usize, upside_down: bool) {
+    fn complete_fetch(&mut self, shortfall: usize, is_reversed: bool) {
         let Some((from, max)) = self.fetch.take() else { return };
         let end = (from.0 + u64::from(max)).min(self.tail().0);
-        let end = end.saturating_sub(fewer as u64).max(from.0);
+        let end = end.saturating_sub(shortfall as u64).max(from.0);
         let mut items = self.items(from.0, end);
-        if upside_down {
+        if is_reversed {
             items.reverse();
         }
         self.bodies.extend(items.iter().map(|item| item.offset));
@@ -448,19 +451,19 @@ impl DeliveryModel {
             assert!(self.journal[before..].iter().any(failed), "{offset} did not time out");
         }
         let next = self.subscription.next_deadline();
-        assert!(next.is_none_or(|next| next > self.now), "a deadline that is due stays");
+        assert!(next.is_none_or(|next| next > self.now), "an expired timer was not handled");
     }
 
     /// Models ack timeouts for prefetching clients. In `Shared` with other consumers, the client's
     /// buffer is released. Otherwise a client with nothing left in flight starts its next message.
     fn expire_prefetching_clients(&mut self) {
         let now = self.now;
-        let is_over =
+        let is_expired =
             |out: &ModelDelivery| matches!(out, ModelDelivery::InFlight(_, until) if *until <= now);
         let others = self.kind() == SubscriptionType::Shared && self.streams.len() > 1;
         for consumer in self.streams.keys().copied().collect::<Vec<_>>() {
             let own = |out: &&ModelDelivery| matches!(out, ModelDelivery::InFlight(c, _) if *c == consumer);
-            let own: Vec<bool> = self.out.values().filter(own).map(is_over).collect();
+            let own: Vec<bool> = self.out.values().filter(own).map(is_expired).collect();
             let stream = self.streams.get_mut(&consumer);
             let Some(ahead) = stream.and_then(|stream| stream.ahead.as_mut()) else { continue };
             if others && own.contains(&true) {
@@ -499,7 +502,7 @@ impl DeliveryModel {
 
     fn perform(&mut self, effect: EngineEffect) {
         match effect {
-            EngineEffect::Revoke { .. } => panic!("nothing is cancelled here"),
+            EngineEffect::Revoke { .. } => panic!("unexpected revocation"),
             EngineEffect::Fetch { from, max } => {
                 assert!(max > 0 && from < self.tail());
                 assert_eq!(self.fetch.replace((from, max)), None, "one fetch at a time");
@@ -508,7 +511,7 @@ impl DeliveryModel {
                 assert!(self.streams.contains_key(&consumer))
             }
             EngineEffect::Evict { offset } => {
-                assert!(self.bodies.remove(&offset), "body {offset} was not held");
+                assert!(self.bodies.remove(&offset), "body {offset} was not cached");
                 self.evicted.insert(offset);
             }
             EngineEffect::Refetch { from, max } => self.reads.push((from, max)),
@@ -516,7 +519,7 @@ impl DeliveryModel {
                 self.check_delivery(consumer, offset, attempt);
             }
             EngineEffect::Release { offset } => {
-                assert!(self.bodies.remove(&offset), "body {offset} was not held");
+                assert!(self.bodies.remove(&offset), "body {offset} was not cached");
             }
             EngineEffect::DeadLetter { offset, attempt, .. } => {
                 assert!(self.bodies.contains(&offset) && !self.finished.contains(&offset.0));
@@ -537,7 +540,7 @@ impl DeliveryModel {
         let window_max = self.subscription.config().window_max.max(1);
         assert!(self.out.len() < window_max as usize, "window overrun");
         let stream = self.streams.get_mut(&consumer).expect("deliveries go to open streams");
-        assert!(stream.queue.len() < stream.size, "no room");
+        assert!(stream.queue.len() < stream.size, "send queue overflow");
         stream.queue.push_back((offset, true));
         self.maybe_delivered.insert(offset);
         let is_first = self.dispatched.insert(offset);
@@ -550,26 +553,29 @@ impl DeliveryModel {
             }
         } else {
             let blocked = self.progress.failures().find(|(_, attempts)| attempts.blocked);
-            assert!(blocked.is_none_or(|(b, _)| b >= offset), "{offset} passes a block");
+            assert!(
+                blocked.is_none_or(|(b, _)| b >= offset),
+                "{offset} overtakes a blocking poison message"
+            );
             if is_first {
                 assert!(self.newest < Some(offset), "{offset} out of order");
                 self.newest = Some(offset);
             }
         }
-        let with_one = self
+        let has_single_holder = self
             .out
             .values()
             .all(|out| matches!(out, ModelDelivery::Queued(c) | ModelDelivery::InFlight(c, _) if *c == consumer));
         let has_active =
             matches!(self.kind(), SubscriptionType::Exclusive | SubscriptionType::Failover);
-        assert!(with_one || !has_active, "two consumers are active");
+        assert!(has_single_holder || !has_active, "two consumers are active");
         let before = self.out.insert(offset, ModelDelivery::Queued(consumer));
-        assert_eq!(before, None, "{offset} is out twice");
+        assert_eq!(before, None, "{offset} was dispatched twice");
     }
 
     fn record(&mut self, step: ProgressStep) {
         match &step {
-            ProgressStep::Task(step) => panic!("there are no tasks here: {step:?}"),
+            ProgressStep::Task(step) => panic!("unexpected task record: {step:?}"),
             ProgressStep::Finished { first, end } => {
                 for offset in first.0..end.0 {
                     self.evicted.remove(&Offset(offset));
@@ -611,7 +617,7 @@ impl DeliveryModel {
         let blocked = u64::from(engine.slots.counts().blocked);
         let window_used = stats.queued + stats.in_flight + held + blocked;
         let fetched = self.bodies.len() + self.evicted.len();
-        assert_eq!((window_used + stats.ready) as usize, fetched, "a body per message, or a read");
+        assert_eq!((window_used + stats.ready) as usize, fetched, "each body is cached or evicted");
         let EngineConfig { lookahead_max, delayed_max, .. } = engine.config();
         assert!(fetched <= (lookahead_max + delayed_max) as usize);
         let open = self.progress.cursor().0..self.tail().0;
@@ -629,12 +635,12 @@ impl DeliveryModel {
         let engine = &self.subscription;
         let has_capacity =
             |c: &ConsumerId| self.streams.get(c).is_some_and(|s| s.queue.len() < s.size);
-        let why = engine.wait_reason(self.now);
-        match &why {
+        let reason = engine.wait_reason(self.now);
+        match &reason {
             WaitReason::KeyLimited { .. }
             | WaitReason::NotDue { .. }
             | WaitReason::DeferredFull
-            | WaitReason::Parked { .. } => panic!("there are no tasks here: {why}"),
+            | WaitReason::Parked { .. } => panic!("unexpected task wait reason: {reason}"),
             WaitReason::Drained => assert_eq!(engine.stats(self.now).backlog, 0),
             WaitReason::NoConsumer => assert!(self.streams.is_empty()),
             WaitReason::ConsumersFull => match self.kind() {
@@ -671,8 +677,8 @@ impl DeliveryModel {
         }
     }
 
-    /// Attaches one well-behaved consumer, stops injecting failures, and checks that every message
-    /// finishes.
+    /// Attaches one well-behaved consumer, stops injecting failures, and checks that the whole
+    /// backlog is consumed.
     fn heal(&mut self) {
         for id in 1..=4 {
             self.end_stream(ConsumerId(id), false);
@@ -725,9 +731,9 @@ fn run_history(
     let policy = POLICIES[policy % POLICIES.len()];
     let delayed = [0, 2, 100][lookahead as usize % 3];
     let setup = format!("{kind} {policy} window={window} lookahead={lookahead} delayed={delayed}");
-    let mut world = DeliveryModel::new(config(&setup));
-    operations.into_iter().for_each(|operation| world.operate(operation));
-    world.heal();
+    let mut model = DeliveryModel::new(config(&setup));
+    operations.into_iter().for_each(|operation| model.operate(operation));
+    model.heal();
 }
 
 fn operations() -> impl Strategy<Value = Vec<(u8, u8, u8)>> {
@@ -738,22 +744,22 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 400, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn exclusive_keeps_its_promises(w in 1_u32..6, l in 1_u32..12, p in 0_usize..5, ops in operations()) {
+    fn exclusive_matches_the_model(w in 1_u32..6, l in 1_u32..12, p in 0_usize..5, ops in operations()) {
         run_history("exclusive", w, l, p, ops);
     }
 
     #[test]
-    fn failover_keeps_its_promises(w in 1_u32..6, l in 1_u32..12, p in 0_usize..5, ops in operations()) {
+    fn failover_matches_the_model(w in 1_u32..6, l in 1_u32..12, p in 0_usize..5, ops in operations()) {
         run_history("failover", w, l, p, ops);
     }
 
     #[test]
-    fn shared_keeps_its_promises(w in 1_u32..6, l in 1_u32..12, p in 0_usize..5, ops in operations()) {
+    fn shared_matches_the_model(w in 1_u32..6, l in 1_u32..12, p in 0_usize..5, ops in operations()) {
         run_history("shared", w, l, p, ops);
     }
 
     #[test]
-    fn key_shared_keeps_its_promises(w in 1_u32..6, l in 1_u32..12, p in 0_usize..5, ops in operations()) {
+    fn key_shared_matches_the_model(w in 1_u32..6, l in 1_u32..12, p in 0_usize..5, ops in operations()) {
         run_history("keyshared", w, l, p, ops);
     }
 }

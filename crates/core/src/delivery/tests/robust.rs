@@ -6,8 +6,8 @@ use crate::task::{TaskOptions, attribute};
 use proptest::prelude::*;
 use std::sync::Arc;
 
-/// Delivers and acks `total` messages, and returns how many each consumer received. An algorithm
-/// that is quadratic in the window or the look-ahead would take minutes here.
+/// Delivers and acks `total` messages, and returns how many each consumer received. It would take
+/// minutes if the engine were quadratic in the number of pending messages.
 fn run(setup: &str, total: u64, keys: u64, consumers: u64, newest_first: bool) -> Vec<u64> {
     let mut subscription = DeliveryEngine::new(config(setup), Progress::default(), Offset(total));
     let mut events: Vec<EngineEvent> = Vec::new();
@@ -15,7 +15,7 @@ fn run(setup: &str, total: u64, keys: u64, consumers: u64, newest_first: bool) -
         events.push(EngineEvent::Opened { consumer: ConsumerId(id), capacity: 20_000 });
     }
     let mut received = vec![0; consumers as usize];
-    let mut with_clients: std::collections::VecDeque<Offset> = std::collections::VecDeque::new();
+    let mut in_flight: std::collections::VecDeque<Offset> = std::collections::VecDeque::new();
     let mut effects = Vec::new();
     loop {
         for event in std::mem::take(&mut events) {
@@ -36,15 +36,14 @@ fn run(setup: &str, total: u64, keys: u64, consumers: u64, newest_first: bool) -
                 }
                 EngineEffect::Deliver { consumer, offset, .. } => {
                     received[consumer.0 as usize - 1] += 1;
-                    with_clients.push_back(offset);
+                    in_flight.push_back(offset);
                     events.push(EngineEvent::Drained { consumer, count: 1 });
                 }
                 _ => {}
             }
         }
         if events.is_empty() {
-            let oldest =
-                if newest_first { with_clients.pop_back() } else { with_clients.pop_front() };
+            let oldest = if newest_first { in_flight.pop_back() } else { in_flight.pop_front() };
             match oldest {
                 Some(offset) => events.push(EngineEvent::Acked { offset, attempt: None }),
                 None => break,
@@ -58,7 +57,7 @@ fn run(setup: &str, total: u64, keys: u64, consumers: u64, newest_first: bool) -
 const BIG: &str = "5,30000,1000,60000,block window=10000 lookahead=65536";
 
 #[test]
-fn thirty_six_messages_are_twelve_for_each_of_three() {
+fn shared_distributes_messages_evenly() {
     assert_eq!(run("shared", 36, 1, 3, false), [12, 12, 12]);
 }
 
@@ -136,8 +135,10 @@ fn events() -> impl Strategy<Value = EngineEvent> {
         offsets().prop_map(|from| EngineEvent::RefetchFailed { from }),
         (consumers(), prop::collection::vec("[ab*?]{0,3}", 0..3))
             .prop_map(|(consumer, key_filters)| EngineEvent::Attached { consumer, key_filters }),
-        (consumers(), number.clone())
-            .prop_map(|(consumer, room)| EngineEvent::Opened { consumer, capacity: room }),
+        (consumers(), number.clone()).prop_map(|(consumer, queue_len)| EngineEvent::Opened {
+            consumer,
+            capacity: queue_len
+        }),
         consumers().prop_map(|consumer| EngineEvent::ReadsAhead { consumer }),
         (consumers(), number.clone())
             .prop_map(|(consumer, count)| EngineEvent::Drained { consumer, count }),

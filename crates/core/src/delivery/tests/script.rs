@@ -4,8 +4,8 @@
 //! `max,timeout,base,max_delay,poison`, and the options `window=N`, `lookahead=N`, `delayed=N`,
 //! `lease=MS`, `total=MS`, `bytes=N` (each message has 100) and `all` (also trace `Delivered` and
 //! `Delayed` records). The other lines are commands:
-//! - `join a [room=N] [filters=x*,y]`: subscribe and open a stream with a send queue of N messages;
-//!   without `room`, the queue drains automatically
+//! - `join a [capacity=N] [filters=x*,y]`: subscribe and open a stream with a send queue of N messages;
+//!   without `capacity`, the queue drains automatically
 //! - `attach`, `open`, `drain a N`, `kill a`, `close a` (graceful), `detach a`
 //! - `publish k1 k2*3`: publish one message per key
 //! - `gap N`: add offsets that are missing from the log; `promised N`: also report them to the
@@ -18,7 +18,7 @@
 //!   them
 //! - `seek N`, `purge N`, `policy ...`, `window N`
 //! - `why`, `failing`, `stats`, `progress`: print diagnostics
-//! - `hold`, `answer`: suspend and resume log reads; `unreadable`: fail the suspended fetch;
+//! - `hold`, `outcome`: suspend and resume log reads; `unreadable`: fail the suspended fetch;
 //!   `lost`: fail the first suspended refetch
 //! - `forget N`: remove an offset from the log
 //! - `restart`: start a new engine from the journal, without streams
@@ -38,7 +38,7 @@ use std::sync::Arc;
 
 pub(super) fn check(script: &str, expected: Expect) {
     let mut lines = script.lines().map(str::trim).filter(|line| !line.is_empty());
-    let mut runner = ScriptRunner::new(lines.next().expect("a script begins with its set-up"));
+    let mut runner = ScriptRunner::new(lines.next().expect("missing setup line"));
     for line in lines {
         for command in line.split(';') {
             runner.run(command.trim());
@@ -52,11 +52,12 @@ struct ScriptRunner {
     now: Tick,
     log: Vec<Option<Arc<str>>>,
     journal: Vec<ProgressStep>,
-    /// Whether each consumer's send queue drains automatically.
+    /// For each consumer, whether it reads messages as soon as they are sent, without a `drain`
+    /// command.
     eager: BTreeMap<ConsumerId, bool>,
     is_holding: bool,
     suspended_fetch: Option<(Offset, u32)>,
-    /// Suspended reads of evicted messages.
+    /// Log reads for evicted messages that the script's `hold` command has left unanswered.
     suspended_refetches: VecDeque<(Offset, u32)>,
     /// The offset and ticket of every delivery to each consumer.
     queues: BTreeMap<ConsumerId, Vec<(Offset, u64)>>,
@@ -93,8 +94,8 @@ impl ScriptRunner {
         match *verb {
             "join" => {
                 self.attach(rest);
-                let room = option(rest, "room=").map(|n| n.parse().expect("room"));
-                self.open(consumer(rest[0]), room);
+                let capacity = option(rest, "room=").map(|n| n.parse().expect("room"));
+                self.open(consumer(rest[0]), capacity);
             }
             "attach" => self.attach(rest),
             "open" => self.open(consumer(rest[0]), rest.get(1).map(|n| n.parse().expect("room"))),
@@ -129,24 +130,26 @@ impl ScriptRunner {
                 let epoch =
                     option(rest, "epoch=").map_or(self.subscription.epoch(), |e| num(e) as u32);
                 let attempt = Some(AttemptId { number, consumer, epoch });
-                let answer = self.step_with_outcome(match rest[2] {
+                let outcome = self.step_with_outcome(match rest[2] {
                     "ack" => EngineEvent::Acked { offset, attempt },
                     "nack" => EngineEvent::Nacked { offset, attempt, delay_ms: None, reason: None },
                     what => {
-                        let by_ms = num(what.strip_prefix("extend=").expect("a claim"));
+                        let by_ms =
+                            num(what.strip_prefix("extend=").expect("ack, nack or extend=MS"));
                         EngineEvent::Extended { offset, attempt, by_ms }
                     }
                 });
-                self.shown.push(format!("{answer:?}"));
+                self.shown.push(format!("{outcome:?}"));
             }
             "extend" => {
                 let (offset, by_ms) = (Offset(num(rest[0])), num(rest[1]));
-                let answer =
+                let outcome =
                     self.step_with_outcome(EngineEvent::Extended { offset, attempt: None, by_ms });
-                self.shown.push(format!("{answer:?}"));
+                self.shown.push(format!("{outcome:?}"));
             }
             "lost" => {
-                let (from, _) = self.suspended_refetches.pop_front().expect("a read is under way");
+                let (from, _) =
+                    self.suspended_refetches.pop_front().expect("a refetch is suspended");
                 self.step(EngineEvent::RefetchFailed { from });
             }
             "dead" => {
@@ -161,8 +164,8 @@ impl ScriptRunner {
             "policy" => self.step(EngineEvent::PolicyChanged(policy(rest[0]))),
             "window" => self.step(EngineEvent::WindowChanged(num(rest[0]) as u32)),
             "admits" => {
-                let answer = self.subscription.admits(self.now, consumer(rest[0]));
-                self.shown.push(match answer {
+                let outcome = self.subscription.admits(self.now, consumer(rest[0]));
+                self.shown.push(match outcome {
                     Ok(()) => "yes".to_owned(),
                     Err(refusal) => format!("no, {} holds it", name(refusal.holder)),
                 });
@@ -192,12 +195,12 @@ impl ScriptRunner {
             "restart" => self.restart(),
             verb => match verb.strip_prefix('+') {
                 Some(span) => self.advance(span),
-                None => panic!("`{verb}` is no command"),
+                None => panic!("unknown command `{verb}`"),
             },
         }
         let shown = std::mem::take(&mut self.shown).join(" ");
         let line = format!("{command:<22} | {shown}");
-        writeln!(self.trace, "{}", line.trim_end()).expect("a string takes everything");
+        writeln!(self.trace, "{}", line.trim_end()).expect("writing to a String cannot fail");
     }
 
     fn attach(&mut self, rest: &[&str]) {
@@ -207,9 +210,9 @@ impl ScriptRunner {
         self.step(EngineEvent::Attached { consumer: consumer(rest[0]), key_filters });
     }
 
-    fn open(&mut self, consumer: ConsumerId, room: Option<u32>) {
-        self.eager.insert(consumer, room.is_none());
-        self.step(EngineEvent::Opened { consumer, capacity: room.unwrap_or(1_000) });
+    fn open(&mut self, consumer: ConsumerId, capacity: Option<u32>) {
+        self.eager.insert(consumer, capacity.is_none());
+        self.step(EngineEvent::Opened { consumer, capacity: capacity.unwrap_or(1_000) });
     }
 
     fn publish(&mut self, keys: &[&str]) {
@@ -271,8 +274,8 @@ impl ScriptRunner {
         let mut first = None;
         while let Some(event) = events.pop_front() {
             let mut effects = Vec::new();
-            let answer = self.subscription.step(self.now, event, &mut effects);
-            first.get_or_insert(answer);
+            let outcome = self.subscription.step(self.now, event, &mut effects);
+            first.get_or_insert(outcome);
             for effect in effects {
                 self.perform(effect, &mut events);
             }
@@ -285,7 +288,7 @@ impl ScriptRunner {
     }
 
     fn perform(&mut self, effect: EngineEffect, events: &mut VecDeque<EngineEvent>) {
-        let because = |reason: &str| match reason {
+        let reason_suffix = |reason: &str| match reason {
             "" => String::new(),
             reason => format!("({reason})"),
         };
@@ -320,7 +323,7 @@ impl ScriptRunner {
                     ProgressStep::Finished { first, end } => format!("done:{first}..{end}"),
                     ProgressStep::Failed { offset, attempt, blocked, reason } => {
                         let what = if blocked { "blocked" } else { "failed" };
-                        format!("{what}:{offset}#{attempt}{}", because(&reason))
+                        format!("{what}:{offset}#{attempt}{}", reason_suffix(&reason))
                     }
                     ProgressStep::Moved { cursor } => format!("moved:{cursor}"),
                     ProgressStep::Task(step) => format!("{step:?}"),
@@ -339,7 +342,7 @@ impl ScriptRunner {
                 }
             }
             EngineEffect::DeadLetter { offset, attempt, reason } => {
-                format!("DLQ:{offset}#{attempt}{}", because(&reason.unwrap_or_default()))
+                format!("DLQ:{offset}#{attempt}{}", reason_suffix(&reason.unwrap_or_default()))
             }
             EngineEffect::Note(DeliveryNotice::Unmatched(offset)) => format!("unmatched:{offset}"),
             EngineEffect::Note(DeliveryNotice::Dropped(offset)) => format!("dropped:{offset}"),
@@ -376,7 +379,7 @@ impl ScriptRunner {
     }
 }
 
-/// Formats the non-zero statistics.
+/// Formats a subscription's non-zero counters as `name=value` pairs.
 fn stats(stats: &DeliveryStats) -> String {
     let counters = [
         ("backlog", stats.backlog),
@@ -401,7 +404,7 @@ pub(super) fn config(setup: &str) -> EngineConfig {
         "shared" => SubscriptionType::Shared,
         "failover" => SubscriptionType::Failover,
         "keyshared" => SubscriptionType::KeyShared,
-        kind => panic!("`{kind}` is no kind"),
+        kind => panic!("unknown subscription type `{kind}`"),
     };
     let limit = |name: &str| option(&words, name).map_or(100, |n| num(n) as u32);
     let policy = policy(words.get(1).copied().unwrap_or("5,30000,1000,60000,block"));
@@ -423,7 +426,7 @@ fn policy(text: &str) -> FailurePolicy {
         "block" => PoisonPolicy::Block,
         "drop" => PoisonPolicy::Drop,
         "dlq" => PoisonPolicy::DeadLetter,
-        poison => panic!("`{poison}` is no poison policy"),
+        poison => panic!("unknown poison policy `{poison}`"),
     };
     FailurePolicy {
         max_redelivery_count: num(words[0]) as u32,
@@ -446,7 +449,7 @@ fn name(consumer: ConsumerId) -> char {
 }
 
 fn num(word: &str) -> u64 {
-    word.parse().unwrap_or_else(|_| panic!("`{word}` is no number"))
+    word.parse().unwrap_or_else(|_| panic!("`{word}` is not a number"))
 }
 
 fn range(word: &str) -> Range<u64> {

@@ -98,7 +98,8 @@ fn redelivery_delays_survive_a_restart() {
     );
 }
 
-/// A delivery released by a graceful close does not count as an attempt after a restart either.
+/// A delivery that ended because its consumer closed gracefully does not count as an attempt, even
+/// after a broker restart.
 #[test]
 fn a_clean_close_is_not_counted_after_a_restart() {
     check(
