@@ -1,7 +1,7 @@
-//! From `proto/` to Rust, without protoc.
+//! Generates Rust code from the `.proto` files in `proto/`, without needing protoc.
 //!
-//! prost generates the messages and [`services`] the clients and servers. The contract is also written as
-//! text, for the golden test, and as descriptors, for server reflection.
+//! prost generates the messages, and [`services`] the clients and servers. The API definition is
+//! also written as text, for the golden test, and as descriptors, for server reflection.
 
 #[path = "build/services.rs"]
 mod services;
@@ -50,7 +50,8 @@ fn main() -> Result<(), Box<dyn Error>> {
         .bytes(".danube.stream.v1.Message.payload")
         .bytes(".danube.stream.v1.GetSchemaResponse")
         .btree_map(".danube.stream.v1.Message.attributes")
-        // It was released with these, and prost derives them for no message that has a list of messages.
+        // These traits are part of the released API, but prost does not derive them for a message
+        // with a repeated message field.
         .message_attribute(".danube.control.v1.Partition", "#[derive(Eq, Hash)]")
         .build_client(false)
         .build_server(false)
@@ -60,8 +61,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     compile_peer_protocol(&out.join("peer"))
 }
 
-/// Generates the protocol between brokers. It is internal, so it is neither in the public contract
-/// nor served by reflection.
+/// Generates the code for the RPCs between brokers. They are internal, so they are left out of the
+/// public API listing and of server reflection.
 fn compile_peer_protocol(out: &Path) -> Result<(), Box<dyn Error>> {
     std::fs::create_dir_all(out)?;
     let protocol = protox::compile(["danube/peer.proto"], ["proto"])?;
@@ -75,8 +76,9 @@ fn compile_peer_protocol(out: &Path) -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// The contract as text: every path with its kind, every enum value, every field with number,
-/// presence and type. `optional` stands for explicit presence of a scalar or a message.
+/// Renders protobuf definitions as text for the golden test: every RPC with its streaming mode,
+/// every enum value, and every field with its number and type. `optional` marks a field with
+/// explicit presence.
 fn describe(contract: &FileDescriptorSet) -> Result<String, Box<dyn Error>> {
     let mut text = String::new();
     for file in &contract.file {
@@ -144,7 +146,8 @@ fn scalar(type_name: &str) -> String {
     type_name.trim_start_matches("TYPE_").to_lowercase()
 }
 
-/// `.danube.MsgID` as `MsgID` within package `danube`.
+/// Strips `package` from a fully qualified protobuf type name, so that `.danube.MsgID` becomes
+/// `MsgID` in package `danube`.
 fn local(package: &str, name: &str) -> String {
     let name = name.trim_start_matches('.');
     name.strip_prefix(package).and_then(|rest| rest.strip_prefix('.')).unwrap_or(name).to_owned()

@@ -25,13 +25,13 @@ pub struct AuditEntry {
     pub call: String,
     /// The resource that the call acted on, such as a topic.
     pub on: String,
-    /// `ok`, or the kind of error, such as `permission_denied`.
+    /// The result of the audited call: `ok`, or the kind of error, such as `permission_denied`.
     pub outcome: String,
     /// The error message, if the call failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub why: Option<String>,
-    /// Number of denied calls since the previous line that were not logged because there were too
-    /// many.
+    /// Number of denied calls since the previous audit log line that were left out of the log by
+    /// rate limiting.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub missed: u64,
 }
@@ -59,7 +59,8 @@ pub enum AuditChainError {
     /// The sequence numbers are not consecutive, so audit log lines were removed or inserted.
     #[error("audit record {found} follows record {last}; records were removed or inserted")]
     Number { last: u64, found: u64 },
-    /// The previous line does not have the hash that this line recorded.
+    /// The hash of an audit log line differs from the one stored in the next line, so one of the
+    /// two was modified.
     #[error(
         "audit record {last} does not match the hash stored in the next record; one of them was \
          modified"
@@ -90,9 +91,9 @@ impl AuditChain {
     /// # Errors
     /// [`AuditChainError::Unreadable`] if the line cannot be parsed.
     pub fn after(line: &[u8]) -> Result<AuditChain, AuditChainError> {
-        let read = serde_json::from_slice::<AuditLine>(line);
-        let read = read.map_err(|error| AuditChainError::Unreadable(error.to_string()))?;
-        Ok(AuditChain { last: read.number, hash: hash(line) })
+        let parsed = serde_json::from_slice::<AuditLine>(line);
+        let parsed = parsed.map_err(|error| AuditChainError::Unreadable(error.to_string()))?;
+        Ok(AuditChain { last: parsed.number, hash: hash(line) })
     }
 
     /// Appends an entry to the hash chain and returns the encoded line to write.
@@ -112,11 +113,11 @@ impl AuditChain {
     pub fn verify_next(&mut self, line: &[u8]) -> Result<AuditLine, AuditChainError> {
         let next = AuditChain::after(line)?;
         let before = std::mem::replace(self, next);
-        let read: AuditLine = serde_json::from_slice(line).expect("the line was parsed above");
-        match (read.number == before.last + 1, read.before == before.hash) {
-            (false, _) => Err(AuditChainError::Number { last: before.last, found: read.number }),
+        let parsed: AuditLine = serde_json::from_slice(line).expect("the line was parsed above");
+        match (parsed.number == before.last + 1, parsed.before == before.hash) {
+            (false, _) => Err(AuditChainError::Number { last: before.last, found: parsed.number }),
             (true, false) => Err(AuditChainError::HashMismatch { last: before.last }),
-            (true, true) => Ok(read),
+            (true, true) => Ok(parsed),
         }
     }
 
@@ -165,7 +166,7 @@ mod tests {
         vec![chain.add(entry("topic `/a/b`")), chain.add(denied), chain.add(entry("the cluster"))]
     }
 
-    fn broken(lines: &[Vec<u8>]) -> Vec<AuditChainError> {
+    fn chain_errors(lines: &[Vec<u8>]) -> Vec<AuditChainError> {
         let mut chain = AuditChain::default();
         lines.iter().filter_map(|line| chain.verify_next(line).err()).collect()
     }
@@ -180,26 +181,29 @@ mod tests {
     #[test]
     fn modified_removed_and_inserted_lines_are_detected() {
         let lines = lines();
-        assert_eq!(broken(&lines), []);
+        assert_eq!(chain_errors(&lines), []);
         let mut changed = lines.clone();
         let text = String::from_utf8(changed[1].clone()).expect("text").replace("/a/c", "/a/d");
         changed[1] = text.into_bytes();
-        assert_eq!(broken(&changed), [AuditChainError::HashMismatch { last: 2 }]);
-        let left_out = [lines[0].clone(), lines[2].clone()];
-        assert_eq!(broken(&left_out), [AuditChainError::Number { last: 1, found: 3 }]);
-        let mut put_in = lines.clone();
-        put_in.insert(1, AuditChain::after(&lines[0]).expect("ours").add(entry("topic `/a/x`")));
-        assert_eq!(broken(&put_in), [AuditChainError::Number { last: 2, found: 2 }]);
-        let noise = [lines[0].clone(), b"{}".to_vec(), lines[1].clone()];
-        assert!(matches!(&broken(&noise)[..], [AuditChainError::Unreadable(_)]));
+        assert_eq!(chain_errors(&changed), [AuditChainError::HashMismatch { last: 2 }]);
+        let with_removal = [lines[0].clone(), lines[2].clone()];
+        assert_eq!(chain_errors(&with_removal), [AuditChainError::Number { last: 1, found: 3 }]);
+        let mut with_insertion = lines.clone();
+        with_insertion.insert(
+            1,
+            AuditChain::after(&lines[0]).expect("a valid line").add(entry("topic `/a/x`")),
+        );
+        assert_eq!(chain_errors(&with_insertion), [AuditChainError::Number { last: 2, found: 2 }]);
+        let with_garbage = [lines[0].clone(), b"{}".to_vec(), lines[1].clone()];
+        assert!(matches!(&chain_errors(&with_garbage)[..], [AuditChainError::Unreadable(_)]));
     }
 
     #[test]
     fn chain_resumes_after_its_last_line() {
         let mut lines = lines();
-        let mut chain = AuditChain::after(lines.last().expect("some")).expect("ours");
+        let mut chain = AuditChain::after(lines.last().expect("some")).expect("a valid line");
         assert_eq!(chain.end().0, 3);
         lines.push(chain.add(entry("topic `/a/b`")));
-        assert_eq!(broken(&lines), []);
+        assert_eq!(chain_errors(&lines), []);
     }
 }

@@ -85,7 +85,7 @@ impl ClusterSecret {
         let root: Prk = Salt::new(HKDF_SHA256, b"danube cluster").extract(self.0.as_bytes());
         let mut derived = Zeroizing::new([0; DERIVED_LEN]);
         let filled = root.expand(info, HKDF_SHA256).and_then(|key| key.fill(&mut *derived));
-        filled.expect("as long as the digest");
+        filled.expect("the output has the length of the digest");
         derived
     }
 }
@@ -111,9 +111,9 @@ mod tests {
     #[test]
     fn short_secret_is_rejected_and_debug_hides_the_secret() {
         assert_eq!(ClusterSecret::new(&SECRET[1..]).unwrap_err(), ClusterSecretError { len: 31 });
-        let made = ClusterSecret::generate();
-        assert!(ClusterSecret::new(made.expose()).is_ok());
-        assert_ne!(made.expose(), ClusterSecret::generate().expose());
-        assert!(!format!("{made:?}").contains(made.expose()));
+        let generated = ClusterSecret::generate();
+        assert!(ClusterSecret::new(generated.expose()).is_ok());
+        assert_ne!(generated.expose(), ClusterSecret::generate().expose());
+        assert!(!format!("{generated:?}").contains(generated.expose()));
     }
 }

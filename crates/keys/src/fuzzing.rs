@@ -16,8 +16,9 @@ static TRUST: LazyLock<BrokerTrust> = LazyLock::new(|| {
 });
 const NOW: WallMs = WallMs(1_700_000_000_000);
 
-/// Tries `bytes` as a token, a peer credential and a certificate, all of which must be rejected,
-/// and then as the claims of a correctly signed token.
+/// Fuzzes authentication: checks that `bytes` is rejected as a token, a peer credential and a
+/// certificate, then signs it as a token's claims and checks that verification handles them
+/// correctly.
 pub fn token(bytes: &[u8]) {
     if let Ok(text) = std::str::from_utf8(bytes) {
         assert!(KEY.verify(text, NOW).is_err(), "an unsigned token must be rejected");

@@ -1,17 +1,18 @@
 //! Generates a client and a server for each gRPC service.
 //!
-//! They have the public API of those that tonic generates, but share one codec (`src/unary.rs`), so that a
-//! method costs little to compile.
+//! They have the public API of those that tonic generates, but share one codec (`src/unary.rs`),
+//! which reduces compile time.
 
 use prost_build::{Method, Service, ServiceGenerator};
 
-/// Methods whose response stream is an associated type of the server trait. Any other returns a boxed stream,
-/// because a new associated type would break existing implementations of the trait.
+/// The RPC methods whose response stream is an associated type of the generated server trait. All
+/// others return a boxed stream, because a new associated type would break existing implementations
+/// of the trait.
 const ASSOCIATED_STREAMS: [&str; 3] = ["ReceiveMessages", "Publish", "Consume"];
-/// The method whose server streams stored bytes without decoding them.
+/// The name of the RPC method whose generated server sends stored messages without decoding them.
 const UNDECODED: &str = "ReceiveMessages";
 
-/// The generator that prost calls for each service.
+/// The code generator that prost calls to emit the client and server of each gRPC service.
 pub struct Generator;
 
 impl ServiceGenerator for Generator {
@@ -21,7 +22,8 @@ impl ServiceGenerator for Generator {
     }
 }
 
-/// Returns a message's type as a submodule of its package names it.
+/// Returns the Rust path of a protobuf message type, relative to the generated client or server
+/// submodule.
 fn from_submodule(message: &str) -> String {
     if message.starts_with("crate::") { message.to_owned() } else { format!("super::{message}") }
 }
@@ -43,7 +45,8 @@ fn path(service: &Service, method: &Method) -> String {
 
 fn client(service: &Service) -> String {
     let (name, module) = (&service.name, snake_case(&service.name));
-    let methods: String = service.methods.iter().map(|of| client_method(service, of)).collect();
+    let methods: String =
+        service.methods.iter().map(|method| client_method(service, method)).collect();
     format!(
         r#"pub mod {module}_client {{
             use crate::unary::Client;
@@ -228,7 +231,8 @@ fn server(service: &Service) -> String {
     )
 }
 
-/// Every method has a default, so that a new one does not break existing implementations of the trait.
+/// Generates the server trait's method for an RPC. It has a default body that returns
+/// `UNIMPLEMENTED`, so that adding an RPC does not break existing implementations.
 fn trait_method(method: &Method) -> String {
     let Method { name, proto_name, .. } = method;
     let input = match (method.client_streaming, from_submodule(&method.input_type)) {
@@ -260,7 +264,7 @@ fn trait_method(method: &Method) -> String {
     )
 }
 
-/// Returns the match arm that serves `method`.
+/// Generates the match arm that routes a request path to the server's implementation of `method`.
 fn route(service: &Service, method: &Method) -> String {
     let (name, path) = (&method.name, path(service, method));
     if !method.server_streaming {

@@ -68,7 +68,8 @@ pub struct Token(Arc<dyn Fn() -> Result<String, String> + Send + Sync>);
 /// An error from connecting to a broker.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ConnectError {
-    /// The address is malformed, or unsafe to use with these credentials. Nothing was sent.
+    /// The broker address is malformed, or would expose the credentials on an unencrypted
+    /// connection. No connection was attempted.
     #[error("address `{address}` {why}")]
     Address {
         /// The address as the caller gave it.
@@ -76,7 +77,7 @@ pub enum ConnectError {
         /// The problem with the address, and how to correct it.
         why: &'static str,
     },
-    /// A certificate or key is invalid. Nothing was sent.
+    /// A TLS certificate or private key is invalid. No connection was attempted.
     #[error("{0}")]
     Credentials(String),
     /// The server is reachable, but the TLS handshake failed.
@@ -174,8 +175,9 @@ impl Connector {
 }
 
 impl Credentials {
-    /// Returns the credentials to use for other brokers that the broker at `url` refers the client
-    /// to. They require TLS if the connection to `url` uses it.
+    /// Returns the credentials to use when the broker at `url` redirects the client to another
+    /// broker. They require TLS if the connection to `url` uses it, so a redirect cannot downgrade
+    /// the connection.
     #[must_use]
     pub fn beyond(mut self, url: &str) -> Credentials {
         self.tls = self.uri(url).is_ok_and(|uri| is_encrypted(&uri));
@@ -188,9 +190,9 @@ impl Credentials {
         let invalid_address =
             |why| ConnectError::Address { address: address.escape_debug().to_string(), why };
         let malformed = || invalid_address("is not a URL; use the form `https://127.0.0.1:6650`");
-        let is_secret = self.ca.is_some() || self.identity.is_some() || self.token.is_some();
+        let has_credentials = self.ca.is_some() || self.identity.is_some() || self.token.is_some();
         let (scheme, rest) = match address.split_once("://") {
-            None if self.tls || is_secret => ("https", address),
+            None if self.tls || has_credentials => ("https", address),
             None => ("http", address),
             Some(("http", rest)) if !self.tls => ("http", rest),
             Some(("http" | "https", rest)) => ("https", rest),
@@ -198,7 +200,7 @@ impl Credentials {
         };
         let uri = Uri::try_from(format!("{scheme}://{rest}")).map_err(|_| malformed())?;
         let host = uri.host().filter(|host| !host.is_empty()).ok_or_else(malformed)?;
-        if is_secret && scheme == "http" && !is_loopback(host) {
+        if has_credentials && scheme == "http" && !is_loopback(host) {
             return Err(invalid_address(
                 "would receive the credentials in the clear; use `https://`, or omit the \
                  credentials",
@@ -328,8 +330,8 @@ impl Cause {
     pub fn of(error: &(dyn Error + 'static)) -> Cause {
         let mut cause = error;
         loop {
-            if let Some(of_tls) = cause.downcast_ref() {
-                return Cause::Untrusted(describe_tls_error(of_tls));
+            if let Some(tls_error) = cause.downcast_ref() {
+                return Cause::Untrusted(describe_tls_error(tls_error));
             }
             // `io::Error::source` skips the error that it wraps, so unwrap it explicitly.
             let wrapped = cause.downcast_ref().and_then(io::Error::get_ref);

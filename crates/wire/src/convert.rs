@@ -15,8 +15,8 @@ fn unknown(what: &str, number: i32) -> Fault {
     Fault::invalid(format!("unknown {what} `{number}`; this broker version does not support it"))
 }
 
-/// Converts a `DispatchStrategy` number. The packages `danube` and `danube_admin` use the same
-/// numbers.
+/// Converts a protobuf `DispatchStrategy` value to a delivery guarantee. The packages `danube` and
+/// `danube_admin` use the same values.
 ///
 /// # Errors
 /// [`Invalid`](danube_core::FaultKind::Invalid) for an unknown number.
@@ -28,7 +28,8 @@ pub fn delivery(number: i32) -> Result<Delivery, Fault> {
     }
 }
 
-/// Converts the `danube.stream.v1.Delivery` of a topic to be created. Unspecified means reliable.
+/// Converts the protobuf enum `danube.stream.v1.Delivery` to the delivery guarantee of a new topic.
+/// An unspecified value means reliable.
 ///
 /// # Errors
 /// [`Invalid`](danube_core::FaultKind::Invalid) for an unknown number.
@@ -40,7 +41,8 @@ pub fn stream_delivery(number: i32) -> Result<Delivery, Fault> {
     }
 }
 
-/// Converts a `danube.stream.v1.SubscriptionType` number.
+/// Converts a value of the protobuf enum `danube.stream.v1.SubscriptionType` to a subscription
+/// type.
 ///
 /// # Errors
 /// [`Invalid`](danube_core::FaultKind::Invalid) for an unknown number.
@@ -74,7 +76,7 @@ pub fn parse_delivery(word: &str) -> Result<Delivery, Fault> {
     Delivery::parse(word)
 }
 
-/// Converts a `ConsumerRequest.SubscriptionType` number.
+/// Converts a value of the protobuf enum `ConsumerRequest.SubscriptionType` to a subscription type.
 ///
 /// # Errors
 /// [`Invalid`](danube_core::FaultKind::Invalid) for an unknown number.
@@ -99,8 +101,8 @@ pub fn subscription_type_number(kind: SubscriptionType) -> i32 {
     wire.into()
 }
 
-/// Converts a failure policy from the compatible admin API without validating it. The caller must
-/// fill in defaults and then call [`FailurePolicy::check`].
+/// Converts a failure policy from its protobuf form in the `danube_admin` API, without validating
+/// it. The caller must fill in defaults and then call [`FailurePolicy::check`].
 ///
 /// # Errors
 /// [`Invalid`](danube_core::FaultKind::Invalid) for an unknown enum number or an invalid topic
@@ -131,7 +133,7 @@ pub fn failure_policy(
     })
 }
 
-/// Converts a failure policy to its form in the compatible admin API.
+/// Converts a failure policy to its protobuf form in the `danube_admin` API.
 ///
 /// # Errors
 /// [`Precondition`](danube_core::FaultKind::Precondition) for [`PoisonPolicy::None`], which that
@@ -247,7 +249,7 @@ mod tests {
         let jobs = TopicName::parse("/default/jobs").expect("well formed");
         for intent in [Intent::EventStream, Intent::TaskQueue, Intent::AuditLog] {
             let policy = intent.expand(&jobs).failure_policy(&jobs).expect("reliable");
-            let wire = to_admin_failure_policy(&policy).expect("has a word");
+            let wire = to_admin_failure_policy(&policy).expect("the admin API can express it");
             assert_eq!(failure_policy(&wire), Ok(policy.clone()));
             let wire = to_control_failure_policy(&policy);
             assert_eq!(wire.poison_policy, policy.poison_policy.as_str());
@@ -256,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failure_policy_that_cannot_be_read_is_refused() {
+    fn an_invalid_failure_policy_is_rejected() {
         let wire = danube_admin::SubscriptionFailurePolicy::default();
         // Some tools send an empty name to mean that there is none.
         let empty = danube_admin::SubscriptionFailurePolicy {

@@ -1,4 +1,4 @@
-//! Encodes stored messages for the compatible API's `ReceiveMessages` stream without decoding them.
+//! Encodes stored messages for the upstream-compatible `ReceiveMessages` RPC without decoding them.
 //!
 //! [`DeliveryCodec`] writes a [`Delivery`] as a `danube.StreamMessage`: the stored body, followed
 //! by `msg_id` and `subscription_name`. Fields that are constant for a stream are encoded once, in

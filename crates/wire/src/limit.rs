@@ -13,7 +13,8 @@ use bytes::Bytes;
 use danube_core::{Fault, TopicName, text};
 use std::ops::Range;
 
-/// Maximum size of a message that the upstream clients accept, in bytes.
+/// Maximum size of a delivered message that the client libraries of the upstream Danube project
+/// accept, in bytes.
 pub const DELIVERED_LEN_MAX: usize = 4 * 1024 * 1024;
 
 /// Bytes reserved in each message for what the broker adds: the message id and the dead-letter
@@ -44,8 +45,8 @@ pub const ATTRIBUTE_VALUE_LEN_MAX: usize = 1024 * 1024;
 /// Maximum number of attributes of a published message.
 pub const ATTRIBUTES_MAX: usize = 10_000;
 
-/// A message with at most this many bytes outside its payload cannot exceed a limit on keys or
-/// attributes, so an ordinary publish costs one comparison.
+/// Threshold, in bytes, for skipping the size checks of a message's key and attributes. If
+/// everything but the payload fits in this size, no such limit can be exceeded.
 const UNCHECKED_LEN_MAX: usize = 16 * 1024;
 const _: () = assert!(
     UNCHECKED_LEN_MAX <= ROUTING_KEY_LEN_MAX
@@ -207,7 +208,7 @@ mod tests {
         let record = record::encode_trusted(ProducerId(u64::MAX), &message);
         let envelope = Envelope::new(&topic, &address, &subscription);
         let delivery = Delivery::new(
-            Record::parse(record).expect("our own"),
+            Record::parse(record).expect("a valid record"),
             Offset(u64::MAX),
             envelope.into(),
         );

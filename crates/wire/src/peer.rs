@@ -2,7 +2,7 @@
 //! calls.
 //!
 //! Invariant: a client's call is forwarded at most once. A broker that receives a forwarded call
-//! answers it itself, if need be with the "not here" marker.
+//! for a topic that it does not serve returns an error with the header `x-danube-not-here`.
 
 use tonic::metadata::MetadataMap;
 
@@ -13,23 +13,30 @@ mod generated {
 
 pub use generated::*;
 
-/// Largest message between brokers, in bytes. The largest are chunks of a catalog snapshot.
+/// Maximum size of an RPC message between brokers, in bytes. It must fit a chunk of a catalog
+/// snapshot.
 pub const PEER_MESSAGE_LEN_MAX: usize = 64 << 20;
 
-/// Response header of a lookup: the addresses of the cluster's brokers, separated by commas.
+/// Name of the topic lookup response header that lists the addresses of the cluster's brokers,
+/// separated by commas.
 pub const BROKERS: &str = "x-danube-brokers";
-/// Response header of a lookup: the broker is standalone, so one session can serve every topic.
+/// Name of the topic lookup response header that is set if the broker is standalone, so that a
+/// client can use one session for every topic.
 pub const ALONE: &str = "x-danube-alone";
 
-/// Header of a forwarded call: the client's IP address.
+/// Name of the header that carries the original client's IP address when one broker forwards a call
+/// to another.
 pub const CLIENT_ADDRESS: &str = "x-danube-client-address";
-/// Header of a forwarded call: a number that identifies the client's connection.
+/// Name of the header that carries the id of the original client's connection when one broker
+/// forwards a call to another.
 pub const CLIENT_CONNECTION: &str = "x-danube-client-connection";
-/// Header of every call from another broker. In a secured cluster it holds that broker's introduction.
+/// Name of the header that marks a call as coming from another broker. In a secured cluster, its
+/// value is the credential that authenticates that broker.
 pub const HANDED_ON: &str = "x-danube-handed-on";
-/// Marks an error from a broker that does not serve the topic.
+/// Name of the header that marks an error as coming from a broker that does not serve the topic.
 const NOT_HERE: &str = "x-danube-not-here";
-/// Marks the end of a consumer's stream that a newer stream has replaced.
+/// Name of the header that marks a consumer's stream as ended because the consumer opened a newer
+/// one.
 const REPLACED: &str = "x-danube-replaced";
 
 fn mark(metadata: &mut MetadataMap, name: &'static str) {
@@ -51,20 +58,22 @@ pub fn was_not_here(metadata: &MetadataMap) -> bool {
     metadata.contains_key(NOT_HERE)
 }
 
-/// Marks the end of a consumer's stream that a newer stream has replaced.
+/// Marks the final status of a consumer's stream to show that it ended because the consumer opened
+/// a newer one.
 pub fn replace(metadata: &mut MetadataMap) {
     mark(metadata, REPLACED);
 }
 
-/// Returns whether a stream ended because a newer one replaced it. Reopening it would end that one.
+/// Returns whether a consumer's stream ended because the consumer opened a newer one. The old
+/// stream must not be reopened, since that would end the newer one.
 pub fn was_replaced(metadata: &MetadataMap) -> bool {
     metadata.contains_key(REPLACED)
 }
 
 #[cfg(test)]
 mod tests {
-    /// Brokers of two versions talk to each other during a rolling upgrade, so lines may be added
-    /// to this contract but none changed.
+    /// Pins the protobuf definitions of the RPCs between brokers. Two versions communicate during a
+    /// rolling upgrade, so lines may be added to `peer-contract.txt` but not changed.
     #[test]
     fn the_peer_contract_is_pinned() {
         let contract = include_str!(concat!(env!("OUT_DIR"), "/peer/contract.txt"));

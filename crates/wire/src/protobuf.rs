@@ -67,7 +67,8 @@ pub(crate) enum Value {
     Number(u64),
     /// The byte range of a string, bytes or embedded message field.
     Delimited(Range<usize>),
-    /// A 32-bit or 64-bit fixed-width value. No field of the protocol has this type.
+    /// A 32-bit or 64-bit fixed-width protobuf value. Its content is skipped, because Danube's
+    /// messages have no such field.
     Fixed,
 }
 
@@ -91,7 +92,7 @@ pub(crate) fn parse_field_header(
     bytes: &[u8],
 ) -> Result<(u32, FieldHeader, usize), MalformedProtobuf> {
     let mut fields = Fields::within(bytes, 0..bytes.len());
-    fields.read_header().map(|(number, front)| (number, front, fields.at))
+    fields.read_header().map(|(number, header)| (number, header, fields.at))
 }
 
 /// A protobuf decoding error: the byte position and a description of the problem.
@@ -170,20 +171,20 @@ impl<'a> Fields<'a> {
             Ok(number) if (1..1 << 29).contains(&number) => number,
             _ => return Err(MalformedProtobuf { at: start, what: "an invalid field number" }),
         };
-        let front = match tag & 7 {
+        let header = match tag & 7 {
             VARINT => FieldHeader::Number(self.varint()?),
             DELIMITED => FieldHeader::Delimited(self.varint()?),
             FIXED_64 => FieldHeader::Fixed(8),
             FIXED_32 => FieldHeader::Fixed(4),
             _ => return Err(MalformedProtobuf { at: start, what: "an invalid wire type" }),
         };
-        Ok((number, front))
+        Ok((number, header))
     }
 
     #[inline]
     fn field(&mut self) -> Result<(u32, Value), MalformedProtobuf> {
-        let (number, front) = self.read_header()?;
-        let value = match front {
+        let (number, header) = self.read_header()?;
+        let value = match header {
             FieldHeader::Number(value) => Value::Number(value),
             FieldHeader::Delimited(len) => Value::Delimited(self.skip(len)?),
             FieldHeader::Fixed(len) => self.skip(len).map(|_| Value::Fixed)?,

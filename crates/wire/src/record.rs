@@ -72,8 +72,8 @@ pub enum RecordError {
 }
 
 impl From<MalformedProtobuf> for RecordError {
-    fn from(broken: MalformedProtobuf) -> RecordError {
-        RecordError::Broken { at: broken.at, what: broken.what }
+    fn from(malformed: MalformedProtobuf) -> RecordError {
+        RecordError::Broken { at: malformed.at, what: malformed.what }
     }
 }
 
@@ -84,7 +84,8 @@ pub struct Record {
     bytes: Bytes,
     /// Position at which the protobuf message starts: after the header, or 0 if there is no header.
     body: u32,
-    /// Whether the message has any task attribute.
+    /// Whether the message has an attribute whose name starts with `x-danube-`, the prefix of task
+    /// options.
     is_task: bool,
     producer_id: ProducerId,
     publish_time: WallMs,

@@ -9,7 +9,7 @@ use danube_core::{Fault, FaultKind, text};
 use std::borrow::Cow;
 use tonic::{Code, Status};
 
-/// Appended to the message of every [`FaultKind::Exhausted`] error, which is transient.
+/// Backoff advice that is appended to the message of every [`FaultKind::Exhausted`] error.
 /// [`from_status`] removes it again by exact match.
 const RETRY_HINT: &str = "; try again in about 200 ms, and more slowly each time";
 

@@ -87,7 +87,7 @@ mod tests {
     const GOOD: &str = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
 
     #[test]
-    fn a_context_is_read_and_written() {
+    fn traceparent_round_trips() {
         let parent = TraceParent::parse(GOOD).expect("well formed");
         assert_eq!((parent.trace_id[0], parent.span_id[7]), (0x4b, 0xb7));
         assert!(parent.is_sampled());

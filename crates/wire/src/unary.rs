@@ -115,25 +115,25 @@ where
         Client(tonic::client::Grpc::with_origin(channel, origin))
     }
 
-    /// Limits responses to `limit` bytes.
+    /// Sets the maximum size of a response that the client accepts, in bytes.
     #[must_use]
     pub fn max_decoding_message_size(self, limit: usize) -> Self {
         Client(self.0.max_decoding_message_size(limit))
     }
 
-    /// Limits requests to `limit` bytes.
+    /// Sets the maximum size of a request that the client sends, in bytes.
     #[must_use]
     pub fn max_encoding_message_size(self, limit: usize) -> Self {
         Client(self.0.max_encoding_message_size(limit))
     }
 
-    /// Compresses requests.
+    /// Enables compression of the client's requests with `encoding`.
     #[must_use]
     pub fn send_compressed(self, encoding: CompressionEncoding) -> Self {
         Client(self.0.send_compressed(encoding))
     }
 
-    /// Accepts compressed responses.
+    /// Allows the server to compress its responses with `encoding`.
     #[must_use]
     pub fn accept_compressed(self, encoding: CompressionEncoding) -> Self {
         Client(self.0.accept_compressed(encoding))
@@ -232,7 +232,7 @@ where
     }
 }
 
-/// Adds the extension by which interceptors learn which method is called.
+/// Attaches the gRPC service and method name to a request, so that interceptors can read them.
 fn with_method<T>(path: &'static str, mut request: Request<T>) -> Request<T> {
     if let Some((service, method)) = path.trim_start_matches('/').split_once('/') {
         request.extensions_mut().insert(GrpcMethod::new(service, method));
@@ -291,7 +291,7 @@ pub fn serve(handler: Option<Handler>, request: HttpRequest<Body>, limit: Option
     options.unary(handler, request)
 }
 
-/// The settings of a generated server.
+/// The compression and message size settings of a generated gRPC server.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct ServerOptions {
     pub(crate) accept_compressed: EnabledCompressionEncodings,

@@ -66,10 +66,11 @@ impl ClusterCa {
     /// Returns whether the first certificate in `pem` is a CA certificate with this authority's
     /// public key.
     pub fn owns_certificate(&self, pem: &[u8]) -> bool {
-        let read = chain(pem).ok();
-        let read = read.as_ref().and_then(|chain| webpki::anchor_from_trusted_cert(&chain[0]).ok());
+        let parsed = chain(pem).ok();
+        let anchor =
+            parsed.as_ref().and_then(|chain| webpki::anchor_from_trusted_cert(&chain[0]).ok());
         // SubjectPublicKeyInfo ends with the raw key, after the algorithm identifier.
-        read.is_some_and(|read| read.subject_public_key_info.ends_with(self.public_key()))
+        anchor.is_some_and(|anchor| anchor.subject_public_key_info.ends_with(self.public_key()))
     }
 
     /// Issues a broker certificate with a new private key, valid for the given host names and IP

@@ -2,7 +2,7 @@
 //!
 //! A corporate CA also certifies machines that are not brokers, so a certificate is not enough. A
 //! broker additionally sends a peer credential: its host name signed with the token secret. Its
-//! certificate must be valid for that name, so neither is of use without the other.
+//! certificate must be valid for that name, so a stolen certificate or credential is useless alone.
 
 use super::{Certificate, CertificateError, chain, verify};
 use crate::TokenKey;
@@ -66,8 +66,8 @@ impl BrokerTrust {
         let (host, _) = verified.ok_or(PeerAuthError::Secret)?;
         let name = ServerName::try_from(host).map_err(|_| CertificateError::Name)?;
         verify(presented, &self.authority, KeyUsage::client_auth(), now)?;
-        let read = verify(presented, &self.authority, KeyUsage::server_auth(), now)?;
-        Ok(read.verify_is_valid_for_subject_name(&name).map_err(|_| CertificateError::Name)?)
+        let leaf = verify(presented, &self.authority, KeyUsage::server_auth(), now)?;
+        Ok(leaf.verify_is_valid_for_subject_name(&name).map_err(|_| CertificateError::Name)?)
     }
 
     /// Checks that other brokers will accept this broker's certificate for `host`.

@@ -92,7 +92,7 @@ impl Certificate {
 
     /// Returns whether the certificate is valid for the host name or IP address `name`.
     pub fn is_for(&self, name: &ServerName<'_>) -> bool {
-        self.parse_leaf().is_ok_and(|read| read.verify_is_valid_for_subject_name(name).is_ok())
+        self.parse_leaf().is_ok_and(|leaf| leaf.verify_is_valid_for_subject_name(name).is_ok())
     }
 
     /// Verifies the certificate as a TLS client would at `now`, trusting the PEM CA certificates in
@@ -118,12 +118,14 @@ fn verify<'a>(
     usage: KeyUsage,
     now: WallMs,
 ) -> Result<EndEntityCert<'a>, CertificateError> {
-    let anchors: Vec<_> =
-        trusted.iter().filter_map(|one| webpki::anchor_from_trusted_cert(one).ok()).collect();
+    let anchors: Vec<_> = trusted
+        .iter()
+        .filter_map(|certificate| webpki::anchor_from_trusted_cert(certificate).ok())
+        .collect();
     let (first, intermediates) = presented.split_first().ok_or(CertificateError::Malformed)?;
-    let read = EndEntityCert::try_from(first).map_err(|_| CertificateError::Malformed)?;
+    let leaf = EndEntityCert::try_from(first).map_err(|_| CertificateError::Malformed)?;
     let time = UnixTime::since_unix_epoch(Duration::from_millis(now.0));
-    let checked = read.verify_for_usage(
+    let checked = leaf.verify_for_usage(
         webpki::ALL_VERIFICATION_ALGS,
         &anchors,
         intermediates,
@@ -133,7 +135,7 @@ fn verify<'a>(
         None,
     );
     match checked.map(drop) {
-        Ok(()) => Ok(read),
+        Ok(()) => Ok(leaf),
         Err(webpki::Error::CertExpired { .. } | webpki::Error::CertNotValidYet { .. }) => {
             Err(CertificateError::Time)
         }
@@ -168,10 +170,10 @@ fn chain(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, CertificateError> {
 /// Returns a certificate's `notAfter` time. webpki has no accessor for it, so this verifies at a
 /// far-future time and reads it from the expiry error.
 fn expires_at(certificate: &CertificateDer<'_>) -> Result<WallMs, CertificateError> {
-    let read = EndEntityCert::try_from(certificate).map_err(|_| CertificateError::Malformed)?;
-    let never = UnixTime::since_unix_epoch(Duration::from_secs(u64::MAX));
+    let leaf = EndEntityCert::try_from(certificate).map_err(|_| CertificateError::Malformed)?;
+    let far_future = UnixTime::since_unix_epoch(Duration::from_secs(u64::MAX));
     let usage = KeyUsage::server_auth();
-    match read.verify_for_usage(&[], &[], &[], never, usage, None, None) {
+    match leaf.verify_for_usage(&[], &[], &[], far_future, usage, None, None) {
         Err(webpki::Error::CertExpired { not_after, .. }) => {
             Ok(WallMs(not_after.as_secs().saturating_mul(1_000)))
         }

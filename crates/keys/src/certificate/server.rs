@@ -113,14 +113,14 @@ impl TlsServer {
         )))
     }
 
-    fn config_with(&self, callers: Arc<dyn ClientCertVerifier>) -> Arc<ServerConfig> {
+    fn config_with(&self, client_verifier: Arc<dyn ClientCertVerifier>) -> Arc<ServerConfig> {
         let mut provider = crypto_provider();
         provider.cipher_suites.sort_by_key(|suite| !PREFERRED_SUITES.contains(&suite.suite()));
         let config = ServerConfig::builder_with_provider(Arc::new(provider));
         let mut config = config
             .with_safe_default_protocol_versions()
             .expect("the provider has ciphers for both versions")
-            .with_client_cert_verifier(callers)
+            .with_client_cert_verifier(client_verifier)
             .with_cert_resolver(Arc::clone(&self.resolver) as Arc<dyn ResolvesServerCert>);
         config.ignore_client_order = true;
         config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
@@ -132,12 +132,14 @@ impl TlsServer {
         self.resolver.current.store(Arc::new(certificate));
     }
 
-    /// Counts a replacement certificate that was rejected as unusable.
+    /// Increments the count of certificate reloads that failed because the new certificate was
+    /// unusable.
     pub fn count_refused(&self) {
         self.resolver.refused.fetch_add(1, Relaxed);
     }
 
-    /// Returns the number of replacement certificates that were rejected as unusable.
+    /// Returns the number of certificate reloads that failed because the new certificate was
+    /// unusable.
     pub fn refused(&self) -> u64 {
         self.resolver.refused.load(Relaxed)
     }

@@ -29,8 +29,8 @@ fn read(pem: &PemKeyPair) -> Result<Certificate, CertificateError> {
 fn certificate_is_valid_only_for_its_names() {
     let certificate =
         read(&issued(&["localhost", "127.0.0.1", "::1", "b.example"])).expect("a pair");
-    for known in ["localhost", "127.0.0.1", "::1", "b.example"] {
-        assert!(certificate.is_for(&name(known)), "{known}");
+    for listed in ["localhost", "127.0.0.1", "::1", "b.example"] {
+        assert!(certificate.is_for(&name(listed)), "{listed}");
     }
     for other in ["127.0.0.2", "a.example", "x.b.example"] {
         assert!(!certificate.is_for(&name(other)), "{other}");

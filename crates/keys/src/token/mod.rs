@@ -25,7 +25,8 @@ pub const TOKEN_LEN_MAX: usize = 8 << 10;
 /// Accepted `iss` claims: the first for tokens that a broker issues, the second for tokens issued
 /// offline.
 const ISSUERS: [&str; 2] = ["danube-cluster", "danube-auth"];
-/// A token that has an `aud` claim must name one of these in it (RFC 7519, section 4.1.3).
+/// The accepted values of a token's `aud` claim. A token that has this claim must include one of
+/// them (RFC 7519, section 4.1.3).
 const AUDIENCES: [&str; 3] = ["danube", ISSUERS[0], ISSUERS[1]];
 /// Clock skew tolerated when checking a token's `nbf` and `iat` claims.
 const SKEW_MS: u64 = 5_000;
@@ -239,8 +240,8 @@ impl TokenKey {
         if token.len() > TOKEN_LEN_MAX {
             return Err(TokenError::Malformed);
         }
-        let read = jsonwebtoken::decode::<JwtPayload>(token, &self.decoding, &self.validation);
-        let claims = read.map_err(|error| match error.kind() {
+        let decoded = jsonwebtoken::decode::<JwtPayload>(token, &self.decoding, &self.validation);
+        let claims = decoded.map_err(|error| match error.kind() {
             ErrorKind::InvalidSignature | ErrorKind::InvalidAlgorithm => TokenError::Signature,
             _ => TokenError::Malformed,
         })?;
@@ -258,7 +259,9 @@ impl TokenKey {
         if now >= expires_at {
             return Err(TokenError::Expired);
         }
-        if not_before.max(issued_at).is_some_and(|begins| begins.0 > now.0.saturating_add(SKEW_MS))
+        if not_before
+            .max(issued_at)
+            .is_some_and(|valid_from| valid_from.0 > now.0.saturating_add(SKEW_MS))
         {
             return Err(TokenError::NotYet);
         }

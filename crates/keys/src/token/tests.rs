@@ -35,7 +35,7 @@ fn signed_with_test_key(claims: &Value) -> String {
 }
 
 fn refusal(token: &str) -> TokenError {
-    key().verify(token, NOW).expect_err("it must not pass")
+    key().verify(token, NOW).expect_err("the token must be rejected")
 }
 
 #[test]
@@ -141,10 +141,13 @@ fn times_may_have_fractions_of_a_second() {
     claims["iat"] = json!(now - 0.25);
     claims["nbf"] = json!(now - 0.125);
     claims["exp"] = json!(now + 0.5);
-    let read = key()
+    let verified = key()
         .verify(&signed_with_test_key(&claims), WallMs(NOW.0 + 499))
         .expect("it is still valid");
-    assert_eq!((read.issued_at, read.expires_at), (Some(WallMs(NOW.0 - 250)), WallMs(NOW.0 + 500)));
+    assert_eq!(
+        (verified.issued_at, verified.expires_at),
+        (Some(WallMs(NOW.0 - 250)), WallMs(NOW.0 + 500))
+    );
     assert_eq!(
         key().verify(&signed_with_test_key(&claims), WallMs(NOW.0 + 500)),
         Err(TokenError::Expired)
@@ -168,7 +171,7 @@ fn attack_7_a_flood_of_claims_is_refused_before_it_is_read() {
 }
 
 #[test]
-fn a_secret_that_can_be_guessed_is_refused() {
+fn a_short_secret_is_rejected() {
     let error = TokenKey::new(&Zeroizing::new(vec![1; 8])).expect_err("too short");
     assert!(error.to_string().contains("8 bytes"), "{error}");
 }

@@ -1,4 +1,5 @@
-//! Connections between brokers, whose failure detector needs to know why one failed.
+//! Opens connections between brokers. A refused connection is reported separately, because the
+//! failure detector takes it to mean that the peer's process has exited.
 
 use super::{Authorization, Cause, Channel, ConnectError, Connector};
 use std::error::Error;
@@ -67,7 +68,7 @@ mod tests {
     }
 
     #[test]
-    fn the_word_refused_in_a_message_is_no_refused_connection() {
+    fn error_text_alone_does_not_indicate_a_refused_connection() {
         assert!(!is_connection_refused(&tonic::Status::unavailable("the request was refused")));
     }
 }

@@ -132,10 +132,13 @@ async fn a_token_is_read_again_for_each_call() {
         Credentials { ca: Some(authority.ca), token: Some(token), ..Credentials::default() };
     let connector = Connector { credentials, ..Connector::default() };
     let channel = connector.connect(&format!("localhost:{port}")).await.expect("trusted");
-    let away = lookup(channel.clone()).await.expect_err("no token yet");
-    assert_eq!((away.code(), away.message()), (Code::Unavailable, "no token: not written yet"));
+    let status = lookup(channel.clone()).await.expect_err("no token yet");
+    assert_eq!((status.code(), status.message()), (Code::Unavailable, "no token: not written yet"));
     *renewed.lock().expect("no panic") = Ok("expired".to_owned());
-    assert_eq!(lookup(channel.clone()).await.expect_err("a bad one").code(), Code::Unauthenticated);
+    assert_eq!(
+        lookup(channel.clone()).await.expect_err("invalid token").code(),
+        Code::Unauthenticated
+    );
     *renewed.lock().expect("no panic") = Ok(TOKEN.to_owned());
     lookup(channel).await.expect("the new token");
 }
@@ -187,7 +190,7 @@ fn scheme_follows_address_and_credentials() {
     let tls = Credentials { tls: true, ..Credentials::default() };
     let token = Credentials { token: Some(Token::fixed(TOKEN)), ..Credentials::default() };
     let ca = Credentials { ca: Some(Vec::new()), ..Credentials::default() };
-    for (credentials, address, leads_to) in [
+    for (credentials, address, expected) in [
         (&none, "127.0.0.1:6650", "http://127.0.0.1:6650/"),
         (&none, "http://broker:6650/", "http://broker:6650/"),
         (&none, "https://broker:6650", "https://broker:6650/"),
@@ -200,7 +203,7 @@ fn scheme_follows_address_and_credentials() {
         (&token, "http://localhost:6650", "http://localhost:6650/"),
         (&token, "http://[::1]:6650", "http://[::1]:6650/"),
     ] {
-        assert_eq!(credentials.uri(address).expect(address).to_string(), leads_to, "{address}");
+        assert_eq!(credentials.uri(address).expect(address).to_string(), expected, "{address}");
     }
     for address in ["http://broker:6650", "http://127.0.0.1.example:1", "http://localhost@evil:1"] {
         for credentials in [&token, &ca] {
@@ -217,13 +220,13 @@ fn scheme_follows_address_and_credentials() {
 #[test]
 fn redirects_inherit_the_tls_requirement() {
     let token = Credentials { token: Some(Token::fixed(TOKEN)), ..Credentials::default() };
-    for (first, then, leads_to) in [
+    for (first, redirect, expected) in [
         ("broker:1", "http://other:1", "https://other:1/"),
         ("https://broker:1", "other:1", "https://other:1/"),
         ("http://127.0.0.1:1", "http://127.0.0.1:2", "http://127.0.0.1:2/"),
     ] {
-        let beyond = token.clone().beyond(first);
-        assert_eq!(beyond.uri(then).expect(then).to_string(), leads_to);
+        let redirected = token.clone().beyond(first);
+        assert_eq!(redirected.uri(redirect).expect(redirect).to_string(), expected);
     }
     token.beyond("http://127.0.0.1:1").uri("http://other:1").expect_err("in the clear");
 }
@@ -237,7 +240,7 @@ fn invalid_pem_is_rejected() {
         identity: Some((certificate.to_vec(), key.to_vec())),
         ..Credentials::default()
     };
-    identity(&certificate, &key).check().expect("they belong together");
+    identity(&certificate, &key).check().expect("the key matches the certificate");
     let broken = b"-----BEGIN CERTIFICATE-----\n!\n-----END CERTIFICATE-----\n".to_vec();
     let results = [
         Credentials { ca: Some(b"notes".to_vec()), ..Credentials::default() },

@@ -32,7 +32,7 @@ fn subscription() -> SubscriptionName {
 }
 
 fn delivery(id: u64, message: &StreamMessage, offset: u64) -> Delivery {
-    let record = Record::parse(record::encode(ProducerId(id), message)).expect("our own");
+    let record = Record::parse(record::encode(ProducerId(id), message)).expect("a valid record");
     Delivery::new(record, Offset(offset), Envelope::new(&topic(), BROKER, &subscription()).into())
 }
 
@@ -54,7 +54,8 @@ proptest! {
     }
 }
 
-/// A stub service that streams as many messages as the consumer id, then ends with an error.
+/// A stub consumer service that streams N messages, where N is the consumer id in the request, and
+/// then ends the stream with an error.
 struct Echo;
 
 fn numbered(n: u64) -> Delivery {
@@ -101,21 +102,21 @@ impl ConsumerService for Echo {
         &self,
         _: Request<danube::ExtendVisibilityRequest>,
     ) -> Result<Response<danube::ExtendVisibilityResponse>, Status> {
-        Err(Status::unimplemented("not asked here"))
+        Err(Status::unimplemented("not used by this test"))
     }
 
     async fn report_progress(
         &self,
         _: Request<danube::ReportProgressRequest>,
     ) -> Result<Response<danube::ReportProgressResponse>, Status> {
-        Err(Status::unimplemented("not asked here"))
+        Err(Status::unimplemented("not used by this test"))
     }
 
     async fn cancel_task_tree(
         &self,
         _: Request<danube::CancelTaskTreeRequest>,
     ) -> Result<Response<danube::CancelTaskTreeResponse>, Status> {
-        Err(Status::unimplemented("not asked here"))
+        Err(Status::unimplemented("not used by this test"))
     }
 }
 
@@ -125,13 +126,13 @@ async fn generated_client_decodes_deliveries() {
     let address = format!("http://{}", listener.local_addr().expect("bound"));
     let server = Server::builder().add_service(ConsumerServiceServer::new(Echo));
     tokio::spawn(server.serve_with_incoming(TcpIncoming::from(listener)));
-    let channel = Connector::default().connect(&address).await.expect("serves");
+    let channel = Connector::default().connect(&address).await.expect("connect");
     let mut client = ConsumerServiceClient::new(channel);
     let consumer = ConsumerRequest { consumer_name: "c".into(), ..ConsumerRequest::default() };
-    let answer = client.subscribe(consumer).await.expect("answers").into_inner();
-    let receive = ReceiveRequest { request_id: 1, consumer_id: answer.consumer_id };
+    let response = client.subscribe(consumer).await.expect("subscribe").into_inner();
+    let receive = ReceiveRequest { request_id: 1, consumer_id: response.consumer_id };
     let mut stream = client.receive_messages(receive).await.expect("opens").into_inner();
-    for n in 0..answer.consumer_id {
+    for n in 0..response.consumer_id {
         let message = stream.message().await.expect("no error yet").expect("not ended yet");
         assert_eq!(message, expected(&numbered(n)));
     }
@@ -139,7 +140,7 @@ async fn generated_client_decodes_deliveries() {
     assert_eq!((end.code(), end.message()), (Code::Unavailable, "moved"));
 
     let ack = AckRequest { request_id: 9, ..AckRequest::default() };
-    assert_eq!(client.ack(ack).await.expect("answers").into_inner().request_id, 9);
+    assert_eq!(client.ack(ack).await.expect("ack").into_inner().request_id, 9);
     let refused = client.nack(NackRequest::default()).await.expect_err("refused");
     assert_eq!(refused.code(), Code::InvalidArgument);
 }

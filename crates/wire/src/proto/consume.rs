@@ -1,9 +1,10 @@
-//! The three messages of `Stream/Consume` that prost cannot generate.
+//! Hand-written protobuf types for three messages of the `Stream/Consume` RPC.
 //!
-//! Two releases used the names `Credit` and `Settled` with different field numbers. `stream.proto` keeps the
-//! older layouts as `ConsumeCredit` and `ConsumeSettled`. Rust programs written for `Consume` name the types
-//! [`Credit`] and [`Settled`], so these messages hold those types and convert them on the wire. The fields
-//! that `Consume` lacks (`consumer`, `queue`, `has_left`) are not sent and are zero when received.
+//! Two releases used the names `Credit` and `Settled` with different field numbers. `stream.proto`
+//! keeps the older layouts as `ConsumeCredit` and `ConsumeSettled`. Rust programs written for
+//! `Consume` name the types [`Credit`] and [`Settled`], so these messages hold those types and
+//! convert them on the wire. The fields that `Consume` lacks (`consumer`, `queue`, `has_left`) are
+//! not sent and are zero when received.
 
 use super::stream::{
     ConsumeCredit, ConsumeSettled, Credit, Delivered, Ended, Extension, Nack, Position, Range,
@@ -14,7 +15,8 @@ use prost::encoding::{DecodeContext, WireType, skip_field};
 use prost::encoding::{bool as boolean, int32, message, string, uint32, uint64};
 use prost::{DecodeError, Message};
 
-/// A `danube.stream.v1.Subscribe`.
+/// The protobuf message `danube.stream.v1.Subscribe`, with which a client joins a subscription at
+/// the start of a `Consume` stream.
 #[allow(missing_docs, reason = "the fields are documented in stream.proto")]
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub struct Subscribe {
@@ -27,7 +29,8 @@ pub struct Subscribe {
     pub credit: Option<Credit>,
 }
 
-/// A `danube.stream.v1.ConsumeRequest`.
+/// The protobuf message `danube.stream.v1.ConsumeRequest`, in which a consumer subscribes, grants
+/// flow-control credit, and sends acks, nacks and lease extensions.
 #[allow(missing_docs, reason = "the fields are documented in stream.proto")]
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct ConsumeRequest {
@@ -40,7 +43,8 @@ pub struct ConsumeRequest {
     pub close: bool,
 }
 
-/// A `danube.stream.v1.ConsumeResponse`.
+/// The protobuf message `danube.stream.v1.ConsumeResponse`, in which the broker sends a consumer
+/// its messages and the results of its requests.
 #[allow(missing_docs, reason = "the fields are documented in stream.proto")]
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct ConsumeResponse {

@@ -15,14 +15,14 @@ use crate::protobuf;
 use bytes::{BufMut, Bytes, BytesMut};
 use danube_core::ProducerId;
 
-/// Encodes a message published by a client as a record, omitting `msg_id`, `subscription_name` and
-/// reserved attributes. Copies the payload once.
+/// Encodes a message published by a client in the stored record format, omitting `msg_id`,
+/// `subscription_name` and the attributes that only the broker may set. Copies the payload once.
 pub fn encode(producer_id: ProducerId, message: &StreamMessage) -> Bytes {
     write(producer_id, message, |key| !header::is_reserved(key))
 }
 
-/// Encodes a message created by the broker, such as a dead letter. Unlike [`encode`], it keeps
-/// reserved attributes.
+/// Encodes a message created by the broker, such as a dead letter, in the stored record format.
+/// Unlike [`encode`], it keeps the attributes that only the broker may set.
 pub fn encode_trusted(producer_id: ProducerId, message: &StreamMessage) -> Bytes {
     write(producer_id, message, |_| true)
 }

@@ -36,7 +36,8 @@ pub struct ValidatedMessage {
     pub traceparent: Option<Range<usize>>,
     /// Byte range of the value of the `tracestate` attribute.
     pub tracestate: Option<Range<usize>>,
-    /// Whether the message has any task attribute.
+    /// Whether the message has an attribute whose name starts with `x-danube-`, the prefix of task
+    /// options.
     pub is_task: bool,
     /// Whether the message has attributes that are reserved for the broker and must be stripped.
     has_reserved: bool,
@@ -101,7 +102,8 @@ impl RecordFraming {
         RecordFraming { producer_id, name: name.clone(), prefix, suffix: suffix.into() }
     }
 
-    /// Returns the cache lines of the heap data that is read for each message, for prefetching.
+    /// Returns the CPU cache lines of the encoded producer name, so that they can be prefetched
+    /// before a record is written.
     pub fn lines(&self) -> CacheLines {
         CacheLines::of(&*self.suffix)
     }

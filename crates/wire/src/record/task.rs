@@ -1,5 +1,5 @@
-//! Reads the task attributes of a record, and attaches a task's saved checkpoint and answer for
-//! delivery. Records without task attributes are not scanned again.
+//! Reads the task attributes of a stored message, and attaches a task's checkpoint and resume value
+//! for delivery. Messages without task attributes are not scanned again.
 
 use super::{ATTRIBUTES, ENTRY_KEY, ENTRY_VALUE, Record};
 use crate::protobuf;
@@ -9,8 +9,9 @@ use danube_core::delivery::records::SavedTaskState;
 use danube_core::task::{KEY_LEN_MAX, TaskOptions, attribute};
 
 impl Record {
-    /// Returns the message's task options, or `None` if it has no task attributes. Invalid values
-    /// are ignored: they were stored before the attribute had a meaning.
+    /// Parses the message's task attributes, such as its priority, or returns `None` if it has
+    /// none. Invalid values are ignored, because they can only have been stored by a version that
+    /// did not validate that attribute.
     #[inline]
     pub fn task(&self) -> Option<Box<TaskOptions>> {
         self.is_task.then(|| {
@@ -23,13 +24,13 @@ impl Record {
     /// Returns the key used for fair scheduling: the fairness key attribute, otherwise the routing
     /// key, otherwise an empty string. Long keys are truncated.
     pub fn fairness_key(&self) -> &str {
-        let named = self.is_task.then(|| self.attribute(attribute::FAIRNESS_KEY)).flatten();
-        let key = named.or(self.routing_key()).unwrap_or_default();
+        let explicit_key = self.is_task.then(|| self.attribute(attribute::FAIRNESS_KEY)).flatten();
+        let key = explicit_key.or(self.routing_key()).unwrap_or_default();
         &key[..key.floor_char_boundary(KEY_LEN_MAX)]
     }
 
-    /// Returns a copy of the record with the task's saved checkpoint and answer added as Base64
-    /// attributes.
+    /// Returns a copy of the message with the task's checkpoint, and the value with which it was
+    /// resumed after parking, added as Base64 attributes.
     #[must_use]
     pub fn with_saved(&self, saved: &SavedTaskState) -> Record {
         let checkpoint = Some(&saved.checkpoint).filter(|checkpoint| !checkpoint.is_empty());
@@ -50,7 +51,8 @@ impl Record {
         Record { bytes: bytes.freeze(), ..self.clone() }
     }
 
-    /// Decodes an attribute that [`with_saved`](Self::with_saved) added.
+    /// Returns the Base64-decoded value of the attribute `name`, which holds a task's checkpoint or
+    /// resume value; see [`with_saved`](Self::with_saved).
     pub fn saved(&self, name: &str) -> Option<Vec<u8>> {
         BASE64_STANDARD.decode(self.attribute(name)?).ok()
     }

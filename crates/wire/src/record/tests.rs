@@ -31,7 +31,7 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().join(" ")
 }
 
-/// Pins the example in `docs/formats/record.md`.
+/// Checks that the record encoding matches the example in `docs/formats/record.md` byte for byte.
 #[test]
 fn the_layout_is_pinned() {
     let record = encode(ProducerId(0x0102_0304_0506_0708), &full());
@@ -48,7 +48,7 @@ fn the_layout_is_pinned() {
 
 #[test]
 fn all_fields_round_trip_and_delivery_adds_the_message_id() {
-    let record = Record::parse(encode(ProducerId(5), &full())).expect("our own");
+    let record = Record::parse(encode(ProducerId(5), &full())).expect("a valid record");
     assert_eq!(record.producer_id(), ProducerId(5));
     assert_eq!(record.publish_time(), WallMs(1_700_000_000_000));
     assert_eq!((record.producer_name(), record.routing_key()), ("p", Some("k")));
@@ -70,7 +70,7 @@ fn all_fields_round_trip_and_delivery_adds_the_message_id() {
 
 #[test]
 fn without_a_routing_key_the_producer_is_the_key() {
-    let parse = |message| Record::parse(encode(ProducerId(1), &message)).expect("our own");
+    let parse = |message| Record::parse(encode(ProducerId(1), &message)).expect("a valid record");
     assert_eq!(parse(StreamMessage { routing_key: None, ..full() }).key(), "p");
     // An empty routing key still counts as set.
     assert_eq!(parse(StreamMessage { routing_key: Some(String::new()), ..full() }).key(), "");
@@ -92,7 +92,7 @@ fn clients_cannot_forge_reserved_attributes() {
     let attributes = forged.iter().chain(&kept).map(|k| ((*k).to_owned(), "v".to_owned()));
     let message = StreamMessage { attributes: attributes.collect(), ..full() };
     let keys = |bytes| {
-        let record = Record::parse(bytes).expect("our own");
+        let record = Record::parse(bytes).expect("a valid record");
         record.attributes().into_keys().collect::<Vec<_>>()
     };
     assert_eq!(
@@ -137,7 +137,7 @@ fn corrupt_records_are_described() {
 fn unknown_fields_are_preserved() {
     let mut bytes = encode(ProducerId(1), &full()).to_vec();
     bytes.extend([0xa2, 0x06, 1, 7]);
-    let record = Record::parse(bytes.clone().into()).expect("an unknown field is no damage");
+    let record = Record::parse(bytes.clone().into()).expect("unknown fields are allowed");
     assert_eq!(record.body(), &bytes[HEADER_LEN..]);
     assert_eq!(record.attributes(), full().attributes);
 }
@@ -166,7 +166,7 @@ pub(crate) fn any_message() -> impl Strategy<Value = StreamMessage> {
 
 proptest! {
     #[test]
-    fn the_body_is_what_prost_would_write(message in any_message(), id in any::<u64>()) {
+    fn the_body_matches_the_prost_encoding(message in any_message(), id in any::<u64>()) {
         let trusted = encode_trusted(ProducerId(id), &message);
         prop_assert_eq!(&trusted[HEADER_LEN..], message.encode_to_vec());
 
@@ -176,7 +176,7 @@ proptest! {
         prop_assert_eq!(bytes.len(), HEADER_LEN + body_len(&message));
         prop_assert_eq!(&bytes[HEADER_LEN..], stripped.encode_to_vec());
 
-        let record = Record::parse(bytes).expect("our own");
+        let record = Record::parse(bytes).expect("a valid record");
         prop_assert_eq!(record.producer_id(), ProducerId(id));
         let back = record.to_message(&topic(), "", Offset(0), None);
         prop_assert_eq!(StreamMessage { msg_id: None, ..back }, stripped);

@@ -20,12 +20,14 @@ const OFFSET: u32 = 1;
 const ATTEMPT: u32 = 2;
 const MESSAGE: u32 = 3;
 
-/// A `danube.stream.v1.BrokerFrame` whose messages stay encoded.
+/// A frame that the broker sends to a client (`danube.stream.v1.BrokerFrame`). The delivered
+/// messages in it are kept as encoded bytes.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct BrokerFrame {
     /// The delivered messages, grouped by queue.
     pub deliveries: Vec<Deliveries>,
-    /// All other fields of the frame. Its own `deliveries` field is empty.
+    /// The frame's fields other than the delivered messages, as the generated protobuf type with an
+    /// empty `deliveries` field.
     pub rest: proto::BrokerFrame,
 }
 
@@ -34,7 +36,8 @@ pub struct BrokerFrame {
 pub struct Deliveries {
     /// The id of the queue (one subscription on one partition) within the session.
     pub queue: u32,
-    /// The subscription epoch that these deliveries belong to. Acks and nacks must quote it.
+    /// A counter that changes when the subscription's cursor is moved by a seek. Acks and nacks
+    /// must include it, so that stale ones can be rejected.
     pub epoch: u32,
     /// Time that the consumer has to acknowledge each message before it is redelivered, in
     /// milliseconds.
@@ -65,8 +68,8 @@ impl Delivered {
             + protobuf::delimited_len(MESSAGE, self.record.body().len())
     }
 
-    /// Writes the delivery as the field `number`, which must be below 16 so that its tag takes one
-    /// byte.
+    /// Encodes the delivered message as the protobuf field `number`, which must be below 16 so that
+    /// its tag takes one byte.
     pub(super) fn write(&self, number: u32, out: &mut impl BufMut) {
         protobuf::put_delimiter(out, number, self.content_len());
         protobuf::put_number(out, OFFSET, self.offset.0);

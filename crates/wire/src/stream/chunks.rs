@@ -1,5 +1,5 @@
-//! A buffer made of the chunks in which a connection delivers data. Reads that lie within one chunk
-//! do not copy.
+//! A byte buffer that consists of the chunks received from a connection. A read that lies within
+//! one chunk does not copy.
 
 use crate::protobuf::{self, FIELD_HEADER_LEN_MAX, FieldHeader, MalformedProtobuf};
 use bytes::{Buf, Bytes, BytesMut};
@@ -17,21 +17,21 @@ pub(super) struct Chunks {
 
 impl Chunks {
     /// Appends a chunk.
-    pub fn push(&mut self, piece: Bytes) {
-        self.len += piece.len();
+    pub fn push(&mut self, chunk: Bytes) {
+        self.len += chunk.len();
         if self.first.is_empty() {
-            self.first = piece;
-        } else if !piece.is_empty() {
-            self.rest.push_back(piece);
+            self.first = chunk;
+        } else if !chunk.is_empty() {
+            self.rest.push_back(chunk);
         }
     }
 
     /// Copies the first bytes into `out` without consuming them, and returns how many were copied.
     pub fn copy_front(&self, out: &mut [u8]) -> usize {
         let mut filled = 0;
-        for piece in std::iter::once(&self.first).chain(&self.rest) {
-            let count = piece.len().min(out.len() - filled);
-            out[filled..filled + count].copy_from_slice(&piece[..count]);
+        for chunk in std::iter::once(&self.first).chain(&self.rest) {
+            let count = chunk.len().min(out.len() - filled);
+            out[filled..filled + count].copy_from_slice(&chunk[..count]);
             filled += count;
         }
         filled
@@ -58,9 +58,9 @@ impl Chunks {
         taken
     }
 
-    /// Removes and returns up to `most` bytes from the first chunk.
-    fn take(&mut self, most: usize) -> Bytes {
-        let taken = self.first.split_to(most.min(self.first.len()));
+    /// Removes and returns up to `len_max` bytes from the first chunk.
+    fn take(&mut self, len_max: usize) -> Bytes {
+        let taken = self.first.split_to(len_max.min(self.first.len()));
         self.len -= taken.len();
         if self.first.is_empty() {
             self.first = self.rest.pop_front().unwrap_or_default();
@@ -70,8 +70,8 @@ impl Chunks {
 }
 
 impl From<Bytes> for Chunks {
-    fn from(piece: Bytes) -> Chunks {
-        Chunks { len: piece.len(), first: piece, rest: VecDeque::new() }
+    fn from(chunk: Bytes) -> Chunks {
+        Chunks { len: chunk.len(), first: chunk, rest: VecDeque::new() }
     }
 }
 
@@ -118,7 +118,7 @@ mod tests {
     fn reads_copy_only_across_chunk_boundaries() {
         let pieces = [Bytes::from(vec![1; 10]), Bytes::new(), Bytes::from(vec![2; 10])];
         let mut chunks = Chunks::default();
-        pieces.iter().for_each(|piece| chunks.push(piece.clone()));
+        pieces.iter().for_each(|chunk| chunks.push(chunk.clone()));
         assert_eq!(chunks.remaining(), 20);
         chunks.advance(1);
         let shared = chunks.copy_to_bytes(5);

@@ -15,12 +15,14 @@ const PRODUCER: u32 = 1;
 const FIRST_SEQUENCE: u32 = 2;
 const MESSAGES: u32 = 3;
 
-/// A `danube.stream.v1.ClientFrame` whose messages stay encoded.
+/// A frame that a client sends to the broker (`danube.stream.v1.ClientFrame`). The published
+/// messages in it are kept as encoded bytes.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct ClientFrame {
     /// The published messages, grouped by producer.
     pub batches: Vec<Batch>,
-    /// All other fields of the frame. Its own `batches` field is empty.
+    /// The frame's fields other than the published messages, as the generated protobuf type with an
+    /// empty `batches` field.
     pub rest: proto::ClientFrame,
 }
 
@@ -82,7 +84,8 @@ impl Batch {
             + self.messages.bytes.len()
     }
 
-    /// Decodes a batch from exactly its bytes. The messages are counted but not decoded.
+    /// Decodes a batch from a buffer that holds that batch and nothing else. Its messages are
+    /// counted but not decoded.
     fn decode(mut bytes: Chunks) -> Result<Batch, MalformedProtobuf> {
         let mut batch = Batch::default();
         // The producer id and sequence number almost always come first. Consuming them separately
@@ -173,9 +176,9 @@ impl ClientFrame {
         self.write_around(out, |out, messages| out.put_slice(messages));
     }
 
-    /// Writes the frame like [`write`](Self::write), but avoids copying large batches. For messages
-    /// of at least `share_min` bytes it calls `share`, which must send them after the current
-    /// contents of `out`.
+    /// Writes the frame like [`write`](Self::write), but avoids copying large batches. If a batch's
+    /// messages take at least `share_min` bytes, they are passed to `share`, which must send them
+    /// after the current contents of `out`.
     pub(super) fn write_shared(
         &self,
         out: &mut BytesMut,
@@ -198,36 +201,39 @@ impl ClientFrame {
         }
     }
 
-    /// Decodes a frame from exactly its bytes, without the gRPC prefix.
+    /// Decodes a client frame from a buffer that holds that frame and nothing else, without the
+    /// gRPC prefix.
     pub(super) fn decode(mut bytes: Chunks) -> Result<ClientFrame, MalformedProtobuf> {
         let mut frame = ClientFrame::default();
         let total = bytes.remaining();
         while bytes.has_remaining() {
             let at = total - bytes.remaining();
-            let within =
-                |broken: MalformedProtobuf| MalformedProtobuf { at: at + broken.at, ..broken };
-            let (number, front, front_len) = bytes.peek_field_header().map_err(within)?;
-            let len = match front {
+            let within = |malformed: MalformedProtobuf| MalformedProtobuf {
+                at: at + malformed.at,
+                ..malformed
+            };
+            let (number, header, header_len) = bytes.peek_field_header().map_err(within)?;
+            let len = match header {
                 FieldHeader::Number(_) => Some(0),
                 FieldHeader::Delimited(len) | FieldHeader::Fixed(len) => usize::try_from(len).ok(),
             };
-            let Some(len) = len.filter(|len| *len <= bytes.remaining() - front_len) else {
+            let Some(len) = len.filter(|len| *len <= bytes.remaining() - header_len) else {
                 return Err(MalformedProtobuf { at, what: "a truncated field" });
             };
-            if number == BATCHES && matches!(front, FieldHeader::Delimited(_)) {
-                bytes.advance(front_len);
+            if number == BATCHES && matches!(header, FieldHeader::Delimited(_)) {
+                bytes.advance(header_len);
                 frame.batches.push(Batch::decode(bytes.split_to(len)).map_err(within)?);
                 continue;
             }
-            let broken = |_| MalformedProtobuf {
+            let malformed = |_| MalformedProtobuf {
                 at,
                 what: "a message that does not match the protobuf definition",
             };
-            match bytes.chunk().get(..front_len + len) {
-                Some(field) => frame.rest.merge(field).map(|()| bytes.advance(front_len + len)),
-                None => frame.rest.merge(&*bytes.copy_to_bytes(front_len + len)),
+            match bytes.chunk().get(..header_len + len) {
+                Some(field) => frame.rest.merge(field).map(|()| bytes.advance(header_len + len)),
+                None => frame.rest.merge(&*bytes.copy_to_bytes(header_len + len)),
             }
-            .map_err(broken)?;
+            .map_err(malformed)?;
         }
         Ok(frame)
     }

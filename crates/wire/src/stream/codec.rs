@@ -14,8 +14,11 @@ pub(super) const BUFFER_LEN: usize = 8 * 1024;
 /// are ready.
 pub(super) const YIELD_LEN: usize = 128 * 1024;
 
-pub(super) fn malformed_status(what: &str, broken: MalformedProtobuf) -> Status {
-    Status::invalid_argument(format!("damaged {what}: {} at byte `{}`", broken.what, broken.at))
+pub(super) fn malformed_status(what: &str, malformed: MalformedProtobuf) -> Status {
+    Status::invalid_argument(format!(
+        "damaged {what}: {} at byte `{}`",
+        malformed.what, malformed.at
+    ))
 }
 
 /// Encodes broker frames on the server and decodes them on the client.
@@ -42,9 +45,9 @@ impl Decoder for FrameCoder {
     type Error = Status;
 
     fn decode(&mut self, buf: &mut DecodeBuf<'_>) -> Result<Option<BrokerFrame>, Status> {
-        // Everything of one gRPC message; shares the connection's buffer.
+        // The buffer holds exactly one gRPC message, and taking it does not copy.
         let decoded = BrokerFrame::decode(buf.copy_to_bytes(buf.remaining()));
-        decoded.map(Some).map_err(|broken| malformed_status("BrokerFrame", broken))
+        decoded.map(Some).map_err(|malformed| malformed_status("BrokerFrame", malformed))
     }
 
     fn buffer_settings(&self) -> BufferSettings {

@@ -7,15 +7,17 @@ use prost::Message as _;
 use tonic::Status;
 use tonic::codec::{BufferSettings, DecodeBuf, Decoder, EncodeBuf, Encoder};
 
-/// The number of the field `ConsumeResponse.deliveries`.
+/// The protobuf field number of `ConsumeResponse.deliveries`.
 const DELIVERIES: u32 = 2;
 
-/// A `danube.stream.v1.ConsumeResponse` whose messages stay encoded.
+/// A response on a `Consume` stream (`danube.stream.v1.ConsumeResponse`). The delivered messages in
+/// it are kept as encoded bytes.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct ConsumeResponse {
     /// The stored messages, in delivery order.
     pub deliveries: Vec<Delivered>,
-    /// All other fields of the response. Its own `deliveries` field is empty.
+    /// The response's fields other than the delivered messages, as the protobuf type with an empty
+    /// `deliveries` field.
     pub rest: proto::ConsumeResponse,
 }
 

@@ -29,8 +29,8 @@ use tonic::{Code, Request, Response, Status};
 
 /// Length of the gRPC message prefix, in bytes.
 const PREFIX_LEN: usize = 5;
-/// Minimum size in bytes at which a batch is sent as its own chunk instead of being copied. Below
-/// it, a copy is cheaper than an extra HTTP/2 frame.
+/// Minimum size, in bytes, at which a batch of messages is passed to HTTP/2 by reference instead of
+/// being copied into the frame buffer. Below it, a copy is cheaper than an extra HTTP/2 frame.
 const SHARE_MIN: usize = 4 << 10;
 const SERVICE: &str = "danube.stream.v1.Stream";
 const PATH: &str = "/danube.stream.v1.Stream/Session";
@@ -58,7 +58,9 @@ impl ClientFrames {
         loop {
             if let Some(frame) = self.take_frame()? {
                 let decoded = ClientFrame::decode(frame);
-                return decoded.map(Some).map_err(|broken| malformed_status("ClientFrame", broken));
+                return decoded
+                    .map(Some)
+                    .map_err(|malformed| malformed_status("ClientFrame", malformed));
             }
             match poll_fn(|context| Pin::new(&mut self.body).poll_frame(context)).await {
                 Some(Ok(frame)) => {
@@ -109,14 +111,14 @@ pub trait StreamHandler: Clone + Send + Sync + 'static {
     /// The stream of frames that the broker sends on a session.
     type Frames: Stream<Item = Result<BrokerFrame, Status>> + Send + 'static;
 
-    /// Starts a `Session` stream.
+    /// Handles a call of the `Session` RPC, and returns the stream of frames to send to the client.
     ///
     /// # Errors
     /// The status with which the call is rejected.
     fn session(&self, request: &Parts, incoming: ClientFrames) -> Result<Self::Frames, Status>;
 
-    /// Starts a `Publish` stream. Its requests and responses are encoded as frames that have only
-    /// the producer fields.
+    /// Handles a call of the `Publish` RPC, and returns the stream of responses. Requests and
+    /// responses use the session frame types, with only the producer fields set.
     ///
     /// # Errors
     /// The status with which the call is rejected.
@@ -124,7 +126,7 @@ pub trait StreamHandler: Clone + Send + Sync + 'static {
         Err(Status::unimplemented("this server has no `Publish`; use `Session`"))
     }
 
-    /// Starts a `Consume` stream.
+    /// Handles a call of the `Consume` RPC, and returns the stream of responses.
     ///
     /// # Errors
     /// The status with which the call is rejected.

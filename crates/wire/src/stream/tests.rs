@@ -54,7 +54,7 @@ fn decode(bytes: Vec<u8>) -> Result<ClientFrame, crate::protobuf::MalformedProto
     ClientFrame::decode(Bytes::from(bytes).into())
 }
 
-fn wrapping() -> native::RecordFraming {
+fn framing() -> native::RecordFraming {
     native::RecordFraming::new(ProducerId(7), &ProducerName::parse("p").expect("well formed"))
 }
 
@@ -64,14 +64,14 @@ fn record(message: &[u8]) -> Result<Record, String> {
     let range = 0..bytes.len();
     let checked = native::check(&bytes, range.clone()).map_err(|error| error.to_string())?;
     let mut out = BytesMut::new();
-    wrapping().write(&bytes, range, &checked, &mut out);
-    assert!(out.len() <= wrapping().record_len_max(bytes.len()));
-    Ok(Record::parse(out.freeze()).expect("what is checked can be read"))
+    framing().write(&bytes, range, &checked, &mut out);
+    assert!(out.len() <= framing().record_len_max(bytes.len()));
+    Ok(Record::parse(out.freeze()).expect("a validated message parses"))
 }
 
 proptest! {
     #[test]
-    fn a_frame_is_what_a_generated_client_would_send(
+    fn client_frames_are_wire_compatible_with_generated_types(
         open in prop::collection::vec("[a-z]{1,5}", 0..3),
         batches in prop::collection::vec((any::<u32>(), any::<u64>(), messages()), 0..3),
     ) {
@@ -109,10 +109,10 @@ proptest! {
         let mut bytes = BytesMut::new();
         handwritten.write(&mut bytes);
         prop_assert_eq!(bytes.len(), handwritten.encoded_len());
-        prop_assert_eq!(&proto::ClientFrame::decode(&bytes[..]).expect("ours"), &generated);
-        let again = decode(generated.encode_to_vec()).expect("theirs");
-        prop_assert_eq!(again.rest, handwritten.rest);
-        for (read, written) in again.batches.iter().zip(&generated.batches) {
+        prop_assert_eq!(&proto::ClientFrame::decode(&bytes[..]).expect("prost decodes the frame"), &generated);
+        let decoded = decode(generated.encode_to_vec()).expect("the prost encoding decodes");
+        prop_assert_eq!(decoded.rest, handwritten.rest);
+        for (read, written) in decoded.batches.iter().zip(&generated.batches) {
             prop_assert_eq!(read.messages.count() as usize, written.messages.len());
             let bytes = read.messages.bytes();
             let found: Vec<_> = read.messages.ranges().map(|range| &bytes[range]).collect();
@@ -122,7 +122,7 @@ proptest! {
     }
 
     #[test]
-    fn a_delivery_is_what_a_generated_client_reads(sent in messages(), offset: u64) {
+    fn broker_frames_are_wire_compatible_with_generated_types(sent in messages(), offset: u64) {
         let deliveries: Vec<_> = (offset..)
             .zip(&sent)
             .map(|(offset, message)| Delivered {
@@ -138,19 +138,19 @@ proptest! {
         let mut bytes = BytesMut::new();
         handwritten.write(&mut bytes);
         prop_assert_eq!(bytes.len(), handwritten.encoded_len());
-        let generated = proto::BrokerFrame::decode(&bytes[..]).expect("ours");
+        let generated = proto::BrokerFrame::decode(&bytes[..]).expect("prost decodes the frame");
         prop_assert_eq!(generated.deliveries.len(), 2);
-        for of in generated.deliveries {
-            prop_assert_eq!((of.queue, of.epoch, of.lease_ms), (7, 2, 30_000));
-            prop_assert_eq!(of.messages.len(), sent.len());
-            for (delivered, message) in of.messages.into_iter().zip(&sent) {
+        for group in generated.deliveries {
+            prop_assert_eq!((group.queue, group.epoch, group.lease_ms), (7, 2, 30_000));
+            prop_assert_eq!(group.messages.len(), sent.len());
+            for (delivered, message) in group.messages.into_iter().zip(&sent) {
                 let message = proto::Message { producer_name: "p".to_owned(), ..message.clone() };
                 prop_assert_eq!(delivered.message, Some(message));
             }
         }
-        let again = BrokerFrame::decode(bytes.freeze()).expect("ours");
-        prop_assert_eq!(&again.rest, &handwritten.rest);
-        for (read, written) in again.deliveries.iter().zip(&handwritten.deliveries) {
+        let decoded = BrokerFrame::decode(bytes.freeze()).expect("the frame round-trips");
+        prop_assert_eq!(&decoded.rest, &handwritten.rest);
+        for (read, written) in decoded.deliveries.iter().zip(&handwritten.deliveries) {
             prop_assert_eq!((read.queue, read.epoch), (written.queue, written.epoch));
             for (read, written) in read.messages.iter().zip(&written.messages) {
                 prop_assert_eq!((read.offset, read.attempt), (written.offset, written.attempt));

@@ -87,7 +87,7 @@ async fn large_batches_are_shared_on_both_sides() {
     let messages = |frame: &ClientFrame| frame.batches[1].messages.bytes().as_ptr();
     assert!(pieces.iter().any(|piece| piece.as_ptr() == messages(&sent)));
     let read = read(pieces).await.expect("well formed");
-    assert_eq!(messages(&read[0]), messages(&sent), "not copied on the way");
+    assert_eq!(messages(&read[0]), messages(&sent), "the batch must not be copied");
     assert_eq!(read, [sent]);
 }
 
@@ -99,15 +99,15 @@ async fn malformed_streams_are_rejected_with_the_cause() {
     let large = [&[0][..], &(1_u32 << 21).to_be_bytes()].concat();
     let torn = whole[..whole.len() - 1].to_vec();
     let damaged = [&[0, 0, 0, 0, 2, 0x12][..], &[9]].concat();
-    for (bytes, code, says) in [
+    for (bytes, code, expected_text) in [
         (compressed, Code::Unimplemented, "compressed"),
         (large, Code::OutOfRange, "`2097152` bytes exceeds the limit of 1048576"),
         (torn, Code::Internal, "ends within a frame"),
         (vec![0, 0], Code::Internal, "ends within a frame"),
         (damaged, Code::InvalidArgument, "damaged ClientFrame: a truncated field"),
     ] {
-        let status = read([Bytes::from(bytes)]).await.expect_err(says);
+        let status = read([Bytes::from(bytes)]).await.expect_err(expected_text);
         assert_eq!(status.code(), code, "{status}");
-        assert!(status.message().contains(says), "{status}");
+        assert!(status.message().contains(expected_text), "{status}");
     }
 }
