@@ -4,8 +4,8 @@
 //! `max,timeout,base,max_delay,poison`, and the options `window=N`, `lookahead=N`, `delayed=N`,
 //! `lease=MS`, `total=MS`, `bytes=N` (each message has 100) and `all` (also trace `Delivered` and
 //! `Delayed` records). The other lines are commands:
-//! - `join a [capacity=N] [filters=x*,y]`: subscribe and open a stream with a send queue of N messages;
-//!   without `capacity`, the queue drains automatically
+//! - `join a [room=N] [filters=x*,y]`: subscribe and open a stream with a send queue of N messages;
+//!   without `room`, the queue drains automatically
 //! - `attach`, `open`, `drain a N`, `kill a`, `close a` (graceful), `detach a`
 //! - `publish k1 k2*3`: publish one message per key
 //! - `gap N`: add offsets that are missing from the log; `promised N`: also report them to the
@@ -18,7 +18,7 @@
 //!   them
 //! - `seek N`, `purge N`, `policy ...`, `window N`
 //! - `why`, `failing`, `stats`, `progress`: print diagnostics
-//! - `hold`, `outcome`: suspend and resume log reads; `unreadable`: fail the suspended fetch;
+//! - `hold`, `answer`: suspend and resume log reads; `unreadable`: fail the suspended fetch;
 //!   `lost`: fail the first suspended refetch
 //! - `forget N`: remove an offset from the log
 //! - `restart`: start a new engine from the journal, without streams
