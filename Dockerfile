@@ -5,7 +5,8 @@
 FROM rust:1.95-bookworm AS build
 WORKDIR /src
 COPY . .
-# `danube version --json` names it; the folder .git is not sent to the builder.
+# The commit that `danube version --json` reports. It is passed in because .git is not part of the
+# build context.
 ARG DANUBE_COMMIT=""
 ENV DANUBE_COMMIT=$DANUBE_COMMIT
 RUN --mount=type=cache,target=/usr/local/cargo/registry \
@@ -25,8 +26,8 @@ RUN apt-get update \
     && install -d -o danube -g danube -m 0750 /var/lib/danube /var/lib/danube-shared
 COPY --from=build /usr/local/bin/danube /usr/bin/danube
 COPY LICENSE /usr/share/doc/danube/copyright
-# A container is reached from outside itself. Clients are told the address that they must use with
-# DANUBE_ADVERTISED_ADDR.
+# Listen on all interfaces so that published ports work. Set DANUBE_ADVERTISED_ADDR to the address
+# that clients connect to.
 ENV DANUBE_DATA_DIR=/var/lib/danube \
     DANUBE_BROKER_ADDR=0.0.0.0:6650 \
     DANUBE_EXTRA_ADMIN_ADDR=0.0.0.0:50051 \

@@ -1,15 +1,15 @@
-# Three brokers that are one cluster, with a volume as their shared storage:
+# A three-broker cluster that uses a volume as shared storage:
 #
 #   docker compose -f deploy/compose.yml up --build
 #
-# Clients connect to localhost:6650, 6651 or 6652; the console is at http://localhost:8080. Nobody is asked for a token, so
-# the ports are published to this machine alone.
+# Clients connect to localhost:6650, 6651 or 6652; the console is at http://localhost:8080.
+# Authentication is off, so the ports are published only on the loopback interface.
 name: danube
 
 x-broker: &broker
   build: ..
   restart: unless-stopped
-  # It hands its topics over for up to 35 s, and stops within 5.
+  # On shutdown, a broker moves its topics to other brokers for up to 35 s, then stops within 5 s.
   stop_grace_period: 50s
 
 x-cluster: &cluster
@@ -41,7 +41,7 @@ services:
       DANUBE_CONNECT_URL: localhost:6652
     ports: ["127.0.0.1:6652:6650", "127.0.0.1:8082:8080"]
     volumes: ["three:/var/lib/danube", "shared:/var/lib/danube-shared"]
-  # Runs once, so that topics fail over.
+  # A one-off job that configures shared storage, which topic failover requires.
   storage:
     build: ..
     depends_on:

@@ -1,16 +1,16 @@
-# Configuration of the broker that the unit danube.service runs. Every key, its default and its
-# meaning: /usr/share/doc/danube/configuration.md. A mistake is told with its line, and nothing is
-# started: see `journalctl -u danube`.
+# Broker configuration for danube.service. All keys and their defaults are described in
+# /usr/share/doc/danube/configuration.md. If this file is invalid, the broker does not start, and
+# `journalctl -u danube` shows the error and its line number.
 data_dir: /var/lib/danube
 
-# Clients, administrators and browsers on this machine only. For others: 0.0.0.0:6650 and so on, and
-# what they are to connect to, and auto-tls, so that only who has a token is let in. The first one is in
-# /var/lib/danube/tls.
+# The broker accepts only local connections. For remote access, listen on 0.0.0.0, set
+# advertised_addr to the address that clients connect to, and enable auto-tls so that clients must
+# present a token. The initial token is written to /var/lib/danube/tls.
 broker_addr: 127.0.0.1:6650
 http_addr: 127.0.0.1:8080
 # advertised_addr: broker-1.example.org:6650
 # auth:
 #   mode: auto-tls
 
-# The journal of systemd keeps one line per event; json is for collectors.
+# Use text for the systemd journal, or json for log collectors.
 log_format: text

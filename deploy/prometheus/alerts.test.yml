@@ -5,7 +5,7 @@ rule_files:
 evaluation_interval: 15s
 
 tests:
-  - name: a healthy broker wakes nobody
+  - name: a healthy broker triggers no alerts
     interval: 15s
     input_series:
       - {series: 'up{job="danube",instance="b"}', values: "1x80"}
@@ -26,7 +26,7 @@ tests:
       - {eval_time: 20m, alertname: DanubeOldMessages, exp_alerts: []}
       - {eval_time: 20m, alertname: DanubePublishesRefused, exp_alerts: []}
 
-  - name: a broker that is down, damaged or cannot write
+  - name: broker down, corrupt log, write failures and no leader
     interval: 15s
     input_series:
       - {series: 'up{job="danube",instance="b"}', values: "1x3 0x20"}
@@ -42,31 +42,31 @@ tests:
         exp_alerts:
           - exp_labels: {severity: page, job: danube, instance: b}
             exp_annotations:
-              summary: "Broker b does not answer"
-              action: "See its log and whether the process runs. What was acknowledged is in the data directory; start it again on the same one."
+              summary: "Broker b is unreachable"
+              action: "Check that the process is running, and read its logs. Restart it with the same data directory, which holds the acknowledged messages."
       - eval_time: 3m
         alertname: DanubeTopicDamaged
         exp_alerts:
           - exp_labels: {severity: page, instance: b}
             exp_annotations:
-              summary: "2 topics of b are out of service because the log is damaged"
-              action: "The log names file, position and topic. Stop the broker and run `danube doctor DATA_DIR`."
+              summary: "2 topics on b are unavailable because the message log is corrupt"
+              action: "The broker's logs give the file, position and topic. Stop the broker and run `danube doctor DATA_DIR`."
       - eval_time: 3m
         alertname: DanubeWritesFail
         exp_alerts:
           - exp_labels: {severity: page, instance: b}
             exp_annotations:
-              summary: "Broker b cannot write its log"
-              action: "Is the disk full or failing? Publishing resumes by itself once there is room."
+              summary: "Broker b cannot write to its message log"
+              action: "Check whether the disk is full or failing. Publishing resumes automatically once space is available."
       - eval_time: 3m
         alertname: DanubeCatalogWithoutLeader
         exp_alerts:
           - exp_labels: {severity: page, instance: b}
             exp_annotations:
-              summary: "Broker b does not lead its catalog: nothing can be created or changed"
-              action: "See its log for the reason why the catalog stopped."
+              summary: "Broker b is not the Raft leader of the catalog"
+              action: "Metadata cannot be changed without a leader. Run `danube ctl cluster status` to see whether another broker leads, and check the broker's logs for Raft errors."
 
-  - name: subscriptions that lose, block, stall, wait or give up
+  - name: lost messages, blocked or stalled subscriptions, backlog and dead letters
     interval: 15s
     input_series:
       - {series: 'danube_subscription_gap_messages_total{topic="/a/t",subscription="s"}', values: "0x3 4x100"}
@@ -82,47 +82,47 @@ tests:
         exp_alerts:
           - exp_labels: {severity: page, topic: /a/t, subscription: s}
             exp_annotations:
-              summary: "Subscription s of /a/t met messages that are gone"
-              action: "The log names the offsets. Retention that is too short, a power loss, or damage: `danube doctor` tells which."
+              summary: "Subscription s of /a/t skipped messages that are missing from the log"
+              action: "The broker's logs give the offsets. Run `danube doctor` to find the cause: retention that is too short, a power loss or corruption."
       - {eval_time: 2m, alertname: DanubeSubscriptionBlocked, exp_alerts: []}
       - eval_time: 7m
         alertname: DanubeSubscriptionBlocked
         exp_alerts:
           - exp_labels: {severity: page, topic: /a/t, subscription: s}
             exp_annotations:
-              summary: "1 messages block subscription s of /a/t"
-              action: "`danube ctl topics why TOPIC -s SUBSCRIPTION` names the message and why it failed."
+              summary: "Subscription s of /a/t is blocked by 1 permanently failed messages"
+              action: "Run `danube ctl topics why TOPIC -s SUBSCRIPTION` to see the blocking message and its failure reason."
       - eval_time: 2m
         alertname: DanubeSubscriptionStalled
         exp_alerts:
           - exp_labels: {severity: page, topic: /a/t, subscription: s}
             exp_annotations:
-              summary: "Subscription s of /a/t stood still though it could move"
-              action: "A defect of the broker. `danube ctl topics unload TOPIC` lets it go on; keep the log line for a report."
+              summary: "Subscription s of /a/t stalled although it had deliverable messages"
+              action: "This is a broker bug. Run `danube ctl topics unload TOPIC` to resume delivery, and include the broker's log line in a bug report."
       - {eval_time: 16m, alertname: DanubeOldMessages, exp_alerts: []}
       - eval_time: 21m
         alertname: DanubeOldMessages
         exp_alerts:
           - exp_labels: {severity: ticket, topic: /a/t, subscription: s}
             exp_annotations:
-              summary: "A message of /a/t waits for subscription s since 21m 0s"
-              action: "`danube ctl topics why TOPIC -s SUBSCRIPTION` says what it waits for."
+              summary: "The oldest unacknowledged message in subscription s of /a/t is 21m 0s old"
+              action: "Run `danube ctl topics why TOPIC -s SUBSCRIPTION` to see why delivery is not progressing."
       - eval_time: 16m
         alertname: DanubeNobodyConsumes
         exp_alerts:
           - exp_labels: {severity: ticket, topic: /a/t, subscription: s}
             exp_annotations:
-              summary: "9 messages of /a/t wait, and subscription s has no consumer"
-              action: "Start its workers, or remove it: `danube ctl topics unsubscribe TOPIC -s SUBSCRIPTION`."
+              summary: "Subscription s of /a/t has a backlog of 9 messages and no consumers"
+              action: "Start a consumer, or delete the subscription with `danube ctl topics unsubscribe TOPIC -s SUBSCRIPTION`."
       - eval_time: 3m
         alertname: DanubeDeadLetters
         exp_alerts:
           - exp_labels: {severity: ticket, topic: /a/t, subscription: s}
             exp_annotations:
-              summary: "Subscription s gave up on messages of /a/t"
-              action: "`danube ctl topics peek TOPIC-dlq` shows them with the reason; mend the worker, then `danube ctl topics replay-dlq TOPIC-dlq`."
+              summary: "Subscription s of /a/t moved messages to the dead-letter topic"
+              action: "Run `danube ctl topics peek TOPIC-dlq` to see the messages and their failure reasons. Fix the consumer, then run `danube ctl topics replay-dlq TOPIC-dlq`."
 
-  - name: what is slow, refused or failing in the background
+  - name: high latency, rejected publishes and background failures
     interval: 15s
     input_series:
       - {series: 'danube_producer_send_total{instance="b",topic="/a/t",result="ok"}', values: "0+90x100"}
@@ -140,26 +140,26 @@ tests:
         exp_alerts:
           - exp_labels: {severity: ticket, instance: b, topic: /a/t}
             exp_annotations:
-              summary: "10% of the publishes to /a/t are refused"
-              action: "The label error_code of danube_producer_send_total says why; producers got a sentence."
+              summary: "10% of publishes to /a/t are rejected"
+              action: "Check the error_code label of danube_producer_send_total for the cause. Producers receive the full error message."
       - eval_time: 15m
         alertname: DanubeSlowPublishes
         exp_alerts:
           - exp_labels: {severity: ticket, instance: b}
             exp_annotations:
-              summary: "One publish in a hundred takes more than 985 ms on b"
-              action: "Compare danube_wal_flush_latency_ms: a slow disk shows there."
+              summary: "p99 publish latency on b is 985 ms"
+              action: "Check danube_wal_flush_latency_ms to see whether the disk is slow."
       - eval_time: 15m
         alertname: DanubeSlowDisk
         exp_alerts:
           - exp_labels: {severity: ticket, instance: b}
             exp_annotations:
-              summary: "The slowest group commits of b take 492 ms"
-              action: "`danube bench log` measures the disk without a network."
+              summary: "p99 group commit latency on b is 492 ms"
+              action: "Run `danube bench log` to measure the disk independently of the network."
       - eval_time: 40m
         alertname: DanubeBackgroundFails
         exp_alerts:
           - exp_labels: {severity: ticket, instance: b}
             exp_annotations:
-              summary: "Segments, checkpoints or retention of b fail again and again"
-              action: "The log says which file; until it is mended, the log of messages grows."
+              summary: "Log maintenance (segments, checkpoints or retention) keeps failing on b"
+              action: "The broker's logs name the affected file. Disk usage grows until the problem is fixed."

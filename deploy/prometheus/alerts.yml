@@ -1,5 +1,5 @@
-# What should wake somebody (severity page), what should be looked at in working hours (ticket), and
-# what to do first. `alerts.test.yml` proves each of them.
+# Alert rules for Danube. Severity `page` needs immediate action, and `ticket` can wait for working
+# hours. The `action` annotation gives the first step. `alerts.test.yml` tests every rule.
 groups:
   - name: danube
     rules:
@@ -8,75 +8,75 @@ groups:
         for: 1m
         labels: {severity: page}
         annotations:
-          summary: "Broker {{ $labels.instance }} does not answer"
-          action: "See its log and whether the process runs. What was acknowledged is in the data directory; start it again on the same one."
+          summary: "Broker {{ $labels.instance }} is unreachable"
+          action: "Check that the process is running, and read its logs. Restart it with the same data directory, which holds the acknowledged messages."
 
       - alert: DanubeTopicDamaged
         expr: danube_wal_damaged_topics > 0
         labels: {severity: page}
         annotations:
-          summary: "{{ $value }} topics of {{ $labels.instance }} are out of service because the log is damaged"
-          action: "The log names file, position and topic. Stop the broker and run `danube doctor DATA_DIR`."
+          summary: "{{ $value }} topics on {{ $labels.instance }} are unavailable because the message log is corrupt"
+          action: "The broker's logs give the file, position and topic. Stop the broker and run `danube doctor DATA_DIR`."
 
       - alert: DanubeWritesFail
         expr: increase(danube_wal_failures_total[5m]) > 0
         labels: {severity: page}
         annotations:
-          summary: "Broker {{ $labels.instance }} cannot write its log"
-          action: "Is the disk full or failing? Publishing resumes by itself once there is room."
+          summary: "Broker {{ $labels.instance }} cannot write to its message log"
+          action: "Check whether the disk is full or failing. Publishing resumes automatically once space is available."
 
       - alert: DanubeMessagesLost
         expr: increase(danube_subscription_gap_messages_total[10m]) > 0
         labels: {severity: page}
         annotations:
-          summary: "Subscription {{ $labels.subscription }} of {{ $labels.topic }} met messages that are gone"
-          action: "The log names the offsets. Retention that is too short, a power loss, or damage: `danube doctor` tells which."
+          summary: "Subscription {{ $labels.subscription }} of {{ $labels.topic }} skipped messages that are missing from the log"
+          action: "The broker's logs give the offsets. Run `danube doctor` to find the cause: retention that is too short, a power loss or corruption."
 
       - alert: DanubeSubscriptionBlocked
         expr: danube_subscription_terminal_blocked > 0
         for: 5m
         labels: {severity: page}
         annotations:
-          summary: "{{ $value }} messages block subscription {{ $labels.subscription }} of {{ $labels.topic }}"
-          action: "`danube ctl topics why TOPIC -s SUBSCRIPTION` names the message and why it failed."
+          summary: "Subscription {{ $labels.subscription }} of {{ $labels.topic }} is blocked by {{ $value }} permanently failed messages"
+          action: "Run `danube ctl topics why TOPIC -s SUBSCRIPTION` to see the blocking message and its failure reason."
 
       - alert: DanubeSubscriptionStalled
         expr: increase(danube_subscription_stall_total[15m]) > 0
         labels: {severity: page}
         annotations:
-          summary: "Subscription {{ $labels.subscription }} of {{ $labels.topic }} stood still though it could move"
-          action: "A defect of the broker. `danube ctl topics unload TOPIC` lets it go on; keep the log line for a report."
+          summary: "Subscription {{ $labels.subscription }} of {{ $labels.topic }} stalled although it had deliverable messages"
+          action: "This is a broker bug. Run `danube ctl topics unload TOPIC` to resume delivery, and include the broker's log line in a bug report."
 
       - alert: DanubeCatalogWithoutLeader
         expr: danube_leader_election_state == 0
         for: 1m
         labels: {severity: page}
         annotations:
-          summary: "Broker {{ $labels.instance }} does not lead its catalog: nothing can be created or changed"
-          action: "See its log for the reason why the catalog stopped."
+          summary: "Broker {{ $labels.instance }} is not the Raft leader of the catalog"
+          action: "Metadata cannot be changed without a leader. Run `danube ctl cluster status` to see whether another broker leads, and check the broker's logs for Raft errors."
 
       - alert: DanubeOldMessages
         expr: danube_subscription_oldest_unacked_age_seconds > 900
         for: 5m
         labels: {severity: ticket}
         annotations:
-          summary: "A message of {{ $labels.topic }} waits for subscription {{ $labels.subscription }} since {{ $value | humanizeDuration }}"
-          action: "`danube ctl topics why TOPIC -s SUBSCRIPTION` says what it waits for."
+          summary: "The oldest unacknowledged message in subscription {{ $labels.subscription }} of {{ $labels.topic }} is {{ $value | humanizeDuration }} old"
+          action: "Run `danube ctl topics why TOPIC -s SUBSCRIPTION` to see why delivery is not progressing."
 
       - alert: DanubeNobodyConsumes
         expr: danube_subscription_lag_messages > 0 and danube_subscription_active_consumers == 0
         for: 15m
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $value }} messages of {{ $labels.topic }} wait, and subscription {{ $labels.subscription }} has no consumer"
-          action: "Start its workers, or remove it: `danube ctl topics unsubscribe TOPIC -s SUBSCRIPTION`."
+          summary: "Subscription {{ $labels.subscription }} of {{ $labels.topic }} has a backlog of {{ $value }} messages and no consumers"
+          action: "Start a consumer, or delete the subscription with `danube ctl topics unsubscribe TOPIC -s SUBSCRIPTION`."
 
       - alert: DanubeDeadLetters
         expr: increase(danube_subscription_dlq_total[15m]) > 0
         labels: {severity: ticket}
         annotations:
-          summary: "Subscription {{ $labels.subscription }} gave up on messages of {{ $labels.topic }}"
-          action: "`danube ctl topics peek TOPIC-dlq` shows them with the reason; mend the worker, then `danube ctl topics replay-dlq TOPIC-dlq`."
+          summary: "Subscription {{ $labels.subscription }} of {{ $labels.topic }} moved messages to the dead-letter topic"
+          action: "Run `danube ctl topics peek TOPIC-dlq` to see the messages and their failure reasons. Fix the consumer, then run `danube ctl topics replay-dlq TOPIC-dlq`."
 
       - alert: DanubePublishesRefused
         expr: |
@@ -85,8 +85,8 @@ groups:
         for: 10m
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $value | humanizePercentage }} of the publishes to {{ $labels.topic }} are refused"
-          action: "The label error_code of danube_producer_send_total says why; producers got a sentence."
+          summary: "{{ $value | humanizePercentage }} of publishes to {{ $labels.topic }} are rejected"
+          action: "Check the error_code label of danube_producer_send_total for the cause. Producers receive the full error message."
 
       - alert: DanubeSlowPublishes
         expr: |
@@ -94,8 +94,8 @@ groups:
         for: 10m
         labels: {severity: ticket}
         annotations:
-          summary: "One publish in a hundred takes more than {{ $value | humanize }} ms on {{ $labels.instance }}"
-          action: "Compare danube_wal_flush_latency_ms: a slow disk shows there."
+          summary: "p99 publish latency on {{ $labels.instance }} is {{ $value | humanize }} ms"
+          action: "Check danube_wal_flush_latency_ms to see whether the disk is slow."
 
       - alert: DanubeSlowDisk
         expr: |
@@ -103,13 +103,13 @@ groups:
         for: 10m
         labels: {severity: ticket}
         annotations:
-          summary: "The slowest group commits of {{ $labels.instance }} take {{ $value | humanize }} ms"
-          action: "`danube bench log` measures the disk without a network."
+          summary: "p99 group commit latency on {{ $labels.instance }} is {{ $value | humanize }} ms"
+          action: "Run `danube bench log` to measure the disk independently of the network."
 
       - alert: DanubeBackgroundFails
         expr: increase(danube_wal_background_failures_total[30m]) > 0
         for: 30m
         labels: {severity: ticket}
         annotations:
-          summary: "Segments, checkpoints or retention of {{ $labels.instance }} fail again and again"
-          action: "The log says which file; until it is mended, the log of messages grows."
+          summary: "Log maintenance (segments, checkpoints or retention) keeps failing on {{ $labels.instance }}"
+          action: "The broker's logs name the affected file. Disk usage grows until the problem is fixed."

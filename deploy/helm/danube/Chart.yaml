@@ -1,6 +1,6 @@
 apiVersion: v2
 name: danube
-description: A Danube message broker, or a cluster of them, each with a volume of its own
+description: A standalone Danube message broker or a cluster, with one persistent volume per broker
 type: application
 version: 0.1.0
 appVersion: "0.1.0"

@@ -1,14 +1,17 @@
-# 1 is a broker alone; 3 or more are a cluster, of which the first three vote. Before you lower it, unload and remove the
-# last brokers as docs/cluster.md says. With `auth`, all of them need the same DANUBE_CLUSTER_SECRET in `extraEnv`.
+# The number of brokers: 1 for a standalone broker, or 3 or more for a cluster whose first three
+# brokers are Raft voters. Before you lower it, unload and remove the highest-numbered brokers as
+# described in docs/cluster.md. With `auth`, all brokers need the same DANUBE_CLUSTER_SECRET in
+# `extraEnv`.
 brokers: 1
 
-# Runs a single broker as a cluster of one, which more brokers can join. A release that has one broker needs an upgrade
-# with this before one that raises `brokers`; one that has been a cluster needs it to go back to one broker.
+# Runs a single broker in cluster mode, so that more brokers can join. To scale up from a standalone
+# broker, first upgrade with this set, then raise `brokers` in a second upgrade. It is also required
+# to scale a cluster down to one broker.
 clusterMode: false
 
 image:
   repository: danube
-  # The chart's appVersion when empty.
+  # Defaults to the chart's appVersion.
   tag: ""
   pullPolicy: IfNotPresent
 imagePullSecrets: []
@@ -16,21 +19,21 @@ imagePullSecrets: []
 nameOverride: ""
 fullnameOverride: ""
 
-# Keys of the configuration file, as in docs/reference/configuration.md. Addresses and the data
-# directory are the chart's own. With `auth: {mode: auto-tls}` only who has a token is let in; the first one
-# is in /var/lib/danube/tls.
+# The broker's configuration file; see docs/reference/configuration.md. The chart sets the addresses
+# and the data directory itself. With `auth: {mode: auto-tls}`, clients must present a token. The
+# initial token is written to /var/lib/danube/tls.
 config:
   log_format: json
 
-# What clients are told to connect to, host:port; the client service's name inside the cluster when
-# empty. With several brokers it is a proxy that routes by the header x-danube-broker-url.
+# The host:port that is advertised to clients. Defaults to the in-cluster name of the client
+# Service. With several brokers, it must be a proxy that routes by the header x-danube-broker-url.
 advertisedAddr: ""
 
-# More variables for the broker, such as OTEL_EXPORTER_OTLP_ENDPOINT.
+# Additional environment variables for the broker, such as OTEL_EXPORTER_OTLP_ENDPOINT.
 extraEnv: []
 
-# More volumes for the pods, and where the broker sees them: a ReadWriteMany claim as shared storage, a private CA, or
-# a file of credentials. The broker runs as user and group 10001.
+# Additional volumes and their mounts, such as a ReadWriteMany claim for shared storage, a private
+# CA or a credentials file. The broker runs as user and group 10001.
 extraVolumes: []
 extraVolumeMounts: []
 
@@ -39,15 +42,16 @@ service:
   annotations: {}
   clientPort: 6650
   httpPort: 8080
-  # Without `auth` nobody is asked who he is, so administration has a port of its own, which clients do not see. A
-  # service for it is made only where somebody asks for it; `kubectl port-forward` needs none.
+  # Without `auth`, the admin API is unauthenticated, so it has a separate port that the client
+  # Service does not expose. Enable this to create a Service for it; `kubectl port-forward` works
+  # without one.
   admin:
     enabled: false
     port: 50051
 
 persistence:
   size: 10Gi
-  # The cluster's default when empty.
+  # Defaults to the Kubernetes cluster's default storage class.
   storageClass: ""
   accessModes: [ReadWriteOnce]
 
@@ -65,7 +69,7 @@ tolerations: []
 affinity: {}
 priorityClassName: ""
 
-# For the Prometheus operator.
+# A ServiceMonitor for the Prometheus operator.
 serviceMonitor:
   # With `auth`, Prometheus needs `config.auth.open_metrics: true`, or a scrape configuration with a token.
   enabled: false

@@ -1,4 +1,4 @@
-{{/* The name of everything that this release makes. */}}
+{{/* The base name of the release's resources. */}}
 {{- define "danube.fullname" -}}
 {{- if .Values.fullnameOverride -}}
 {{- .Values.fullnameOverride | trunc 52 | trimSuffix "-" -}}
@@ -12,7 +12,7 @@
 {{- end -}}
 {{- end -}}
 
-{{/* What finds the pod; never changes during the life of a release. */}}
+{{/* The pod selector labels. They must not change during the life of a release. */}}
 {{- define "danube.selector" -}}
 app.kubernetes.io/name: {{ default .Chart.Name .Values.nameOverride }}
 app.kubernetes.io/instance: {{ .Release.Name }}
@@ -25,7 +25,7 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version }}
 {{- end -}}
 
-{{/* What clients are told to connect to. */}}
+{{/* The address that is advertised to clients. */}}
 {{- define "danube.advertised" -}}
 {{- if .Values.advertisedAddr -}}
 {{- .Values.advertisedAddr -}}
@@ -34,12 +34,12 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version }}
 {{- end -}}
 {{- end -}}
 
-{{/* Below which the pods have their names. */}}
+{{/* The DNS domain of the pods. */}}
 {{- define "danube.domain" -}}
 {{- printf "%s-headless.%s.svc" (include "danube.fullname" .) .Release.Namespace -}}
 {{- end -}}
 
-{{/* The brokers that form the cluster: the first three at most, so that one more broker restarts none. */}}
+{{/* The seed nodes: at most the first three brokers, so that adding more restarts no pod. */}}
 {{- define "danube.seeds" -}}
 {{- range $at := until (int (min 3 .Values.brokers)) -}}
 {{- if $at }},{{ end }}{{ include "danube.fullname" $ }}-{{ $at }}.{{ include "danube.domain" $ }}:7650
@@ -52,8 +52,9 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version }}
 {{- end -}}
 
 {{/*
-Refuses the upgrades that would never finish. A rolling update replaces pod 0 last, after the new pods are ready, and
-they wait for pod 0 to open its port for brokers. And a broker of a cluster does not start in standalone mode.
+Rejects two upgrades that would never finish. Standalone to cluster: a rolling update replaces pod 0
+only after the new pods are ready, but they wait for pod 0 to open its Raft port. Cluster to
+standalone: a cluster member cannot start in standalone mode.
 */}}
 {{- define "danube.checkUpgrade" -}}
 {{- $name := include "danube.fullname" . -}}
@@ -68,7 +69,7 @@ they wait for pod 0 to open its port for brokers. And a broker of a cluster does
 {{- fail (printf "%s runs one standalone broker, which other brokers cannot join. Upgrade in two steps: first with `--set brokers=1,clusterMode=true --wait`, then with `--set brokers=%d`. With auth mode auto-tls, all brokers need DANUBE_CLUSTER_SECRET in extraEnv; if it is not set yet, use the content of /var/lib/danube/tls/cluster_ca.secret in pod %s-0." $name (int $.Values.brokers) $name) -}}
 {{- end -}}
 {{- if and $wasCluster (not (include "danube.isCluster" $)) -}}
-{{- fail (printf "%s runs in cluster mode, and its brokers cannot start standalone. To go on with one broker, unload and remove the others as docs/cluster.md says, then upgrade with `--set brokers=1,clusterMode=true`." $name) -}}
+{{- fail (printf "%s runs in cluster mode, and its brokers cannot start standalone. To scale down to one broker, unload and remove the others as described in docs/cluster.md, then upgrade with `--set brokers=1,clusterMode=true`." $name) -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}

@@ -39,7 +39,7 @@ spec:
       appProtocol: kubernetes.io/h2c
 {{- end }}
 ---
-# Gives the pod of the stateful set its name.
+# The headless Service gives each pod of the StatefulSet a stable DNS name.
 apiVersion: v1
 kind: Service
 metadata:

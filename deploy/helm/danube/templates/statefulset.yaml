@@ -8,7 +8,7 @@ metadata:
     {{- include "danube.labels" . | nindent 4 }}
 spec:
   replicas: {{ .Values.brokers }}
-  # No broker of a cluster is ready before most of them are there.
+  # Pods must start in parallel, because no broker is ready until the cluster has a quorum.
   {{- $policy := "Parallel" }}
   {{- if eq (int .Values.brokers) 1 }}
   {{- /* Kubernetes refuses to change this field, and the first chart left it at OrderedReady. */}}
@@ -28,7 +28,7 @@ spec:
         {{- toYaml . | nindent 8 }}
         {{- end }}
       annotations:
-        # A changed configuration is a new pod.
+        # The checksum restarts the pods when the configuration changes.
         checksum/config: {{ toYaml .Values.config | sha256sum }}
         {{- with .Values.podAnnotations }}
         {{- toYaml . | nindent 8 }}
@@ -36,9 +36,9 @@ spec:
     spec:
       serviceAccountName: {{ include "danube.fullname" . }}
       automountServiceAccountToken: false
-      # Variables such as DANUBE_PORT would be taken for configuration.
+      # The broker would read service link variables such as DANUBE_PORT as configuration.
       enableServiceLinks: false
-      # It hands its topics over for up to 35 s, and stops within 5.
+      # On shutdown, a broker hands over its topics for up to 35 s, then stops within 5 s.
       terminationGracePeriodSeconds: 50
       {{- with .Values.imagePullSecrets }}
       imagePullSecrets:
@@ -79,7 +79,7 @@ spec:
             - name: DANUBE_SEED_NODES
               value: {{ include "danube.seeds" . | quote }}
             {{- if eq (dig "auth" "mode" "" .Values.config) "auto-tls" }}
-            # Clients come by the name of the service first.
+            # Clients first connect through the Service, so certificates must include its name.
             - name: DANUBE_AUTH__NAMES
               value: {{ append (dig "auth" "names" (list) .Values.config) (printf "%s.%s.svc" (include "danube.fullname" .) .Release.Namespace) | join "," | quote }}
             {{- end }}
@@ -101,7 +101,7 @@ spec:
               containerPort: 50051
             - name: http
               containerPort: 8080
-          # Recovery of a large log may take minutes; it must not be cut short.
+          # Recovery of a large log can take minutes, and the probe must not interrupt it.
           startupProbe:
             httpGet: {path: /readyz, port: http}
             periodSeconds: 2
