@@ -35,8 +35,8 @@ pub(crate) use throttle::flush;
 
 /// Maximum interval between two retention checks.
 const RETENTION_CHECK_INTERVAL: Duration = Duration::from_secs(30);
-/// Maximum number of journal files that one maintenance round processes. Short rounds free disk
-/// space sooner.
+/// Maximum number of journal files that one maintenance round seals, and of compacted files that it
+/// writes. Short rounds free disk space sooner.
 const ROUND_FILES_MAX: usize = 2;
 /// Maximum number of maintenance rounds to skip as backoff after running out of disk space.
 const BACKOFF_ROUNDS_MAX: u32 = 32;
@@ -44,15 +44,17 @@ const BACKOFF_ROUNDS_MAX: u32 = 32;
 /// The sealed segment files that recovery found; the initial state of the [`Compactor`].
 #[derive(Debug, Default)]
 pub(crate) struct SealedSegments {
-    /// Maps each segment that is in use to the message bytes it held when it was sealed.
+    /// Maps the file number of each segment in use to the bytes of messages that it held when it
+    /// was sealed.
     pub files: BTreeMap<u64, u64>,
-    /// Journal files below this sequence number are sealed.
+    /// Sequence number of the first journal file that is not sealed.
     pub below: u64,
-    /// Highest counter value used in the number of any compacted file.
+    /// Highest counter value found in the file number of any compacted file. New compacted files
+    /// are numbered above it.
     pub count: u64,
-    /// Id of the newest checkpoint, even if only one of the two copies has it.
+    /// Id of the newest checkpoint, even if only one of the two checkpoint files holds it.
     pub checkpoint: u64,
-    /// Log sequence number from which the journal is replayed.
+    /// Log sequence number at which recovery starts replaying the journal.
     pub lsn: u64,
 }
 
@@ -62,23 +64,26 @@ pub(crate) struct Compactor {
     files: FileCache,
     throttle: CompactionThrottle,
     wall: RetentionClock,
-    /// Maps each sealed segment to the message bytes it held when it was sealed.
+    /// Maps the file number of each sealed segment to the bytes of messages that it held when it
+    /// was sealed.
     sealed: BTreeMap<u64, u64>,
-    /// Journal files below this sequence number are sealed.
+    /// Sequence number of the first journal file that is not sealed.
     sealed_below: u64,
     /// Sealed journal files that await compaction or are still too recent to compact.
     pending_compaction: BTreeSet<u64>,
-    /// Highest starting log sequence number of any journal file.
+    /// Log sequence number of the first frame of the newest journal file, as last seen by the
+    /// compactor.
     lsn: u64,
-    /// Counter from which the numbers of compacted files are made.
+    /// Counter that makes the file number of each new compacted or adopted segment unique.
     count: u64,
-    /// Id of the most recently attempted checkpoint.
+    /// Id of the last checkpoint that the compactor tried to write, whether or not it succeeded.
     checkpoint: u64,
     /// Whether the set of segments or topics has changed since the last checkpoint.
     dirty: bool,
     /// Whether the last maintenance round left work for the next one.
     has_more: bool,
-    /// The journal's frame count at the last retention check, and the time of that check.
+    /// Total number of frames that had been written at the last retention check, and the time of
+    /// that check.
     last_retention_check: (u64, Tick),
     /// Size of the newest checkpoint in bytes.
     checkpoint_bytes: u64,
@@ -88,28 +93,30 @@ pub(crate) struct Compactor {
     rounds_to_skip: u32,
     /// Length of the current backoff in rounds; doubles while the disk stays full.
     backoff_rounds: u32,
-    /// The journal's byte count when it was last sampled, and the time at which it last grew.
+    /// Total bytes written to the journal when last sampled, and the time at which that total last
+    /// grew. Used to detect an idle log.
     last_write: (u64, Tick),
-    /// Whether zero-filling spare journal files has been attempted. It is done at most once.
+    /// Whether the compactor has tried to create zero-filled spare journal files, which it does at
+    /// most once.
     spares_prepared: bool,
 }
 
 impl Compactor {
     /// Creates the compactor from the sealed segments that recovery found.
-    pub(crate) fn new(shared: Arc<SharedLog>, found: SealedSegments) -> Compactor {
+    pub(crate) fn new(shared: Arc<SharedLog>, recovered: SealedSegments) -> Compactor {
         let files = FileCache::new(Arc::clone(&shared), Arc::clone(&shared.disk));
-        let pace = CompactionThrottle::new(Arc::clone(&shared));
+        let throttle = CompactionThrottle::new(Arc::clone(&shared));
         let mut compactor = Compactor {
-            checkpoint: shared.counters.checkpoint.load(Relaxed).max(found.checkpoint),
+            checkpoint: shared.counters.checkpoint.load(Relaxed).max(recovered.checkpoint),
             shared,
             files,
-            throttle: pace,
+            throttle,
             wall: RetentionClock::default(),
-            sealed: found.files,
-            sealed_below: found.below,
+            sealed: recovered.files,
+            sealed_below: recovered.below,
             pending_compaction: BTreeSet::new(),
-            lsn: found.lsn,
-            count: found.count,
+            lsn: recovered.lsn,
+            count: recovered.count,
             dirty: false,
             has_more: true,
             last_retention_check: (0, Tick(0)),
@@ -120,8 +127,8 @@ impl Compactor {
             last_write: (0, Tick(0)),
             spares_prepared: false,
         };
-        let uses = compactor.segment_usage(None);
-        compactor.pending_compaction = plan_compaction(&uses, &compactor.rules()).1;
+        let usage = compactor.segment_usage(None);
+        compactor.pending_compaction = plan_compaction(&usage, &compactor.rules()).1;
         compactor.publish_counts();
         compactor
     }
@@ -144,29 +151,29 @@ impl Compactor {
         if self.is_idle() {
             return self.throttle.sync_if_due();
         }
-        let done = self.run_limited_pass(ROUND_FILES_MAX);
+        let result = self.run_limited_pass(ROUND_FILES_MAX);
         self.backoff_rounds =
             if self.out_of_space { (2 * self.backoff_rounds).min(BACKOFF_ROUNDS_MAX) } else { 1 };
         self.rounds_to_skip = if self.out_of_space { self.backoff_rounds } else { 0 };
-        done
+        result
     }
 
-    /// Returns whether a round can be skipped: no work is pending, nothing was written since the
-    /// last retention check, and that check is recent.
+    /// Returns whether a maintenance round can be skipped: no work is pending, nothing was written
+    /// since the last retention check, and that check is recent.
     fn is_idle(&mut self) -> bool {
         let SharedLog { options, counters, has_deleted, obsolete, .. } = &*self.shared;
         let (frames, now) = (counters.frames.load(Relaxed), options.clock.tick());
         let last = std::mem::replace(&mut self.last_retention_check, (frames, now));
         let interval_ms = u64::try_from(RETENTION_CHECK_INTERVAL.as_millis()).unwrap_or(u64::MAX);
-        let is_quiet = last.0 == frames
+        let is_idle = last.0 == frames
             && now < last.1.after_ms(interval_ms)
             && !(self.dirty || self.has_more || has_deleted.load(Relaxed))
             && obsolete.lock().is_empty()
             && self.full_files().is_empty();
-        if is_quiet {
+        if is_idle {
             self.last_retention_check = last;
         }
-        is_quiet
+        is_idle
     }
 
     /// Seals all full journal files, without any other maintenance.
@@ -182,8 +189,8 @@ impl Compactor {
     /// Runs the maintenance that is due, on at most `files_max` journal files.
     fn run_limited_pass(&mut self, files_max: usize) -> Result<(), MaintenanceError> {
         self.out_of_space = false;
-        let done = self.work(files_max);
-        if done.is_err() {
+        let result = self.work(files_max);
+        if result.is_err() {
             self.shared.counters.maintenance_failures.fetch_add(1, Relaxed);
         }
         if self.out_of_space || self.shared.disk_full.load(Relaxed) {
@@ -196,12 +203,12 @@ impl Compactor {
             checkpoint::keep_reserve(&**disk, &options.dir, self.checkpoint_bytes);
         }
         self.trim_spares();
-        if done.is_ok() && !self.out_of_space {
+        if result.is_ok() && !self.out_of_space {
             self.prepare_spares();
         }
         self.roll_if_reclaimable();
         self.publish_counts();
-        done
+        result
     }
 
     fn work(&mut self, files_max: usize) -> Result<(), MaintenanceError> {
@@ -214,8 +221,8 @@ impl Compactor {
         self.has_more = true;
         self.seal(files_max, now)?;
         self.dirty |= self.shared.has_deleted.swap(false, Relaxed);
-        let uses = self.segment_usage(Some(now));
-        let (groups, waiting) = plan_compaction(&uses, &self.rules());
+        let usage = self.segment_usage(Some(now));
+        let (groups, waiting) = plan_compaction(&usage, &self.rules());
         self.pending_compaction = waiting;
         if self.dirty && !groups.is_empty() {
             // Checkpoint first: the files that it frees may provide the space that compaction
@@ -256,33 +263,34 @@ impl Compactor {
         }
     }
 
-    /// Returns the usage of each sealed segment. If `now` is given, first drops the extents that
-    /// retention no longer keeps at that time.
+    /// Computes how much of each sealed segment is still retained. If `now` is given, first removes
+    /// from each topic the extents that have expired by that time.
     fn segment_usage(&mut self, now: Option<WallMs>) -> Vec<SegmentUsage> {
         let segments = self.sealed.iter();
         let segments = segments.map(|(file, written)| {
             (*file, SegmentUsage { file: *file, written: *written, ..SegmentUsage::default() })
         });
-        let mut uses: BTreeMap<u64, SegmentUsage> = segments.collect();
+        let mut usage: BTreeMap<u64, SegmentUsage> = segments.collect();
         for topic in self.shared.all_topics() {
             let mut state = topic.state.lock();
             let is_damaged = state.damage.is_some();
             let damaged = state.damage.as_ref().and_then(|damage| file_number(&damage.file));
-            if let Some(file) = damaged.and_then(|file| uses.get_mut(&file)) {
+            if let Some(file) = damaged.and_then(|file| usage.get_mut(&file)) {
                 file.is_damaged = true;
             }
             if state.extents.is_empty() {
                 continue;
             }
-            let kept = now.map(|now| RetainedOffsets::of(&state, now));
-            if let Some(kept) = &kept {
+            let retained = now.map(|now| RetainedOffsets::of(&state, now));
+            if let Some(retained) = &retained {
                 let before = state.extents.len();
-                state.extents.retain(|extent| !kept.can_drop(extent));
+                state.extents.retain(|extent| !retained.can_drop(extent));
                 self.dirty |= state.extents.len() < before;
             }
             for extent in &state.extents {
-                let Some(file) = uses.get_mut(&extent.file) else { continue };
-                let is_sparse = kept.as_ref().is_some_and(|kept| kept.is_sparse(extent));
+                let Some(file) = usage.get_mut(&extent.file) else { continue };
+                let is_sparse =
+                    retained.as_ref().is_some_and(|retained| retained.is_sparse(extent));
                 file.live += if is_sparse { 0 } else { extent.bytes };
                 file.frames += u64::from(extent.frames);
                 file.extents += 1;
@@ -290,23 +298,24 @@ impl Compactor {
                 file.is_damaged |= is_damaged;
             }
         }
-        uses.into_values().collect()
+        usage.into_values().collect()
     }
 
-    /// On a full disk, rolls the journal if most messages in the active file are acknowledged, so
-    /// that the file can be reclaimed.
+    /// If the disk is full and most messages in the active journal file are acknowledged, asks the
+    /// writer to start a new file, so that the old one can be deleted.
     fn roll_if_reclaimable(&self) {
         let newest = self.shared.files.lock().last_key_value().map(|(sequence, _)| *sequence);
         let Some(newest) = newest.filter(|_| self.shared.disk_full.load(Relaxed)) else { return };
-        let each = self.shared.all_topics();
-        let sums = each.iter().map(|topic| reclaimable_bytes(topic, newest));
-        let (all, gone) = sums.fold((0, 0), |(all, gone), sum| (all + sum.0, gone + sum.1));
-        if gone > reserve_bytes(&self.shared.options) && gone >= all / 2 {
+        let topics = self.shared.all_topics();
+        let sums = topics.iter().map(|topic| reclaimable_bytes(topic, newest));
+        let (total, reclaimable) =
+            sums.fold((0, 0), |(total, reclaimable), sum| (total + sum.0, reclaimable + sum.1));
+        if reclaimable > reserve_bytes(&self.shared.options) && reclaimable >= total / 2 {
             let _ = self.shared.commands.push_always(WriterCommand::Roll);
         }
     }
 
-    /// Publishes the segment counts to the statistics counters.
+    /// Updates the statistics for the number of segments and of files that await compaction.
     fn publish_counts(&self) {
         let counters = &self.shared.counters;
         let waiting =

@@ -17,7 +17,7 @@ mod uncached;
 pub use scratch::ScratchDisk;
 pub use uncached::UncachedFile;
 
-/// Maximum number of slices per `pwritev`; Linux rejects more than 1024.
+/// Maximum number of buffers in one `pwritev` call; Linux rejects more than 1024.
 const SLICES_MAX: usize = 1024;
 
 /// Required alignment of file offsets, lengths and buffer addresses for direct I/O, in bytes.

@@ -9,7 +9,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use thiserror::Error;
 
-/// Corrupt or missing data in the log, and the topic that is stopped because of it.
+/// Corrupt or missing data in the log, and the topic that rejects reads and writes because of it.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[error(
     "topic {topic} is stopped because the log is damaged: {what} at byte {position} of {}; \
@@ -48,15 +48,16 @@ pub enum OpenError {
          release that wrote it, or use an empty directory", path.display()
     )]
     Version { path: PathBuf, version: u32, supported: u32 },
-    /// A log of format 3 cannot be migrated. The release that wrote it can still be started.
-    #[error("cannot migrate the log in {} from format 3, and it is unchanged: {reason}", dir.display())]
+    /// A log in the old on-disk format 3 cannot be migrated. The log is unchanged, so the release
+    /// that wrote it can still open it.
+    #[error("cannot migrate the log in {} from format 3 (the log is unchanged): {reason}", dir.display())]
     Migration {
         dir: PathBuf,
-        /// The cause and the remedy.
+        /// Why the migration failed and what the operator should do.
         reason: String,
     },
-    /// Neither copy of the checkpoint that the journal depends on is readable. Without it, live
-    /// segments cannot be told from obsolete ones, and subscription progress is unknown.
+    /// Neither copy of the checkpoint is readable and recent enough. Without it, recovery cannot
+    /// tell which segments are still in use, and subscription cursors are unknown.
     #[error(
         "neither {} nor its copy holds a usable checkpoint (required: {needed}, found: \
          {found}); restore either file from a backup, or run `danube doctor --repair` to \
@@ -64,7 +65,8 @@ pub enum OpenError {
     )]
     Checkpoint {
         path: PathBuf,
-        /// Lowest acceptable checkpoint id; 0 if any is acceptable.
+        /// Lowest checkpoint id that the journal files can be replayed on; 0 if any checkpoint is
+        /// enough.
         needed: u64,
         /// Id of the newest readable checkpoint; 0 if there is none.
         found: u64,
@@ -121,7 +123,7 @@ pub enum AppendError {
         max: usize,
     },
     /// The append contains no records.
-    #[error("append without a record; give at least one")]
+    #[error("the append contains no records; send at least one")]
     Empty,
     /// The topic handle is stale: the topic has since been assigned a higher epoch.
     #[error(
@@ -130,7 +132,7 @@ pub enum AppendError {
     )]
     Fenced {
         topic: TopicId,
-        /// Epoch of the stale handle.
+        /// The outdated topic epoch with which the write was attempted.
         epoch: Epoch,
         /// Highest epoch that the log has seen for the topic.
         current: Epoch,
@@ -141,7 +143,7 @@ pub enum AppendError {
     /// The topic was deleted.
     #[error("topic {0} is deleted")]
     TopicDeleted(TopicId),
-    /// The topic has used up its offset range.
+    /// The topic has reached the highest possible message offset and accepts no more appends.
     #[error("topic {0} has no offsets left; create a new topic")]
     Exhausted(TopicId),
     /// An atomic append included subscription progress of a topic that belongs to a different log.
@@ -150,7 +152,7 @@ pub enum AppendError {
          different log directory; record it separately"
     )]
     DifferentLog(TopicId),
-    /// The topic is stopped because its data in the log is damaged.
+    /// The topic rejects writes because its data in the log is corrupt.
     #[error(transparent)]
     Damaged(#[from] Damage),
 }
@@ -207,7 +209,7 @@ pub enum ReadError {
     /// The topic was deleted.
     #[error("topic {0} is deleted")]
     TopicDeleted(TopicId),
-    /// The topic is stopped because its data in the log is damaged.
+    /// The topic rejects reads because its data in the log is corrupt.
     #[error(transparent)]
     Damaged(#[from] Damage),
 }

@@ -30,8 +30,8 @@ const TOPICS: u32 = 4;
 /// Fuzzes the decoders of the file header, the frame header and the message payload.
 pub fn frame(bytes: &[u8]) {
     if let Some(header) = bytes.first_chunk::<FILE_HEADER_LEN>().and_then(FileHeader::decode) {
-        let again = header.encode();
-        assert_eq!(FileHeader::decode(&again), Some(header));
+        let reencoded = header.encode();
+        assert_eq!(FileHeader::decode(&reencoded), Some(header));
     }
     let Some((sequence, rest)) = bytes.split_first() else { return };
     let sequence = u64::from(*sequence);
@@ -42,15 +42,18 @@ pub fn frame(bytes: &[u8]) {
         let _ = header.matches_payload(&rest[FRAME_HEADER_LEN..]);
     }
     let count = u32::from(rest.first().copied().unwrap_or(0));
-    let whole = records_are_well_formed(rest, count);
+    let is_well_formed = records_are_well_formed(rest, count);
     let parsed = RecordBatch::parse(Bytes::copy_from_slice(rest), 0, count, 0);
-    assert_eq!(whole, parsed.is_some());
+    assert_eq!(is_well_formed, parsed.is_some());
     if let Some((extras, _)) = extras::split(rest)
         && let Some(found) = FrameExtras::decode(extras)
     {
-        let mut again = bytes::BytesMut::new();
-        found.encode(&mut again);
-        assert_eq!(extras::split(&again).map(|(it, _)| FrameExtras::decode(it)), Some(Some(found)));
+        let mut reencoded = bytes::BytesMut::new();
+        found.encode(&mut reencoded);
+        assert_eq!(
+            extras::split(&reencoded).map(|(encoded, _)| FrameExtras::decode(encoded)),
+            Some(Some(found))
+        );
     }
 }
 
@@ -72,9 +75,9 @@ pub fn segment(bytes: &[u8]) {
     let mut extents = Vec::new();
     if let Ok(Some((_, topics))) = read_directory(&*file, number) {
         let found = topics.into_iter();
-        extents.extend(
-            found.flat_map(|(id, point)| point.extents.into_iter().map(move |it| (id, it))),
-        );
+        extents.extend(found.flat_map(|(id, snapshot)| {
+            snapshot.extents.into_iter().map(move |extent| (id, extent))
+        }));
     }
     // Also read the whole file as one extent without an index.
     let (from, to) = (FILE_HEADER_LEN as u64, bytes.len() as u64);
@@ -95,20 +98,20 @@ pub fn segment(bytes: &[u8]) {
         },
     ));
     for (topic, extent) in extents {
-        let Ok((mut open, _)) = ExtentReader::open(Arc::clone(&file), topic.into(), extent, None)
+        let Ok((mut reader, _)) = ExtentReader::open(Arc::clone(&file), topic.into(), extent, None)
         else {
             continue;
         };
-        let _ = open.read(extent.base.midpoint(extent.end), &mut |_| false);
-        let _ = (open.salvage(), open.offset_at(1));
+        let _ = reader.read(extent.base.midpoint(extent.end), &mut |_| false);
+        let _ = (reader.salvage(), reader.offset_at(1));
     }
 }
 
 /// Fuzzes the checkpoint decoder.
 pub fn checkpoint(bytes: &[u8]) {
     if let Some((_, Some(found))) = checkpoint::decode(bytes) {
-        let again = checkpoint::encode(&found);
-        assert!(checkpoint::decode(&again).is_some_and(|(_, it)| it == Some(found)));
+        let reencoded = checkpoint::encode(&found);
+        assert!(checkpoint::decode(&reencoded).is_some_and(|(_, decoded)| decoded == Some(found)));
     }
 }
 
@@ -127,9 +130,9 @@ pub fn open(bytes: &[u8]) {
         disk.put(name(dir, head[0]), content.to_vec());
     }
     let disk: Arc<dyn Disk> = Arc::new(disk);
-    let seen = doctor::examine(&disk, dir);
+    let inspection = doctor::examine(&disk, dir);
     exercise_log(&disk, dir, 1 << 20);
-    if seen.is_ok() {
+    if inspection.is_ok() {
         let _ = doctor::repair(&disk, dir);
         exercise_log(&disk, dir, 1 << 21);
     }

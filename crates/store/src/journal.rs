@@ -39,10 +39,11 @@ use previous::PreviousFile;
 pub(crate) struct Journal {
     shared: Arc<SharedLog>,
     active: Option<ActiveFile>,
-    /// The previous journal file, while it is still being synced. Until then the active file has a
-    /// temporary name.
+    /// The full journal file that preceded the active one, while its background fsync is pending.
+    /// Until that ends, the active file has a temporary name.
     previous: Option<PreviousFile>,
-    /// The background sync of the active file, if one was started.
+    /// The background fsync of the active journal file, if one was started and its result has not
+    /// been collected.
     background_sync: Option<BackgroundSync>,
     /// The next journal file, if it is being created in advance.
     next: Option<NextFile>,
@@ -50,7 +51,7 @@ pub(crate) struct Journal {
     next_sequence: u64,
     /// All frames below this log sequence number are durable.
     durable_lsn: u64,
-    /// Frames that are acknowledged but not yet durable.
+    /// In-memory copies of the frames that were acknowledged to clients but are not yet fsynced.
     unsynced: Vec<UnsyncedFrame>,
     /// Whether a sync failed, so that the frames in `unsynced` must be rewritten to a new file.
     needs_rewrite: bool,
@@ -109,7 +110,8 @@ impl Journal {
         self.unsynced.shrink_to(1024);
     }
 
-    /// Records that the unsynced frames in journal files from `sequence` on cannot be trusted.
+    /// Records that an fsync failed, so that the unsynced frames in journal files from number
+    /// `sequence` on must be rewritten from memory.
     fn mark_sync_failed(&mut self, sequence: u64) {
         self.needs_rewrite = !self.unsynced.is_empty();
         if self.needs_rewrite {
@@ -117,8 +119,9 @@ impl Journal {
         }
     }
 
-    /// Preallocates `bytes` in the active file, plus the headroom that `priority` must leave for
-    /// more important writes. Small appends and progress records may fall back to the reserve file.
+    /// Ensures that the active journal file has disk space allocated for `bytes`, plus the headroom
+    /// that `priority` must leave for more important writes. On a full disk, small appends and acks
+    /// may switch to the preallocated reserve file.
     pub(crate) fn reserve(
         &mut self,
         bytes: u64,
@@ -179,8 +182,8 @@ impl Journal {
         self.active.as_ref().map_or(0, |active| active.available_bytes(&self.shared, priority))
     }
 
-    /// Writes `group` to the active file; `synced` says whether an fsync will follow. On an error,
-    /// none of the group's frames are valid.
+    /// Writes the frames of one group commit to the active journal file; `synced` says whether an
+    /// fsync will follow. On an error, none of these frames are valid.
     pub(crate) fn write(
         &mut self,
         group: &FrameGroup,
@@ -225,8 +228,9 @@ impl Journal {
         Err(failure)
     }
 
-    /// Syncs everything written so far; `next_lsn` is the next log sequence number. On an error the
-    /// last `unacked_bytes` are discarded and the file is abandoned.
+    /// Fsyncs everything written to the journal so far; `next_lsn` is the next log sequence number.
+    /// On an error, the last `unacked_bytes` are discarded and the active file is no longer written
+    /// to.
     pub(crate) fn sync(&mut self, unacked_bytes: u64, next_lsn: u64) -> Result<(), AppendError> {
         self.finish_sync()?;
         let Some(active) = self.active.as_mut() else {
@@ -259,14 +263,14 @@ impl Journal {
         if self.needs_rewrite { self.rewrite(next_lsn) } else { self.sync(0, next_lsn) }
     }
 
-    /// Starts a new journal file so that the current one can be reclaimed. Does nothing if the
-    /// current one is empty or no file can be created.
+    /// Starts a new journal file so that the current one can be sealed and deleted. Does nothing if
+    /// the current one is empty or no file can be created.
     pub(crate) fn rotate(&mut self, tip: JournalTip) {
         if self.active.as_ref().is_none_or(ActiveFile::is_empty) {
             return;
         }
-        let left = self.finish_sync().and_then(|()| self.create_file(tip, 0));
-        if let Err(error) = left.and_then(|next| self.roll(next, tip.lsn)) {
+        let created = self.finish_sync().and_then(|()| self.create_file(tip, 0));
+        if let Err(error) = created.and_then(|next| self.roll(next, tip.lsn)) {
             tracing::debug!(%error, "failed to start a new journal file");
         }
     }
@@ -276,9 +280,9 @@ impl Journal {
     pub(crate) fn close(&mut self, tip: JournalTip) -> Result<(), CloseError> {
         self.discard_next_file();
         let path = self.shared.options.dir.clone();
-        let unsafe_to_leave = |error: AppendError| CloseError { path, error: error.to_string() };
-        let safe = self.flush(tip.lsn).or_else(|_| self.flush(tip.lsn));
-        safe.map_err(unsafe_to_leave)?;
+        let close_error = |error: AppendError| CloseError { path, error: error.to_string() };
+        let flushed = self.flush(tip.lsn).or_else(|_| self.flush(tip.lsn));
+        flushed.map_err(close_error)?;
         let Some(mut active) = self.active.take() else { return Ok(()) };
         let mark = mark(tip, false);
         let bytes = mark.encode(active.sequence);

@@ -1,13 +1,14 @@
-//! Migrates a log directory from format 3 to the current format.
+//! Migrates a log directory from the old on-disk format 3 to the current format.
 //!
 //! The migration has three phases, and a crash in any of them is repaired by running it again:
 //!
-//! 1. [`stage`] writes a complete log in the current format into `migration/` and verifies it. The old log
-//!    is unchanged, so the release that wrote it still opens it.
-//! 2. The staged `checkpoint.1` is renamed over the old one. This is the commit point: the old release
-//!    refuses the directory from here on, so it cannot append to files that are about to be replaced.
+//! 1. [`stage`] writes a complete log in the current format into `migration/` and verifies it. The
+//!    old log is unchanged, so the release that wrote it can still open it.
+//! 2. The staged `checkpoint.1` is renamed over the old one. This is the commit point: from here on
+//!    the old release rejects the directory, so it cannot append to files that will be replaced.
 //! 3. The other staged files are moved into place and the old segments are deleted. The staged
-//!    `checkpoint.2` is moved last. While it is there and equals `checkpoint.1`, this phase is unfinished.
+//!    `checkpoint.2` is moved last. While it exists and equals `checkpoint.1`, this phase is
+//!    unfinished.
 //!
 //! `docs/compatibility.md` describes this for operators.
 
@@ -25,26 +26,29 @@ use std::path::{Path, PathBuf};
 
 pub(crate) use format3::{Format3Log, SEGMENT_DIR, SegmentFlaw};
 
-/// Directory in which the new log is built, inside the log directory.
+/// Subdirectory of the log directory in which a format migration builds the new log.
 pub(crate) const STAGING_DIR: &str = "migration";
 
-/// Progress of a migration.
+/// Progress of migrating a log to the current on-disk format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MigrationProgress {
-    /// Bytes of the old log that are copied and verified.
+    /// Bytes of the old log that have been copied and verified so far.
     pub bytes: u64,
-    /// Bytes of the old log. The migration needs about as much free disk space.
+    /// Total size of the old log in bytes. The migration needs about as much free disk space.
     pub bytes_total: u64,
 }
 
 /// The format that a log directory is in.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum LogFormat {
-    /// The current format, an empty directory, or a format that opening refuses.
+    /// No migration applies: the directory is empty, has the current format, or has an unsupported
+    /// format that opening the log will reject.
     Current,
-    /// Format 3, with or without an uncommitted attempt to migrate it.
+    /// The old on-disk format 3. Files of an earlier migration attempt that did not commit may be
+    /// present.
     Format3,
-    /// A migration is committed, and some of its files are not in place yet.
+    /// A migration passed its commit point but was interrupted before all new files were moved into
+    /// place.
     Committed,
 }
 
@@ -57,15 +61,16 @@ pub(crate) enum OnDamage {
     Salvage,
 }
 
-/// Migrates the log in `dir` if it has format 3, and returns whether it did. Any other directory, also
-/// a missing one, is left alone. Call it before [`Store::open`](crate::Store::open).
+/// Migrates the log in `dir` if it has the old on-disk format 3, and returns whether it did. Does
+/// nothing if the directory is missing or has another format. Call it before
+/// [`Store::open`](crate::Store::open).
 ///
-/// Memory use does not grow with the size of the messages: one block is held at a time, beside the
-/// topic state that an open log has too.
+/// Memory use does not grow with the amount of message data: besides the topic metadata, only one
+/// block is in memory at a time.
 ///
 /// # Errors
-/// [`OpenError`] if the directory is locked, the disk fails or is full, or a segment is damaged. The old
-/// log is then either unchanged, or the next call completes the migration.
+/// Returns [`OpenError`] if the directory is locked, the disk fails or is full, or a segment is
+/// damaged. Either the old log is then unchanged, or the next call completes the migration.
 pub fn migrate(
     disk: &dyn Disk,
     dir: &Path,
@@ -78,7 +83,7 @@ pub fn migrate(
     migrate_locked(disk, dir, OnDamage::Refuse, progress)
 }
 
-/// Does the work of [`migrate`] for a caller that holds the directory's lock.
+/// Migrates the log like [`migrate`], for a caller that already holds the directory lock.
 pub(crate) fn migrate_locked(
     disk: &dyn Disk,
     dir: &Path,
@@ -92,7 +97,7 @@ pub(crate) fn migrate_locked(
         LogFormat::Format3 => {
             let old = Format3Log::open(disk, dir)?;
             if let Err(error) = stage::stage(disk, &old, &staging, on_damage, progress) {
-                // Give the space back, in case the disk is full. The first error is the one to report.
+                // Free the staged files in case the disk is full, and report the original error.
                 let _ = remove_all(disk, &staging, |_| true);
                 return Err(error);
             }
@@ -103,7 +108,7 @@ pub(crate) fn migrate_locked(
     Ok(true)
 }
 
-/// Finds the format of `dir` without changing it.
+/// Detects the on-disk format of the log in `dir` without modifying it.
 pub(crate) fn detect(disk: &dyn Disk, dir: &Path) -> Result<LogFormat, OpenError> {
     let paths = list(disk, dir)?;
     let staging = dir.join(STAGING_DIR);
@@ -117,8 +122,8 @@ pub(crate) fn detect(disk: &dyn Disk, dir: &Path) -> Result<LogFormat, OpenError
     Ok(if is_old { LogFormat::Format3 } else { LogFormat::Current })
 }
 
-/// Moves the staged files of a committed migration into place, and deletes the old segments. Old journal
-/// files that the checkpoint does not need are deleted by the log's own clean-up.
+/// Moves the staged files of a committed migration into place, and deletes the old segments. Old
+/// journal files that the checkpoint does not need are deleted later by log maintenance.
 fn install(disk: &dyn Disk, dir: &Path, staging: &Path) -> Result<(), OpenError> {
     let sync_both = || sync_dir(disk, dir).and_then(|()| sync_dir(disk, staging));
     // The commit must be durable before any other old file is replaced.
@@ -159,7 +164,7 @@ fn remove_all(
     if !paths.is_empty() {
         sync_dir(disk, dir)?;
     }
-    // A directory that stays, such as a mount point, does no harm.
+    // Failing to remove the directory, for example a mount point, is harmless.
     let _ = disk.remove_dir(dir);
     Ok(())
 }
@@ -168,7 +173,7 @@ fn sync_dir(disk: &dyn Disk, dir: &Path) -> Result<(), OpenError> {
     disk.sync_dir(dir).map_err(|error| OpenError::io("sync", dir, &error))
 }
 
-/// Lists `dir`; a missing directory is empty.
+/// Lists the entries of `dir`. Returns an empty list if the directory does not exist.
 fn list(disk: &dyn Disk, dir: &Path) -> Result<Vec<PathBuf>, OpenError> {
     let listed = if_present(disk.list(dir)).map_err(|error| OpenError::io("list", dir, &error))?;
     Ok(listed.unwrap_or_default())

@@ -42,13 +42,14 @@ pub struct StoreOptions {
     /// `async` and `os_cache_flush` topics, and never blocks appends. 0 leaves syncing to the
     /// operating system.
     pub sync_interval_ms: u64,
-    /// Amount of unsynced data in bytes that triggers a background fsync. Acknowledged data stays
-    /// in memory until it is synced.
+    /// Amount of unsynced data in bytes that triggers a background fsync. The writer keeps a copy
+    /// of acknowledged data in memory until it is synced.
     pub unsynced_bytes_max: u64,
-    /// Size in bytes of a write burst that goes through the page cache. Beyond it, large batches
-    /// use direct I/O as long as the disk keeps up.
+    /// Bytes that a burst of writes may put through the page cache before the load counts as
+    /// sustained. After that, large batches use direct I/O as long as the disk keeps up.
     pub burst_bytes_max: u64,
-    /// Minimum average batch size in bytes for direct I/O.
+    /// Minimum average size in bytes of the batches in a group commit for it to be written with
+    /// direct I/O.
     pub direct_batch_bytes_min: u64,
     /// Number of recent full journal files that are not compacted, so that messages that are
     /// acknowledged soon are never copied.
@@ -56,18 +57,19 @@ pub struct StoreOptions {
     /// Number of journal files at which compaction runs at full speed. Below it, compaction is
     /// throttled in favour of client writes.
     pub journal_files_max: usize,
-    /// Maximum number of journal files that are kept unsealed until they are uploaded. Beyond it,
-    /// or on a full disk, they are sealed anyway and the uploader must take a new
-    /// [`LogSnapshot`](crate::LogSnapshot).
+    /// Maximum number of journal files whose sealing is postponed until they are uploaded to the
+    /// object store. Beyond it, or on a full disk, they are sealed anyway and the uploader must
+    /// take a new [`LogSnapshot`](crate::LogSnapshot).
     pub journal_files_held_max: usize,
     /// Number of obsolete journal files kept for reuse while the log is idle, because overwriting a
     /// file is cheaper than extending one. Under load, spares and journal files together may reach
     /// `journal_files_max`. 0 disables reuse.
     pub spare_files_max: usize,
-    /// Maximum live bytes of journal files that are merged into one compacted file.
+    /// Maximum retained bytes that are copied from journal files into one compacted file.
     pub compacted_bytes_max: u64,
-    /// A journal file is not compacted until half of it is dead if its frames average at least this
-    /// many bytes and its extents at least eight times as many.
+    /// Average frame size in bytes from which copying a journal file is not worthwhile. If its
+    /// per-topic extents also average eight times this size, the file is compacted only once half
+    /// of its data is deleted.
     pub large_frame_bytes_min: u64,
     /// Whether compaction, checkpoints and retention run on a maintenance thread. If not, they run
     /// only in [`Store::run_maintenance`](crate::Store::run_maintenance).
@@ -122,14 +124,14 @@ pub struct RecoveryProgress {
 pub struct StoreStats {
     /// Number of topics that have state in memory.
     pub topics: u64,
-    /// Number of topics that are stopped because of damage.
+    /// Number of topics that reject reads and writes because their data is corrupt.
     pub topics_damaged: u64,
     /// Number of journal files: the active one, and full ones that await compaction or are too
     /// recent for it.
     pub files: u64,
     /// Number of segments: compacted files, and sealed journal files that need no compaction.
     pub segments: u64,
-    /// Bytes of live messages in sealed files.
+    /// Bytes of retained messages in sealed files.
     pub segment_bytes: u64,
     /// Id of the newest checkpoint.
     pub checkpoint: u64,

@@ -22,7 +22,8 @@ use std::sync::atomic::Ordering::Acquire;
 pub(crate) const READERS: usize = 2;
 /// Maximum number of extents kept open between reads, each with its index and read buffer.
 const EXTENTS_MAX: usize = 16;
-/// The nominal size of a read in the queue, chosen so that a thread dequeues one read at a time.
+/// The size that each read counts as in the read queue. Reader threads drain this much at a time,
+/// so each takes exactly one read.
 pub(crate) const READ_COST: usize = 1;
 /// Maximum number of extents or journal ranges that one read visits, so that it cannot starve other
 /// reads.
@@ -40,8 +41,9 @@ pub(crate) use files::FileCache;
 pub(crate) struct Readers {
     shared: Arc<SharedLog>,
     files: FileCache,
-    /// LRU cache of open extents, most recent last, each with the journal's rewrite count when it
-    /// was opened. An extent is removed while it is being read.
+    /// LRU cache of extent readers, most recent last. Each is tagged with the number of journal
+    /// rewrites (after failed fsyncs) at the time it was opened, so that stale ones are not reused.
+    /// A reader is removed from the cache while it is in use.
     open: Mutex<VecDeque<(u64, ExtentReader)>>,
 }
 
@@ -56,8 +58,8 @@ impl Readers {
     pub(crate) fn run(&self) {
         // Take one read at a time, leaving the rest to the other threads.
         while let Some(reads) = self.shared.reads.drain(READ_COST) {
-            for ReadRequest { topic, kind: wanted } in reads {
-                match wanted {
+            for ReadRequest { topic, kind } in reads {
+                match kind {
                     ReadKind::Messages { from, limit, done } => {
                         let outcome = self.read(&topic, from, limit);
                         complete(Some(done), outcome);
@@ -81,7 +83,8 @@ impl Readers {
         Ok(sink)
     }
 
-    /// Fills `sink` until the limit, the end of the topic or `READ_RANGES_MAX` is reached.
+    /// Reads the topic's messages from disk into `sink` until `limit`, the end of the topic or
+    /// `READ_RANGES_MAX` is reached.
     fn fill<A: ReadSink>(
         &self,
         topic: &Topic,
@@ -118,7 +121,8 @@ impl Readers {
         Ok(sink)
     }
 
-    /// Reads `range` into `sink`. Returns whether the sink can take more.
+    /// Reads the topic's messages in one file range into `sink`. Returns whether the sink can take
+    /// more.
     fn read_range(
         &self,
         topic: &Topic,
@@ -128,11 +132,11 @@ impl Readers {
     ) -> Result<bool, ReadFailure> {
         let (mut wants_more, mut lost) = (true, None);
         let from = sink.next();
-        let (opened, mut open) = self.open_extent(topic, range)?;
-        let read = open.read(from, &mut |piece| {
-            match piece {
+        let (rewrites, mut reader) = self.open_extent(topic, range)?;
+        let read = reader.read(from, &mut |item| {
+            match item {
                 ExtentItem::Messages(messages) => wants_more = sink.take(topic, messages, limit),
-                ExtentItem::Lost(flaw) => (wants_more, lost) = (false, Some(flaw)),
+                ExtentItem::Lost(corruption) => (wants_more, lost) = (false, Some(corruption)),
             }
             wants_more
         });
@@ -140,11 +144,11 @@ impl Readers {
             self.files.evict(range.extent.file);
             return Err(ReadFailure::io(range, from, error));
         }
-        if let Some(flaw) = lost {
+        if let Some(corruption) = lost {
             self.files.evict(range.extent.file);
-            return Err(ReadFailure::damage(range, from, &flaw));
+            return Err(ReadFailure::damage(range, from, &corruption));
         }
-        self.cache_extent(opened, open);
+        self.cache_extent(rewrites, reader);
         if wants_more {
             // The remaining offsets of the extent were dropped by compaction.
             sink.skip_to(range.extent.end.max(sink.next()));
@@ -152,8 +156,9 @@ impl Readers {
         Ok(wants_more)
     }
 
-    /// Takes the extent of `range` from the cache for exclusive use, or opens it. Also returns the
-    /// journal's current rewrite count.
+    /// Takes the reader for `range` out of the cache for exclusive use, or opens a new one. Also
+    /// returns the number of journal rewrites so far, which the caller passes back when it caches
+    /// the reader.
     fn open_extent(
         &self,
         topic: &Topic,
@@ -178,15 +183,15 @@ impl Readers {
         let fail = |error| ReadFailure::io(range, extent.base, error);
         let file = self.files.get(extent.file).map_err(fail)?;
         let opened = ExtentReader::open(file, topic.ancestry(), *extent, index.clone());
-        let (open, flaw) = opened.map_err(fail)?;
-        if let Some(flaw) = flaw {
+        let (open, corruption) = opened.map_err(fail)?;
+        if let Some(corruption) = corruption {
             let path = self.shared.path(extent.file);
-            tracing::warn!(topic = %topic.id, path = %path.display(), position = flaw.position, "segment index is damaged; falling back to a slower scan");
+            tracing::warn!(topic = %topic.id, path = %path.display(), position = corruption.position, "segment index is damaged; falling back to a slower scan");
         }
         Ok((rewrites, open))
     }
 
-    /// Puts an open extent back into the cache.
+    /// Returns an extent reader to the LRU cache, evicting the oldest one if the cache is full.
     fn cache_extent(&self, rewrites: u64, extent: ExtentReader) {
         let mut open = self.open.lock();
         if open.len() >= EXTENTS_MAX {
@@ -205,8 +210,8 @@ impl Readers {
             };
             drop(state);
             let range = ReadRange { extent, index: None };
-            let found = self.open_extent(topic, &range).and_then(|(_, mut open)| {
-                open.offset_at(time).map_err(|error| ReadFailure::io(&range, extent.base, error))
+            let found = self.open_extent(topic, &range).and_then(|(_, mut reader)| {
+                reader.offset_at(time).map_err(|error| ReadFailure::io(&range, extent.base, error))
             });
             match found {
                 Ok(found) => return Ok(found.unwrap_or(extent.end)),

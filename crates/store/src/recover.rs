@@ -3,9 +3,9 @@
 //!
 //! A torn write at the end of the journal was never guaranteed durable and is discarded with a
 //! warning (see [`torn`](crate::recover::torn)). Damage anywhere else stops the topics that it may
-//! affect. A corrupt frame's topic is known from its header or, if exactly one frame is missing,
-//! from the next frame. If more are missing, every topic is suspect until its next messages
-//! continue without a gap.
+//! affect: they reject reads and writes until repaired. A corrupt frame's topic is known from its
+//! header or, if exactly one frame is missing, from the next frame. If more are missing, every
+//! topic is suspect until its next messages continue without a gap.
 //!
 //! Invariant: no input causes a panic, and a topic that is not stopped loses no readable message.
 
@@ -53,15 +53,16 @@ pub(crate) struct RecoveredLog {
     pub next_sequence: u64,
     /// The end of the journal, at which the writer continues.
     pub tip: JournalTip,
-    /// The checkpoint id that both copies have reached; 0 if there is none.
+    /// Id of the newest checkpoint that is stored in both checkpoint files; 0 if there is none.
     pub checkpoint: u64,
     /// The highest incarnation (process start counter) that wrote any part of the log.
     pub incarnation: u32,
-    /// Whether a power loss may have erased all data of some topics from the end of the journal.
+    /// Whether a power loss may have erased unsynced frames at the end of the journal, possibly
+    /// including all data of some topics.
     pub tail_lost: bool,
-    /// The first damage in which the lost frames may belong to any topic.
+    /// The first corruption for which recovery cannot tell which topics lost frames.
     pub unattributed_damage: Option<Damage>,
-    /// The first damage that may have lost subscription progress of topics that remain usable.
+    /// The first corruption that may have lost acks or cursor changes of topics that remain usable.
     pub lost_progress: Option<Damage>,
     /// The newest journal files, which may be partly in the page cache only and must be made
     /// durable before use.
@@ -102,21 +103,22 @@ pub(crate) fn replay_journal(
         others.difference(&needed).map(|number| file_path(dir, *number)).collect();
     let newest = checkpoint.as_ref().map_or(0, |checkpoint| checkpoint.id);
     let sealed = SealedSegments {
-        files: checkpoint.as_ref().map(|it| it.files.clone()).unwrap_or_default(),
+        files: checkpoint.as_ref().map(|checkpoint| checkpoint.files.clone()).unwrap_or_default(),
         below: from,
         count: others.iter().map(|number| level_and_count(*number)).fold(0, highest_count),
         checkpoint: newest,
-        lsn: checkpoint.as_ref().map_or(0, |it| it.journal_lsn),
+        lsn: checkpoint.as_ref().map_or(0, |checkpoint| checkpoint.journal_lsn),
     };
     let written = files.iter().filter_map(|file| file.header.map(|header| header.incarnation));
-    let incarnation = written.chain(checkpoint.as_ref().map(|it| it.incarnation)).max();
+    let incarnation =
+        written.chain(checkpoint.as_ref().map(|checkpoint| checkpoint.incarnation)).max();
     let mut copies_match = true;
     if let Some(checkpoint) = &checkpoint
         && safe_id < checkpoint.id
         && let Err(error) = checkpoint::store(disk, dir, checkpoint)
     {
         // Delete nothing: the older copy may still need files that the newer one does not.
-        tracing::warn!(%error, "cannot write the second copy of the checkpoint");
+        tracing::warn!(%error, "failed to write the second copy of the checkpoint; keeping obsolete files for now");
         obsolete.clear();
         copies_match = false;
     }
@@ -127,16 +129,16 @@ pub(crate) fn replay_journal(
         dir,
         boot: disk.boot_id(),
         expected: start_lsn,
-        bounded: true,
+        has_valid_header: true,
         hole: None,
-        marked: false,
+        at_close_marker: false,
         end: 0,
         ends: Vec::new(),
         unattributed_hole: None,
         suspects: BTreeMap::new(),
         adopted: topics
-            .extract_if(|_, it| it.adopted_at() > sealed.lsn)
-            .map(|(id, it)| ((it.adopted_at(), id), it))
+            .extract_if(|_, state| state.adopted_at() > sealed.lsn)
+            .map(|(id, state)| ((state.adopted_at(), id), state))
             .collect(),
         found: RecoveredLog {
             topics,
@@ -167,28 +169,28 @@ pub(crate) fn replay_journal(
     Ok(recovery.finish(files))
 }
 
-/// Folds the highest counter of compacted files. Skips level 0, whose low bits are a journal
-/// sequence number.
+/// Returns the larger of `highest` and a compacted file's counter value; a fold function. Ignores
+/// files of compaction level 0, whose number holds a journal sequence number instead of a counter.
 fn highest_count(highest: u64, (level, count): (u8, u64)) -> u64 {
     if level == 0 { highest } else { highest.max(count) }
 }
 
-/// Builds the topics' state from the checkpoint, before journal replay. A topic is stopped if one
-/// of its segments is not in `present`.
+/// Builds the topics' state from the checkpoint, before journal replay. A topic is marked as
+/// damaged if one of its segment files is not in `present`.
 fn restore(
     dir: &Path,
     checkpoint: Option<&Checkpoint>,
     present: &BTreeSet<u64>,
 ) -> HashMap<TopicId, TopicState> {
     let restored =
-        checkpoint.iter().flat_map(|checkpoint| &checkpoint.topics).map(|(id, point)| {
-            let stopped = point.damage.as_ref().map(|(file, position, what)| Damage {
+        checkpoint.iter().flat_map(|checkpoint| &checkpoint.topics).map(|(id, snapshot)| {
+            let stopped = snapshot.damage.as_ref().map(|(file, position, what)| Damage {
                 topic: *id,
                 file: dir.join(file),
                 position: *position,
                 what: what.clone(),
             });
-            let mut files = point.extents.iter().map(|extent| extent.file);
+            let mut files = snapshot.extents.iter().map(|extent| extent.file);
             let missing = files.find(|file| !present.contains(file)).map(|file| Damage {
                 topic: *id,
                 file: file_path(dir, file),
@@ -196,7 +198,7 @@ fn restore(
                 what: "the file is missing".to_owned(),
             });
             let damage = stopped.or(missing);
-            (*id, TopicState { damage, ..TopicState::restore(point.clone()) })
+            (*id, TopicState { damage, ..TopicState::restore(snapshot.clone()) })
         });
     restored.collect()
 }
@@ -208,23 +210,28 @@ struct Recovery<'a> {
     boot: Option<[u8; 16]>,
     /// Expected log sequence number of the next frame; `None` before the first valid header.
     expected: Option<u64>,
-    /// Whether the current file has a valid header, which bounds its log sequence numbers.
-    bounded: bool,
-    /// Start of an unreadable range that has not been attributed to a topic yet.
+    /// Whether the journal file being replayed has a valid header, which gives a lower bound for
+    /// the log sequence numbers of its frames.
+    has_valid_header: bool,
+    /// Start of an unreadable range of the journal for which recovery has not yet determined the
+    /// affected topic.
     hole: Option<JournalPosition>,
     /// Whether the last frame read is the marker of a clean close.
-    marked: bool,
+    at_close_marker: bool,
     /// Byte offset at which the valid data of the current file ends.
     end: u64,
     /// For each replayed file, the end of its valid data and whether it ends in an unreadable
     /// range.
     ends: Vec<(u64, bool)>,
-    /// The first unreadable range whose frames may belong to any topic.
+    /// Start of the first unreadable range of the journal for which recovery cannot tell which
+    /// topics lost frames.
     unattributed_hole: Option<JournalPosition>,
-    /// Topics that may have lost frames in an unreadable range, with its position.
+    /// Topics that may have lost frames in an unreadable range of the journal, each with the
+    /// position of that range.
     suspects: BTreeMap<TopicId, JournalPosition>,
-    /// Checkpointed topics that adopted segments at a later point of the journal than replay has
-    /// reached, ordered by that log sequence number.
+    /// Checkpointed state of topics that took over segments from another broker, held back until
+    /// replay reaches the log sequence number of the takeover. Keyed by that number and the topic
+    /// id.
     adopted: BTreeMap<(u64, TopicId), TopicState>,
     found: RecoveredLog,
     replayed: RecoveryProgress,
@@ -241,7 +248,8 @@ pub(crate) struct JournalPosition {
 }
 
 impl Recovery<'_> {
-    /// Records that journal file `sequence`, and possibly later ones, is missing.
+    /// Records that journal file `sequence` is missing, as the start of an unreadable range of the
+    /// journal.
     fn mark_file_missing(&mut self, sequence: u64) {
         self.hole.get_or_insert(JournalPosition { file: sequence, position: 0 });
     }
@@ -250,12 +258,12 @@ impl Recovery<'_> {
     fn begin_file(&mut self, files: &[ListedJournalFile], at: usize) {
         let ListedJournalFile { sequence, path, header, .. } = &files[at];
         let before = at.checked_sub(1).map(|at| &files[at]);
-        self.bounded = header.is_some();
+        self.has_valid_header = header.is_some();
         let start_lsn = header.map_or(0, |header| header.start_lsn);
         self.found.files.insert(*sequence, start_lsn);
         self.apply_adoptions_until(start_lsn);
         let lowest_start =
-            files[at..].iter().filter_map(|file| file.header).map(|it| it.start_lsn).min();
+            files[at..].iter().filter_map(|file| file.header).map(|header| header.start_lsn).min();
         if let Some(before) = before {
             self.detect_power_loss(
                 before.header,
@@ -285,12 +293,13 @@ impl Recovery<'_> {
         }
     }
 
-    /// Checks for a possible power loss between one journal file and the next, or the current
-    /// process start. `to` holds the later incarnation and boot id.
+    /// Records a possible power loss if the broker that wrote the journal file with header `from`
+    /// did not shut down cleanly and the machine may have rebooted since. `to` is the incarnation
+    /// and boot id of the next journal file, or of the current process.
     fn detect_power_loss(&mut self, from: Option<FileHeader>, to: Option<(u32, [u8; 16])>) {
         let (Some(from), Some((incarnation, boot))) = (from, to) else { return };
         let same_boot = from.boot == boot && boot != [0; 16];
-        if from.incarnation != incarnation && !same_boot && !self.marked {
+        if from.incarnation != incarnation && !same_boot && !self.at_close_marker {
             self.mark_tail_lost();
         }
     }
@@ -310,8 +319,8 @@ impl Recovery<'_> {
 
     fn finish(mut self, mut files: Vec<ListedJournalFile>) -> RecoveredLog {
         self.apply_adoptions_until(u64::MAX);
-        for (topic, place) in std::mem::take(&mut self.suspects) {
-            self.stop_topic(topic, place, "frames are missing that may have been its last");
+        for (topic, position) in std::mem::take(&mut self.suspects) {
+            self.stop_topic(topic, position, "frames are missing that may have been its last");
         }
         if let Some(last) = files.pop() {
             let boot = self.boot.unwrap_or_default();
@@ -324,19 +333,19 @@ impl Recovery<'_> {
             let unnamed = last.path == journal_new_path(self.dir);
             let before = files.pop().filter(|_| unnamed).zip(self.ends.iter().nth_back(1));
             if let Some((file, (end, damaged))) = before {
-                let (end, stays) = (*end, *damaged);
+                let (end, sync_in_place) = (*end, *damaged);
                 self.found.unsynced_files.push(UnsyncedFile {
                     file,
                     end,
-                    sync_in_place: stays,
+                    sync_in_place,
                     mark: None,
                 });
             }
-            let stays = mark.is_none() || (self.marked && !unnamed);
+            let sync_in_place = mark.is_none() || (self.at_close_marker && !unnamed);
             self.found.unsynced_files.push(UnsyncedFile {
                 file: last,
                 end: self.end,
-                sync_in_place: stays,
+                sync_in_place,
                 mark,
             });
         }

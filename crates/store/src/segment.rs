@@ -1,5 +1,6 @@
-//! Sealed segment files. After its frames, a segment has the sparse indexes of its extents, a topic
-//! directory and a footer, so it is self-describing. `docs/formats/segment.md` has the layout.
+//! Sealed (immutable) segment files. After its frames, a segment has the sparse indexes of its
+//! extents, a topic directory (per-topic metadata) and a footer, so it is self-describing.
+//! `docs/formats/segment.md` has the layout.
 //!
 //! A journal file is sealed in place; a compacted file is written already sealed. Checksums are
 //! seeded with the file number, so stale data in a recycled file is never accepted.
@@ -40,10 +41,10 @@ pub(crate) struct SegmentFooter {
     /// Byte offset of the topic directory.
     pub directory_at: u64,
     pub directory_len: u64,
-    /// First log sequence number of the newest journal file when the segment was sealed. Orders the
-    /// topic directories of different segments by age.
+    /// Log sequence number at which the newest journal file began when the segment was sealed. A
+    /// repair uses it to tell which segment has the most recent topic metadata.
     pub lsn: u64,
-    /// Number of topics in the directory.
+    /// Number of topics whose metadata the segment stores.
     pub topics: u32,
 }
 
@@ -82,8 +83,9 @@ fn footer_crc(bytes: &[u8; FOOTER_LEN], file: u64) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(&file.to_le_bytes()), &bytes[12..])
 }
 
-/// Encodes the indexes, topic directory and footer that start at byte offset `at` of file `file`.
-/// Stores each index's position in its extent in `parts`.
+/// Encodes the trailer of a segment (indexes, topic metadata and footer), to be written at byte
+/// offset `at` of file number `file`. Updates each extent in `parts` with the position of its
+/// index.
 pub(crate) fn encode_trailer(
     file: u64,
     at: u64,
@@ -92,7 +94,7 @@ pub(crate) fn encode_trailer(
     mut topics: TopicDirectory,
 ) -> Vec<u8> {
     let mut bytes = Vec::new();
-    topics.values_mut().for_each(|point| point.extents.clear());
+    topics.values_mut().for_each(|snapshot| snapshot.extents.clear());
     for (topic, part) in parts {
         if part.index.len() > 1 {
             part.extent.index = at + bytes.len() as u64;
@@ -114,8 +116,9 @@ pub(crate) fn encode_trailer(
     bytes
 }
 
-/// Seals the full journal file `number` and syncs it, calling `on_write` with the size of each
-/// write. On an error the file's frames are intact and the extents have no index.
+/// Turns the full journal file `number` into a segment by appending its indexes, topic metadata and
+/// footer, and fsyncs it. Calls `on_write` with the size of each write. On an error the file's
+/// frames are intact and the extents have no index.
 pub(crate) fn seal(
     file: &dyn DiskFile,
     number: u64,
@@ -179,9 +182,9 @@ pub(crate) fn read_directory(
         // An adopted segment's directory predates all of this log's, and uses the other log's
         // numbers.
         footer.lsn = 0;
-        for point in topics.iter_mut().flat_map(|topics| topics.values_mut()) {
-            point.extents.iter_mut().for_each(|extent| extent.file = number);
-            point.progress.retain(|(id, _)| *id != SubscriptionId::ADOPTED);
+        for snapshot in topics.iter_mut().flat_map(|topics| topics.values_mut()) {
+            snapshot.extents.iter_mut().for_each(|extent| extent.file = number);
+            snapshot.progress.retain(|(id, _)| *id != SubscriptionId::ADOPTED);
         }
     }
     Ok(topics.map(|topics| (footer, topics)))

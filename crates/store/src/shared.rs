@@ -65,13 +65,13 @@ pub(crate) enum WriterCommand {
     DeleteTopic(Arc<Topic>),
     /// Starts a new epoch for an idempotent producer, after all earlier writes.
     Open(OpenProducerRequest),
-    /// Starts a new journal file, so that the current one can be reclaimed.
+    /// Starts a new journal file, so that the current one can be sealed and deleted.
     Roll,
     /// Syncs everything written so far and returns the next log sequence number.
     Sync(LogCallback<u64, AppendError>),
     /// Starts a background sync of everything written so far.
     SyncSoon,
-    /// A barrier: runs the callback once all earlier groups have been processed.
+    /// A barrier: runs the callback once all earlier group commits have been processed.
     Barrier(LogCallback<(), Infallible>),
 }
 
@@ -90,7 +90,8 @@ pub(crate) struct WriteRequest {
     /// The durability that the write must reach before it is acknowledged.
     pub sync: WalSyncMode,
     pub work: WritePayload,
-    /// The memory that the completion callback touches, for prefetching.
+    /// The memory locations that the completion callback will access, so that the writer can
+    /// prefetch them into the CPU cache.
     pub callback_footprint: Footprint,
 }
 
@@ -107,7 +108,8 @@ pub(crate) enum WritePayload {
         attached: Vec<AttachedProgressWrite>,
         done: Option<LogCallback<Appended, AppendError>>,
     },
-    /// Records subscription progress; `payload` is the encoding of `records`.
+    /// Stores subscription progress records, such as acks and seeks; `payload` is the encoding of
+    /// `records`.
     Record {
         records: Vec<ProgressRecord>,
         payload: Vec<u8>,
@@ -162,7 +164,8 @@ pub(crate) fn complete<T, E>(done: Option<LogCallback<T, E>>, outcome: Result<T,
     }
 }
 
-/// A read that missed the tail cache and is queued for a reader thread.
+/// A read that could not be served from the in-memory cache of recent batches and is queued for a
+/// reader thread.
 pub(crate) struct ReadRequest {
     pub topic: Arc<Topic>,
     pub kind: ReadKind,
@@ -214,27 +217,31 @@ pub(crate) struct LogCounters {
     pub flushes: FlushCounters,
 }
 
-/// State that the handles and threads of one [`Store`](crate::Store) share, grouped by the thread that writes it.
+/// State that the handles and threads of one [`Store`](crate::Store) share, grouped by the thread
+/// that writes it.
 pub(crate) struct SharedLog {
     // Set when the log is opened and never changed.
     pub options: StoreOptions,
     pub disk: Arc<dyn Disk>,
-    /// Whether a full journal file may be synced in the background while the next one is written. This requires
-    /// that recovery can tell a process restart from a reboot.
+    /// Whether a full journal file may be synced in the background while the next one is written.
+    /// This requires that recovery can tell a process restart from a reboot.
     pub can_defer_sync: bool,
-    /// Whether recovery found that a power loss may have erased whole topics from the end of the journal.
+    /// Whether recovery found that a power loss may have erased unsynced frames at the end of the
+    /// journal, possibly including all data of some topics.
     pub tail_lost: bool,
-    /// Damage found by recovery in which the lost frames may belong to any topic.
+    /// Corruption found by recovery for which it cannot tell which topics lost frames.
     pub unattributed_damage: Option<Damage>,
-    /// Damage found by recovery that may have lost subscription progress of topics that remain usable.
+    /// Corruption found by recovery that may have lost acks or cursor changes of topics that remain
+    /// usable.
     pub lost_progress: Option<Damage>,
 
     // Written by callers, through `Store` and `TopicLog` handles.
-    /// Settings that can change at run time. They override the fields of the same name in `options`.
+    /// Settings that can change at run time. They override the fields of the same name in
+    /// `options`.
     pub tuned: EffectiveTuning,
     pub topics: RwLock<HashMap<TopicId, Arc<Topic>>>,
-    /// Sealed segments that are being copied elsewhere, listed once per reader. They may be deleted, but
-    /// their files must not be recycled.
+    /// File numbers of the segments that open snapshots are reading, with one entry per snapshot.
+    /// These files may be deleted, but must not be overwritten for reuse.
     pub pinned_segments: Mutex<Vec<u64>>,
     /// Whether topics were deleted since the last checkpoint. The maintenance thread clears it.
     pub has_deleted: AtomicBool,
@@ -245,19 +252,21 @@ pub(crate) struct SharedLog {
     pub files: Mutex<BTreeMap<u64, u64>>,
     /// Journal files below this sequence number are durable and never written again.
     pub full_below: AtomicU64,
-    /// All frames below this log sequence number are in the journal files and will not be rolled back. They may
-    /// not be synced yet.
+    /// All frames below this log sequence number are in the journal files and will not be rolled
+    /// back. They may not be synced yet.
     pub written_lsn: AtomicU64,
-    /// The journal file that is still under its temporary name, or `u64::MAX` if there is none.
+    /// Sequence number of the journal file that still has its temporary file name, or `u64::MAX` if
+    /// there is none.
     pub unnamed: AtomicU64,
     /// Number of times that journal files were rewritten after a failed sync.
     pub rewrites: AtomicU64,
-    /// First journal file whose acknowledged contents cannot be trusted because a sync failed, or `u64::MAX` if
-    /// there is none.
+    /// First journal file whose acknowledged contents cannot be trusted because a sync failed, or
+    /// `u64::MAX` if there is none.
     pub sync_failed_from: AtomicU64,
     /// Whether a power loss could lose acknowledged writes.
     pub unsynced: AtomicBool,
-    /// Whether any publish has waited for an fsync. Only then is it worth zero-filling journal files in advance.
+    /// Whether any publish has waited for an fsync. Only then is it worth zero-filling journal
+    /// files in advance.
     pub waits_for_syncs: AtomicBool,
     /// Whether the last large append failed for lack of disk space.
     pub disk_full: AtomicBool,
@@ -265,20 +274,21 @@ pub(crate) struct SharedLog {
     pub health: DiskHealth,
 
     // Written by the maintenance thread.
-    /// Files of journal size that can be reused as journal files; their contents are irrelevant. The writer
-    /// takes one when it prepares the next file.
+    /// Paths of full-size files that the writer can overwrite as future journal files. Their
+    /// contents are irrelevant.
     pub spares: Mutex<Vec<PathBuf>>,
-    /// Size in bytes of the disk space reserve file; 0 while there is none.
+    /// Size in bytes of the file that reserves disk space for small writes on a full disk; 0 while
+    /// there is no such file.
     pub reserve: AtomicU64,
     /// Files to delete: nothing reads them and no future checkpoint will list them.
     pub obsolete: Mutex<Vec<PathBuf>>,
 
     // Written by the code that uploads the journal, through `WalReader`.
-    /// Journal files from this sequence number on are not yet uploaded and stay unsealed if
-    /// possible; `u64::MAX` if nothing is being uploaded.
+    /// Sequence number of the first journal file that is not fully uploaded to the object store. It
+    /// and later files stay unsealed if possible. `u64::MAX` if no uploader is running.
     pub uploaded_below: AtomicU64,
-    /// Number of WAL readers created for each destination (object store, write buffer). Only the newest reader
-    /// of a destination is in effect.
+    /// Generation counter of the WAL readers for each remote destination (object store, write
+    /// buffer). Only the reader with the latest generation is active.
     pub wal_reader_counts: [AtomicU64; 2],
     /// Acknowledgements that the writer has deferred until their frames are stored remotely.
     pub deferred_acks: DeferredAcks,
@@ -312,8 +322,8 @@ impl SharedLog {
         topics
     }
 
-    /// Marks a topic as deleted and frees its memory; maintenance then reclaims its files. Returns
-    /// whether the log had any data of the topic.
+    /// Marks a topic as deleted and frees its memory; maintenance then reclaims its disk space.
+    /// Returns whether the log had any data of the topic.
     pub(crate) fn release(&self, topic: &Topic) -> bool {
         let mut state = topic.state.lock();
         state.deleted = true;

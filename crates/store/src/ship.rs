@@ -1,4 +1,5 @@
-//! Reads the journal as WAL chunks for upload to the object store or the write buffer.
+//! Reads the journal as WAL chunks for upload to remote storage: the object store, or the write
+//! buffer (a low-latency store in front of it).
 //!
 //! A chunk is a self-contained journal file with the frames since the previous chunk, under their
 //! original log sequence numbers. A checkpoint plus all later chunks can be opened as a log. The
@@ -64,7 +65,7 @@ pub struct WalReader {
     tip: JournalTip,
     /// Where to look for the next frame: journal file and byte offset.
     at: (u64, u64),
-    /// The destination of the chunks. `generation` tells whether this is its newest reader.
+    /// The remote storage that this reader's chunks are uploaded to.
     destination: WalDestination,
     generation: u64,
 }
@@ -72,16 +73,16 @@ pub struct WalReader {
 /// The remote destination that a [`WalReader`] reads for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum WalDestination {
-    /// The object store. Journal files are held until it has their frames.
+    /// The object store. Journal files stay unsealed until their frames have been uploaded to it.
     ObjectStore,
-    /// The write buffer. It receives frames as soon as they are written, without waiting for a
-    /// local sync.
+    /// The write buffer, a low-latency remote store in front of the object store. It receives
+    /// frames as soon as they are written, without waiting for a local fsync.
     WriteBuffer,
 }
 
 impl Drop for WalReader {
-    /// Releases the held journal files and fails the writes that wait for an upload, unless a newer
-    /// reader has taken over.
+    /// Lets maintenance seal the journal files that were kept for upload, and fails the writes that
+    /// wait for an upload. Does nothing if a newer reader has taken over.
     fn drop(&mut self) {
         // Hold the lock that a new reader takes, so that this cannot release that reader's files.
         let files = self.shared.files.lock();
@@ -115,7 +116,8 @@ impl WalReader {
         WalReader { shared, files, tip, at, destination, generation }
     }
 
-    /// Creates a reader for the write buffer that starts at log sequence number `from`.
+    /// Creates a reader for uploads to the remote write buffer, starting at log sequence number
+    /// `from`.
     pub(crate) fn for_write_buffer(shared: Arc<SharedLog>, from: u64) -> WalReader {
         let files = FileCache::new(Arc::clone(&shared), Arc::clone(&shared.disk));
         let (destination, at) = (WalDestination::WriteBuffer, (u64::MAX, 0));
@@ -138,16 +140,16 @@ impl WalReader {
         }
     }
 
-    /// Stops reading and completes all pending and future writes that wait for this destination:
-    /// with success if `succeed` is set, otherwise with an error. A new write buffer reader makes
-    /// them wait again.
+    /// Stops uploading and completes all pending and future writes that wait for this reader's
+    /// remote storage: with success if `succeed` is set, otherwise with an error. Writes wait again
+    /// once a new reader for the write buffer is created.
     pub fn stop_and_complete_waiters(self, succeed: bool) {
         let outcome = if succeed { Ok(()) } else { Err(AppendError::NotUploaded) };
         self.deferred_acks().bypass(&outcome);
     }
 
-    /// Stops reading and leaves the waiting writes to the next reader, which completes them, or
-    /// fails them when it is dropped.
+    /// Discards this reader without failing the writes that wait for an upload. The next reader
+    /// completes them, or fails them when it is dropped.
     pub fn hand_over(mut self) {
         // Generations start at 1, so `drop` treats this reader as superseded.
         self.generation = 0;
@@ -157,13 +159,13 @@ impl WalReader {
     /// files may be sealed.
     pub fn mark_uploaded(&self, end: u64) {
         let files = self.shared.files.lock();
-        let holds = files.iter().rev().find(|(_, first)| **first <= end);
-        let below = holds.map_or(0, |(file, _)| *file);
+        let file_of_end = files.iter().rev().find(|(_, first)| **first <= end);
+        let below = file_of_end.map_or(0, |(file, _)| *file);
         self.shared.uploaded_below.store(below, Release);
     }
 
-    /// Returns the number of journal files sealed so far. Each one advances the journal position of
-    /// the next snapshot.
+    /// Returns the number of journal files sealed since the log was opened. When it grows, a new
+    /// snapshot would need less of the journal to be replayed.
     pub fn files_sealed(&self) -> u64 {
         self.shared.counters.files_sealed.load(std::sync::atomic::Ordering::Relaxed)
     }
@@ -193,8 +195,9 @@ impl WalReader {
         self.deferred_acks().set_notifier(Some(Box::new(notify)));
     }
 
-    /// Returns the next chunk, of about `bytes_max` at most, encoded as journal file `number`.
-    /// Returns `None` if there are no new frames. For the object store, syncs the journal first.
+    /// Returns the next chunk of the journal, of roughly at most `bytes_max`, encoded as journal
+    /// file `number`. Returns `None` if there are no new frames. A reader for the object store
+    /// fsyncs the journal first.
     ///
     /// `id` distinguishes the chunk from any other with the same number. It is stored in the
     /// header's boot id field, so recovery treats the chunk as written before a reboot.
@@ -218,16 +221,16 @@ impl WalReader {
             if self.tip.lsn >= end {
                 return Ok(None);
             }
-            let begun = (self.tip, self.at);
+            let start = (self.tip, self.at);
             let error = match self.read_chunk((number, id), bytes_max, end) {
-                Ok(cut) => return Ok(Some(cut)),
+                Ok(chunk) => return Ok(Some(chunk)),
                 Err(error) => MaintenanceError::io(
                     "read a WAL chunk from",
                     &self.shared.path(self.at.0),
                     &error,
                 ),
             };
-            (self.tip, self.at) = begun;
+            (self.tip, self.at) = start;
             // Retry only if the file was sealed during the read because it could not be held any
             // longer.
             if self.oldest().is_some_and(|oldest| oldest <= self.tip.lsn) {
@@ -273,15 +276,16 @@ impl WalReader {
                     (bytes.len() - begin) as u64;
             }
         }
-        let shares = self.chunk_topics(by_topic);
-        Ok(WalChunk { bytes, begin: header.start_lsn, end: self.tip.lsn, topics: shares })
+        let topics = self.chunk_topics(by_topic);
+        Ok(WalChunk { bytes, begin: header.start_lsn, end: self.tip.lsn, topics })
     }
 
     fn chunk_topics(&self, by_topic: HashMap<TopicId, u64>) -> Vec<ChunkTopic> {
         let all_topics = self.shared.topics.read();
-        let waits = |topic: &TopicId| all_topics.get(topic).is_some_and(|it| it.waits_for_upload());
-        let shares = by_topic.into_iter().filter(|(_, bytes)| *bytes > 0);
-        shares
+        let waits =
+            |topic: &TopicId| all_topics.get(topic).is_some_and(|topic| topic.waits_for_upload());
+        let topics = by_topic.into_iter().filter(|(_, bytes)| *bytes > 0);
+        topics
             .map(|(topic, bytes)| ChunkTopic { topic, bytes, has_waiters: waits(&topic) })
             .collect()
     }

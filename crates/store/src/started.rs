@@ -22,8 +22,8 @@ const LEN: usize = 20;
 pub struct StartMarker {
     /// The incarnation (process start counter) that last opened the log; 0 if none has.
     pub incarnation: Incarnation,
-    /// Whether the operator has accepted the log as it is, so that the next start skips the
-    /// comparison with the catalog.
+    /// Whether the operator has run `danube doctor --accept-lost-log`, so that the next start uses
+    /// the log without comparing it with the catalog.
     pub accepted: bool,
 }
 
@@ -32,7 +32,7 @@ pub struct StartMarker {
 pub enum LogMismatch {
     /// The catalog records that a log existed, but the directory has none.
     #[error(
-        "the log is missing: {} contains no log, but the catalog records that start {last} \
+        "the log is missing: {} contains no log, but the catalog records that start number {last} \
          of this broker opened one. Check that the volume is mounted and --wal-dir is \
          unchanged. If the log is permanently lost, run `danube doctor --accept-lost-log {}` \
          to start without its messages",
@@ -45,8 +45,8 @@ pub enum LogMismatch {
     },
     /// The log is older than the catalog: it was restored from a backup or is a different log.
     #[error(
-        "the log in {} is older than the catalog: it was last opened by start {in_log} of \
-         this broker, but the catalog records start {last}. Restore the latest log. If it is \
+        "the log in {} is older than the catalog: it was last opened by start number {in_log} of \
+         this broker, but the catalog records start number {last}. Restore the latest log. If it is \
          lost, run `danube doctor --accept-lost-log {}` to continue with this one, without \
          the later messages",
         dir.display(), dir.display()
@@ -60,7 +60,7 @@ pub enum LogMismatch {
     },
     /// The catalog is older than the log: it was lost or restored from a backup.
     #[error(
-        "the catalog is older than the log in {}: the log was opened by start {in_log} of \
+        "the catalog is older than the log in {}: the log was opened by start number {in_log} of \
          this broker, but the catalog records only {granted} starts. Restore the latest \
          catalog (`raft` in the data directory). If it is lost, run `danube doctor \
          --accept-lost-log {}` to continue with this one; that deletes the messages of topics \
@@ -76,10 +76,10 @@ pub enum LogMismatch {
     },
 }
 
-/// Checks that the log's start marker `found` is consistent with the catalog. `granted` is the
-/// highest incarnation that the catalog has assigned, and `opened` the last one that it recorded as
-/// opening the log. Any value between them is valid, because a start may crash before the catalog
-/// is updated.
+/// Checks that the incarnation (process start counter) in the log's start marker `found` is
+/// consistent with the catalog. `granted` is the highest incarnation that the catalog has assigned,
+/// and `opened` the last one that it recorded as opening the log. Any value between them is valid,
+/// because a start may crash before the catalog is updated.
 ///
 /// # Errors
 /// Returns [`LogMismatch`], unless the operator has accepted the log.
@@ -133,14 +133,14 @@ impl StartMarker {
     /// Returns [`OpenError::Io`] if the file is unreadable or corrupt.
     pub fn read(disk: &dyn Disk, dir: &Path) -> Result<Option<StartMarker>, OpenError> {
         let path = path(dir);
-        let refused = |error: io::Error| OpenError::io("read", &path, &error);
+        let read_failed = |error: io::Error| OpenError::io("read", &path, &error);
         let file = match disk.open(&path) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-            opened => opened.map_err(refused)?,
+            opened => opened.map_err(read_failed)?,
         };
         let mut bytes = [0; LEN];
-        let filled = read_available(&*file, 0, &mut bytes).map_err(refused)?;
-        let damaged = || refused(io::Error::new(ErrorKind::InvalidData, "the file is damaged"));
+        let filled = read_available(&*file, 0, &mut bytes).map_err(read_failed)?;
+        let damaged = || read_failed(io::Error::new(ErrorKind::InvalidData, "the file is damaged"));
         StartMarker::decode(&bytes[..filled]).ok_or_else(damaged).map(Some)
     }
 
@@ -163,14 +163,14 @@ impl StartMarker {
 /// Returns [`OpenError::Locked`] if a process has the log open, or [`OpenError::Io`] if a write
 /// fails.
 pub fn accept(disk: &dyn Disk, dir: &Path) -> Result<(), OpenError> {
-    disk.make_dir(dir).map_err(|error| OpenError::io("make", dir, &error))?;
+    disk.make_dir(dir).map_err(|error| OpenError::io("create", dir, &error))?;
     let _lock = DirLock::take(disk, dir)?;
     // A corrupt marker is replaced.
     let found = StartMarker::read(disk, dir).ok().flatten();
     let files = disk.list(dir).map_err(|error| OpenError::io("list", dir, &error))?;
     // If there are log files, at least one incarnation has opened the log.
-    let some = u32::from(files.iter().any(|file| file_number(file).is_some()));
-    let incarnation = found.map_or(Incarnation(some), |found| found.incarnation);
+    let incarnation_min = u32::from(files.iter().any(|file| file_number(file).is_some()));
+    let incarnation = found.map_or(Incarnation(incarnation_min), |found| found.incarnation);
     StartMarker { incarnation, accepted: true }.write(disk, dir)
 }
 
@@ -220,8 +220,8 @@ mod tests {
     fn the_marker_has_the_documented_bytes_and_corruption_is_detected() {
         let dir = tempfile::tempdir().expect("directory");
         let (disk, at) = (OsDisk, dir.path().join("deep"));
-        assert_eq!(StartMarker::read(&disk, &at).expect("nothing is there"), None);
-        accept(&disk, &at).expect("it is made");
+        assert_eq!(StartMarker::read(&disk, &at).expect("a missing marker is not an error"), None);
+        accept(&disk, &at).expect("the directory is created");
         let empty = StartMarker { incarnation: Incarnation(0), accepted: true };
         assert_eq!(StartMarker::read(&disk, &at).expect("read"), Some(empty));
         let started = StartMarker { incarnation: Incarnation(0x0102), accepted: false };
@@ -238,7 +238,7 @@ mod tests {
             assert_eq!(StartMarker::decode(&damaged), None, "bit {bit}");
         }
         std::fs::write(path(&at), b"DANUBE").expect("written");
-        let message = StartMarker::read(&disk, &at).expect_err("it is damaged").to_string();
+        let message = StartMarker::read(&disk, &at).expect_err("the marker is corrupt").to_string();
         assert!(message.contains("started") && message.contains("damaged"), "{message}");
     }
 }

@@ -73,18 +73,18 @@ impl Store {
         progress: &mut dyn FnMut(RecoveryProgress),
     ) -> Result<Store, OpenError> {
         let dir = options.dir.clone();
-        disk.make_dir(&dir).map_err(|error| OpenError::io("make", &dir, &error))?;
+        disk.make_dir(&dir).map_err(|error| OpenError::io("create", &dir, &error))?;
         let lock = DirLock::take(&*disk, &dir)?;
-        let mut found = recover(&*disk, &dir, progress)?;
+        let mut recovered = recover(&*disk, &dir, progress)?;
         // A killed process may have left data only in the page cache. Make it durable before
         // consumers can see it.
-        for unsynced in std::mem::take(&mut found.unsynced_files) {
+        for unsynced in std::mem::take(&mut recovered.unsynced_files) {
             unsynced.make_durable(&*disk, &dir)?;
         }
         disk.sync_dir(&dir).map_err(|error| OpenError::io("sync", &dir, &error))?;
-        let sealed = std::mem::take(&mut found.sealed);
-        let (next_sequence, tip) = (found.next_sequence, found.tip);
-        let shared = Arc::new(init_shared(disk, options, found));
+        let sealed = std::mem::take(&mut recovered.sealed);
+        let (next_sequence, tip) = (recovered.next_sequence, recovered.tip);
+        let shared = Arc::new(init_shared(disk, options, recovered));
         ensure_reserve_file(&shared);
         checkpoint::keep_reserve(&*shared.disk, &dir, 0);
         let writer = Writer::new(Arc::clone(&shared), next_sequence, tip);
@@ -109,8 +109,9 @@ impl Store {
         self.compactor.lock().run_pass()
     }
 
-    /// Seals all full journal files, so that another log can [adopt](Self::adopt_segments) them.
-    /// Right after opening, every journal file counts as full.
+    /// Seals all full journal files, so that another broker's log can [take them
+    /// over](Self::adopt_segments) as segments. Right after opening, every journal file counts as
+    /// full.
     ///
     /// # Errors
     /// Returns [`MaintenanceError`] if a disk operation fails.
@@ -124,17 +125,19 @@ impl Store {
         self.shared.commands.wait_idle();
     }
 
-    /// Registers the catalog's topics; call it after opening. A topic without any data in the log
-    /// may have lost it all. After a power loss it therefore resumes above any offset that it could
-    /// have acknowledged, and after damage of unknown extent it is stopped.
+    /// Tells the log which topics exist in the catalog; call it after opening. A topic that has no
+    /// data in the log may have lost all of it. After a power loss, such a topic resumes above any
+    /// offset that it could have acknowledged. After corruption whose topics are unknown, it is
+    /// marked as damaged.
     pub fn register_topics(&self, topics: impl IntoIterator<Item = TopicId>) {
-        let SharedLog { tail_lost, unattributed_damage: unknown, .. } = &*self.shared;
-        if !*tail_lost && unknown.is_none() {
+        let SharedLog { tail_lost, unattributed_damage, .. } = &*self.shared;
+        if !*tail_lost && unattributed_damage.is_none() {
             return;
         }
         let mut table = self.shared.topics.write();
         for id in topics {
-            let damage = unknown.as_ref().map(|damage| Damage { topic: id, ..damage.clone() });
+            let damage =
+                unattributed_damage.as_ref().map(|damage| Damage { topic: id, ..damage.clone() });
             table.entry(id).or_insert_with(|| {
                 let (tail_lost, recorded) = (*tail_lost, damage.is_some());
                 let state = TopicState { tail_lost, damage, recorded, ..TopicState::default() };
@@ -157,9 +160,9 @@ impl Store {
     /// Returns the location of journal damage that may have lost acks of topics that are still
     /// usable, if there is any. The affected messages will be redelivered.
     pub fn lost_progress(&self) -> Option<String> {
-        let place =
+        let location =
             |damage: &Damage| format!("byte {} of {}", damage.position, damage.file.display());
-        self.shared.lost_progress.as_ref().map(place)
+        self.shared.lost_progress.as_ref().map(location)
     }
 
     /// Returns a handle to topic `id` at `epoch`, and fences writes through handles with a lower
@@ -195,9 +198,9 @@ impl Store {
     /// Deletes every topic for which `exists` returns false, and logs the damage of the remaining
     /// ones. Call it after opening, because a crash may have interrupted a topic's deletion.
     pub fn retain(&self, exists: &dyn Fn(TopicId) -> bool) {
-        if let Some(place) = self.lost_progress() {
+        if let Some(location) = self.lost_progress() {
             tracing::warn!(
-                place,
+                location,
                 "frames are missing from the journal; acknowledged messages of any topic may \
                  be redelivered"
             );
@@ -214,14 +217,15 @@ impl Store {
         self.shared.wake.notify();
     }
 
-    /// Starts reading the journal for upload to the object store. Journal files are held until they
-    /// are [uploaded](WalReader::mark_uploaded) or the reader is dropped.
+    /// Starts reading the journal for upload to the object store. Journal files stay unsealed until
+    /// they are [uploaded](WalReader::mark_uploaded) or the reader is dropped.
     pub fn wal_reader(&self) -> WalReader {
         WalReader::new(Arc::clone(&self.shared))
     }
 
-    /// Starts reading the journal for the write buffer, at log sequence number `from` or the oldest
-    /// available frame. This reader holds no journal files.
+    /// Starts reading the journal for upload to the remote write buffer, at log sequence number
+    /// `from` or the oldest available frame. This reader does not delay the sealing of journal
+    /// files.
     pub fn buffer_wal_reader(&self, from: u64) -> WalReader {
         WalReader::for_write_buffer(Arc::clone(&self.shared), from)
     }
@@ -244,10 +248,10 @@ impl Store {
         LogSnapshotter(Arc::clone(&self.compactor))
     }
 
-    /// Makes empty topics of this log start with their sealed segments from the log `former`. Each
-    /// pair in `topics` is (topic in `former`, topic here). `transfer` receives (source, target)
-    /// pairs of files and must durably create each target. The caller then
-    /// [exports](TopicLog::export_messages) and imports the unsealed messages.
+    /// Moves topics from another broker's log `former` into empty topics of this log by taking over
+    /// their sealed segment files. Each pair in `topics` is (topic in `former`, topic in this log).
+    /// `transfer` receives (source, target) pairs of files and must durably create each target. The
+    /// caller then [exports](TopicLog::export_messages) and imports the unsealed messages.
     ///
     /// # Errors
     /// Returns [`MaintenanceError`] if a disk operation or `transfer` fails. The caller must then

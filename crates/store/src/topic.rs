@@ -28,10 +28,11 @@ pub(crate) mod read_batch;
 /// acknowledged one.
 pub(crate) const UNSYNCED_MESSAGES_MAX: u64 = 1 << 20;
 
-/// Maximum number of offset gaps that are remembered per topic.
+/// Maximum number of skipped offset ranges (after a power loss or failed write) that are remembered
+/// per topic.
 const GAPS_MAX: usize = 1000;
 
-/// A recent batch held in the tail cache.
+/// A recently written batch that is cached in memory for consumers at the end of the topic.
 #[derive(Debug)]
 pub(crate) struct CachedBatch {
     /// Offset of the batch's first message.
@@ -59,16 +60,18 @@ pub(crate) struct TopicState {
     /// Lowest offset that a new message may get. Keeps offsets that were acknowledged and then lost
     /// from being reused.
     pub offset_min: u64,
-    /// Time of the last frame, in milliseconds since the Unix epoch.
+    /// Timestamp of the topic's last message frame, in milliseconds since the Unix epoch.
     pub time: u64,
     /// Whether a power loss may have erased acknowledged messages at the end of the topic.
     pub tail_lost: bool,
-    /// Whether the topic's last messages were acknowledged only after an fsync.
+    /// Whether the topic's most recent messages were written in `fsync_batch` mode, so that they
+    /// were acknowledged only after an fsync.
     pub synced_mode: bool,
     /// The topic's extents in sealed segments, in offset order. Offsets below
     /// [`sealed`](Self::sealed) that no extent covers have been deleted.
     pub extents: VecDeque<Extent>,
-    /// One past the last offset that has left the unsealed journal.
+    /// Message offset at which the topic's data in unsealed journal files begins. Lower offsets are
+    /// in sealed segments or deleted.
     pub sealed: u64,
     /// The locations of the topic's batches in unsealed journal files, in offset order; all at or
     /// above `sealed`.
@@ -77,9 +80,10 @@ pub(crate) struct TopicState {
     pub gaps: VecDeque<(u64, u64)>,
     /// The ancestors whose frames this topic shares, if it is a branch.
     pub lineage: Lineage,
-    /// The most recent batches, as many as the tail cache holds.
+    /// The topic's most recent batches, kept in memory within the cache budget that all topics
+    /// share.
     pub cached: VecDeque<CachedBatch>,
-    /// The recorded progress of each subscription.
+    /// The stored cursor and acks of each subscription.
     pub progress: SmallMap<SubscriptionId, RecordedProgress>,
     /// The sequence numbers of idempotent producers.
     pub sequences: ProducerSequences,
@@ -91,7 +95,7 @@ pub(crate) struct TopicState {
     pub subscriptions: Option<SmallMap<SubscriptionId, Offset>>,
     /// Whether the journal or a checkpoint has any data of the topic.
     pub recorded: bool,
-    /// The damage that stopped the topic, if any.
+    /// The corruption because of which the topic rejects reads and writes, if any.
     pub damage: Option<Damage>,
     /// Whether the topic was deleted in the catalog.
     pub deleted: bool,
@@ -127,10 +131,11 @@ impl TopicState {
         tracked.map_or(0, |tracked| tracked.progress.cursor().0)
     }
 
-    /// Returns the log sequence number at which the topic adopted its segments, or 0. Earlier
-    /// frames of the topic are from a previous time on this broker.
+    /// Returns the log sequence number at which the topic took over segments from another broker's
+    /// log, or 0 if it never did. Earlier frames of the topic are obsolete: they date from when it
+    /// was last hosted on this broker.
     pub(crate) fn adopted_at(&self) -> u64 {
-        self.progress.get(&SubscriptionId::ADOPTED).map_or(0, |it| it.progress.cursor().0)
+        self.progress.get(&SubscriptionId::ADOPTED).map_or(0, |tracked| tracked.progress.cursor().0)
     }
 
     /// Records that the offsets `first..end` were skipped and hold no messages.
@@ -144,8 +149,8 @@ impl TopicState {
         }
     }
 
-    /// Drops the index entries of journal files up to `file`, which is now sealed, and adds
-    /// `extent` if retention kept it.
+    /// Updates the topic after journal file `file` was sealed: drops the in-memory batch locations
+    /// up to that file and adds `extent`, which is `None` if retention deleted those messages.
     pub(crate) fn seal(&mut self, file: u64, extent: Option<Extent>) {
         if self.deleted {
             return;
@@ -193,21 +198,21 @@ impl TopicState {
     }
 
     /// Builds the topic's state from its checkpointed metadata, before journal replay.
-    pub(crate) fn restore(point: TopicSnapshot) -> TopicState {
+    pub(crate) fn restore(snapshot: TopicSnapshot) -> TopicState {
         TopicState {
-            epoch: point.epoch,
-            committed_end: point.sealed,
-            written_end: point.sealed,
-            sealed: point.sealed,
-            offset_min: point.offset_min,
-            time: point.time,
-            tail_lost: point.tail_lost,
-            synced_mode: point.synced_mode,
-            extents: point.extents.into(),
-            gaps: point.gaps.into(),
-            lineage: point.lineage,
-            progress: point.progress.into_iter().collect(),
-            sequences: point.sequences,
+            epoch: snapshot.epoch,
+            committed_end: snapshot.sealed,
+            written_end: snapshot.sealed,
+            sealed: snapshot.sealed,
+            offset_min: snapshot.offset_min,
+            time: snapshot.time,
+            tail_lost: snapshot.tail_lost,
+            synced_mode: snapshot.synced_mode,
+            extents: snapshot.extents.into(),
+            gaps: snapshot.gaps.into(),
+            lineage: snapshot.lineage,
+            progress: snapshot.progress.into_iter().collect(),
+            sequences: snapshot.sequences,
             recorded: true,
             ..TopicState::default()
         }
@@ -230,19 +235,19 @@ impl TopicState {
     }
 
     /// Applies metadata imported from another log, after the topic's messages have been imported.
-    pub(crate) fn import_snapshot(&mut self, point: TopicSnapshot) {
+    pub(crate) fn import_snapshot(&mut self, snapshot: TopicSnapshot) {
         self.recorded = true;
-        self.record_gap(self.committed_end, point.sealed);
-        self.committed_end = self.committed_end.max(point.sealed);
+        self.record_gap(self.committed_end, snapshot.sealed);
+        self.committed_end = self.committed_end.max(snapshot.sealed);
         self.written_end = self.committed_end;
         if self.index.is_empty() {
             self.sealed = self.committed_end;
         }
-        self.offset_min = self.offset_min.max(point.offset_min);
-        self.time = self.time.max(point.time);
+        self.offset_min = self.offset_min.max(snapshot.offset_min);
+        self.time = self.time.max(snapshot.time);
         self.progress.retain(|id, _| *id == SubscriptionId::ADOPTED);
-        self.progress.extend(point.progress);
-        self.sequences = point.sequences;
+        self.progress.extend(snapshot.progress);
+        self.sequences = snapshot.sequences;
     }
 
     /// Returns the offset for the next message. After a power loss it skips every offset that may
@@ -281,8 +286,8 @@ impl TopicState {
         progress
     }
 
-    /// Raises `offset_min` above every acknowledged offset, so that no new message is placed behind
-    /// a cursor.
+    /// Raises the minimum offset for new messages above every offset that a subscription has acked,
+    /// so that no new message is placed behind a cursor.
     pub(crate) fn raise_offset_min(&mut self) {
         for (_, tracked) in self.progress.iter().filter(|(id, _)| **id != SubscriptionId::ADOPTED) {
             let above = tracked.progress.finished_above_cursor().map(|(_, end)| end).last();
@@ -297,7 +302,8 @@ impl TopicState {
         self.index.get(at).map_or(self.committed_end, |batch| batch.first)
     }
 
-    /// Serves a read from the tail cache. Returns `None` if it needs the disk.
+    /// Serves a read from the in-memory cache of recent batches. Returns `None` if it needs the
+    /// disk.
     pub(crate) fn read_cached(&self, from: u64, limit: ReadLimit) -> Option<ReadBatch> {
         if from >= self.committed_end {
             return Some(ReadBatch::begin(from));

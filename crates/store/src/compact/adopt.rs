@@ -18,8 +18,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 impl Compactor {
-    /// Implements [`Store::adopt_segments`](crate::Store::adopt_segments). Each pair in `topics` is
-    /// a topic in `former` and its counterpart in this log.
+    /// Gives topics of this log the sealed segments that they had in another broker's log,
+    /// `former`. Each pair in `topics` is (topic in `former`, topic in this log). See
+    /// [`Store::adopt_segments`](crate::Store::adopt_segments).
     pub(crate) fn adopt_segments(
         &mut self,
         former: &Compactor,
@@ -57,10 +58,10 @@ impl Compactor {
         self.checkpoint().map(drop)
     }
 
-    fn number_for(&mut self, former: u64) -> u64 {
+    fn number_for(&mut self, source_number: u64) -> u64 {
         loop {
             self.count += 1;
-            let number = adopted_number(former, self.count);
+            let number = adopted_number(source_number, self.count);
             if !self.sealed.contains_key(&number) {
                 return number;
             }
@@ -69,9 +70,9 @@ impl Compactor {
 }
 
 impl TopicState {
-    /// Returns the bytes in sealed segments that another log can adopt. Returns 0 for a branch that
-    /// shares unsealed frames with its source: copies of those would carry the branch's topic id,
-    /// contradicting its lineage.
+    /// Returns how many bytes of the topic are in sealed segments, which another broker can take
+    /// over as whole files. Returns 0 for a damaged topic, and for a branch that shares unsealed
+    /// frames with its source topic: copies of those frames would carry the wrong topic id.
     pub(crate) fn adoptable_bytes(&self) -> u64 {
         let is_sealed = self.lineage.shared_ranges().all(|(.., end)| end <= self.sealed);
         let extents = self.extents.iter().filter(|_| is_sealed && self.damage.is_none());

@@ -34,33 +34,38 @@ pub(crate) struct Checkpoint {
     pub incarnation: u32,
     /// Sequence number of the first journal file that is not sealed.
     pub journal_from: u64,
-    /// Log sequence number of the first frame of journal file `journal_from`.
+    /// Log sequence number at which journal replay starts: that of the first frame in the first
+    /// unsealed journal file.
     pub journal_lsn: u64,
-    /// Maps each segment that is in use to the message bytes it held when it was sealed.
+    /// Maps the file number of each segment in use to the bytes of messages that it held when it
+    /// was sealed.
     pub files: BTreeMap<u64, u64>,
     pub topics: TopicDirectory,
 }
 
 impl Checkpoint {
-    /// Returns the numbers of the files that must be kept: those with live messages, and those in
-    /// which a topic's damage was found.
+    /// Returns the numbers of the log files that must not be deleted: those with retained messages,
+    /// and those in which corruption was found.
     pub(crate) fn referenced_files(&self) -> BTreeSet<u64> {
         let mut needed = BTreeSet::new();
-        for point in self.topics.values() {
-            needed.extend(point.extents.iter().map(|extent| extent.file));
-            needed
-                .extend(point.damage.iter().filter_map(|(file, ..)| file_number(Path::new(file))));
+        for snapshot in self.topics.values() {
+            needed.extend(snapshot.extents.iter().map(|extent| extent.file));
+            needed.extend(
+                snapshot.damage.iter().filter_map(|(file, ..)| file_number(Path::new(file))),
+            );
         }
         needed
     }
 }
 
-/// Returns the path of checkpoint copy `copy`, counted from 0.
+/// Returns the path of one of the two checkpoint files: `checkpoint.1` for `copy` 0, and
+/// `checkpoint.2` for 1.
 pub(crate) fn path(dir: &Path, copy: u32) -> PathBuf {
     dir.join(format!("checkpoint.{}", copy + 1))
 }
 
-/// Returns the temporary path under which checkpoint copy `copy` is written.
+/// Returns the temporary path under which one of the two checkpoint files is written before it is
+/// renamed.
 pub(crate) fn new_path(dir: &Path, copy: u32) -> PathBuf {
     path(dir, copy).with_added_extension("new")
 }
@@ -70,8 +75,8 @@ pub(crate) fn reserve_path(dir: &Path) -> PathBuf {
     dir.join("checkpoint.reserve")
 }
 
-/// Writes a checkpoint like [`store`]. If the disk is full, deletes the reserve file and retries
-/// once.
+/// Writes both copies of the checkpoint. If the disk is full, deletes the placeholder file that
+/// reserves space for this purpose and retries once.
 pub(crate) fn store_using_reserve(
     disk: &dyn Disk,
     dir: &Path,
@@ -86,7 +91,8 @@ pub(crate) fn store_using_reserve(
     })
 }
 
-/// Reserves disk space for both copies of a checkpoint of `bytes`. Best effort.
+/// Preallocates a placeholder file, so that both copies of a checkpoint of size `bytes` can still
+/// be written when the disk is full. Failures are only logged.
 pub(crate) fn keep_reserve(disk: &dyn Disk, dir: &Path, bytes: u64) {
     let path = reserve_path(dir);
     // Two copies, each allowed to double in size.
@@ -117,9 +123,9 @@ pub(crate) fn store(disk: &dyn Disk, dir: &Path, checkpoint: &Checkpoint) -> io:
 pub(crate) struct CheckpointCopies {
     /// The newest valid checkpoint, if either copy is valid.
     pub newest: Option<Checkpoint>,
-    /// The lower checkpoint id of the two copies; 0 unless both are valid.
+    /// The lower of the checkpoint ids in the two checkpoint files; 0 unless both files are valid.
     pub safe_id: u64,
-    /// Path of a corrupt copy, if there is one.
+    /// Path of a checkpoint file that is corrupt, if there is one.
     pub damaged: Option<PathBuf>,
 }
 

@@ -1,9 +1,9 @@
 //! Compaction planning: a pure function that chooses which sealed segments to merge.
 //!
-//! Retained messages are copied once into files sorted by topic. If those files hold little of each
-//! topic, eight of one level are merged into one of the next, until reading a topic's history takes
-//! few I/Os. Segments of large messages are left in place. Any other rewrite happens only to
-//! reclaim space.
+//! Retained messages are copied once, from journal files into files sorted by topic. If those files
+//! hold only small extents, eight files of one level are merged into one file of the next level,
+//! until reading a topic's history takes few I/Os. Segments of large messages are left in place.
+//! Any other rewrite happens only to reclaim space.
 
 use crate::format::header::{LEVEL_MAX, is_journal, level_and_count};
 use std::cmp::Reverse;
@@ -11,22 +11,24 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Number of files of one compaction level that are merged into one of the next level.
 const MERGE_FAN_IN: usize = 8;
-/// A segment is rewritten to reclaim space when less than 1/n of its messages are live.
+/// A segment is rewritten to reclaim space when its retained bytes fall below its original bytes
+/// divided by this number.
 const LIVE_FRACTION_DIVISOR: u64 = 2;
-/// An extent counts as large if it is at least this many times the large-frame threshold.
+/// An extent (one topic's messages in one segment) needs no merging if its size is at least this
+/// many times `large_frame_bytes_min`.
 const LARGE_EXTENT_FRAMES: u64 = 8;
 
-/// How much of a sealed segment is still live; the input of compaction planning.
+/// Statistics on how much of a sealed segment is still retained; the input of compaction planning.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct SegmentUsage {
     pub file: u64,
     /// Message bytes that the segment held when it was sealed.
     pub written: u64,
-    /// Message bytes that retention still keeps.
+    /// Bytes of messages in the segment that retention has not dropped yet.
     pub live: u64,
-    /// Number of frames with live messages.
+    /// Number of frames in the segment that hold retained messages.
     pub frames: u64,
-    /// Number of extents with live messages.
+    /// Number of extents (per-topic message ranges) in the segment that hold retained messages.
     pub extents: u64,
     /// Whether an extent in the segment lacks its index, which makes seeking slow.
     pub lacks_index: bool,
@@ -41,7 +43,7 @@ pub(super) struct CompactionRules {
     pub keep_from: u64,
     /// Size in bytes from which a frame counts as large.
     pub large_frame: u64,
-    /// Maximum live bytes of journal files that are merged into one compacted file.
+    /// Maximum retained bytes that are copied from journal files into one compacted file.
     pub group_max: u64,
     /// Whether the disk is full. If so, only compactions that free space are planned, the largest
     /// gain first.
@@ -63,7 +65,8 @@ impl SegmentUsage {
         self.live < self.written / LIVE_FRACTION_DIVISOR
     }
 
-    /// Returns whether the segment's average extent size is at least `bytes`.
+    /// Returns whether the segment's extents (per-topic message ranges) average at least `bytes` in
+    /// size.
     fn has_extents_of(&self, bytes: u64) -> bool {
         self.live >= self.extents.saturating_mul(bytes)
     }
@@ -96,10 +99,14 @@ pub(super) fn plan_compaction(
     let level = |file: &SegmentUsage| level_and_count(file.file).0;
     if rules.is_full {
         let frees_space = |file: &&&SegmentUsage| !file.is_damaged && file.is_mostly_dead();
-        let mut thin: Vec<&SegmentUsage> = files.iter().filter(|file| file.extents > 0).collect();
-        thin.retain(|file| frees_space(&file));
-        thin.sort_by_key(|file| Reverse(file.written - file.live));
-        return (thin.iter().map(|file| file.single_group(level(file).max(1))).collect(), waiting);
+        let mut reclaimable: Vec<&SegmentUsage> =
+            files.iter().filter(|file| file.extents > 0).collect();
+        reclaimable.retain(|file| frees_space(&file));
+        reclaimable.sort_by_key(|file| Reverse(file.written - file.live));
+        return (
+            reclaimable.iter().map(|file| file.single_group(level(file).max(1))).collect(),
+            waiting,
+        );
     }
     let mut groups: Vec<CompactionGroup> = Vec::new();
     for file in due {
@@ -111,12 +118,12 @@ pub(super) fn plan_compaction(
             None => groups.push(file.single_group(1)),
         }
     }
-    let small = rules.large_frame.saturating_mul(LARGE_EXTENT_FRAMES);
+    let extent_bytes_min = rules.large_frame.saturating_mul(LARGE_EXTENT_FRAMES);
     let mut by_level: BTreeMap<u8, Vec<&SegmentUsage>> = BTreeMap::new();
     for file in compacted.into_iter().filter(|file| !file.is_damaged) {
         if file.is_mostly_dead() {
             groups.push(file.single_group(level(file).max(1)));
-        } else if !file.has_extents_of(small) && level(file) < LEVEL_MAX {
+        } else if !file.has_extents_of(extent_bytes_min) && level(file) < LEVEL_MAX {
             by_level.entry(level(file)).or_default().push(file);
         }
     }
@@ -143,8 +150,8 @@ mod tests {
         is_full: false,
     };
 
-    /// Returns a full 64 MiB journal file with `live` MiB retained in `extents` extents, in frames
-    /// of `frame` bytes.
+    /// Builds the usage statistics of a full 64 MiB journal file in which `live` MiB are retained,
+    /// spread over `extents` extents, in frames of `frame` bytes each.
     fn journal(file: u64, live: u64, extents: u64, frame: u64) -> SegmentUsage {
         let (live, written) = (live * MIB, 64 * MIB);
         SegmentUsage {
@@ -175,20 +182,24 @@ mod tests {
     }
 
     #[test]
-    fn small_messages_are_copied_once_and_large_ones_stay_until_half_is_gone() {
+    fn small_messages_are_compacted_once_and_large_ones_only_when_half_are_deleted() {
         let small = |file| journal(file, 60, 3, 1000);
         let large = |file, live| journal(file, live, 3, 100_000);
         let none = journal(7, 0, 0, 1000);
         let table: [(&str, &[SegmentUsage], Expected<'_>); 8] = [
-            ("the newest two stay", &[small(1), small(2)], &[]),
+            ("the newest two files are not compacted", &[small(1), small(2)], &[]),
             ("the older one is compacted", &[small(1), small(2), small(3)], &[(&[1], 1)]),
             (
-                "two together, as far as one file goes",
+                "files are merged up to the size limit",
                 &[small(1), small(2), small(3), small(4), small(5)],
                 &[(&[1, 2], 1), (&[3], 1)],
             ),
-            ("large ones stay", &[large(1, 60), small(2), small(3)], &[]),
-            ("until half is gone", &[large(1, 31), small(2), small(3)], &[(&[1], 1)]),
+            ("large messages are not compacted", &[large(1, 60), small(2), small(3)], &[]),
+            (
+                "large messages are compacted when half are deleted",
+                &[large(1, 31), small(2), small(3)],
+                &[(&[1], 1)],
+            ),
             ("a file without live messages is not read", &[none, small(8), small(9)], &[]),
             (
                 "large messages of a thousand topics are sorted",
@@ -196,7 +207,7 @@ mod tests {
                 &[(&[1], 1)],
             ),
             (
-                "what has no index gets one",
+                "a file without an index is compacted",
                 &[SegmentUsage { lacks_index: true, ..large(1, 60) }, small(2), small(3)],
                 &[(&[1], 1)],
             ),
@@ -214,22 +225,22 @@ mod tests {
     }
 
     #[test]
-    fn eight_files_with_little_of_each_topic_become_one_of_the_next_level() {
+    fn eight_files_with_small_extents_are_merged_into_the_next_level() {
         let many = |level, count| compacted(level, count, 60, 20_000);
         let mut files: Vec<SegmentUsage> = (1..=7).map(|count| many(1, count)).collect();
         files.push(many(2, 1));
-        assert_eq!(groups(&files, &RULES), [], "seven of one level, one of the next");
+        assert_eq!(groups(&files, &RULES), [], "no level has eight files");
         files.insert(7, many(1, 8));
         let numbers: Vec<u64> = files[..8].iter().map(|file| file.file).collect();
         assert_eq!(groups(&files, &RULES), [(numbers, 2)]);
         let sorted: Vec<SegmentUsage> = (1..=8).map(|count| compacted(1, count, 60, 200)).collect();
-        assert_eq!(groups(&sorted, &RULES), [], "they have much of each topic");
+        assert_eq!(groups(&sorted, &RULES), [], "files with large extents are not merged");
         let thin = SegmentUsage { live: 29 * MIB, ..many(3, 1) };
         assert_eq!(groups(&[thin], &RULES), [(vec![thin.file], 3)]);
     }
 
     #[test]
-    fn on_a_full_disk_what_frees_most_comes_first_and_what_frees_little_not_at_all() {
+    fn a_full_disk_compacts_only_mostly_dead_files_largest_gain_first() {
         let rules = CompactionRules { is_full: true, ..RULES };
         let files = [journal(1, 30, 1, 1000), journal(2, 60, 1, 1000), journal(3, 2, 1, 1000)];
         assert_eq!(groups(&files, &rules), [(vec![3], 1), (vec![1], 1)]);

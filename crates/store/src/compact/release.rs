@@ -1,4 +1,4 @@
-//! Writes a checkpoint and releases the files that it makes obsolete.
+//! Writes a checkpoint, then deletes or recycles the files that it no longer references.
 //!
 //! Invariant: a file is deleted only after a checkpoint that does not list it is durable, and is
 //! recycled only after its rename is durable.
@@ -20,11 +20,11 @@ impl Compactor {
     pub(super) fn checkpoint(&mut self) -> Result<Checkpoint, MaintenanceError> {
         let SharedLog { disk, options, counters, files, .. } = &*self.shared;
         let from = self.sealed_below;
-        let points = self.shared.all_topics().into_iter().filter_map(|topic| {
-            let point = topic.state.lock().snapshot()?;
-            Some((topic.id, point))
+        let snapshots = self.shared.all_topics().into_iter().filter_map(|topic| {
+            let snapshot = topic.state.lock().snapshot()?;
+            Some((topic.id, snapshot))
         });
-        let topics: TopicDirectory = points.collect();
+        let topics: TopicDirectory = snapshots.collect();
         // Sync first: the checkpoint must not be ahead of the journal that survives a power loss.
         let next_lsn = flush(&self.shared)?;
         // If journal file `from` does not exist yet, it will start at `next_lsn`.
@@ -60,19 +60,19 @@ impl Compactor {
         Ok(checkpoint)
     }
 
-    /// Deletes obsolete files, or keeps them as spare journal files.
+    /// Deletes obsolete log files, except for journal files that can be kept for reuse.
     fn release(&mut self, obsolete: Vec<u64>) {
         if obsolete.is_empty() {
             return;
         }
-        let mut spared = Vec::new();
+        let mut recycled = Vec::new();
         for number in obsolete {
             self.files.evict(number);
             let path = self.shared.path(number);
             let spare =
-                is_journal(number).then(|| self.recycle(&path, number, spared.len())).flatten();
+                is_journal(number).then(|| self.recycle(&path, number, recycled.len())).flatten();
             match spare {
-                Some(spare) => spared.push(spare),
+                Some(spare) => recycled.push(spare),
                 None => remove(&self.shared, vec![path]),
             }
         }
@@ -80,7 +80,7 @@ impl Compactor {
         // loss.
         let SharedLog { disk, options, spares, .. } = &*self.shared;
         match disk.sync_dir(&options.dir) {
-            Ok(()) => spares.lock().extend(spared),
+            Ok(()) => spares.lock().extend(recycled),
             Err(error) => {
                 tracing::warn!(%error, "failed to sync the log directory; not recycling these journal files")
             }

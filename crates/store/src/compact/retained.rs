@@ -12,37 +12,38 @@ use danube_core::{Retention, WallMs};
 
 /// The offsets of one topic that retention keeps at one point in time.
 pub(super) struct RetainedOffsets {
-    /// All offsets below this one are dropped because of age, size or a purge.
+    /// All offsets below this one may be deleted, because of the age limit, the size limit or a
+    /// purge.
     keep_from: u64,
     retention: Retention,
     finished: AckedOffsets,
-    /// Whether any message may be dropped. False until the policy and subscriptions are known, and
-    /// for a damaged topic.
-    trims: bool,
+    /// Whether retention may delete any message of the topic. False until its policy and
+    /// subscriptions are known, and for a damaged topic.
+    may_delete: bool,
 }
 
 impl RetainedOffsets {
     /// Evaluates the topic's retention policy at time `now`.
     pub(super) fn of(state: &TopicState, now: WallMs) -> RetainedOffsets {
-        let trims =
+        let may_delete =
             state.retention.is_some() && state.subscriptions.is_some() && state.damage.is_none();
-        let retention = state.retention.filter(|_| trims).unwrap_or(Retention::FOREVER);
-        let finished = AckedOffsets::new(if trims { progress(state) } else { Vec::new() });
+        let retention = state.retention.filter(|_| may_delete).unwrap_or(Retention::FOREVER);
+        let finished = AckedOffsets::new(if may_delete { progress(state) } else { Vec::new() });
         let by_policy = || keep_from(&retention, &spans(state), &finished, now);
-        let keep_from = if trims { by_policy().max(state.purged()) } else { 0 };
-        RetainedOffsets { keep_from, retention, finished, trims }
+        let keep_from = if may_delete { by_policy().max(state.purged()) } else { 0 };
+        RetainedOffsets { keep_from, retention, finished, may_delete }
     }
 
     /// Returns whether all messages of `extent` can be dropped.
     pub(super) fn can_drop(&self, extent: &Extent) -> bool {
         let is_done =
             || is_fully_acked(&self.retention, &RetentionSpan::of(extent), &self.finished);
-        extent.end <= self.keep_from || (self.trims && is_done())
+        extent.end <= self.keep_from || (self.may_delete && is_done())
     }
 
     /// Returns whether so few messages of `extent` are retained that rewriting it is worthwhile.
     pub(super) fn is_sparse(&self, extent: &Extent) -> bool {
-        self.trims
+        self.may_delete
             && is_sparse(
                 &self.retention,
                 &RetentionSpan::of(extent),
@@ -66,7 +67,7 @@ impl RetainedOffsets {
     }
 
     fn drops_finished(&self) -> bool {
-        self.trims && self.retention.drop_finished
+        self.may_delete && self.retention.drop_finished
     }
 }
 
@@ -75,8 +76,8 @@ fn progress(state: &TopicState) -> Vec<Progress> {
     subscriptions.map(|(id, start)| state.subscription(*id, *start)).collect()
 }
 
-/// Returns the topic's units of retention, oldest first: its extents, then its data in each
-/// unsealed journal file.
+/// Returns the ranges of the topic's messages that retention can delete as a unit, oldest first:
+/// one for each extent in a sealed segment, then one for each unsealed journal file.
 fn spans(state: &TopicState) -> Vec<RetentionSpan> {
     let mut spans: Vec<RetentionSpan> = state.extents.iter().map(RetentionSpan::of).collect();
     let mut file = None;
@@ -95,18 +96,18 @@ fn spans(state: &TopicState) -> Vec<RetentionSpan> {
     spans
 }
 
-/// Returns the message bytes of `topic` in journal file `file`, and how many of them are
-/// acknowledged and can be dropped once the file is sealed.
+/// Returns two byte counts for the messages of `topic` in journal file `file`: their total, and the
+/// part that is acknowledged and can be deleted once the file is sealed.
 pub(super) fn reclaimable_bytes(topic: &Topic, file: u64) -> (u64, u64) {
     let state = topic.state.lock();
     let drops = state.retention.is_some_and(|retention| retention.drop_finished)
         && state.subscriptions.as_ref().is_some_and(|subscriptions| !subscriptions.is_empty())
         && state.damage.is_none();
-    let finished = AckedOffsets::new(if drops { progress(&state) } else { Vec::new() });
-    let here = state.index.iter().rev().take_while(|batch| batch.file >= file);
-    here.fold((0, 0), |(all, gone), batch| {
+    let acked = AckedOffsets::new(if drops { progress(&state) } else { Vec::new() });
+    let batches = state.index.iter().rev().take_while(|batch| batch.file >= file);
+    batches.fold((0, 0), |(total, reclaimable), batch| {
         let bytes = u64::from(batch.payload_len);
-        let goes = drops && finished.next_unfinished(batch.first) >= batch.end();
-        (all + bytes, gone + if goes { bytes } else { 0 })
+        let is_reclaimable = drops && acked.next_unfinished(batch.first) >= batch.end();
+        (total + bytes, reclaimable + if is_reclaimable { bytes } else { 0 })
     })
 }

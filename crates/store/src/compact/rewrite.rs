@@ -21,8 +21,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-/// Consecutive extents of a topic, and the index of the extent that replaces them in the compacted
-/// file.
+/// The change that compaction makes to one topic: the old extents to remove (`from`), and the
+/// position of their replacement in the compacted file's extent list (`to`).
 struct ExtentReplacement {
     topic: Arc<Topic>,
     from: Vec<Extent>,
@@ -41,24 +41,24 @@ impl Compactor {
         let shared = Arc::clone(&self.shared);
         let SharedLog { disk, options, counters, .. } = &*shared;
         let path = shared.path(number);
-        let begun =
+        let created =
             SegmentWriter::begin(&**disk, &options.dir, number, options.incarnation, group.bytes);
-        let mut writer = begun.map_err(|error| self.write_failed(&path, &error))?;
-        let swaps = match self.copy(&mut writer, group, now) {
-            Ok(swaps) => swaps,
+        let mut writer = created.map_err(|error| self.write_failed(&path, &error))?;
+        let replacements = match self.copy(&mut writer, group, now) {
+            Ok(replacements) => replacements,
             Err(error) => {
                 writer.discard(&**disk);
                 return Err(error);
             }
         };
-        let extents = if swaps.iter().any(|swap| swap.to.is_some()) {
+        let extents = if replacements.iter().any(|replacement| replacement.to.is_some()) {
             self.finish(writer, &path)?
         } else {
             writer.discard(&**disk);
             Vec::new()
         };
         let written: u64 = extents.iter().map(|extent| extent.bytes).sum();
-        for ExtentReplacement { topic, from, to } in swaps {
+        for ExtentReplacement { topic, from, to } in replacements {
             topic.state.lock().replace(&from, to.and_then(|at| extents.get(at)).copied());
         }
         if written > 0 {
@@ -75,15 +75,15 @@ impl Compactor {
         MaintenanceError::io("write", path, error)
     }
 
-    /// Copies the retained messages of `group` to `writer`. Returns the extent replacements to
-    /// apply.
+    /// Copies the retained messages of the segments in `group` to `writer`. Returns which old
+    /// extents of each topic must be replaced by which new ones.
     fn copy(
         &mut self,
         writer: &mut SegmentWriter,
         group: &CompactionGroup,
         now: WallMs,
     ) -> Result<Vec<ExtentReplacement>, MaintenanceError> {
-        let mut swaps = Vec::new();
+        let mut replacements = Vec::new();
         for topic in self.shared.all_topics() {
             let state = topic.state.lock();
             if state.damage.is_some() {
@@ -100,13 +100,13 @@ impl Compactor {
             if runs.is_empty() {
                 continue;
             }
-            let (kept, epoch) = (RetainedOffsets::of(&state, now), state.epoch);
+            let (retained, epoch) = (RetainedOffsets::of(&state, now), state.epoch);
             drop(state);
             for from in runs {
                 writer.begin_extent(topic.ancestry(), epoch);
-                if self.copy_extents(writer, &topic, &from, &kept)? {
+                if self.copy_extents(writer, &topic, &from, &retained)? {
                     let to = writer.end_extent();
-                    swaps.push(ExtentReplacement { topic: Arc::clone(&topic), from, to });
+                    replacements.push(ExtentReplacement { topic: Arc::clone(&topic), from, to });
                 } else {
                     writer.abandon_extent();
                 }
@@ -117,7 +117,7 @@ impl Compactor {
                 self.checkpoint()?;
             }
         }
-        Ok(swaps)
+        Ok(replacements)
     }
 
     /// Copies the retained messages of `extents`. Returns `false` if they are damaged or no longer
@@ -127,11 +127,11 @@ impl Compactor {
         writer: &mut SegmentWriter,
         topic: &Topic,
         extents: &[Extent],
-        kept: &RetainedOffsets,
+        retained: &RetainedOffsets,
     ) -> Result<bool, MaintenanceError> {
         for extent in extents {
-            let stretch = ReadRange { extent: *extent, index: None };
-            let from = kept.next(extent.base);
+            let range = ReadRange { extent: *extent, index: None };
+            let from = retained.next(extent.base);
             if from >= extent.end {
                 continue;
             }
@@ -139,20 +139,20 @@ impl Compactor {
             let file = self.files.get(extent.file);
             let opened =
                 file.and_then(|file| ExtentReader::open(file, topic.ancestry(), *extent, None));
-            let read = opened.and_then(|(mut open, _)| {
-                open.read(from, &mut |piece| match piece {
+            let read = opened.and_then(|(mut reader, _)| {
+                reader.read(from, &mut |item| match item {
                     ExtentItem::Messages(messages) => {
-                        written = self.copy_messages(writer, &messages, kept);
+                        written = self.copy_messages(writer, &messages, retained);
                         written.is_ok()
                     }
-                    ExtentItem::Lost(flaw) => {
-                        lost = Some(ReadFailure::damage(&stretch, from, &flaw));
+                    ExtentItem::Lost(corruption) => {
+                        lost = Some(ReadFailure::damage(&range, from, &corruption));
                         false
                     }
                 })
             });
             written.map_err(|error| self.write_failed(&self.shared.options.dir.clone(), &error))?;
-            let failure = read.err().map(|error| ReadFailure::io(&stretch, from, error)).or(lost);
+            let failure = read.err().map(|error| ReadFailure::io(&range, from, error)).or(lost);
             let Some(failure) = failure else { continue };
             self.files.evict(extent.file);
             let is_current = |state: &TopicState| state.extents.contains(extent);
@@ -172,19 +172,19 @@ impl Compactor {
         &mut self,
         writer: &mut SegmentWriter,
         messages: &FrameMessages,
-        kept: &RetainedOffsets,
+        retained: &RetainedOffsets,
     ) -> io::Result<()> {
         let FrameMessages { first, time, batch, .. } = messages;
         let end = first + batch.len() as u64;
-        let mut from = kept.next(*first);
+        let mut from = retained.next(*first);
         while from < end {
-            let until = kept.until(from, end);
+            let until = retained.until(from, end);
             let before = writer.len();
             writer.set_flush_threshold(self.throttle.step_bytes());
             let range = (from - first) as usize..(until - first) as usize;
             writer.push(from, *time, batch, range)?;
             self.throttle.record_copied(writer.len().saturating_sub(before));
-            from = kept.next(until);
+            from = retained.next(until);
         }
         Ok(())
     }
@@ -198,8 +198,8 @@ impl Compactor {
         let shared = Arc::clone(&self.shared);
         let all_topics = shared.topics.read();
         let topics = writer.topics().filter_map(|id| {
-            let point = all_topics.get(&id)?.state.lock().snapshot()?;
-            Some((id, point))
+            let snapshot = all_topics.get(&id)?.state.lock().snapshot()?;
+            Some((id, snapshot))
         });
         let topics: TopicDirectory = topics.collect();
         drop(all_topics);
@@ -215,7 +215,8 @@ impl Compactor {
 }
 
 impl TopicState {
-    /// Replaces the consecutive extents `from` with `to`.
+    /// Replaces consecutive extents of the topic (`from`) with their compacted form (`to`), or just
+    /// removes them if `to` is `None`.
     fn replace(&mut self, from: &[Extent], to: Option<Extent>) {
         let at = self.extents.iter().position(|extent| Some(extent) == from.first());
         // A topic that was deleted meanwhile has no extents; a damaged one keeps all of them.

@@ -1,4 +1,5 @@
-//! Seals full journal files, which moves their per-batch index from memory into the file.
+//! Seals full journal files: appends an index to each, which replaces its per-batch index in memory
+//! and turns the file into a read-only segment.
 //!
 //! The topic state written into a sealed file may be ahead of the journal that survives a power
 //! loss. In that case no checkpoint lists the file yet, so recovery replays it and it is sealed
@@ -27,12 +28,12 @@ impl Compactor {
 
     /// Returns the full journal files that can be sealed now.
     pub(super) fn full_files(&self) -> Vec<u64> {
-        let SharedLog { full_below, uploaded_below: shipped_below, disk_full, options, .. } =
-            &*self.shared;
+        let SharedLog { full_below, uploaded_below, disk_full, options, .. } = &*self.shared;
         let files = self.shared.files.lock();
-        let stays = files.len() <= options.journal_files_held_max && !disk_full.load(Relaxed);
-        let shipped_below = if stays { shipped_below.load(Acquire) } else { u64::MAX };
-        let full_below = full_below.load(Acquire).min(shipped_below);
+        let waits_for_upload =
+            files.len() <= options.journal_files_held_max && !disk_full.load(Relaxed);
+        let uploaded_below = if waits_for_upload { uploaded_below.load(Acquire) } else { u64::MAX };
+        let full_below = full_below.load(Acquire).min(uploaded_below);
         files.range(self.sealed_below.min(full_below)..full_below).map(|(file, _)| *file).collect()
     }
 
@@ -47,7 +48,7 @@ impl Compactor {
         let shared = Arc::clone(&self.shared);
         let SharedLog { disk, counters, .. } = &*shared;
         let (mut written, mut topics) = (0, TopicDirectory::new());
-        let (mut parts, mut gone): (Vec<(TopicId, ExtentBuilder)>, _) = (Vec::new(), Vec::new());
+        let (mut parts, mut expired): (Vec<(TopicId, ExtentBuilder)>, _) = (Vec::new(), Vec::new());
         for topic in shared.all_topics() {
             let state = topic.state.lock();
             let due = state.index.partition_point(|batch| batch.file <= number);
@@ -59,31 +60,32 @@ impl Compactor {
             }
             written += part.extent.bytes;
             if RetainedOffsets::of(&state, now).can_drop(&part.extent) {
-                gone.push(topic.id);
+                expired.push(topic.id);
             } else {
                 let sealed = part.extent.end;
-                let point = state.snapshot().map(|point| TopicSnapshot { sealed, ..point });
-                topics.extend(point.map(|point| (topic.id, point)));
+                let snapshot =
+                    state.snapshot().map(|snapshot| TopicSnapshot { sealed, ..snapshot });
+                topics.extend(snapshot.map(|snapshot| (topic.id, snapshot)));
                 parts.push((topic.id, part));
             }
         }
         if !parts.is_empty() {
             let lsn = self.lsn();
-            let pace = &mut self.throttle;
+            let throttle = &mut self.throttle;
             let sealed = disk.open(&shared.path(number)).and_then(|file| {
-                let wrote = &mut |bytes| pace.record_copied(bytes);
-                segment::seal(&*file, number, lsn, &mut parts, topics, wrote)
+                let on_write = &mut |bytes| throttle.record_copied(bytes);
+                segment::seal(&*file, number, lsn, &mut parts, topics, on_write)
             });
             if let Err(error) = sealed {
                 // The file stays readable without an index, only slower, until it is compacted.
                 let path = shared.path(number);
-                tracing::warn!(path = %path.display(), %error, "cannot seal a journal file");
+                tracing::warn!(path = %path.display(), %error, "failed to write the index of a full journal file; reads from it are slower until it is compacted");
                 parts.iter_mut().for_each(|(_, part)| part.extent = part.without_index());
             }
         }
         let all_topics = shared.topics.read();
         let extents = parts.into_iter().map(|(topic, part)| (topic, Some(part.extent)));
-        for (topic, extent) in extents.chain(gone.into_iter().map(|topic| (topic, None))) {
+        for (topic, extent) in extents.chain(expired.into_iter().map(|topic| (topic, None))) {
             if let Some(topic) = all_topics.get(&topic) {
                 topic.state.lock().seal(number, extent);
             }

@@ -29,10 +29,11 @@ pub struct LogSnapshot {
     shared: Arc<SharedLog>,
     /// The encoded checkpoint.
     pub checkpoint: Vec<u8>,
-    /// Log sequence number of the first frame that is not in the snapshot's segments.
+    /// Log sequence number of the first journal frame that is not in the snapshot's segments. A
+    /// restore replays the journal from here.
     pub lsn: u64,
-    /// The checkpoint may reflect journal frames below this log sequence number, so restoring the
-    /// snapshot requires the journal up to here.
+    /// Log sequence number up to which (exclusive) a restore must replay the journal, because the
+    /// snapshot's checkpoint may already reflect those frames.
     pub end: u64,
     pub files: Vec<SnapshotSegment>,
     /// Maps the number of each segment that has messages to the timestamp of its newest message.
@@ -45,8 +46,8 @@ pub struct SnapshotSegment {
     /// The file number by which the checkpoint refers to this segment.
     pub number: u64,
     pub path: PathBuf,
-    /// The header and footer checksums combined. Distinguishes this file from any other that has
-    /// the same number.
+    /// The file's header and footer checksums combined. Distinguishes this segment from a different
+    /// one with the same file number.
     pub fingerprint: u64,
     /// File size in bytes.
     pub len: u64,
@@ -112,11 +113,11 @@ pub(super) fn open(shared: &SharedLog, number: u64) -> io::Result<SnapshotSegmen
 
 impl Drop for LogSnapshot {
     fn drop(&mut self) {
-        let mut lent = self.shared.pinned_segments.lock();
+        let mut pinned = self.shared.pinned_segments.lock();
         for file in &self.files {
             // Remove only one entry: a newer snapshot may have pinned the same file.
-            if let Some(at) = lent.iter().rposition(|number| *number == file.number) {
-                lent.swap_remove(at);
+            if let Some(at) = pinned.iter().rposition(|number| *number == file.number) {
+                pinned.swap_remove(at);
             }
         }
     }

@@ -1,4 +1,5 @@
-//! Maintains spare journal files: recycled ones, and new ones filled with zeros.
+//! Maintains spare journal files, which are ready for the writer to overwrite: either obsolete
+//! journal files kept for reuse, or new files filled with zeros.
 //!
 //! Writing into space that is only preallocated (unwritten extents on ext4 and XFS) forces a file
 //! system journal commit at each fsync: syncing 150 KiB took 0.28 ms, against 0.18 ms when
@@ -20,7 +21,8 @@ use std::sync::atomic::Ordering::Relaxed;
 
 /// Time without writes after which surplus spare journal files are deleted, in milliseconds.
 const SPARE_IDLE_MS: u64 = 30_000;
-/// Bytes of zeros per write. Small, because journal fsyncs may queue behind it.
+/// Size in bytes of each write when a spare journal file is filled with zeros. Small, because
+/// journal fsyncs may queue behind it.
 const WRITE_BYTES: usize = 128 << 10;
 
 impl Compactor {
@@ -39,28 +41,32 @@ impl Compactor {
         }
     }
 
-    /// Renames an obsolete journal file to a spare and returns its new path, unless there are
-    /// enough spares (`others` counts those not yet listed). Under load, spares and journal files
-    /// together may reach `journal_files_max`, because reusing a file also reuses its page cache,
-    /// which is cheaper than allocating new pages.
+    /// Keeps an obsolete journal file for reuse: renames it to a spare and returns the new path.
+    /// Returns `None` if the file cannot be reused or there are enough spares, counting `others`
+    /// that the caller has not registered yet. Under load, spares and journal files together may
+    /// reach `journal_files_max`, because reusing a file's cached pages is cheaper than allocating
+    /// new ones.
     pub(super) fn recycle(&self, path: &Path, sequence: u64, others: usize) -> Option<PathBuf> {
-        let SharedLog { disk, options, spares, files, pinned_segments: lent, .. } = &*self.shared;
-        let most = match options.spare_files_max {
+        let SharedLog { disk, options, spares, files, pinned_segments, .. } = &*self.shared;
+        let spares_max = match options.spare_files_max {
             0 => 0,
-            least => least.max(options.journal_files_max.saturating_sub(files.lock().len())),
+            configured => {
+                configured.max(options.journal_files_max.saturating_sub(files.lock().len()))
+            }
         };
         // A file that a snapshot still reads must not be overwritten.
-        if spares.lock().len() + others >= most || lent.lock().contains(&sequence) {
+        if spares.lock().len() + others >= spares_max || pinned_segments.lock().contains(&sequence)
+        {
             return None;
         }
         let len = disk.open(path).and_then(|file| file.len());
         let spare = spare_path(&options.dir, sequence);
-        let whole = len.is_ok_and(|len| len >= self.shared.tuned.file_bytes_max());
-        (whole && disk.rename(path, &spare).is_ok()).then_some(spare)
+        let is_full_size = len.is_ok_and(|len| len >= self.shared.tuned.file_bytes_max());
+        (is_full_size && disk.rename(path, &spare).is_ok()).then_some(spare)
     }
 
-    /// Creates zero-filled spare journal files, up to `spare_files_max`, once a publish has waited
-    /// for an fsync.
+    /// Creates up to `spare_files_max` zero-filled files for use as future journal files, which
+    /// makes fsyncs faster. Runs only once, and only after some publish has waited for an fsync.
     pub(super) fn prepare_spares(&mut self) {
         let shared = Arc::clone(&self.shared);
         let SharedLog { disk, options, spares, waits_for_syncs, .. } = &*shared;
@@ -74,7 +80,7 @@ impl Compactor {
         for path in names.filter(|path| !ready.contains(path)).take(wanted) {
             let written = disk.create(&path).and_then(|file| self.write_zeros(&*file));
             if let Err(error) = written {
-                tracing::debug!(path = %path.display(), %error, "cannot prepare a journal file");
+                tracing::debug!(path = %path.display(), %error, "failed to create a zero-filled spare journal file");
                 remove(&shared, vec![path]);
                 break;
             }

@@ -12,10 +12,10 @@ use std::sync::atomic::Ordering::{Acquire, Relaxed};
 use std::sync::mpsc;
 use std::time::Duration;
 
-/// Minimum bytes copied between two throttling sleeps.
+/// Minimum bytes that compaction copies between two throttling sleeps.
 const STEP_BYTES_MIN: u64 = 64 << 10;
-/// Maximum bytes copied between two throttling sleeps. Bounds what a journal fsync may queue
-/// behind.
+/// Maximum bytes that compaction copies between two throttling sleeps. Limits how long a journal
+/// fsync can be delayed by compaction I/O.
 const STEP_BYTES_MAX: u64 = 128 << 10;
 /// Shortest throttling sleep while the compaction backlog is small, in microseconds. Copying the
 /// largest step takes about a tenth of this.
@@ -24,20 +24,21 @@ const SLEEP_US_MIN: u64 = 2_000;
 const SLEEP_US_MAX: u64 = 20_000;
 /// Target ratio of the compaction rate to the client write rate.
 const COPY_RATE_FACTOR: u64 = 2;
-/// Number of unsealed journal frames at which throttling stops, because each message frame has an
-/// index entry in memory.
+/// Number of frames in unsealed journal files at which compaction runs unthrottled. Bounds memory
+/// use, because each such message frame has an index entry in memory.
 const FRAMES_MAX: u64 = 1 << 20;
 
 /// Rate limiter for background copying. Also triggers the periodic journal sync, which cannot wait
 /// for a long compaction to end.
 pub(super) struct CompactionThrottle {
     shared: Arc<SharedLog>,
-    /// Time of the last periodic sync, in monotonic milliseconds.
+    /// Time of the last periodic journal fsync, in monotonic milliseconds.
     synced_at: u64,
     step: ThrottleStep,
-    /// Bytes copied since the last sleep.
+    /// Bytes that compaction has copied since its last throttling sleep.
     copied: u64,
-    /// The journal's byte count when it was last sampled.
+    /// Total bytes written to the journal at the previous throttling step, from which the client
+    /// write rate is measured.
     journal_bytes: u64,
 }
 
@@ -57,7 +58,8 @@ impl CompactionThrottle {
         self.step.unit
     }
 
-    /// Records that `bytes` were copied, and sleeps if a full step has been copied.
+    /// Records that compaction copied `bytes`. Once the current step's byte quota is used up,
+    /// sleeps if clients are writing.
     pub(super) fn record_copied(&mut self, bytes: u64) {
         self.copied += bytes;
         if self.copied < self.step.unit {
@@ -126,17 +128,17 @@ pub(crate) fn flush(shared: &SharedLog) -> Result<u64, MaintenanceError> {
 /// One throttling step: how much to copy and how long to sleep afterwards.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct ThrottleStep {
-    /// Bytes to copy.
+    /// Bytes that compaction may copy before it sleeps.
     unit: u64,
     sleep_us: u64,
 }
 
 impl ThrottleStep {
-    /// The fastest rate that is used while the backlog is small.
+    /// The fastest throttled copy rate: the most bytes per step and the shortest regular sleep.
     const FASTEST: ThrottleStep = ThrottleStep { unit: STEP_BYTES_MAX, sleep_us: SLEEP_US_MIN };
 
-    /// Computes the next step from the bytes that clients wrote during this one. The sleep does not
-    /// exceed `sleep_us_max`.
+    /// Computes how much compaction copies and how long it sleeps next, from the bytes that clients
+    /// wrote during the current step. The sleep does not exceed `sleep_us_max`.
     fn next(self, client_bytes: u64, sleep_us_max: u64) -> ThrottleStep {
         if sleep_us_max < SLEEP_US_MIN {
             return ThrottleStep { unit: STEP_BYTES_MAX, sleep_us: sleep_us_max };
@@ -145,21 +147,21 @@ impl ThrottleStep {
         let due =
             client_bytes.saturating_mul(COPY_RATE_FACTOR * SLEEP_US_MIN) / self.sleep_us.max(1);
         let unit = due.clamp(STEP_BYTES_MIN, STEP_BYTES_MAX);
-        let rest_us = (SLEEP_US_MIN * unit / due.max(1)).clamp(SLEEP_US_MIN, sleep_us_max);
-        ThrottleStep { unit, sleep_us: rest_us }
+        let sleep_us = (SLEEP_US_MIN * unit / due.max(1)).clamp(SLEEP_US_MIN, sleep_us_max);
+        ThrottleStep { unit, sleep_us }
     }
 }
 
-/// Returns the longest throttling sleep for a backlog of `files` journal files and `frames` frames.
-/// It stays at the maximum up to half of either limit and then falls to zero, so that cleaning up
-/// after one burst disturbs the next as little as possible.
+/// Returns the upper limit of compaction's throttling sleep, in microseconds, for a backlog of
+/// `files` journal files and `frames` frames. The limit is at its maximum until either backlog is
+/// half full and then falls to zero, so compaction speeds up only when it falls behind.
 fn sleep_us_max(files: u64, frames: u64, files_max: u64) -> u64 {
-    let left = |backlog: u64, most: u64| {
-        let (left, most) = (most.saturating_sub(backlog), most.max(1));
-        if 4 * left >= most {
-            (SLEEP_US_MAX * (4 * left - most) / most).clamp(SLEEP_US_MIN, SLEEP_US_MAX)
+    let left = |backlog: u64, limit: u64| {
+        let (left, limit) = (limit.saturating_sub(backlog), limit.max(1));
+        if 4 * left >= limit {
+            (SLEEP_US_MAX * (4 * left - limit) / limit).clamp(SLEEP_US_MIN, SLEEP_US_MAX)
         } else {
-            SLEEP_US_MIN * 4 * left / most
+            SLEEP_US_MIN * 4 * left / limit
         }
     };
     left(files, files_max).min(left(frames, FRAMES_MAX))
@@ -202,15 +204,15 @@ mod tests {
             (32, 128, 2_000),
             (9_999, 128, 2_000),
         ];
-        for (rate, unit, rest_us) in table {
-            let mut beat = ThrottleStep::FASTEST;
+        for (rate, unit, sleep_us) in table {
+            let mut step = ThrottleStep::FASTEST;
             for _ in 0..4 {
-                beat = beat.next((rate << 10) * beat.sleep_us / 1000, SLEEP_US_MAX);
+                step = step.next((rate << 10) * step.sleep_us / 1000, SLEEP_US_MAX);
             }
-            assert_eq!(beat, ThrottleStep { unit: unit << 10, sleep_us: rest_us }, "{rate} KiB/ms");
+            assert_eq!(step, ThrottleStep { unit: unit << 10, sleep_us }, "{rate} KiB/ms");
         }
-        let hurry = ThrottleStep::FASTEST.next(1, 700);
-        assert_eq!(hurry, ThrottleStep { unit: STEP_BYTES_MAX, sleep_us: 700 });
+        let urgent = ThrottleStep::FASTEST.next(1, 700);
+        assert_eq!(urgent, ThrottleStep { unit: STEP_BYTES_MAX, sleep_us: 700 });
         assert_eq!(
             ThrottleStep { unit: 1, sleep_us: 0 }.next(u64::MAX, SLEEP_US_MAX),
             ThrottleStep::FASTEST

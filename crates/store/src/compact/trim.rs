@@ -7,20 +7,21 @@ use crate::format::extent::Extent;
 use danube_core::delivery::progress::Progress;
 use danube_core::{Offset, Retention, WallMs};
 
-/// Maximum number of unacknowledged messages for an extent to be rewritten without its acknowledged
-/// ones.
+/// Maximum number of unacknowledged messages that an extent (one topic's messages in one segment)
+/// may hold and still be compacted early to drop its acknowledged ones.
 const SPARSE_MAX: u64 = 1024;
-/// An extent is sparse only if at most 1/n of its messages are unacknowledged.
+/// An extent is compacted early only if its unacknowledged messages number at most its message
+/// count divided by this value.
 const SPARSE_FRACTION_DIVISOR: u64 = 4;
 
-/// The unit of retention: the messages of one topic in one file.
+/// The messages of one topic in one file, which retention keeps or deletes as a whole.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct RetentionSpan {
     /// Offset of the first message.
     pub base: u64,
     pub end: u64,
     pub bytes: u64,
-    /// Time of its last message, in milliseconds since the Unix epoch.
+    /// Timestamp of the span's last message, in milliseconds since the Unix epoch.
     pub last_time: u64,
 }
 
@@ -61,17 +62,17 @@ impl AckedOffsets {
 pub(super) fn keep_from(
     retention: &Retention,
     extents: &[RetentionSpan],
-    finished: &AckedOffsets,
+    acked: &AckedOffsets,
     now: WallMs,
 ) -> u64 {
     let mut left: u64 = extents.iter().map(|extent| extent.bytes).sum();
-    let protected = if retention.past_unfinished { None } else { finished.first_unfinished() };
+    let protected = if retention.past_unfinished { None } else { acked.first_unfinished() };
     let mut from = 0;
     for extent in extents {
         let old = retention.time_ms.is_some_and(|ms| extent.last_time.saturating_add(ms) < now.0);
         let large = retention.bytes.is_some_and(|bytes| left - extent.bytes >= bytes);
-        let wanted = protected.is_some_and(|offset| extent.end > offset);
-        if wanted || !(old || large) {
+        let is_protected = protected.is_some_and(|offset| extent.end > offset);
+        if is_protected || !(old || large) {
             break;
         }
         left -= extent.bytes;
@@ -84,9 +85,9 @@ pub(super) fn keep_from(
 pub(super) fn is_fully_acked(
     retention: &Retention,
     extent: &RetentionSpan,
-    finished: &AckedOffsets,
+    acked: &AckedOffsets,
 ) -> bool {
-    retention.drop_finished && finished.next_unfinished(extent.base) >= extent.end
+    retention.drop_finished && acked.next_unfinished(extent.base) >= extent.end
 }
 
 /// Returns whether so few of the `records` messages in `extent` are unacknowledged that rewriting
@@ -95,13 +96,13 @@ pub(super) fn is_sparse(
     retention: &Retention,
     extent: &RetentionSpan,
     records: u64,
-    finished: &AckedOffsets,
+    acked: &AckedOffsets,
 ) -> bool {
-    let most = SPARSE_MAX.min(records / SPARSE_FRACTION_DIVISOR);
+    let unacked_max = SPARSE_MAX.min(records / SPARSE_FRACTION_DIVISOR);
     let mut next = extent.base;
     let mut unfinished = 0;
-    while retention.drop_finished && unfinished <= most {
-        next = finished.next_unfinished(next);
+    while retention.drop_finished && unfinished <= unacked_max {
+        next = acked.next_unfinished(next);
         if next >= extent.end {
             return true;
         }
@@ -126,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn age_and_size_take_whole_extents_from_the_front() {
+    fn age_and_size_limits_drop_whole_extents_oldest_first() {
         let time = |ms| Retention { time_ms: Some(ms), ..Retention::FOREVER };
         let bytes = |bytes| Retention { bytes: Some(bytes), ..Retention::FOREVER };
         let both = Retention { time_ms: Some(2_500), bytes: Some(150), ..Retention::FOREVER };
@@ -167,20 +168,24 @@ mod tests {
         let retention = Retention { drop_finished: true, ..Retention::FOREVER };
         let mut stuck = Progress::at(Offset(7));
         stuck.apply(&ProgressStep::Finished { first: Offset(8), end: Offset(30) });
-        let finished = AckedOffsets::new(vec![stuck, Progress::at(Offset(35))]);
-        let done = |retention: &Retention, finished: &AckedOffsets| -> Vec<bool> {
-            extents().iter().map(|extent| is_fully_acked(retention, extent, finished)).collect()
+        let acked = AckedOffsets::new(vec![stuck, Progress::at(Offset(35))]);
+        let done = |retention: &Retention, acked: &AckedOffsets| -> Vec<bool> {
+            extents().iter().map(|extent| is_fully_acked(retention, extent, acked)).collect()
         };
-        assert_eq!(done(&retention, &finished), [false, true, true, false]);
-        assert_eq!(done(&Retention::FOREVER, &finished), [false; 4]);
+        assert_eq!(done(&retention, &acked), [false, true, true, false]);
+        assert_eq!(done(&Retention::FOREVER, &acked), [false; 4]);
         assert_eq!(done(&retention, &at(&[])), [false; 4], "kept while there is no subscription");
-        assert_eq!(finished.next_unfinished(8), 30);
-        let sparse = |records, finished: &AckedOffsets| -> Vec<bool> {
+        assert_eq!(acked.next_unfinished(8), 30);
+        let sparse = |records, acked: &AckedOffsets| -> Vec<bool> {
             let each = extents().into_iter();
-            each.map(|extent| is_sparse(&retention, &extent, records, finished)).collect()
+            each.map(|extent| is_sparse(&retention, &extent, records, acked)).collect()
         };
-        assert_eq!(sparse(10, &finished), [true, true, true, false]);
-        assert_eq!(sparse(3, &finished), [false, true, true, false], "one of three is not few");
+        assert_eq!(sparse(10, &acked), [true, true, true, false]);
+        assert_eq!(
+            sparse(3, &acked),
+            [false, true, true, false],
+            "one unacked message of three is not sparse"
+        );
         assert_eq!(sparse(10, &at(&[])), [false; 4]);
     }
 }

@@ -23,7 +23,8 @@ impl AlignedBuffer {
         self.bytes.len() - self.start
     }
 
-    /// Appends `more`. Returns its position, for use with [`overwrite`](Self::overwrite).
+    /// Appends the bytes `more` to the buffer. Returns the position at which they start, for use
+    /// with [`overwrite`](Self::overwrite).
     pub(crate) fn push(&mut self, more: &[u8]) -> usize {
         if self.bytes.len() + more.len() > self.bytes.capacity() {
             // A plain reallocation could move the data to an unaligned address.
@@ -84,7 +85,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_written_is_aligned_and_is_what_was_added(
+        fn full_blocks_are_aligned_and_preserve_the_pushed_bytes(
             parts in proptest::collection::vec((0_usize..9000, any::<u8>()), 1..20),
             capacity in 0_usize..10_000,
         ) {

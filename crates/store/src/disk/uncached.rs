@@ -36,7 +36,8 @@ impl UncachedFile for Arc<dyn DiskFile> {
 /// An operating system file opened with `O_DIRECT`.
 struct OsUncachedFile {
     direct: File,
-    /// A buffered handle with kernel read-ahead disabled, used to probe the page cache.
+    /// A second handle to the same file, without `O_DIRECT` and with kernel read-ahead disabled.
+    /// Used only to test whether data is in the page cache.
     ordinary: File,
 }
 
@@ -101,21 +102,21 @@ mod tests {
 
     #[test]
     #[cfg(target_os = "linux")]
-    fn uncached_reads_see_what_was_just_written_up_to_the_end() {
+    fn direct_reads_see_recent_writes_and_stop_at_the_end_of_the_file() {
         let dir = tempfile::tempdir().expect("directory");
         let path = dir.path().join("f");
         let bytes: Vec<u8> = (0..3 * DIRECT_ALIGN + 5).map(|at| (at % 251) as u8).collect();
         fs::write(&path, &bytes).expect("writes");
-        let file = OsDisk.open_uncached(&path).expect(
-            "the temporary directory's file system has direct reads; if not, set TMPDIR to one that has",
-        );
-        assert!(file.is_in_cache(0), "it was just written");
+        let file = OsDisk
+            .open_uncached(&path)
+            .expect("this test needs direct I/O; set TMPDIR to a file system that supports it");
+        assert!(file.is_in_cache(0), "freshly written data is in the page cache");
         let mut memory = HugePageBuffer::new().expect("memory");
         let into = memory.bytes_mut(HUGE_PAGE_BYTES);
         let filled = file.read_at(DIRECT_ALIGN as u64, into).expect("reads");
         assert_eq!(filled, 2 * DIRECT_ALIGN + 5);
         assert!(into[..filled] == bytes[DIRECT_ALIGN..]);
-        let behind = file.read_at(8 * DIRECT_ALIGN as u64, into).expect("reads");
-        assert_eq!(behind, 0);
+        let past_end = file.read_at(8 * DIRECT_ALIGN as u64, into).expect("reads");
+        assert_eq!(past_end, 0);
     }
 }

@@ -119,7 +119,8 @@ fn bytes(file: &dyn DiskFile) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Scans a file and describes its number of intact frames and the last log sequence number.
+/// Scans a log file and returns report text that gives its number of intact frames and the log
+/// sequence number of the last one.
 fn frames(mut scan: FrameScanner) -> io::Result<String> {
     let (mut position, mut count, mut last) = (FILE_HEADER_LEN as u64, 0_u64, None);
     loop {
@@ -139,8 +140,8 @@ fn frames(mut scan: FrameScanner) -> io::Result<String> {
         position = next;
     }
     Ok(match last {
-        Some(lsn) => format!("; {count} intact frames, the last is {lsn}"),
-        None => "; no frame".into(),
+        Some(lsn) => format!("; {count} intact frames, the last with log sequence number {lsn}"),
+        None => "; no frames".into(),
     })
 }
 

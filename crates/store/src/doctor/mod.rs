@@ -53,15 +53,15 @@ pub struct FileSummary {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LogTopicSummary {
     pub id: TopicId,
-    /// First readable offset.
+    /// The topic's first readable message offset.
     pub start: u64,
-    /// One past the last readable offset.
+    /// One past the topic's last readable message offset.
     pub next: u64,
-    /// Number of extents that the topic has in sealed segments.
+    /// Number of the topic's extents (contiguous message ranges) in sealed segment files.
     pub segments: usize,
-    /// Number of subscriptions that have recorded progress.
+    /// Number of the topic's subscriptions for which the log holds a cursor or acks.
     pub subscriptions: usize,
-    /// Description of the damage that stopped the topic, if any.
+    /// Description of the corruption because of which the topic rejects reads and writes, if any.
     pub stopped: Option<String>,
 }
 
@@ -77,8 +77,8 @@ pub struct LogProblem {
     pub impact: String,
     /// The messages that are known to be lost because of the problem.
     pub lost: Vec<LostRange>,
-    /// Whether data that was guaranteed durable is affected. False for a torn write at the end of
-    /// the journal.
+    /// Whether the problem affects data that was guaranteed durable. False for harmless findings,
+    /// such as a torn write at the end of the journal.
     pub is_damage: bool,
 }
 
@@ -116,12 +116,13 @@ struct Inspection {
     report: DoctorReport,
     /// The state that a broker start would recover; `None` if the log would not open.
     recovered: Option<RecoveredLog>,
-    /// The intact parts of each topic's extents in sealed segments.
+    /// For each topic, the message ranges in sealed segments that are still readable.
     intact_extents: BTreeMap<TopicId, Vec<Extent>>,
 }
 
 impl Inspection {
-    /// Findings that a repair cannot continue from.
+    /// Wraps a report for a log whose state could not be recovered, so that its topics cannot be
+    /// repaired.
     fn unrecovered(report: DoctorReport) -> Inspection {
         Inspection { report, recovered: None, intact_extents: BTreeMap::new() }
     }
@@ -141,15 +142,16 @@ fn inspect_log(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Inspection, OpenError
     match findings {
         Ok(_) | Err(OpenError::Io { .. } | OpenError::Locked { .. }) => findings,
         Err(error) => {
-            let means = "the log cannot be opened; all topics are unavailable".to_owned();
+            let impact = "the log cannot be opened; all topics are unavailable".to_owned();
             let (path, what) = (path_of(&error, dir), error.to_string());
-            report.problems.push(damage(path, None, what, means, Vec::new()));
+            report.problems.push(damage(path, None, what, impact, Vec::new()));
             Ok(Inspection::unrecovered(report))
         }
     }
 }
 
-/// Adds to `report` the topics and the damage that recovery found, and reads their sealed files.
+/// Adds the topics and the damage that recovery found to `report`, and verifies the checksums of
+/// every topic's messages in sealed segments.
 fn recovery_findings(
     disk: &dyn Disk,
     dir: &Path,
@@ -162,9 +164,11 @@ fn recovery_findings(
         let mut extents = Vec::new();
         for extent in &state.extents {
             let ancestry = TopicAncestry { topic: *id, lineage: state.lineage.clone() };
-            let (flaws, intact) = salvage(disk, dir, ancestry, extent)?;
+            let (corruptions, intact) = salvage(disk, dir, ancestry, extent)?;
             let path = file_path(dir, extent.file);
-            report.problems.extend(flaws.into_iter().map(|flaw| problem(&path, *id, flaw)));
+            report
+                .problems
+                .extend(corruptions.into_iter().map(|corruption| problem(&path, *id, corruption)));
             extents.extend(intact);
         }
         intact.insert(*id, extents);
@@ -179,21 +183,22 @@ fn recovery_findings(
                 first: *start,
                 end: *end,
             });
-            let means = format!("topic {id} is stopped; other topics are not affected");
+            let impact = format!("topic {id} is stopped; other topics are not affected");
             let Damage { file, position, what, .. } = stopped.clone();
-            report.problems.push(damage(file, Some(position), what, means, lost.collect()));
+            report.problems.push(damage(file, Some(position), what, impact, lost.collect()));
         }
     }
     if let Some(Damage { file, position, what, .. }) =
         recovered.lost_progress.clone().or_else(|| recovered.unattributed_damage.clone())
     {
-        let means = "acknowledged messages of any topic may be redelivered".to_owned();
-        report.problems.push(damage(file, Some(position), what, means, Vec::new()));
+        let impact = "acknowledged messages of any topic may be redelivered".to_owned();
+        report.problems.push(damage(file, Some(position), what, impact, Vec::new()));
     }
     if let Some((path, position, bytes)) = recovered.torn.clone() {
         let what = format!("a torn write: {bytes} bytes at the end of the journal");
-        let means = "the write was never guaranteed durable; the next start discards it".to_owned();
-        let torn = damage(path, Some(position), what, means, Vec::new());
+        let impact =
+            "the write was never guaranteed durable; the next start discards it".to_owned();
+        let torn = damage(path, Some(position), what, impact, Vec::new());
         report.problems.push(LogProblem { is_damage: false, ..torn });
     }
     report.topics =
@@ -207,10 +212,10 @@ fn damage(
     path: PathBuf,
     position: Option<u64>,
     what: String,
-    means: String,
+    impact: String,
     lost: Vec<LostRange>,
 ) -> LogProblem {
-    LogProblem { path, position, what, impact: means, lost, is_damage: true }
+    LogProblem { path, position, what, impact, lost, is_damage: true }
 }
 
 fn summarize_topic(id: TopicId, state: &TopicState) -> LogTopicSummary {
@@ -252,31 +257,32 @@ fn salvage(
         Ok(file) => file,
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             let lost = extent.base..extent.end;
-            let flaw = Corruption { position: 0, what: "the file is missing", lost };
-            return Ok((vec![flaw], Vec::new()));
+            let corruption = Corruption { position: 0, what: "the file is missing", lost };
+            return Ok((vec![corruption], Vec::new()));
         }
         Err(error) => return Err(fail(error)),
     };
-    let (mut open, flaw) = ExtentReader::open(file, ancestry, *extent, None).map_err(fail)?;
-    let (mut flaws, intact) = open.salvage().map_err(fail)?;
-    if flaws.is_empty() && flaw.is_none() {
-        return Ok((flaws, vec![*extent]));
+    let (mut reader, corruption) =
+        ExtentReader::open(file, ancestry, *extent, None).map_err(fail)?;
+    let (mut corruptions, intact) = reader.salvage().map_err(fail)?;
+    if corruptions.is_empty() && corruption.is_none() {
+        return Ok((corruptions, vec![*extent]));
     }
-    flaws.extend(flaw);
-    Ok((flaws, intact))
+    corruptions.extend(corruption);
+    Ok((corruptions, intact))
 }
 
-fn problem(path: &Path, topic: TopicId, flaw: Corruption) -> LogProblem {
-    let Corruption { position, what, lost } = flaw;
-    let (means, lost) = if lost.is_empty() {
+fn problem(path: &Path, topic: TopicId, corruption: Corruption) -> LogProblem {
+    let Corruption { position, what, lost } = corruption;
+    let (impact, lost) = if lost.is_empty() {
         (format!("no messages of topic {topic} are lost because of this"), Vec::new())
     } else {
         let Range { start: first, end } = lost;
-        let means =
+        let impact =
             format!("these messages of topic {topic} are unreadable; a repair keeps the others");
-        (means, vec![LostRange { topic, first, end }])
+        (impact, vec![LostRange { topic, first, end }])
     };
-    damage(path.to_path_buf(), Some(position), what.to_owned(), means, lost)
+    damage(path.to_path_buf(), Some(position), what.to_owned(), impact, lost)
 }
 
 #[cfg(test)]

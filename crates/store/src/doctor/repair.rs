@@ -46,13 +46,19 @@ pub fn repair(disk: &Arc<dyn Disk>, dir: &Path) -> Result<RepairOutcome, OpenErr
     let _lock = DirLock::take(&**disk, dir)?;
     let mut findings = inspect_log(disk, dir)?;
     let mut before = findings.report.clone();
-    let (done, left, kept) = (Vec::new(), Vec::new(), BTreeMap::new());
-    let mut repairer =
-        Repairer { disk: &**disk, dir, done, left, quarantined: kept, checkpoint: 0 };
+    let mut repairer = Repairer {
+        disk: &**disk,
+        dir,
+        done: Vec::new(),
+        left: Vec::new(),
+        quarantined: BTreeMap::new(),
+        checkpoint: 0,
+    };
     let result = (|| {
         match detect(&**disk, dir)? {
             LogFormat::Current => {}
-            // The next start migrates it. Until then the release that wrote it can be started again.
+            // The next start migrates it. Until then the release that wrote it can be started
+            // again.
             LogFormat::Format3 if before.is_healthy() => return Ok(()),
             LogFormat::Format3 | LogFormat::Committed => {
                 repairer.migrate(&before)?;
@@ -62,9 +68,10 @@ pub fn repair(disk: &Arc<dyn Disk>, dir: &Path) -> Result<RepairOutcome, OpenErr
         if repairer.repair_checkpoints(&findings.report)? {
             // The files that the new checkpoint lists could not be inspected before.
             findings = inspect_log(disk, dir)?;
-            let known = before.problems.clone();
-            let news = findings.report.problems.iter().filter(|problem| !known.contains(problem));
-            before.problems.extend(news.cloned());
+            let reported = before.problems.clone();
+            let new_problems =
+                findings.report.problems.iter().filter(|problem| !reported.contains(problem));
+            before.problems.extend(new_problems.cloned());
         }
         repairer.repair_topics(findings)
     })();
@@ -101,7 +108,8 @@ impl Repairer<'_> {
         Ok(())
     }
 
-    /// Quarantines the damaged files of a format 3 log, and migrates everything that is readable.
+    /// Copies the damaged files of a log in the old on-disk format 3 to quarantine, then migrates
+    /// everything readable to the current format.
     fn migrate(&mut self, report: &DoctorReport) -> Result<(), OpenError> {
         for problem in report.problems.iter().filter(|problem| problem.is_damage) {
             if problem.path != self.dir && self.exists(&problem.path)? {
@@ -115,10 +123,10 @@ impl Repairer<'_> {
         Ok(())
     }
 
-    /// Writes a checkpoint that lists only the intact messages of each topic, which makes stopped
-    /// topics usable again.
+    /// Makes damaged topics usable again by writing a checkpoint that lists only the intact
+    /// messages of each topic.
     fn repair_topics(&mut self, findings: Inspection) -> Result<(), OpenError> {
-        let Inspection { report, recovered, intact_extents: mut whole } = findings;
+        let Inspection { report, recovered, mut intact_extents } = findings;
         if report.problems.is_empty() {
             return Ok(());
         }
@@ -135,13 +143,13 @@ impl Repairer<'_> {
             let (path, what) = (problem.path.display(), problem.what);
             self.done.push(format!("skipped the damaged part of {path}: {what}"));
         }
-        for unsecured in std::mem::take(&mut recovered.unsynced_files) {
-            unsecured.make_durable(self.disk, self.dir)?;
+        for unsynced in std::mem::take(&mut recovered.unsynced_files) {
+            unsynced.make_durable(self.disk, self.dir)?;
         }
         let RecoveredLog { topics, next_sequence, tip, incarnation, sealed, .. } = recovered;
         let (mut directory, mut files) = (TopicDirectory::new(), sealed.files);
         for (id, mut state) in topics {
-            let mut extents = whole.remove(&id).unwrap_or_default();
+            let mut extents = intact_extents.remove(&id).unwrap_or_default();
             // The journal restarts, so turn its batches into extents, split where offsets are
             // missing.
             let batches: Vec<BatchLocation> = state.index.drain(..).collect();
@@ -150,11 +158,12 @@ impl Repairer<'_> {
             for batches in batches.chunk_by(follows) {
                 let extent = ExtentBuilder::of(batches).map(|part| part.without_index());
                 extents.extend(extent);
-                *files.entry(batches[0].file).or_default() += extent.map_or(0, |it| it.bytes);
+                *files.entry(batches[0].file).or_default() +=
+                    extent.map_or(0, |extent| extent.bytes);
             }
             (state.extents, state.sealed, state.damage) =
                 (extents.into(), state.committed_end, None);
-            directory.extend(state.snapshot().map(|point| (id, point)));
+            directory.extend(state.snapshot().map(|snapshot| (id, snapshot)));
         }
         let mut checkpoint = Checkpoint {
             id: sealed.checkpoint + 1,

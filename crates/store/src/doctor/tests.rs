@@ -24,10 +24,17 @@ fn open(dir: &Path, start: u32) -> Store {
 
 fn put(log: &TopicLog, text: &str) -> Result<u64, String> {
     let (tx, rx) = mpsc::sync_channel(1);
-    log.append(vec![Bytes::copy_from_slice(text.as_bytes())], WalSyncMode::FsyncBatch, move |it| {
-        tx.send(it).expect("the receiver is alive");
-    });
-    rx.recv().expect("answers").map(|it| it.first.0).map_err(|error| error.to_string())
+    log.append(
+        vec![Bytes::copy_from_slice(text.as_bytes())],
+        WalSyncMode::FsyncBatch,
+        move |result| {
+            tx.send(result).expect("the receiver is alive");
+        },
+    );
+    rx.recv()
+        .expect("the append completes")
+        .map(|result| result.first.0)
+        .map_err(|error| error.to_string())
 }
 
 fn texts(log: &TopicLog) -> Result<Vec<(u64, String)>, String> {
@@ -35,8 +42,8 @@ fn texts(log: &TopicLog) -> Result<Vec<(u64, String)>, String> {
     loop {
         let (tx, rx) = mpsc::sync_channel(1);
         let limit = crate::ReadLimit { records_max: 100, bytes_max: 1 << 20 };
-        log.read(from, limit, move |it| tx.send(it).expect("the receiver is alive"));
-        let batch = rx.recv().expect("answers").map_err(|error| error.to_string())?;
+        log.read(from, limit, move |result| tx.send(result).expect("the receiver is alive"));
+        let batch = rx.recv().expect("the read completes").map_err(|error| error.to_string())?;
         if batch.records.is_empty() {
             return Ok(all);
         }
@@ -46,8 +53,8 @@ fn texts(log: &TopicLog) -> Result<Vec<(u64, String)>, String> {
     }
 }
 
-/// A log directory left by a crash: topic 1 has records 0 to 9, and topic 2 has one record among
-/// them. `begins` has the byte offset of each frame of topic 1.
+/// A test log directory as a crash leaves it: topic 1 has records 0 to 9, and topic 2 has one
+/// record. `begins` holds the byte offset of each frame of topic 1.
 struct CrashedLog {
     dir: tempfile::TempDir,
     begins: Vec<usize>,
@@ -68,18 +75,18 @@ impl CrashedLog {
         CrashedLog::with(StoredIn::Journal)
     }
 
-    fn with(place: StoredIn) -> CrashedLog {
+    fn with(stored_in: StoredIn) -> CrashedLog {
         let dir = tempfile::tempdir().expect("directory");
         let options = StoreOptions {
             background: false,
             journal_files_keep: 0,
             spare_files_max: 0,
-            file_bytes_max: match place {
+            file_bytes_max: match stored_in {
                 StoredIn::Journal => 1 << 20,
                 StoredIn::Compacted => 300,
                 StoredIn::Sealed => 1400,
             },
-            large_frame_bytes_min: if place == StoredIn::Sealed { 0 } else { 32 << 10 },
+            large_frame_bytes_min: if stored_in == StoredIn::Sealed { 0 } else { 32 << 10 },
             ..StoreOptions::new(dir.path(), Incarnation(1))
         };
         let store = Store::open(options, &mut |_| {}).expect("opens");
@@ -87,17 +94,17 @@ impl CrashedLog {
         let mut begins = Vec::new();
         for at in 0..RECORDS {
             begins.push(64 + store.stats().bytes as usize);
-            let rest = if place == StoredIn::Sealed { 200 } else { 0 };
+            let rest = if stored_in == StoredIn::Sealed { 200 } else { 0 };
             put(&one, &format!("record {at}{}", "x".repeat(rest))).expect("appends");
             if at == 5 {
                 put(&two, "another topic").expect("appends");
             }
         }
-        if place != StoredIn::Journal {
-            store.run_maintenance().expect("tends");
+        if stored_in != StoredIn::Journal {
+            store.run_maintenance().expect("maintenance succeeds");
         }
-        assert_eq!(store.stats().files_compacted > 0, place == StoredIn::Compacted);
-        assert_eq!(store.stats().files_sealed > 0, place != StoredIn::Journal);
+        assert_eq!(store.stats().files_compacted > 0, stored_in == StoredIn::Compacted);
+        assert_eq!(store.stats().files_sealed > 0, stored_in != StoredIn::Journal);
         // Copy the open log to simulate a kill: no close marker, no truncation.
         let copy = tempfile::tempdir().expect("directory");
         copy_dir(dir.path(), copy.path());
@@ -120,19 +127,19 @@ impl CrashedLog {
     }
 
     fn examine(&self) -> DoctorReport {
-        examine(&disk(), self.path()).expect("can be looked at")
+        examine(&disk(), self.path()).expect("the log can be inspected")
     }
 }
 
 fn copy_dir(from: &Path, to: &Path) {
     for entry in fs::read_dir(from).expect("lists") {
         let path = entry.expect("entry").path();
-        let place = to.join(path.file_name().expect("name"));
+        let target = to.join(path.file_name().expect("name"));
         if path.is_dir() {
-            fs::create_dir(&place).expect("makes");
-            copy_dir(&path, &place);
+            fs::create_dir(&target).expect("creates the directory");
+            copy_dir(&path, &target);
         } else {
-            fs::copy(&path, &place).expect("copies");
+            fs::copy(&path, &target).expect("copies");
         }
     }
 }
@@ -152,9 +159,9 @@ fn read_all_files(dir: &Path) -> Vec<(PathBuf, Vec<u8>)> {
 }
 
 #[test]
-fn a_whole_directory_is_healthy_and_every_file_is_explained() {
-    for place in [StoredIn::Journal, StoredIn::Compacted, StoredIn::Sealed] {
-        let case = CrashedLog::with(place);
+fn an_intact_log_is_healthy_and_every_file_is_described() {
+    for stored_in in [StoredIn::Journal, StoredIn::Compacted, StoredIn::Sealed] {
+        let case = CrashedLog::with(stored_in);
         let before = read_all_files(case.path());
         let report = case.examine();
         assert!(report.problems.is_empty() && report.is_healthy(), "{:?}", report.problems);
@@ -162,28 +169,29 @@ fn a_whole_directory_is_healthy_and_every_file_is_explained() {
         let (one, two) = (&report.topics[0], &report.topics[1]);
         assert_eq!((one.id, one.start, one.next), (TopicId(1), 0, RECORDS));
         assert_eq!((two.id, two.start, two.next), (TopicId(2), 0, 1));
-        assert_eq!(one.segments > 0, place != StoredIn::Journal);
+        assert_eq!(one.segments > 0, stored_in != StoredIn::Journal);
         let after = read_all_files(case.path());
         let lock = |(path, _): &&(PathBuf, Vec<u8>)| !path.ends_with("LOCK");
         assert!(
             before.iter().filter(lock).eq(after.iter().filter(lock)),
-            "looking changes nothing"
+            "inspection must not modify any file"
         );
     }
 }
 
-/// Modifies a file's bytes, given the offset of its last frame.
+/// A test mutation that corrupts the bytes of a journal file, given the byte offset of its last
+/// frame.
 type Change = fn(&mut Vec<u8>, usize);
 
 #[test]
 fn a_torn_write_is_not_damage_and_is_truncated() {
     let last = |case: &CrashedLog| case.begins[9];
     let table: [(&str, Change, u64); 5] = [
-        ("a: within the length", |bytes, last| bytes.truncate(last + 13), 9),
-        ("b: within the header", |bytes, last| bytes.truncate(last + 30), 9),
-        ("c: within the payload", |bytes, last| bytes.truncate(last + 70), 9),
-        ("d: whole with a bad checksum", |bytes, last| bytes[last + 70] ^= 1, 9),
-        ("e: zeros behind", |bytes, _| bytes.extend([0; 4096]), 10),
+        ("truncated in the length field", |bytes, last| bytes.truncate(last + 13), 9),
+        ("truncated in the header", |bytes, last| bytes.truncate(last + 30), 9),
+        ("truncated in the payload", |bytes, last| bytes.truncate(last + 70), 9),
+        ("complete with a bad checksum", |bytes, last| bytes[last + 70] ^= 1, 9),
+        ("trailing zeros", |bytes, _| bytes.extend([0; 4096]), 10),
     ];
     for (what, change, left) in table {
         let case = CrashedLog::new();
@@ -229,7 +237,7 @@ fn a_flipped_byte_is_reported_and_repair_restarts_its_topic() {
         let store = open(case.path(), 2);
         let log = store.topic(TopicId(1), Epoch(1));
         let offsets: Vec<u64> = texts(&log).expect("reads").iter().map(|(at, _)| *at).collect();
-        assert_eq!(offsets, [0, 1, 2, 3, 5, 6, 7, 8, 9], "only what is lost is gone");
+        assert_eq!(offsets, [0, 1, 2, 3, 5, 6, 7, 8, 9], "only the corrupt record is missing");
         assert_eq!(put(&log, "goes on"), Ok(RECORDS));
         assert_eq!(texts(&store.topic(TopicId(2), Epoch(1))).expect("reads").len(), 1);
     }
@@ -237,14 +245,14 @@ fn a_flipped_byte_is_reported_and_repair_restarts_its_topic() {
 
 #[test]
 fn a_lost_checkpoint_is_written_again_or_rebuilt() {
-    for (copies, place) in [
+    for (copies, stored_in) in [
         (1, StoredIn::Compacted),
         (2, StoredIn::Compacted),
         (1, StoredIn::Sealed),
         (2, StoredIn::Sealed),
     ] {
         for how in ["removed", "zeros", "flipped"] {
-            let case = CrashedLog::with(place);
+            let case = CrashedLog::with(stored_in);
             for copy in 0..copies {
                 let path = crate::compact::checkpoint::path(case.path(), copy);
                 let mut bytes = fs::read(&path).expect("reads");
@@ -259,7 +267,7 @@ fn a_lost_checkpoint_is_written_again_or_rebuilt() {
             }
             let report = case.examine();
             // If nothing was compacted, the journal is complete without a checkpoint.
-            let noticed = how != "removed" || (copies == 2 && place == StoredIn::Compacted);
+            let noticed = how != "removed" || (copies == 2 && stored_in == StoredIn::Compacted);
             assert_eq!(report.is_healthy(), !noticed, "{copies} {how}: {:?}", report.problems);
             let repaired = repair(&disk(), case.path()).expect("repairs");
             assert!(repaired.after.problems.is_empty(), "{how}: {:?}", repaired.after.problems);
@@ -273,37 +281,39 @@ fn a_lost_checkpoint_is_written_again_or_rebuilt() {
 }
 
 #[test]
-fn a_directory_in_use_is_refused_and_one_that_is_not_there_is_not_made() {
+fn inspection_rejects_a_locked_directory_and_does_not_create_a_missing_one() {
     let case = CrashedLog::new();
     let store = open(case.path(), 2);
     let error = examine(&disk(), case.path()).map(|_| ()).expect_err("is locked");
     assert!(matches!(error, OpenError::Locked { .. }), "{error}");
     drop(store);
     let missing = case.path().join("missing");
-    examine(&disk(), &missing).map(|_| ()).expect_err("is not there");
+    examine(&disk(), &missing).map(|_| ()).expect_err("the directory does not exist");
     assert!(!missing.exists());
 }
 
 #[test]
 fn corrupt_files_never_cause_a_panic() {
-    for place in [StoredIn::Journal, StoredIn::Compacted, StoredIn::Sealed] {
-        let case = CrashedLog::with(place);
+    for stored_in in [StoredIn::Journal, StoredIn::Compacted, StoredIn::Sealed] {
+        let case = CrashedLog::with(stored_in);
         let files = read_all_files(case.path());
         for (number, (path, bytes)) in files.iter().enumerate() {
             for round in 0..16_usize {
-                let mut hostile = bytes.clone();
-                let at = (round * 7919 + number * 31) % hostile.len().max(1);
-                match (round % 4, hostile.len()) {
-                    (_, 0) => hostile = vec![round as u8; round],
-                    (0, _) => hostile.truncate(at),
-                    (1, _) => hostile[at] ^= 1 << (round % 8),
-                    (2, len) => hostile[at..len.min(at + 90)].fill(round as u8),
-                    _ => hostile.extend(bytes.iter().take(200)),
+                let mut corrupted = bytes.clone();
+                let at = (round * 7919 + number * 31) % corrupted.len().max(1);
+                match (round % 4, corrupted.len()) {
+                    (_, 0) => corrupted = vec![round as u8; round],
+                    (0, _) => corrupted.truncate(at),
+                    (1, _) => corrupted[at] ^= 1 << (round % 8),
+                    (2, len) => corrupted[at..len.min(at + 90)].fill(round as u8),
+                    _ => corrupted.extend(bytes.iter().take(200)),
                 }
                 let copy = tempfile::tempdir().expect("directory");
                 copy_dir(case.path(), copy.path());
-                let place = copy.path().join(path.strip_prefix(case.path()).expect("within"));
-                fs::write(place, hostile).expect("writes");
+                let target = copy.path().join(
+                    path.strip_prefix(case.path()).expect("the path is inside the log directory"),
+                );
+                fs::write(target, corrupted).expect("writes");
                 let Ok(before) = examine(&disk(), copy.path()) else { continue };
                 if let Ok(repaired) = repair(&disk(), copy.path()) {
                     let worse = repaired.after.problems.len() > before.problems.len();

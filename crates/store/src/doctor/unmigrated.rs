@@ -1,4 +1,5 @@
-//! Inspects a log that is still in format 3, or whose migration was interrupted.
+//! Inspects a log that is still in the old on-disk format 3, or whose migration to the current
+//! format was interrupted.
 
 use super::{DoctorReport, Inspection, LogProblem, problem, recovery_findings};
 use crate::disk::Disk;
@@ -14,8 +15,9 @@ pub(super) fn examine_format3(
 ) -> Result<Inspection, OpenError> {
     let old = Format3Log::open(disk, dir)?;
     let needed = old.bytes().div_ceil(1 << 20);
-    let means = format!("the next start migrates it, which needs about {needed} MiB of free space");
-    report.problems.push(note(dir, "the log has format 3", means));
+    let impact =
+        format!("the next start migrates it, which needs about {needed} MiB of free space");
+    report.problems.push(note(dir, "the log has format 3", impact));
     for segment in &old.segments {
         for SegmentFlaw { topic, path, flaw } in old.read_segment(disk, segment, &mut |_| Ok(()))? {
             report.problems.push(problem(&path, topic, flaw));
@@ -32,15 +34,16 @@ pub(super) fn examine_format3(
     Ok(Inspection::unrecovered(report))
 }
 
-/// Reports a committed migration whose files are not all in place.
+/// Reports a format migration that was interrupted after its commit point, while the new files were
+/// being moved into place.
 pub(super) fn examine_committed(dir: &Path, mut report: DoctorReport) -> Inspection {
-    let means =
+    let impact =
         "the next start completes it; until then the messages cannot be examined".to_owned();
-    report.problems.push(note(dir, "a migration from format 3 was interrupted", means));
+    report.problems.push(note(dir, "a migration from format 3 was interrupted", impact));
     Inspection::unrecovered(report)
 }
 
-fn note(dir: &Path, what: &str, means: String) -> LogProblem {
+fn note(dir: &Path, what: &str, impact: String) -> LogProblem {
     let (path, what) = (dir.to_path_buf(), what.to_owned());
-    LogProblem { path, position: None, what, impact: means, lost: Vec::new(), is_damage: false }
+    LogProblem { path, position: None, what, impact, lost: Vec::new(), is_damage: false }
 }

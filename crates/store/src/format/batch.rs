@@ -34,7 +34,8 @@ pub struct RecordBatch(Arc<EncodedBatch>);
 #[derive(Debug, PartialEq, Eq)]
 struct EncodedBatch {
     payload: Bytes,
-    /// Length in bytes of the frame extras that precede the first record.
+    /// Length in bytes of the optional metadata (producer identity, attached acks) that precedes
+    /// the first record in the payload.
     extras_len: usize,
     /// Byte offset in the payload of each record except the first.
     starts: Vec<u32>,
@@ -56,7 +57,8 @@ impl RecordBatchBuilder {
         RecordBatchBuilder::begin(&extras, records, bytes)
     }
 
-    /// Creates a builder whose payload starts with the encoded `extras`.
+    /// Creates a batch builder whose payload starts with `extras`, the optional producer identity
+    /// and attached acks.
     pub(crate) fn begin(extras: &FrameExtras, records: usize, bytes: usize) -> RecordBatchBuilder {
         let mut payload =
             BytesMut::with_capacity(FrameExtras::ORIGIN_LEN + bytes + records * RECORD_LEN_BYTES);
@@ -103,34 +105,34 @@ impl RecordBatchBuilder {
 
     /// Finishes the batch. Returns `None` if no record was added.
     pub fn build(self) -> Option<RecordBatch> {
-        let RecordBatchBuilder { payload, extras_len: front, starts, count, origin } = self;
+        let RecordBatchBuilder { payload, extras_len, starts, count, origin } = self;
         if count == 0 {
             return None;
         }
         // Compute the checksum while the bytes are in the CPU cache.
         let crc = crc32c::crc32c(&payload);
         let payload = payload.freeze();
-        Some(RecordBatch(Arc::new(EncodedBatch {
-            payload,
-            extras_len: front,
-            starts,
-            crc,
-            origin,
-        })))
+        Some(RecordBatch(Arc::new(EncodedBatch { payload, extras_len, starts, crc, origin })))
     }
 }
 
 impl RecordBatch {
-    /// Parses a payload that has `front` bytes of extras followed by exactly `count` records;
-    /// returns `None` if it does not. `crc` is stored without being verified.
-    pub(crate) fn parse(payload: Bytes, front: usize, count: u32, crc: u32) -> Option<RecordBatch> {
-        // Each record needs its length, so a hostile count cannot reserve more than the bytes allow.
-        let most = payload.len().checked_sub(front)? / RECORD_LEN_BYTES;
-        if count == 0 || count as usize > most {
+    /// Parses a frame payload that has `extras_len` bytes of metadata followed by exactly `count`
+    /// records; returns `None` if it does not. `crc` is stored without being verified.
+    pub(crate) fn parse(
+        payload: Bytes,
+        extras_len: usize,
+        count: u32,
+        crc: u32,
+    ) -> Option<RecordBatch> {
+        // Each record needs its length, so a hostile count cannot reserve more than the bytes
+        // allow.
+        let count_max = payload.len().checked_sub(extras_len)? / RECORD_LEN_BYTES;
+        if count == 0 || count as usize > count_max {
             return None;
         }
         let mut starts = Vec::with_capacity(count as usize - 1);
-        let mut at = front;
+        let mut at = extras_len;
         for index in 0..count {
             if index > 0 {
                 starts.push(u32::try_from(at).ok()?);
@@ -138,15 +140,9 @@ impl RecordBatch {
             let len = payload.get(at..)?.first_chunk().copied().map(u32::from_le_bytes)?;
             at = at.checked_add(RECORD_LEN_BYTES)?.checked_add(len as usize)?;
         }
-        let whole = at == payload.len();
-        whole.then(|| {
-            RecordBatch(Arc::new(EncodedBatch {
-                payload,
-                extras_len: front,
-                starts,
-                crc,
-                origin: None,
-            }))
+        let is_exact = at == payload.len();
+        is_exact.then(|| {
+            RecordBatch(Arc::new(EncodedBatch { payload, extras_len, starts, crc, origin: None }))
         })
     }
 
@@ -163,7 +159,7 @@ impl RecordBatch {
 
     /// Truncates the batch to its first `count` records, keeping at least one.
     pub(crate) fn first(self, count: usize) -> RecordBatch {
-        let EncodedBatch { payload, extras_len: front, starts, .. } = &*self.0;
+        let EncodedBatch { payload, extras_len, starts, .. } = &*self.0;
         if count >= self.len() {
             return self;
         }
@@ -172,14 +168,15 @@ impl RecordBatch {
         let crc = crc32c::crc32c(&payload);
         RecordBatch(Arc::new(EncodedBatch {
             payload,
-            extras_len: *front,
+            extras_len: *extras_len,
             starts,
             crc,
             origin: None,
         }))
     }
 
-    /// Returns the cache lines of the batch's metadata, for prefetching.
+    /// Returns the CPU cache lines that hold the batch's bookkeeping fields, so that the caller can
+    /// prefetch them.
     pub(crate) fn lines(&self) -> CacheLines {
         CacheLines::shared(&self.0)
     }
@@ -209,13 +206,14 @@ impl RecordBatch {
         self.0.payload.slice(self.start(range.start)..self.start(range.end))
     }
 
-    /// Returns how many records, starting at index `at`, fit in `bytes`; at least one.
+    /// Returns how many of the batch's records, starting at index `at`, fit in a size of `bytes`.
+    /// Always returns at least one.
     pub(crate) fn count_fitting(&self, at: usize, bytes: usize) -> usize {
         let end = self.start(at) + bytes;
         let starts = &self.0.starts[at.min(self.0.starts.len())..];
-        let whole = starts.partition_point(|start| *start as usize <= end);
-        let all = at + whole + 1 == self.len() && self.0.payload.len() <= end;
-        (whole + usize::from(all)).max(1)
+        let fitting = starts.partition_point(|start| *start as usize <= end);
+        let includes_last = at + fitting + 1 == self.len() && self.0.payload.len() <= end;
+        (fitting + usize::from(includes_last)).max(1)
     }
 
     /// Returns the complete frame payload.
@@ -264,14 +262,14 @@ mod tests {
     }
 
     #[test]
-    fn records_come_back_as_they_were_written_whatever_is_before_them() {
+    fn records_round_trip_with_and_without_extras() {
         let origin = BatchOrigin { producer: ProducerId(7), epoch: 1, after: 8, first_sequence: 9 };
         let records: [&[u8]; 3] = [b"one", b"", b"three"];
         let plain = batch(RecordBatchBuilder::with_capacity(3, 8), &records);
         assert_eq!((plain.len(), plain.byte_len()), (3, 8 + 3 * RECORD_LEN_BYTES));
-        let numbered = batch(RecordBatchBuilder::with_origin(origin, 3, 8), &records);
-        assert_eq!(numbered.origin(), Some(&origin));
-        for batch in [plain, numbered] {
+        let idempotent = batch(RecordBatchBuilder::with_origin(origin, 3, 8), &records);
+        assert_eq!(idempotent.origin(), Some(&origin));
+        for batch in [plain, idempotent] {
             assert_eq!(batch.records().collect::<Vec<_>>(), ["one", "", "three"]);
             assert_eq!(batch.record_len(2), 5);
             assert_eq!(batch.crc(), crc32c::crc32c(batch.payload()));
@@ -288,17 +286,17 @@ mod tests {
 
     proptest! {
         #[test]
-        fn parsing_never_panics_and_agrees_with_checking(
+        fn parsing_never_panics_and_agrees_with_validation(
             payload in prop::collection::vec(prop_oneof![Just(0_u8), any::<u8>()], 0..64),
-            front in 0_usize..70,
+            extras_len in 0_usize..70,
             count in prop_oneof![0_u32..5, any::<u32>()],
         ) {
-            let parsed = RecordBatch::parse(Bytes::from(payload.clone()), front, count, 0);
-            let whole = payload.get(front..).is_some_and(|rest| records_are_well_formed(rest, count));
-            prop_assert_eq!(parsed.is_some(), whole);
+            let parsed = RecordBatch::parse(Bytes::from(payload.clone()), extras_len, count, 0);
+            let is_well_formed = payload.get(extras_len..).is_some_and(|rest| records_are_well_formed(rest, count));
+            prop_assert_eq!(parsed.is_some(), is_well_formed);
             if let Some(batch) = parsed {
                 prop_assert_eq!(batch.records().count(), count as usize);
-                prop_assert_eq!(batch.encoded_range(0..batch.len()), &payload[front..]);
+                prop_assert_eq!(batch.encoded_range(0..batch.len()), &payload[extras_len..]);
             }
         }
     }

@@ -1,5 +1,6 @@
-//! Encodes the topic directory: all state of a set of topics except their messages. Each sealed
-//! segment has one for its own topics, and the checkpoint has one for all topics.
+//! Encodes the topic directory, a table of per-topic metadata (extents, subscription progress,
+//! producer sequences). Each sealed segment stores one for its own topics, and the checkpoint
+//! stores one for all topics.
 //!
 //! Decoding never panics, and its memory use is proportional to the input.
 
@@ -17,7 +18,7 @@ const SYNCED_MODE: u8 = 2;
 const DAMAGED: u8 = 4;
 const BRANCHED: u8 = 8;
 
-/// The recorded progress of one subscription.
+/// The stored cursor and acks of one subscription.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct RecordedProgress {
     pub progress: Progress,
@@ -45,7 +46,7 @@ pub(crate) struct TopicSnapshot {
     pub lineage: Lineage,
     pub progress: Vec<(SubscriptionId, RecordedProgress)>,
     pub sequences: ProducerSequences,
-    /// The damage that stopped the topic: file name, byte offset and description.
+    /// The corruption that made the topic unavailable, as (file name, byte offset, description).
     pub damage: Option<(String, u64, String)>,
 }
 
@@ -111,7 +112,7 @@ fn text(out: &mut Vec<u8>, text: &str) {
     out.extend(text.as_bytes());
 }
 
-/// Decodes a directory of `count` topics. Returns `None` if `bytes` is malformed or has trailing
+/// Decodes the metadata of `count` topics. Returns `None` if `bytes` is malformed or has trailing
 /// data.
 pub(crate) fn decode(bytes: &[u8], count: u32) -> Option<TopicDirectory> {
     let mut input = ByteReader(bytes);
@@ -160,7 +161,7 @@ fn decode_topic(input: &mut ByteReader<'_>) -> Option<(TopicId, TopicSnapshot)> 
     is_sorted.then_some((id, snapshot))
 }
 
-/// Decodes the progress of a topic's subscriptions.
+/// Decodes the cursors and acks of a topic's subscriptions.
 pub(crate) fn decode_progress(
     input: &mut ByteReader<'_>,
 ) -> Option<Vec<(SubscriptionId, RecordedProgress)>> {

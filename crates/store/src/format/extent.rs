@@ -5,7 +5,8 @@ use crate::format::frame::FRAME_HEADER_LEN;
 use crate::format::header::FILE_HEADER_LEN;
 use crate::format::input::ByteReader;
 
-/// Maximum span in bytes of the frames that share one sparse index entry.
+/// Maximum size in bytes of the file range that one entry of a sparse index covers, unless a single
+/// frame is larger.
 const INDEX_STEP: u64 = 64 << 10;
 /// Two frames of a topic are fetched in one read if fewer than this many bytes lie between them.
 pub(crate) const GAP_MAX: u64 = 16 << 10;
@@ -17,14 +18,14 @@ const INDEX_HEADER_LEN: usize = 4;
 /// until the file is sealed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct BatchLocation {
-    /// First offset.
+    /// Offset of the batch's first message in its topic.
     pub first: u64,
     pub file: u64,
     /// Byte offset of the frame in the file.
     pub position: u64,
     /// Time at which the batch was written, in milliseconds since the Unix epoch.
     pub time: u64,
-    /// Number of messages.
+    /// Number of messages in the batch.
     pub count: u32,
     pub payload_len: u32,
 }
@@ -46,16 +47,16 @@ impl BatchLocation {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Extent {
     pub file: u64,
-    /// Offset of the first message.
+    /// Topic offset of the extent's first message.
     pub base: u64,
-    /// One past the offset of the last message.
+    /// One past the topic offset of the extent's last message.
     pub end: u64,
     /// Total size of the extent's frames in bytes.
     pub bytes: u64,
-    /// Number of messages. Can be less than `end - base`, because of compaction or offsets lost in
-    /// a crash.
+    /// Number of messages in the extent. Can be less than `end - base`, because of compaction or
+    /// offsets lost in a crash.
     pub records: u64,
-    /// Time of the last message, in milliseconds since the Unix epoch.
+    /// Timestamp of the extent's last message, in milliseconds since the Unix epoch.
     pub last_time: u64,
     /// Byte offset in the file of the extent's first frame.
     pub from: u64,
@@ -63,23 +64,24 @@ pub(crate) struct Extent {
     pub to: u64,
     /// Byte offset in the file of the extent's index; 0 if it has none.
     pub index: u64,
-    /// Number of index entries. With 1, no index is stored or needed. 0 means that the index is
-    /// missing, so a read must scan all frames between `from` and `to`.
+    /// Number of entries in the extent's sparse index. If it is 1, no index is stored, because the
+    /// single entry spans the extent. 0 means that the index is missing, so a read must scan all
+    /// frames between `from` and `to`.
     pub entries: u32,
-    /// Number of frames.
+    /// Number of frames (appended batches) in the extent.
     pub frames: u32,
 }
 
 /// An entry of an extent's sparse index: a run of nearby frames that are read together.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct IndexEntry {
-    /// Offset of the first message.
+    /// Topic offset of the first message that this index entry covers.
     pub first: u64,
     /// Timestamp of the first message, in milliseconds since the Unix epoch.
     pub time: u64,
-    /// Byte offset in the file of the first frame.
+    /// Byte offset in the file of the first frame that this index entry covers.
     pub from: u64,
-    /// Byte offset in the file of the end of the last frame.
+    /// Byte offset in the file at which the last frame of this index entry ends.
     pub to: u64,
 }
 
@@ -96,14 +98,14 @@ impl ExtentBuilder {
     pub(crate) fn of<'a>(
         batches: impl IntoIterator<Item = &'a BatchLocation>,
     ) -> Option<ExtentBuilder> {
-        let mut part: Option<ExtentBuilder> = None;
+        let mut builder: Option<ExtentBuilder> = None;
         for batch in batches {
-            match &mut part {
-                Some(part) => part.add(batch),
-                None => part = Some(ExtentBuilder::begin(batch)),
+            match &mut builder {
+                Some(builder) => builder.add(batch),
+                None => builder = Some(ExtentBuilder::begin(batch)),
             }
         }
-        part
+        builder
     }
 
     /// Starts an extent with `batch` as its first batch.
@@ -122,9 +124,9 @@ impl ExtentBuilder {
             entries: 0,
             frames: 0,
         };
-        let mut part = ExtentBuilder { extent, index: Vec::new() };
-        part.add(batch);
-        part
+        let mut builder = ExtentBuilder { extent, index: Vec::new() };
+        builder.add(batch);
+        builder
     }
 
     /// Extends the extent with the next batch.
@@ -149,7 +151,8 @@ impl ExtentBuilder {
         extent.entries = self.index.len() as u32;
     }
 
-    /// Returns the extent as it must be described if its index is not written to disk.
+    /// Returns the built extent marked as having no stored index, for when the index is not written
+    /// to disk.
     pub(crate) fn without_index(&self) -> Extent {
         let entries = u32::from(self.index.len() == 1);
         Extent { index: 0, entries, ..self.extent }
@@ -239,19 +242,20 @@ mod tests {
     }
 
     #[test]
-    fn frames_that_are_near_each_other_share_an_entry_up_to_a_step() {
+    fn nearby_frames_share_an_index_entry_up_to_the_size_limit() {
         let near = batch(2, 64 + 164 + GAP_MAX - 1, 100);
         let far = batch(9, near.position + 164 + GAP_MAX, 100);
         let large = batch(11, far.position + 164, 1 << 20);
-        let part = ExtentBuilder::of(&[batch(0, 64, 100), near, far, large]).expect("has batches");
-        let places: Vec<_> = part.index.iter().map(|entry| (entry.first, entry.from)).collect();
-        assert_eq!(places, [(0, 64), (9, far.position), (11, large.position)]);
-        let Extent { base, end, records, frames, last_time, bytes, .. } = part.extent;
+        let builder =
+            ExtentBuilder::of(&[batch(0, 64, 100), near, far, large]).expect("has batches");
+        let entries: Vec<_> = builder.index.iter().map(|entry| (entry.first, entry.from)).collect();
+        assert_eq!(entries, [(0, 64), (9, far.position), (11, large.position)]);
+        let Extent { base, end, records, frames, last_time, bytes, .. } = builder.extent;
         assert_eq!((base, end, records, frames, last_time), (0, 13, 8, 4, 11));
         assert_eq!(bytes, 3 * 164 + 64 + (1 << 20));
         assert_eq!(
             (
-                part.without_index().entries,
+                builder.without_index().entries,
                 ExtentBuilder::of(&[near]).expect("one").without_index().entries
             ),
             (0, 1)
@@ -261,7 +265,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn an_extent_and_its_index_come_back_and_every_flipped_bit_of_an_index_is_noticed(
+        fn extent_and_index_round_trip_and_index_bit_flips_are_detected(
             sizes in prop::collection::vec((0_u64..40_000, 0_u32..70_000), 1..9),
             flip in any::<prop::sample::Index>(),
         ) {
@@ -270,16 +274,16 @@ mod tests {
                 batches.push(batch(2 * at, position + gap, len));
                 position += gap + 64 + u64::from(len);
             }
-            let part = ExtentBuilder::of(&batches).expect("has batches");
-            let mut bytes = encode_index(7, &part.index);
-            prop_assert_eq!(bytes.len() as u64, part.extent.index_len());
-            prop_assert_eq!(decode_index(7, &bytes), Some(part.index.clone()));
+            let builder = ExtentBuilder::of(&batches).expect("has batches");
+            let mut bytes = encode_index(7, &builder.index);
+            prop_assert_eq!(bytes.len() as u64, builder.extent.index_len());
+            prop_assert_eq!(decode_index(7, &bytes), Some(builder.index.clone()));
             prop_assert_eq!(decode_index(8, &bytes), None);
             let bit = flip.index(bytes.len() * 8);
             bytes[bit / 8] ^= 1 << (bit % 8);
             prop_assert_eq!(decode_index(7, &bytes), None);
-            let index = if part.index.len() > 1 { 9 } else { 0 };
-            let extent = Extent { index, ..part.extent };
+            let index = if builder.index.len() > 1 { 9 } else { 0 };
+            let extent = Extent { index, ..builder.extent };
             let mut bytes = Vec::new();
             extent.encode(&mut bytes);
             prop_assert_eq!(Extent::decode(&mut ByteReader(&bytes)), Some(extent));

@@ -11,12 +11,14 @@ use danube_core::delivery::progress::ProgressRecord;
 use danube_core::sequence::BatchOrigin;
 use danube_core::{ProducerId, TopicId};
 
-/// Size of the length prefix of the frame extras.
+/// Size in bytes of the length prefix of the frame extras (optional metadata before a frame's
+/// messages).
 const LEN_BYTES: usize = 4;
 const ORIGIN: u8 = 1;
 const PROGRESS: u8 = 2;
 
-/// Subscription progress of some topic, committed in the same frame as a batch of messages.
+/// Subscription progress (such as acks) that is committed atomically with a batch of messages. It
+/// may belong to a different topic than the messages.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct AttachedProgress {
     pub topic: TopicId,
@@ -35,7 +37,8 @@ pub(crate) struct FrameExtras {
 }
 
 impl FrameExtras {
-    /// Encoded size of extras that hold only the producer identity, including the length prefix.
+    /// Encoded size in bytes of frame metadata that holds only the identity of an idempotent
+    /// producer, including the length prefix.
     pub(crate) const ORIGIN_LEN: usize = LEN_BYTES + 1 + 3 * size_of::<u64>();
 
     /// Appends the length-prefixed extras to `out`. Writes nothing if they are empty.
@@ -49,21 +52,22 @@ impl FrameExtras {
             out.put_u8(ORIGIN);
             [producer.0, epoch.into(), first_sequence]
                 .into_iter()
-                .for_each(|it| out.put_u64_le(it));
+                .for_each(|number| out.put_u64_le(number));
         }
         for AttachedProgress { topic, epoch, records } in &self.attached {
             let payload = step::encode(records);
             out.put_u8(PROGRESS);
             // A frame's limit keeps count and length far below 2^32.
             let (count, len) = (records.len() as u32, payload.len() as u32);
-            [topic.0, *epoch, count, len].into_iter().for_each(|it| out.put_u32_le(it));
+            [topic.0, *epoch, count, len].into_iter().for_each(|number| out.put_u32_le(number));
             out.put_slice(&payload);
         }
         let len = (out.len() - begin - LEN_BYTES) as u32;
         out[begin..begin + LEN_BYTES].copy_from_slice(&len.to_le_bytes());
     }
 
-    /// Decodes extras without their length prefix. Returns `None` if they are malformed or empty.
+    /// Decodes a frame's optional metadata from `bytes`, which exclude the length prefix. Returns
+    /// `None` if the metadata is malformed or empty.
     pub(crate) fn decode(bytes: &[u8]) -> Option<FrameExtras> {
         let mut input = ByteReader(bytes);
         let mut extras = FrameExtras::default();
@@ -91,13 +95,15 @@ impl FrameExtras {
     }
 }
 
-/// Splits a frame payload into its extras, without the length prefix, and its messages.
+/// Splits a frame payload into the leading metadata (without its length prefix) and the messages.
+/// Returns `None` if the payload is truncated.
 pub(crate) fn split(payload: &[u8]) -> Option<(&[u8], &[u8])> {
     let (len, rest) = payload.split_first_chunk::<LEN_BYTES>()?;
     rest.split_at_checked(u32::from_le_bytes(*len) as usize)
 }
 
-/// Returns the size of the extras at the start of `payload`, including the length prefix.
+/// Returns the size in bytes of the metadata at the start of a frame's `payload`, including the
+/// length prefix.
 pub(crate) fn encoded_len(payload: &[u8]) -> Option<usize> {
     split(payload).map(|(extras, _)| LEN_BYTES + extras.len())
 }
@@ -119,16 +125,16 @@ mod tests {
             step: ProgressStep::Moved { cursor: Offset(cursor) },
         });
         let records = prop::collection::vec(record, 0..3);
-        let also = (any::<u32>(), any::<u32>(), records).prop_map(|(topic, epoch, records)| {
+        let attached = (any::<u32>(), any::<u32>(), records).prop_map(|(topic, epoch, records)| {
             AttachedProgress { topic: TopicId(topic), epoch, records }
         });
-        (prop::option::of(origin), prop::collection::vec(also, 0..3))
-            .prop_map(|(origin, also)| FrameExtras { origin, attached: also })
+        (prop::option::of(origin), prop::collection::vec(attached, 0..3))
+            .prop_map(|(origin, attached)| FrameExtras { origin, attached })
     }
 
     proptest! {
         #[test]
-        fn what_is_encoded_decodes_to_the_same_and_the_messages_follow(extras in extras()) {
+        fn extras_round_trip_and_precede_the_messages(extras in extras()) {
             let mut payload = BytesMut::new();
             extras.encode(&mut payload);
             if extras == FrameExtras::default() {
@@ -136,7 +142,7 @@ mod tests {
                 return Ok(());
             }
             payload.extend(b"messages");
-            let (bytes, messages) = split(&payload).expect("is whole");
+            let (bytes, messages) = split(&payload).expect("the payload is complete");
             prop_assert_eq!(FrameExtras::decode(bytes), Some(extras));
             prop_assert_eq!(messages, b"messages");
             prop_assert_eq!(encoded_len(&payload), Some(payload.len() - messages.len()));

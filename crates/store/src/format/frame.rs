@@ -20,9 +20,10 @@ pub(crate) const RECORD_LEN_BYTES: usize = 4;
 /// The type of a frame's payload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum FrameKind {
-    /// Messages `first .. first + count`.
+    /// A batch of `count` messages with consecutive offsets, starting at the header's `first`.
     Messages,
-    /// `count` progress records.
+    /// Subscription progress records, such as acks and seeks; the header's `count` gives their
+    /// number.
     Progress,
     /// Marks the topic as deleted, which invalidates all its earlier frames.
     Tombstone,
@@ -68,21 +69,23 @@ pub(crate) struct FrameHeader {
     pub topic: u32,
     /// The topic's epoch at the time of the write.
     pub epoch: u32,
-    /// Number of messages or progress records.
+    /// Number of messages or subscription progress records in the frame's payload.
     pub count: u32,
-    /// Topic of the previous frame, so that recovery can tell which topic a corrupt header belonged
-    /// to. [`NO_TOPIC`] if unknown.
+    /// Topic id of the preceding frame in the file, so that recovery can tell which topic lost data
+    /// if that frame's header is corrupt. [`NO_TOPIC`] if unknown.
     pub previous: u32,
     pub kind: FrameKind,
     /// Whether offsets were skipped on purpose since the topic's previous frame, so that recovery
     /// does not treat the gap as damage.
     pub offset_gap: bool,
-    /// Whether the frame was acknowledged only after an fsync.
+    /// Whether the frame was written in `fsync_batch` mode, so that the client was acknowledged
+    /// only after an fsync.
     pub synced_mode: bool,
-    /// Whether the payload starts with frame extras.
+    /// Whether the payload starts with optional metadata: the producer's identity or attached
+    /// subscription progress.
     pub extras: bool,
-    /// Whether the previous frame has extras, in which case losing it may also lose subscription
-    /// progress of topics other than [`previous`](Self::previous).
+    /// Whether the preceding frame starts with optional metadata. If so, losing that frame may also
+    /// lose acks of topics other than [`previous`](Self::previous).
     pub previous_extras: bool,
     /// Number of preceding frames that were not known to be durable when this one was written.
     /// Saturates at `u32::MAX`.
@@ -171,9 +174,10 @@ impl FrameHeader {
 pub(crate) struct JournalTip {
     /// Log sequence number of the next frame.
     pub lsn: u64,
-    /// Topic of the last valid frame.
+    /// Topic id of the journal's last valid frame.
     pub topic: u32,
-    /// Whether the last valid frame has extras.
+    /// Whether the journal's last valid frame starts with optional metadata (producer identity or
+    /// attached acks).
     pub extras: bool,
 }
 
@@ -190,8 +194,8 @@ impl Default for JournalTip {
     }
 }
 
-/// Returns the header of a marker frame that declares everything before `tip` durable. `lost`
-/// records that a power loss may have erased acknowledged messages before it.
+/// Builds the header of a marker frame, which records that all frames before the journal position
+/// `tip` are durable. Set `lost` if an earlier power loss may have erased acknowledged messages.
 pub(crate) fn mark(tip: JournalTip, lost: bool) -> FrameHeader {
     FrameHeader {
         payload_crc: 0,
@@ -253,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn every_flipped_bit_of_a_header_is_noticed_and_so_is_a_wrong_file() {
+    fn header_bit_flips_and_a_wrong_file_number_are_detected() {
         let bytes = header().encode(5);
         assert_eq!(FrameHeader::decode(&bytes, 5), Some(header()));
         assert_eq!(FrameHeader::decode(&bytes, 6), None);

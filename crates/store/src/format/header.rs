@@ -16,7 +16,8 @@ const MAGIC: &[u8; 8] = b"DANUBEJL";
 const COMPACTED: u64 = 1 << 63;
 /// Bit position of the compaction level in a file number.
 const LEVEL_SHIFT: u32 = 56;
-/// Bit position of the tag of an adopted segment in a file number. The tag is 0 for other files.
+/// Bit position, within a file number, of the tag that marks a segment taken over from another
+/// broker's log. The tag is 0 for files written locally.
 const TAG_SHIFT: u32 = 32;
 const TAG_MAX: u64 = (1 << (LEVEL_SHIFT - TAG_SHIFT)) - 1;
 /// Highest compaction level that a file number can encode.
@@ -36,10 +37,12 @@ pub(crate) struct FileHeader {
     /// Id of the newest checkpoint when the file was created; 0 if none. Recovery needs a
     /// checkpoint at least this new, because earlier journal files may have been deleted.
     pub checkpoint: u64,
-    /// Topic of the last frame before this file, so that recovery can attribute damage at the end
-    /// of the previous file. [`NO_TOPIC`](crate::format::frame::NO_TOPIC) if there is none.
+    /// Topic id of the last frame in the previous journal file, so that recovery can tell which
+    /// topic lost data if that frame is corrupt. [`NO_TOPIC`](crate::format::frame::NO_TOPIC) if
+    /// there is none.
     pub previous: u32,
-    /// Whether the last frame before this file has extras.
+    /// Whether the last frame in the previous journal file starts with optional metadata (producer
+    /// identity or attached acks).
     pub previous_extras: bool,
     /// The kernel's boot id when the file was written; zeros if unknown.
     pub boot: [u8; 16],
@@ -88,8 +91,8 @@ pub(crate) const fn compacted_number(level: u8, count: u64) -> u64 {
     COMPACTED | (level as u64) << LEVEL_SHIFT | count & ((1 << TAG_SHIFT) - 1)
 }
 
-/// Returns the local number for segment `number` adopted from another log. Its tag is derived from
-/// the counter `count`.
+/// Returns the file number that this log uses for segment `number` taken over from another broker's
+/// log. The result embeds the original number and a tag derived from the counter `count`.
 pub(crate) fn adopted_number(number: u64, count: u64) -> u64 {
     COMPACTED | original_number(number) | (count % TAG_MAX + 1) << TAG_SHIFT
 }
@@ -98,13 +101,13 @@ fn tag(number: u64) -> u64 {
     if is_journal(number) { 0 } else { number >> TAG_SHIFT & TAG_MAX }
 }
 
-/// Returns whether file `number` was adopted from another log.
+/// Returns whether file `number` is a segment taken over from another broker's log.
 pub(crate) fn is_adopted(number: u64) -> bool {
     tag(number) > 0
 }
 
-/// Returns the number under which a file was originally written, which seeds its checksums. It
-/// differs from `number` only for adopted segments.
+/// Returns the file number under which a file was originally written, which seeds its checksums. It
+/// differs from `number` only for segments taken over from another broker's log.
 pub(crate) fn original_number(number: u64) -> u64 {
     let untagged = number & !(TAG_MAX << TAG_SHIFT);
     match level_and_count(untagged) {
@@ -199,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn every_flipped_bit_of_a_header_is_noticed() {
+    fn every_header_bit_flip_is_detected() {
         let header = FileHeader {
             version: 1,
             sequence: 9,

@@ -21,15 +21,15 @@ pub(crate) struct TopicAncestry {
 }
 
 impl From<TopicId> for TopicAncestry {
-    /// Creates the value for a topic that is not a branch.
+    /// Creates the ancestry of an ordinary topic, which shares no frames with another topic.
     fn from(topic: TopicId) -> TopicAncestry {
         TopicAncestry { topic, lineage: Lineage::default() }
     }
 }
 
 impl TopicAncestry {
-    /// Returns the topic id carried by the frame that holds `offset`, and the offset at which that
-    /// topic's range ends.
+    /// Returns the id of the topic (this one or an ancestor that it was forked from) whose frames
+    /// hold message `offset`, and the end of the offset range for which that is true.
     pub(crate) fn framed_by(&self, offset: u64) -> (TopicId, u64) {
         let shared = self.lineage.0.iter().find(|(end, _)| offset < *end);
         shared.map_or((self.topic, u64::MAX), |(end, topic)| (*topic, *end))
@@ -40,7 +40,8 @@ impl TopicAncestry {
         self.topic.0 == topic || self.lineage.0.iter().any(|(_, shared)| shared.0 == topic)
     }
 
-    /// Returns the lineage of a new branch that shares this topic's offsets below `end`.
+    /// Returns the lineage for a new branch (zero-copy fork) that shares this topic's messages
+    /// below offset `end`.
     pub(crate) fn branch(&self, end: u64) -> Lineage {
         let below = self.lineage.0.iter().take_while(|(until, _)| *until < end).copied();
         let last = end.checked_sub(1).map(|last| (end, self.framed_by(last).0));
@@ -74,16 +75,17 @@ impl Lineage {
         for _ in 0..input.u32()? {
             shared.push((input.u64()?, TopicId(input.u32()?)));
         }
-        let rises = shared.first()?.0 > 0 && shared.is_sorted_by(|a, b| a.0 < b.0);
-        rises.then(|| Lineage(shared.into()))
+        let is_ascending = shared.first()?.0 > 0 && shared.is_sorted_by(|a, b| a.0 < b.0);
+        is_ascending.then(|| Lineage(shared.into()))
     }
 }
 
-/// The payload of a branch frame, which starts a topic with the messages of another.
+/// The payload of the journal frame that creates a topic as a branch (zero-copy fork) of another
+/// topic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct BranchRecord {
     pub source: TopicId,
-    /// One past the last offset that is shared.
+    /// One past the last message offset that the branch shares with its source topic.
     pub end: u64,
 }
 
@@ -136,7 +138,7 @@ mod tests {
         second.lineage.encode(&mut bytes);
         assert_eq!(Lineage::decode(&mut ByteReader(&bytes)), Some(second.lineage));
         bytes[4] = 26;
-        assert_eq!(Lineage::decode(&mut ByteReader(&bytes)), None, "it does not rise");
+        assert_eq!(Lineage::decode(&mut ByteReader(&bytes)), None, "end offsets must be ascending");
         let branch = BranchRecord { source: TopicId(7), end: 9 };
         assert_eq!(BranchRecord::decode(&branch.encode()), Some(branch));
         assert_eq!(BranchRecord::decode(&branch.encode()[1..]), None);

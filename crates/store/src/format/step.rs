@@ -125,7 +125,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_encoded_decodes_to_the_same(steps in prop::collection::vec((any::<u32>(), step()), 0..9)) {
+        fn progress_records_round_trip_and_reject_truncation(steps in prop::collection::vec((any::<u32>(), step()), 0..9)) {
             let records: Vec<ProgressRecord> = steps
                 .into_iter()
                 .map(|(id, step)| ProgressRecord { subscription: SubscriptionId(id), step })
@@ -134,8 +134,8 @@ mod tests {
             let count = records.len() as u32;
             prop_assert_eq!(decode(&bytes, count), Some(records));
             prop_assert_eq!(decode(&bytes, count + 1), None);
-            for cut in 0..bytes.len() {
-                prop_assert_eq!(decode(&bytes[..cut], count), None);
+            for len in 0..bytes.len() {
+                prop_assert_eq!(decode(&bytes[..len], count), None);
             }
         }
 

@@ -1,5 +1,5 @@
-//! Encodes the progress records that are specific to task queues: leases, saved state, keys and
-//! final outcomes.
+//! Encodes the subscription progress records that are specific to task queues: leases, saved task
+//! state, deduplication keys and final outcomes.
 
 use crate::format::input::ByteReader;
 use danube_core::delivery::records::{
@@ -180,7 +180,7 @@ mod tests {
             assert_eq!(decode(bytes[0], &mut ByteReader(&bytes[1..])), Some(step));
             assert!(
                 (1..bytes.len())
-                    .all(|cut| decode(bytes[0], &mut ByteReader(&bytes[1..cut])).is_none())
+                    .all(|len| decode(bytes[0], &mut ByteReader(&bytes[1..len])).is_none())
             );
             golden.extend(bytes.iter().map(|byte| format!("{byte:02x}")).chain(["\n".to_owned()]));
         }

@@ -16,15 +16,15 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Acquire, Relaxed};
 
-/// Zeros written after each group in a recycled file, so that recovery does not mistake the stale
-/// data that follows for a torn write.
+/// Zeros written after each group commit in a reused journal file, so that recovery does not
+/// mistake the stale data that follows for a torn write.
 pub(crate) static END_MARKER: [u8; FRAME_HEADER_LEN] = [0; FRAME_HEADER_LEN];
 
-/// Bytes of zeros written ahead of small synced writes in a new file, which makes later fsyncs
-/// cheaper.
+/// Bytes of zeros with which a new journal file is prefilled beyond a small synced write. Later
+/// writes overwrite them, which makes their fsyncs cheaper.
 const ZERO_AHEAD_BYTES: u64 = 256 << 10;
-/// Maximum group size in bytes for which zeros are written ahead. For larger groups the data
-/// transfer dominates the fsync.
+/// Maximum size in bytes of a group commit after which the journal file is prefilled with zeros.
+/// For larger ones the data transfer dominates the fsync time.
 const ZERO_AHEAD_GROUP_BYTES_MAX: u64 = 16 << 10;
 /// Page size in bytes. Writing part of an uncached page makes the kernel read it first.
 const PAGE: u64 = 4 << 10;
@@ -40,17 +40,19 @@ pub(crate) struct ActiveFile {
     pub file: Arc<dyn DiskFile>,
     /// Length in bytes of the header and all successfully written frames.
     pub len: u64,
-    /// Length in bytes of the prefix that is durable.
+    /// Number of bytes at the start of the file that have been fsynced.
     pub synced_len: u64,
-    /// Whether this is a recycled file, which has stale data after `len`.
+    /// Whether this is an old journal file that is being overwritten, so that stale data follows
+    /// the valid frames.
     pub reused: bool,
-    /// Length of the prefix that has ever been written, including zeros and data from before
-    /// recycling.
-    touched: u64,
-    /// End of the zeros after `len` that are in the page cache.
+    /// Number of bytes at the start of the file that have ever been written, including zero padding
+    /// and data from before the file was reused.
+    initialized_len: u64,
+    /// Byte offset up to which zero padding has been written beyond the valid data, through the
+    /// page cache.
     zeroed_end: u64,
-    /// Whether the last group was small and waited for an fsync.
-    small_before: bool,
+    /// Whether the previous group commit was small and was followed by an fsync.
+    last_write_small: bool,
     /// The file's temporary path, until it is renamed.
     temporary: Option<PathBuf>,
     reserved: Preallocation,
@@ -69,7 +71,7 @@ impl ActiveFile {
         let SharedLog { disk, options, .. } = shared;
         let path = shared.path(sequence);
         let BlankFile { file, reserved, reused } =
-            blank.map_err(|error| AppendError::io("make", &path, &error))?;
+            blank.map_err(|error| AppendError::io("create", &path, &error))?;
         let header = FileHeader {
             version: FORMAT_VERSION,
             sequence,
@@ -89,9 +91,9 @@ impl ActiveFile {
             len,
             synced_len: 0,
             reused,
-            touched: if reused { reserved.available(0, 0) } else { len },
+            initialized_len: if reused { reserved.available(0, 0) } else { len },
             zeroed_end: len,
-            small_before: false,
+            last_write_small: false,
             temporary: Some(temporary),
             reserved,
         };
@@ -140,8 +142,8 @@ impl ActiveFile {
         self.temporary = None;
     }
 
-    /// Writes `group`; `synced` says whether an fsync will follow. On an error, any part of it may
-    /// be in the file.
+    /// Appends the frames of one group commit to the file; `synced` says whether an fsync will
+    /// follow. On an error, any part of them may be in the file.
     ///
     /// Zeros follow the group for three reasons. In a recycled file they mark the end of valid
     /// data. They fill the last page, which the kernel would otherwise read first, at a third of
@@ -150,9 +152,9 @@ impl ActiveFile {
     pub(crate) fn write(&mut self, group: &FrameGroup, synced: bool) -> io::Result<()> {
         let end = self.len + group.len();
         let small = synced && group.len() <= ZERO_AHEAD_GROUP_BYTES_MAX;
-        self.write_padded(self.len, group.slices(), end, small && self.small_before)?;
+        self.write_padded(self.len, group.slices(), end, small && self.last_write_small)?;
         self.advance_to(end);
-        self.small_before = small;
+        self.last_write_small = small;
         Ok(())
     }
 
@@ -169,24 +171,24 @@ impl ActiveFile {
         slices.extend(pieces.map(|len| IoSlice::new(&ZEROS[..len])));
         self.file.write_at(at, &mut slices)?;
         self.zeroed_end = self.zeroed_end.max(end + zeros as u64);
-        self.touched = self.touched.max(self.zeroed_end);
+        self.initialized_len = self.initialized_len.max(self.zeroed_end);
         Ok(())
     }
 
-    /// Returns how many zeros to write after byte offset `end`. `small` is set during a series of
-    /// small synced groups.
+    /// Returns how many bytes of zero padding to write after byte offset `end`. `small` is set
+    /// during a series of small, fsynced group commits.
     fn padding_len(&self, end: u64, small: bool) -> usize {
-        let least = if self.reused { END_MARKER.len() as u64 } else { 0 };
-        let room =
-            if self.reserved.is_supported() { self.reserved.available(end, 0) } else { least };
-        let zeros = if end > self.touched {
-            if small { ZERO_AHEAD_BYTES } else { least }
-        } else if end + least > self.zeroed_end {
-            (end + least).next_multiple_of(PAGE) - end
+        let zeros_min = if self.reused { END_MARKER.len() as u64 } else { 0 };
+        let available =
+            if self.reserved.is_supported() { self.reserved.available(end, 0) } else { zeros_min };
+        let zeros = if end > self.initialized_len {
+            if small { ZERO_AHEAD_BYTES } else { zeros_min }
+        } else if end + zeros_min > self.zeroed_end {
+            (end + zeros_min).next_multiple_of(PAGE) - end
         } else {
             0
         };
-        zeros.min(room) as usize
+        zeros.min(available) as usize
     }
 
     /// Returns whether the file is preallocated up to byte offset `end`.
@@ -196,7 +198,8 @@ impl ActiveFile {
 
     /// Advances the valid length to `end` after a successful write.
     pub(super) fn advance_to(&mut self, end: u64) {
-        (self.len, self.touched, self.small_before) = (end, self.touched.max(end), false);
+        (self.len, self.initialized_len, self.last_write_small) =
+            (end, self.initialized_len.max(end), false);
     }
 
     /// Returns whether the file has no frames.
@@ -204,8 +207,8 @@ impl ActiveFile {
         self.len <= FILE_HEADER_LEN as u64
     }
 
-    /// Returns the byte offset at which a group of `bytes` would end, including the end marker of a
-    /// recycled file.
+    /// Returns the file length needed to append `bytes` more, including the zeros that mark the end
+    /// of valid data in a reused file.
     pub(crate) fn end_of(&self, bytes: u64) -> u64 {
         self.len + bytes + if self.reused { END_MARKER.len() as u64 } else { 0 }
     }
@@ -234,7 +237,8 @@ impl ActiveFile {
         self.reserved.available(self.end_of(0), priority.headroom(&shared.options))
     }
 
-    /// Truncates unused preallocated space, unless the file can be recycled at its current size.
+    /// Truncates the journal file's unused preallocated space, unless the file is to keep its full
+    /// size for later reuse.
     pub(crate) fn trim(&self, shared: &SharedLog) {
         if shared.options.spare_files_max == 0
             || !self.reserved.has_len(shared.tuned.file_bytes_max())
@@ -273,18 +277,18 @@ mod tests {
     use crate::disk::{Disk, OsDisk};
     use proptest::prelude::*;
 
-    /// Size of the test file, which is initially filled with 255.
+    /// Size in bytes of the test file, which is initially filled with `0xff`.
     const BYTES: usize = 5 * PAGE as usize;
 
     proptest! {
         #[test]
-        fn behind_each_group_are_zeros_to_the_end_of_its_page_and_then_what_was_there(
+        fn writes_are_zero_padded_to_the_page_end_and_leave_later_bytes_unchanged(
             lens in proptest::collection::vec(1_usize..6000, 1..12),
             reused in any::<bool>(),
         ) {
             let dir = tempfile::tempdir().expect("directory");
             let path = dir.path().join("file");
-            let file = OsDisk.create(&path).expect("is made");
+            let file = OsDisk.create(&path).expect("creates the file");
             file.write_at(0, &mut [IoSlice::new(&[255; BYTES])]).expect("is written");
             let mut active = ActiveFile {
                 sequence: 1,
@@ -294,16 +298,16 @@ mod tests {
                 len: 0,
                 synced_len: 0,
                 reused,
-                touched: BYTES as u64,
+                initialized_len: BYTES as u64,
                 zeroed_end: 0,
-                small_before: false,
+                last_write_small: false,
                 temporary: None,
                 reserved: Preallocation::of(BYTES as u64),
             };
-            let least = if reused { END_MARKER.len() } else { 0 };
+            let zeros_min = if reused { END_MARKER.len() } else { 0 };
             let mut expected = Vec::new();
             for len in lens {
-                if expected.len() + len + least > BYTES {
+                if expected.len() + len + zeros_min > BYTES {
                     break;
                 }
                 expected.extend(vec![1; len]);
@@ -314,7 +318,7 @@ mod tests {
                 active.write_padded(at, slices, end as u64, true).expect("is written");
                 active.advance_to(end as u64);
                 let all = active.file.read_new(0, BYTES + 1).expect("is read");
-                let zeros = (end + least).next_multiple_of(PAGE as usize).min(BYTES);
+                let zeros = (end + zeros_min).next_multiple_of(PAGE as usize).min(BYTES);
                 prop_assert_eq!(all.len(), BYTES);
                 prop_assert_eq!(&all[..end], &expected);
                 prop_assert!(all[end..zeros].iter().all(|byte| *byte == 0));

@@ -19,7 +19,7 @@ type FileOperation = Box<dyn FnOnce() -> TaskResult + Send>;
 /// A blocking file operation that runs on its own thread.
 pub(super) struct BackgroundIo {
     path: PathBuf,
-    /// The operation, until a thread takes it.
+    /// The file operation to run; `None` once a thread has started running it.
     work: Arc<Mutex<Option<FileOperation>>>,
     /// The thread; `None` if background threads are disabled or spawning failed.
     running: Option<JoinHandle<TaskResult>>,
@@ -69,7 +69,7 @@ fn run_operation(work: &Mutex<Option<FileOperation>>) -> TaskResult {
     work.map_or(Ok(()), |work| work())
 }
 
-/// A background fsync of the active journal file, with the position that it covers.
+/// A background fsync of the active journal file, and how much of the file it makes durable.
 pub(super) struct BackgroundSync {
     /// The file's valid length when the sync started.
     len: u64,
@@ -119,9 +119,10 @@ impl Journal {
         }
         let Some(ActiveFile { file, len, synced_len, path, .. }) = &self.active else { return };
         if len - synced_len >= bytes_min {
-            let (file, named) = (Arc::clone(file), path.clone());
-            let work =
-                move || file.sync_data().map_err(|error| AppendError::io("sync", &named, &error));
+            let (file, file_path) = (Arc::clone(file), path.clone());
+            let work = move || {
+                file.sync_data().map_err(|error| AppendError::io("sync", &file_path, &error))
+            };
             let sync = BackgroundIo::begin(path.clone(), self.shared.options.background, work);
             self.background_sync = Some(BackgroundSync { len: *len, next_lsn, sync });
         }

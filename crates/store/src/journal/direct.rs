@@ -15,38 +15,42 @@ use danube_core::Tick;
 use std::io;
 use std::time::Duration;
 
-/// A group is written directly only if it has at least this many times `direct_batch_bytes_min`.
+/// Minimum total size of a group commit for direct I/O, as a multiple of `direct_batch_bytes_min`.
 const GROUP_BATCHES: u64 = 2;
-/// Maximum group size in bytes for a direct write, which copies the group into an aligned buffer.
+/// Maximum size in bytes of a group commit that is written with direct I/O, which requires copying
+/// it into an aligned buffer.
 const GROUP_BYTES_MAX: u64 = 8 << 20;
-/// Write rate in bytes per millisecond below which the load does not count as a burst.
+/// Drain rate, in bytes per millisecond, of the leaky bucket that detects sustained write load.
+/// Writes below this rate never fill the bucket.
 const DRAIN_BYTES_PER_MS: u64 = 64 << 10;
-/// Expected latency of a direct write, and the additional latency expected per MiB.
+/// Expected base latency of a direct write. The same amount is added for each MiB written.
 const EXPECTED_LATENCY: Duration = Duration::from_millis(1);
-/// Accumulated latency above the expected value at which direct writes are suspended.
+/// Limit on the total time by which direct writes have exceeded their expected latency. When it is
+/// reached, the journal temporarily uses buffered writes.
 const EXCESS_LATENCY_MAX: Duration = Duration::from_millis(20);
-/// Direct writes are suspended for this many times the accumulated excess latency.
+/// When direct writes are slow, they are suspended for their accumulated excess latency multiplied
+/// by this factor.
 const SUSPEND_FACTOR: u64 = 20;
 
-/// Tells sustained load from a burst with a leaky bucket, and tracks whether direct writes are
-/// slow.
+/// Distinguishes sustained write load from a short burst with a leaky bucket, and tracks whether
+/// direct writes are slow.
 #[derive(Debug, Default)]
 struct BurstDetector {
     bytes: u64,
     last_write: Tick,
-    /// Accumulated latency of direct writes above the expected value.
+    /// Total time by which direct writes have exceeded their expected latency.
     excess_latency: Duration,
     /// Direct writes are suspended until this time.
     not_before: Tick,
 }
 
 impl BurstDetector {
-    /// Records a write of `bytes`. Returns whether the load is sustained, that is, has exceeded a
-    /// burst of `bytes_max`.
+    /// Adds a write of `bytes` to the leaky bucket. Returns whether the bucket has reached its
+    /// capacity `bytes_max`, which means that the load is sustained rather than a burst.
     fn is_sustained(&mut self, bytes: u64, bytes_max: u64, now: Tick) -> bool {
-        let calm_ms = now.0.saturating_sub(self.last_write.0);
+        let idle_ms = now.0.saturating_sub(self.last_write.0);
         self.last_write = now;
-        let left = self.bytes.saturating_sub(calm_ms.saturating_mul(DRAIN_BYTES_PER_MS));
+        let left = self.bytes.saturating_sub(idle_ms.saturating_mul(DRAIN_BYTES_PER_MS));
         self.bytes = left.saturating_add(bytes).min(bytes_max);
         self.bytes >= bytes_max
     }
@@ -54,13 +58,13 @@ impl BurstDetector {
     /// Records the latency of a direct write of `bytes`, and suspends direct writes if the disk is
     /// slow.
     fn record_latency(&mut self, bytes: u64, took: Duration, now: Tick) {
-        let usual =
+        let expected =
             EXPECTED_LATENCY + EXPECTED_LATENCY * u32::try_from(bytes >> 20).unwrap_or(u32::MAX);
-        self.excess_latency = (self.excess_latency + took).saturating_sub(usual);
+        self.excess_latency = (self.excess_latency + took).saturating_sub(expected);
         if self.excess_latency >= EXCESS_LATENCY_MAX {
-            let late = std::mem::take(&mut self.excess_latency);
-            let late_ms = u64::try_from(late.as_millis()).unwrap_or(u64::MAX);
-            self.not_before = now.after_ms(late_ms.saturating_mul(SUSPEND_FACTOR));
+            let excess = std::mem::take(&mut self.excess_latency);
+            let excess_ms = u64::try_from(excess.as_millis()).unwrap_or(u64::MAX);
+            self.not_before = now.after_ms(excess_ms.saturating_mul(SUSPEND_FACTOR));
         }
     }
 
@@ -69,14 +73,15 @@ impl BurstDetector {
     }
 }
 
-/// Decides which groups to write with direct I/O, and writes them.
+/// Decides which group commits to write with direct I/O, and writes them.
 #[derive(Debug)]
 pub(super) struct DirectWriter {
     burst: BurstDetector,
     /// The aligned write buffer. Between writes it holds the file's last partial block.
     buffer: AlignedBuffer,
-    /// The file length for which `buffer` holds the last partial block, if any.
-    end_at: Option<u64>,
+    /// Length that the journal file had when its last partial block was saved in `buffer`; `None`
+    /// if no block is saved.
+    tail_block_end: Option<u64>,
 }
 
 impl DirectWriter {
@@ -84,24 +89,25 @@ impl DirectWriter {
         DirectWriter {
             burst: BurstDetector::default(),
             buffer: AlignedBuffer::with_capacity(0),
-            end_at: None,
+            tail_block_end: None,
         }
     }
 
     /// Invalidates the buffered partial block after the journal has switched files.
     pub fn reset(&mut self) {
-        self.end_at = None;
+        self.tail_block_end = None;
     }
 
     /// Returns whether `group` should be written with direct I/O. `synced` says whether an fsync
     /// will follow.
     pub fn should_use(&mut self, group: &FrameGroup, synced: bool, options: &StoreOptions) -> bool {
-        let (bytes, least, now) =
+        let (bytes, batch_bytes_min, now) =
             (group.len(), options.direct_batch_bytes_min, options.clock.tick());
-        let lasts = self.burst.is_sustained(bytes, options.burst_bytes_max, now);
-        let groups = least.saturating_mul(GROUP_BATCHES)..=GROUP_BYTES_MAX;
-        let large = groups.contains(&bytes) && bytes >= least.saturating_mul(group.frames());
-        large && (synced || lasts) && self.burst.is_disk_fast(now)
+        let is_sustained = self.burst.is_sustained(bytes, options.burst_bytes_max, now);
+        let groups = batch_bytes_min.saturating_mul(GROUP_BATCHES)..=GROUP_BYTES_MAX;
+        let large =
+            groups.contains(&bytes) && bytes >= batch_bytes_min.saturating_mul(group.frames());
+        large && (synced || is_sustained) && self.burst.is_disk_fast(now)
     }
 
     /// Writes `group` to `active` with direct I/O. Returns `None` without writing if the caller
@@ -117,7 +123,7 @@ impl DirectWriter {
         if !active.is_preallocated_to(active.end_of(group.len()).next_multiple_of(unit)) {
             return None;
         }
-        if self.end_at.take() != Some(active.len) {
+        if self.tail_block_end.take() != Some(active.len) {
             let mut bytes = [0; DIRECT_ALIGN];
             let head = &mut bytes[..(active.len - begin) as usize];
             let filled = active.file.read_at(begin, head);
@@ -141,7 +147,7 @@ impl DirectWriter {
         self.buffer.clear_full_blocks();
         if written.is_ok() {
             active.advance_to(end);
-            self.end_at = Some(end);
+            self.tail_block_end = Some(end);
         }
         Some(written)
     }
@@ -154,13 +160,19 @@ mod tests {
     const MIB: u64 = 1 << 20;
 
     #[test]
-    fn sustained_load_is_told_from_a_burst() {
+    fn sustained_load_is_distinguished_from_a_burst() {
         let mut burst = BurstDetector::default();
         let at = Tick(1_000);
         assert!(!burst.is_sustained(200 * MIB, 256 * MIB, at));
         assert!(burst.is_sustained(56 * MIB, 256 * MIB, at));
-        assert!(burst.is_sustained(MIB, 256 * MIB, at.after_ms(1)), "a thousand MiB in a second");
-        assert!(!burst.is_sustained(MIB, 256 * MIB, at.after_ms(100)), "a pause of 6 MiB");
+        assert!(
+            burst.is_sustained(MIB, 256 * MIB, at.after_ms(1)),
+            "1 MiB per ms keeps the bucket full"
+        );
+        assert!(
+            !burst.is_sustained(MIB, 256 * MIB, at.after_ms(100)),
+            "the pause drains about 6 MiB"
+        );
         assert!(burst.is_sustained(6 * MIB, 256 * MIB, at.after_ms(101)));
     }
 
@@ -179,7 +191,7 @@ mod tests {
         for _ in 0..100 {
             quick.record_latency(MIB, Duration::from_millis(10), at);
             (0..10).for_each(|_| quick.record_latency(MIB, Duration::from_millis(1), at));
-            assert!(quick.is_disk_fast(at), "one is late now and then");
+            assert!(quick.is_disk_fast(at), "an occasional slow write is tolerated");
         }
         let mut slow = BurstDetector::default();
         (0..10).for_each(|_| slow.record_latency(MIB, Duration::from_millis(4), at));

@@ -5,8 +5,8 @@ use bytes::Bytes;
 use std::io::IoSlice;
 use std::ops::Range;
 
-/// Size in bytes from which a piece is referenced instead of copied. Below it, an extra slice costs
-/// the kernel more than the copy.
+/// Size in bytes from which data is passed to the vectored write as its own slice instead of being
+/// copied. Below it, an extra slice costs the kernel more than the copy.
 const SHARE_MIN: usize = 2 << 10;
 /// Buffer capacity in bytes that is retained while the writer is idle.
 const KEEP_MAX: usize = 256 << 10;
@@ -63,7 +63,8 @@ impl GatherBuffer {
             .collect()
     }
 
-    /// Empties the buffer. Keeps a large allocation only if another write is already `due`.
+    /// Empties the buffer. Frees excess capacity unless `due` says that another write is already
+    /// queued.
     pub(crate) fn clear(&mut self, due: bool) {
         self.arena.clear();
         self.parts.clear();
@@ -80,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_slices_are_what_was_added_and_small_things_lie_together() {
+    fn slices_preserve_order_and_small_pieces_are_coalesced() {
         let large = Bytes::from(vec![7; SHARE_MIN]);
         let mut gather = GatherBuffer::default();
         gather.copy(b"ab");

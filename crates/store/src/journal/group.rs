@@ -61,7 +61,8 @@ impl FrameGroup {
         self.bytes.slices()
     }
 
-    /// Empties the group. Keeps a large allocation only if the next group is already `due`.
+    /// Removes all frames. Frees excess capacity unless `due` says that more writes are already
+    /// queued.
     pub(crate) fn clear(&mut self, due: bool) {
         self.bytes.clear(due);
         self.frames = 0;

@@ -1,4 +1,5 @@
-//! Provides the next journal file: a recycled spare, a new file or the reserve file.
+//! Provides the next journal file: an old file kept for reuse, a new file or, on a full disk, the
+//! preallocated reserve file.
 //!
 //! Preallocation can stall on a busy device, so under heavy load the next file is created while the
 //! active one fills. Such a file has the temporary name and no header yet, so recovery discards it.
@@ -17,7 +18,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// Minimum group size in bytes at which the next journal file is created in advance.
+/// Minimum size in bytes of a group commit that triggers creating the next journal file in the
+/// background.
 const EARLY_GROUP_BYTES: u64 = 16 << 10;
 
 /// A preallocated file that is ready to become a journal file but has no header yet.
@@ -29,8 +31,9 @@ pub(crate) struct BlankFile {
 }
 
 impl BlankFile {
-    /// Provides a file at `temporary` with space for a header and `bytes`. Uses a spare if
-    /// possible, then a new file, and on a full disk the reserve file.
+    /// Obtains a file for the journal at the path `temporary`, with space for a header and `bytes`.
+    /// Tries an old file kept for reuse, then a new file, and on a full disk the preallocated
+    /// reserve file.
     pub fn make(shared: &SharedLog, bytes: u64, temporary: &Path) -> io::Result<BlankFile> {
         BlankFile::make_without_reserve(shared, bytes, temporary).or_else(|error| {
             if !is_full(&error) {
@@ -43,7 +46,8 @@ impl BlankFile {
         })
     }
 
-    /// Provides a spare or new file at `temporary`, without falling back to the reserve file.
+    /// Obtains a reused or new file for the journal at the path `temporary`. Fails on a full disk
+    /// instead of using the preallocated reserve file.
     fn make_without_reserve(
         shared: &SharedLog,
         bytes: u64,
@@ -52,23 +56,24 @@ impl BlankFile {
         let SharedLog { disk, options, .. } = shared;
         // An earlier failure may have left the temporary file behind.
         let _ = disk.remove(temporary);
-        let (most, reserve) = (shared.tuned.file_bytes_max(), reserve_bytes(options));
+        let (file_bytes_max, reserve) = (shared.tuned.file_bytes_max(), reserve_bytes(options));
         let bytes = bytes + FILE_HEADER_LEN as u64;
         let spare = shared.spares.lock().pop();
         if let Some(spare) = spare {
             match reuse(shared, &spare, bytes, temporary) {
                 Ok(blank) => return Ok(blank),
                 Err(error) => {
-                    tracing::debug!(%error, "cannot reuse a journal file");
+                    tracing::debug!(%error, "failed to reuse a spare journal file; creating a new one");
                     let _ = disk.remove(temporary);
                 }
             }
         }
-        let made = disk.create(temporary).and_then(|file| {
-            let reserved = Preallocation::begin(&*file, most.max(bytes), reserve.max(bytes))?;
+        let created = disk.create(temporary).and_then(|file| {
+            let reserved =
+                Preallocation::begin(&*file, file_bytes_max.max(bytes), reserve.max(bytes))?;
             Ok(BlankFile { file, reserved, reused: false })
         });
-        made.inspect_err(|_| {
+        created.inspect_err(|_| {
             let _ = disk.remove(temporary);
         })
     }
@@ -80,16 +85,16 @@ fn reuse(shared: &SharedLog, spare: &Path, bytes: u64, temporary: &Path) -> io::
     // Sync the rename, so that a power loss cannot leave new data under the old name.
     disk.sync_dir(&options.dir)?;
     let file = disk.open(temporary)?;
-    let most = shared.tuned.file_bytes_max();
-    match file.len()?.cmp(&most) {
+    let file_bytes_max = shared.tuned.file_bytes_max();
+    match file.len()?.cmp(&file_bytes_max) {
         // A crash interrupted zero-filling, or the configured file size has grown.
         Ordering::Less => return Err(io::ErrorKind::UnexpectedEof.into()),
         Ordering::Equal => {}
         // Sealing extended the file, or it grew beyond the configured size.
-        Ordering::Greater => file.set_len(most)?,
+        Ordering::Greater => file.set_len(file_bytes_max)?,
     }
-    let mut reserved = Preallocation::of(most);
-    reserved.extend(&*file, bytes + END_MARKER.len() as u64, most)?;
+    let mut reserved = Preallocation::of(file_bytes_max);
+    reserved.extend(&*file, bytes + END_MARKER.len() as u64, file_bytes_max)?;
     Ok(BlankFile { file, reserved, reused: true })
 }
 
@@ -137,8 +142,8 @@ impl Journal {
         }
     }
 
-    /// Starts creating the next journal file if the active one is half full and the last group, of
-    /// `bytes`, was large.
+    /// Starts creating the next journal file in the background if the active one is half full and
+    /// the last group commit, whose size is `bytes`, was large.
     pub(super) fn prepare_next_file(&mut self, bytes: u64) {
         let options = &self.shared.options;
         let Some(active) = self.active.as_ref().filter(|active| active.is_named()) else { return };

@@ -12,7 +12,8 @@ use crate::error::AppendError;
 use crate::shared::SharedLog;
 use std::sync::Arc;
 
-/// A full journal file whose background sync has not been collected yet.
+/// A full journal file that is being fsynced in the background while the writer appends to the next
+/// file.
 pub(crate) struct PreviousFile {
     active: ActiveFile,
     sync: BackgroundIo,
@@ -27,15 +28,15 @@ impl PreviousFile {
         running_sync: Option<BackgroundSync>,
         next: &ActiveFile,
     ) -> PreviousFile {
-        let (full, path, naming) =
+        let (full, path, pending_rename) =
             (Arc::clone(&active.file), active.path.clone(), next.pending_rename());
         let common = Arc::clone(shared);
         let sync = BackgroundIo::begin(active.path.clone(), shared.options.background, move || {
             // Join the earlier sync, because the kernel reports a failure to only one of the two.
             running_sync.map_or(Ok(()), BackgroundSync::wait)?;
             full.sync_data().map_err(|error| AppendError::io("sync", &path, &error))?;
-            naming.sync()?;
-            naming.rename(&common)
+            pending_rename.sync()?;
+            pending_rename.rename(&common)
         });
         PreviousFile { active, sync }
     }

@@ -25,7 +25,7 @@ const WRITE_BYTES: usize = 1 << 20;
 pub(crate) struct UnsyncedFrame {
     pub header: FrameHeader,
     pub content: FramePayload,
-    /// The frame's current location, if it holds messages.
+    /// The frame's position in its current journal file; `None` if the frame holds no messages.
     pub batch: Option<BatchLocation>,
 }
 
@@ -123,11 +123,11 @@ impl Journal {
     /// Updates the topics' in-memory indexes with the new locations of rewritten batches.
     fn relocate(&self, moved: &[RelocatedBatch], file: u64) {
         let topics = self.shared.topics.read();
-        for RelocatedBatch { topic, batch: was, to } in moved {
+        for RelocatedBatch { topic, batch: old, to } in moved {
             let Some(topic) = topics.get(topic) else { continue };
             let mut state = topic.state.lock();
-            let at = state.index.partition_point(|batch| batch.first < was.first);
-            if let Some(batch) = state.index.get_mut(at).filter(|batch| *batch == was) {
+            let at = state.index.partition_point(|batch| batch.first < old.first);
+            if let Some(batch) = state.index.get_mut(at).filter(|batch| *batch == old) {
                 (batch.file, batch.position) = (file, *to);
             }
         }

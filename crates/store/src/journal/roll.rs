@@ -17,18 +17,18 @@ use std::sync::atomic::Ordering::{Relaxed, Release};
 const FILE_GROWTH_FACTOR_MAX: u64 = 2;
 
 impl Journal {
-    /// Ensures that there is an active file for a group of `bytes` starting at `tip`, rolling to a
-    /// new file if necessary.
+    /// Ensures that there is an active journal file that can take `bytes` more, starting a new file
+    /// at journal position `tip` if necessary.
     pub(crate) fn ensure_active_file(
         &mut self,
         bytes: u64,
         tip: JournalTip,
     ) -> Result<(), AppendError> {
         let max = self.shared.tuned.file_bytes_max();
-        let longest = max.saturating_mul(FILE_GROWTH_FACTOR_MAX);
+        let len_max = max.saturating_mul(FILE_GROWTH_FACTOR_MAX);
         // The current file has headroom for small writes, so roll only if the next file gets as
         // much.
-        let least = reserve_bytes(&self.shared.options) - FILE_HEADER_LEN as u64;
+        let headroom = reserve_bytes(&self.shared.options) - FILE_HEADER_LEN as u64;
         if self.previous.as_ref().is_some_and(PreviousFile::is_done) {
             // If the sync failed, the loop below rewrites the affected frames.
             let _ = self.finish_sync();
@@ -45,14 +45,14 @@ impl Journal {
                 // The device is behind. Let the file grow rather than block all writes.
                 Some(active)
                     if self.previous.as_ref().is_some_and(PreviousFile::is_running)
-                        && active.end_of(bytes) <= longest =>
+                        && active.end_of(bytes) <= len_max =>
                 {
                     return Ok(());
                 }
                 Some(_) if self.previous.is_some() => {
                     let _ = self.finish_sync();
                 }
-                Some(_) => match self.create_file(tip, least) {
+                Some(_) => match self.create_file(tip, headroom) {
                     Ok(next) => self.roll(next, tip.lsn)?,
                     // Stay on the current file, which still has the headroom for small writes.
                     Err(_) => return Ok(()),
@@ -119,8 +119,8 @@ impl Journal {
         self.shared.wake.notify();
     }
 
-    /// Waits for any background sync. If it was that of the previous file, the active file has its
-    /// final name afterwards.
+    /// Waits for any background fsync of the journal. If the previous journal file was being
+    /// synced, the active file has its final name afterwards.
     pub(super) fn finish_sync(&mut self) -> Result<(), AppendError> {
         let Some(previous) = self.previous.take() else { return self.finish_background_sync() };
         let sequence = previous.sequence();

@@ -1,5 +1,5 @@
-//! Preallocates disk space for the journal, so that a full disk rejects a group before any of it is
-//! written.
+//! Preallocates disk space for the journal, so that a full disk rejects a group commit before any
+//! of it is written.
 //!
 //! A file that cannot be preallocated in full grows in steps. Large appends must leave some
 //! headroom and small appends half of it, so that acks keep working longest. A reserve file lets
@@ -16,10 +16,11 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Acquire, Release};
 
-/// Size in bytes of the reserve file, and of the headroom that large appends must leave in a
-/// journal file.
+/// Size in bytes of the reserve file, which holds disk space for small writes and acks on a full
+/// disk. Large appends must also leave this much free in a journal file.
 const RESERVE_BYTES: u64 = 512 << 10;
-/// Maximum factor by which the reserve file may be smaller than its normal size.
+/// On a nearly full disk, the reserve file may be created smaller, down to its normal size divided
+/// by this number.
 const SHRINK_MAX: u64 = 8;
 /// Maximum frame size in bytes of a small append, which is still accepted on a nearly full disk.
 const SMALL_FRAME_BYTES_MAX: usize = 16 << 10;
@@ -29,11 +30,11 @@ const GROWTH_STEP: u64 = 1 << 20;
 /// The priority of a write when disk space runs out, lowest first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum WritePriority {
-    /// An append of more than 16 KiB.
+    /// An append of more than 16 KiB; the first to be rejected when the disk fills up.
     Large,
-    /// An append of at most 16 KiB.
+    /// An append of at most 16 KiB; still accepted after large appends are rejected.
     Small,
-    /// Subscription progress or topic metadata.
+    /// Acks, cursor changes or topic metadata; the last to be rejected when the disk fills up.
     Progress,
 }
 
@@ -65,7 +66,8 @@ impl WritePriority {
     }
 }
 
-/// Returns the normal size of the reserve file in bytes.
+/// Returns the normal size in bytes of the reserve file, which holds disk space for small writes
+/// and acks on a full disk.
 pub(crate) fn reserve_bytes(options: &StoreOptions) -> u64 {
     RESERVE_BYTES.min(options.file_bytes_max).max(FILE_HEADER_LEN as u64)
 }
@@ -90,8 +92,9 @@ impl Preallocation {
         Ok(reserved)
     }
 
-    /// Ensures that the first `end` bytes are preallocated. If there is space, allocates ahead: one
-    /// step, up to `file_max`, or a quarter of `file_max` once the file exceeds it.
+    /// Ensures that the first `end` bytes of the file are preallocated. If the disk has space,
+    /// allocates more than that: an extra 1 MiB without exceeding `file_max`, or an extra quarter
+    /// of `file_max` if `end` is already beyond it.
     pub(crate) fn extend(
         &mut self,
         file: &dyn DiskFile,
@@ -153,21 +156,21 @@ impl Preallocation {
     }
 }
 
-/// Creates the reserve file if it does not exist, at a smaller size if space is short. Must not be
-/// called concurrently.
+/// Creates the reserve file, which holds disk space for small writes on a full disk, unless it
+/// exists. Makes it smaller if space is short. Must not be called concurrently.
 pub(crate) fn ensure_reserve_file(shared: &SharedLog) {
     let SharedLog { disk, options, reserve, .. } = shared;
     if reserve.load(Acquire) > 0 {
         return;
     }
-    let (path, most) = (reserve_path(&options.dir), reserve_bytes(options));
+    let (path, bytes_max) = (reserve_path(&options.dir), reserve_bytes(options));
     let found = disk.open(&path).and_then(|file| file.len()).unwrap_or(0);
-    if (most / SHRINK_MAX..=most).contains(&found) {
+    if (bytes_max / SHRINK_MAX..=bytes_max).contains(&found) {
         return reserve.store(found, Release);
     }
     let _ = disk.remove(&path);
-    let made = disk.create(&path).and_then(|file| reserve_some(&*file, most));
-    match made {
+    let created = disk.create(&path).and_then(|file| reserve_some(&*file, bytes_max));
+    match created {
         Ok(bytes) => reserve.store(bytes, Release),
         Err(error) => {
             tracing::debug!(%error, "failed to create the journal's reserve file");
@@ -176,12 +179,12 @@ pub(crate) fn ensure_reserve_file(shared: &SharedLog) {
     }
 }
 
-fn reserve_some(file: &dyn DiskFile, most: u64) -> io::Result<u64> {
-    let mut bytes = most;
+fn reserve_some(file: &dyn DiskFile, bytes_max: u64) -> io::Result<u64> {
+    let mut bytes = bytes_max;
     loop {
         match file.preallocate(bytes) {
             Ok(()) => return Ok(bytes),
-            Err(error) if is_full(&error) && bytes > most / SHRINK_MAX => {
+            Err(error) if is_full(&error) && bytes > bytes_max / SHRINK_MAX => {
                 file.set_len(0)?;
                 bytes /= 2;
             }
@@ -190,7 +193,8 @@ fn reserve_some(file: &dyn DiskFile, most: u64) -> io::Result<u64> {
     }
 }
 
-/// Renames the reserve file to `temporary` and opens it. Fails if it is smaller than `bytes`.
+/// Turns the preallocated reserve file into the next journal file: renames it to `temporary` and
+/// opens it. Fails if it is smaller than `bytes`.
 pub(crate) fn take_reserve(
     shared: &SharedLog,
     bytes: u64,
@@ -222,18 +226,19 @@ mod tests {
     }
 
     #[test]
-    fn a_file_grows_by_more_than_it_needs_up_to_its_size_and_by_quarters_beyond() {
+    fn preallocation_grows_in_steps_up_to_the_file_size_and_by_quarters_beyond() {
         let directory = tempfile::tempdir().expect("directory");
         let path = directory.path().join("f");
         let options = &mut std::fs::File::options();
-        let file = options.create_new(true).read(true).write(true).open(path).expect("made");
-        let mut reserved = Preallocation::begin(&file, 1000, 1).expect("room");
+        let file =
+            options.create_new(true).read(true).write(true).open(path).expect("creates the file");
+        let mut reserved = Preallocation::begin(&file, 1000, 1).expect("the disk has space");
         let max = 3 * GROWTH_STEP;
         let longer = max + 1 + max / 4;
         for (end, len) in
             [(900, 1000), (1001, 1001 + GROWTH_STEP), (2 * GROWTH_STEP + 1, max), (max + 1, longer)]
         {
-            reserved.extend(&file, end, max).expect("room");
+            reserved.extend(&file, end, max).expect("the disk has space");
             assert_eq!((DiskFile::len(&file).expect("len"), reserved.bytes), (len, len));
         }
         assert_eq!(reserved.available(max, 0), 1 + max / 4);

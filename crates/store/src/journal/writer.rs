@@ -44,9 +44,9 @@ pub(crate) struct Writer {
     cache: TailCache,
     group: FrameGroup,
     tip: JournalTip,
-    /// Number of messages acknowledged since the last blocking sync.
+    /// Number of messages acknowledged without an fsync since the writer last waited for one.
     unsynced_messages: u64,
-    /// Timestamp for the frames of the current group, in milliseconds since the Unix epoch.
+    /// Timestamp for the frames of the current group commit, in milliseconds since the Unix epoch.
     now: u64,
 }
 
@@ -60,16 +60,13 @@ impl Writer {
     }
 
     fn process_commands(&mut self, commands: Vec<WriterCommand>) {
-        let mut sorted = plan_commit(commands);
+        let mut plan = plan_commit(commands);
         self.now = self.shared.options.clock.wall().0;
-        let syncs = std::mem::take(&mut sorted.syncs);
-        let CommitPlan { roll, sync_soon, .. } = sorted;
-        let opens = std::mem::take(&mut sorted.opens);
-        if !(sorted.before_sync.is_empty()
-            && sorted.after_sync.is_empty()
-            && sorted.deleted.is_empty())
-        {
-            self.write_group(sorted);
+        let syncs = std::mem::take(&mut plan.syncs);
+        let CommitPlan { roll, sync_soon, .. } = plan;
+        let opens = std::mem::take(&mut plan.opens);
+        if !(plan.before_sync.is_empty() && plan.after_sync.is_empty() && plan.deleted.is_empty()) {
+            self.write_group(plan);
         }
         opens.into_iter().for_each(open_producer);
         if sync_soon {
@@ -85,8 +82,8 @@ impl Writer {
                 let _ = self.journal.flush(self.tip.lsn);
             }
             self.unsynced_messages = if synced.is_ok() { 0 } else { self.unsynced_messages };
-            let answers = synced.map(|()| self.tip.lsn);
-            syncs.into_iter().for_each(|done| complete(Some(done), answers.clone()));
+            let result = synced.map(|()| self.tip.lsn);
+            syncs.into_iter().for_each(|done| complete(Some(done), result.clone()));
         }
         if roll {
             self.journal.rotate(self.tip);
@@ -105,14 +102,14 @@ impl Writer {
 
     /// Syncs early if necessary, so that at most `UNSYNCED_MESSAGES_MAX` messages are acknowledged
     /// but not durable.
-    fn limit_unsynced_messages(&mut self, sorted: &mut CommitPlan) -> Result<(), AppendError> {
-        let new_messages: u64 = sorted.before_sync.iter().map(|write| records(&write.work)).sum();
+    fn limit_unsynced_messages(&mut self, plan: &mut CommitPlan) -> Result<(), AppendError> {
+        let new_messages: u64 = plan.before_sync.iter().map(|write| records(&write.work)).sum();
         if new_messages > UNSYNCED_MESSAGES_MAX {
             // This group alone exceeds the limit, so acknowledge all of it after the sync.
-            let late = std::mem::take(&mut sorted.after_sync);
-            sorted.after_sync = std::mem::take(&mut sorted.before_sync);
-            sorted.after_sync.iter_mut().for_each(|write| write.sync = WalSyncMode::FsyncBatch);
-            sorted.after_sync.extend(late);
+            let after_sync = std::mem::take(&mut plan.after_sync);
+            plan.after_sync = std::mem::take(&mut plan.before_sync);
+            plan.after_sync.iter_mut().for_each(|write| write.sync = WalSyncMode::FsyncBatch);
+            plan.after_sync.extend(after_sync);
             return Ok(());
         }
         if self.unsynced_messages + new_messages > UNSYNCED_MESSAGES_MAX {
@@ -122,22 +119,22 @@ impl Writer {
         Ok(())
     }
 
-    /// Preallocates space for the group and rejects the writes that do not fit: large appends
-    /// first, progress records last.
-    fn reserve_space(&mut self, sorted: &mut CommitPlan) {
+    /// Preallocates disk space for a group commit and rejects the writes that do not fit: large
+    /// appends first, acks last.
+    fn reserve_space(&mut self, plan: &mut CommitPlan) {
         for priority in WritePriority::ALL {
-            if !sorted.writes().any(|write| WritePriority::of(&write.work) == priority) {
+            if !plan.writes().any(|write| WritePriority::of(&write.work) == priority) {
                 continue;
             }
-            let reserved = self.journal.reserve(sorted.bytes(), priority, self.tip);
+            let reserved = self.journal.reserve(plan.bytes(), priority, self.tip);
             let Err(error) = reserved else { continue };
             self.shared.counters.failures.fetch_add(1, Relaxed);
             if priority == WritePriority::Progress {
                 self.shared.record_disk_failure(&error);
             }
-            let others: u64 = sorted.bytes() - sorted.bytes_of(priority);
+            let others: u64 = plan.bytes() - plan.bytes_of(priority);
             let mut available = self.journal.available_bytes(priority).saturating_sub(others);
-            sorted.reject_if(&error, |write| {
+            plan.reject_if(&error, |write| {
                 let bytes = frame_len(&write.work) as u64;
                 let fits = WritePriority::of(&write.work) != priority || bytes <= available;
                 if fits && WritePriority::of(&write.work) == priority {
@@ -148,55 +145,56 @@ impl Writer {
         }
     }
 
-    fn write_group(&mut self, mut sorted: CommitPlan) {
-        let limited = self.limit_unsynced_messages(&mut sorted);
-        let ready =
-            limited.and_then(|()| self.journal.ensure_active_file(sorted.bytes(), self.tip));
+    fn write_group(&mut self, mut plan: CommitPlan) {
+        let limited = self.limit_unsynced_messages(&mut plan);
+        let ready = limited.and_then(|()| self.journal.ensure_active_file(plan.bytes(), self.tip));
         if let Err(error) = ready {
             self.record_failure(&error);
-            return sorted.reject_if(&error, |_| true);
+            return plan.reject_if(&error, |_| true);
         }
-        self.reserve_space(&mut sorted);
-        let CommitPlan { deleted, before_sync: early, after_sync: late, .. } = sorted;
+        self.reserve_space(&mut plan);
+        let CommitPlan { deleted, before_sync, after_sync, .. } = plan;
         let Some((file, start)) = self.journal.write_position() else { return };
         // Check sequence numbers after the space check, so that no batch overtakes a rejected one
         // of the same producer.
         let (shared, tip) = (Arc::clone(&self.shared), self.tip);
         let in_sequence = |write| check_sequence(write, &shared.deferred_acks, tip);
-        let early: Vec<_> = early.into_iter().filter_map(in_sequence).collect();
-        let late: Vec<_> = late.into_iter().filter_map(in_sequence).collect();
-        if early.is_empty() && late.is_empty() && deleted.is_empty() {
+        let before_sync: Vec<_> = before_sync.into_iter().filter_map(in_sequence).collect();
+        let after_sync: Vec<_> = after_sync.into_iter().filter_map(in_sequence).collect();
+        if before_sync.is_empty() && after_sync.is_empty() && deleted.is_empty() {
             return;
         }
-        let begun = self.tip;
+        let start_tip = self.tip;
         let tombstones: Vec<_> =
             deleted.iter().map(|topic| self.frame_tombstone(topic, file)).collect();
-        let early: Vec<_> = early.into_iter().map(|w| self.frame(w, file, start)).collect();
+        let before_sync: Vec<_> =
+            before_sync.into_iter().map(|w| self.frame(w, file, start)).collect();
         let early_tip = self.tip;
         let early_len = self.group.len();
-        let late: Vec<_> = late.into_iter().map(|w| self.frame(w, file, start)).collect();
+        let after_sync: Vec<_> =
+            after_sync.into_iter().map(|w| self.frame(w, file, start)).collect();
 
         let started = self.shared.options.clock.elapsed();
-        if let Err(error) = self.journal.write(&self.group, !late.is_empty(), begun.lsn) {
-            self.tip = begun;
+        if let Err(error) = self.journal.write(&self.group, !after_sync.is_empty(), start_tip.lsn) {
+            self.tip = start_tip;
             self.record_failure(&error);
-            return roll_back(early.into_iter().chain(late).collect(), &error);
+            return roll_back(before_sync.into_iter().chain(after_sync).collect(), &error);
         }
         let counters = &self.shared.counters;
         counters.groups.fetch_add(1, Relaxed);
         counters.bytes.fetch_add(self.group.len(), Relaxed);
-        counters.frames.fetch_add(self.tip.lsn - begun.lsn, Relaxed);
+        counters.frames.fetch_add(self.tip.lsn - start_tip.lsn, Relaxed);
         self.shared.written_lsn.store(early_tip.lsn, Release);
-        tombstones.into_iter().for_each(|kept| self.journal.track_unsynced(kept));
-        self.publish_all(early, false);
-        if late.is_empty() {
+        tombstones.into_iter().for_each(|frame| self.journal.track_unsynced(frame));
+        self.publish_all(before_sync, false);
+        if after_sync.is_empty() {
             self.journal.sync_if_over_limit(self.tip.lsn);
             return self.record_flush_time(started);
         }
         if let Err(error) = self.sync(self.group.len() - early_len) {
             self.tip = early_tip;
             self.record_failure(&error);
-            return roll_back(late, &error);
+            return roll_back(after_sync, &error);
         }
         self.shared.counters.syncs.fetch_add(1, Relaxed);
         if !self.shared.waits_for_syncs.swap(true, Relaxed) {
@@ -204,7 +202,7 @@ impl Writer {
         }
         self.record_flush_time(started);
         self.shared.written_lsn.store(self.tip.lsn, Release);
-        self.publish_all(late, true);
+        self.publish_all(after_sync, true);
     }
 
     fn record_flush_time(&self, started: Duration) {
@@ -226,8 +224,8 @@ impl Writer {
         }
     }
 
-    /// Makes a written frame visible to readers and acknowledges it. Unless it is `durable`, also
-    /// keeps a copy until it is synced.
+    /// Makes a written frame visible to readers and acknowledges it to the caller. If it is not
+    /// `durable` yet, also keeps a copy in memory until it is fsynced.
     fn publish(&mut self, framed: FramedWrite, durable: bool) {
         let FramedWrite { topic, mut work, batch, header, .. } = framed;
         if !durable {
@@ -240,10 +238,10 @@ impl Writer {
         }
         state.recorded = true;
         let (lsn, epoch) = (header.lsn, Epoch(header.epoch));
-        let waiting = self.shared.deferred_acks.queue_for(state.persistence);
-        let waits = waiting.map(|waiting| RemoteWait { queue: waiting, lsn, topic: &topic, epoch });
+        let queue = self.shared.deferred_acks.queue_for(state.persistence);
+        let remote_wait = queue.map(|queue| RemoteWait { queue, lsn, topic: &topic, epoch });
         match work {
-            WritePayload::Append { batch: encoded, imported: place, attached: also, done } => {
+            WritePayload::Append { batch: encoded, imported, attached, done } => {
                 if header.offset_gap {
                     let next = state.committed_end;
                     state.record_gap(next, batch.first);
@@ -257,21 +255,21 @@ impl Writer {
                 }
                 // Imported messages are history, so they must not evict what tailing consumers
                 // need.
-                let cost = place.is_none().then(|| TailCache::cost(&encoded));
+                let cost = imported.is_none().then(|| TailCache::cost(&encoded));
                 if cost.is_some() {
                     state.cached.push_back(CachedBatch { first: batch.first, batch: encoded });
                 }
                 drop(state);
-                apply_attached_progress(also);
+                apply_attached_progress(attached);
                 cost.into_iter().for_each(|cost| self.cache.record_insert(&topic, cost));
                 let bytes = self.cache.bytes() as u64;
                 self.shared.counters.cache_bytes.store(bytes, Relaxed);
-                acknowledge(done, waits, appended(&batch));
+                acknowledge(done, remote_wait, appended(&batch));
             }
             WritePayload::Record { records, done, .. } => {
                 records.iter().for_each(|record| state.apply(record));
                 drop(state);
-                acknowledge(done, waits, ());
+                acknowledge(done, remote_wait, ());
             }
             WritePayload::Branch { source, end, done, .. } => {
                 let shared = source.state.lock().branch(source.id, end);
@@ -282,7 +280,7 @@ impl Writer {
             WritePayload::State { point, done, .. } => {
                 state.import_snapshot(*point);
                 drop(state);
-                acknowledge(done, waits, ());
+                acknowledge(done, remote_wait, ());
             }
         }
     }
@@ -315,15 +313,15 @@ struct RemoteWait<'a> {
     epoch: Epoch,
 }
 
-/// Calls `done` with `outcome`: at once, or after the frame is stored remotely if `waits` is set. A
-/// deferred write fails as fenced if the topic has failed over meanwhile, because the new owner
-/// continued without it.
+/// Acknowledges a write by calling `done` with `outcome`: at once, or after its frame is in remote
+/// storage if `remote_wait` is set. A deferred write fails as fenced if the topic has failed over
+/// meanwhile, because the new owner does not have it.
 fn acknowledge<T: Send + 'static>(
     done: Option<LogCallback<T, AppendError>>,
-    waits: Option<RemoteWait<'_>>,
+    remote_wait: Option<RemoteWait<'_>>,
     outcome: T,
 ) {
-    let Some(RemoteWait { queue: waiting, lsn, topic, epoch }) = waits.filter(|_| done.is_some())
+    let Some(RemoteWait { queue, lsn, topic, epoch }) = remote_wait.filter(|_| done.is_some())
     else {
         return complete(done, Ok(outcome));
     };
@@ -332,5 +330,5 @@ fn acknowledge<T: Send + 'static>(
         current if current > epoch => Err(AppendError::Fenced { topic: topic.id, epoch, current }),
         _ => Ok(outcome),
     };
-    waiting.push(lsn, Box::new(|safe| complete(done, safe.and_then(unless_fenced))));
+    queue.push(lsn, Box::new(|stored| complete(done, stored.and_then(unless_fenced))));
 }

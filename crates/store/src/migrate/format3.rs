@@ -1,7 +1,9 @@
-//! The reader of log format 3. No other module knows that format; `docs/formats/format-3.md` has its layout.
+//! Reads logs in the old on-disk format 3, for migration. `docs/formats/format-3.md` has the
+//! layout.
 //!
-//! Format 3 has the frames of today's journal, so the current recovery replays its journal files. Its
-//! checkpoint differs, and it keeps older messages in one segment file for each topic.
+//! Format 3 has the same journal frames as the current format, so the regular recovery code replays
+//! its journal files. Its checkpoint differs, and it keeps older messages in per-topic segment
+//! files.
 
 use super::{if_present, list, read};
 use crate::compact::checkpoint::{self, COPIES, Checkpoint, CheckpointCopies};
@@ -25,11 +27,11 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// Format version in journal headers and checkpoints.
+/// The version number that a format 3 log has in its journal headers and checkpoints.
 const VERSION: u16 = 3;
-/// Directory of the segment files, inside the log directory.
+/// Subdirectory in which a format 3 log keeps its segment files.
 pub(crate) const SEGMENT_DIR: &str = "segments";
-/// Length of the header of a checkpoint, and of a segment.
+/// Size in bytes of the file header of a format 3 checkpoint or segment.
 const HEADER_LEN: usize = 64;
 const BLOCK_HEADER_LEN: usize = 32;
 
@@ -39,24 +41,27 @@ pub(crate) struct Format3Log {
     /// The old checkpoint converted to the current type, without extents. Empty if the log has
     /// none.
     pub checkpoint: Checkpoint,
-    /// Segments of the topics that still exist, by topic and offset.
+    /// The segments of all topics that are not deleted, sorted by topic and then by offset.
     pub segments: Vec<Format3Segment>,
     /// The journal files to replay, with their lengths.
     pub journal: Vec<(PathBuf, u64)>,
-    /// The state of all topics after the journal, without the messages in segments.
+    /// The state of all topics after replaying the journal. It does not include the messages in
+    /// segment files.
     pub recovered: RecoveredLog,
 }
 
-/// One topic's messages outside the journal, as the checkpoint lists them.
+/// One segment of a format 3 log, as its checkpoint describes it: a range of one topic's older
+/// messages.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Format3Segment {
     pub topic: TopicId,
-    /// From the first message to one past the last. Offsets between them may have no message.
+    /// The segment's range of message offsets. Some offsets within it may have no message.
     pub offsets: Range<u64>,
     pub records: u64,
     pub bytes: u64,
     generation: u64,
-    /// Sequence of the journal file that holds the messages, if the segment is only an index of it.
+    /// Sequence number of the former journal file that holds the segment's messages; `None` if they
+    /// were copied into a segment file of their own.
     journal: Option<u64>,
 }
 
@@ -74,7 +79,7 @@ impl Format3Segment {
     }
 }
 
-/// Messages of a segment that cannot be read.
+/// A range of one topic's messages in a format 3 segment that is corrupt or missing.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct SegmentFlaw {
     pub topic: TopicId,
@@ -113,7 +118,8 @@ pub(super) fn is_segment_file(path: &Path) -> bool {
 }
 
 impl Format3Log {
-    /// Reads the checkpoint and replays the journal. Like any start, it removes unfinished temporary files.
+    /// Opens a format 3 log: reads the checkpoint and replays the journal. Also deletes incomplete
+    /// temporary files, as a normal start does.
     pub(crate) fn open(disk: &dyn Disk, dir: &Path) -> Result<Format3Log, OpenError> {
         let mut stored = Vec::new();
         for copy in 0..COPIES {
@@ -171,7 +177,8 @@ impl Format3Log {
         segments.chain(self.journal.iter().map(|(_, len)| *len)).fold(0, u64::saturating_add)
     }
 
-    /// Passes every intact message of `segment` to `take`, in order, and returns what is missing.
+    /// Passes every intact message of `segment` to the callback `take`, in order. Returns the
+    /// ranges that are corrupt or missing.
     ///
     /// Indexes and footers are not read: each block and frame has checksums of its own, and the
     /// checkpoint says how many messages there must be.
@@ -202,7 +209,7 @@ impl Format3Log {
                 None => read_block(&mut scan, segment, position, &wanted),
                 Some(_) => read_frame(&mut scan, segment, position, &wanted),
             };
-            let (entry, following) = read.map_err(failed)?;
+            let (entry, next_position) = read.map_err(failed)?;
             match entry {
                 SegmentEntry::Unrelated => {}
                 SegmentEntry::Damaged => drop(damaged_at.get_or_insert(position)),
@@ -215,7 +222,7 @@ impl Format3Log {
                     take(messages)?;
                 }
             }
-            position = following;
+            position = next_position;
         }
         if records == segment.records {
             return Ok(Vec::new());
@@ -237,28 +244,30 @@ impl Format3Log {
             None => format!("{:010}-{:020}-{generation:020}.seg", topic.0, offsets.start),
             Some(sequence) => format!("{sequence:020}.frames"),
         };
-        let usual = self.dir.join(SEGMENT_DIR).join(name);
-        // A journal file was moved to the segment directory only after the checkpoint that names it.
+        let segment_path = self.dir.join(SEGMENT_DIR).join(name);
+        // A journal file was moved to the segment directory only after the checkpoint that names
+        // it.
         let unmoved = journal.map(|sequence| file_path(&self.dir, sequence));
-        for path in [Some(usual.clone()), unmoved].into_iter().flatten() {
+        for path in [Some(segment_path.clone()), unmoved].into_iter().flatten() {
             let opened = if_present(disk.open(&path));
             if let Some(file) = opened.map_err(|error| OpenError::io("read", &path, &error))? {
                 return Ok((path, Some(file)));
             }
         }
-        Ok((usual, None))
+        Ok((segment_path, None))
     }
 }
 
 /// The result of reading at one position of a format 3 segment file.
 enum SegmentEntry {
     Messages(FrameMessages),
-    /// A frame of another topic or kind.
+    /// A valid frame that is to be skipped, because it holds no messages of this segment.
     Unrelated,
     Damaged,
 }
 
-/// Reads the block at `position`, and returns it with the next position to try.
+/// Reads the block of messages at byte offset `position` of a format 3 segment. Returns the result
+/// and the byte offset at which to continue.
 fn read_block(
     scan: &mut FrameScanner,
     segment: &Format3Segment,
@@ -281,7 +290,8 @@ fn read_block(
     ))
 }
 
-/// Reads the journal frame at `position`, and returns it with the next position to try.
+/// Reads the journal frame at byte offset `position`. Returns the result and the byte offset at
+/// which to continue.
 fn read_frame(
     scan: &mut FrameScanner,
     segment: &Format3Segment,
@@ -291,23 +301,24 @@ fn read_frame(
     let Some(header) = scan.header(position)? else {
         return Ok((SegmentEntry::Damaged, scan.next_frame(position + 1)?.unwrap_or(u64::MAX)));
     };
-    let following = position + header.frame_len();
+    let next_position = position + header.frame_len();
     let is_wanted = header.kind == FrameKind::Messages
         && header.topic == segment.topic.0
         && wanted.contains(&header.first);
     if !is_wanted {
-        return Ok((SegmentEntry::Unrelated, following));
+        return Ok((SegmentEntry::Unrelated, next_position));
     }
     let ScanResult::Frame(_, payload) = scan.read_frame(position)? else {
-        return Ok((SegmentEntry::Damaged, following));
+        return Ok((SegmentEntry::Damaged, next_position));
     };
     let payload = Bytes::copy_from_slice(payload);
-    let front = if header.extras { extras::encoded_len(&payload) } else { Some(0) };
-    let batch = front
-        .and_then(|front| RecordBatch::parse(payload, front, header.count, header.payload_crc));
+    let extras_len = if header.extras { extras::encoded_len(&payload) } else { Some(0) };
+    let batch = extras_len.and_then(|extras_len| {
+        RecordBatch::parse(payload, extras_len, header.count, header.payload_crc)
+    });
     let (first, time) = (header.first, header.time);
     let messages = batch.map(|batch| FrameMessages { position, first, time, batch });
-    Ok((messages.map_or(SegmentEntry::Damaged, SegmentEntry::Messages), following))
+    Ok((messages.map_or(SegmentEntry::Damaged, SegmentEntry::Messages), next_position))
 }
 
 struct BlockHeader {
@@ -319,7 +330,8 @@ struct BlockHeader {
 }
 
 impl BlockHeader {
-    /// Decodes an intact header of a block of `segment` that begins at one of the `wanted` offsets.
+    /// Decodes a block header of `segment`. Returns `None` if it is corrupt or the block's first
+    /// message offset is outside `wanted`.
     fn decode(bytes: &[u8], segment: &Format3Segment, wanted: &Range<u64>) -> Option<BlockHeader> {
         let mut input = ByteReader(bytes);
         let crc = input.u32()?;
@@ -340,10 +352,11 @@ impl BlockHeader {
     }
 }
 
-/// Decodes an intact format 3 checkpoint.
+/// Decodes a format 3 checkpoint and its segment list. Returns `None` if it is corrupt or has
+/// another version.
 fn decode_checkpoint(bytes: &[u8]) -> Option<(Checkpoint, Vec<Format3Segment>)> {
     let (header, body) = bytes.split_at_checked(HEADER_LEN)?;
-    // The header has today's layout; this checks its magic number and checksum.
+    // The header has the same layout as in the current format; check its magic and checksum.
     checkpoint::decode(header).filter(|(version, _)| *version == u32::from(VERSION))?;
     let mut header = ByteReader(&header[16..]);
     let (id, journal_from, journal_lsn) = (header.u64()?, header.u64()?, header.u64()?);

@@ -1,7 +1,7 @@
-//! Builds and verifies the new log of a migration, in a directory beside the old one.
+//! Builds and verifies the new log of a format migration, in a staging subdirectory.
 //!
-//! Segments become compacted files, with one extent for each segment so that retention deletes the same
-//! units as before. Journal files are copied with a new version in their headers.
+//! Old segments become compacted files, with one extent for each segment so that retention deletes
+//! the same units as before. Journal files are copied with a new version in their headers.
 
 use super::format3::{Format3Log, Format3Segment, SegmentFlaw};
 use super::{MigrationProgress, OnDamage, list, read, remove_all, sync_dir};
@@ -20,7 +20,8 @@ use danube_core::{Incarnation, TopicId};
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 
-/// Bytes of segments that go into one compacted file, which is also the unit of resuming.
+/// Maximum bytes of old segments that a migration copies into one compacted file. An interrupted
+/// migration resumes after the last complete file.
 const FILE_BYTES: u64 = 128 << 20;
 /// Bytes of a journal file that are copied at once.
 const CHUNK: usize = 1 << 20;
@@ -60,7 +61,8 @@ pub(super) fn stage(
     stager.verify_recovery(&checkpoint)
 }
 
-/// Splits segments into runs of at most [`FILE_BYTES`]; a larger segment is a run of its own.
+/// Splits the old segments into consecutive groups of at most [`FILE_BYTES`] in total. A larger
+/// segment forms its own group.
 fn group(mut segments: &[Format3Segment]) -> impl Iterator<Item = &[Format3Segment]> {
     std::iter::from_fn(move || {
         let mut bytes = 0_u64;
@@ -104,8 +106,8 @@ struct Stager<'a> {
 }
 
 impl Stager<'_> {
-    /// Makes the staging directory. Of an earlier attempt it keeps the verified compacted files, provided
-    /// that they were made from the same segments: the old release may have run in between.
+    /// Creates the staging directory. Keeps the verified compacted files of an interrupted attempt,
+    /// but only if the old segments are unchanged: the old release may have run in between.
     fn prepare(&self) -> Result<(), OpenError> {
         let Stager { disk, old, staging, .. } = *self;
         let source_path = staging.join("source");
@@ -147,8 +149,9 @@ impl Stager<'_> {
                 .map_err(failed)?;
         let (mut digests, mut topics, mut is_complete) = (Vec::new(), TopicDirectory::new(), true);
         for segment in segments {
-            let point = old.checkpoint.topics.get(&segment.topic);
-            writer.begin_extent(segment.topic.into(), point.map_or(0, |point| point.epoch));
+            let snapshot = old.checkpoint.topics.get(&segment.topic);
+            writer
+                .begin_extent(segment.topic.into(), snapshot.map_or(0, |snapshot| snapshot.epoch));
             let mut digest = Digest::default();
             let flaws = old.read_segment(disk, segment, &mut |messages| {
                 digest.add(&messages);
@@ -163,7 +166,9 @@ impl Stager<'_> {
             }
             if writer.end_extent().is_some() {
                 digests.push((segment.topic, digest));
-                topics.entry(segment.topic).or_insert_with(|| point.cloned().unwrap_or_default());
+                topics
+                    .entry(segment.topic)
+                    .or_insert_with(|| snapshot.cloned().unwrap_or_default());
             }
         }
         writer.finish(disk, old.checkpoint.journal_lsn, topics).map_err(failed)?;
@@ -178,7 +183,7 @@ impl Stager<'_> {
         Ok(extents)
     }
 
-    /// Reads the extents that a compacted file lists, by topic and offset.
+    /// Reads the list of extents stored in a compacted file, sorted by topic and then by offset.
     fn stored_extents(
         &self,
         path: &Path,
@@ -187,13 +192,14 @@ impl Stager<'_> {
         let stored = self.disk.open(path).and_then(|file| read_directory(&*file, number));
         let stored = stored.map_err(|error| OpenError::io("read", path, &error))?;
         let (_, topics) = stored.ok_or_else(|| self.mismatch(path))?;
-        let extents = topics.into_iter().flat_map(|(topic, point)| {
-            point.extents.into_iter().map(move |extent| (topic, extent))
+        let extents = topics.into_iter().flat_map(|(topic, snapshot)| {
+            snapshot.extents.into_iter().map(move |extent| (topic, extent))
         });
         Ok(extents.collect())
     }
 
-    /// Reads extents back with the reader that consumers use.
+    /// Computes a checksum of the messages in each newly written extent, by reading it back through
+    /// the same code that serves consumers.
     fn digests(
         &self,
         path: &Path,
@@ -203,11 +209,11 @@ impl Stager<'_> {
         let file = self.disk.open(path).map_err(failed)?;
         let mut digests = Vec::new();
         for (topic, extent) in extents {
-            let (mut open, mut flaw) =
+            let (mut reader, mut flaw) =
                 ExtentReader::open(file.clone(), (*topic).into(), *extent, None).map_err(failed)?;
             let mut digest = Digest::default();
-            let read = open.read(extent.base, &mut |piece| {
-                match piece {
+            let read = reader.read(extent.base, &mut |item| {
+                match item {
                     ExtentItem::Messages(messages) => digest.add(&messages),
                     ExtentItem::Lost(lost) => flaw = Some(lost),
                 }
@@ -222,7 +228,8 @@ impl Stager<'_> {
         Ok(digests)
     }
 
-    /// Copies a journal file byte for byte, torn ends and damage included, except for its version.
+    /// Copies a journal file into the staging directory, changing only the format version in its
+    /// header. Torn writes and corruption are copied as they are.
     fn copy_journal_file(&self, path: &Path) -> Result<(), OpenError> {
         let target = self.staging.join(path.file_name().unwrap_or_default());
         let read_failed = |error| OpenError::io("read", path, &error);
@@ -243,7 +250,8 @@ impl Stager<'_> {
         copy.sync_data().map_err(write_failed)
     }
 
-    /// Records the last broker start that wrote the log, so that a lost catalog is still detected.
+    /// Writes the start marker of the new log, with the last broker incarnation that wrote the old
+    /// one, so that the next start can still detect a lost catalog.
     fn write_start_marker(&self) -> Result<(), OpenError> {
         // `danube doctor --accept-lost-log` may have written a marker already.
         let present = StartMarker::read(self.disk, &self.old.dir)?;
@@ -256,19 +264,21 @@ impl Stager<'_> {
         started.write(self.disk, self.staging)
     }
 
-    /// Checks that recovery finds the same messages, progress and producers in both logs.
+    /// Checks that recovering the old log and the migrated log yields the same messages,
+    /// subscription progress and producer state.
     fn verify_recovery(&self, checkpoint: &Checkpoint) -> Result<(), OpenError> {
         let (old, new) = (&self.old.recovered, &recover(self.disk, self.staging, &mut |_| {})?);
         let state_without_extents = |recovered: &RecoveredLog, topic: &TopicId| {
-            let point = recovered.topics.get(topic)?.snapshot()?;
-            let point = TopicSnapshot { extents: Vec::new(), ..point };
-            Some(directory::encode(&TopicDirectory::from([(*topic, point)])))
+            let snapshot = recovered.topics.get(topic)?.snapshot()?;
+            let snapshot = TopicSnapshot { extents: Vec::new(), ..snapshot };
+            Some(directory::encode(&TopicDirectory::from([(*topic, snapshot)])))
         };
         let is_same = |topic: &TopicId| {
             let (Some(before), Some(after)) = (old.topics.get(topic), new.topics.get(topic)) else {
                 return false;
             };
-            let extents = checkpoint.topics.get(topic).map_or(&[][..], |point| &point.extents);
+            let extents =
+                checkpoint.topics.get(topic).map_or(&[][..], |snapshot| &snapshot.extents);
             before.index == after.index
                 && before.committed_end == after.committed_end
                 && after.extents == extents
@@ -291,7 +301,7 @@ impl Stager<'_> {
         }
         let needed = self.old.bytes().div_ceil(1 << 20);
         self.refuse(format!(
-            "the disk is full; make room for a second copy of the log (about {needed} MiB) and start again"
+            "the disk is full; free enough space for a second copy of the log (about {needed} MiB) and start again"
         ))
     }
 
@@ -312,7 +322,8 @@ impl Stager<'_> {
     }
 }
 
-/// Returns the path of the empty file that says that a compacted file was verified.
+/// Returns the path of the empty marker file whose existence shows that a migrated compacted file
+/// was verified.
 fn verified_marker(path: &Path) -> PathBuf {
     path.with_extension("verified")
 }

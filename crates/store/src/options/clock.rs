@@ -49,7 +49,8 @@ pub(crate) struct RetentionClock {
 }
 
 impl RetentionClock {
-    /// Tolerated lead of the wall clock over monotonic time between two readings, in milliseconds.
+    /// Maximum milliseconds by which the wall clock may gain on monotonic time between two
+    /// readings. Retention ignores the rest of a forward jump.
     const SLACK_MS: u64 = 60_000;
 
     /// Returns the time against which retention measures message age.
@@ -72,12 +73,16 @@ mod tests {
 
     #[test]
     fn a_forward_clock_jump_is_limited_to_the_slack() {
-        let mut steady = RetentionClock::default();
-        let mut now = |wall, tick| steady.now(WallMs(wall), Tick(tick)).0;
-        assert_eq!(now(1_000_000, 50), 1_000_000, "the first is believed");
+        let mut clock = RetentionClock::default();
+        let mut now = |wall, tick| clock.now(WallMs(wall), Tick(tick)).0;
+        assert_eq!(now(1_000_000, 50), 1_000_000, "the first reading is used as is");
         assert_eq!(now(1_010_000, 10_050), 1_010_000);
-        assert_eq!(now(9_999_999_999, 20_050), 1_080_000, "10 s passed, and the slack");
-        assert_eq!(now(1_030_000, 30_050), 1_030_000, "set right again");
-        assert_eq!(now(500, 40_050), 500, "set back");
+        assert_eq!(
+            now(9_999_999_999, 20_050),
+            1_080_000,
+            "the jump is limited to 10 s plus the slack"
+        );
+        assert_eq!(now(1_030_000, 30_050), 1_030_000, "the corrected clock is used");
+        assert_eq!(now(500, 40_050), 500, "a backward jump is not limited");
     }
 }

@@ -146,27 +146,28 @@ impl DiskFile for ReadAheadFile {
     }
 }
 
-/// The read-ahead state, which serves one file at a time.
+/// The state of direct-I/O read-ahead, which is shared by all files but active for only one at a
+/// time.
 struct DirectReadAhead {
     disk: Arc<dyn Disk>,
     background: bool,
-    /// Number of streams started so far; the source of stream ids.
+    /// Number of times that read-ahead has been started; used to give each run a unique id.
     streams: u64,
     policy: ReadAheadPolicy,
-    /// Created on first use.
+    /// The worker that performs the read-ahead I/O; created on first use.
     worker: Option<ReadAheadWorker>,
     stream: Option<ReadAheadStream>,
 }
 
 /// The read-ahead in progress for one file.
 struct ReadAheadStream {
-    /// Distinguishes this stream's pending reads from those of earlier streams, even of the same
-    /// file.
+    /// Unique id of this read-ahead run, so that results of reads submitted by earlier runs can be
+    /// discarded.
     id: u64,
     /// Id of the file that is being read ahead.
     file_id: u64,
     file: Arc<dyn UncachedFile>,
-    /// The completed reads, contiguous and in file order.
+    /// Buffers of data that has been read ahead, contiguous and in file order.
     windows: VecDeque<ReadAheadWindow>,
     /// File offset of the next read to submit.
     next: u64,
@@ -177,8 +178,8 @@ struct ReadAheadStream {
 }
 
 impl DirectReadAhead {
-    /// Passes `len` bytes of `file` at offset `at` to `take`, in order. Returns `false` if the
-    /// caller must do an ordinary read instead.
+    /// Serves a read of `len` bytes of `file` at offset `at` from the read-ahead buffers, passing
+    /// the data to `take` in order. Returns `false` if the caller must do an ordinary read instead.
     fn serve(
         &mut self,
         file: &ReadAheadFile,
@@ -238,7 +239,7 @@ impl DirectReadAhead {
             return false;
         };
         self.streams += 1;
-        let (id, windows, look_at) =
+        let (id, windows, next_cache_probe) =
             (self.streams, VecDeque::new(), next + CACHE_PROBE_INTERVAL_BYTES);
         let mut stream = ReadAheadStream {
             id,
@@ -247,7 +248,7 @@ impl DirectReadAhead {
             windows,
             next,
             end,
-            next_cache_probe: look_at,
+            next_cache_probe,
         };
         stream.submit_reads(worker);
         self.stream = Some(stream);

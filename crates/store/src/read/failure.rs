@@ -28,33 +28,33 @@ enum ReadFailureCause {
 impl ReadFailure {
     /// Wraps an I/O error from reading `range` at message offset `offset`.
     pub(crate) fn io(range: &ReadRange, offset: u64, error: io::Error) -> ReadFailure {
-        let what = match error.kind() {
+        let cause = match error.kind() {
             // A missing segment is data loss, not a transient I/O error.
             io::ErrorKind::NotFound if range.index.is_none() => {
                 ReadFailureCause::Damaged(0, "the file is missing")
             }
             _ => ReadFailureCause::Io(error),
         };
-        ReadFailure { offset, file: range.extent.file, cause: what }
+        ReadFailure { offset, file: range.extent.file, cause }
     }
 
     /// Wraps corruption that was found while reading `range` at message offset `offset`.
-    pub(crate) fn damage(range: &ReadRange, offset: u64, flaw: &Corruption) -> ReadFailure {
-        let what = ReadFailureCause::Damaged(flaw.position, flaw.what);
-        ReadFailure { offset: offset.max(flaw.lost.start), file: range.extent.file, cause: what }
+    pub(crate) fn damage(range: &ReadRange, offset: u64, corruption: &Corruption) -> ReadFailure {
+        let cause = ReadFailureCause::Damaged(corruption.position, corruption.what);
+        ReadFailure { offset: offset.max(corruption.lost.start), file: range.extent.file, cause }
     }
 }
 
-/// Converts a failed read into a [`ReadError`], and stops the topic if its data is corrupt. Returns
-/// `None` if `is_current` reports that the data has moved; the caller must then plan the read
-/// again.
+/// Converts a failed read into a [`ReadError`], and marks the topic as damaged if its data is
+/// corrupt. Returns `None` if `is_current` reports that the data has moved to another file; the
+/// caller must then look up its location again and retry.
 pub(crate) fn classify_failure(
     shared: &SharedLog,
     topic: &Topic,
     failure: ReadFailure,
     is_current: &dyn Fn(&TopicState) -> bool,
 ) -> Option<ReadError> {
-    let ReadFailure { offset, file, cause: what } = failure;
+    let ReadFailure { offset, file, cause } = failure;
     let path = shared.path(file);
     let mut state = topic.state.lock();
     if state.deleted {
@@ -63,7 +63,7 @@ pub(crate) fn classify_failure(
     if !is_current(&state) {
         return None;
     }
-    let error = match what {
+    let error = match cause {
         // After a failed sync the kernel may have dropped these pages, but the writer has a copy.
         ReadFailureCause::Damaged(..) if shared.has_failed_sync(file) => DATA_MOVING.to_owned(),
         ReadFailureCause::Io(error) => error.to_string(),

@@ -13,8 +13,8 @@ use std::sync::atomic::Ordering::Acquire;
 /// Maximum number of files kept open between reads.
 const OPEN_MAX: usize = 16;
 
-/// A cache entry: the journal's rewrite count when the file was opened, the file number and the
-/// handle.
+/// An entry of the open-file cache: the number of journal rewrites (after failed fsyncs) when the
+/// file was opened, the file number and the handle.
 type CachedFile = (u64, u64, Arc<dyn DiskFile>);
 
 /// An LRU cache of open log files.
@@ -27,7 +27,8 @@ pub(crate) struct FileCache {
 }
 
 impl FileCache {
-    /// Creates an empty cache. Files that no longer change are opened through `full`.
+    /// Creates an empty cache of open files. `full` is the disk through which full, immutable files
+    /// are opened.
     pub(crate) fn new(shared: Arc<SharedLog>, full: Arc<dyn Disk>) -> FileCache {
         FileCache { shared, full, open: Mutex::default() }
     }

@@ -1,5 +1,6 @@
 //! Replays one journal file from its first frame to its end. Everything after a torn write is
-//! discarded; other unreadable ranges are attributed by the frame that follows them.
+//! discarded. For other unreadable ranges, the header of the next valid frame tells which topic
+//! lost data.
 
 use super::{JournalPosition, Recovery};
 use crate::error::OpenError;
@@ -30,7 +31,7 @@ impl Recovery<'_> {
         self.end = position;
         loop {
             self.end = position;
-            let from = self.expected.filter(|_| self.bounded).unwrap_or(0);
+            let from = self.expected.filter(|_| self.has_valid_header).unwrap_or(0);
             scan.accept(from..end_lsn.unwrap_or(u64::MAX));
             if let (Some(expected), Some(end)) = (self.expected, end_lsn)
                 && expected >= end
@@ -42,33 +43,33 @@ impl Recovery<'_> {
                 }
                 break;
             }
-            let place = JournalPosition { file: *sequence, position };
+            let location = JournalPosition { file: *sequence, position };
             match scan.read_frame(position).map_err(fail)? {
                 ScanResult::Frame(header, payload) => {
-                    self.replay_frame(place, &header, payload);
+                    self.replay_frame(location, &header, payload);
                     position += header.frame_len();
                 }
                 ScanResult::BadPayload(header) => {
-                    if self.is_torn(files, at, place)? {
+                    if self.is_torn(files, at, location)? {
                         return self.report(scan.len());
                     }
-                    self.check_continuity(place, &header);
-                    self.lose_progress(place, header.extras);
-                    self.handle_corrupt_payload(place, &header);
+                    self.check_continuity(location, &header);
+                    self.lose_progress(location, header.extras);
+                    self.handle_corrupt_payload(location, &header);
                     position += header.frame_len();
                 }
                 ScanResult::Unreadable => {
-                    let ends = scan.is_blank(position).map_err(fail)?;
+                    let is_blank = scan.is_blank(position).map_err(fail)?;
                     match scan.next_frame(position).map_err(fail)? {
-                        None if last && ends => break,
+                        None if last && is_blank => break,
                         // The check after the loop detects missing frames.
                         None if !last => break,
-                        _ if self.is_torn(files, at, place)? => {
+                        _ if self.is_torn(files, at, location)? => {
                             return self.report(scan.len());
                         }
                         None => break,
                         Some(next) => {
-                            self.hole.get_or_insert(place);
+                            self.hole.get_or_insert(location);
                             position = next;
                         }
                     }
@@ -76,11 +77,11 @@ impl Recovery<'_> {
                 ScanResult::End => break,
             }
         }
-        let short = match self.expected {
+        let lacks_frames = match self.expected {
             Some(expected) => end_lsn > Some(expected),
-            None => !self.bounded && end_lsn > Some(0),
+            None => !self.has_valid_header && end_lsn > Some(0),
         };
-        if !last && short {
+        if !last && lacks_frames {
             self.hole.get_or_insert(JournalPosition { file: *sequence, position });
         }
         if last && header.is_none() && position == FILE_HEADER_LEN as u64 {
@@ -91,13 +92,13 @@ impl Recovery<'_> {
         self.report(scan.len())
     }
 
-    /// Returns whether the unreadable data at `place` is a torn write at the end of the journal. If
-    /// so, records it and makes sure that offsets acknowledged after it are not reused.
+    /// Returns whether the unreadable data at `location` is a torn write at the end of the journal.
+    /// If so, records it and makes sure that offsets acknowledged after it are not reused.
     fn is_torn(
         &mut self,
         files: &[ListedJournalFile],
         at: usize,
-        place: JournalPosition,
+        location: JournalPosition,
     ) -> Result<bool, OpenError> {
         let ListedJournalFile { sequence, path, header, len } = &files[at];
         let Some(lsn) = self.expected.filter(|_| self.hole.is_none()) else { return Ok(false) };
@@ -105,13 +106,13 @@ impl Recovery<'_> {
         let following = self.disk.open(path).and_then(|file| {
             let mut scan = FrameScanner::new(file, *sequence)?;
             scan.accept(lsn.saturating_add(1)..u64::MAX);
-            FramesAfterHole::scan(&mut scan, place.position + 1)
+            FramesAfterHole::scan(&mut scan, location.position + 1)
         });
         let following = following.map_err(|error| OpenError::io("read", path, &error))?;
         if !following.is_torn(lsn, self.boot == Some(header.boot)) {
             return Ok(false);
         }
-        let (path, position, frames) = (path.display(), place.position, following.frames);
+        let (path, position, frames) = (path.display(), location.position, following.frames);
         let bytes = len - position;
         tracing::warn!(%path, position, bytes, frames, "discarded a torn write at the end of the journal; it was never guaranteed durable");
         self.found.torn = Some((files[at].path.clone(), position, bytes));

@@ -1,5 +1,5 @@
-//! Applies replayed frames, and gaps between them, to the topics. A topic that may have lost
-//! messages is stopped; possible loss of subscription progress is only reported.
+//! Applies replayed journal frames to the topics' state and handles missing frames. A topic that
+//! may have lost messages is marked as damaged; a possible loss of acks is only reported.
 
 use super::{JournalPosition, Recovery};
 use crate::error::Damage;
@@ -11,9 +11,9 @@ use crate::recover::replay::{replay_messages, replay_progress, replay_state};
 use danube_core::TopicId;
 
 impl Recovery<'_> {
-    /// Checks that a frame directly follows the previous one, and attributes any missing frames to
-    /// topics.
-    pub(super) fn check_continuity(&mut self, place: JournalPosition, header: &FrameHeader) {
+    /// Checks that a replayed frame directly follows the previous one. If frames are missing,
+    /// determines which topics may have lost them.
+    pub(super) fn check_continuity(&mut self, location: JournalPosition, header: &FrameHeader) {
         self.apply_adoptions_until(header.lsn);
         let missing = match self.expected {
             Some(expected) => header.lsn.saturating_sub(expected),
@@ -21,19 +21,19 @@ impl Recovery<'_> {
             None if self.hole.is_some() => 2,
             None => 0,
         };
-        let hole = self.hole.take().unwrap_or(place);
+        let hole = self.hole.take().unwrap_or(location);
         self.handle_missing_frames(missing, header.previous, header.previous_extras, hole);
-        self.marked = header.kind == FrameKind::Mark;
+        self.at_close_marker = header.kind == FrameKind::Mark;
         // A marker consumes no log sequence number, so losing one leaves no gap.
-        self.expected = Some(header.lsn.saturating_add(u64::from(!self.marked)));
-        if !self.marked {
+        self.expected = Some(header.lsn.saturating_add(u64::from(!self.at_close_marker)));
+        if !self.at_close_marker {
             (self.found.tip.topic, self.found.tip.extras) = (header.topic, header.extras);
         }
     }
 
-    /// Installs the checkpointed state of topics that adopted segments at or before `lsn`. The
-    /// delay keeps frames from a topic's earlier time on this broker, including its tombstone, from
-    /// affecting that state.
+    /// Installs the checkpointed state of topics that took over segments from another broker at or
+    /// before log sequence number `lsn`. Doing this only now keeps older frames, from when the
+    /// topic was last hosted on this broker, from affecting that state.
     pub(super) fn apply_adoptions_until(&mut self, lsn: u64) {
         while let Some(first) = self.adopted.first_entry().filter(|first| first.key().0 <= lsn) {
             let ((_, topic), state) = first.remove_entry();
@@ -41,8 +41,9 @@ impl Recovery<'_> {
         }
     }
 
-    /// Handles `missing` lost frames at `hole`, the last of which belonged to topic `previous`. If
-    /// that frame had `extras`, other topics may have lost progress too.
+    /// Handles `missing` unreadable frames at journal position `hole`: marks topic `previous`,
+    /// which owned the last of them, as damaged. If several are missing, every topic may be
+    /// affected. `extras` says that the last frame may also have carried acks of other topics.
     pub(super) fn handle_missing_frames(
         &mut self,
         missing: u64,
@@ -59,7 +60,8 @@ impl Recovery<'_> {
         }
     }
 
-    /// Marks every topic as suspect, because the frames lost at `hole` may belong to any of them.
+    /// Records that every topic may have lost messages, because the owners of the unreadable frames
+    /// at `hole` are unknown.
     pub(super) fn suspect_all_topics(&mut self, hole: JournalPosition) {
         let damage = self.damage(NO_TOPIC, hole, "frames are missing that may have been all of it");
         self.found.unattributed_damage.get_or_insert(damage);
@@ -69,13 +71,13 @@ impl Recovery<'_> {
         }
     }
 
-    fn damage(&self, topic: u32, place: JournalPosition, what: &str) -> Damage {
-        let file = file_path(self.dir, place.file);
-        Damage { topic: TopicId(topic), file, position: place.position, what: what.to_owned() }
+    fn damage(&self, topic: u32, location: JournalPosition, what: &str) -> Damage {
+        let file = file_path(self.dir, location.file);
+        Damage { topic: TopicId(topic), file, position: location.position, what: what.to_owned() }
     }
 
-    pub(super) fn stop_topic(&mut self, topic: TopicId, place: JournalPosition, what: &str) {
-        let damage = self.damage(topic.0, place, what);
+    pub(super) fn stop_topic(&mut self, topic: TopicId, location: JournalPosition, what: &str) {
+        let damage = self.damage(topic.0, location, what);
         let state = self.found.topics.entry(topic).or_default();
         // Logged later, once the catalog has reported which topics still exist.
         state.damage.get_or_insert(damage);
@@ -84,17 +86,17 @@ impl Recovery<'_> {
 
     pub(super) fn replay_frame(
         &mut self,
-        place: JournalPosition,
+        location: JournalPosition,
         header: &FrameHeader,
         payload: &[u8],
     ) {
-        self.check_continuity(place, header);
+        self.check_continuity(location, header);
         let topic = TopicId(header.topic);
         match header.kind {
             FrameKind::Mark if header.offset_gap => return self.mark_tail_lost(),
             FrameKind::Mark => return,
             FrameKind::Tombstone => return self.delete_topic(topic),
-            FrameKind::Branch => return self.branch(place, header, payload),
+            FrameKind::Branch => return self.branch(location, header, payload),
             FrameKind::Messages | FrameKind::Progress | FrameKind::State => {}
         }
         self.suspect_if_new(topic);
@@ -105,7 +107,7 @@ impl Recovery<'_> {
             replay_state(state, payload).map(|()| Vec::new())
         } else if header.kind == FrameKind::Messages {
             let next = state.committed_end;
-            let replayed = replay_messages(state, place, header, payload);
+            let replayed = replay_messages(state, location, header, payload);
             // The topic's first messages after the hole decide: any offset jump may hide lost ones.
             if let Some(hole) = self.suspects.remove(&topic)
                 && next != header.first
@@ -114,7 +116,7 @@ impl Recovery<'_> {
             }
             if replayed.is_ok() && next < header.first && !header.offset_gap {
                 let what = format!("offsets {next} to {} are missing before it", header.first - 1);
-                self.stop_topic(topic, place, &what);
+                self.stop_topic(topic, location, &what);
                 self.found.lost.push((topic, next..header.first));
             }
             replayed
@@ -122,18 +124,25 @@ impl Recovery<'_> {
             replay_progress(state, header, payload).map(|()| Vec::new())
         };
         match replayed {
-            Ok(also) => also.into_iter().for_each(|also| self.apply_attached_progress(also)),
+            Ok(attached) => {
+                attached.into_iter().for_each(|attached| self.apply_attached_progress(attached))
+            }
             Err(what) => {
-                self.lose_progress(place, header.extras);
-                self.stop_topic(topic, place, &what);
+                self.lose_progress(location, header.extras);
+                self.stop_topic(topic, location, &what);
             }
         }
     }
 
-    /// Stops the topic of a frame whose payload is corrupt, and records its offsets as lost.
-    pub(super) fn handle_corrupt_payload(&mut self, place: JournalPosition, header: &FrameHeader) {
+    /// Marks the topic of a frame with a corrupt payload as damaged, and records the frame's
+    /// offsets as lost.
+    pub(super) fn handle_corrupt_payload(
+        &mut self,
+        location: JournalPosition,
+        header: &FrameHeader,
+    ) {
         let topic = TopicId(header.topic);
-        self.stop_topic(topic, place, "a frame's payload does not match its checksum");
+        self.stop_topic(topic, location, "a frame's payload does not match its checksum");
         let end = header.first.saturating_add(header.count.into());
         let state = self.found.topics.entry(topic).or_default();
         if header.kind == FrameKind::Messages && end > state.committed_end {
@@ -142,8 +151,8 @@ impl Recovery<'_> {
         }
     }
 
-    /// Marks a topic that first appears after an unattributed hole as suspect, because its first
-    /// messages may have been in it.
+    /// Records that a topic may have lost messages if it first appears in the journal after an
+    /// unreadable range of unknown ownership, which may have held its first messages.
     fn suspect_if_new(&mut self, topic: TopicId) {
         if let Some(hole) = self.unattributed_hole
             && !self.found.topics.contains_key(&topic)
@@ -153,29 +162,29 @@ impl Recovery<'_> {
     }
 
     /// Applies subscription progress that was committed with another topic's messages.
-    fn apply_attached_progress(&mut self, also: AttachedProgress) {
-        self.suspect_if_new(also.topic);
-        let state = self.found.topics.entry(also.topic).or_default();
+    fn apply_attached_progress(&mut self, attached: AttachedProgress) {
+        self.suspect_if_new(attached.topic);
+        let state = self.found.topics.entry(attached.topic).or_default();
         state.recorded = true;
-        state.epoch = state.epoch.max(also.epoch);
-        also.records.iter().for_each(|record| state.apply(record));
+        state.epoch = state.epoch.max(attached.epoch);
+        attached.records.iter().for_each(|record| state.apply(record));
     }
 
-    /// If `had` is set, records that the damage at `place` may have lost subscription progress of
-    /// any topic.
-    pub(super) fn lose_progress(&mut self, place: JournalPosition, had: bool) {
-        if had {
-            let damage = self.damage(NO_TOPIC, place, "frames of unknown topics are missing");
+    /// If `may_have_progress` is set, records that the corruption at `location` may have lost acks
+    /// or cursor changes of any topic.
+    pub(super) fn lose_progress(&mut self, location: JournalPosition, may_have_progress: bool) {
+        if may_have_progress {
+            let damage = self.damage(NO_TOPIC, location, "frames of unknown topics are missing");
             self.found.lost_progress.get_or_insert(damage);
         }
     }
 
     /// Replays a branch frame: the topic starts with the messages that its source has at this
     /// point.
-    fn branch(&mut self, place: JournalPosition, header: &FrameHeader, payload: &[u8]) {
+    fn branch(&mut self, location: JournalPosition, header: &FrameHeader, payload: &[u8]) {
         let topic = TopicId(header.topic);
         let Some(BranchRecord { source, end }) = BranchRecord::decode(payload) else {
-            return self.stop_topic(topic, place, "what it was branched from is not known");
+            return self.stop_topic(topic, location, "what it was branched from is not known");
         };
         // If the source has been deleted since, the checkpoint has all the shared data.
         let shared = self.found.topics.get(&source).map(|state| state.branch(source, end));
@@ -186,7 +195,7 @@ impl Recovery<'_> {
         if let Some(offset) = state.first_missing_offset() {
             let what =
                 format!("offset {offset} is missing in topic {source}, which it is a branch of");
-            self.stop_topic(topic, place, &what);
+            self.stop_topic(topic, location, &what);
         }
     }
 

@@ -86,7 +86,8 @@ pub(crate) fn list_log_files(
 }
 
 impl LogListing {
-    /// Fails if the listed files depend on a checkpoint newer than any in `copies`.
+    /// Checks that the newest checkpoint in `copies` is at least as recent as the listed log files
+    /// require.
     pub(crate) fn check(&self, dir: &Path, copies: &CheckpointCopies) -> Result<(), OpenError> {
         let needed = self.journal.iter().filter_map(|file| file.header).map(|h| h.checkpoint);
         let needed = needed.max().unwrap_or(0);
@@ -95,7 +96,7 @@ impl LogListing {
             // Without a checkpoint, the journal must be complete from its first file.
             None => {
                 let first = self.journal.first();
-                needed == 0 && self.others.is_empty() && first.is_none_or(|it| it.sequence == 0)
+                needed == 0 && self.others.is_empty() && first.is_none_or(|file| file.sequence == 0)
             }
         };
         if is_sufficient {
@@ -114,9 +115,9 @@ fn remove(disk: &dyn Disk, temporary: &Path) {
     }
 }
 
-/// Returns the journal file that a crash left under its temporary name, if it can be replayed. That
-/// requires that it directly follows `last` and that the machine has not rebooted, so that no write
-/// to either file was lost.
+/// Returns the journal file that a crash left under its temporary name, if it can be replayed. It
+/// can if it directly follows the journal file `last` and the machine has not rebooted, so that no
+/// write to either file was lost.
 fn unnamed(
     disk: &dyn Disk,
     path: &Path,

@@ -10,11 +10,11 @@ use crate::recover::JournalPosition;
 use crate::topic::TopicState;
 use danube_core::Offset;
 
-/// Applies the message frame at `place` to the topic. Returns the subscription progress that was
+/// Applies the message frame at `location` to the topic. Returns the subscription progress that was
 /// committed with it.
 pub(crate) fn replay_messages(
     state: &mut TopicState,
-    place: JournalPosition,
+    location: JournalPosition,
     header: &FrameHeader,
     payload: &[u8],
 ) -> Result<Vec<AttachedProgress>, String> {
@@ -34,8 +34,8 @@ pub(crate) fn replay_messages(
     let first = header.first;
     let batch = BatchLocation {
         first,
-        file: place.file,
-        position: place.position,
+        file: location.file,
+        position: location.position,
         time: header.time,
         count: header.count,
         payload_len: header.payload_len,
@@ -84,8 +84,8 @@ pub(crate) fn replay_progress(
 /// Applies a state frame, which holds topic metadata imported from another broker's log.
 pub(crate) fn replay_state(state: &mut TopicState, payload: &[u8]) -> Result<(), String> {
     let directory = directory::decode(payload, 1).and_then(|mut one| one.pop_first());
-    let (_, point) =
+    let (_, snapshot) =
         directory.ok_or_else(|| "what a topic had in another log is not known".to_owned())?;
-    state.import_snapshot(point);
+    state.import_snapshot(snapshot);
     Ok(())
 }

@@ -23,17 +23,18 @@ pub(crate) struct UnsyncedFile {
     pub file: ListedJournalFile,
     /// Byte offset at which the file's valid data ends.
     pub end: u64,
-    /// Whether to sync the file in place instead of copying it, because it is damaged or was closed
-    /// cleanly. The sync makes an earlier truncation durable.
+    /// Whether to fsync the journal file in place instead of replacing it with a copy, because it
+    /// is damaged or was closed cleanly. The fsync makes an earlier truncation durable.
     pub sync_in_place: bool,
-    /// The marker frame to append; set only for the newest file.
+    /// A frame to append that records that all earlier frames are durable; set only for the newest
+    /// journal file.
     pub mark: Option<FrameHeader>,
 }
 
 impl UnsyncedFile {
-    /// Replaces the file with a durable copy of its valid data. On a full disk, syncs it in place
-    /// instead: that proves nothing after an earlier failed sync, but a full disk must not prevent
-    /// startup.
+    /// Replaces the journal file with an fsynced copy of its valid data. On a full disk, fsyncs it
+    /// in place instead. That cannot guarantee durability if an earlier fsync failed, but a full
+    /// disk must not prevent startup.
     ///
     /// # Errors
     /// Returns [`OpenError`] if a disk operation fails.

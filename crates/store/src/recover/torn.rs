@@ -1,10 +1,10 @@
-//! Tells a torn write at the end of the journal from damage to durable data.
+//! Distinguishes a torn write at the end of the journal from corruption of durable data.
 //!
-//! Only the last file can be torn, because a file is named only after the earlier ones are durable.
-//! Without a reboot the kernel keeps every completed write, so only the very end can be torn. After
-//! a power loss any unsynced page may be missing while later ones survive. Each frame records what
-//! was durable when it was written: a hole below that point is damage, and a hole above it is the
-//! end of the journal.
+//! Only the last file can be torn, because a file gets its final name only after the earlier ones
+//! are durable. Without a reboot the kernel keeps every completed write, so only the very end can
+//! be torn. After a power loss any unsynced page may be missing while later ones survive. Each
+//! frame records what was durable when it was written: an unreadable range (a hole) below that
+//! point is corruption, and one above it is the end of the journal.
 
 use crate::format::frame::FrameKind;
 use crate::segment::scan::FrameScanner;
@@ -15,18 +15,20 @@ use std::io;
 /// Summary of the valid frames that follow an unreadable range of the journal.
 #[derive(Debug, Default)]
 pub(crate) struct FramesAfterHole {
-    /// The highest log sequence number below which, according to these frames, everything was
-    /// durable.
+    /// Log sequence number below which the journal was already durable, according to the headers of
+    /// the frames after the unreadable range.
     pub durable_lsn: u64,
-    /// Number of frames, not counting the marker of a clean close.
+    /// Number of valid frames after the unreadable range, not counting the marker of a clean close.
     pub frames: u64,
-    /// Per topic, one past the highest offset that these frames may have acknowledged. Frames that
-    /// waited for an fsync are excluded: had it completed, there would be no hole before them.
+    /// For each topic, one past the highest offset in the frames after the unreadable range that
+    /// may have been acknowledged to a client. Frames that required an fsync are excluded: the
+    /// unreadable range shows that the fsync never completed.
     pub acked_ends: BTreeMap<TopicId, u64>,
 }
 
 impl FramesAfterHole {
-    /// Scans the frames that `scan` accepts from byte offset `position` on.
+    /// Summarizes the valid frames that `scan` finds from byte offset `position` to the end of the
+    /// file.
     pub(crate) fn scan(scan: &mut FrameScanner, mut position: u64) -> io::Result<FramesAfterHole> {
         let mut following = FramesAfterHole::default();
         while let Some(next) = scan.next_frame(position)? {
@@ -42,8 +44,9 @@ impl FramesAfterHole {
         Ok(following)
     }
 
-    /// Returns whether a hole at frame `lsn` is a torn write rather than damage. `same_boot` says
-    /// that the machine has not rebooted since the file was written.
+    /// Returns whether an unreadable range that starts at log sequence number `lsn` is a torn write
+    /// rather than corruption. `same_boot` says that the machine has not rebooted since the file
+    /// was written.
     pub(crate) fn is_torn(&self, lsn: u64, same_boot: bool) -> bool {
         self.frames == 0 || (!same_boot && self.durable_lsn <= lsn)
     }
@@ -67,10 +70,10 @@ mod tests {
             (following(1, 5), false, true),
             (following(1, 6), false, false),
         ];
-        for (following, on, lost) in table {
+        for (following, torn_same_boot, torn_after_reboot) in table {
             assert_eq!(
                 (following.is_torn(5, true), following.is_torn(5, false)),
-                (on, lost),
+                (torn_same_boot, torn_after_reboot),
                 "{following:?}"
             );
         }

@@ -27,7 +27,7 @@ const SEQUENTIAL_READ_BYTES: u64 = 1 << 20;
 /// A corrupt range in a segment.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Corruption {
-    /// Byte offset in the file.
+    /// Byte offset of the corruption in the file.
     pub position: u64,
     /// Description of the corruption.
     pub what: &'static str,
@@ -86,34 +86,26 @@ impl ExtentReader {
         extent: Extent,
         index: Option<Vec<IndexEntry>>,
     ) -> io::Result<(ExtentReader, Option<Corruption>)> {
-        let (mut flaw, whole) = (None, vec![extent.spanning_entry()]);
-        let mut is_bare = index.is_none() && extent.entries == 0;
+        let (mut corruption, spanning_index) = (None, vec![extent.spanning_entry()]);
+        let mut lacks_index = index.is_none() && extent.entries == 0;
         let index = match index {
             Some(index) => index,
-            None if extent.index == 0 => whole,
+            None if extent.index == 0 => spanning_index,
             None => read_index(&*file, &extent)?.unwrap_or_else(|| {
                 let lost = extent.base..extent.base;
-                flaw = Some(Corruption {
+                corruption = Some(Corruption {
                     position: extent.index,
                     what: "the segment index is damaged",
                     lost,
                 });
-                is_bare = true;
-                whole
+                lacks_index = true;
+                spanning_index
             }),
         };
-        let (window, left_off) = (ReadBuffer::default(), (0, 0));
+        let (window, resume_at) = (ReadBuffer::default(), (0, 0));
         Ok((
-            ExtentReader {
-                ancestry,
-                extent,
-                index,
-                lacks_index: is_bare,
-                file,
-                window,
-                resume_at: left_off,
-            },
-            flaw,
+            ExtentReader { ancestry, extent, index, lacks_index, file, window, resume_at },
+            corruption,
         ))
     }
 
@@ -122,8 +114,8 @@ impl ExtentReader {
         (self.extent, self.index, self.lacks_index) = (extent, index, false);
     }
 
-    /// Passes the extent's contents from offset `from` on to `take`, until that returns `false`. A
-    /// later read can fetch the refused item again.
+    /// Passes the extent's messages and corrupt ranges, from message offset `from` on, to the
+    /// callback `take` until that returns `false`. A later read can fetch the rejected item again.
     pub(crate) fn read(
         &mut self,
         from: u64,
@@ -174,8 +166,8 @@ impl ExtentReader {
                         && header.first > next
                     {
                         let what = "a frame's header does not hold";
-                        let flaw = Corruption { position, what, lost: next..header.first };
-                        if !take(ExtentItem::Lost(flaw)) {
+                        let corruption = Corruption { position, what, lost: next..header.first };
+                        if !take(ExtentItem::Lost(corruption)) {
                             return Ok(());
                         }
                     }
@@ -199,8 +191,8 @@ impl ExtentReader {
         // Start one entry early: a later frame within it may already match.
         let at = self.index.partition_point(|entry| entry.time < time).saturating_sub(1);
         let (from, mut found) = (self.index[at].first.max(self.extent.base), None);
-        self.read(from, &mut |piece| {
-            if let ExtentItem::Messages(FrameMessages { first, time: when, .. }) = piece {
+        self.read(from, &mut |item| {
+            if let ExtentItem::Messages(FrameMessages { first, time: when, .. }) = item {
                 found = (when >= time).then_some(first);
             }
             found.is_none()
@@ -211,10 +203,10 @@ impl ExtentReader {
     /// Reads the whole extent. Returns its corrupt ranges, and one extent for each intact run of
     /// messages.
     pub(crate) fn salvage(&mut self) -> io::Result<(Vec<Corruption>, Vec<Extent>)> {
-        let (mut flaws, mut parts) = (Vec::<Corruption>::new(), Vec::<ExtentBuilder>::new());
+        let (mut corruptions, mut parts) = (Vec::<Corruption>::new(), Vec::<ExtentBuilder>::new());
         let (file, mut records, mut continues) = (self.extent.file, 0, false);
-        self.read(self.extent.base, &mut |piece| {
-            match piece {
+        self.read(self.extent.base, &mut |item| {
+            match item {
                 ExtentItem::Messages(messages) => {
                     let batch = messages.location(file);
                     records += u64::from(batch.count);
@@ -224,11 +216,14 @@ impl ExtentReader {
                     }
                     continues = true;
                 }
-                ExtentItem::Lost(flaw) => {
+                ExtentItem::Lost(corruption) => {
                     continues = false;
-                    match flaws.last_mut().filter(|last| last.lost.end == flaw.lost.start) {
-                        Some(last) => last.lost.end = flaw.lost.end,
-                        None => flaws.push(flaw),
+                    match corruptions
+                        .last_mut()
+                        .filter(|last| last.lost.end == corruption.lost.start)
+                    {
+                        Some(last) => last.lost.end = corruption.lost.end,
+                        None => corruptions.push(corruption),
                     }
                 }
             }
@@ -236,12 +231,15 @@ impl ExtentReader {
         })?;
         if records == self.extent.records {
             // The record count matches, so the skipped offsets had no messages.
-            flaws.iter_mut().for_each(|flaw| flaw.lost.end = flaw.lost.start);
+            corruptions
+                .iter_mut()
+                .for_each(|corruption| corruption.lost.end = corruption.lost.start);
         }
-        Ok((flaws, parts.iter().map(ExtentBuilder::without_index).collect()))
+        Ok((corruptions, parts.iter().map(ExtentBuilder::without_index).collect()))
     }
 
-    /// Reads and verifies the frame at `position`, and returns its messages below offset `end`.
+    /// Reads and verifies the frame at byte offset `position`, and returns those of its messages
+    /// whose offsets are below `end`.
     fn read_frame(
         &mut self,
         position: u64,
@@ -254,9 +252,9 @@ impl ExtentReader {
         let payload = self.window.get(&*self.file, begin, header.payload_len as usize, until)?;
         let FrameHeader { first, time, count, payload_crc, .. } = *header;
         let what = if header.matches_payload(&payload) {
-            let front = if header.extras { extras::encoded_len(&payload) } else { Some(0) };
-            let batch =
-                front.and_then(|front| RecordBatch::parse(payload, front, count, payload_crc));
+            let extras_len = if header.extras { extras::encoded_len(&payload) } else { Some(0) };
+            let batch = extras_len
+                .and_then(|extras_len| RecordBatch::parse(payload, extras_len, count, payload_crc));
             match batch {
                 Some(batch) => {
                     let batch = batch.first(usize::try_from(end - first).unwrap_or(usize::MAX));
@@ -275,8 +273,8 @@ impl ExtentReader {
         Ok(ExtentItem::Lost(Corruption { position, what, lost: first..end }))
     }
 
-    /// Returns the frame header at `position` if it is valid and the frame ends within index entry
-    /// `at`.
+    /// Returns the frame header at byte offset `position` if it is valid and the frame ends within
+    /// the file range of the index entry numbered `at`.
     fn header(&mut self, position: u64, at: usize) -> io::Result<Option<FrameHeader>> {
         let until = self.read_end(position, at);
         let bytes = self.window.get(&*self.file, position, FRAME_HEADER_LEN, until)?;
@@ -287,7 +285,8 @@ impl ExtentReader {
         Ok(header.filter(|header| position.saturating_add(header.frame_len()) <= to))
     }
 
-    /// Searches index entry `at` from `position` on for the next valid frame header.
+    /// Finds the next valid frame header at or after byte offset `position`, within the file range
+    /// of the index entry numbered `at`.
     fn search(&mut self, mut position: u64, at: usize) -> io::Result<Option<(u64, FrameHeader)>> {
         let to = self.index[at].to;
         while position + FRAME_HEADER_LEN as u64 <= to {
@@ -296,8 +295,8 @@ impl ExtentReader {
             if read < FRAME_HEADER_LEN {
                 break;
             }
-            let held = self.window.buffered(position);
-            match held.windows(FRAME_MAGIC.len()).position(|bytes| bytes == FRAME_MAGIC) {
+            let buffered = self.window.buffered(position);
+            match buffered.windows(FRAME_MAGIC.len()).position(|bytes| bytes == FRAME_MAGIC) {
                 Some(skip) => {
                     position += skip as u64;
                     if let Some(header) = self.header(position, at)? {
@@ -306,28 +305,28 @@ impl ExtentReader {
                     position += 1;
                 }
                 // The magic may begin in the last bytes.
-                None => position += (held.len() - (FRAME_MAGIC.len() - 1)) as u64,
+                None => position += (buffered.len() - (FRAME_MAGIC.len() - 1)) as u64,
             }
         }
         Ok(None)
     }
 
-    /// Returns the byte offset up to which to read from `position`: the end of index entry `at`,
-    /// extended over nearby entries up to the read size limit.
+    /// Returns the byte offset at which a buffered read from `position` should end: the end of the
+    /// index entry numbered `at`, extended over nearby entries up to the read size limit.
     fn read_end(&self, position: u64, at: usize) -> u64 {
         let continues = self.resume_at.1 == position;
-        let most = position.saturating_add(if continues {
+        let limit = position.saturating_add(if continues {
             SEQUENTIAL_READ_BYTES
         } else {
             FIRST_READ_BYTES
         });
         let mut until = self.index[at].to;
         if self.lacks_index {
-            return until.min(most);
+            return until.min(limit);
         }
         for entry in &self.index[at + 1..] {
             let near = entry.from.checked_sub(until).is_some_and(|gap| gap < GAP_MAX);
-            if entry.to > most || !near {
+            if entry.to > limit || !near {
                 break;
             }
             until = entry.to;

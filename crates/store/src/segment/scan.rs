@@ -16,7 +16,8 @@ pub(crate) struct FrameScanner {
     file: Arc<dyn DiskFile>,
     sequence: u64,
     len: u64,
-    /// The accepted log sequence numbers. Frames outside this range are stale or invalid.
+    /// The range of log sequence numbers that the scanner accepts. Frames outside it are stale or
+    /// invalid.
     lsn: std::ops::Range<u64>,
     window: Vec<u8>,
     window_at: u64,

@@ -42,15 +42,15 @@ fn file(dir: &Path, offsets: &[u64], len: usize) -> Vec<Extent> {
 }
 
 fn open(dir: &Path, topic: u32, extent: Extent) -> (ExtentReader, Option<Corruption>) {
-    let file = OsDisk.open(&file_path(dir, FILE)).expect("is there");
+    let file = OsDisk.open(&file_path(dir, FILE)).expect("the file exists");
     ExtentReader::open(file, TopicId(topic).into(), extent, None).expect("opens")
 }
 
 /// Returns the readable offsets from `from` on, and the corrupt ranges found.
 fn read(open: &mut ExtentReader, from: u64, len: usize) -> (Vec<u64>, Vec<Corruption>) {
     let (mut offsets, mut flaws) = (Vec::new(), Vec::new());
-    open.read(from, &mut |piece| {
-        match piece {
+    open.read(from, &mut |item| {
+        match item {
             ExtentItem::Messages(FrameMessages { first, batch, .. }) => {
                 for (offset, record) in (first..).zip(batch.records()) {
                     assert_eq!(record, vec![offset as u8; len]);
@@ -66,7 +66,7 @@ fn read(open: &mut ExtentReader, from: u64, len: usize) -> (Vec<u64>, Vec<Corrup
 }
 
 #[test]
-fn a_compacted_files_bytes_are_pinned() {
+fn compacted_file_matches_the_golden_file() {
     let dir = tempfile::tempdir().expect("directory");
     let extents = file(dir.path(), &[3, 4, 5, 9], 5);
     let bytes = std::fs::read(file_path(dir.path(), FILE)).expect("reads");
@@ -81,11 +81,15 @@ fn a_compacted_files_bytes_are_pinned() {
     assert_eq!((footer.lsn, topics.len()), (77, 2));
     assert_eq!(topics[&TopicId(5)].extents, [extents[0]]);
     assert_eq!((topics[&TopicId(6)].epoch, extents[0].frames), (6, 3), "4 and 5 share a frame");
-    assert_eq!(read_directory(&*handle, FILE + 1).expect("reads"), None, "another file's footer");
+    assert_eq!(
+        read_directory(&*handle, FILE + 1).expect("reads"),
+        None,
+        "a footer with another file number is rejected"
+    );
 }
 
 #[test]
-fn reads_begin_and_end_anywhere_and_find_times() {
+fn reads_start_at_any_offset_and_timestamps_are_found() {
     let dir = tempfile::tempdir().expect("directory");
     let offsets: Vec<u64> = (3..90).filter(|offset| offset % 7 != 0).collect();
     let extents = file(dir.path(), &offsets, 30_000);
@@ -93,12 +97,12 @@ fn reads_begin_and_end_anywhere_and_find_times() {
     let (mut extent, flaw) = open(dir.path(), 5, extents[0]);
     assert_eq!(flaw, None);
     for from in [0, 3, 7, 8, 50, 89, 90, 4, 5] {
-        let expected: Vec<u64> = offsets.iter().copied().filter(|it| *it >= from).collect();
+        let expected: Vec<u64> = offsets.iter().copied().filter(|offset| *offset >= from).collect();
         assert_eq!(read(&mut extent, from, 30_000), (expected, vec![]), "from {from}");
     }
     for time in 0..46 {
         let found = extent.offset_at(time).expect("reads");
-        assert_eq!(found, offsets.iter().copied().find(|it| it / 2 >= time), "at {time}");
+        assert_eq!(found, offsets.iter().copied().find(|offset| offset / 2 >= time), "at {time}");
     }
     assert_eq!(read(&mut open(dir.path(), 6, extents[1]).0, 0, 3).0, [1]);
 }
@@ -127,7 +131,7 @@ proptest! {
         step in 1_u64..3,
     ) {
         let dir = tempfile::tempdir().expect("directory");
-        let offsets: Vec<u64> = (0..60).map(|it| it * step).collect();
+        let offsets: Vec<u64> = (0..60).map(|index| index * step).collect();
         let extent = file(dir.path(), &offsets, 9_000)[0];
         let path = file_path(dir.path(), FILE);
         let original = std::fs::read(&path).expect("reads");
@@ -144,16 +148,16 @@ proptest! {
         for offset in offsets {
             let lost = flaws.iter().any(|flaw| flaw.lost.contains(&offset));
             prop_assert!(lost != found.contains(&offset), "{offset}: {flaws:?}");
-            let kept = left.iter().any(|it| it.base <= offset && offset < it.end);
+            let kept = left.iter().any(|extent| extent.base <= offset && offset < extent.end);
             prop_assert!(lost != kept, "{offset}: {left:?}");
         }
-        let is_whole = bytes[64..extent.to as usize] == original[64..extent.to as usize];
-        prop_assert_eq!(flaws.is_empty(), is_whole);
+        let is_intact = bytes[64..extent.to as usize] == original[64..extent.to as usize];
+        prop_assert_eq!(flaws.is_empty(), is_intact);
         // Each salvaged extent is readable on its own, without corruption.
-        for stretch in left {
-            let (offsets, flaws) = read(&mut open(dir.path(), 5, stretch).0, 0, 9_000);
+        for salvaged in left {
+            let (offsets, flaws) = read(&mut open(dir.path(), 5, salvaged).0, 0, 9_000);
             prop_assert!(flaws.is_empty(), "{flaws:?}");
-            prop_assert_eq!((offsets.first(), offsets.len() as u64), (Some(&stretch.base), stretch.records));
+            prop_assert_eq!((offsets.first(), offsets.len() as u64), (Some(&salvaged.base), salvaged.records));
         }
     }
 

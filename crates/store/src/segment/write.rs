@@ -44,14 +44,14 @@ pub(crate) struct SegmentWriter {
     buffer: AlignedBuffer,
     /// Whether the file is written with direct I/O, in whole blocks.
     direct: bool,
-    /// The topic of the current extent, and its epoch.
+    /// The topic whose messages are currently being written, and that topic's epoch.
     topic: (TopicAncestry, u32),
     frame: Option<OpenFrame>,
     /// Number of frames written so far.
     frames: u64,
     /// Topic of the last frame.
     previous: u32,
-    /// The current extent, once it has a frame.
+    /// The extent that is being written; `None` until its first frame is complete.
     part: Option<ExtentBuilder>,
     parts: Vec<(TopicId, ExtentBuilder)>,
 }
@@ -86,8 +86,8 @@ impl SegmentWriter {
             let _ = disk.remove(&temporary);
             return Err(error);
         }
-        let most = WRITE_BYTES + FRAME_BYTES + DIRECT_ALIGN;
-        let expected = usize::try_from(bytes).map_or(most, |bytes| bytes.min(most));
+        let capacity_max = WRITE_BYTES + FRAME_BYTES + DIRECT_ALIGN;
+        let expected = usize::try_from(bytes).map_or(capacity_max, |bytes| bytes.min(capacity_max));
         let mut buffer = AlignedBuffer::with_capacity(expected);
         let header = FileHeader {
             version: FORMAT_VERSION,
@@ -126,7 +126,8 @@ impl SegmentWriter {
 
     /// Sets the number of buffered bytes at which the buffer is flushed.
     pub(crate) fn set_flush_threshold(&mut self, bytes: u64) {
-        self.flush_threshold = usize::try_from(bytes).map_or(WRITE_BYTES, |it| it.min(WRITE_BYTES));
+        self.flush_threshold =
+            usize::try_from(bytes).map_or(WRITE_BYTES, |bytes| bytes.min(WRITE_BYTES));
     }
 
     /// Starts a new extent for the given topic.
@@ -135,8 +136,8 @@ impl SegmentWriter {
         self.part = None;
     }
 
-    /// Ends the current extent. Returns its index in the result of [`finish`](Self::finish), or
-    /// `None` if it has no messages.
+    /// Ends the current extent. Returns its position in the list that [`finish`](Self::finish)
+    /// returns, or `None` if it has no messages.
     pub(crate) fn end_extent(&mut self) -> Option<usize> {
         self.close_frame();
         let part = self.part.take()?;
@@ -212,15 +213,16 @@ impl SegmentWriter {
             time,
         };
         (self.frames, self.previous) = (self.frames + 1, topic.0);
-        let place = self.buffer.push(&[0; FRAME_HEADER_LEN]);
-        self.frame.insert(OpenFrame { header_at: (place, position), header })
+        let buffer_position = self.buffer.push(&[0; FRAME_HEADER_LEN]);
+        self.frame.insert(OpenFrame { header_at: (buffer_position, position), header })
     }
 
     fn close_frame(&mut self) {
-        let Some(OpenFrame { header_at: (place, position), header }) = self.frame.take() else {
+        let Some(OpenFrame { header_at: (buffer_position, position), header }) = self.frame.take()
+        else {
             return;
         };
-        self.buffer.overwrite(place, &header.encode(self.number));
+        self.buffer.overwrite(buffer_position, &header.encode(self.number));
         let FrameHeader { first, time, count, payload_len, .. } = header;
         let batch = BatchLocation { first, file: self.number, position, time, count, payload_len };
         match &mut self.part {

@@ -1,5 +1,6 @@
-//! Acknowledgements that are deferred until their frames are in the object store or the write
-//! buffer. Each is completed exactly once, in journal order.
+//! Write acknowledgements that are deferred until their frames are in remote storage: the object
+//! store, or the write buffer (a low-latency store in front of it). Each is completed exactly once,
+//! in journal order.
 
 use crate::error::AppendError;
 use danube_core::intent::Persistence;
@@ -19,16 +20,16 @@ pub(crate) type WaiterNotifier = Box<dyn Fn() + Send + Sync>;
 /// The deferred acknowledgements of the log, by remote destination.
 #[derive(Debug, Default)]
 pub(crate) struct DeferredAcks {
-    /// Acknowledgements that wait for the object store.
+    /// Write acknowledgements that are held until their data is in the object store.
     pub object_store: DeferredAckQueue,
-    /// Acknowledgements that wait for the write buffer. An upload to the object store completes
-    /// them too.
+    /// Write acknowledgements that are held until their data is in the remote write buffer or, if
+    /// that happens first, in the object store.
     pub buffer: DeferredAckQueue,
 }
 
 impl DeferredAcks {
-    /// Returns the queue in which writes with persistence `level` wait, or `None` if they are
-    /// acknowledged locally.
+    /// Returns the queue that holds the acknowledgements of writes with persistence `level` until
+    /// they are stored remotely, or `None` if that level needs only the local log.
     pub(crate) fn queue_for(&self, level: Persistence) -> Option<&DeferredAckQueue> {
         match level {
             Persistence::None | Persistence::Wal | Persistence::WalShipped => None,
@@ -55,7 +56,8 @@ struct State {
     /// All frames below this log sequence number are stored remotely.
     stored_below: u64,
     notifier: Option<WaiterNotifier>,
-    /// If set, new writes complete at once with this result instead of waiting.
+    /// If set, new writes are acknowledged at once with this result instead of waiting for remote
+    /// storage.
     outcome: Option<Result<(), AppendError>>,
 }
 
@@ -95,7 +97,8 @@ impl DeferredAckQueue {
         state.notifier = notifier;
     }
 
-    /// Completes the acknowledgements of all frames below log sequence number `end`.
+    /// Records that all frames below log sequence number `end` are stored remotely, and
+    /// acknowledges the writes that waited for them.
     pub(crate) fn mark_stored(&self, end: u64) {
         let mut state = self.0.lock();
         state.stored_below = state.stored_below.max(end);
@@ -136,8 +139,8 @@ impl DeferredAckQueue {
     }
 
     fn complete_all(&self, outcome: &Result<(), AppendError>) {
-        let answers = std::mem::take(&mut self.0.lock().pending);
-        answers.into_iter().for_each(|(_, callback)| callback(outcome.clone()));
+        let pending = std::mem::take(&mut self.0.lock().pending);
+        pending.into_iter().for_each(|(_, callback)| callback(outcome.clone()));
     }
 }
 

@@ -7,7 +7,7 @@ use danube_core::WallMs;
 use parking_lot::Mutex;
 use std::sync::atomic::AtomicU64;
 
-/// Describes a disk on which neither messages nor acks can be written.
+/// A failure of the log's disk that prevents all writes, including acks.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DiskFailure {
     /// Time of the first failure since the last success.

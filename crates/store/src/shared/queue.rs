@@ -32,9 +32,10 @@ struct State<T> {
     items: VecDeque<(T, usize)>,
     bytes: usize,
     closed: bool,
-    /// Whether the consumer is waiting for items.
+    /// Whether the worker thread that drains the queue is waiting for items.
     idle: bool,
-    /// Whether the consumer has seen the queue closed and empty, and so will not return.
+    /// Whether the worker thread has found the queue closed and empty, and so will take no more
+    /// items.
     ended: bool,
 }
 
@@ -47,8 +48,8 @@ impl<T> Queue<T> {
         Queue { state: Mutex::new(state), ready, idled, count_max, bytes_max }
     }
 
-    /// Adds an item of size `bytes` and wakes the consumer. Returns the item if the queue is full
-    /// or closed.
+    /// Adds an item of size `bytes` and wakes the worker thread. If the queue is full or closed,
+    /// returns the item with the reason.
     pub(crate) fn push(&self, item: T, bytes: usize) -> Result<(), (Refused, T)> {
         let mut state = self.state.lock();
         self.add_within_bounds(&mut state, item, bytes)?;
@@ -56,22 +57,22 @@ impl<T> Queue<T> {
         Ok(())
     }
 
-    /// Adds an item without waking the consumer. Returns whether the caller must call
-    /// [`wake`](Self::wake) later, which is the case if the consumer is asleep and this is the
-    /// first item.
+    /// Adds an item without waking the worker thread. Returns whether the caller must call
+    /// [`wake`](Self::wake) later, which is the case if the worker is asleep and this is the first
+    /// item.
     pub(crate) fn push_quietly(&self, item: T, bytes: usize) -> Result<bool, (Refused, T)> {
         let mut state = self.state.lock();
         self.add_within_bounds(&mut state, item, bytes)?;
         Ok(state.idle && state.items.len() == 1)
     }
 
-    /// Wakes the consumer after [`push_quietly`](Self::push_quietly).
+    /// Wakes the worker thread after [`push_quietly`](Self::push_quietly).
     pub(crate) fn wake(&self) {
         self.ready.notify_one();
     }
 
-    /// Adds several items with their sizes under one lock and wakes the consumer once. Returns the
-    /// rejected items.
+    /// Adds several items with their sizes under one lock and wakes the worker thread once. Returns
+    /// the rejected items.
     pub(crate) fn push_all(
         &self,
         items: impl IntoIterator<Item = (T, usize)>,
@@ -101,7 +102,7 @@ impl<T> Queue<T> {
     }
 
     /// Adds an item regardless of the limits, for rare commands that must not be rejected (about
-    /// one per topic). Returns the item only if the consumer has already exited.
+    /// one per topic). Fails, returning the item, only if the worker thread has already exited.
     pub(crate) fn push_always(&self, item: T) -> Result<(), T> {
         let mut state = self.state.lock();
         if state.ended {
@@ -112,8 +113,8 @@ impl<T> Queue<T> {
         Ok(())
     }
 
-    /// Blocks until there are items, then takes up to `bytes_max` of them, but at least one.
-    /// Returns `None` once the queue is closed and empty.
+    /// Blocks until there are items, then takes items with a total size of up to `bytes_max`, but
+    /// at least one. Returns `None` once the queue is closed and empty.
     pub(crate) fn drain(&self, bytes_max: usize) -> Option<Vec<T>> {
         self.drain_with(bytes_max, Duration::ZERO)
     }
@@ -167,7 +168,7 @@ impl<T> Queue<T> {
         self.state.lock().closed
     }
 
-    /// Blocks until the queue is empty and the consumer has finished processing the last item.
+    /// Blocks until the queue is empty and the worker thread has finished processing the last item.
     pub(crate) fn wait_idle(&self) {
         let mut state = self.state.lock();
         while !(state.idle && state.items.is_empty()) {

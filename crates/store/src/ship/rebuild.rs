@@ -11,7 +11,7 @@ use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// Size in bytes at which a rebuild starts the next journal file. Scratch logs use smaller files,
+/// Size in bytes at which a rebuild starts the next journal file. Temporary logs use smaller files,
 /// which can be uploaded in parallel.
 const FILE_LEN: u64 = 64 << 20;
 const SCRATCH_FILE_LEN: u64 = 8 << 20;
@@ -52,7 +52,7 @@ pub struct LogRebuilder {
     next: u64,
     /// The journal file that is being written: path, handle and length.
     file: Option<(PathBuf, Arc<dyn DiskFile>, u64)>,
-    /// Bytes that are not yet written to that file.
+    /// Bytes that are buffered for the current journal file and not yet written.
     buffer: Vec<u8>,
 }
 
@@ -66,7 +66,7 @@ impl LogRebuilder {
     pub fn begin(dir: &Path, checkpoint: &[u8]) -> Result<LogRebuilder, RebuildError> {
         let checkpoint = checkpoint::decode(checkpoint).and_then(|(_, content)| content);
         let checkpoint = checkpoint.ok_or(RebuildError::Checkpoint)?;
-        OsDisk.make_dir(dir).map_err(|error| OpenError::io("make", dir, &error))?;
+        OsDisk.make_dir(dir).map_err(|error| OpenError::io("create", dir, &error))?;
         Ok(LogRebuilder {
             disk: &OsDisk,
             file_len: FILE_LEN,
@@ -157,7 +157,7 @@ impl LogRebuilder {
         if self.file.is_none() {
             let path = file_path(&self.dir, self.next);
             let file = self.disk.create(&path);
-            let file = file.map_err(|error| OpenError::io("make", &path, &error))?;
+            let file = file.map_err(|error| OpenError::io("create", &path, &error))?;
             self.file = Some((path, file, 0));
             self.next += 1;
             let header = FileHeader {

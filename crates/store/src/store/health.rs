@@ -1,4 +1,4 @@
-//! Reports the health of the log's disk, and probes for recovery after a failure.
+//! Reports the health of the log's disk, and tests whether a failed disk works again.
 
 use super::Store;
 use crate::shared::WriterCommand;

@@ -18,22 +18,22 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 pub(super) fn init_shared(
     disk: Arc<dyn Disk>,
     options: StoreOptions,
-    found: RecoveredLog,
+    recovered: RecoveredLog,
 ) -> SharedLog {
-    let topics = found.topics.into_iter();
+    let topics = recovered.topics.into_iter();
     let topics = topics.map(|(id, state)| (id, Arc::new(Topic::new(id, state)))).collect();
     let counters = LogCounters::default();
-    counters.checkpoint.store(found.checkpoint, Relaxed);
+    counters.checkpoint.store(recovered.checkpoint, Relaxed);
     SharedLog {
         tuned: EffectiveTuning::new(&options),
         topics: RwLock::new(topics),
         commands: Queue::new(options.queue_count_max, options.queue_bytes_max),
         reads: Queue::new(options.read_queue_max, usize::MAX),
-        files: Mutex::new(found.files),
-        full_below: AtomicU64::new(found.next_sequence),
+        files: Mutex::new(recovered.files),
+        full_below: AtomicU64::new(recovered.next_sequence),
         uploaded_below: AtomicU64::new(u64::MAX),
         wal_reader_counts: Default::default(),
-        written_lsn: AtomicU64::new(found.tip.lsn),
+        written_lsn: AtomicU64::new(recovered.tip.lsn),
         deferred_acks: DeferredAcks::default(),
         pinned_segments: Mutex::default(),
         disk_full: AtomicBool::new(false),
@@ -43,13 +43,13 @@ pub(super) fn init_shared(
         sync_failed_from: AtomicU64::new(u64::MAX),
         unsynced: AtomicBool::new(false),
         waits_for_syncs: AtomicBool::new(false),
-        spares: Mutex::new(found.spares),
+        spares: Mutex::new(recovered.spares),
         reserve: AtomicU64::new(0),
-        obsolete: Mutex::new(found.obsolete),
+        obsolete: Mutex::new(recovered.obsolete),
         has_deleted: AtomicBool::new(false),
-        tail_lost: found.tail_lost,
-        unattributed_damage: found.unattributed_damage,
-        lost_progress: found.lost_progress,
+        tail_lost: recovered.tail_lost,
+        unattributed_damage: recovered.unattributed_damage,
+        lost_progress: recovered.lost_progress,
         wake: WakeSignal::default(),
         counters,
         health: DiskHealth::default(),

@@ -47,12 +47,14 @@ impl TopicLog {
         self.topic.id
     }
 
-    /// Returns the cache lines that a write touches on the caller's thread, for prefetching.
+    /// Returns the CPU cache lines that a write to this topic accesses on the caller's thread, so
+    /// that the caller can prefetch them.
     pub fn lines_of_write(&self) -> CacheLines {
         CacheLines::counts(&self.topic)
     }
 
-    /// Returns the cache lines that a read touches first, for prefetching.
+    /// Returns the CPU cache lines that a read of this topic accesses first, so that the caller can
+    /// prefetch them.
     pub fn lines_of_read(&self) -> CacheLines {
         CacheLines::of(&*self.topic)
     }
@@ -182,7 +184,8 @@ impl TopicLog {
         state.gaps.iter().map(|(first, end)| Offset(*first)..Offset(*end)).collect()
     }
 
-    /// Returns the number of offsets within the topic's bounds, excluding gaps.
+    /// Returns the number of offsets in the topic's readable range, excluding those skipped after a
+    /// power loss or a failed `async` append.
     pub fn count(&self) -> u64 {
         let state = self.topic.state.lock();
         let (start, next) = (state.start(), state.committed_end);
@@ -193,22 +196,22 @@ impl TopicLog {
     /// Returns the offset at which the last `count` messages start.
     pub fn last(&self, count: u64) -> Offset {
         let state = self.topic.state.lock();
-        let past = |from: u64, (first, end): &(u64, u64)| match from < *end {
+        let skip_gap = |from: u64, (first, end): &(u64, u64)| match from < *end {
             true => from.saturating_sub(end - first),
             false => from,
         };
-        Offset(state.gaps.iter().rev().fold(state.committed_end.saturating_sub(count), past))
+        Offset(state.gaps.iter().rev().fold(state.committed_end.saturating_sub(count), skip_gap))
     }
 
-    /// Returns the progress of every subscription that has recorded any. A subscription that never
-    /// recorded a seek counts from offset 0 here; [`subscription`](Self::subscription) takes its
-    /// start offset into account.
+    /// Returns the cursor and acks of every subscription that has stored any. For a subscription
+    /// that never stored a seek, the result assumes a start at offset 0;
+    /// [`subscription`](Self::subscription) takes its real start offset into account.
     pub fn subscriptions(&self) -> BTreeMap<SubscriptionId, Progress> {
         let state = self.topic.state.lock();
         state.progress.iter().map(|(id, tracked)| (*id, tracked.progress.clone())).collect()
     }
 
-    /// Returns the recorded progress of subscription `id`, which started at offset `start`.
+    /// Returns the stored cursor and acks of subscription `id`, which started at offset `start`.
     pub fn subscription(&self, id: SubscriptionId, start: Offset) -> Progress {
         self.topic.state.lock().subscription(id, start)
     }
@@ -231,7 +234,8 @@ impl TopicLog {
         (state.extents.len(), state.index.iter().map(|batch| u64::from(batch.count)).sum())
     }
 
-    /// Returns the damage that stopped this topic, if any. Appends and reads fail with it.
+    /// Returns the corruption that made this topic unavailable, if any. Appends and reads fail with
+    /// it.
     pub fn damage(&self) -> Option<Damage> {
         self.topic.state.lock().damage.clone()
     }

@@ -9,8 +9,8 @@ use crate::format::lineage::TopicAncestry;
 use danube_core::{SubscriptionId, TopicId};
 
 impl TopicState {
-    /// Returns the initial state of a branch that shares this topic's offsets below `end`. `id` is
-    /// this topic's id.
+    /// Returns the initial state of a new branch (zero-copy fork) that shares this topic's messages
+    /// below offset `end`. `id` is this topic's id.
     pub(crate) fn branch(&self, id: TopicId, end: u64) -> TopicState {
         let end = end.min(self.committed_end);
         let ancestry = TopicAncestry { topic: id, lineage: self.lineage.clone() };
@@ -34,8 +34,9 @@ impl TopicState {
         }
     }
 
-    /// Initializes this topic as a branch with the state `shared`. Anything already restored from a
-    /// checkpoint takes precedence.
+    /// Initializes this topic as a branch (zero-copy fork), from the state `shared` that it
+    /// inherits from its source topic. Anything already restored from a checkpoint takes
+    /// precedence.
     pub(crate) fn init_branch(&mut self, shared: TopicState) {
         let TopicState { committed_end, time, mut index, .. } = shared;
         self.recorded = true;
@@ -45,7 +46,8 @@ impl TopicState {
         if self.lineage.is_empty() {
             (self.extents, self.gaps, self.lineage) = (shared.extents, shared.gaps, shared.lineage);
             self.sealed = shared.sealed;
-            self.progress.extend(shared.progress.iter().map(|(id, it)| (*id, it.clone())));
+            self.progress
+                .extend(shared.progress.iter().map(|(id, tracked)| (*id, tracked.clone())));
         } else {
             index.retain(|batch| batch.first >= self.sealed);
         }
@@ -72,8 +74,8 @@ impl TopicState {
 }
 
 impl Extent {
-    /// Returns the part of the extent below offset `end`, which must be above `base`. Its byte size
-    /// is an estimate.
+    /// Returns the extent cut off at message offset `end`, which must be above its first offset.
+    /// The byte size of the result is an estimate.
     pub(crate) fn below(&self, end: u64) -> Extent {
         if self.end <= end {
             return *self;

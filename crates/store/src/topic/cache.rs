@@ -44,16 +44,17 @@ impl TailCache {
             let Some((topic, cost)) = self.order.pop_front() else { break };
             self.bytes -= cost;
             self.prefetch();
-            let gone: Option<CachedBatch> = topic.state.lock().cached.pop_front();
-            drop(gone);
+            let evicted: Option<CachedBatch> = topic.state.lock().cached.pop_front();
+            drop(evicted);
         }
         if self.order.is_empty() {
             self.order.shrink_to_fit();
         }
     }
 
-    /// Prefetches upcoming evictions. The topic, its cache entry and the batch are dependent loads,
-    /// so each is fetched at a different distance.
+    /// Prefetches into the CPU cache the memory that the next evictions will access. The topic, its
+    /// cache entry and the batch are dependent loads, so each is fetched a different number of
+    /// evictions ahead.
     fn prefetch(&self) {
         let topic = |at: usize| self.order.get(at).map(|(topic, _)| topic);
         let oldest = |at, lines: fn(&CachedBatch) -> CacheLines| {
@@ -62,7 +63,7 @@ impl TailCache {
         let ahead = [
             topic(6).map(CacheLines::shared),
             oldest(3, CacheLines::of),
-            oldest(1, |it| it.batch.lines()),
+            oldest(1, |cached| cached.batch.lines()),
         ];
         ahead.into_iter().flatten().for_each(CacheLines::prefetch);
     }

@@ -25,7 +25,7 @@ pub struct ExportedFrames {
 /// One decoded frame of an exported topic.
 #[derive(Debug)]
 pub(crate) enum ImportedFrame {
-    /// The first offset, the timestamp and the records.
+    /// A batch of messages, as (first offset, timestamp, records).
     Messages(u64, u64, RecordBatch),
     /// The topic's metadata, decoded and in its original encoding.
     State(Box<TopicSnapshot>, Vec<u8>),
@@ -58,9 +58,9 @@ impl ExportedFrames {
 }
 
 /// Encodes a topic's metadata as the final frame of an export.
-pub(crate) fn encode_state(topic: TopicId, point: TopicSnapshot) -> Vec<u8> {
-    let time = point.time;
-    let payload = directory::encode(&TopicDirectory::from([(topic, point)]));
+pub(crate) fn encode_state(topic: TopicId, snapshot: TopicSnapshot) -> Vec<u8> {
+    let time = snapshot.time;
+    let payload = directory::encode(&TopicDirectory::from([(topic, snapshot)]));
     frame(topic, FrameKind::State, (0, time, 1), &payload)
 }
 
@@ -108,8 +108,8 @@ pub(crate) fn decode_frames(topic: TopicId, frames: &Bytes) -> Option<Vec<Import
                 ImportedFrame::Messages(header.first, header.time, batch)
             }
             FrameKind::State => {
-                let (_, point) = directory::decode(&payload, 1)?.pop_first()?;
-                ImportedFrame::State(Box::new(point), payload.to_vec())
+                let (_, snapshot) = directory::decode(&payload, 1)?.pop_first()?;
+                ImportedFrame::State(Box::new(snapshot), payload.to_vec())
             }
             _ => return None,
         });

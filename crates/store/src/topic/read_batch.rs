@@ -34,8 +34,9 @@ impl ReadBatch {
         ReadBatch { records: Vec::new(), start: Offset(from), next: Offset(from), bytes: 0 }
     }
 
-    /// Adds the records from `next` on of a batch that starts at offset `first`, up to `limit`.
-    /// Returns whether the result can take more.
+    /// Adds the records of `batch`, whose first record has offset `first`, to the read result.
+    /// Skips those below the read position and stops at `limit`. Returns whether the result can
+    /// take more.
     pub(crate) fn take(&mut self, first: u64, batch: &RecordBatch, limit: ReadLimit) -> bool {
         let skip = usize::try_from(self.next.0.saturating_sub(first)).unwrap_or(usize::MAX);
         if skip >= batch.len() {

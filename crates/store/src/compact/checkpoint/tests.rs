@@ -61,7 +61,7 @@ fn sample() -> Checkpoint {
 }
 
 #[test]
-fn a_checkpoints_bytes_are_pinned_and_decode_to_the_same() {
+fn checkpoint_matches_the_golden_file_and_round_trips() {
     let bytes = encode(&sample());
     let mut text = String::new();
     for line in bytes.chunks(16) {
@@ -71,7 +71,11 @@ fn a_checkpoints_bytes_are_pinned_and_decode_to_the_same() {
     expect_file!["testdata/checkpoint.hex"].assert_eq(&text);
     assert_eq!(decode(&bytes), Some((CHECKPOINT_VERSION, Some(sample()))));
     let needed: Vec<u64> = sample().referenced_files().into_iter().collect();
-    assert_eq!(needed, [5, 7, compacted_number(1, 9)], "and what stopped a topic");
+    assert_eq!(
+        needed,
+        [5, 7, compacted_number(1, 9)],
+        "the file with a topic's damage is referenced too"
+    );
 }
 
 #[test]
@@ -84,7 +88,7 @@ fn every_bit_flip_and_truncation_is_detected() {
         assert_eq!(content(&damaged), None, "bit {bit}");
     }
     for len in 0..bytes.len() {
-        assert_eq!(content(&bytes[..len]), None, "cut to {len}");
+        assert_eq!(content(&bytes[..len]), None, "truncated to {len}");
     }
 }
 

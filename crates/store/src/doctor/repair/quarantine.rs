@@ -22,13 +22,15 @@ impl Repairer<'_> {
         self.disk
             .make_dir(&quarantine)
             .and_then(|()| self.disk.sync_dir(self.dir))
-            .map_err(|error| self.fail("make", &quarantine, &error))?;
+            .map_err(|error| self.fail("create", &quarantine, &error))?;
         let taken = self.disk.list(&quarantine);
         let taken = taken.map_err(|error| self.fail("list", &quarantine, &error))?;
         let target = quarantine.join(path.file_name().unwrap_or_default());
         let numbered = (1..).map(|number: u32| target.with_added_extension(number.to_string()));
-        let mut places = std::iter::once(target.clone()).chain(numbered);
-        Ok(places.find(|target| !taken.contains(target)).expect("there is always another number"))
+        let mut candidates = std::iter::once(target.clone()).chain(numbered);
+        Ok(candidates
+            .find(|target| !taken.contains(target))
+            .expect("there is always another number"))
     }
 
     /// Copies a file into quarantine, unless this repair already has. Returns the path of the copy.

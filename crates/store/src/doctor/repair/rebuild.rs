@@ -1,5 +1,6 @@
-//! Repairs a corrupt checkpoint from its other copy, or rebuilds it from the topic directories of
-//! the sealed segments (from their frames, if a file has no directory).
+//! Repairs a corrupt checkpoint from its other copy. If both are corrupt, rebuilds it from the
+//! topic metadata stored in each sealed segment, or by scanning the frames of a segment that has
+//! none.
 //!
 //! Files that the new checkpoint does not list are moved to quarantine, because the next start
 //! would delete them.
@@ -28,8 +29,8 @@ impl Repairer<'_> {
         let copies = (0..checkpoint::COPIES).map(|copy| checkpoint::path(self.dir, copy));
         let copies: Vec<PathBuf> = copies.collect();
         let problems = before.problems.iter().map(|problem| &problem.path);
-        let is_hit = problems.filter(|path| copies.contains(path)).count() > 0;
-        if !is_hit {
+        let is_damaged = problems.filter(|path| copies.contains(path)).count() > 0;
+        if !is_damaged {
             return Ok(false);
         }
         let loaded = match checkpoint::load(self.disk, self.dir) {
@@ -38,7 +39,9 @@ impl Repairer<'_> {
             // The inspection after the repair reports this error.
             Err(_) => return Ok(false),
         };
-        for path in copies.iter().filter(|path| before.problems.iter().any(|it| it.path == **path))
+        for path in copies
+            .iter()
+            .filter(|path| before.problems.iter().any(|problem| problem.path == **path))
         {
             if self.exists(path)? {
                 self.copy_to_quarantine(path)?;
@@ -78,7 +81,8 @@ impl Repairer<'_> {
                 (None, file) => unsealed.push((*number, file)),
             }
         }
-        let last = sealed.iter().filter(|(_, number, _)| is_journal(*number)).max_by_key(|it| it.1);
+        let last =
+            sealed.iter().filter(|(_, number, _)| is_journal(*number)).max_by_key(|entry| entry.1);
         let first = listing.journal.first().map_or(0, |file| file.sequence);
         let from = last.map_or(first, |(_, number, _)| number + 1);
         let next = listing.journal.iter().find(|file| file.sequence >= from);
@@ -105,7 +109,7 @@ impl Repairer<'_> {
             files: BTreeMap::new(),
             topics,
         };
-        for extent in checkpoint.topics.values().flat_map(|point| &point.extents) {
+        for extent in checkpoint.topics.values().flat_map(|snapshot| &snapshot.extents) {
             *checkpoint.files.entry(extent.file).or_default() += extent.bytes;
         }
         self.store(&checkpoint)?;
@@ -116,7 +120,8 @@ impl Repairer<'_> {
             checkpoint.topics.len()
         ));
         let needed = checkpoint.referenced_files();
-        let is_stray = |it: &&u64| (!is_journal(**it) || **it < from) && !needed.contains(it);
+        let is_stray =
+            |number: &&u64| (!is_journal(**number) || **number < from) && !needed.contains(number);
         for number in numbers.iter().filter(is_stray) {
             let path = file_path(self.dir, *number);
             let target = self.move_to_quarantine(&path)?;
@@ -126,19 +131,19 @@ impl Repairer<'_> {
     }
 }
 
-/// Merges the topic directories of several files, given as (log sequence number, file number,
-/// directory). The newest one wins.
+/// Merges the per-topic metadata of several segment files, each given as (log sequence number, file
+/// number, metadata). The newest file takes precedence where they conflict.
 fn merge(mut directories: Vec<(u64, u64, TopicDirectory)>) -> TopicDirectory {
     directories.sort_by_key(|(lsn, number, _)| std::cmp::Reverse((*lsn, *number)));
     let mut topics = TopicDirectory::new();
-    for (id, point) in directories.into_iter().flat_map(|(.., topics)| topics) {
+    for (id, snapshot) in directories.into_iter().flat_map(|(.., topics)| topics) {
         let merged = topics.entry(id).or_insert_with(|| {
-            let mut first = point.clone();
+            let mut first = snapshot.clone();
             first.extents.clear();
             first.damage = None;
             first
         });
-        for extent in point.extents {
+        for extent in snapshot.extents {
             let disjoint = |other: &Extent| other.end <= extent.base || extent.end <= other.base;
             if merged.extents.iter().all(disjoint) {
                 merged.sealed = merged.sealed.max(extent.end);
@@ -149,31 +154,34 @@ fn merge(mut directories: Vec<(u64, u64, TopicDirectory)>) -> TopicDirectory {
     }
     let shared: Vec<(TopicId, Extent)> = topics.iter().flat_map(shared_extents(&topics)).collect();
     for (id, extent) in shared {
-        let point = topics.entry(id).or_default();
-        point.extents.push(extent);
-        point.extents.sort_by_key(|extent| extent.base);
+        let snapshot = topics.entry(id).or_default();
+        snapshot.extents.push(extent);
+        snapshot.extents.sort_by_key(|extent| extent.base);
     }
     topics
 }
 
-/// Returns a function that finds the extents that a branch shares with its source topics, in files
-/// whose directories list only the source.
+/// Returns a function that finds, for a branch (a zero-copy fork of a topic), the extents that it
+/// inherits from its source topics but that its own metadata does not list.
 fn shared_extents(
     topics: &TopicDirectory,
 ) -> impl Fn((&TopicId, &TopicSnapshot)) -> Vec<(TopicId, Extent)> + '_ {
-    |(id, point)| {
-        let own = &point.extents;
-        let disjoint = |it: &Extent| own.iter().all(|own| own.end <= it.base || it.end <= own.base);
-        let each = point.lineage.shared_ranges().flat_map(|(source, begin, end)| {
+    |(id, snapshot)| {
+        let own = &snapshot.extents;
+        let disjoint = |extent: &Extent| {
+            own.iter().all(|own| own.end <= extent.base || extent.end <= own.base)
+        };
+        let each = snapshot.lineage.shared_ranges().flat_map(|(source, begin, end)| {
             let source = topics.get(&source).into_iter().flat_map(|source| &source.extents);
-            let within = source.filter(move |it| begin <= it.base && it.base < end);
+            let within = source.filter(move |extent| begin <= extent.base && extent.base < end);
             within.map(move |extent| extent.below(end))
         });
         each.filter(disjoint).map(|extent| (*id, extent)).collect()
     }
 }
 
-/// Builds a topic directory by scanning the frames of file `number`, which has no valid directory.
+/// Reconstructs the per-topic metadata of file `number` by scanning its frames, for a file whose
+/// stored metadata is missing or corrupt.
 fn scan_directory(file: Arc<dyn DiskFile>, number: u64) -> io::Result<TopicDirectory> {
     let mut scan = FrameScanner::new(file, number)?;
     let mut parts: BTreeMap<TopicId, ExtentBuilder> = BTreeMap::new();

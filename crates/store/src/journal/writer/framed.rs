@@ -1,4 +1,4 @@
-//! Turns queued writes into frames, and rolls them back if the group fails.
+//! Turns queued writes into frames, and rolls them back if the group commit fails.
 //!
 //! Invariant: an offset that was acknowledged to a client is never reused, even after a rollback.
 
@@ -22,7 +22,8 @@ pub(super) struct FramedWrite {
     pub work: WritePayload,
     pub batch: BatchLocation,
     pub header: FrameHeader,
-    /// The memory that the write's completion callback touches, for prefetching.
+    /// The memory locations that the write's completion callback will access, so that the writer
+    /// can prefetch them into the CPU cache.
     pub footprint: Footprint,
 }
 
@@ -70,7 +71,7 @@ impl Writer {
         header
     }
 
-    /// Adds a tombstone frame for the deleted `topic` to the current group.
+    /// Adds a tombstone frame for the deleted `topic` to the current group commit.
     pub(super) fn frame_tombstone(&mut self, topic: &Topic, file: u64) -> UnsyncedFrame {
         let epoch = topic.state.lock().epoch;
         let header = self.header(topic.id, Epoch(epoch), FrameKind::Tombstone);
@@ -78,8 +79,8 @@ impl Writer {
         UnsyncedFrame { header, content: FramePayload::Payload(Vec::new()), batch: None }
     }
 
-    /// Assigns offsets and a file position to `write` and adds its frame to the current group.
-    /// Writes in `async` mode are acknowledged here.
+    /// Assigns offsets and a file position to `write` and adds its frame to the current group
+    /// commit. Writes in `async` mode are acknowledged here, before they are written.
     pub(super) fn frame(&mut self, write: WriteRequest, file: u64, start: u64) -> FramedWrite {
         let WriteRequest { topic, epoch, sync, mut work, callback_footprint: footprint } = write;
         let position = start + self.group.len();
@@ -88,13 +89,14 @@ impl Writer {
         let mut batch =
             BatchLocation { first: 0, file, position, time: self.now, count: 0, payload_len };
         let header = match &mut work {
-            WritePayload::Append { batch: encoded, imported: place, done, .. } => {
+            WritePayload::Append { batch: encoded, imported, done, .. } => {
                 let mut header = self.header(topic.id, epoch, FrameKind::Messages);
                 // The queue's limits keep the count far below 2^32.
                 header.count = encoded.len() as u32;
                 let mut state = topic.state.lock();
                 let free = || state.next_free(synced_mode);
-                header.first = place.map_or_else(free, |place| place.first.max(state.written_end));
+                header.first =
+                    imported.map_or_else(free, |imported| imported.first.max(state.written_end));
                 header.offset_gap = header.first > state.written_end;
                 if header.offset_gap {
                     (state.offset_min, state.tail_lost) = (header.first, false);
@@ -102,7 +104,7 @@ impl Writer {
                 header.synced_mode = synced_mode;
                 header.extras = encoded.has_extras();
                 self.tip.extras = header.extras;
-                header.time = place.map_or(self.now, |place| place.time).max(state.time);
+                header.time = imported.map_or(self.now, |imported| imported.time).max(state.time);
                 batch.time = header.time;
                 (batch.first, batch.count) = (header.first, header.count);
                 state.written_end = batch.end();
@@ -134,8 +136,8 @@ impl Writer {
 }
 
 /// Applies the subscription progress that was committed atomically with a batch of messages.
-pub(super) fn apply_attached_progress(also: Vec<AttachedProgressWrite>) {
-    for (topic, _, records) in also {
+pub(super) fn apply_attached_progress(attached: Vec<AttachedProgressWrite>) {
+    for (topic, _, records) in attached {
         let mut state = topic.state.lock();
         if !state.deleted {
             state.recorded = true;

@@ -24,8 +24,9 @@ pub(super) fn open_producer(open: OpenProducerRequest) {
     complete(Some(open.done), opened);
 }
 
-/// Returns `write` if it should be stored. A duplicate batch is acknowledged with its original
-/// offsets, and an out-of-sequence batch is rejected; both return `None`.
+/// Checks the sequence number of an append from an idempotent producer, and returns `write` if it
+/// should be stored. A duplicate batch is acknowledged with its original offsets, and an
+/// out-of-sequence batch is rejected; both return `None`.
 pub(super) fn check_sequence(
     mut write: WriteRequest,
     waits: &DeferredAcks,
@@ -38,9 +39,9 @@ pub(super) fn check_sequence(
     let mut state = write.topic.state.lock();
     let admission = state.sequences.admit(&origin, count);
     // The original of a duplicate may not be stored remotely yet, so its ack must wait too.
-    let waiting = waits.queue_for(state.persistence);
+    let queue = waits.queue_for(state.persistence);
     let (lsn, topic, epoch) = (tip.lsn.saturating_sub(1), &write.topic, write.epoch);
-    let waits = waiting.map(|waiting| RemoteWait { queue: waiting, lsn, topic, epoch });
+    let waits = queue.map(|queue| RemoteWait { queue, lsn, topic, epoch });
     drop(state);
     match admission {
         SequenceAdmission::Append => Some(write),

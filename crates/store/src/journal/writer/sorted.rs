@@ -1,5 +1,6 @@
-//! Validates queued commands and partitions them into the two phases of a group commit. Writes to
-//! deleted or damaged topics and writes with a stale epoch are rejected here.
+//! Validates queued commands and splits the writes of a group commit into those acknowledged before
+//! the fsync and those acknowledged after it. Writes to deleted or damaged topics and writes with a
+//! stale epoch are rejected here.
 
 use crate::error::AppendError;
 use crate::format::frame::FRAME_HEADER_LEN;
@@ -26,9 +27,10 @@ pub(super) struct CommitPlan {
     pub before_sync: Vec<WriteRequest>,
     /// Writes that are acknowledged after the fsync.
     pub after_sync: Vec<WriteRequest>,
-    /// Whether to start a new journal file after this group.
+    /// Whether to start a new journal file after this group commit.
     pub roll: bool,
-    /// Idempotent producers to open after this group's writes.
+    /// Requests to start a new epoch for an idempotent producer, which run after the writes of this
+    /// group commit.
     pub opens: Vec<OpenProducerRequest>,
     /// Whether to start a background sync.
     pub sync_soon: bool,
@@ -50,18 +52,18 @@ impl CommitPlan {
 
     /// Returns the total size in bytes of the frames that have `priority`.
     pub fn bytes_of(&self, priority: WritePriority) -> u64 {
-        let such = self.writes().filter(|write| WritePriority::of(&write.work) == priority);
-        such.map(|write| frame_len(&write.work) as u64).sum()
+        let matching = self.writes().filter(|write| WritePriority::of(&write.work) == priority);
+        matching.map(|write| frame_len(&write.work) as u64).sum()
     }
 
     /// Removes the writes that the predicate selects and fails them with `error`.
     pub fn reject_if(
         &mut self,
         error: &AppendError,
-        mut refused: impl FnMut(&WriteRequest) -> bool,
+        mut should_reject: impl FnMut(&WriteRequest) -> bool,
     ) {
         for writes in [&mut self.before_sync, &mut self.after_sync] {
-            for write in writes.extract_if(.., |write| refused(write)) {
+            for write in writes.extract_if(.., |write| should_reject(write)) {
                 write.work.fail(error.clone());
             }
         }
@@ -71,17 +73,17 @@ impl CommitPlan {
 /// Partitions `commands` for a group commit and rejects invalid writes.
 pub(super) fn plan_commit(commands: Vec<WriterCommand>) -> CommitPlan {
     commands.iter().for_each(prefetch);
-    let mut sorted =
+    let mut plan =
         CommitPlan { before_sync: Vec::with_capacity(commands.len()), ..CommitPlan::default() };
     let mut waits_for_sync: HashSet<TopicId, foldhash::fast::RandomState> = HashSet::default();
     for command in commands {
         match command {
-            WriterCommand::DeleteTopic(topic) => sorted.deleted.push(topic),
-            WriterCommand::Roll => sorted.roll = true,
-            WriterCommand::SyncSoon => sorted.sync_soon = true,
+            WriterCommand::DeleteTopic(topic) => plan.deleted.push(topic),
+            WriterCommand::Roll => plan.roll = true,
+            WriterCommand::SyncSoon => plan.sync_soon = true,
             WriterCommand::Barrier(done) => complete(Some(done), Ok(())),
-            WriterCommand::Open(open) => sorted.opens.push(open),
-            WriterCommand::Sync(done) => sorted.syncs.push(done),
+            WriterCommand::Open(open) => plan.opens.push(open),
+            WriterCommand::Sync(done) => plan.syncs.push(done),
             WriterCommand::Write(write) => {
                 let Some(write) = check_write(write) else { continue };
                 let waits = |(topic, _): (&Topic, Epoch)| waits_for_sync.contains(&topic.id);
@@ -90,11 +92,11 @@ pub(super) fn plan_commit(commands: Vec<WriterCommand>) -> CommitPlan {
                 if late {
                     waits_for_sync.extend(affected_topics(&write).map(|(topic, _)| topic.id));
                 }
-                if late { sorted.after_sync.push(write) } else { sorted.before_sync.push(write) }
+                if late { plan.after_sync.push(write) } else { plan.before_sync.push(write) }
             }
         }
     }
-    sorted
+    plan
 }
 
 /// Prefetches the memory needed to encode the command's frame.
@@ -108,7 +110,7 @@ fn prefetch(command: &WriterCommand) {
     }
 }
 
-/// Returns the number of messages in `work`.
+/// Returns the number of messages that a write appends; 0 for writes of acks or metadata.
 pub(super) fn records(work: &WritePayload) -> u64 {
     match work {
         WritePayload::Append { batch, .. } => batch.len() as u64,
@@ -149,17 +151,17 @@ fn check_epoch(topic: &Topic, epoch: Epoch) -> Result<(), AppendError> {
 
 /// Iterates over the topics that `write` modifies, with their epochs; its own topic comes first.
 fn affected_topics(write: &WriteRequest) -> impl Iterator<Item = (&Topic, Epoch)> {
-    let also = match &write.work {
-        WritePayload::Append { attached: also, .. } => also.as_slice(),
+    let attached = match &write.work {
+        WritePayload::Append { attached, .. } => attached.as_slice(),
         WritePayload::Record { .. } | WritePayload::Branch { .. } | WritePayload::State { .. } => {
             &[]
         }
     };
-    let others = also.iter().map(|(topic, epoch, _)| (&**topic, *epoch));
+    let others = attached.iter().map(|(topic, epoch, _)| (&**topic, *epoch));
     std::iter::once((&*write.topic, write.epoch)).chain(others)
 }
 
-/// Returns the size in bytes of the frame for `work`, including the header.
+/// Returns the size in bytes of the journal frame for a write, including the frame header.
 pub(crate) fn frame_len(work: &WritePayload) -> usize {
     FRAME_HEADER_LEN
         + match work {

@@ -9,9 +9,11 @@ const READ_MIN: u64 = 64 << 10;
 const SEQUENTIAL_READS_MIN: u32 = 2;
 /// Maximum gap or overlap in bytes between two reads that still counts as sequential.
 const SLACK: u64 = 1 << 20;
-/// Number of reads of other files after which the current read-ahead user is considered gone.
+/// Number of reads of other files, with none of the file that has read-ahead, after which another
+/// file may take read-ahead over.
 const TAKEOVER_READS: u64 = 16;
-/// Number of reads for which read-ahead stays off after it proved useless.
+/// Number of reads for which read-ahead stays disabled after it failed or the data turned out to be
+/// cached.
 const BACKOFF_READS: u64 = 16;
 /// Number of files whose last read position is tracked.
 const FILES_MAX: usize = 16;
@@ -22,7 +24,7 @@ struct ReadPosition {
     file: u64,
     end: u64,
     /// Number of consecutive sequential reads.
-    in_order: u32,
+    sequential_reads: u32,
 }
 
 /// Tracks recent reads to detect sequential access.
@@ -31,7 +33,8 @@ pub(super) struct ReadAheadPolicy {
     reads: u64,
     /// Recent read positions, most recent last.
     positions: VecDeque<ReadPosition>,
-    /// The file that is being read ahead, and the value of `reads` at its last read.
+    /// The file that currently has read-ahead, and the value of the read counter when that file was
+    /// last read.
     served: Option<(u64, u64)>,
     /// Whether read-ahead is near the end of a file, so that the next file can take over at once.
     ending: bool,
@@ -53,21 +56,26 @@ impl ReadAheadPolicy {
         }
         let is_sequential =
             |position: &ReadPosition| at <= position.end + SLACK && position.end <= at + SLACK;
-        let in_order =
-            before.filter(is_sequential).map_or(0, |position| position.in_order.saturating_add(1));
-        self.positions.push_back(ReadPosition { file, end: at.saturating_add(len), in_order });
+        let sequential_reads = before
+            .filter(is_sequential)
+            .map_or(0, |position| position.sequential_reads.saturating_add(1));
+        self.positions.push_back(ReadPosition {
+            file,
+            end: at.saturating_add(len),
+            sequential_reads,
+        });
         match &mut self.served {
             Some((served, last)) if *served == file => {
                 *last = self.reads;
-                return in_order > 0;
+                return sequential_reads > 0;
             }
             Some((_, last)) if self.reads - *last <= TAKEOVER_READS && !self.ending => {
                 return false;
             }
             _ => {}
         }
-        let is_sequential =
-            in_order >= SEQUENTIAL_READS_MIN || std::mem::take(&mut self.ending) && at <= SLACK;
+        let is_sequential = sequential_reads >= SEQUENTIAL_READS_MIN
+            || std::mem::take(&mut self.ending) && at <= SLACK;
         is_sequential && self.reads >= self.not_before
     }
 
@@ -110,10 +118,13 @@ mod tests {
         let mut policy = ReadAheadPolicy::default();
         assert_eq!(reads(&mut policy, 1, 0, 5), [false, false, true, true, true]);
         policy.mark_started(1);
-        assert!(policy.record_read(1, 5 * MIB - 100_000, MIB), "a little is read twice");
+        assert!(
+            policy.record_read(1, 5 * MIB - 100_000, MIB),
+            "a small overlap is still sequential"
+        );
         assert!(!policy.record_read(1, 40 * MIB, MIB));
         assert!(policy.record_read(1, 41 * MIB, MIB));
-        assert!(!policy.record_read(1, 42 * MIB, READ_MIN - 1), "small reads are others'");
+        assert!(!policy.record_read(1, 42 * MIB, READ_MIN - 1), "small reads are not served");
     }
 
     #[test]
@@ -128,8 +139,11 @@ mod tests {
                 "read-ahead is in use for another file"
             );
         }
-        let alone = reads(&mut policy, 2, 50 * MIB, 20);
-        assert_eq!(alone.iter().position(|served| *served), Some(TAKEOVER_READS as usize - 1));
+        let second_reader = reads(&mut policy, 2, 50 * MIB, 20);
+        assert_eq!(
+            second_reader.iter().position(|served| *served),
+            Some(TAKEOVER_READS as usize - 1)
+        );
     }
 
     #[test]
@@ -138,15 +152,15 @@ mod tests {
         reads(&mut policy, 1, 0, 5);
         policy.mark_started(1);
         policy.mark_near_end();
-        assert!(policy.record_read(1, 5 * MIB, MIB), "what is left of it");
-        assert!(policy.record_read(2, 64, 2 * READ_MIN), "the next one");
+        assert!(policy.record_read(1, 5 * MIB, MIB), "the rest of the first file is served");
+        assert!(policy.record_read(2, 64, 2 * READ_MIN), "the next file is served at once");
         policy.back_off();
         let after = reads(&mut policy, 2, READ_MIN, 20);
         assert_eq!(after.iter().position(|served| *served), Some(BACKOFF_READS as usize - 1));
     }
 
     #[test]
-    fn no_numbers_make_it_overflow_and_it_remembers_few_files() {
+    fn extreme_offsets_do_not_overflow_and_tracked_files_are_bounded() {
         let mut policy = ReadAheadPolicy::default();
         for file in 0..100 {
             policy.record_read(file, u64::MAX - MIB, u64::MAX);

@@ -12,8 +12,8 @@ const FILE_BYTES: usize = 12 * MIB + 777;
 #[derive(Default)]
 struct Counting {
     windows: AtomicU64,
-    refuses: AtomicBool,
-    has_all_in_cache: AtomicBool,
+    fails_direct_reads: AtomicBool,
+    all_cached: AtomicBool,
 }
 
 struct CountingDisk(Arc<Counting>);
@@ -22,10 +22,10 @@ struct CountingFile(Arc<Counting>, Arc<dyn DiskFile>);
 
 impl UncachedFile for CountingFile {
     fn read_at(&self, at: u64, buffer: &mut [u8]) -> io::Result<usize> {
-        assert!(at.is_multiple_of(DIRECT_ALIGN as u64), "from byte {at} on");
+        assert!(at.is_multiple_of(DIRECT_ALIGN as u64), "offset {at} is not aligned");
         assert!(buffer.len().is_multiple_of(DIRECT_ALIGN), "{} bytes", buffer.len());
-        assert!(buffer.as_ptr().addr().is_multiple_of(DIRECT_ALIGN), "to where it may not");
-        if self.0.refuses.load(Relaxed) {
+        assert!(buffer.as_ptr().addr().is_multiple_of(DIRECT_ALIGN), "the buffer is not aligned");
+        if self.0.fails_direct_reads.load(Relaxed) {
             return Err(io::ErrorKind::InvalidInput.into());
         }
         self.0.windows.fetch_add(1, Relaxed);
@@ -33,7 +33,7 @@ impl UncachedFile for CountingFile {
     }
 
     fn is_in_cache(&self, _at: u64) -> bool {
-        self.0.has_all_in_cache.load(Relaxed)
+        self.0.all_cached.load(Relaxed)
     }
 }
 
@@ -112,7 +112,7 @@ impl Fixture {
             bytes.truncate(filled);
             bytes
         };
-        assert!(read == expected, "{len} bytes from {at} on");
+        assert!(read == expected, "wrong data for {len} bytes at offset {at}");
     }
 
     /// Reads a whole file sequentially, `len` bytes at a time.
@@ -127,42 +127,45 @@ impl Fixture {
 }
 
 #[test]
-fn one_file_after_the_other_is_read_ahead_and_reads_the_same() {
+fn consecutive_files_are_read_ahead_and_return_the_same_bytes() {
     for background in [false, true] {
         for len in [100_000, 128 << 10, MIB - 1, MIB + 12_345] {
             let fixture = Fixture::new(3, background);
             (0..3).for_each(|file| fixture.check_all(file, len));
             // Only the start of the first file is read without read-ahead.
             let windows = fixture.windows();
-            assert!((12..=21).contains(&windows), "{windows} of {len} bytes");
+            assert!(
+                (12..=21).contains(&windows),
+                "{windows} direct reads for reads of {len} bytes"
+            );
         }
     }
 }
 
 #[test]
-fn what_the_cache_has_is_read_from_there() {
+fn data_in_the_page_cache_is_not_read_ahead() {
     let fixture = Fixture::new(1, true);
-    fixture.counting.has_all_in_cache.store(true, Relaxed);
+    fixture.counting.all_cached.store(true, Relaxed);
     fixture.check_all(0, MIB);
     assert_eq!(fixture.windows(), 0);
-    assert!(fixture.disk.ahead.lock().worker.is_none(), "it takes no memory");
+    assert!(fixture.disk.ahead.lock().worker.is_none(), "no read-ahead buffers are allocated");
 }
 
 #[test]
-fn what_cannot_be_read_ahead_is_read_all_the_same() {
+fn failed_direct_reads_fall_back_to_ordinary_reads() {
     for background in [false, true] {
         let fixture = Fixture::new(2, background);
-        fixture.counting.refuses.store(true, Relaxed);
+        fixture.counting.fails_direct_reads.store(true, Relaxed);
         fixture.check_all(0, MIB / 2);
         assert_eq!(fixture.windows(), 0);
-        fixture.counting.refuses.store(false, Relaxed);
+        fixture.counting.fails_direct_reads.store(false, Relaxed);
         fixture.check_all(1, MIB / 4);
-        assert!(fixture.windows() > 0, "it is tried again later");
+        assert!(fixture.windows() > 0, "read-ahead is retried after the backoff");
     }
 }
 
 #[test]
-fn two_at_once_read_the_same_and_only_one_is_read_ahead() {
+fn only_one_of_two_concurrent_readers_gets_read_ahead() {
     let fixture = Fixture::new(2, true);
     let (one, two) = (fixture.open(0), fixture.open(1));
     for at in (0..FILE_BYTES).step_by(MIB) {
@@ -175,7 +178,7 @@ fn two_at_once_read_the_same_and_only_one_is_read_ahead() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(12))]
     #[test]
-    fn whatever_is_read_is_what_the_file_has(
+    fn arbitrary_reads_return_the_file_contents(
         reads in prop::collection::vec((0..2_usize, 0..FILE_BYTES + MIB, 1..6_usize, 1..2 * MIB, 0..MIB / 4), 1..12),
         background in any::<bool>(),
     ) {

@@ -84,22 +84,22 @@ impl ReadAheadWorker {
     /// Fails if allocation or spawning fails.
     pub fn begin(background: bool) -> io::Result<ReadAheadWorker> {
         let free = (0..BUFFERS).map(|_| HugePageBuffer::new()).collect::<io::Result<_>>()?;
-        let by = if background {
-            let (wanted, todo) = sync_channel::<(DirectRead, HugePageBuffer)>(BUFFERS);
+        let executor = if background {
+            let (requests, request_rx) = sync_channel::<(DirectRead, HugePageBuffer)>(BUFFERS);
             let (done, read) = sync_channel(BUFFERS);
             let work = move || {
-                for (request, buffer) in todo {
+                for (request, buffer) in request_rx {
                     if done.send(ReadAheadWindow::read(request, buffer)).is_err() {
                         break;
                     }
                 }
             };
             let thread = Builder::new().name("journal-ahead".into()).spawn(work)?;
-            Executor::Thread { requests: Some(wanted), read, thread: Some(thread) }
+            Executor::Thread { requests: Some(requests), read, thread: Some(thread) }
         } else {
             Executor::Caller(VecDeque::new())
         };
-        Ok(ReadAheadWorker { free, in_flight: 0, executor: by })
+        Ok(ReadAheadWorker { free, in_flight: 0, executor })
     }
 
     /// Returns whether a buffer is free for another read.
@@ -112,11 +112,11 @@ impl ReadAheadWorker {
         let Some(buffer) = self.free.pop() else { return };
         match &mut self.executor {
             Executor::Caller(read) => read.push_back(ReadAheadWindow::read(request, buffer)),
-            Executor::Thread { requests: to, .. } => {
+            Executor::Thread { requests, .. } => {
                 // The channel has a slot per buffer, so this never blocks. `next` detects a dead
                 // thread.
-                if let Some(to) = to {
-                    let _ = to.send((request, buffer));
+                if let Some(requests) = requests {
+                    let _ = requests.send((request, buffer));
                 }
             }
         }
@@ -141,8 +141,8 @@ impl ReadAheadWorker {
 
 impl Drop for ReadAheadWorker {
     fn drop(&mut self) {
-        if let Executor::Thread { requests: wanted, thread, .. } = &mut self.executor {
-            drop(wanted.take());
+        if let Executor::Thread { requests, thread, .. } = &mut self.executor {
+            drop(requests.take());
             // The thread exits after its in-flight reads, whose results are discarded.
             let _ = thread.take().map(JoinHandle::join);
         }

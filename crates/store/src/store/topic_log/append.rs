@@ -41,7 +41,7 @@ impl TopicLog {
         }
     }
 
-    /// Adds `batch` to `appends`; once those are sent, it is appended as by
+    /// Queues `batch` in `appends`. When the caller submits `appends`, the batch is appended as by
     /// [`append`](Self::append). A duplicate from an idempotent producer is not stored again and
     /// completes with its original offsets.
     ///
@@ -53,13 +53,9 @@ impl TopicLog {
         appends: &mut PendingAppends,
         done: impl FnOnce(Result<Appended, AppendError>) + Send + 'static,
     ) {
-        let also = Vec::new();
-        let work = WritePayload::Append {
-            batch,
-            imported: None,
-            attached: also,
-            done: Some(Box::new(done)),
-        };
+        let attached = Vec::new();
+        let work =
+            WritePayload::Append { batch, imported: None, attached, done: Some(Box::new(done)) };
         let Some(write) = self.command(work, sync) else { return };
         match &appends.shared {
             Some(shared) if Arc::ptr_eq(shared, &self.shared) => {}
@@ -110,18 +106,18 @@ impl TopicLog {
         done: impl FnOnce(Result<Appended, AppendError>) + Send + 'static,
     ) {
         if let Some((other, _)) =
-            attached.iter().find(|(it, _)| !Arc::ptr_eq(&it.shared, &self.shared))
+            attached.iter().find(|(log, _)| !Arc::ptr_eq(&log.shared, &self.shared))
         {
             return done(Err(AppendError::DifferentLog(other.id())));
         }
         let attached: Vec<_> =
             attached.into_iter().filter(|(_, records)| !records.is_empty()).collect();
-        let each = attached.iter().map(|(log, records)| AttachedProgress {
+        let progress = attached.iter().map(|(log, records)| AttachedProgress {
             topic: log.id(),
             epoch: log.epoch.0,
             records: records.clone(),
         });
-        let extras = FrameExtras { origin: None, attached: each.collect() };
+        let extras = FrameExtras { origin: None, attached: progress.collect() };
         let batch = match self.encode_batch(&extras, &records) {
             Ok(batch) => batch,
             Err(error) => return done(Err(error)),
@@ -240,8 +236,8 @@ pub struct PendingAppends {
 }
 
 impl PendingAppends {
-    /// Declares the memory that the last append's callback touches, so that the writer can prefetch
-    /// it.
+    /// Declares which memory the completion callback of the most recently added append will access,
+    /// so that the writer can prefetch it into the CPU cache.
     pub fn set_callback_footprint(&mut self, footprint: Footprint) {
         if let Some((WriterCommand::Write(last), _)) = self.writes.last_mut() {
             last.callback_footprint = footprint;

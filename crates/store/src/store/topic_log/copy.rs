@@ -44,8 +44,8 @@ impl TopicLog {
         self.submit_read(ReadRequest { topic: Arc::clone(&self.topic), kind });
     }
 
-    /// Returns the bytes in sealed segments that another log can
-    /// [adopt](crate::Store::adopt_segments) instead of importing them.
+    /// Returns how many bytes of the topic are in sealed segments, which another broker's log can
+    /// [take over](crate::Store::adopt_segments) as whole files instead of importing the messages.
     pub fn adoptable_bytes(&self) -> u64 {
         self.topic.state.lock().adoptable_bytes()
     }
@@ -60,8 +60,8 @@ impl TopicLog {
     /// Encodes the topic's subscription progress and producer state as a frame for another log.
     /// Call it after writes have stopped, and import it last.
     pub fn export_state(&self) -> Vec<u8> {
-        let point = self.topic.state.lock().export_snapshot();
-        export::encode_state(self.topic.id, point)
+        let snapshot = self.topic.state.lock().export_snapshot();
+        export::encode_state(self.topic.id, snapshot)
     }
 
     /// Imports frames that [`export_messages`](Self::export_messages) and then
@@ -75,14 +75,14 @@ impl TopicLog {
         let decoded = export::decode_frames(self.topic.id, frames).ok_or(ImportError::Damaged)?;
         // One slot per frame, so that the callbacks never block.
         let (tx, rx) = mpsc::sync_channel(decoded.len());
-        for taken in decoded {
+        for frame in decoded {
             let tx = tx.clone();
-            let work = match taken {
+            let work = match frame {
                 ImportedFrame::Messages(first, time, batch) => {
                     let done = move |outcome: Result<_, _>| drop(tx.send(outcome.map(drop)));
-                    let (place, done) =
+                    let (imported, done) =
                         (Some(ImportPosition { first, time }), Some(Box::new(done) as _));
-                    WritePayload::Append { batch, imported: place, attached: Vec::new(), done }
+                    WritePayload::Append { batch, imported, attached: Vec::new(), done }
                 }
                 ImportedFrame::State(point, payload) => {
                     let done = Box::new(move |outcome| drop(tx.send(outcome)));
