@@ -150,8 +150,8 @@ impl<'a> Findings<'a> {
         self.direction
     }
 
-    /// Records an incompatibility given as reader and writer definitions, mapping them to old and
-    /// new by the direction of the check.
+    /// Records an incompatibility, given the relevant parts of the reader and writer schemas. The
+    /// direction of the check decides which of them is reported as old and which as new.
     pub(crate) fn report_reader_writer(
         &mut self,
         path: &str,
@@ -177,7 +177,7 @@ impl<'a> Findings<'a> {
         });
     }
 
-    /// Records an incompatibility given as old and new definitions.
+    /// Records an incompatibility, given the relevant parts of the existing and the new schema.
     pub(crate) fn report_old_new(
         &mut self,
         path: &str,

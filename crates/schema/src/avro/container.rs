@@ -78,7 +78,8 @@ pub(super) fn validate(
     Ok(())
 }
 
-/// Validates the `count` datums of one block and returns the work budget left for later blocks.
+/// Validates the `count` Avro records of one container file block. Returns the number of validation
+/// steps still allowed for later blocks.
 fn validate_block(
     writer: &AvroSchema,
     count: i64,

@@ -115,7 +115,8 @@ impl<'a> DatumCursor<'a> {
         done
     }
 
-    /// Charges one value to the work budget; fails when the budget is exhausted.
+    /// Counts one value against the payload's validation step limit; fails when the limit is
+    /// reached.
     pub(super) fn spend(&mut self) -> Result<(), PayloadFault> {
         self.work_left = self.work_left.checked_sub(1).ok_or_else(|| {
             PayloadFault::new("", "takes more work to check than the limit allows")
@@ -145,8 +146,8 @@ impl<'a> DatumCursor<'a> {
         }
     }
 
-    /// Reads array or map blocks up to the terminating empty block. The work limit bounds the
-    /// number of items that occupy no bytes.
+    /// Reads the blocks of an Avro array or map up to the terminating empty block. The step limit
+    /// stops a payload that declares a huge number of zero-byte items.
     fn blocks(
         &mut self,
         mut item: impl FnMut(&mut DatumCursor<'a>) -> Result<(), PayloadFault>,

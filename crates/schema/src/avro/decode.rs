@@ -12,10 +12,11 @@ use crate::error::PayloadFault;
 use crate::limits::PayloadLimits;
 use serde_json::{Map, Value};
 
-/// Number of decoded values allowed in addition to one per payload byte. Bounds values that occupy
-/// no bytes, such as nulls in an array.
+/// Decoding may produce one JSON value per payload byte, plus this many. The limit stops a payload
+/// that declares a huge number of zero-byte values, such as nulls in an array.
 const FREE_VALUES_MAX: u64 = 100_000;
-/// Bytes of a field name, enum symbol or decimal that count as one value in the work budget.
+/// Number of bytes of output text (field names, enum symbols, decimals) that count as one value
+/// against the limit on decoded values.
 const TEXT_LEN_PER_VALUE: usize = 256;
 
 pub(super) fn decode(
@@ -147,8 +148,8 @@ impl DatumDecoder<'_> {
         })
     }
 
-    /// Charges the work budget for output text that does not come from the payload, such as field
-    /// names.
+    /// Counts output text that does not come from the payload, such as field names, against the
+    /// limit on decoded values.
     fn charge_text(&mut self, text: &str) -> Result<(), PayloadFault> {
         (0..text.len() / TEXT_LEN_PER_VALUE).try_for_each(|_| self.walk.spend())
     }
@@ -160,8 +161,8 @@ impl DatumDecoder<'_> {
         value
     }
 
-    /// Reads array or map blocks up to the terminating empty block. Optional block sizes only serve
-    /// skipping and are ignored.
+    /// Reads the blocks of an Avro array or map up to the terminating empty block. A block's
+    /// optional byte size is ignored, because it is needed only to skip the block.
     fn blocks(
         &mut self,
         mut item: impl FnMut(&mut Self) -> Result<(), PayloadFault>,

@@ -43,7 +43,8 @@ struct DatumEncoder<'a> {
     /// Whether lossless conversions are allowed, such as `1.0` to a long or a date string to an
     /// int.
     converts: bool,
-    /// True while union branches are being tried, when error text is not needed.
+    /// True while the encoder is testing which union branch accepts a value. Errors are expected
+    /// then, so their text is not built.
     is_probing: bool,
     out: Vec<u8>,
     /// Maximum output size in bytes. Field defaults can make the datum much longer than the input.
@@ -127,8 +128,8 @@ impl DatumEncoder<'_> {
         }
     }
 
-    /// Returns the content of an Avro `bytes` value, or of a `fixed` of `size` bytes; `None` if
-    /// `value` is neither.
+    /// Converts a JSON value to the content of an Avro `bytes`, or of a `fixed` of `size` bytes.
+    /// Returns `None` if the value cannot represent that type.
     fn binary(
         &self,
         value: &Value,
@@ -139,7 +140,8 @@ impl DatumEncoder<'_> {
         let raw =
             text.and_then(latin1_bytes).filter(|bytes| size.is_none_or(|size| bytes.len() == size));
         let Some(logical) = logical else { return Ok(raw) };
-        // Text that would pass as raw bytes is read in its natural form from the start.
+        // Text that is also valid as raw bytes is parsed as the logical type even when conversions
+        // are off.
         if raw.is_none() && !self.converts {
             return Ok(None);
         }
@@ -147,7 +149,8 @@ impl DatumEncoder<'_> {
         Ok(natural.or(raw.filter(|bytes| logical.is_underlying(text.unwrap_or_default(), bytes))))
     }
 
-    /// Returns why `value` does not fit the one branch of a union that is not null.
+    /// Returns the encoding error of `value` for the non-null branch of an optional type such as
+    /// `["null", T]`, which is more specific than an error about the union.
     fn fault_of_optional(&mut self, branches: &[TypeId], value: &Value) -> Option<PayloadFault> {
         let schema = self.schema;
         let mut others =
@@ -308,7 +311,8 @@ impl AvroSchema {
     }
 }
 
-/// Returns the entry of a JSON object that has exactly one.
+/// Returns the key and value of a JSON object that has exactly one entry, and `None` for any other
+/// object.
 fn single_entry(entries: &Map<String, Value>) -> Option<(&str, &Value)> {
     let mut each = entries.iter();
     let first = each.next()?;

@@ -1,7 +1,8 @@
-//! Logical types in their natural JSON form: `"12.50"`, `"2026-03-01"`, `"2026-03-01T12:00:00Z"`.
+//! Converts Avro logical types to and from their natural (human-readable) JSON form, such as
+//! `"12.50"`, `"2026-03-01"` and `"2026-03-01T12:00:00Z"`.
 //!
-//! A logical type on an underlying type that it does not annotate is ignored, as the specification
-//! says. A value that has no natural form, such as a date after the year 9999, is shown as its
+//! A logical type declared on an unsuitable underlying type is ignored, as the specification
+//! requires. A value that has no natural form, such as a date after the year 9999, is shown as its
 //! underlying type.
 
 pub(super) mod decimal;
@@ -24,8 +25,8 @@ pub enum AvroJson {
     /// Logical types use their underlying types: numbers, and bytes as the characters U+0000 to
     /// U+00FF. Union values are not wrapped.
     Underlying,
-    /// The JSON encoding of the specification: as `Underlying`, and a union's value is wrapped in an
-    /// object that names its branch.
+    /// The JSON encoding of the Avro specification: like `Underlying`, but each union value is
+    /// wrapped in an object that names its branch.
     Spec,
 }
 
@@ -56,7 +57,8 @@ pub(super) enum LogicalType {
 }
 
 impl LogicalType {
-    /// Returns the logical type called `name`, if it may annotate `kind`.
+    /// Returns the Avro logical type called `name`, or `None` if it is unknown or not allowed on
+    /// the underlying type `kind`.
     pub(super) fn of(name: &str, kind: &AvroKind, decimal: Option<Decimal>) -> Option<LogicalType> {
         Some(match (name, kind) {
             ("decimal", AvroKind::Bytes | AvroKind::Fixed { size: 1..=decimal::LEN_MAX, .. }) => {
@@ -86,7 +88,8 @@ impl LogicalType {
         })
     }
 
-    /// Returns the number that `text` stands for, for the types that annotate `int` and `long`.
+    /// Parses a date, time or timestamp string into the `int` or `long` that Avro stores for this
+    /// logical type.
     pub(super) fn parse_number(self, text: &str) -> Option<i64> {
         let text = text.trim();
         match self {
@@ -110,8 +113,8 @@ impl LogicalType {
         }
     }
 
-    /// Returns the bytes that `value` stands for, for the types that annotate `bytes` and `fixed`.
-    /// `Ok(None)` means that `value` is not in the natural form.
+    /// Converts the human-readable JSON form of a decimal, UUID or duration into the bytes that
+    /// Avro stores. Returns `Ok(None)` if `value` is not in that form.
     pub(super) fn parse_bytes(
         self,
         value: &Value,
@@ -142,8 +145,9 @@ impl LogicalType {
         }
     }
 
-    /// Returns whether `text`, which is not in the natural form, can only be meant as the underlying
-    /// `bytes`. Mistyped text such as `12,50` or `£12` must not be stored as its characters.
+    /// Returns whether a string that does not parse as this logical type should be accepted as its
+    /// raw underlying bytes. Typos such as `12,50` or `£12` must be rejected instead of being
+    /// stored as characters.
     pub(super) fn is_underlying(self, text: &str, bytes: &[u8]) -> bool {
         let is_binary = text.chars().any(|char| char.is_control() && !char.is_whitespace())
             || !text.is_ascii() && !text.contains(|char: char| char.is_ascii_digit());
@@ -158,7 +162,7 @@ impl LogicalType {
 }
 
 impl fmt::Display for LogicalType {
-    /// Writes what the type is, with an example.
+    /// Writes a description of the logical type with an example value, for error messages.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             LogicalType::Decimal(_) | LogicalType::BigDecimal => r#"a decimal such as "12.50""#,
@@ -176,7 +180,7 @@ impl fmt::Display for LogicalType {
     }
 }
 
-/// Reads 32 hexadecimal digits, with or without the four hyphens.
+/// Parses a UUID written as 32 hexadecimal digits, with or without the four hyphens.
 pub(super) fn parse_uuid(text: &str) -> Option<u128> {
     let lens: Vec<usize> = text.split('-').take(6).map(str::len).collect();
     let digits = text.replace('-', "");

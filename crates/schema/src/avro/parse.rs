@@ -124,7 +124,8 @@ impl AvroParser<'_> {
         self.origin.limit(SchemaType::Avro, what, self.names_len, NAMES_LEN_MAX)
     }
 
-    /// Records the logical type that `object` declares for a primitive or a fixed.
+    /// Records the `logicalType` attribute that the JSON `object` declares for an Avro primitive or
+    /// `fixed` type.
     fn annotate(
         &mut self,
         id: TypeId,
@@ -156,7 +157,7 @@ impl AvroParser<'_> {
             return Ok((self.push(kind)?, json!(name)));
         }
         let full = qualify(name, namespace);
-        // A name without dots falls back on the null namespace, as most libraries have it.
+        // An unqualified name falls back to the null namespace, as in most Avro libraries.
         for candidate in [full.as_str(), name] {
             if let Some(id) = self.named.get(candidate) {
                 return Ok((*id, json!(candidate)));

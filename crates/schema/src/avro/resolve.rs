@@ -256,8 +256,8 @@ impl<'a> Resolver<'a, '_> {
     }
 }
 
-/// Returns how the writer type matches the reader type by kind and name, ignoring unions and nested
-/// types.
+/// Rates how well an Avro writer type matches a reader type by kind and name alone, without
+/// examining union branches or nested types.
 fn fit(
     readers: &AvroSchema,
     reader: TypeId,

@@ -46,9 +46,9 @@ pub(crate) fn compile(
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum KeywordRules {
     Current,
-    /// Rules of the first release: every document uses the root document's draft, and
-    /// `dependencies` is ignored after draft-07. A stored definition may have errors in the
-    /// keywords that these rules skip.
+    /// The keyword rules of Danube's first release, kept for stored schemas that are invalid under
+    /// the current rules. Every document uses the root document's draft, and `dependencies` is
+    /// ignored after draft-07.
     FirstRelease,
 }
 
@@ -141,26 +141,30 @@ struct Compiler<'a> {
     salt: u128,
     depth: usize,
     patterns: &'a mut PatternCache,
-    /// Reference targets that are already compiled.
+    /// The compiled node of each `$ref` target that is finished, by location.
     done: BTreeMap<SchemaLocation, Node>,
-    /// The keys of `done`, in the order in which the first pass finished them.
+    /// Locations of the compiled `$ref` targets, in the order in which the first compiler pass
+    /// finished them.
     finished: Vec<SchemaLocation>,
-    /// Reference targets being compiled, outermost first.
+    /// Stack of the `$ref` targets that are currently being compiled, outermost first.
     open: Vec<SchemaLocation>,
-    /// Index in `open` from which the targets apply to the current JSON value rather than to an
-    /// enclosing one.
+    /// Position in the stack of `$ref` targets (`open`) after the last descent into a property or
+    /// item. Targets from here on apply to the same JSON value, so a reference back to one of them
+    /// would recurse forever.
     in_place_from: usize,
     edges: Edges,
     recursive: BTreeSet<SchemaLocation>,
-    /// The key of every target that is part of a cycle; empty in the first pass.
+    /// The hash key that identifies each recursive `$ref` target, by location; empty in the first
+    /// compiler pass.
     keys: BTreeMap<SchemaLocation, u128>,
-    /// The compiled branches of `anyOf`, `oneOf` and `if`, for `unevaluatedProperties`.
+    /// The compiled subschemas of `anyOf`, `oneOf` and `if`, by location. They decide which
+    /// properties count as evaluated for `unevaluatedProperties`.
     conditions: BTreeMap<SchemaLocation, Node>,
     nodes: usize,
-    /// Steps that all `unevaluatedProperties` have taken to find what their siblings evaluate.
+    /// Total steps spent so far on finding the properties that sibling keywords evaluate, over all
+    /// `unevaluatedProperties` keywords.
     evaluation_steps: usize,
-    /// Expanded size of each subschema, cached by `count_expansion`; `expanded` is the running
-    /// total.
+    /// Size of each subschema with its references expanded, cached by `count_expansion`.
     expansions: BTreeMap<SchemaLocation, usize>,
     expanded: usize,
 }
@@ -179,8 +183,9 @@ fn child_location(location: &SchemaLocation, key: &str) -> SchemaLocation {
 }
 
 impl Compiler<'_> {
-    /// Recompiles every reference target, replacing references into a cycle with their key. Targets
-    /// outside cycles are compiled before those that refer to them, so nothing recurses.
+    /// Compiles every `$ref` target again, this time replacing each recursive reference with the
+    /// target's hash key from `keys`. Non-recursive targets are compiled before those that refer to
+    /// them, so the compiler does not recurse through references.
     fn recompile(&mut self, keys: BTreeMap<SchemaLocation, u128>) -> Result<(), SchemaError> {
         self.keys = keys;
         self.conditions.clear();

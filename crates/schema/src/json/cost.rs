@@ -53,8 +53,8 @@ pub(crate) fn weight(root: &Node) -> Option<u64> {
     of(root, &mut BTreeMap::new())
 }
 
-/// Returns whether validating `value` takes at most `work_max` steps, by traversing it as the
-/// validator would and counting.
+/// Returns whether validating `value` against the schema would take at most `work_max` steps.
+/// Counts them in a dry run that traverses the value as the validator would.
 pub(crate) fn is_within_budget(schema: &JsonSchema, value: &Value, work_max: u64) -> bool {
     let mut count = CostCounter { targets: &schema.targets, left: work_max };
     count.node(&schema.root, value).is_some()

@@ -1,5 +1,5 @@
-//! Assigns content-based keys to the recursive parts of a JSON Schema, so that a part shared by two
-//! versions is the same node in both.
+//! Assigns a content hash (its key) to each recursive part of a JSON Schema, so that a part that is
+//! unchanged between two schema versions compares equal.
 //!
 //! Invariant: two reference targets have the same key only if they, and every target reachable from
 //! them, have the same location and content.
@@ -61,14 +61,16 @@ impl<'a> Components<'a> {
             || members.iter().any(|location| self.successors(location).contains(location))
     }
 
-    /// Returns a key for each recursive reference target, derived only from its location.
+    /// Returns a provisional hash key for each recursive `$ref` target, derived only from its
+    /// location in the schema.
     pub(super) fn location_keys(&self) -> BTreeMap<SchemaLocation, u128> {
         let cycles = self.sorted.iter().filter(|members| self.is_cycle(members));
         cycles.flatten().map(|location| ((*location).clone(), location_key(location))).collect()
     }
 
-    /// Returns a content-based key for each recursive reference target. `nodes` must hold every
-    /// target, compiled with [`Self::location_keys`].
+    /// Returns the final hash key for each recursive `$ref` target, derived from its content.
+    /// `nodes` must hold every target, compiled with the provisional keys of
+    /// [`Self::location_keys`].
     pub(super) fn content_keys(
         &self,
         nodes: &BTreeMap<SchemaLocation, Node>,

@@ -256,9 +256,10 @@ impl SchemaDocuments {
         document.get("$schema").and_then(|_| Draft::of(document).ok()).unwrap_or(self.draft)
     }
 
-    /// Returns the identifier keyword: `id` if both this document and the root are draft-04,
-    /// otherwise `$id`. Identifiers decide under which URI a referenced document enters the
-    /// fingerprint, and stored fingerprints of later drafts must not change.
+    /// Returns the name of the keyword that gives a schema its URI: `id` if both this document and
+    /// the root are draft-04, otherwise `$id`. The root's draft matters because the URIs of
+    /// referenced documents are part of the fingerprint, which must not change for stored schemas
+    /// of later drafts.
     fn id_keyword(&self, location: &SchemaLocation) -> &'static str {
         if self.draft.max(self.draft_at(location)) == Draft::Draft4 { "id" } else { "$id" }
     }

@@ -143,14 +143,15 @@ impl Evaluator<'_> {
 }
 
 impl PropertySchemas {
-    /// Returns the schemas that the value of property `name` has to meet; see
-    /// [`Pattern::matches_name`] for the caller's obligation.
+    /// Returns the subschemas that the value of property `name` must match. The caller must have
+    /// checked that matching `name` against the patterns stays within the step limit; see
+    /// [`Pattern::matches_name`].
     pub(crate) fn of_name(&self, name: &str) -> Vec<Node> {
         self.select(name, |pattern| Some(pattern.matches_name(name))).unwrap_or_default()
     }
 
-    /// Returns the schemas that apply to property `name`, using `matches` for patterns. Returns
-    /// `None` if `matches` gives up.
+    /// Returns the subschemas that apply to property `name`, using the callback `matches` to test
+    /// `patternProperties` regexes. Returns `None` if the callback cannot decide.
     pub(crate) fn select(
         &self,
         name: &str,

@@ -15,11 +15,13 @@ use danube_core::schema::JsonLevel;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Maximum number of parts of the reader schema that are checked separately.
+/// Maximum number of subschemas of the reader schema that are checked one by one to locate an
+/// incompatibility.
 const PARTS_MAX: usize = 1_500;
-/// Solver steps allowed for one part of a reader schema that failed the check as a whole.
+/// Solver steps allowed for checking one subschema of the reader schema while locating an
+/// incompatibility.
 const PART_WORK_MAX: u64 = COMPARE_WORK_MAX / 4;
-/// Solver steps allowed for all parts of the reader schema together.
+/// Solver steps allowed in total for locating the incompatibilities in one reader schema.
 const PARTS_WORK_MAX: u64 = COMPARE_WORK_MAX;
 
 pub(crate) fn check_can_read(
@@ -73,7 +75,8 @@ struct Explainer<'a, 'f> {
     solver: Solver<'a>,
     findings: &'a mut Findings<'f>,
     steps: Vec<PathSegment>,
-    /// Keys of the recursive references currently being followed.
+    /// Hash keys of the recursive `$ref` targets on the current path, so that none is entered
+    /// twice.
     followed: BTreeSet<u128>,
     checked: usize,
     work_left: u64,
@@ -81,7 +84,8 @@ struct Explainer<'a, 'f> {
 }
 
 impl Explainer<'_, '_> {
-    /// Checks one part of the reader schema and returns whether an incompatibility was reported.
+    /// Checks one subschema of the reader schema against the writer schema, and returns whether an
+    /// incompatibility was reported.
     fn part(&mut self, part: &Node, location: &str) -> bool {
         if matches!(part.form, Form::True) {
             return false;
@@ -174,8 +178,8 @@ impl Explainer<'_, '_> {
         self.steps.pop();
     }
 
-    /// Searches for a value that the writer schema allows and that violates `part` at the path in
-    /// `steps`.
+    /// Searches for a document that the writer schema allows and whose value at the current path
+    /// violates the reader's subschema `part`.
     fn find_violation(&mut self, part: &Node) -> SolveResult {
         self.checked += 1;
         if self.checked > PARTS_MAX || self.reported >= FAULTS_MAX || self.work_left == 0 {

@@ -45,7 +45,7 @@ pub(crate) struct JsonSchema {
     draft: Draft,
     canonical: String,
     root: Node,
-    /// Targets of recursive references, by key.
+    /// The compiled targets of recursive `$ref`s, by their content hash.
     targets: BTreeMap<u128, Node>,
     /// Upper bound on the validation steps per JSON value; `None` if the schema is recursive or has
     /// a backtracking pattern.

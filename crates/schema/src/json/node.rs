@@ -23,7 +23,8 @@ pub(crate) struct NodeBody {
 pub(crate) enum Form {
     True,
     False,
-    /// Intersection of constraints, each with its relative keyword location, such as `/allOf/0`.
+    /// A constraint that requires all of its parts to match. Each part has its relative keyword
+    /// location, such as `/allOf/0`.
     All(Vec<(String, Node)>),
     Any(Vec<Node>),
     One(Vec<Node>),
@@ -67,8 +68,8 @@ pub(crate) enum Form {
         model: Node,
         inner: Node,
     },
-    /// A keyword that the solver does not model. Identical ones compare equal; any other comparison
-    /// is undecided.
+    /// A JSON Schema keyword that the compatibility solver cannot reason about. Two identical ones
+    /// compare equal; any other comparison is undecided.
     Opaque {
         keyword: String,
         inner: Vec<Node>,
@@ -108,7 +109,8 @@ impl TypeSet {
     pub(crate) const ARRAY: TypeSet = TypeSet(32);
     pub(crate) const OBJECT: TypeSet = TypeSet(64);
     pub(crate) const ALL: TypeSet = TypeSet(127);
-    /// Every single type, in the order in which the solver searches for a counterexample.
+    /// Each JSON type as a one-element set, in the order in which the solver searches for a
+    /// counterexample.
     pub(crate) const EACH: [TypeSet; 7] = [
         TypeSet::OBJECT,
         TypeSet::STRING,

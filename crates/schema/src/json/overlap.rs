@@ -7,22 +7,24 @@ use crate::fingerprint::hash128;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// Maximum nodes read to build one schema outline, and maximum values or properties kept in it.
+/// Maximum number of nodes read to summarize one schema for the disjointness test, and of values or
+/// properties kept in the summary.
 const OUTLINE_LEN_MAX: usize = 256;
 
 type Targets<'a> = [&'a BTreeMap<u128, Node>];
 
-/// A summary of constraints that hold for every value of a schema.
+/// A summary of the constraints that every value of a JSON Schema satisfies, used to prove cheaply
+/// that two schemas are disjoint.
 struct Outline {
     types: TypeSet,
     /// Hashes of the allowed values, if the schema lists them with `enum` or `const`.
     values: Option<BTreeSet<u128>>,
     required: BTreeSet<String>,
-    /// The `Form::Props` nodes that apply to every value of the schema.
+    /// The property constraints (`Form::Props` nodes) that apply to every value of the schema.
     properties: Vec<Node>,
 }
 
-/// Cache of schema outlines, by node ID.
+/// Cache of the schema summaries used by the disjointness test, by node ID.
 #[derive(Default)]
 pub(super) struct Outlines(BTreeMap<u128, Arc<Outline>>);
 
@@ -44,7 +46,7 @@ impl Outlines {
         if is_tagged { types.and(TypeSet::OBJECT.not()) } else { types }
     }
 
-    /// Returns the outlines of schemas that property `name` has to meet.
+    /// Returns a summary of each subschema that the value of property `name` must match.
     fn property(&mut self, of: &Outline, name: &str, targets: &Targets<'_>) -> Vec<Arc<Outline>> {
         let schemas = of.properties.iter().filter_map(|node| match &node.form {
             Form::Props(props) => {

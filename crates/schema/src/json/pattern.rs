@@ -28,7 +28,8 @@ const AUTOMATA_LEN_MAX: usize = 8 << 20;
 const NAME_PATTERNS_LEN_MAX: usize = 8 << 20;
 /// Maximum estimated bytes of the distinct regex character classes of one definition.
 const CLASSES_LEN_MAX: usize = 32 << 20;
-/// Maximum estimated bytes of a regex that a compatibility check compares with a different regex.
+/// Maximum estimated automaton size in bytes of a regex that a compatibility check will compare
+/// with a different regex.
 const COMPARED_LEN_MAX: usize = 4 << 20;
 /// Maximum number of distinct regex patterns in one definition.
 const PATTERNS_MAX: usize = 1_024;
@@ -37,11 +38,12 @@ pub(crate) const MATCH_STEPS_MAX: u64 = 5_000_000;
 /// Maximum steps for one backtracking regex match during a compatibility check.
 pub(crate) const COMPARE_MATCH_STEPS_MAX: u64 = 20_000;
 
-/// Estimated bytes of automaton for a Unicode property such as `\p{L}`.
+/// Estimated bytes that a Unicode property such as `\p{L}` adds to a compiled regex automaton.
 const PROPERTY_LEN: usize = 45_000;
-/// Estimated bytes of automaton for a class that spans all of UTF-8, such as `.` or `[^a]`.
+/// Estimated bytes that a character class spanning all of Unicode, such as `.` or `[^a]`, adds to a
+/// compiled regex automaton.
 const WIDE_CLASS_LEN: usize = 1_000;
-/// Estimated bytes of automaton for one byte of pattern text.
+/// Estimated bytes that each byte of literal pattern text adds to a compiled regex automaton.
 const LITERAL_LEN: usize = 32;
 
 /// A compiled JSON Schema regex pattern. Cheap to clone.
@@ -62,7 +64,8 @@ enum Engine {
     Backtracking(Program),
 }
 
-/// A regular expression in Rust syntax that matches every string that its pattern matches.
+/// An approximation of a JSON Schema pattern without look-around or back-references, in Rust regex
+/// syntax. It matches every string that the original matches, and possibly more.
 pub(crate) struct RegularForm {
     pub(crate) syntax: String,
     /// Whether `syntax` matches exactly the pattern's strings rather than a superset.
@@ -88,8 +91,8 @@ impl Pattern {
         }
     }
 
-    /// Matches a property name while schemas are compared. The caller has made sure that
-    /// [`COMPARE_MATCH_STEPS_MAX`] steps are enough for this name.
+    /// Returns whether the regex matches a property name, during a compatibility check. The caller
+    /// must have checked that [`COMPARE_MATCH_STEPS_MAX`] steps are enough for this name.
     pub(crate) fn matches_name(&self, name: &str) -> bool {
         match &self.compiled.engine {
             Engine::Automaton(regex) => regex.is_match(name),
@@ -103,8 +106,8 @@ impl Pattern {
         matches!(self.compiled.engine, Engine::Backtracking(_))
     }
 
-    /// Returns the regular form of the pattern for compatibility checks, or `None` if it is too
-    /// large to compare.
+    /// Returns the pattern's approximation without look-around or back-references, for
+    /// compatibility checks. Returns `None` if it is too large to compare.
     pub(crate) fn regular(&self) -> Option<&RegularForm> {
         (self.compiled.estimated_len <= COMPARED_LEN_MAX).then_some(&self.compiled.regular)
     }
@@ -176,7 +179,8 @@ impl PatternCache {
         Ok(pattern)
     }
 
-    /// Charges the size limit for one more copy of `pattern` that the validator will compile.
+    /// Counts one more compiled copy of `pattern` against the size limit for `patternProperties`
+    /// regexes, and fails if the limit is exceeded.
     pub(crate) fn count_name_pattern(&mut self, pattern: &Pattern) -> Result<(), SchemaError> {
         self.name_patterns_len =
             self.name_patterns_len.saturating_add(pattern.compiled.estimated_len);
@@ -287,7 +291,8 @@ fn class_len(class: &str, case_insensitive: bool) -> usize {
     properties * PROPERTY_LEN + usize::from(is_wide) * WIDE_CLASS_LEN + class.len() * LITERAL_LEN
 }
 
-/// Returns a regular expression that matches at least what `expr` matches.
+/// Returns a regex without look-around or back-references that matches every string that `expr`
+/// matches, and possibly more.
 fn without_look_around(expr: &Expr) -> String {
     let each = |parts: &[Expr]| parts.iter().map(without_look_around).collect::<Vec<_>>();
     match expr {

@@ -147,8 +147,8 @@ fn samples(automata: &[Automaton], excluded: &BTreeSet<String>) -> Option<Vec<ch
     Some(chars)
 }
 
-/// A trie of the excluded strings, which lets the search tell them from other strings that reach
-/// the same automaton states.
+/// A trie of the strings that the search must not return. It lets the search distinguish them from
+/// other strings that reach the same automaton states.
 struct WordTrie(Vec<(BTreeMap<char, usize>, bool)>);
 
 impl WordTrie {
@@ -219,7 +219,8 @@ impl Automaton {
         (self.states.len() <= STATES_MAX).then_some(self.states.len() - 1)
     }
 
-    /// Adds the states for `hir`, ending in `next`, and returns their entry state.
+    /// Adds automaton states that match the parsed regex `hir` and then continue at state `next`.
+    /// Returns the first of those states.
     fn add(&mut self, hir: &Hir, next: StateId) -> Option<StateId> {
         match hir.kind() {
             HirKind::Empty => Some(next),

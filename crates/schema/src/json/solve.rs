@@ -42,8 +42,8 @@ impl SolveResult {
     }
 }
 
-/// The schema that a solver goal comes from. The lenient compatibility level treats the two
-/// differently.
+/// Whether a solver constraint comes from the reader schema or the writer schema. The lenient
+/// compatibility level treats the two differently.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Side {
     Writer,
@@ -75,13 +75,17 @@ pub(crate) struct Solver<'a> {
     lenient: bool,
     work_left: u64,
     cache: BTreeMap<Vec<Key>, SolveResult>,
-    /// Queries being solved, outermost first.
+    /// Stack of the satisfiability queries that the solver is currently working on, outermost
+    /// first.
     open: Vec<Vec<Key>>,
-    /// Index of the outermost open query that the current result assumed to be unsatisfiable.
+    /// Stack index of the outermost unfinished query that the solver assumed to be unsatisfiable,
+    /// to cut off recursion, while computing the current result.
     assumed_query: usize,
-    /// Queries that are unsatisfiable provided that the open query at the given index is.
+    /// Cached "unsatisfiable" results that hold only if an unfinished outer query also turns out
+    /// unsatisfiable. Maps each query to the stack index of that outer query.
     provisional: BTreeMap<Vec<Key>, usize>,
-    /// The keys of `provisional`, oldest first.
+    /// The queries in `provisional` (results that depend on an unfinished outer query), in
+    /// insertion order.
     provisional_order: Vec<Vec<Key>>,
     outlines: Outlines,
     declared: BTreeMap<u128, std::sync::Arc<DeclaredProperties>>,
@@ -94,13 +98,14 @@ struct DeclaredProperties {
     patterns: Vec<Pattern>,
 }
 
-/// One branch of the solver's search: the literals collected so far and the choices still open.
+/// One branch of the solver's search: the single-keyword constraints collected so far, and the
+/// disjunctions that are not yet resolved.
 #[derive(Clone)]
 struct Branch {
     types: TypeSet,
     signs: BTreeMap<u128, (bool, Side)>,
     literals: Vec<Goal>,
-    /// The intersection nodes that the value is known to match.
+    /// The conjunctions (whole schemas or `allOf`) that the value must match in this search branch.
     within: Vec<Node>,
     choices: Vec<Choice>,
 }
@@ -205,8 +210,8 @@ impl<'a> Solver<'a> {
         }
     }
 
-    /// Expands the `pending` goals into `branch`, then resolves its choices and searches for a
-    /// value.
+    /// Breaks the `pending` constraints down into single keywords and disjunctions and adds them to
+    /// the search `branch`. Then resolves the disjunctions and searches for a satisfying value.
     fn expand(
         &mut self,
         mut pending: Vec<Goal>,
@@ -262,7 +267,8 @@ impl<'a> Solver<'a> {
         }
     }
 
-    /// Searches for a value that satisfies a fully expanded branch, which has only literals left.
+    /// Searches for a value that satisfies a search branch in which only single-keyword constraints
+    /// remain.
     fn solve_literals(&mut self, branch: &Branch, location: &[Goal]) -> SolveResult {
         let opaque = branch
             .literals
@@ -282,7 +288,8 @@ impl<'a> Solver<'a> {
         }
     }
 
-    /// Returns the first of the `enum` or `const` values that satisfies the branch.
+    /// Returns the first of the `enum` or `const` values that satisfies all constraints of the
+    /// search branch.
     fn among(&mut self, values: &[Value], branch: &Branch) -> SolveResult {
         let mut answer = SolveResult::No;
         for value in values {
@@ -330,8 +337,8 @@ impl<'a> Solver<'a> {
         answer
     }
 
-    /// Returns the first candidate that satisfies `literals`. `candidates` must be exhaustive,
-    /// because no match counts as unsatisfiable.
+    /// Returns the first candidate value that satisfies the constraints in `literals`. `candidates`
+    /// must list every possible value, because no match counts as unsatisfiable.
     fn first_of(&mut self, candidates: &[Value], literals: &[Goal]) -> SolveResult {
         let mut answer = SolveResult::No;
         for value in candidates {
@@ -344,8 +351,8 @@ impl<'a> Solver<'a> {
         answer
     }
 
-    /// Returns whether `value` satisfies `literals`, ignoring opaque ones; `None` if that is
-    /// unknown.
+    /// Returns whether `value` satisfies the constraints in `literals`, ignoring keywords that the
+    /// solver does not model. Returns `None` if that cannot be determined.
     fn meets(&mut self, value: &Value, literals: &[Goal]) -> Option<bool> {
         let mut eval = Evaluator { targets: &self.targets, work_left: self.work_left.min(20_000) };
         let before = eval.work_left;
@@ -431,8 +438,8 @@ const BUDGET_EXCEEDED_REASON: &str = "the comparison takes more work than the li
 const BUDGET_EXCEEDED: SolveResult = SolveResult::Unsure(BUDGET_EXCEEDED_REASON, None);
 const OPAQUE_REASON: &str = "the schemas use a keyword whose meaning depends on other keywords";
 
-/// Merges an undecided result into `answer`, keeping the earlier one only if it has a candidate
-/// value.
+/// Combines the solver's result so far (`answer`) with a new undecided result. Keeps the earlier
+/// result only if it is undecided and has a candidate value.
 fn merge_unsure(answer: SolveResult, why: &'static str, value: Option<Value>) -> SolveResult {
     match answer {
         SolveResult::Unsure(first, Some(known)) => SolveResult::Unsure(first, Some(known)),

@@ -112,8 +112,9 @@ fn name_pattern(pattern: &str) -> String {
     translate(pattern).unwrap_or_else(|_| pattern.to_owned())
 }
 
-/// Rewrites a `$ref` to match the translated `patternProperties` keys, and percent-encodes its
-/// pointer, because schema generators write names such as `List<Order>` unescaped.
+/// Rewrites a `$ref` whose pointer passes through a `patternProperties` key, so that it uses the
+/// key's Rust regex translation. Also percent-encodes the pointer, because schema generators write
+/// names such as `List<Order>` unescaped.
 fn rewrite_reference(reference: &str) -> String {
     let Some((uri, pointer)) = reference.split_once("#/") else { return reference.to_owned() };
     let mut rewritten = format!("{uri}#");
@@ -140,7 +141,7 @@ fn rewrite_id(id: &str) -> String {
     format!("{before}{}{after}", percent_encode(rest, "-._~:/?[]@!$&'()*+,;=%"))
 }
 
-/// Encodes every byte but letters, digits and those of `kept`.
+/// Percent-encodes every byte of `text` except letters, digits and the characters in `kept`.
 fn percent_encode(text: &str, kept: &str) -> String {
     let encode = |byte: u8| match byte.is_ascii_alphanumeric() || kept.as_bytes().contains(&byte) {
         true => char::from(byte).to_string(),

@@ -73,7 +73,8 @@ struct ProtobufComparer<'a, 'f> {
     findings: &'a mut Findings<'f>,
     seen: BTreeSet<(&'a str, &'a str)>,
     depth: usize,
-    /// Message pairs reached at [`DEPTH_MAX`], to be compared later from the top level.
+    /// Pairs of old and new message types that were reached at the recursion limit [`DEPTH_MAX`].
+    /// They are compared later, starting again at depth 0.
     deferred: Vec<(&'a str, &'a str)>,
 }
 
@@ -260,8 +261,8 @@ impl<'a> ProtobufComparer<'a, '_> {
         }
     }
 
-    /// Reports reuse of a reserved name: an incompatibility at the JSON level, a warning at the
-    /// wire level.
+    /// Reports that a reserved name is used again: as an incompatibility if JSON compatibility is
+    /// required, and as a warning if only binary wire compatibility is.
     fn report_name_reuse(&mut self, path: &str, rule: &str, name: &str, why: &str) {
         match self.level {
             ProtobufLevel::Json => self.findings.report_old_new(path, rule, name, name, why),
@@ -279,7 +280,8 @@ impl<'a> ProtobufComparer<'a, '_> {
             let of = |number| message.fields.get(&number).and_then(|field| field.oneof.as_ref());
             of(a).is_some() && of(a) == of(b)
         };
-        // For each oneof of the reader: its first field, and the first that the writer keeps apart from it.
+        // For each oneof of the reader: its first field, and the first field that is not in the
+        // same oneof as that one in the writer.
         let mut partners: BTreeMap<&String, Vec<i32>> = BTreeMap::new();
         for (second, field) in reader.fields.iter().filter(|(at, _)| writer.fields.contains_key(at))
         {
@@ -334,8 +336,8 @@ impl<'a> ProtobufComparer<'a, '_> {
         }
     }
 
-    /// Reports JSON field names that moved to a different field number. Applies only at the JSON
-    /// level.
+    /// Reports JSON field names that moved to a different field number. Applies only if JSON
+    /// compatibility is required.
     fn names(&mut self, old: &ProtobufMessage, new: &ProtobufMessage, name: &str) {
         if self.level != ProtobufLevel::Json {
             return;

@@ -66,8 +66,8 @@ struct EditionRewriter<'a> {
 }
 
 impl<'a> EditionRewriter<'a> {
-    /// Rewrites statements up to the end of their block. The caller has bounded the nesting; what is
-    /// malformed is left for `protox` to report.
+    /// Rewrites the statements of one `{ ... }` block from Protobuf editions syntax to proto2. The
+    /// caller must have limited the nesting depth. Malformed input is left for `protox` to report.
     fn block(&mut self, scope: &str, has_labels: bool) -> Result<(), SchemaError> {
         loop {
             let (mut statement, end) = self.statement();
@@ -111,7 +111,8 @@ impl<'a> EditionRewriter<'a> {
         (&tokens[..len], Some(tokens[len].text))
     }
 
-    /// Rewrites a statement that has no block.
+    /// Rewrites one Protobuf editions statement that has no `{ ... }` body, such as a field or
+    /// option, to proto2.
     fn simple(
         &mut self,
         statement: &[Token<'a>],
@@ -178,8 +179,9 @@ impl<'a> EditionRewriter<'a> {
         Ok(())
     }
 
-    /// Records `features.name = VALUE` or `features = { name: VALUE }`, and returns whether the option
-    /// is a feature. The features of one language, such as `features.(pb.cpp).string_type`, are dropped.
+    /// Records a Protobuf option of the form `features.name = VALUE` or `features = { name: VALUE
+    /// }`, and returns whether the option is a feature setting. Language-specific features, such as
+    /// `features.(pb.cpp).string_type`, are dropped.
     fn feature(&mut self, option: &[Token<'a>], owner: &str) -> Result<bool, SchemaError> {
         let [first, rest @ ..] = option else { return Ok(false) };
         let settings: Vec<(&str, &Token<'a>)> = match (first.text.strip_prefix("features"), rest) {
@@ -252,7 +254,8 @@ impl Edition {
         form
     }
 
-    /// Applies the features to the compiled proto2 form.
+    /// Applies the edition's feature settings to the descriptors that were compiled from the file's
+    /// proto2 rewrite.
     pub(super) fn apply(&self, file: &mut FileDescriptorProto) {
         let package = file.package().to_owned();
         file.message_type.iter_mut().for_each(|message| self.apply_to(message, &package, ""));

@@ -15,7 +15,7 @@ pub(super) const LEN_MAX: usize = 512;
 /// Maximum number of decimal digits that a JSON number, read as a double, is certain to preserve.
 const DOUBLE_DIGITS_MAX: usize = 15;
 
-/// A number as `digits` times ten to the power of minus `scale`.
+/// A parsed decimal number, whose magnitude is `digits` × 10^(-`scale`).
 struct ParsedDecimal {
     is_negative: bool,
     /// Decimal digits without leading zeros; empty for zero.
@@ -82,8 +82,8 @@ impl ParsedDecimal {
     }
 }
 
-/// Returns the bytes of `value`, sign-extended to `size` if that is given. `Ok(None)` means that
-/// `value` is not a number.
+/// Encodes a JSON decimal as its unscaled value in big-endian two's complement, sign-extended to
+/// `size` bytes if that is given. Returns `Ok(None)` if `value` is not a number.
 pub(super) fn encode(
     value: &Value,
     of: Decimal,

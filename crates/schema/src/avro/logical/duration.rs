@@ -21,7 +21,8 @@ pub(super) fn parse(text: &str) -> Option<Vec<u8>> {
     date.is_empty().then_some([parts[0]?, parts[1]?, parts[2]?].concat())
 }
 
-/// Removes the number before `unit` from the front of `text`; 0 if that unit is absent.
+/// Consumes one component of an ISO 8601 duration, such as `3D`, from the front of `text` and
+/// returns its number. Returns 0 if the next component does not have the letter `unit`.
 fn take(text: &mut &str, unit: char) -> Option<u64> {
     let Some((digits, rest)) = text.split_once(unit) else { return Some(0) };
     *text = rest;

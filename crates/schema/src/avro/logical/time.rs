@@ -1,7 +1,8 @@
-//! Dates, times and timestamps between ISO 8601 text and a count since 1970 or since midnight.
+//! Converts Avro dates, times and timestamps between ISO 8601 text and a count of units since the
+//! Unix epoch or since midnight.
 //!
-//! Digits that are finer than the type's unit are dropped, as Avro libraries do. An offset is never
-//! guessed and never dropped.
+//! Digits that are finer than the type's unit are dropped, as Avro libraries do. A UTC offset is
+//! never guessed and never dropped.
 
 use jiff::SignedDuration;
 use jiff::civil::{DateTime, Time, datetime};

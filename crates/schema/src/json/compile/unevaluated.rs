@@ -22,14 +22,16 @@ const STEPS_MAX: usize = 200_000;
 /// of one definition.
 const EXPANDED_MAX: usize = 100_000;
 
-/// The properties that the subschemas of one JSON object evaluate, each with the condition under
-/// which they do. The condition `true` means always.
+/// The properties of a JSON object that count as evaluated for `unevaluatedProperties`, each with
+/// the condition (a schema that the object must match) under which it does. The schema `true` means
+/// always.
 #[derive(Default)]
 struct EvaluatedProperties {
     /// For each property name, the conditions under which it is evaluated, keyed by node ID.
     names: BTreeMap<String, BTreeMap<u128, Node>>,
     patterns: Vec<(Pattern, Node)>,
-    /// The conditions under which every property is evaluated.
+    /// The conditions under which all properties of the object count as evaluated for
+    /// `unevaluatedProperties`.
     everything: Vec<Node>,
 }
 
@@ -62,8 +64,9 @@ impl Compiler<'_> {
         Ok(Form::Opaque { keyword, inner: vec![inner], children: true })
     }
 
-    /// Enforces the limit on validator size for an `unevaluated*` keyword at `location`. The
-    /// validator compiles each subschema that applies to the same value once per path to it.
+    /// Adds the cost of the `unevaluated*` keyword at `location` to the estimated size of the
+    /// payload validator, and fails if that exceeds the limit. The validator compiles each
+    /// subschema that applies to the same value once per path to it.
     pub(super) fn count_expansion(&mut self, location: &SchemaLocation) -> Result<(), SchemaError> {
         if self.keys.is_empty() {
             self.expanded = self.expansion(location, 0).saturating_add(self.expanded);
@@ -112,8 +115,8 @@ impl Compiler<'_> {
         size
     }
 
-    /// Collects the properties that the schema at `top` evaluates. Returns `None` if a dynamic
-    /// reference, a cycle or the step limit prevents that.
+    /// Collects the properties that count as evaluated, for `unevaluatedProperties`, by the schema
+    /// at `top`. Returns `None` if a dynamic reference, a cycle or the step limit prevents that.
     fn evaluated(&mut self, top: &SchemaLocation) -> Option<EvaluatedProperties> {
         let mut evaluated = EvaluatedProperties::default();
         let mut visited = BTreeSet::new();

@@ -12,7 +12,8 @@ use std::sync::Arc;
 
 /// Maximum entries on the backtracking stack. A repetition adds three per character.
 const STACK_LEN_MAX: usize = 1_000_000;
-/// The value of a register that has not been set.
+/// Sentinel for a register of the regex matcher (capture position or loop state) that has no value
+/// yet.
 const UNSET: usize = usize::MAX;
 
 /// Parsed character classes by text and case-insensitivity, shared by the patterns of a definition.
@@ -29,7 +30,8 @@ enum Instruction {
     Save(usize),
     /// Matches the text that a capture group matched earlier.
     Backref(usize),
-    /// Resets the two registers of a loop: its count, and where its last iteration began.
+    /// Starts a regex loop by resetting its two registers: the iteration count, and the input
+    /// position at which the last iteration began.
     EnterLoop(usize),
     /// Chooses between another loop iteration and jumping to `exit`.
     Loop {
@@ -97,7 +99,8 @@ impl ProgramCompiler<'_> {
         self.program.instructions.len() - 1
     }
 
-    /// Points the instruction at `from` to the next one that is emitted.
+    /// Patches the jump target of the instruction at address `from` to point to the next
+    /// instruction to be emitted.
     fn link(&mut self, from: usize) {
         let here = self.program.instructions.len();
         if let Instruction::Fork(target)
@@ -241,8 +244,9 @@ struct Matcher<'a> {
 }
 
 impl Matcher<'_> {
-    /// Runs from `address` to a `Match`, which must be at position `end` if that is given. A failure
-    /// leaves the stack and the registers as they were.
+    /// Executes the regex program from instruction `address` at input `position` until it reaches
+    /// `Match`. If `end` is given, the match must end at that input position. On failure, the stack
+    /// and the registers are restored.
     fn run(&mut self, mut address: usize, mut position: usize, end: Option<usize>) -> Option<bool> {
         let (base, program, text) = (self.stack.len(), self.program, self.text);
         loop {

@@ -1,8 +1,9 @@
 //! Translates an ECMA-262 pattern into the syntax of the Rust regex crates, in linear time.
 //!
-//! The lenient rules of ECMA-262 Annex B apply: a stray `{` or a `-` beside `\w` is a literal. Syntax
-//! that has no use in ECMA-262 but does in other dialects (`\A`, `\z`, `(?i)`, `[[:alpha:]]`,
-//! `[a-z&&[^b]]`) keeps the meaning that it has there. Other errors are left to the regex parser.
+//! The lenient rules of ECMA-262 Annex B apply: a stray `{` or a `-` beside `\w` is a literal.
+//! Syntax that has no use in ECMA-262 but does in other dialects (`\A`, `\z`, `(?i)`,
+//! `[[:alpha:]]`, `[a-z&&[^b]]`) keeps the meaning that it has there. Other errors are left to the
+//! regex parser.
 
 use fancy_regex::Expr;
 use regex_syntax::ast::parse::Parser;
@@ -42,10 +43,11 @@ pub(crate) fn translate(pattern: &str) -> Result<String, String> {
 struct Translator<'a> {
     rest: &'a str,
     out: String,
-    /// Whether character classes may nest. Cleared after the first class that is unterminated under
-    /// that rule, which keeps translation linear.
+    /// Whether a `[` inside a character class opens a nested class, as in Rust regex syntax.
+    /// Cleared after the first class that is unterminated under that rule, which keeps translation
+    /// linear.
     nested_classes: bool,
-    /// The flag `x` is set: `#` begins a comment, and white space is ignored.
+    /// Whether the regex flag `x` is set, so that `#` begins a comment and white space is ignored.
     verbose: bool,
 }
 
@@ -106,7 +108,8 @@ impl<'a> Translator<'a> {
         taken
     }
 
-    /// Handles the text after `{`, which is a literal unless a count follows.
+    /// Translates the regex text after a `{`: a repetition such as `{2,5}` if a count follows,
+    /// otherwise a literal brace.
     fn quantifier(&mut self) {
         let before = self.rest;
         let counts =
@@ -296,7 +299,8 @@ impl<'a> Translator<'a> {
         }
     }
 
-    /// Writes a range without its surrogates, which no JSON string of valid Unicode contains.
+    /// Appends the code point range `low..=high` to the translated character class, omitting UTF-16
+    /// surrogates, which no valid Unicode string contains.
     fn push_range(&mut self, low: u32, high: u32) -> Result<(), String> {
         if low > high {
             return Err("a range of characters ends before it begins".to_owned());

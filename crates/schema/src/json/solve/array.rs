@@ -6,8 +6,8 @@ use serde_json::Value;
 
 /// Maximum length of an array built as a counterexample.
 const LEN_MAX: u64 = 130;
-/// Maximum number of "some item must" requirements on one array; with more, the result is
-/// undecided.
+/// Maximum number of constraints on one array that each require at least one matching item, such as
+/// `contains`. With more, the result is undecided.
 const NEEDS_MAX: usize = 6;
 
 #[derive(Default)]
@@ -19,7 +19,7 @@ struct ArrayConstraints<'n> {
     item_schemas: Vec<(&'n [Node], &'n Node, Side)>,
     /// Goals that every array item must satisfy.
     everywhere: Vec<Goal>,
-    /// Requirements that at least one array item must satisfy.
+    /// Requirements that must each be satisfied by at least one array item.
     needs: Vec<ItemRequirement<'n>>,
     unique: bool,
     /// Whether the array must contain two equal items.
@@ -61,8 +61,8 @@ impl Solver<'_> {
         }
     }
 
-    /// Tries each array position for the requirement at index `at` and for those after it, then
-    /// fills in the array.
+    /// Assigns the item requirements from index `at` on to array positions by backtracking search,
+    /// then constructs the array.
     fn place_item(
         &mut self,
         shape: &ArrayConstraints<'_>,
@@ -119,8 +119,8 @@ impl Solver<'_> {
         answer
     }
 
-    /// Builds an array with two equal items, by trying each pair of positions with the goals of
-    /// both.
+    /// Builds an array that violates `uniqueItems`, by searching for two positions whose
+    /// constraints one value can satisfy.
     fn with_repeat(
         &mut self,
         shape: &ArrayConstraints<'_>,

@@ -6,10 +6,11 @@ use super::{
 };
 use crate::json::node::{Form, Node, TypeSet, node, not};
 
-/// Number of schema pair overlap checks charged as one solver step.
+/// Number of disjointness tests between two schemas that count as one solver step.
 const PAIRS_PER_STEP: usize = 8;
 
-/// A goal of which one alternative has to hold.
+/// A disjunction in the solver's search: a constraint that is satisfied if any one of its
+/// alternatives is.
 #[derive(Clone)]
 pub(super) struct Choice {
     goal: Goal,
@@ -28,8 +29,8 @@ impl Choice {
 }
 
 impl Solver<'_> {
-    /// Searches the open choices of `branch`. Alternatives that fail even without the other choices
-    /// are pruned first.
+    /// Searches for a satisfying value by trying the alternatives of each unresolved disjunction in
+    /// `branch`. Alternatives that are unsatisfiable on their own are pruned first.
     pub(super) fn choose(&mut self, mut branch: Branch, location: &[Goal]) -> SolveResult {
         let mut choices = std::mem::take(&mut branch.choices);
         choices.retain(|choice| !self.is_met(&choice.goal, &branch));
@@ -58,8 +59,8 @@ impl Solver<'_> {
             }
             choice.alternatives = Some(left);
         }
-        // Choosing a branch of a union usually meets the goals that exclude other schemas, so it goes
-        // before them unless they leave no choice.
+        // Choosing a branch of a union usually meets the goals that exclude other schemas, so it
+        // goes before them unless they leave no choice.
         choices.sort_by_key(|choice| (choice.len() > 1, !choice.goal.positive, choice.len()));
         let first = choices.remove(0);
         let mut answer = SolveResult::No;
@@ -92,8 +93,8 @@ impl Solver<'_> {
         found.is_no()
     }
 
-    /// Returns whether `goal` is a negated schema that is disjoint from `branch`, and so already
-    /// satisfied.
+    /// Returns whether `goal` is a "must not match" constraint that already holds, because its
+    /// schema is disjoint from the constraints in `branch`.
     fn is_met(&mut self, goal: &Goal, branch: &Branch) -> bool {
         !goal.positive
             && self.spend((branch.within.len() / PAIRS_PER_STEP) as u64)
@@ -102,7 +103,8 @@ impl Solver<'_> {
             })
     }
 
-    /// Returns the alternatives of `goal` for a value of `types`, or `None` when the work runs out.
+    /// Splits the disjunction `goal` into its alternatives, for a value of one of `types`. Returns
+    /// `None` if the step limit is reached.
     fn alternatives(&mut self, goal: &Goal, types: TypeSet) -> Option<Vec<Goal>> {
         let part = |inner: &Node, positive: bool| Goal::new(inner, positive, goal.side);
         let every = |nodes: Vec<Node>| {

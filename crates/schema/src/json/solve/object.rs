@@ -11,8 +11,8 @@ use serde_json::{Map, Value};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// Maximum number of "some property must" requirements on one object; with more, the result is
-/// undecided.
+/// Maximum number of constraints on one object that each require at least one property to violate a
+/// schema. With more, the result is undecided.
 const NEEDS_MAX: usize = 5;
 /// Maximum number of property name patterns on one object; the search tries every combination of
 /// them.
@@ -45,11 +45,12 @@ enum PropertyRequirement<'n> {
     BadName(&'n Node, Side),
 }
 
-/// The properties chosen for an object so far, each with the goals for its value in addition to the
-/// property schemas.
+/// The properties that the solver has chosen to include in an object so far. Maps each name to the
+/// constraints on its value beyond those of the object's property schemas.
 type ChosenProperties = BTreeMap<String, Vec<Goal>>;
 
-/// A concrete property name, or a class of unlisted names given by which patterns they match.
+/// A concrete property name, or a class of names that no schema lists, identified by which
+/// `patternProperties` regexes they match.
 enum PropertyKey<'s> {
     Named(&'s str),
     Class(&'s [bool]),
@@ -95,8 +96,8 @@ impl Solver<'_> {
         })
     }
 
-    /// Tries each property for the requirement at index `at` and for those after it, then fills in
-    /// the object.
+    /// Assigns the property requirements from index `at` on to property names by backtracking
+    /// search, then constructs the object.
     fn place_property(
         &mut self,
         shape: &ObjectConstraints<'_>,
@@ -160,8 +161,8 @@ impl Solver<'_> {
         }
     }
 
-    /// Returns the ways in which property `name` can meet the requirement, each as a goal for its
-    /// value; `None` if it cannot.
+    /// Returns the alternative constraints under which the value of property `name` would satisfy a
+    /// requirement on the object, or `None` if this property cannot satisfy it.
     fn need_at(
         &mut self,
         shape: &ObjectConstraints<'_>,
@@ -287,8 +288,8 @@ impl Solver<'_> {
         answer
     }
 
-    /// Generates a property name in the pattern class `class` that is neither listed in a schema
-    /// nor already used.
+    /// Generates a new property name that matches exactly the regexes selected by `class`, and that
+    /// is neither listed in a schema nor already used.
     fn fresh_name(
         &mut self,
         shape: &ObjectConstraints<'_>,
@@ -371,8 +372,8 @@ impl Solver<'_> {
         }
     }
 
-    /// Retries with one more property when the constructed object is excluded by a negated `enum`
-    /// or `const`.
+    /// Tries again with one more property when the object that the solver built equals a value that
+    /// it must avoid (from a negated `enum` or `const`).
     fn retry_with_extra_property(
         &mut self,
         shape: &ObjectConstraints<'_>,
@@ -566,8 +567,8 @@ impl<'n> ObjectConstraints<'n> {
         goals
     }
 
-    /// Returns whether the object must already satisfy the same schema for `name` as `props` has,
-    /// so that this property cannot violate `props`.
+    /// Returns whether the object's existing constraints already give property `name` the same
+    /// schema as `props` does, so that this property cannot violate `props`.
     fn implies_property(&self, props: &PropertySchemas, name: &str) -> bool {
         let Some(wanted) = props.named(name) else { return false };
         self.property_schemas.iter().any(|(known, _)| match known.named(name) {
@@ -576,8 +577,8 @@ impl<'n> ObjectConstraints<'n> {
         })
     }
 
-    /// Returns whether the object must already satisfy the same constraints on unlisted names as
-    /// `props` has.
+    /// Returns whether the object's existing constraints already include the `patternProperties`
+    /// and `additionalProperties` of `props`, so that no unlisted property can violate `props`.
     fn implies_unlisted(&self, props: &PropertySchemas) -> bool {
         let key = |(pattern, inner): &(Pattern, Node)| (Arc::clone(&pattern.text), inner.id);
         self.property_schemas.iter().any(|(known, _)| {
@@ -600,8 +601,8 @@ impl<'n> ObjectConstraints<'n> {
         nodes
     }
 
-    /// Returns whether the lenient level assumes that the writer never sends `name`: only the
-    /// reader declares it, and the writer allows additional properties.
+    /// Returns whether the lenient compatibility level assumes that the writer never sends property
+    /// `name`: only the reader declares it, and the writer allows additional properties.
     fn is_unused(&self, name: &str) -> bool {
         self.reader_declares.iter().any(|declared| declared.has(name))
             && !self.writer_declares.iter().any(|declared| declared.has(name))
