@@ -13,9 +13,9 @@ use std::time::{Duration, Instant};
 #[global_allocator]
 static COUNTING: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 
-/// Number of messages per round.
+/// Number of messages processed in each timed run of the benchmark.
 const MESSAGES: u32 = 100_000;
-/// Number of rounds. The fastest is reported.
+/// Number of timed runs of each benchmark case. The fastest run is reported.
 const ROUNDS: u32 = 10;
 
 fn main() {
@@ -47,6 +47,9 @@ fn measure(path: &str, batch: u32, len: usize, mut round: impl FnMut()) {
     let allocations = stats.allocations + stats.reallocations;
     let best = times.into_iter().min().unwrap_or_default();
     let ns = best.as_secs_f64() * 1e9 / f64::from(MESSAGES);
-    let each = allocations as f64 / f64::from(MESSAGES * ROUNDS);
-    println!("| {path} | {batch} | {len} | {ns:.0} | {:.2} M | {each:.3} |", 1e3 / ns);
+    let allocations_per_message = allocations as f64 / f64::from(MESSAGES * ROUNDS);
+    println!(
+        "| {path} | {batch} | {len} | {ns:.0} | {:.2} M | {allocations_per_message:.3} |",
+        1e3 / ns
+    );
 }

@@ -34,7 +34,8 @@ pub struct Client {
 /// Configures the credentials and timeouts of a client. Created by [`Client::builder`].
 ///
 /// The client uses TLS for an `https://` address, and for an address without a scheme if
-/// credentials are set. It sends credentials over `http://` only to the local machine.
+/// credentials are set. It refuses to send credentials over plain `http://`, except to the local
+/// machine.
 ///
 /// ```no_run
 /// # fn example() -> Result<(), Box<dyn std::error::Error>> {
@@ -204,7 +205,7 @@ impl ClientBuilder {
         self
     }
 
-    /// Sets the authentication token that is sent with every call.
+    /// Sets the bearer token that authenticates every RPC to the broker.
     pub fn token(mut self, token: impl Into<String>) -> ClientBuilder {
         self.options.connector.credentials.token = Some(Token::fixed(token));
         self
@@ -212,8 +213,9 @@ impl ClientBuilder {
 
     /// Sets a callback that supplies the authentication token, for tokens that are rotated.
     ///
-    /// `read` runs before every call and every session, so it should be fast. The client keeps
-    /// retrying while it fails.
+    /// The client calls `read` before every RPC and whenever it opens a stream to a broker, so
+    /// `read` should be fast. If `read` fails, the client treats the error as transient and
+    /// retries.
     ///
     /// ```no_run
     /// # fn example() -> Result<(), danube_sdk::Error> {
@@ -238,7 +240,7 @@ impl ClientBuilder {
         self
     }
 
-    /// Sets the timeout for each call, and for each publish until the broker acknowledges it
+    /// Sets the timeout for each RPC, and for each publish until the broker acknowledges it
     /// (default 30 s). The client reconnects automatically within this time.
     pub fn call_timeout(mut self, limit: Duration) -> ClientBuilder {
         self.options.call_timeout = limit;

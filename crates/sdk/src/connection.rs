@@ -5,23 +5,24 @@ use std::future::Future;
 use std::time::Duration;
 use tonic::{Response, Status};
 
-/// Client name and version that brokers show in their list of connections.
+/// Library name and version that the client sends to brokers, which show it in their connection
+/// list.
 const CLIENT_NAME: &str = concat!("danube-sdk/", env!("CARGO_PKG_VERSION"));
 
 /// Connection settings and timeouts of a client.
 #[derive(Debug, Clone)]
 pub(crate) struct ClientOptions {
     pub(crate) connector: Connector,
-    /// Maximum time to wait for a response.
+    /// Maximum time to wait for the broker's response to an RPC.
     pub(crate) call_timeout: Duration,
-    /// Backoff after the first failure. It doubles with each consecutive failure.
+    /// Delay before the first retry. The delay doubles with each consecutive failure.
     pub(crate) backoff_initial: Duration,
     /// Upper bound of the retry backoff.
     pub(crate) backoff_max: Duration,
 }
 
-/// Keepalive interval. An unresponsive broker is dropped after this interval plus the ping timeout,
-/// well before a publish times out.
+/// Default interval between keepalive pings. The client drops a connection to an unresponsive
+/// broker after this interval plus the ping timeout, well before a publish times out.
 const KEEP_ALIVE: Duration = Duration::from_secs(2);
 
 impl Default for ClientOptions {
@@ -40,7 +41,8 @@ impl Default for ClientOptions {
 }
 
 impl ClientOptions {
-    /// Returns the backoff after `failures` consecutive failures, counted from 1.
+    /// Returns the delay before the next retry after `failures` consecutive failures: the initial
+    /// backoff after the first, doubled for each further one, up to the maximum.
     pub(crate) fn backoff(&self, failures: u32) -> Duration {
         let doubled = 1_u32.checked_shl(failures.saturating_sub(1)).unwrap_or(u32::MAX);
         self.backoff_initial.saturating_mul(doubled).min(self.backoff_max)
@@ -71,7 +73,8 @@ mod tests {
     #[test]
     fn backoff_doubles_up_to_the_maximum() {
         let options = ClientOptions::default();
-        let pauses: Vec<u128> = [1, 2, 3, 6, 7, 99].map(|n| options.backoff(n).as_millis()).into();
-        assert_eq!(pauses, [50, 100, 200, 1_600, 2_000, 2_000]);
+        let backoffs_ms: Vec<u128> =
+            [1, 2, 3, 6, 7, 99].map(|n| options.backoff(n).as_millis()).into();
+        assert_eq!(backoffs_ms, [50, 100, 200, 1_600, 2_000, 2_000]);
     }
 }

@@ -29,18 +29,19 @@ pub enum Error {
         /// Which certificate or key is invalid, and why.
         why: String,
     },
-    /// The server is reachable, but a secure connection could not be established.
+    /// The broker is reachable, but a TLS connection to it could not be established, for example
+    /// because its certificate is not trusted.
     #[error("no secure connection to `{url}`: {why}")]
     Untrusted {
-        /// The broker's URL.
+        /// The URL of the broker to which the TLS connection failed.
         url: String,
-        /// The cause, and how to fix it.
+        /// Why the TLS connection failed, and how to fix it.
         why: String,
     },
     /// The broker is unreachable, or the connection broke and could not be re-established in time.
     #[error("cannot reach a broker at `{url}`: {why}; check that it is running, then try again")]
     Unreachable {
-        /// The URL that the client tried.
+        /// The broker URL that the client failed to reach.
         url: String,
         /// The underlying network error.
         why: String,
@@ -52,10 +53,11 @@ pub enum Error {
     Timeout {
         /// The operation that timed out.
         doing: String,
-        /// The timeout that elapsed.
+        /// The length of the timeout that expired.
         after: Duration,
     },
-    /// The broker, or this library on its behalf, rejected the operation.
+    /// The broker rejected the operation, or this library rejected it without sending it, for
+    /// example because the message is too large.
     #[error("{doing}: {reason}")]
     Refused {
         /// The error category, which tells the caller whether to retry or to change the request.
@@ -72,9 +74,10 @@ pub enum Error {
          each instance or run only one"
     )]
     Fenced {
-        /// The producer or consumer that was fenced.
+        /// A description of the producer or consumer that was replaced by another with the same
+        /// name.
         who: String,
-        /// The broker's explanation.
+        /// The broker's explanation of why the producer or consumer was replaced.
         reason: String,
     },
     /// This consumer no longer holds the message's lease, so it cannot ack, nack or extend it.
@@ -83,11 +86,11 @@ pub enum Error {
          may be redelivered, no action is needed"
     )]
     LeaseLost {
-        /// The topic partition.
+        /// The topic partition that stores the message whose lease was lost.
         topic: String,
-        /// The offset of the message.
+        /// The offset of the message whose lease was lost.
         offset: u64,
-        /// How the lease was lost.
+        /// Why the consumer no longer holds the message, for example because its lease expired.
         why: &'static str,
     },
     /// The broker failed to persist acknowledgements. They can be sent again.
@@ -96,49 +99,51 @@ pub enum Error {
          again"
     )]
     NotSettled {
-        /// The topic partition.
+        /// The topic partition whose acknowledgements were not persisted.
         topic: String,
-        /// The broker's explanation.
+        /// The broker's explanation of why it could not persist the acknowledgements.
         reason: String,
     },
-    /// The topic has no consumers, so the request was not published.
+    /// A request-reply call failed because its topic has no consumers. The request was not
+    /// published.
     #[error(
         "topic `{topic}` has no responder; start a worker on it, or submit the task without \
          waiting for a reply"
     )]
     NoResponder {
-        /// The request topic.
+        /// The topic that has no consumer to handle the request.
         topic: String,
     },
-    /// The request was published, but the worker that received it did not reply.
+    /// A request-reply call published its request, but no reply will arrive: the worker's lease
+    /// expired, the task was cancelled, or the reply was lost. The task may still run.
     #[error(
         "request `{task}` has no reply: its lease expired, it was cancelled, or the reply \
          was lost; it may still run, see `danube ctl tasks get {task}`"
     )]
     ResponderLost {
-        /// The task id of the request.
+        /// The task id of the request that got no reply.
         task: String,
     },
-    /// The responder replied with an error.
+    /// The worker that handled a request-reply call replied with an error.
     #[error("request `{task}` failed: {reason}")]
     Failed {
-        /// The task id of the request.
+        /// The task id of the request that failed.
         task: String,
-        /// The responder's error message.
+        /// The error message that the worker replied with.
         reason: String,
     },
     /// The producer or consumer has been closed by the application.
     #[error("{who} is closed; open another one")]
     Closed {
-        /// The producer or consumer that is closed.
+        /// A description of the producer or consumer that is closed.
         who: String,
     },
     /// A typed value could not be encoded as a payload, or a payload could not be decoded.
-    #[error("a value of {of} cannot be {doing}: {why}")]
+    #[error("a payload for {of} cannot be {doing}: {why}")]
     Payload {
-        /// The topic and the schema involved, where known.
+        /// The topic and schema of the payload, as far as they are known, for the error message.
         of: String,
-        /// The direction that failed: `written` for encoding, `read` for decoding.
+        /// Which operation failed: `written` for encoding, `read` for decoding.
         doing: &'static str,
         /// The encoder's or decoder's error message.
         why: String,
@@ -205,13 +210,14 @@ fn is_transient(kind: FaultKind) -> bool {
     matches!(kind, FaultKind::Retry | FaultKind::Exhausted)
 }
 
-/// The reason why a session, or one producer or consumer in it, ended, classified by whether a
-/// retry can help.
+/// The reason why a client's stream to a broker, or one producer or consumer on that stream, ended,
+/// classified by whether a retry can help.
 #[derive(Debug, Clone)]
 pub(crate) enum SessionFailure {
-    /// Retryable: look the topic up again and retry, no sooner than `after`.
+    /// A failure that may clear: look up the topic's broker again and retry, after waiting at least
+    /// `after`.
     Transient { why: Error, after: Duration },
-    /// Not retryable.
+    /// A permanent failure that a retry cannot fix.
     Fatal(Error),
 }
 
@@ -223,7 +229,8 @@ impl SessionFailure {
         }
     }
 
-    /// Classifies a refusal that applies to the whole producer or consumer described by `who`.
+    /// Classifies as transient or fatal a broker error that ends a whole producer or consumer
+    /// rather than one message. `who` describes that producer or consumer in the error text.
     pub(crate) fn from_refusal(
         who: &str,
         refusal: Refusal,
@@ -285,7 +292,7 @@ mod tests {
             message `3` of topic `/n/t` is no longer held by this consumer: its lease ran out; it may be redelivered, no action is needed
             the broker failed to record acknowledgements on topic `/n/t`: the disk is full; acknowledge again
             producer `p` is closed; open another one
-            a value of topic `/n/t` cannot be read: not JSON"#]]
+            a payload for topic `/n/t` cannot be read: not JSON"#]]
         .assert_eq(&lines.join("\n"));
         let retryable: Vec<bool> = errors.iter().map(Error::is_retryable).collect();
         assert_eq!(retryable, [false, true, true, false, false, false, true, false, false]);

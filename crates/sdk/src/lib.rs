@@ -36,8 +36,9 @@
 //!   that its topic is configured for. It is stored once: the broker deduplicates messages that are
 //!   resent after a reconnect.
 //! - Messages from one producer to one partition are stored in publish order.
-//! - A message that the application never received does not use up a delivery attempt. Its lease is
-//!   extended while it is buffered, and it is released when the consumer closes.
+//! - A message that is prefetched but never handed to the application does not count towards its
+//!   limit of delivery attempts. The library extends its lease (ack deadline) while it is buffered,
+//!   and returns it to the broker when the consumer closes.
 //! - Every call completes or fails within the timeouts of its [`Client`]. Only waiting for a
 //!   message, as in [`Consumer::next`], has no timeout.
 //! - Memory use is bounded: by the broker's flow-control window for producers, and by the prefetch

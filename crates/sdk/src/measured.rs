@@ -7,7 +7,7 @@ use crate::session::consumer::measured::ReceiveDriver as Inner;
 use crate::session::producer::measured::PublishDriver as Queue;
 use bytes::Bytes;
 
-/// Drives the publish path, from enqueueing messages to resolving their receipts.
+/// A benchmark driver for the producer code, from enqueueing messages to completing their receipts.
 #[derive(Debug)]
 pub struct Publishing(Queue);
 
@@ -17,25 +17,25 @@ impl Publishing {
         Publishing(Queue::new(batch))
     }
 
-    /// Publishes one batch of `payload`s, encodes the frame, applies the ack and resolves every
-    /// receipt. Returns the number of encoded bytes.
+    /// Runs one benchmark iteration: publishes a batch of copies of `payload`, encodes the frame,
+    /// applies a simulated ack and completes every receipt. Returns the number of encoded bytes.
     pub fn round(&mut self, payload: &Bytes) -> usize {
         self.0.round(payload)
     }
 }
 
-/// Drives the receive path, from deliveries to acks.
+/// A benchmark driver for the consumer code, from receiving messages to acknowledging them.
 #[derive(Debug)]
 pub struct Receiving(Inner);
 
 impl Receiving {
-    /// Creates a consumer that receives `batch` copies of `payload` per round.
+    /// Creates a benchmark consumer that receives `batch` copies of `payload` in each iteration.
     pub fn new(batch: u32, payload: &Bytes) -> Receiving {
         Receiving(Inner::new(batch, payload))
     }
 
-    /// Receives one batch of deliveries, reads and acks each message, builds the ack frame and
-    /// applies the response. Returns the number of payload bytes read.
+    /// Runs one benchmark iteration: receives a batch of messages, reads and acks each, builds the
+    /// ack frame and applies a simulated response. Returns the number of payload bytes read.
     pub fn round(&mut self) -> usize {
         self.0.round()
     }

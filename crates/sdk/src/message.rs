@@ -105,7 +105,8 @@ impl NewMessage {
         self
     }
 
-    /// Returns whether a typed producer has encoded the payload by its schema.
+    /// Returns whether a typed producer has already encoded the payload with a schema, so that it
+    /// needs no further validation.
     pub(crate) fn is_encoded(&self) -> bool {
         self.schema.is_some()
     }
@@ -149,7 +150,8 @@ pub(crate) fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// The fields that are shared by all message ids from one producer on one partition.
+/// The topic partition, producer id and broker URL that all message ids from one producer on one
+/// partition share.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct PublishOrigin {
     pub(crate) topic: Arc<str>,
@@ -178,8 +180,8 @@ impl MessageId {
         &self.origin.topic
     }
 
-    /// Returns the zero-based offset within the partition. On a non-reliable topic, which stores
-    /// nothing, the offset is only a counter.
+    /// Returns the message's zero-based offset within its partition. A non-reliable topic stores no
+    /// messages, so there the offset is only a counter and cannot be read from.
     ///
     /// ```
     /// # fn example(id: danube_sdk::MessageId) {

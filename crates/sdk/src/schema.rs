@@ -80,8 +80,9 @@ impl Schema {
 
     /// Encodes a value as a payload: an Avro datum, a Protobuf message or validated JSON.
     ///
-    /// Avro logical types are given in their natural form (`"12.50"`, `"2026-03-01"`). A date, time
-    /// or timestamp may also be given as its underlying number.
+    /// Values of Avro logical types are given as readable strings, such as `"12.50"` for a decimal
+    /// or `"2026-03-01"` for a date. A date, time or timestamp may also be given as its underlying
+    /// number.
     ///
     /// # Errors
     /// Returns [`Error::Payload`] with the location and cause of the mismatch.
@@ -100,8 +101,9 @@ impl Schema {
 
     /// Validates a payload against the schema and decodes it.
     ///
-    /// An Avro date, time or timestamp decodes as text if the target type asks for text, and
-    /// otherwise as its underlying number. A decimal, UUID or duration decodes in its natural form.
+    /// An Avro date, time or timestamp decodes as a string if the target field is a string, and
+    /// otherwise as its underlying number. A decimal, UUID or duration decodes as a readable
+    /// string, such as `"12.50"`.
     ///
     /// # Errors
     /// Returns [`Error::Payload`] with the location and cause of the mismatch.
@@ -118,7 +120,8 @@ impl Schema {
         self.codec.decode(payload).map_err(|why| Error::Payload { of: of(), doing: "read", why })
     }
 
-    /// Checks that `payload` matches the schema. Always succeeds without the `schemas` feature.
+    /// Checks that `payload` matches the schema. If this crate is built without the `schemas`
+    /// feature, nothing is checked and the call always succeeds.
     ///
     /// # Errors
     /// Returns [`Error::Payload`] with the location and cause of the mismatch.
@@ -134,19 +137,21 @@ impl Schema {
         self.codec.validate(payload).map_err(|why| Error::Payload { of: of(), doing: "read", why })
     }
 
-    /// Validates a payload before publishing. A mismatch gives the same error kind as a rejection
-    /// by the broker.
+    /// Validates a payload in the client before publishing. A mismatch gives `FaultKind::Invalid`,
+    /// the same error kind as when the broker rejects the payload.
     pub(crate) fn validate_for_publish(&self, topic: &str, payload: &[u8]) -> Result<(), Error> {
         self.codec.validate(payload).map_err(|why| {
             let doing = format!("message for topic `{topic}`");
-            Error::refused(FaultKind::Invalid, &doing, format!("it does not fit {self}: {why}"))
+            let reason = format!("the payload does not match {self}: {why}");
+            Error::refused(FaultKind::Invalid, &doing, reason)
         })
     }
 }
 
 #[cfg(feature = "schemas")]
 impl Schema {
-    /// Encodes a value like [`encode`](Self::encode), with Avro values in the given form.
+    /// Encodes a value like [`encode`](Self::encode). `form` selects how `value` represents Avro
+    /// logical types and unions.
     ///
     /// # Errors
     /// Returns [`Error::Payload`] with the location and cause of the mismatch.
@@ -167,7 +172,8 @@ impl Schema {
         encoded.map_err(|why| Error::Payload { of: self.to_string(), doing: "written", why })
     }
 
-    /// Decodes a payload like [`decode`](Self::decode), with Avro values in the given form.
+    /// Decodes a payload like [`decode`](Self::decode). `form` selects how the result represents
+    /// Avro logical types and unions.
     ///
     /// # Errors
     /// Returns [`Error::Payload`] with the location and cause of the mismatch.

@@ -13,14 +13,15 @@ use tokio::task::AbortHandle;
 /// Number of cached topics above which the cache is cleared.
 const CACHED_TOPICS_MAX: usize = 1_024;
 
-/// The producers and reply subscriptions that a client has opened implicitly, by topic.
+/// The producers and reply subscriptions that a client has opened for its own use in task and
+/// request-reply calls, by topic.
 #[derive(Debug, Default)]
 pub(crate) struct TopicCache {
     pub(crate) producers: LazyTopicMap<CachedProducer>,
     pub(crate) replies: LazyTopicMap<ReplySubscription>,
 }
 
-/// A cached producer for tasks or replies.
+/// A producer that the client keeps open to submit tasks or publish replies on one topic.
 #[derive(Debug)]
 pub(crate) struct CachedProducer {
     pub(crate) producer: Producer,
@@ -28,7 +29,7 @@ pub(crate) struct CachedProducer {
     pub(crate) last_reply: Mutex<Option<Instant>>,
 }
 
-/// A bounded map from topic name to a value that is opened on first use.
+/// A size-limited cache from topic name to a producer or subscription that is opened on first use.
 #[derive(Debug)]
 pub(crate) struct LazyTopicMap<T>(Mutex<HashMap<String, Arc<OnceCell<Arc<T>>>>>);
 
@@ -45,12 +46,12 @@ impl<T> LazyTopicMap<T> {
         open: impl Future<Output = Result<T, Error>>,
     ) -> Result<Arc<T>, Error> {
         let cell = {
-            let mut all = self.0.lock();
-            if all.len() > CACHED_TOPICS_MAX {
+            let mut entries = self.0.lock();
+            if entries.len() > CACHED_TOPICS_MAX {
                 // Entries that are in use stay alive through their `Arc`.
-                all.clear();
+                entries.clear();
             }
-            Arc::clone(all.entry(topic.to_owned()).or_default())
+            Arc::clone(entries.entry(topic.to_owned()).or_default())
         };
         cell.get_or_try_init(|| async { open.await.map(Arc::new) }).await.cloned()
     }

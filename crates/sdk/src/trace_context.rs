@@ -67,9 +67,9 @@ mod tests {
         assert_eq!(attribute_value(&attributes, TRACEPARENT).as_deref(), Some(PARENT));
         assert_eq!(attribute_value(&attributes, TRACESTATE).as_deref(), Some("vendor=1"));
 
-        let mut own = vec![(TRACEPARENT.to_owned(), "mine".to_owned())];
-        inject(&mut own);
-        assert_eq!(own.len(), 1, "a message that names a trace keeps it");
+        let mut existing = vec![(TRACEPARENT.to_owned(), "mine".to_owned())];
+        inject(&mut existing);
+        assert_eq!(existing.len(), 1, "an existing trace context is kept");
     }
 
     #[test]

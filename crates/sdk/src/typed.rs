@@ -1,8 +1,8 @@
 //! Typed producers and consumers, which serialize values with serde.
 //!
-//! A producer encodes values with its schema, and a consumer validates and decodes each message
-//! with the schema version that it names. Without a schema, values are JSON. A message that fails
-//! to decode can still be acked or nacked.
+//! A producer encodes values with its schema. A consumer validates and decodes each message with
+//! the schema version recorded in that message. Without a schema, values are JSON. A message that
+//! fails to decode can still be acked or nacked.
 
 use crate::consumer::Consumer;
 use crate::error::Error;
@@ -124,7 +124,7 @@ impl<T: Serialize> TypedProducer<T> {
         self.producer.enqueue(message).await
     }
 
-    /// Returns the underlying byte producer.
+    /// Returns the underlying producer, which publishes raw bytes.
     ///
     /// ```no_run
     /// # async fn example(prices: danube_sdk::TypedProducer<f64>) -> Result<(), danube_sdk::Error> {
@@ -200,7 +200,8 @@ impl<T> TypedMessage<T> {
         self.value
     }
 
-    /// Returns the message's schema, if it names one and the schema could be fetched.
+    /// Returns the schema that the message was published with, or `None` if it has none or the
+    /// schema could not be fetched.
     ///
     /// ```no_run
     /// # fn example(message: danube_sdk::TypedMessage<f64>) {
@@ -305,7 +306,7 @@ impl<T: DeserializeOwned> TypedConsumer<T> {
         self.consumer.nack(&message.message, delay, reason)
     }
 
-    /// Returns the underlying byte consumer.
+    /// Returns the underlying consumer, which yields messages with raw payloads.
     ///
     /// ```no_run
     /// # async fn example(prices: danube_sdk::TypedConsumer<f64>) {

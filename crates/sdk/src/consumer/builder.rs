@@ -14,14 +14,15 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Default time for which acks are held back to be batched.
+/// Default time for which a consumer delays an ack so that it can send several acks together.
 const ACK_LINGER_DEFAULT: Duration = Duration::from_millis(5);
-/// Default size of the prefetch buffer, in messages.
+/// Default maximum number of messages that a consumer buffers ahead of the application.
 const PREFETCH_DEFAULT: u32 = 1_000;
-/// Default size of the prefetch buffer, in encoded bytes.
+/// Default maximum number of encoded message bytes that a consumer buffers ahead of the
+/// application.
 const PREFETCH_BYTES_DEFAULT: u64 = 32 * 1024 * 1024;
-/// Minimum prefetch size in bytes. Credit is returned in fractions of the prefetch size, which must
-/// not round to zero.
+/// Smallest configurable prefetch buffer, in bytes. The consumer grants the broker new flow-control
+/// credit whenever a quarter of the buffer is free, and that quarter must not round to zero.
 const PREFETCH_BYTES_MIN: u64 = 64 * 1024;
 
 /// The start position of a new subscription. An existing subscription continues from its cursor.
@@ -175,8 +176,8 @@ impl ConsumerBuilder {
     }
 
     /// Sets how many messages the client buffers ahead of the application, across all partitions
-    /// (default 1,000). A buffered message does not use up a delivery attempt, but it is
-    /// unavailable to other consumers.
+    /// (default 1,000). A message that is only buffered does not count towards its limit of
+    /// delivery attempts, but other consumers cannot receive it.
     pub fn prefetch(mut self, messages: u32) -> ConsumerBuilder {
         self.credit.messages = messages.max(1);
         self
@@ -188,26 +189,27 @@ impl ConsumerBuilder {
         self
     }
 
-    /// Limits the unacknowledged messages per topic, across all consumers of the subscription, so
-    /// that a topic with a large backlog cannot starve the others.
+    /// Limits how many delivered but unacknowledged messages the subscription may have on each
+    /// topic, counted across all its consumers, so that a topic with a large backlog cannot starve
+    /// the others.
     ///
-    /// The most recent consumer to set this limit determines it. A window configured with
-    /// `danube ctl topics set-dispatch-config` always applies.
+    /// If consumers set different limits, the most recent one wins. A limit that an operator has
+    /// set with `danube ctl topics set-dispatch-config` takes precedence.
     pub fn in_flight_max(mut self, messages: u32) -> ConsumerBuilder {
         self.in_flight_max = messages;
         self
     }
 
-    /// Sets how long acks that are not awaited are held back to be batched (default 5 ms; zero
-    /// sends each immediately). If the application crashes during this time, those messages are
-    /// redelivered.
+    /// Sets how long the consumer delays an ack so that it can send several together (default 5 ms;
+    /// zero sends each immediately). Awaiting an ack ends the delay. If the application crashes
+    /// during the delay, the broker redelivers those messages.
     pub fn ack_linger(mut self, time: Duration) -> ConsumerBuilder {
         self.ack_linger = time;
         self
     }
 
-    /// Configures the consumer for a worker: deliveries go to `leases` and bypass the prefetch
-    /// buffer.
+    /// Configures the consumer for a task worker that runs up to `concurrency` tasks at once.
+    /// Deliveries bypass the prefetch buffer and go to `leases`, which starts a task for each.
     pub(crate) fn for_worker(
         mut self,
         concurrency: u32,
@@ -220,8 +222,8 @@ impl ConsumerBuilder {
     }
 
     /// Subscribes to all current partitions, and creates the subscription if it does not exist.
-    /// Topics that match a pattern are joined when they are created, without missing any of their
-    /// messages.
+    /// With a topic pattern, the consumer also receives from matching topics that are created
+    /// later, starting at their first message.
     ///
     /// # Errors
     /// Fails if a topic does not exist, if the broker rejects the subscription, or if the broker is
@@ -277,7 +279,8 @@ impl ConsumerBuilder {
         };
         let (supervisor, subscribed) = ConsumerSupervisor::new(&self.cluster, spec, topics);
         let task = Some(tokio::spawn(Arc::clone(&supervisor).run()));
-        // Build the consumer before waiting: if one topic fails, dropping it leaves the others.
+        // Build the consumer before waiting: if one topic fails, dropping the consumer unsubscribes
+        // from the other topics.
         let consumer = Consumer { topic, supervisor, task, cluster: self.cluster };
         let closed = |_| Error::Closed { who: operation.clone() };
         for result in try_join_all(subscribed).await.map_err(closed)? {

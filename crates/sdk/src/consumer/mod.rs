@@ -1,8 +1,9 @@
 //! The public [`Consumer`].
 //!
-//! A consumer owns a supervisor task, which joins its topics on the brokers that serve them, and
-//! one prefetch buffer. The library extends the leases of buffered messages. Once the application
-//! has taken a message, it is responsible for the lease.
+//! A consumer owns one prefetch buffer and a background task that subscribes to each topic on the
+//! broker that serves it. Each delivered message has a lease: the time within which it must be
+//! acked before it is redelivered. The library extends the leases of buffered messages; once the
+//! application has taken a message, the application must ack it or extend its lease.
 
 mod builder;
 
@@ -24,8 +25,9 @@ use std::time::Duration;
 /// Receives the messages of one subscription from all partitions of its topics.
 ///
 /// Created by [`Client::consumer`](crate::Client::consumer). A consumer can be used from many tasks
-/// at once, and implements [`Stream`]. Dropping it releases its unacknowledged messages in the
-/// background; [`close`](Consumer::close) also waits for that to finish.
+/// at once, and implements [`Stream`]. Dropping it returns its unacknowledged messages to the
+/// broker for redelivery, in the background; [`close`](Consumer::close) also waits for that to
+/// finish.
 ///
 /// ```no_run
 /// # async fn example(client: danube_sdk::Client) -> Result<(), danube_sdk::Error> {
@@ -160,8 +162,8 @@ impl Consumer {
         Ack { first: Some(ticket), others: Vec::new() }
     }
 
-    /// Extends the lease of a message to `by` from now. A zero duration releases the message
-    /// without counting the delivery attempt.
+    /// Sets the lease (ack deadline) of a message to expire `by` from now. A zero duration returns
+    /// the message to the broker for redelivery, without counting the delivery attempt.
     ///
     /// ```no_run
     /// # async fn example(consumer: danube_sdk::Consumer) -> Result<(), danube_sdk::Error> {
@@ -180,8 +182,9 @@ impl Consumer {
         })
     }
 
-    /// Closes the consumer and waits for the broker to confirm. Pending acks are completed first.
-    /// Unacknowledged messages are released without counting the delivery attempt.
+    /// Closes the consumer and waits for the broker to confirm. Pending acks are sent first.
+    /// Unacknowledged messages return to the broker for redelivery, without counting the delivery
+    /// attempt.
     ///
     /// ```no_run
     /// # async fn example(consumer: danube_sdk::Consumer) {
@@ -218,8 +221,8 @@ impl Consumer {
         }
     }
 
-    /// Returns the topic name or pattern that was passed to the builder. Several are separated by
-    /// commas.
+    /// Returns the topic name or pattern that the consumer subscribes to. If it has several, they
+    /// are joined with commas.
     ///
     /// ```no_run
     /// # fn example(consumer: danube_sdk::Consumer) {
@@ -231,8 +234,8 @@ impl Consumer {
     }
 }
 
-/// Returns an already successful ticket, for a message from a topic that does not use
-/// acknowledgements.
+/// Returns an already successful result for an ack, nack or lease extension of a message whose
+/// topic does not use acknowledgements. Nothing is sent to the broker.
 fn unleased(message: &Message, deliveries: DeliveryRanges) -> SettleTicket {
     SettleTicket::new(Arc::clone(message.queue.topic()), deliveries, ReplySource::Local(Ok(())))
 }

@@ -13,9 +13,9 @@ use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// Default limit on messages per batch.
+/// Default maximum number of messages in a publish batch.
 const BATCH_MESSAGES_DEFAULT: u32 = 1_000;
-/// Default limit on encoded bytes per batch.
+/// Default encoded size in bytes at which a publish batch is full.
 const BATCH_BYTES_DEFAULT: usize = 60 * 1024;
 /// Largest configurable batch size in encoded bytes. A single message may exceed it.
 const BATCH_BYTES_MAX: usize = 2 * 1024 * 1024;
@@ -46,7 +46,8 @@ impl SchemaChoice {
         SchemaChoice::new(subject.into(), Version::Pinned(version))
     }
 
-    /// Selects the latest version, and requires it to be `version` or newer.
+    /// Selects the latest version of the schema subject. Opening the producer fails if that version
+    /// is older than `version`.
     pub fn at_least(subject: impl Into<String>, version: u32) -> SchemaChoice {
         SchemaChoice::new(subject.into(), Version::AtLeast(version))
     }
@@ -128,8 +129,8 @@ impl ProducerBuilder {
         self
     }
 
-    /// Makes the topic reliable (it stores its messages) if this producer creates it. This is the
-    /// default.
+    /// Makes the topic reliable, which means that it stores its messages, if this producer creates
+    /// the topic. This is the default.
     pub fn reliable(mut self) -> ProducerBuilder {
         self.delivery = Delivery::Reliable;
         self
@@ -170,9 +171,9 @@ impl ProducerBuilder {
 
     /// Sets how long a partial batch waits for more messages (default zero).
     ///
-    /// With no linger, a batch is sent as soon as the connection is free, so batches still grow
-    /// under load. A client with publishes in flight on many topics may hold small batches for up
-    /// to 2 ms.
+    /// With zero linger, a batch is sent as soon as the connection is free, so batches still grow
+    /// under load. Even then, a client with publishes in flight on many topics may delay small
+    /// batches by up to 2 ms to send them together.
     pub fn linger(mut self, linger: Duration) -> ProducerBuilder {
         self.limits.linger = linger;
         self
@@ -221,8 +222,8 @@ impl ProducerBuilder {
             partitions.push(partition);
             opened.push(receiver);
         }
-        // Build the producer before waiting: if one partition fails, dropping it releases the
-        // others.
+        // Build the producer before waiting: if one partition fails, dropping the producer closes
+        // the other partitions.
         let validates =
             cfg!(feature = "schemas") && self.validate_payloads && self.schema.is_some();
         let validates = AtomicBool::new(validates);
@@ -256,10 +257,10 @@ impl ProducerBuilder {
             let topic = &self.topic;
             return Ok(numbered((0..count).map(|i| format!("{topic}-part-{i}")).collect()));
         }
-        let found = self.cluster.partitions_with_retry(&self.topic).await?;
-        if found.is_empty() || found == [self.topic.as_str()] {
+        let partitions = self.cluster.partitions_with_retry(&self.topic).await?;
+        if partitions.is_empty() || partitions == [self.topic.as_str()] {
             return Ok(vec![(self.topic.clone(), name)]);
         }
-        Ok(numbered(found))
+        Ok(numbered(partitions))
     }
 }

@@ -32,7 +32,7 @@ pub struct Producer {
     cluster: Arc<ClusterConnections>,
     partitions: SmallVec<[Arc<PartitionProducer>; 1]>,
     round_robin: AtomicUsize,
-    /// Whether payloads are checked against the schema that the producer named.
+    /// Whether the producer validates each payload against its schema before publishing.
     validates: AtomicBool,
     tasks: Vec<tokio::task::JoinHandle<()>>,
 }
@@ -154,24 +154,24 @@ impl Producer {
         if self.validates()
             && let Some(schema) = Box::pin(self.schema_to_check()).await
         {
-            let fitting = messages.iter().take_while(|message| {
+            let valid = messages.iter().take_while(|message| {
                 refusal = schema.validate_for_publish(&self.topic, message.payload()).err();
                 refusal.is_none()
             });
-            messages.truncate(fitting.count());
+            messages.truncate(valid.count());
         }
         messages.iter_mut().for_each(NewMessage::join_current_trace);
         let mut receipts = Receipts::default();
-        let (now, keyless) = (now_ms(), self.partition_for(None));
+        let (now, keyless_partition) = (now_ms(), self.partition_for(None));
         let partition = |message: &NewMessage| match message.key_ref() {
-            None => keyless,
+            None => keyless_partition,
             key => self.partition_for(key),
         };
         let mut rest = &messages[..];
-        while let Some(to) = rest.first().map(partition) {
-            let others = rest.iter().position(|message| !Arc::ptr_eq(partition(message), to));
-            let (together, others) = rest.split_at(others.unwrap_or(rest.len()));
-            to.put_all(together, now, &mut receipts).await?;
+        while let Some(target) = rest.first().map(partition) {
+            let others = rest.iter().position(|message| !Arc::ptr_eq(partition(message), target));
+            let (same_partition, others) = rest.split_at(others.unwrap_or(rest.len()));
+            target.put_all(same_partition, now, &mut receipts).await?;
             rest = others;
         }
         refusal.map_or(Ok(receipts), Err)
@@ -281,8 +281,9 @@ impl Producer {
         self.validates.load(Ordering::Relaxed)
     }
 
-    /// Returns the schema to validate payloads against. A failed fetch only disables validation,
-    /// because publishing does not require permission to read schemas.
+    /// Returns the schema to validate payloads against, or `None` to skip validation. If the schema
+    /// cannot be fetched, publishing continues without validation, because a producer may be
+    /// allowed to publish but not to read schemas.
     async fn schema_to_check(&self) -> Option<Arc<Schema>> {
         if !self.validates() {
             return None;

@@ -1,7 +1,9 @@
-//! Deserializes an Avro datum so that the target type chooses the form of a date, time or timestamp:
-//! text for a type that asks for text, and the underlying number for any other.
+//! Deserializes an Avro datum so that the target Rust type selects the representation of a date,
+//! time or timestamp: a string field gets text such as `2026-03-01`, and any other field gets the
+//! underlying number.
 //!
-//! A decimal, UUID or duration is always in its natural form; a decimal also fills a number.
+//! A decimal, UUID or duration is always a readable string. A decimal can also be deserialized into
+//! a numeric field.
 
 use serde::de::value::{
     BorrowedStrDeserializer, MapAccessDeserializer, MapDeserializer, SeqDeserializer,
@@ -10,8 +12,9 @@ use serde::de::{Deserializer, IntoDeserializer, Visitor};
 use serde::forward_to_deserialize_any;
 use serde_json::{Error, Number, Value};
 
-/// One Avro datum decoded twice: with logical types in natural form and as underlying values. Both
-/// trees have the same shape.
+/// A deserializer over two JSON trees of the same Avro datum: `natural` has logical types such as
+/// dates as readable strings, and `underlying` has their raw values. The target type selects which
+/// tree each value comes from.
 #[derive(Clone, Copy)]
 pub(super) struct ByType<'de> {
     pub(super) natural: &'de Value,

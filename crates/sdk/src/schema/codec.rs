@@ -32,8 +32,8 @@ impl Codec {
         self.0.as_ref().map_err(Clone::clone)
     }
 
-    /// Validates a payload. If this library cannot parse the definition, validation is left to the
-    /// broker.
+    /// Validates a payload against the schema. If this library cannot parse the schema definition,
+    /// the payload is accepted and only the broker validates it.
     pub(super) fn validate(&self, payload: &[u8]) -> Result<(), String> {
         let Ok(schema) = &self.0 else { return Ok(()) };
         schema
@@ -79,7 +79,8 @@ impl Codec {
         };
         let (natural, underlying) = (value(AvroJson::Natural)?, value(AvroJson::Underlying)?);
         T::deserialize(ByType { natural: &natural, underlying: &underlying })
-            // Types such as `#[serde(flatten)]` and untagged enums do not say that they want text.
+            // `#[serde(flatten)]` and untagged enums give no type hints, so retry with logical
+            // types as strings.
             .or_else(|error| T::deserialize(&natural).map_err(|_| error.to_string()))
     }
 

@@ -7,13 +7,14 @@ use danube_wire::proto::stream::GetSchemaResponse;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// A JSON-only codec. Holds the name of the schema type.
+/// The payload codec of builds without the `schemas` feature, which supports only JSON. It holds
+/// the name of the schema type in order to reject other types.
 #[derive(Debug)]
 pub(super) struct Codec(String);
 
 impl Codec {
-    pub(super) fn from_response(found: &GetSchemaResponse) -> Codec {
-        Codec(found.schema_type.clone())
+    pub(super) fn from_response(response: &GetSchemaResponse) -> Codec {
+        Codec(response.schema_type.clone())
     }
 
     fn unknown(&self) -> String {

@@ -14,7 +14,7 @@ fn schema_of(kind: &str, definition: &str) -> Schema {
 }
 
 fn error_text<T: std::fmt::Debug>(outcome: Result<T, Error>) -> String {
-    outcome.expect_err("it does not fit").to_string()
+    outcome.expect_err("the value does not match the schema").to_string()
 }
 
 #[test]
@@ -22,7 +22,7 @@ fn json_round_trips() {
     let lists = schema_of("json_schema", r#"{"type": "array", "items": {"type": "integer"}}"#);
     let payload = lists.encode(&[1, 2]).expect("a list of integers");
     assert_eq!(payload, "[1,2]");
-    assert_eq!(lists.decode::<Vec<u32>>(&payload).expect("as it was written"), [1, 2]);
+    assert_eq!(lists.decode::<Vec<u32>>(&payload).expect("the payload decodes"), [1, 2]);
 }
 
 #[cfg(feature = "schemas")]
@@ -53,14 +53,14 @@ fn avro_protobuf_and_text_are_encoded() {
     );
     let payload = avro.encode(&order).expect("an order");
     assert_eq!(payload, &[14, 6, b't', b'w', b'o'][..], "a bare datum");
-    assert_eq!(avro.decode::<Order>(&payload).expect("as it was written"), order);
+    assert_eq!(avro.decode::<Order>(&payload).expect("the payload decodes"), order);
     let protobuf = schema_of(
         "protobuf",
         r#"syntax = "proto3"; message Order { int32 id = 1; string note = 2; }"#,
     );
     let payload = protobuf.encode(&order).expect("an order");
     assert_eq!(payload, &[8, 7, 18, 3, b't', b'w', b'o'][..]);
-    assert_eq!(protobuf.decode::<Order>(&payload).expect("as it was written"), order);
+    assert_eq!(protobuf.decode::<Order>(&payload).expect("the payload decodes"), order);
     let text = schema_of("string", "");
     assert_eq!(text.encode("17").expect("a text"), "17");
     assert_eq!(text.decode::<String>(b"17").expect("a text"), "17");
@@ -98,7 +98,7 @@ fn the_target_type_chooses_the_form_of_a_logical_type() {
     assert_eq!(as_text, serde_json::from_str(&natural.to_string()).expect("the same shape"));
     assert_eq!(schema.decode::<Value>(&payload).expect("fits"), numbers);
 
-    let shown = |form| schema.decode_as::<Value>(&payload, form).expect("fits");
-    assert_eq!(shown(crate::AvroJson::Natural), natural);
-    assert_eq!(shown(crate::AvroJson::Underlying)["amount"], "\u{4}â");
+    let decoded_as = |form| schema.decode_as::<Value>(&payload, form).expect("fits");
+    assert_eq!(decoded_as(crate::AvroJson::Natural), natural);
+    assert_eq!(decoded_as(crate::AvroJson::Underlying)["amount"], "\u{4}â");
 }

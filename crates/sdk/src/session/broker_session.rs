@@ -2,9 +2,9 @@
 //! consumers.
 //!
 //! Sending is pull-based: when the connection can take more data, it polls [`Outbox`], which
-//! gathers everything that is ready into one frame. Batches therefore grow while the connection is
-//! busy, and messages are buffered only in their producer. [`pace`] decides when a frame is worth
-//! sending. A response for a producer or consumer that has left the session is dropped.
+//! gathers all pending data into one frame. Batches therefore grow while the connection is busy,
+//! and messages are buffered only in their producer. [`pace`] briefly delays small frames so that
+//! they can be merged. A response for a producer or consumer that has left the session is dropped.
 
 mod pace;
 
@@ -36,7 +36,8 @@ const FRAME_LEN_MAX: usize = 64 * 1024 * 1024;
 /// producers can reuse it.
 const IDLE_TIME_MAX: Duration = Duration::from_secs(1);
 
-/// A map keyed by the number of a producer, consumer or delivery queue within a session.
+/// A map keyed by the session-local id of a producer, a consumer, or a delivery queue (the
+/// deliveries from one topic to one consumer).
 pub(crate) type ByNumber<T> = HashMap<u32, T, foldhash::fast::RandomState>;
 
 /// A bidirectional stream to one broker that multiplexes producers and consumers.
@@ -44,7 +45,8 @@ pub(crate) type ByNumber<T> = HashMap<u32, T, foldhash::fast::RandomState>;
 pub(crate) struct BrokerSession {
     route: BrokerRoute,
     state: Mutex<SessionState>,
-    /// Stops the session's task.
+    /// Notified to stop the background task that reads the broker's responses, which ends the
+    /// session.
     stop: Notify,
 }
 
@@ -52,13 +54,15 @@ pub(crate) struct BrokerSession {
 struct SessionState {
     producers: ByNumber<Arc<PartitionProducer>>,
     consumers: ByNumber<Arc<SessionConsumer>>,
-    /// The delivery queues of joined topics, by broker-assigned number.
+    /// The delivery queue of each topic that a consumer in this session receives from, keyed by the
+    /// id that the broker assigned.
     queues: ByNumber<Arc<DeliveryQueue>>,
     last_number: u32,
     /// Producers and consumers that have data to send, without duplicates.
     ready: VecDeque<ReadySender>,
     pacer: FramePacer,
-    /// Linger deadlines of pending acks, each with its consumer number, earliest first.
+    /// For each consumer that delays its acks to batch them, the time by which they must be sent
+    /// and the consumer's id. The earliest time is first.
     lingering: BinaryHeap<Reverse<(Instant, u32)>>,
     outbox: Option<Waker>,
     /// Time at which the idle session closes unless a producer or consumer joins it.
@@ -80,7 +84,8 @@ impl SessionState {
         self.pacer.taken();
     }
 
-    /// Takes the outbox's waker if it is waiting and a frame is due.
+    /// Takes the waker of the outgoing frame stream if that stream is waiting and a frame should be
+    /// sent now.
     fn wake_if_due(&mut self) -> Option<Waker> {
         self.outbox.take_if(|_| self.pacer.is_due(self.ready.len()))
     }
@@ -99,8 +104,8 @@ impl SessionState {
         self.outbox.take()
     }
 
-    /// Ends the session immediately if it is unused. Called after a failure, so that the next
-    /// attempt starts a new session.
+    /// Ends the session at once, without the idle timeout, if it has no producers or consumers.
+    /// Called after a failure, so that the next attempt starts a new session.
     fn end_if_unused(&mut self) -> Option<Waker> {
         if !self.producers.is_empty() || !self.consumers.is_empty() {
             return None;
@@ -144,14 +149,16 @@ impl BrokerSession {
         self.state.lock().is_ended
     }
 
-    /// Modifies the state, then wakes the returned waker after releasing the lock.
+    /// Runs `change` on the locked session state. If `change` returns a waker, wakes it after
+    /// releasing the lock.
     fn change<T>(&self, change: impl FnOnce(&mut SessionState) -> (T, Option<Waker>)) -> T {
         let (changed, waker) = change(&mut self.state.lock());
         waker.into_iter().for_each(Waker::wake);
         changed
     }
 
-    /// Registers a producer and returns its number, or `None` if the session has ended.
+    /// Adds a producer to the session and returns its session-local id, or `None` if the session
+    /// has ended.
     pub(crate) fn add_producer(&self, producer: &Arc<PartitionProducer>) -> Option<u32> {
         let mut state = self.state.lock();
         let number = state.next_number()?;
@@ -159,8 +166,8 @@ impl BrokerSession {
         Some(number)
     }
 
-    /// Registers the consumer that `make` builds from its assigned number. Returns `None` if the
-    /// session has ended.
+    /// Assigns a session-local id, and adds the consumer that `make` builds with that id to the
+    /// session. Returns `None` if the session has ended.
     pub(crate) fn add_consumer(
         &self,
         make: impl FnOnce(u32) -> Arc<SessionConsumer>,
@@ -172,8 +179,8 @@ impl BrokerSession {
         Some(consumer)
     }
 
-    /// Adds a sender to the ready list. Pass `None` to raise the urgency of a sender that is
-    /// already on it.
+    /// Adds a producer or consumer to the list of those that have data to send. If it is already
+    /// listed, pass `None` to only raise the urgency of the next frame.
     ///
     /// The caller must wake the returned waker after releasing its locks.
     #[must_use]
@@ -197,15 +204,15 @@ impl BrokerSession {
         });
     }
 
-    /// Removes a producer that timed out. Ends the whole session if the broker has sent nothing for
-    /// `silence_max`.
+    /// Removes a producer from the session after one of its requests timed out. Also ends the
+    /// session if it is now unused, or if the broker has sent nothing for `silence_max`.
     pub(crate) fn leave_producer(&self, producer: u32, silence_max: Duration) {
         self.state.lock().producers.remove(&producer);
         self.end_if_silent(silence_max);
     }
 
-    /// Removes a consumer that timed out. Ends the whole session if the broker has sent nothing for
-    /// `silence_max`.
+    /// Removes a consumer from the session after one of its requests timed out. Also ends the
+    /// session if it is now unused, or if the broker has sent nothing for `silence_max`.
     pub(crate) fn leave_consumer(&self, consumer: u32, silence_max: Duration) {
         self.remove_consumer(consumer);
         self.end_if_silent(silence_max);
@@ -265,8 +272,9 @@ impl BrokerSession {
             state.is_ended = true;
             state.ready.clear();
             state.queues.clear();
-            let gone = (std::mem::take(&mut state.producers), std::mem::take(&mut state.consumers));
-            (gone, state.outbox.take())
+            let removed =
+                (std::mem::take(&mut state.producers), std::mem::take(&mut state.consumers));
+            (removed, state.outbox.take())
         });
         producers.into_values().for_each(|producer| producer.detached(failure.clone()));
         consumers.into_values().for_each(|consumer| consumer.detached(failure));
@@ -309,10 +317,10 @@ impl BrokerSession {
                 self.state.lock().queues.insert(queue.number(), queue);
             }
         }
-        for (queue, of_queue) in
+        for (queue, queue_deliveries) in
             self.with_recipients(deliveries, |state, item| state.queues.get(&item.queue))
         {
-            queue.delivered(of_queue, now);
+            queue.delivered(queue_deliveries, now);
         }
         for (queue, settled) in
             self.with_recipients(rest.settled, |state, item| state.queues.get(&item.queue))
@@ -330,8 +338,8 @@ impl BrokerSession {
                 consumer.closed();
             }
         }
-        // Update the pacer last, so that the senders that got responses have had time to enqueue
-        // more.
+        // Update the pacer last, so that the producers and consumers that got responses have had
+        // time to enqueue more data.
         self.change(|state| {
             state.last_response = now;
             state.pacer.responses_received(responses);
@@ -347,18 +355,18 @@ impl BrokerSession {
         self.state.lock().consumers.get(&number).cloned()
     }
 
-    /// Pairs each response with its recipient under one lock, and drops responses whose recipient
-    /// is gone.
+    /// Pairs each broker response with the producer or delivery queue that it is for, taking the
+    /// session lock only once. Drops a response if its recipient has left the session.
     fn with_recipients<A, T>(
         &self,
         responses: Vec<A>,
         recipient: impl for<'a> Fn(&'a SessionState, &A) -> Option<&'a Arc<T>>,
     ) -> Vec<(Arc<T>, A)> {
         let state = self.state.lock();
-        let each = responses.iter().filter_map(|response| recipient(&state, response));
-        each.for_each(|found| CacheLines::counts(found).prefetch());
-        let found = |response| Some((Arc::clone(recipient(&state, &response)?), response));
-        responses.into_iter().filter_map(found).collect()
+        let recipients = responses.iter().filter_map(|response| recipient(&state, response));
+        recipients.for_each(|target| CacheLines::counts(target).prefetch());
+        let pair = |response| Some((Arc::clone(recipient(&state, &response)?), response));
+        responses.into_iter().filter_map(pair).collect()
     }
 
     fn remove_consumer(&self, number: u32) -> Option<Arc<SessionConsumer>> {
@@ -376,10 +384,11 @@ impl BrokerSession {
 /// it.
 struct Outbox {
     session: Arc<BrokerSession>,
-    /// Senders taken from the ready list. They are taken in bulk to keep the session lock free for
-    /// application threads.
+    /// Producers and consumers whose pending data goes into the next frames. They are moved here
+    /// from the session in bulk, to reduce contention on the session lock.
     senders: VecDeque<ReadySender>,
-    /// Fires at the earliest pacing, linger or idle deadline.
+    /// Timer that wakes this stream when a delayed frame or delayed acks must be sent, or when the
+    /// idle session must close.
     timer: Option<Pin<Box<Sleep>>>,
 }
 
@@ -418,8 +427,8 @@ impl Outbox {
         OutboxAction::Wait([held_until, lingers, state.idle_deadline].into_iter().flatten().min())
     }
 
-    /// Returns the next sender for the current frame, including those that became ready while it
-    /// was being assembled.
+    /// Returns the next producer or consumer whose data goes into the frame being assembled,
+    /// including any that became ready after assembly began.
     fn next_sender(&mut self) -> Option<ReadySender> {
         if self.senders.is_empty() {
             self.session.state.lock().take_ready(&mut self.senders);
@@ -427,7 +436,8 @@ impl Outbox {
         self.senders.pop_front()
     }
 
-    /// Collects data from the ready senders until the frame is full.
+    /// Builds an outgoing frame from the pending data of producers and consumers, until the frame
+    /// is full or no data is left.
     fn gather(&mut self, now: Instant) -> ClientFrame {
         let batches = Vec::with_capacity(self.senders.len());
         let mut frame = ClientFrame { batches, ..ClientFrame::default() };

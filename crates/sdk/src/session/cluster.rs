@@ -1,8 +1,9 @@
 //! Topic lookup, and the channels and sessions to the brokers behind one service address. A client
 //! has at most one session per broker.
 //!
-//! A failed lookup is not an error, because the broker that was queried may create the topic. If a
-//! lookup response sets `proxy`, every call names its target broker in a header.
+//! If a lookup finds no broker for a topic, the client uses the broker that it queried, which may
+//! create the topic. If a lookup response sets `proxy`, the client connects through a proxy and
+//! names the target broker in a header of every RPC.
 
 use crate::connection::ClientOptions;
 use crate::error::Error;
@@ -23,8 +24,8 @@ use std::time::{Duration, Instant};
 use tonic::metadata::{Ascii, MetadataMap, MetadataValue};
 use tonic::{Code, Request, Response, Status};
 
-/// Request header that declares that this client connects directly to the broker that serves a
-/// topic.
+/// Request header with which a topic lookup tells the broker that this client connects directly to
+/// the broker that serves the topic.
 const NATIVE_HEADER: &str = "x-danube-native";
 /// Request header that names the target broker of a call through a proxy.
 const BROKER_HEADER: &str = "x-danube-broker-url";
@@ -39,8 +40,9 @@ pub(crate) struct ClusterConnections {
     pub(crate) options: ClientOptions,
     /// URLs of the other brokers in the cluster, from the last lookup response.
     other_brokers: Mutex<Vec<String>>,
-    /// Route to the broker if the last lookup reported it as standalone, which lets later lookups
-    /// be skipped. It can join a cluster only by restarting, which ends its sessions.
+    /// The route to the broker, cached if the last lookup reported a standalone (non-clustered)
+    /// broker. Such a broker serves every topic, so later lookups are skipped. It can join a
+    /// cluster only by restarting, which ends its sessions and clears this cache.
     standalone: Mutex<Option<BrokerRoute>>,
     channels: Mutex<HashMap<String, Channel>>,
     sessions: Mutex<HashMap<BrokerRoute, Arc<BrokerSession>>>,
@@ -52,7 +54,7 @@ pub(crate) struct ClusterConnections {
 pub(crate) struct BrokerRoute {
     /// URL to connect to: the broker or a proxy in front of it.
     pub(crate) connect_url: String,
-    /// URL that identifies the broker.
+    /// The broker's own URL, which differs from the URL to connect to if there is a proxy.
     pub(crate) broker_url: String,
     proxied: bool,
 }
@@ -133,8 +135,9 @@ impl ClusterConnections {
         }
     }
 
-    /// Returns the route to the broker that serves `topic`, or else to the first broker that
-    /// responds. Any broker can resolve a pattern.
+    /// Returns the route to the broker that serves `topic`. If the lookup names no broker, returns
+    /// the route to the broker that responded to it. For a topic pattern any broker will do,
+    /// because each can find the matching topics.
     pub(crate) async fn route(&self, topic: &str) -> Result<BrokerRoute, Error> {
         let is_in_session = |route: &BrokerRoute| {
             self.sessions.lock().get(route).is_some_and(|session| !session.is_ended())
@@ -163,8 +166,9 @@ impl ClusterConnections {
 
     /// Sends a hedged discovery RPC and returns the first response with the URL of its broker.
     ///
-    /// The service address is tried first, then each other broker once the previous one has failed
-    /// or `HEDGE_DELAY` has passed. If all fail, returns the service address's error.
+    /// The address that the client was configured with is tried first, then each other known broker
+    /// once the previous one has failed or `HEDGE_DELAY` has passed. If all fail, returns the error
+    /// from the configured address.
     async fn call_any_broker<T, F: Future<Output = Result<Response<T>, Status>>>(
         &self,
         call: impl Fn(DiscoveryClient) -> F,

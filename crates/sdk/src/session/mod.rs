@@ -1,4 +1,4 @@
-//! The connection machinery below the public `Producer` and `Consumer`.
+//! The connection layer that the public `Producer` and `Consumer` are built on.
 //!
 //! A client has one streaming session with each broker, which carries the traffic of all its
 //! producers and consumers. The session pulls outgoing data from their state and routes responses

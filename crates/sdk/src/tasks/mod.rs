@@ -1,8 +1,8 @@
 //! Submits, cancels, resumes and schedules tasks. [`worker`] runs them, and [`request`] waits for
 //! their replies.
 //!
-//! A topic that these calls create is a `task_queue`, so tasks submitted before the first worker
-//! starts are retained.
+//! If a topic does not exist, these calls create it with the `task_queue` intent, so that tasks
+//! submitted before the first worker starts are retained.
 
 mod options;
 mod request;
@@ -47,8 +47,8 @@ impl Schedule {
 }
 
 impl Client {
-    /// Submits a task and returns once it is stored. The text form of the returned id identifies
-    /// the task in other calls.
+    /// Submits a task and returns once it is stored. The returned id, formatted as text such as
+    /// `/default/jobs@17`, is the task id that other calls accept.
     ///
     /// # Errors
     /// Fails if the broker rejects the call or is unreachable for the call timeout. The other task
@@ -67,7 +67,8 @@ impl Client {
         self.send(&*self.task_producer(topic).await?, message).await
     }
 
-    /// Cancels a task tree on a topic. If `root` is a task id, cancels that task and its tree.
+    /// Cancels the tasks on `topic` that belong to the task tree `root`. A tree is the set of tasks
+    /// that share a root name. If `root` is a task id, cancels that task and its descendants.
     ///
     /// Once this returns, no task of the tree starts on that topic. Returns the number of running
     /// tasks that were interrupted.
@@ -90,8 +91,8 @@ impl Client {
             .interrupted)
     }
 
-    /// Resumes a parked task, given by an id such as `/default/jobs@17`, and passes `answer` to its
-    /// next run.
+    /// Resumes a parked (suspended) task, given by an id such as `/default/jobs@17`. The worker
+    /// receives `answer` when it runs the task again.
     pub async fn resume(&self, task: &str, answer: impl Into<Vec<u8>>) -> Result<(), Error> {
         let topic = task.split('@').next().unwrap_or_default();
         let request = proto::ResumeTaskRequest {
@@ -106,8 +107,8 @@ impl Client {
         .map(drop)
     }
 
-    /// Creates or replaces a schedule on which the broker publishes `message`. The payload must be
-    /// UTF-8. The call is idempotent.
+    /// Creates or replaces the schedule `name`, which makes the broker publish `message` to `topic`
+    /// at recurring times. The payload must be UTF-8. The call is idempotent.
     pub async fn schedule(
         &self,
         topic: &str,
@@ -138,7 +139,8 @@ impl Client {
         .await
     }
 
-    /// Removes a schedule.
+    /// Removes the schedule `name` from `topic`, so that the broker stops publishing its recurring
+    /// message.
     pub async fn unschedule(&self, topic: &str, name: &str) -> Result<(), Error> {
         self.set_schedule(topic, name, None).await
     }
@@ -181,8 +183,8 @@ impl Client {
         self.topic_cache.producers.get(topic, open).await
     }
 
-    /// Returns the cached producer for a reply topic. Creates a non-reliable topic if it does not
-    /// exist.
+    /// Returns the cached producer for a reply topic. If the topic does not exist, creates it as
+    /// non-reliable, which means that it stores no messages.
     async fn reply_producer(&self, topic: &str) -> Result<Arc<CachedProducer>, Error> {
         let open = async {
             Ok(CachedProducer {

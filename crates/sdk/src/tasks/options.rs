@@ -24,8 +24,9 @@ impl NewMessage {
         self.attribute(attribute::PRIORITY, priority.as_str())
     }
 
-    /// Sets the fairness key, such as a tenant id. A shared subscription takes turns between keys.
-    /// The key also becomes the routing key if none is set.
+    /// Sets the fairness key, such as a tenant id. A shared subscription dispatches round-robin
+    /// across fairness keys, so that one key cannot starve the others. The key also becomes the
+    /// routing key if none is set.
     #[must_use]
     pub fn fairness_key(self, key: impl Into<String>) -> NewMessage {
         let key = key.into();
@@ -33,8 +34,9 @@ impl NewMessage {
         routed.attribute(attribute::FAIRNESS_KEY, key)
     }
 
-    /// Sets the relative dispatch share of the message's fairness key (default 1). The topic's
-    /// configuration takes precedence for the weight and for the other per-key limits.
+    /// Sets the weight of the message's fairness key (default 1), which determines its share of
+    /// dispatches relative to other keys. A weight, concurrency limit or rate limit in the topic's
+    /// configuration overrides the one on the message.
     #[must_use]
     pub fn weight(self, weight: u32) -> NewMessage {
         self.attribute(attribute::WEIGHT, weight.to_string())
@@ -46,7 +48,9 @@ impl NewMessage {
         self.attribute(attribute::CONCURRENCY, max.to_string())
     }
 
-    /// Limits how many cost units with this message's fairness key start per `period`.
+    /// Rate-limits the tasks with this message's fairness key: those that start within each
+    /// `period` may have a total [`cost`](Self::cost) of at most `units`. By default a task costs
+    /// one unit.
     #[must_use]
     pub fn rate(self, units: u32, period: Duration) -> NewMessage {
         self.attribute(attribute::RATE, format!("{units}/{}ms", millis(period)))
@@ -58,21 +62,23 @@ impl NewMessage {
         self.attribute(attribute::COST, units.to_string())
     }
 
-    /// Sets the deduplication key. Messages with the same key are one job, and `keep` selects which
-    /// of them runs. On a partitioned topic they must also share a routing key.
+    /// Sets the deduplication key. Messages with the same key are duplicates of one job, and `keep`
+    /// selects which of them runs. On a partitioned topic, duplicates are detected only if they
+    /// also have the same routing key.
     #[must_use]
     pub fn dedup(self, key: impl Into<String>, keep: Keep) -> NewMessage {
         self.attribute(attribute::DEDUP_KEY, key).attribute(attribute::DEDUP_KEEP, keep.as_str())
     }
 
-    /// Sets how long the first submission of a job suppresses duplicates. The default is the
-    /// topic's setting.
+    /// Sets for how long after this message later messages with the same deduplication key are
+    /// treated as duplicates. The default is the topic's setting.
     #[must_use]
     pub fn dedup_window(self, window: Duration) -> NewMessage {
         self.attribute(attribute::DEDUP_WINDOW, millis(window).to_string())
     }
 
-    /// Assigns the message to a task tree. Cancelling the tree cancels the message.
+    /// Adds the task to the task tree named `root`: a group of related tasks that can be cancelled
+    /// together.
     #[must_use]
     pub fn root(self, root: impl Into<String>) -> NewMessage {
         self.attribute(attribute::ROOT, root)

@@ -1,8 +1,8 @@
 //! Request-reply: submits a task and waits for its reply.
 //!
 //! A client shares one subscription per reply topic among all its requests, and matches replies by
-//! a random, single-use correlation id. It polls the broker only about slow requests, so a fast one
-//! costs two publishes.
+//! a random, single-use correlation id. It polls the broker for a request's status only if the
+//! reply is slow, so a fast exchange costs only two publishes: the request and the reply.
 
 use super::proto;
 use crate::message::{millis, now_ms};
@@ -17,8 +17,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 
-/// Interval between status polls for a pending request. Also how long a reply counts as evidence
-/// that the topic has a responder.
+/// Interval at which the client polls the broker for the status of a request that has no reply yet.
+/// For the same time after a reply, new requests on that topic skip the check that it has a
+/// consumer.
 const PROBE_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Registration of a pending request under its correlation id. Dropping it unregisters the request.
@@ -34,7 +35,8 @@ impl Client {
     /// Publishes a request and waits for its reply. The arguments match those of the upstream
     /// Danube client.
     ///
-    /// `reply_topic` should be non-reliable, and is created as such if it does not exist.
+    /// `reply_topic` should be a non-reliable topic (one that stores no messages). If it does not
+    /// exist, it is created as one.
     ///
     /// # Errors
     /// Returns [`Error::NoResponder`], [`Error::ResponderLost`], [`Error::Failed`],
@@ -121,13 +123,14 @@ impl Client {
         }
     }
 
-    /// Polls the broker and returns once no reply can be expected. A reply may still be in transit
-    /// when its task ends, so the broker must report the loss twice.
+    /// Polls the status of the request `id`, and returns once the broker has reported twice that no
+    /// reply is coming. One report is not enough, because the reply may still be in transit when
+    /// the task ends.
     async fn wait_until_lost(&self, id: &MessageId) {
-        let mut times = 0;
-        while times < 2 {
+        let mut lost_reports = 0;
+        while lost_reports < 2 {
             tokio::time::sleep(PROBE_INTERVAL).await;
-            times += u32::from(
+            lost_reports += u32::from(
                 Box::pin(self.probe(id.topic(), Some(id.offset())))
                     .await
                     .is_ok_and(|status| status.is_lost),

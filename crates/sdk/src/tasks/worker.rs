@@ -27,8 +27,9 @@ pub enum Outcome {
     Done,
     /// The task is complete. If it is a request, the caller receives this payload as the reply.
     Reply(Bytes),
-    /// The task is suspended until it is resumed, for example after a human approval. It then runs
-    /// again with the [answer](Message::answer) and its checkpoint.
+    /// The task is suspended until it is resumed, for example after a human approval. The handler
+    /// then runs again, and can read its last checkpoint and the [answer](Message::answer) that the
+    /// task was resumed with.
     Park(Park),
 }
 
@@ -42,7 +43,8 @@ impl Park {
         Park(proto::Park { reason: reason.into(), ..proto::Park::default() })
     }
 
-    /// Limits the suspension to `limit`, after which the task resumes with `default` as its answer.
+    /// Sets a timeout for the suspension. If the task has not been resumed after `limit`, it
+    /// resumes automatically with `default` as its answer.
     #[must_use]
     pub fn at_most(self, limit: Duration, default: impl Into<Vec<u8>>) -> Park {
         Park(proto::Park {
@@ -74,8 +76,9 @@ impl Task {
         format!("{}@{}", self.topic(), self.offset())
     }
 
-    /// Reports progress, and optionally saves a checkpoint of up to 64 KiB for the next attempt.
-    /// Returns once the report is as durable as the task.
+    /// Reports the task's progress, and optionally saves a checkpoint of up to 64 KiB that the next
+    /// attempt can read. Returns once the broker has stored the report with the topic's configured
+    /// durability.
     ///
     /// # Errors
     /// Returns [`Error::LeaseLost`], or the reason why the checkpoint was not saved.
@@ -97,7 +100,8 @@ impl Task {
         self.lease.send(&TaskCommand::Report(report)).await.map(drop)
     }
 
-    /// Submits a child task in this task's tree.
+    /// Submits a child task. It belongs to the same task tree as this task, so cancelling the tree
+    /// cancels it too.
     ///
     /// # Errors
     /// See [`Client::submit`].
@@ -106,8 +110,8 @@ impl Task {
         self.client.submit(topic, message.root(root).attribute(attribute::PARENT, self.id())).await
     }
 
-    /// Returns whether the task was cancelled or its lease was lost. The handler's future is
-    /// dropped in that case, so this is for threads that the handler has spawned.
+    /// Returns whether the task was cancelled or its lease was lost. The worker then drops the
+    /// handler's future, so only background work that the handler has spawned needs to check this.
     pub fn is_cancelled(&self) -> bool {
         self.lease.is_lost()
     }
@@ -117,8 +121,9 @@ impl Task {
         self.lease.lost().await;
     }
 
-    /// Reports the result to the broker and sends the reply if the task is a request. A failed
-    /// request is acked, because retrying it is up to its caller.
+    /// Reports a handler's result to the broker, and publishes the reply if the task is a
+    /// request-reply call. A failed request is acked rather than redelivered, because the
+    /// requesting client decides whether to retry.
     async fn finish(&self, result: Result<Outcome, String>) -> Result<(), Error> {
         let caller =
             self.attribute(attribute::REPLY_TO).zip(self.attribute(attribute::CORRELATION_ID));
@@ -162,7 +167,8 @@ pub struct WorkerBuilder {
     concurrency: u32,
 }
 
-/// Runs tasks until it is closed or dropped.
+/// A running worker, which receives tasks and calls a handler for each until it is closed or
+/// dropped.
 #[derive(Debug)]
 #[must_use = "dropping a worker stops it"]
 pub struct Worker {
@@ -176,8 +182,8 @@ pub struct Worker {
 struct WorkerSlots {
     /// Enforces the concurrency limit across all topics. The broker enforces it only per topic.
     free: Semaphore,
-    /// Read-locked by each task from its start until the broker has its result, so that `close` can
-    /// wait for running tasks.
+    /// A lock that each task holds for reading from its start until the broker has its result.
+    /// `close` takes it for writing in order to wait for the running tasks.
     busy: RwLock<()>,
 }
 
@@ -265,7 +271,8 @@ async fn run(
 ) {
     let mut has_returned_credit = false;
     let execution = async {
-        // A closing worker starts no more tasks. They are released when its consumer closes.
+        // A closing worker starts no more tasks. They return to the broker when its consumer
+        // closes.
         let (Ok(permit), Ok(_busy)) = (slots.free.acquire().await, slots.busy.try_read()) else {
             return std::future::pending().await;
         };
@@ -300,8 +307,9 @@ impl Worker {
         consumer.next().await.expect_err("a worker's deliveries bypass the prefetch buffer")
     }
 
-    /// Stops starting tasks and waits up to `grace` for the running ones to finish. The remaining
-    /// tasks are released without counting the delivery attempt.
+    /// Shuts the worker down: stops starting tasks and waits up to `grace` for the running ones to
+    /// finish. Unfinished tasks are cancelled locally and return to the broker for redelivery,
+    /// without counting the delivery attempt.
     pub async fn close(mut self, grace: Duration) {
         self.slots.free.close();
         let _ = tokio::time::timeout(grace, self.slots.busy.write()).await;

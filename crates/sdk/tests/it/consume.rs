@@ -45,7 +45,7 @@ async fn a_received_message_has_all_its_fields() {
         ("c", proto::SubscriptionType::KeyShared)
     );
     assert_eq!(open.key_filters, ["a*", "b"]);
-    assert_eq!(open.start.expect("given").at, Some(proto::position::At::Offset(3)));
+    assert_eq!(open.start.expect("is set").at, Some(proto::position::At::Offset(3)));
     assert_eq!(request.credit.messages, 9);
 
     stream.deliver_all(3..4, 30_000).await;
@@ -61,8 +61,8 @@ async fn a_received_message_has_all_its_fields() {
 async fn batches_and_streams_give_the_same_messages() {
     let mut server = MockBroker::start().await;
     let (mut consumer, stream) = subscribed(&mut server).await;
-    let none = consumer.next_batch(10, Duration::from_millis(1)).await.expect("no error");
-    assert!(none.is_empty());
+    let empty_batch = consumer.next_batch(10, Duration::from_millis(1)).await.expect("no error");
+    assert!(empty_batch.is_empty());
     stream.deliver_all(0..5, 30_000).await;
     let batch = wait_for("a batch", consumer.next_batch(3, Duration::from_secs(60))).await;
     let offsets: Vec<u64> = batch.expect("received").iter().map(|m| m.offset()).collect();
@@ -82,7 +82,7 @@ async fn credit_is_returned_as_messages_are_consumed() {
         wait_for("a message", consumer.next()).await.expect("received");
     }
     while returned < 8 {
-        let credit = stream.next(|heard| &mut heard.rest.credits).await;
+        let credit = stream.next(|received| &mut received.rest.credits).await;
         assert!(credit.messages > 0 && credit.bytes > 0);
         returned += credit.messages;
     }
@@ -100,7 +100,7 @@ async fn leases_of_prefetched_messages_are_extended() {
     for _ in 0..2 {
         let settle = stream.next_settlement().await;
         let [extension] = &settle.extensions[..] else { panic!("{settle:?}") };
-        let range = extension.range.expect("given");
+        let range = extension.range.expect("is set");
         assert_eq!((range.first, range.count, extension.by_ms), (11, 3, 60));
         stream.settled_all(&settle).await;
     }
@@ -141,7 +141,7 @@ async fn prefetched_messages_are_discarded_after_a_reconnect() {
     let message = wait_for("a message", consumer.next()).await.expect("received");
     assert_eq!((message.offset(), message.attempt()), (0, 2));
     for ack in [waiting, consumer.ack(&held)] {
-        let lost = wait_for("an answer", ack).await.expect_err("lost");
+        let lost = wait_for("the response", ack).await.expect_err("lost");
         assert!(matches!(lost, Error::LeaseLost { offset: 0, .. }), "{lost}");
     }
 }
@@ -163,8 +163,8 @@ async fn a_fenced_consumer_reports_the_error_and_closes() {
 async fn a_subscription_that_moved_is_followed() {
     let (mut server, mut other) = (MockBroker::start().await, MockBroker::start().await);
     let (consumer, stream) = subscribed(&mut server).await;
-    let elsewhere = server.topology.moved_topics.clone();
-    elsewhere.lock().expect("no panic").insert("/default/t".into(), other.url.clone());
+    let moved_topics = server.topology.moved_topics.clone();
+    moved_topics.lock().expect("no panic").insert("/default/t".into(), other.url.clone());
     stream.detach_consumer(1, 1, proto::Refusal::Moved, "it is at another broker").await;
     let mut stream = other.session().await;
     stream.join().await;
@@ -197,9 +197,9 @@ async fn a_refused_subscribe_returns_the_brokers_reason() {
 async fn subscribe_times_out_without_a_response() {
     let mut server = MockBroker::start().await;
     let client = server.builder().call_timeout(Duration::from_millis(100)).build().expect("a URL");
-    let late = wait_for("an error", client.consumer("/default/t", "s").subscribe()).await;
-    let late = late.expect_err("late");
-    assert!(matches!(late, Error::Timeout { .. }), "{late}");
+    let timeout_error = wait_for("an error", client.consumer("/default/t", "s").subscribe()).await;
+    let timeout_error = timeout_error.expect_err("times out");
+    assert!(matches!(timeout_error, Error::Timeout { .. }), "{timeout_error}");
     let mut stream = server.session().await;
     stream.next_subscribe().await;
 }
@@ -216,7 +216,7 @@ async fn close_sends_pending_acks_and_a_close_request() {
     assert_eq!((settle.acks[0].first, settle.acks[0].count), (0, 1));
     stream.next_consumer_close().await;
     stream.settled_all(&settle).await;
-    wait_for("the answer", ack).await.expect("settled");
+    wait_for("the response", ack).await.expect("settled");
     drop(stream);
     wait_for("the close", closing).await.expect("no panic");
 }
@@ -244,7 +244,7 @@ async fn all_partitions_are_received() {
     let request = stream.next_subscribe().await;
     let mut topics = request.topics;
     while topics.len() < 2 {
-        topics.extend(stream.next(|heard| &mut heard.rest.joins).await.topics);
+        topics.extend(stream.next(|received| &mut received.rest.joins).await.topics);
     }
     topics.sort_unstable();
     assert_eq!(topics, ["/default/t-part-0", "/default/t-part-1"]);
@@ -271,7 +271,7 @@ async fn all_partitions_are_received() {
     }
     queues.sort_unstable();
     assert_eq!(queues, [1, 2]);
-    wait_for("the answers", ack).await.expect("settled");
+    wait_for("the response", ack).await.expect("settled");
 }
 
 #[tokio::test]
@@ -287,7 +287,8 @@ async fn a_pattern_rejoins_moved_topics_but_not_deleted_ones() {
     for (queue, topic) in [(1, "/default/deleted"), (2, "/default/moved"), (0, "/default/*")] {
         stream.joined(number, queue, topic).await;
     }
-    let fleet = wait_for("the consumer", subscribing).await.expect("no panic").expect("subscribed");
+    let consumer =
+        wait_for("the consumer", subscribing).await.expect("no panic").expect("subscribed");
 
     stream
         .detach_consumer_from("/default/deleted", (number, 1), proto::Refusal::NotFound, "gone")
@@ -295,7 +296,7 @@ async fn a_pattern_rejoins_moved_topics_but_not_deleted_ones() {
     stream
         .detach_consumer_from("/default/moved", (number, 2), proto::Refusal::Moved, "unloaded")
         .await;
-    let joined = stream.next(|heard| &mut heard.rest.joins).await.topics;
+    let joined = stream.next(|received| &mut received.rest.joins).await.topics;
     assert_eq!(
         joined,
         ["/default/moved"],
@@ -304,7 +305,7 @@ async fn a_pattern_rejoins_moved_topics_but_not_deleted_ones() {
     stream.joined(number, 3, "/default/moved").await;
     let messages = vec![delivered(0, 1)];
     stream.deliver(Deliveries { queue: 3, epoch: 1, lease_ms: 30_000, messages }).await;
-    let message = wait_for("a message", fleet.next())
+    let message = wait_for("a message", consumer.next())
         .await
         .expect("the deletion is not reported as an error");
     assert_eq!(message.topic(), "/default/moved");

@@ -50,7 +50,7 @@ async fn lingering_messages_form_one_batch_with_ordered_receipts() {
     let mut receipts = Vec::new();
     for n in 0..3 {
         let message = NewMessage::new(format!("m{n}")).key("k").attribute("n", n.to_string());
-        receipts.push(producer.enqueue(message).await.expect("room"));
+        receipts.push(producer.enqueue(message).await.expect("enqueued"));
     }
     let flushed = tokio::spawn(async move { (producer.flush().await, producer) });
     let batch = stream.batch().await;
@@ -79,7 +79,7 @@ async fn enqueue_all_returns_ids_in_order() {
     stream.open(0).await;
     let producer = wait_for("the producer", opening).await.expect("no panic").expect("opened");
     let texts = ["m0", "m1", "m2", "m3", "m4"];
-    let receipts = producer.enqueue_all(texts.map(NewMessage::new)).await.expect("room");
+    let receipts = producer.enqueue_all(texts.map(NewMessage::new)).await.expect("enqueued");
     assert_eq!((receipts.len(), receipts.is_empty()), (5, false));
     let flushed = tokio::spawn(async move { (producer.flush().await, producer) });
     let mut sent = Vec::new();
@@ -113,13 +113,17 @@ async fn size_limited_producer(server: &mut MockBroker) -> (Producer, MockSessio
 async fn enqueue_all_reports_the_first_refusal() {
     let mut server = MockBroker::start().await;
     let (producer, mut stream) = size_limited_producer(&mut server).await;
-    let together = [vec![1; 10], vec![2; 200], vec![3; 10]].map(NewMessage::new);
-    let refused = producer.enqueue_all(together).await.expect_err("one is too large");
+    let messages_to_send = [vec![1; 10], vec![2; 200], vec![3; 10]].map(NewMessage::new);
+    let refused = producer.enqueue_all(messages_to_send).await.expect_err("one is too large");
     assert!(refused.to_string().contains("is larger than 100"), "{refused}");
     let batch = stream.batch().await;
-    assert_eq!(payloads(&batch), ["\u{1}".repeat(10)], "the one before it, and nothing after it");
+    assert_eq!(
+        payloads(&batch),
+        ["\u{1}".repeat(10)],
+        "only the message before the large one is sent"
+    );
     stream.ack(&batch, 0).await;
-    let receipts = producer.enqueue_all(["a", "b"].map(NewMessage::new)).await.expect("room");
+    let receipts = producer.enqueue_all(["a", "b"].map(NewMessage::new)).await.expect("enqueued");
     let batch = stream.batch().await;
     stream.refuse(batch.producer, (3, 1), proto::Refusal::Invalid, "it is no order").await;
     stream.ack_part(batch.producer, (2, 1), 1).await;
@@ -139,7 +143,7 @@ async fn all_producers_share_one_session_and_the_last_one_ends_it() {
     let mut stream = server.session().await;
     let (one, other) = (stream.open(0).await, stream.open(0).await);
     assert_ne!(one.producer, other.producer);
-    assert_ne!(one.producer_name, other.producer_name, "names of their own");
+    assert_ne!(one.producer_name, other.producer_name, "default producer names are unique");
     let (first, second, client) =
         wait_for("both", opening).await.expect("no panic").expect("opened");
 
@@ -170,7 +174,10 @@ async fn a_standalone_broker_is_looked_up_once_per_session() {
     assert_eq!(server.topology.lookups.load(Ordering::Relaxed), 1);
     drop(stream);
     server.session().await.open(0).await;
-    assert!(server.topology.lookups.load(Ordering::Relaxed) > 1, "it may be one of many now");
+    assert!(
+        server.topology.lookups.load(Ordering::Relaxed) > 1,
+        "a new session repeats the lookup"
+    );
     drop(both);
 }
 
@@ -182,7 +189,7 @@ async fn a_full_window_makes_the_application_wait() {
     let mut stream = server.session().await;
     stream.open_with(proto::ProducerOpened { window_bytes: 1_000, ..opened() }).await;
     let producer = wait_for("the producer", opening).await.expect("no panic").expect("opened");
-    let first = producer.enqueue(NewMessage::new(vec![b'a'; 900])).await.expect("room");
+    let first = producer.enqueue(NewMessage::new(vec![b'a'; 900])).await.expect("enqueued");
     let batch = stream.batch().await;
     let waiting = tokio::spawn(async move {
         let receipt = producer.enqueue(NewMessage::new(vec![b'b'; 900])).await;
@@ -191,11 +198,11 @@ async fn a_full_window_makes_the_application_wait() {
     // The second message does not fit the window until the first is acked.
     stream.ack(&batch, 0).await;
     first.await.expect("stored");
-    let (second, _producer) = wait_for("room", waiting).await.expect("no panic");
+    let (second, _producer) = wait_for("window capacity", waiting).await.expect("no panic");
     let batch = stream.batch().await;
     assert_eq!((batch.first_sequence, batch.messages.count()), (2, 1));
     stream.ack(&batch, 1).await;
-    assert_eq!(second.expect("room").await.expect("stored").offset(), 1);
+    assert_eq!(second.expect("enqueued").await.expect("stored").offset(), 1);
 }
 
 #[tokio::test]
@@ -227,7 +234,7 @@ async fn partitions_have_a_producer_each_and_keys_keep_their_partition() {
     names.sort_unstable();
     assert_eq!(names, ["p-0", "p-1", "p-2"]);
     for message in [NewMessage::new("k1").key("a"), NewMessage::new("k2").key("a")] {
-        let _receipt = producer.enqueue(message).await.expect("room");
+        let _receipt = producer.enqueue(message).await.expect("enqueued");
         let batch = stream.batch().await;
         // The FNV-1a hash of `a` modulo 3, which matches the other clients.
         assert_eq!(topics[&batch.producer].0, "/default/t-part-1");
@@ -235,13 +242,13 @@ async fn partitions_have_a_producer_each_and_keys_keep_their_partition() {
     }
     let mut used = Vec::new();
     for n in 0..3 {
-        let _receipt = producer.enqueue(NewMessage::new(format!("{n}"))).await.expect("room");
+        let _receipt = producer.enqueue(NewMessage::new(format!("{n}"))).await.expect("enqueued");
         let batch = stream.batch().await;
         stream.ack(&batch, 0).await;
         used.push(topics[&batch.producer].0.clone());
     }
     used.sort_unstable();
-    assert_eq!(used, parts, "in turn");
+    assert_eq!(used, parts, "messages without a key are distributed round-robin");
 }
 
 #[tokio::test]
@@ -255,11 +262,11 @@ async fn the_requested_schema_is_set_on_every_message() {
     let mut stream = server.session().await;
     let with_schema =
         proto::ProducerOpened { schema_id: Some(8), schema_version: Some(4), ..opened() };
-    let asked = stream.open_with(with_schema).await.schema.expect("a reference");
-    assert_eq!(asked.version, Some(proto::schema_reference::Version::Pinned(4)));
+    let requested = stream.open_with(with_schema).await.schema.expect("a reference");
+    assert_eq!(requested.version, Some(proto::schema_reference::Version::Pinned(4)));
     let producer = wait_for("the producer", opening).await.expect("no panic").expect("opened");
     let orders = producer.typed::<Vec<u32>>();
-    let _receipt = orders.enqueue(&vec![1, 2], |message| message.key("k")).await.expect("room");
+    let _receipt = orders.enqueue(&vec![1, 2], |message| message.key("k")).await.expect("enqueued");
     let batch = stream.batch().await;
     let [message] = &messages(&batch)[..] else { panic!("one message") };
     assert_eq!((message.schema_id, message.schema_version), (Some(8), Some(4)));
@@ -296,8 +303,9 @@ async fn open_and_send_time_out() {
     let client_with_timeout = |ms| server.builder().call_timeout(Duration::from_millis(ms)).build();
     let client = client_with_timeout(2_000).expect("a URL");
     // The broker does not respond to the open request.
-    let late = wait_for("an error", client.producer("/default/t").open()).await.expect_err("late");
-    assert!(matches!(late, Error::Timeout { .. }), "{late}");
+    let timeout_error =
+        wait_for("an error", client.producer("/default/t").open()).await.expect_err("times out");
+    assert!(matches!(timeout_error, Error::Timeout { .. }), "{timeout_error}");
     let client = client_with_timeout(2_000).expect("a URL");
     let mut silent = server.session().await;
     silent.next_open_request().await;
@@ -307,15 +315,20 @@ async fn open_and_send_time_out() {
     let mut stream = server.session().await;
     stream.open(0).await;
     let producer = wait_for("the producer", opening).await.expect("no panic").expect("opened");
-    let late = wait_for("an error", producer.send("m", None)).await.expect_err("late");
-    assert!(matches!(late, Error::Timeout { .. }), "{late}");
+    let timeout_error =
+        wait_for("an error", producer.send("m", None)).await.expect_err("times out");
+    assert!(matches!(timeout_error, Error::Timeout { .. }), "{timeout_error}");
     // The broker is down.
     let address = server.address().to_owned();
     drop((server, stream, silent));
     let client = danube_sdk::Client::builder(address).call_timeout(Duration::from_millis(100));
     let client = client.build().expect("a URL");
-    let gone = wait_for("an error", client.producer("/default/t").open()).await.expect_err("gone");
-    assert!(matches!(gone, Error::Unreachable { .. } | Error::Timeout { .. }), "{gone}");
+    let unreachable_error =
+        wait_for("an error", client.producer("/default/t").open()).await.expect_err("fails");
+    assert!(
+        matches!(unreachable_error, Error::Unreachable { .. } | Error::Timeout { .. }),
+        "{unreachable_error}"
+    );
 }
 
 #[tokio::test]
@@ -343,17 +356,17 @@ async fn unresponsive_topics_do_not_block_others() {
     let producers = wait_for("the producers", opening).await.expect("no panic");
     let producers: Vec<Producer> =
         producers.into_iter().map(|opened| opened.expect("opened")).collect();
-    let (other, silent) = producers.split_last().expect("there are some");
+    let (other, silent) = producers.split_last().expect("at least one producer");
     for producer in silent {
-        drop(producer.enqueue(NewMessage::new("unanswered")).await.expect("room"));
+        drop(producer.enqueue(NewMessage::new("unanswered")).await.expect("enqueued"));
     }
     // Let the frame with these messages be assembled before the next message is enqueued.
     tokio::task::yield_now().await;
-    let receipt = other.enqueue(NewMessage::new("alone")).await.expect("room");
+    let receipt = other.enqueue(NewMessage::new("alone")).await.expect("enqueued");
     for _ in silent {
         assert_eq!(payloads(&stream.batch().await), ["unanswered"]);
     }
     let batch = stream.batch().await;
     stream.ack(&batch, 7).await;
-    assert_eq!(wait_for("its answer", receipt).await.expect("stored").offset(), 7);
+    assert_eq!(wait_for("the response", receipt).await.expect("stored").offset(), 7);
 }

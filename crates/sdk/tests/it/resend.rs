@@ -19,13 +19,13 @@ async fn attached(server: &mut MockBroker) -> (Producer, MockSession) {
 async fn publish(producer: &Producer, numbers: std::ops::Range<u32>) -> Vec<Receipt> {
     let mut receipts = Vec::new();
     for n in numbers {
-        receipts.push(producer.enqueue(NewMessage::new(format!("m{n}"))).await.expect("room"));
+        receipts.push(producer.enqueue(NewMessage::new(format!("m{n}"))).await.expect("enqueued"));
     }
     receipts
 }
 
 #[tokio::test]
-async fn after_a_broken_stream_the_same_batches_come_again() {
+async fn unacknowledged_batches_are_resent_unchanged_after_a_reconnect() {
     let mut server = MockBroker::start().await;
     let (producer, mut stream) = attached(&mut server).await;
     let mut receipts = publish(&producer, 0..6).await;
@@ -39,10 +39,10 @@ async fn after_a_broken_stream_the_same_batches_come_again() {
     let open = stream.open(4).await;
     assert_eq!(open.producer_name, "p");
     for expected in &batches[1..] {
-        let again = stream.batch().await;
-        assert_eq!(again.first_sequence, expected.first_sequence);
-        assert_eq!(payloads(&again), payloads(expected));
-        stream.ack(&again, again.first_sequence + 10).await;
+        let resent = stream.batch().await;
+        assert_eq!(resent.first_sequence, expected.first_sequence);
+        assert_eq!(payloads(&resent), payloads(expected));
+        stream.ack(&resent, resent.first_sequence + 10).await;
     }
     let offsets = [1, 13, 14, 15, 16];
     for (receipt, offset) in receipts.into_iter().zip(offsets) {
@@ -54,7 +54,7 @@ async fn after_a_broken_stream_the_same_batches_come_again() {
 }
 
 #[tokio::test]
-async fn a_broker_that_dies_and_comes_back_gets_what_it_missed() {
+async fn unacknowledged_messages_are_resent_after_a_broker_restart() {
     let mut server = MockBroker::start().await;
     let (producer, mut stream) = attached(&mut server).await;
     let receipts = publish(&producer, 0..2).await;
@@ -86,12 +86,12 @@ async fn retryable_refusals_are_resent_in_order() {
         // The batch in flight behind the refused one is refused too, which the producer ignores.
         stream.refuse(number, (5, 2), Refusal::OutOfOrder, "3 is missing").await;
         // The producer resends a single batch and waits for its response.
-        let again = stream.batch().await;
-        assert_eq!((again.first_sequence, payloads(&again)), (3, payloads(&batches[1])));
-        stream.ack(&again, 2).await;
-        let again = stream.batch().await;
-        assert_eq!((again.first_sequence, payloads(&again)), (5, payloads(&batches[2])));
-        stream.ack(&again, 4).await;
+        let resent = stream.batch().await;
+        assert_eq!((resent.first_sequence, payloads(&resent)), (3, payloads(&batches[1])));
+        stream.ack(&resent, 2).await;
+        let resent = stream.batch().await;
+        assert_eq!((resent.first_sequence, payloads(&resent)), (5, payloads(&batches[2])));
+        stream.ack(&resent, 4).await;
         for (offset, receipt) in receipts.into_iter().enumerate() {
             assert_eq!(receipt.await.expect("stored").offset(), offset as u64);
         }
@@ -105,15 +105,15 @@ async fn an_invalid_message_does_not_fail_its_batch() {
     let mut receipts = publish(&producer, 0..4).await;
     let batch = stream.batch().await;
     stream.refuse(batch.producer, (2, 1), Refusal::Invalid, "it is no order").await;
-    let wrong = receipts.remove(1).await.expect_err("refused");
+    let error = receipts.remove(1).await.expect_err("refused");
     assert!(
-        matches!(&wrong, Error::Refused { kind: FaultKind::Invalid, reason, .. } if reason == "it is no order"),
-        "{wrong}"
+        matches!(&error, Error::Refused { kind: FaultKind::Invalid, reason, .. } if reason == "it is no order"),
+        "{error}"
     );
     stream.ack_part(batch.producer, (1, 1), 7).await;
     assert_eq!(receipts.remove(0).await.expect("stored").offset(), 7);
     let batch = stream.batch().await;
-    assert_eq!(batch.first_sequence, 3, "the number of the wrong one is used up");
+    assert_eq!(batch.first_sequence, 3, "the invalid message consumed a sequence number");
     stream.ack(&batch, 8).await;
     assert_eq!(receipts.remove(0).await.expect("stored").offset(), 8);
     // A flush reports the failure of a message that is in flight when it is called.
@@ -149,15 +149,15 @@ async fn a_topic_that_moved_is_followed() {
     let (producer, mut stream) = attached(&mut server).await;
     let receipts = publish(&producer, 0..2).await;
     let batch = stream.batch().await;
-    let elsewhere = server.topology.moved_topics.clone();
-    elsewhere.lock().expect("no panic").insert("/default/t".into(), other.url.clone());
+    let moved_topics = server.topology.moved_topics.clone();
+    moved_topics.lock().expect("no panic").insert("/default/t".into(), other.url.clone());
     stream.refuse(batch.producer, (1, 2), Refusal::Moved, "it is at another broker").await;
 
     let mut stream = other.session().await;
     stream.open(0).await;
-    let again = stream.batch().await;
-    assert_eq!(payloads(&again), payloads(&batch));
-    stream.ack(&again, 0).await;
+    let resent = stream.batch().await;
+    assert_eq!(payloads(&resent), payloads(&batch));
+    stream.ack(&resent, 0).await;
     for receipt in receipts {
         let id = wait_for("a receipt", receipt).await.expect("stored");
         assert_eq!(id.broker_url(), other.url);
@@ -174,11 +174,11 @@ async fn a_sequence_gap_reopens_the_producer() {
     // The producer reopens to learn the last stored sequence number.
     let mut stream = server.session().await;
     stream.open(6).await;
-    let again = stream.batch().await;
+    let resent = stream.batch().await;
     // The broker reports sequence 6 as stored, so the batch keeps its numbers and the ack supplies
     // its offsets.
-    assert_eq!((again.first_sequence, payloads(&again)), (1, payloads(&batch)));
-    stream.ack(&again, 0).await;
+    assert_eq!((resent.first_sequence, payloads(&resent)), (1, payloads(&batch)));
+    stream.ack(&resent, 0).await;
     for receipt in receipts {
         wait_for("a receipt", receipt).await.expect("stored");
     }
@@ -197,7 +197,7 @@ async fn a_deleted_topic_fails_pending_messages() {
     let open = stream.next_open_request().await;
     stream.refuse(open.producer, (0, 0), Refusal::NotFound, "the topic was deleted").await;
     for receipt in receipts {
-        let gone = wait_for("a receipt", receipt).await.expect_err("gone");
-        assert!(matches!(gone, Error::Refused { kind: FaultKind::NotFound, .. }), "{gone}");
+        let error = wait_for("a receipt", receipt).await.expect_err("fails");
+        assert!(matches!(error, Error::Refused { kind: FaultKind::NotFound, .. }), "{error}");
     }
 }

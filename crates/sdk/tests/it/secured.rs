@@ -31,12 +31,12 @@ async fn an_expired_session_reconnects_with_the_new_token() {
     let sending = tokio::spawn(async move { (producer.send("m", None).await, producer) });
     let batch = stream.batch().await;
     stream.ack(&batch, 5).await;
-    let (sent, _producer) = wait_for("the answer", sending).await.expect("no panic");
+    let (sent, _producer) = wait_for("the response", sending).await.expect("no panic");
     assert_eq!(sent.expect("stored").offset(), 5);
 }
 
 #[tokio::test]
-async fn a_token_that_is_refused_is_final_and_says_why() {
+async fn a_rejected_token_is_a_permanent_error_with_the_brokers_reason() {
     let server = MockBroker::secured("good").await;
     let client = server.builder().token("bad").build().expect("a URL");
     let opened = wait_for("the refusal", client.producer("/default/t").open()).await;
@@ -53,7 +53,7 @@ async fn a_token_that_is_refused_is_final_and_says_why() {
 async fn the_token_is_not_sent_to_an_untrusted_broker() {
     let server = MockBroker::secured("good").await;
     let connected = Client::builder(&server.url).token("good").connect().await;
-    let refused = connected.expect_err("another authority");
+    let refused = connected.expect_err("the certificate is not trusted");
     assert!(matches!(refused, Error::Untrusted { .. }), "{refused}");
     let opened = wait_for("the refusal", async {
         let client = Client::builder(&server.url).token("good").build()?;

@@ -32,8 +32,8 @@ const EVENT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Awaits `future`, and panics with the description `what` on timeout.
 pub async fn wait_for<T>(what: &str, future: impl Future<Output = T>) -> T {
-    let came = tokio::time::timeout(EVENT_TIMEOUT, future).await;
-    came.unwrap_or_else(|_| panic!("timed out waiting for {what}"))
+    let result = tokio::time::timeout(EVENT_TIMEOUT, future).await;
+    result.unwrap_or_else(|_| panic!("timed out waiting for {what}"))
 }
 
 /// A running mock broker. Dropping it closes all its connections.
@@ -53,7 +53,7 @@ type SchemaRequest = (u64, Option<u32>);
 pub struct Topology {
     /// The bearer token that clients must present. Empty disables authentication.
     pub token: Arc<Mutex<String>>,
-    /// Broker URL for each topic that another broker serves.
+    /// For each topic that has moved to another mock broker, the URL that lookups return.
     pub moved_topics: Arc<Mutex<HashMap<String, String>>>,
     /// Whether lookup responses report the broker as standalone.
     pub is_standalone: Arc<AtomicBool>,
@@ -72,8 +72,9 @@ impl MockBroker {
     /// Starts a mock broker that uses TLS with a self-signed certificate and requires `token`.
     pub async fn secured(token: &str) -> MockBroker {
         let address = own_loopback_address();
-        let made = rcgen::generate_simple_self_signed([address.clone()]).expect("a certificate");
-        let (certificate, key) = (made.cert.pem(), made.signing_key.serialize_pem());
+        let certified =
+            rcgen::generate_simple_self_signed([address.clone()]).expect("a certificate");
+        let (certificate, key) = (certified.cert.pem(), certified.signing_key.serialize_pem());
         let server =
             MockBroker::start_with(&format!("{address}:0"), Some((certificate, key))).await;
         token.clone_into(&mut server.topology.token.lock().expect("no panic"));
@@ -91,7 +92,7 @@ impl MockBroker {
             .enable_all()
             .build()
             .expect("a runtime");
-        let (begun, sessions) = mpsc::channel(CHANNEL_CAPACITY_MAX);
+        let (sessions_tx, sessions) = mpsc::channel(CHANNEL_CAPACITY_MAX);
         let address = address.to_owned();
         let bound = runtime.spawn(async move {
             loop {
@@ -115,7 +116,7 @@ impl MockBroker {
         }
         let serving = serving
             .add_service(SessionServer::new(
-                MockSessionService(begun, topology.token.clone()),
+                MockSessionService(sessions_tx, topology.token.clone()),
                 1 << 20,
             ))
             .add_service(SchemasServer::new(MockRegistry(topology.clone())))
@@ -151,8 +152,9 @@ impl MockBroker {
     }
 }
 
-/// Returns a separate loopback address for each server, so that no other test takes its port while
-/// it is down. Only Linux treats all of 127.0.0.0/8 as loopback.
+/// Returns a separate loopback IP address for each mock broker, so that no other test takes its
+/// port while it restarts. Returns 127.0.0.1 except on Linux, the only system that treats all of
+/// 127.0.0.0/8 as loopback.
 fn own_loopback_address() -> String {
     static COUNT: AtomicU32 = AtomicU32::new(1);
     if !cfg!(target_os = "linux") {
@@ -179,8 +181,8 @@ impl StreamHandler for MockSessionService {
 
     fn session(&self, request: &Parts, incoming: ClientFrames) -> Result<Self::Frames, Status> {
         let required = self.1.lock().expect("no panic");
-        let shown = request.headers.get("authorization").map(|value| value.as_bytes());
-        if !required.is_empty() && shown != Some(format!("Bearer {required}").as_bytes()) {
+        let presented = request.headers.get("authorization").map(|value| value.as_bytes());
+        if !required.is_empty() && presented != Some(format!("Bearer {required}").as_bytes()) {
             return Err(Status::unauthenticated("the token is not valid here"));
         }
         let (responses, outgoing) = mpsc::channel(CHANNEL_CAPACITY_MAX);
@@ -204,8 +206,8 @@ impl Discovery for MockDiscovery {
         request: Request<compatible::TopicLookupRequest>,
     ) -> Result<Response<compatible::TopicLookupResponse>, Status> {
         let topic = request.into_inner().topic;
-        let elsewhere = self.topology.moved_topics.lock().expect("no panic").get(&topic).cloned();
-        let url = elsewhere.unwrap_or_else(|| self.url.clone());
+        let moved_to = self.topology.moved_topics.lock().expect("no panic").get(&topic).cloned();
+        let url = moved_to.unwrap_or_else(|| self.url.clone());
         let mut response = Response::new(compatible::TopicLookupResponse {
             response_type: compatible::topic_lookup_response::LookupType::Connect.into(),
             connect_url: url.clone(),
@@ -241,7 +243,7 @@ impl Schemas for MockRegistry {
     ) -> Result<Response<proto::GetSchemaResponse>, Status> {
         let proto::GetSchemaRequest { which, version } = request.into_inner();
         let Some(proto::get_schema_request::Which::SchemaId(schema_id)) = which else {
-            return Err(Status::invalid_argument("these tests ask by id"));
+            return Err(Status::invalid_argument("the mock registry supports only lookups by id"));
         };
         self.0.schema_requests.lock().expect("no panic").push((schema_id, version));
         let (schema_type, definition) = match schema_id {
@@ -261,7 +263,8 @@ impl Schemas for MockRegistry {
 
 /// The broker's side of one session. Dropping it ends the session.
 pub struct MockSession {
-    /// Behind a mutex so that several test tasks can share the session to respond.
+    /// The stream of frames from the client. The mutex makes the session `Sync`, so that test tasks
+    /// can share a reference to it.
     incoming: Mutex<ClientFrames>,
     responses: mpsc::Sender<Result<BrokerFrame, Status>>,
     /// Requests received from the client that the test has not consumed yet.
@@ -295,13 +298,13 @@ impl MockSession {
         true
     }
 
-    /// Removes and returns the next request from the list that `of` selects, receiving frames until
+    /// Removes and returns the next request in the list that `select` picks, receiving frames until
     /// there is one.
-    pub async fn next<T>(&mut self, of: impl Fn(&mut ClientFrame) -> &mut Vec<T>) -> T {
-        while of(&mut self.received).is_empty() {
+    pub async fn next<T>(&mut self, select: impl Fn(&mut ClientFrame) -> &mut Vec<T>) -> T {
+        while select(&mut self.received).is_empty() {
             assert!(self.receive_frame().await, "the session ended before the expected request");
         }
-        of(&mut self.received).remove(0)
+        select(&mut self.received).remove(0)
     }
 
     /// Waits until the client ends the session.
@@ -368,7 +371,7 @@ impl MockSession {
         self.respond(proto::BrokerFrame { acks: vec![ack], ..Default::default() }).await;
     }
 
-    /// Refuses `count` messages from `first_sequence` on.
+    /// Sends a rejection for the `count` published messages from `first_sequence` on.
     pub async fn refuse(
         &self,
         producer: u32,
@@ -395,7 +398,8 @@ impl MockSession {
         SubscribeRequests { open, topics, credit }
     }
 
-    /// Waits for the next consumer and confirms the join of its first topic as queue 1.
+    /// Waits for a consumer's subscribe requests, and confirms its first topic with the delivery
+    /// queue id 1.
     pub async fn join(&mut self) -> SubscribeRequests {
         let requests = self.next_subscribe().await;
         self.joined(requests.open.consumer, 1, &requests.topics[0]).await;
@@ -428,7 +432,8 @@ impl MockSession {
         self.send(BrokerFrame { deliveries: vec![deliveries], ..BrokerFrame::default() }).await;
     }
 
-    /// Delivers the given offsets on queue 1 as first attempts, with a lease of `lease_ms`.
+    /// Delivers the messages at `offsets` to the consumer on delivery queue 1, as first attempts
+    /// with a lease of `lease_ms`.
     pub async fn deliver_all(&self, offsets: std::ops::Range<u64>, lease_ms: u64) {
         let messages = offsets.map(|offset| delivered(offset, 1)).collect();
         self.deliver(Deliveries { queue: 1, epoch: 1, lease_ms, messages }).await;
@@ -439,13 +444,14 @@ impl MockSession {
         self.respond(proto::BrokerFrame { settled, ..Default::default() }).await;
     }
 
-    /// Confirms a settlement request without failures.
+    /// Sends a success response to a batch of acks, nacks and lease extensions.
     pub async fn settled_all(&self, settle: &proto::Settle) {
         let proto::Settle { queue, id, .. } = *settle;
         self.settled(proto::Settled { queue, id, ..Default::default() }).await;
     }
 
-    /// Detaches a consumer from `/default/t` with the given refusal.
+    /// Tells the client that its consumer was removed from the topic `/default/t`, with the given
+    /// error code.
     pub async fn detach_consumer(
         &self,
         consumer: u32,

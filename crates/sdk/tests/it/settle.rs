@@ -25,19 +25,19 @@ async fn acks_are_sent_as_ranges_and_only_stale_ones_fail() {
     let settle = stream.next_settlement().await;
     assert_eq!(settle.acks, [proto::Range { first: 0, count: 4, attempt: 1, epoch: 1 }]);
     stream.settled_all(&settle).await;
-    wait_for("the answer", all).await.expect("settled");
+    wait_for("the response", all).await.expect("settled");
 
     let (fourth, fifth) = (consumer.ack(&messages[4]), consumer.ack(&messages[5]));
     let stale = vec![proto::Range { first: 5, count: 1, attempt: 1, epoch: 1 }];
-    let mut left = 2;
-    while left > 0 {
+    let mut remaining = 2;
+    while remaining > 0 {
         let settle = stream.next_settlement().await;
-        left -= settle.acks.iter().map(|range| range.count).sum::<u32>();
+        remaining -= settle.acks.iter().map(|range| range.count).sum::<u32>();
         let (queue, id, stale) = (settle.queue, settle.id, stale.clone());
         stream.settled(proto::Settled { queue, id, stale, ..Default::default() }).await;
     }
-    wait_for("the answer", fourth).await.expect("settled");
-    let lost = wait_for("the answer", fifth).await.expect_err("stale");
+    wait_for("the response", fourth).await.expect("settled");
+    let lost = wait_for("the response", fifth).await.expect_err("stale");
     assert!(matches!(lost, Error::LeaseLost { offset: 5, .. }), "{lost}");
 }
 
@@ -63,9 +63,9 @@ async fn acks_accumulate_while_two_settlements_are_in_flight() {
 #[tokio::test]
 async fn acks_linger_until_one_is_awaited_or_something_else_is_sent() {
     let mut server = MockBroker::start().await;
-    let for_ever = Duration::from_secs(3600);
+    let one_hour = Duration::from_secs(3600);
     let (consumer, mut stream) =
-        subscribed_with(&mut server, |builder| builder.ack_linger(for_ever)).await;
+        subscribed_with(&mut server, |builder| builder.ack_linger(one_hour)).await;
     stream.deliver_all(0..6, 30_000).await;
     let messages = receive(&consumer, 6).await;
     drop(consumer.ack(&messages[0]));
@@ -73,7 +73,7 @@ async fn acks_linger_until_one_is_awaited_or_something_else_is_sent() {
     let settle = stream.next_settlement().await;
     assert_eq!(settle.acks, [proto::Range { first: 0, count: 2, attempt: 1, epoch: 1 }]);
     stream.settled_all(&settle).await;
-    wait_for("the answer", awaited).await.expect("no panic").expect("settled");
+    wait_for("the response", awaited).await.expect("no panic").expect("settled");
 
     drop(consumer.ack(&messages[2]));
     drop(consumer.nack(&messages[3], Duration::ZERO, "not now"));
@@ -93,8 +93,8 @@ async fn acks_linger_until_one_is_awaited_or_something_else_is_sent() {
 #[tokio::test]
 async fn many_acks_do_not_linger() {
     let mut server = MockBroker::start().await;
-    let for_ever = Duration::from_secs(3600);
-    let settings = |builder: ConsumerBuilder| builder.ack_linger(for_ever).prefetch(1_000);
+    let one_hour = Duration::from_secs(3600);
+    let settings = |builder: ConsumerBuilder| builder.ack_linger(one_hour).prefetch(1_000);
     let (consumer, mut stream) = subscribed_with(&mut server, settings).await;
     stream.deliver_all(0..100, 30_000).await;
     for message in receive(&consumer, 100).await {
@@ -112,19 +112,19 @@ async fn nacks_and_extensions_carry_their_arguments() {
     let messages = receive(&consumer, 2).await;
     let nack = consumer.nack(&messages[0], Duration::from_millis(1_500), "out of paper");
     let settle = stream.next_settlement().await;
-    let [asked] = &settle.nacks[..] else { panic!("{settle:?}") };
-    assert_eq!((asked.delay_ms, asked.reason.as_str()), (1_500, "out of paper"));
+    let [request] = &settle.nacks[..] else { panic!("{settle:?}") };
+    assert_eq!((request.delay_ms, request.reason.as_str()), (1_500, "out of paper"));
     stream.settled_all(&settle).await;
-    wait_for("the answer", nack).await.expect("settled");
+    wait_for("the response", nack).await.expect("settled");
 
     let extension = consumer.extend(&messages[1], Duration::from_secs(120));
     let settle = stream.next_settlement().await;
-    let [asked] = &settle.extensions[..] else { panic!("{settle:?}") };
-    assert_eq!(asked.by_ms, 120_000);
-    let granted = proto::Extension { by_ms: 60_000, ..*asked };
+    let [request] = &settle.extensions[..] else { panic!("{settle:?}") };
+    assert_eq!(request.by_ms, 120_000);
+    let granted = proto::Extension { by_ms: 60_000, ..*request };
     let (queue, id, extended) = (settle.queue, settle.id, vec![granted]);
     stream.settled(proto::Settled { queue, id, extended, ..Default::default() }).await;
-    let granted = wait_for("the answer", extension).await.expect("granted");
+    let granted = wait_for("the response", extension).await.expect("granted");
     assert_eq!(granted, Some(Duration::from_secs(60)));
 }
 
@@ -138,12 +138,12 @@ async fn an_ack_that_failed_to_persist_can_be_retried() {
     let proto::Settle { queue, id, .. } = stream.next_settlement().await;
     let failure = "the disk is full".to_owned();
     stream.settled(proto::Settled { queue, id, failure, ..Default::default() }).await;
-    let failed = wait_for("the answer", ack).await.expect_err("not settled");
+    let failed = wait_for("the response", ack).await.expect_err("not settled");
     assert!(matches!(&failed, Error::NotSettled { .. }) && failed.is_retryable(), "{failed}");
     let ack = consumer.ack(&messages[0]);
     let settle = stream.next_settlement().await;
     stream.settled_all(&settle).await;
-    wait_for("the answer", ack).await.expect("settled");
+    wait_for("the response", ack).await.expect("settled");
 }
 
 #[tokio::test]
@@ -152,9 +152,9 @@ async fn acks_succeed_locally_on_non_reliable_topics() {
     let (consumer, stream) = subscribed(&mut server).await;
     stream.deliver_all(0..1, 0).await;
     let messages = receive(&consumer, 1).await;
-    wait_for("the answer", consumer.ack(&messages[0])).await.expect("nothing to do");
+    wait_for("the response", consumer.ack(&messages[0])).await.expect("nothing to do");
     let extended = consumer.extend(&messages[0], Duration::from_secs(1));
-    assert_eq!(wait_for("the answer", extended).await.expect("nothing to do"), None);
+    assert_eq!(wait_for("the response", extended).await.expect("nothing to do"), None);
 }
 
 #[tokio::test]
@@ -169,7 +169,7 @@ async fn an_ack_timeout_causes_a_reconnect() {
         wait_for("the consumer", subscribing).await.expect("no panic").expect("subscribed");
     stream.deliver_all(0..1, 30_000).await;
     let messages = receive(&consumer, 1).await;
-    let lost = wait_for("an answer", consumer.ack(&messages[0])).await.expect_err("never answered");
+    let lost = wait_for("the response", consumer.ack(&messages[0])).await.expect_err("times out");
     assert!(matches!(lost, Error::LeaseLost { .. }), "{lost}");
     server.session().await.join().await;
 }
@@ -204,8 +204,8 @@ async fn messages_decode_with_their_schema_which_is_fetched_once() {
     let second = wait_for("a message", lists.next()).await.expect("received");
     assert_eq!(second.value().expect("a list"), &[3]);
     let third = wait_for("a message", lists.next()).await.expect("received");
-    let error = third.value().expect_err("a number, in the bytes of Avro, is no list");
+    let error = third.value().expect_err("an Avro long does not decode as a list");
     assert!(error.to_string().contains("version 1 of schema `orders`"), "{error}");
-    let asked = server.topology.schema_requests.lock().expect("no panic").clone();
-    assert_eq!(asked, [(3, Some(4)), (9, Some(1))]);
+    let requests = server.topology.schema_requests.lock().expect("no panic").clone();
+    assert_eq!(requests, [(3, Some(4)), (9, Some(1))]);
 }

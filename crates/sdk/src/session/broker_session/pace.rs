@@ -1,46 +1,52 @@
 //! Decides when a session sends a frame, in the manner of Nagle's algorithm.
 //!
-//! A frame costs both sides more than ten small messages, and a client with many topics would
-//! otherwise send very small frames. While many responses are outstanding, small writes wait until
-//! the number of ready senders reaches half the number of outstanding responses, which takes at
-//! most half a round trip.
+//! Sending a frame costs client and broker more than processing ten small messages, and a client
+//! with many topics would otherwise send very small frames. While many responses are outstanding,
+//! small writes wait until the number of producers and consumers with pending data reaches half the
+//! number of outstanding responses, which takes at most half a round trip.
 //!
 //! Invariant: nothing is delayed while fewer than four responses are outstanding, and no delay
 //! extends past [`WAIT_MAX`] after the last frame, plus one timer tick.
 
 use std::time::{Duration, Instant};
 
-/// Number of ready senders that always triggers a frame, however many responses are outstanding.
+/// A frame is sent without further delay once this many producers and consumers have pending data,
+/// however many responses are outstanding.
 const SENDERS_PER_FRAME_TARGET: usize = 100;
-/// Maximum delay after the last frame. A response that takes longer comes from a slow topic, which
-/// must not hold up the others.
+/// Maximum time after the previous frame for which small writes are delayed while responses are
+/// outstanding. The limit keeps a topic that responds slowly from delaying the other topics.
 const WAIT_MAX: Duration = Duration::from_millis(1);
 
 /// Whether a producer's or consumer's pending data may be delayed to share a frame with others.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum SendUrgency {
-    /// May be delayed: a partial batch, or acks.
+    /// The data may wait briefly to share a frame with other data. Used for partial batches and
+    /// acks.
     Deferrable,
-    /// Must be sent immediately: full batches, credit and control requests.
+    /// The data must be sent at once. Used for full batches, flow-control credit, and open,
+    /// subscribe and close requests.
     Urgent,
 }
 
-/// Delays small frames while many responses are outstanding.
+/// Delays small outgoing frames while many broker responses are outstanding, so that they merge
+/// into larger frames, as in Nagle's algorithm.
 #[derive(Debug, Default)]
 pub(super) struct FramePacer {
-    /// Lower bound on the number of responses that are expected soon.
+    /// Number of sent requests for which the broker's response is expected soon. It may undercount.
     outstanding: usize,
     is_urgent: bool,
     last_frame: Option<Instant>,
 }
 
 impl FramePacer {
-    /// Records that a sender became ready with the given urgency.
+    /// Records that a producer or consumer has data to send. Urgent data makes the next frame due
+    /// at once.
     pub(super) fn sender_ready(&mut self, urgency: SendUrgency) {
         self.is_urgent |= urgency == SendUrgency::Urgent;
     }
 
-    /// Returns whether a frame should be sent now, given the number of ready senders.
+    /// Returns whether a frame should be sent now, given that `senders` producers and consumers
+    /// have pending data.
     pub(super) fn is_due(&self, senders: usize) -> bool {
         senders >= if self.is_urgent { 1 } else { self.threshold() }
     }
@@ -49,7 +55,7 @@ impl FramePacer {
         (self.outstanding / 2).clamp(1, SENDERS_PER_FRAME_TARGET)
     }
 
-    /// Resets the urgency after the ready senders have been taken for a frame.
+    /// Clears the urgent flag, after the pending data has been taken to build a frame.
     pub(super) fn taken(&mut self) {
         self.is_urgent = false;
     }
@@ -64,8 +70,9 @@ impl FramePacer {
         self.outstanding = self.outstanding.saturating_sub(responses);
     }
 
-    /// Returns the time until which senders may be delayed. Once it has passed, the outstanding
-    /// responses no longer count.
+    /// Returns the time until which small writes may be delayed, or `None` if they need not wait.
+    /// Once that time has passed, resets the count of outstanding responses to zero so that slow
+    /// responses delay nothing further.
     pub(super) fn deadline(&mut self, now: Instant) -> Option<Instant> {
         let deadline = self.last_frame.filter(|_| self.threshold() > 1)? + WAIT_MAX;
         if deadline <= now {
@@ -79,7 +86,7 @@ impl FramePacer {
 mod tests {
     use super::*;
 
-    /// Returns the smallest number of ready senders that triggers a frame.
+    /// Returns how many producers and consumers must have pending data before `pace` sends a frame.
     fn senders_needed(pace: &FramePacer) -> Option<usize> {
         (0..1_000).find(|senders| pace.is_due(*senders))
     }
@@ -88,7 +95,7 @@ mod tests {
     fn threshold_is_half_the_outstanding_responses_unless_urgent() {
         let (mut pace, now) = (FramePacer::default(), Instant::now());
         pace.sent(3, now);
-        assert_eq!((senders_needed(&pace), pace.deadline(now)), (Some(1), None), "and no timer");
+        assert_eq!((senders_needed(&pace), pace.deadline(now)), (Some(1), None), "no delay");
         pace.sent(37, now);
         pace.sender_ready(SendUrgency::Deferrable);
         assert_eq!(senders_needed(&pace), Some(20));

@@ -1,8 +1,9 @@
-//! The leases of a worker's running tasks.
+//! Tracks the leases of a worker's running tasks. A lease is the time for which the broker reserves
+//! a task for one worker.
 //!
-//! Unlike ordinary deliveries, they survive reconnects: they are tracked per topic, and each
-//! command is retried on the topic's current delivery queue. A lease counts as lost only when the
-//! broker reports it lost.
+//! A worker keeps its leases across reconnects, unlike an ordinary consumer: they are tracked per
+//! topic, and each command is retried on the topic's current delivery queue. A lease counts as lost
+//! only when the broker reports it lost.
 
 use super::message::Message;
 use super::prefetch::FreedCredit;
@@ -19,10 +20,11 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// Delay before resending a command that the broker did not accept.
+/// Delay before a worker resends a task command, such as an ack or a lease extension, that the
+/// broker did not accept.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// All leases of one worker.
+/// The leases that one worker holds on its running tasks, by topic.
 pub(crate) struct WorkerLeases {
     topics: Mutex<HashMap<Arc<str>, TopicLeases>>,
     start: Box<dyn Fn(TaskLease) + Send + Sync>,
@@ -31,8 +33,8 @@ pub(crate) struct WorkerLeases {
 #[derive(Default)]
 struct TopicLeases {
     queue: Weak<DeliveryQueue>,
-    /// Held leases by offset. Removing an entry drops its sender, which signals that the lease is
-    /// lost.
+    /// The leases that the worker holds on this topic, by message offset. Removing an entry drops
+    /// its `watch` sender, which tells the running task that its lease is lost.
     held: BTreeMap<u64, (Range, watch::Sender<()>)>,
     lease_ms: u64,
 }
@@ -46,8 +48,8 @@ pub(crate) struct TaskLease {
     leases: Arc<WorkerLeases>,
 }
 
-/// A command that a worker sends to the broker about a task. The delivery range is filled in on
-/// sending.
+/// A command that a worker sends to the broker about one task. The task's offset and attempt number
+/// are added when the command is sent.
 pub(crate) enum TaskCommand {
     Ack,
     Nack(String),
@@ -62,8 +64,9 @@ impl WorkerLeases {
         Arc::new(WorkerLeases { topics: Mutex::default(), start: Box::new(start) })
     }
 
-    /// Switches a topic to a new delivery queue. After a reconnect, reclaims the leases that are
-    /// still held.
+    /// Records that a topic's tasks now arrive through `queue`. After a reconnect, also tells the
+    /// broker which leases this worker still holds and extends them, so that running tasks
+    /// continue.
     pub(super) fn joined(&self, queue: &Arc<DeliveryQueue>) {
         let mut topics = self.topics.lock();
         let is_rejoin = topics.contains_key(queue.topic());
@@ -98,10 +101,10 @@ impl WorkerLeases {
                 attempt,
                 record,
             };
-            let (holds, held) = watch::channel(());
+            let (held_tx, held) = watch::channel(());
             if let Some(topic) = self.topics.lock().get_mut(queue.topic()) {
                 topic.lease_ms = lease_ms;
-                topic.held.insert(offset.0, (message.range(), holds));
+                topic.held.insert(offset.0, (message.range(), held_tx));
             }
             (self.start)(TaskLease {
                 message,
@@ -156,7 +159,8 @@ impl TaskLease {
         let _ = self.held.clone().changed().await;
     }
 
-    /// Extends the lease each time a third of it has elapsed, and returns when it is lost.
+    /// Keeps the task's lease alive by extending it whenever a third of its duration has elapsed.
+    /// Returns once the lease is lost.
     pub(crate) async fn keep_alive(&self) {
         let mut remaining = self.length;
         while self.message.is_leased
@@ -169,12 +173,13 @@ impl TaskLease {
         self.lost().await;
     }
 
-    /// Returns one message of credit, so that the broker can deliver the next task.
+    /// Grants the broker flow-control credit for one message, so that it can deliver the next task.
     pub(crate) fn return_credit(&self) {
         self.message.queue.return_credit(FreedCredit { messages: 1, bytes: 0 });
     }
 
-    /// Stops tracking the lease.
+    /// Removes this task's lease from the worker's local records after the task has ended. Nothing
+    /// is sent to the broker.
     pub(crate) fn end(&self) {
         self.leases.lose(self.message.topic(), &self.message.range());
     }
@@ -187,7 +192,7 @@ impl TaskLease {
     /// command.
     pub(crate) async fn send(&self, command: &TaskCommand) -> Result<Option<Duration>, Error> {
         // Retry a few rejections: the topic may have just stopped, or the rejection may concern
-        // another task in the same settlement.
+        // another task whose command was sent in the same request.
         let mut refusals_left = if matches!(command, TaskCommand::Report(_) | TaskCommand::Park(_))
         {
             3
@@ -224,17 +229,17 @@ impl TaskLease {
     }
 
     fn send_once(&self, queue: &DeliveryQueue, command: &TaskCommand) -> settle::Extension {
-        let own = self.message.range();
-        let (one, range) = (DeliveryRanges::one(own), Some(own));
+        let delivery = self.message.range();
+        let (deliveries, range) = (DeliveryRanges::one(delivery), Some(delivery));
         settle::Extension(match command {
-            TaskCommand::Ack => queue.ack(one),
-            TaskCommand::Nack(reason) => queue.nack(own, Duration::ZERO, reason.clone()),
-            TaskCommand::Extend => queue.extend(own, self.length),
-            TaskCommand::Report(report) => queue
-                .send_now(one, |settle| settle.reports.push(Report { range, ..report.clone() })),
-            TaskCommand::Park(park) => {
-                queue.send_now(one, |settle| settle.parks.push(Park { range, ..park.clone() }))
-            }
+            TaskCommand::Ack => queue.ack(deliveries),
+            TaskCommand::Nack(reason) => queue.nack(delivery, Duration::ZERO, reason.clone()),
+            TaskCommand::Extend => queue.extend(delivery, self.length),
+            TaskCommand::Report(report) => queue.send_now(deliveries, |settle| {
+                settle.reports.push(Report { range, ..report.clone() })
+            }),
+            TaskCommand::Park(park) => queue
+                .send_now(deliveries, |settle| settle.parks.push(Park { range, ..park.clone() })),
         })
     }
 }

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
-/// A consumer with one delivery queue and a prepared batch of messages.
+/// A benchmark driver: a consumer of one topic with a pre-encoded batch of messages to receive.
 #[derive(Debug)]
 pub(crate) struct ReceiveDriver {
     supervisor: Arc<ConsumerSupervisor>,
@@ -69,10 +69,10 @@ impl ReceiveDriver {
         self.offset += u64::from(self.received.count());
 
         let mut context = Context::from_waker(Waker::noop());
-        let mut seen = 0;
+        let mut payload_bytes = 0;
         while let Poll::Ready(Some(message)) = self.supervisor.prefetch().poll_next(&mut context) {
             let message = message.expect("received");
-            seen += message.payload().len();
+            payload_bytes += message.payload().len();
             drop(message.queue.ack(DeliveryRanges::one(message.range())));
         }
         let mut frame = ClientFrame::default();
@@ -80,6 +80,6 @@ impl ReceiveDriver {
         let [settle] = &frame.rest.settles[..] else { panic!("expected exactly one settlement") };
         assert_eq!(settle.acks.len(), 1, "one range");
         self.queue.settled(Settled { queue: 1, id: settle.id, ..Settled::default() });
-        seen
+        payload_bytes
     }
 }

@@ -9,7 +9,8 @@ use danube_wire::record::Record;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// A received message. The consumer holds it until it is acked or nacked, or its lease expires.
+/// A received message. The broker reserves it for this consumer until it is acked or nacked, or
+/// until its lease (ack deadline) expires.
 ///
 /// Fields are decoded lazily, on access.
 ///
@@ -174,17 +175,19 @@ impl Message {
         trace_context::extract(|name| self.attribute(name).map(str::to_owned))
     }
 
-    /// Returns the last checkpoint that an earlier delivery attempt saved, if any.
+    /// Returns the last checkpoint that a worker saved for this task in an earlier attempt, if any.
     pub fn checkpoint(&self) -> Option<Vec<u8>> {
         self.record.saved(attribute::CHECKPOINT)
     }
 
-    /// Returns the answer that the task was resumed with, if it was parked.
+    /// Returns the data that was passed when this task was resumed after being parked (suspended),
+    /// or `None` if it was never resumed.
     pub fn answer(&self) -> Option<Vec<u8>> {
         self.record.saved(attribute::ANSWER)
     }
 
-    /// Returns the wire range that identifies this delivery.
+    /// Returns the one-message offset range, with attempt number and epoch, that identifies this
+    /// delivery in an ack, nack or lease extension.
     pub(crate) fn range(&self) -> Range {
         Range { first: self.offset, count: 1, attempt: self.attempt, epoch: self.epoch }
     }

@@ -1,7 +1,8 @@
 //! Consumer state: subscribing on each broker, prefetching, leases and acknowledgements.
 //!
-//! The library extends the leases of prefetched messages and releases them on close, so a message
-//! that the application never received does not use up a delivery attempt.
+//! The library extends the leases (ack deadlines) of prefetched messages, and returns those
+//! messages to the broker on close. A message that the application never received therefore does
+//! not count towards its limit of delivery attempts.
 
 mod leases;
 pub(crate) mod measured;

@@ -17,7 +17,8 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
-/// A lease is extended after 1/3 of its duration, so the application gets at least the other 2/3.
+/// The lease of a prefetched message is extended once 1/3 of its duration has elapsed, so at least
+/// 2/3 of it remains when the application takes the message.
 const LEASE_RENEWAL_DIVISOR: u32 = 3;
 
 /// Buffers a consumer's received messages and errors until the application takes them.
@@ -28,12 +29,14 @@ pub(crate) struct PrefetchBuffer(Mutex<PrefetchState>);
 struct PrefetchState {
     chunks: VecDeque<DeliveryChunk>,
     errors: VecDeque<Error>,
-    /// Number of topics that have not ended.
+    /// Number of the consumer's topics that can still deliver messages. At zero, the message stream
+    /// ends once the buffer is empty.
     live: usize,
     wakers: SmallVec<[Waker; 1]>,
 }
 
-/// Deliveries that arrived together from one queue.
+/// Prefetched messages from one topic that arrived in the same frame and are leased for the same
+/// time.
 #[derive(Debug)]
 pub(super) struct DeliveryChunk {
     queue: Arc<DeliveryQueue>,
@@ -45,7 +48,8 @@ pub(super) struct DeliveryChunk {
     freed: FreedCredit,
 }
 
-/// A delivery queue and the lease extensions to send for it.
+/// The lease extensions that are due for prefetched messages of one topic, with the delivery queue
+/// to send them on.
 pub(super) type DueExtensions = (Arc<DeliveryQueue>, Vec<Extension>);
 
 /// Flow-control credit, in messages and encoded bytes, that was freed by removing messages from the
@@ -77,11 +81,12 @@ impl DeliveryChunk {
         let Deliveries { epoch, lease_ms, messages, .. } = deliveries;
         let lease = Duration::from_millis(lease_ms);
         let extend_at = now + lease / LEASE_RENEWAL_DIVISOR;
-        let (deliveries, taken) = (messages.into(), FreedCredit::default());
-        DeliveryChunk { queue, epoch, lease, extend_at, deliveries, freed: taken }
+        let (deliveries, freed) = (messages.into(), FreedCredit::default());
+        DeliveryChunk { queue, epoch, lease, extend_at, deliveries, freed }
     }
 
-    /// Returns when the chunk's leases must be extended, or `None` if it has no leases.
+    /// Returns the time at which the leases of these prefetched messages must be extended, or
+    /// `None` if their topic does not use acknowledgements.
     pub(super) fn extend_at(&self) -> Option<Instant> {
         (!self.lease.is_zero()).then_some(self.extend_at)
     }
@@ -106,7 +111,7 @@ impl DeliveryChunk {
 }
 
 impl PrefetchBuffer {
-    /// Creates an empty buffer for `live` topics.
+    /// Creates an empty prefetch buffer for a consumer of `live` topics.
     pub(super) fn new(live: usize) -> PrefetchBuffer {
         PrefetchBuffer(Mutex::new(PrefetchState { live, ..PrefetchState::default() }))
     }
@@ -149,7 +154,8 @@ impl PrefetchBuffer {
         self.change(|state| state.chunks.push_back(chunk));
     }
 
-    /// Records that a topic has ended, and queues `error` for the application if there is one.
+    /// Records that one of the consumer's topics will deliver no more messages, and queues `error`,
+    /// if any, for the application.
     pub(super) fn end_topic(&self, error: Option<Error>) {
         self.change(|state| {
             state.live -= 1;
@@ -165,23 +171,24 @@ impl PrefetchBuffer {
         wakers.into_iter().for_each(Waker::wake);
     }
 
-    /// Discards the buffered messages of ended queues, which the broker will redeliver. Returns the
-    /// freed credit.
+    /// Discards the buffered messages whose delivery queue has ended according to `has_ended`, for
+    /// example after a disconnect. The broker redelivers them. Returns the flow-control credit that
+    /// this frees.
     pub(super) fn discard(&self, has_ended: impl Fn(&DeliveryQueue) -> bool) -> FreedCredit {
         let mut credit = FreedCredit::default();
         self.0.lock().chunks.retain(|chunk| {
-            let is_gone = has_ended(&chunk.queue);
-            if is_gone {
+            let is_ended = has_ended(&chunk.queue);
+            if is_ended {
                 credit.merge(chunk.freed);
                 chunk.deliveries.iter().for_each(|delivered| credit.add(delivered));
             }
-            !is_gone
+            !is_ended
         });
         credit
     }
 
-    /// Discards the buffered deliveries whose leases the broker reported as lost. Returns the freed
-    /// credit.
+    /// Discards the buffered messages whose leases the broker reported as lost. Returns the
+    /// flow-control credit that this frees.
     pub(super) fn discard_stale(&self, queue: &Arc<DeliveryQueue>, stale: &[Range]) -> FreedCredit {
         let mut credit = FreedCredit::default();
         let mut state = self.0.lock();
@@ -200,7 +207,8 @@ impl PrefetchBuffer {
         credit
     }
 
-    /// Returns the lease extensions that are due, by queue, and the time when the next are due.
+    /// Returns the lease extensions to send now for buffered messages, grouped by delivery queue,
+    /// and the time at which the next extension is due.
     pub(super) fn due_extensions(&self, now: Instant) -> (Vec<DueExtensions>, Option<Instant>) {
         let mut due = Vec::new();
         let mut next = None;
@@ -224,7 +232,8 @@ impl PrefetchBuffer {
     }
 }
 
-/// A message removed from the buffer, and the credit to return once the buffer's lock is released.
+/// A message removed from the prefetch buffer, and the flow-control credit to grant the broker once
+/// the buffer's lock is released.
 struct TakenMessage {
     message: Message,
     credit: Option<FreedCredit>,

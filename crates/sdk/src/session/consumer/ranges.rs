@@ -2,7 +2,8 @@
 
 pub(crate) use danube_wire::proto::stream::Range;
 
-/// A list of delivery ranges. A single range needs no allocation.
+/// A list of offset ranges of delivered messages, as sent in an ack. A list with one range does not
+/// allocate.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct DeliveryRanges {
     last: Option<Range>,
@@ -14,8 +15,8 @@ impl DeliveryRanges {
         DeliveryRanges { last: Some(range), others: Vec::new() }
     }
 
-    /// Appends a range, merging it into the last one if it is contiguous and has the same attempt
-    /// and epoch.
+    /// Appends an offset range. Merges it into the last range if it directly follows that one and
+    /// has the same delivery attempt number and epoch.
     pub(crate) fn push(&mut self, range: Range) {
         match &mut self.last {
             Some(last) if is_contiguous(last, &range) => last.count += range.count,
@@ -36,10 +37,10 @@ impl DeliveryRanges {
             return ranges;
         }
         ranges.sort_unstable_by_key(|range| (range.epoch, range.attempt, range.first));
-        let mut joined = DeliveryRanges::default();
-        ranges.into_iter().for_each(|range| joined.push(range));
-        joined.others.extend(joined.last);
-        joined.others
+        let mut merged = DeliveryRanges::default();
+        ranges.into_iter().for_each(|range| merged.push(range));
+        merged.others.extend(merged.last);
+        merged.others
     }
 }
 
@@ -49,8 +50,8 @@ fn is_contiguous(last: &Range, next: &Range) -> bool {
         && last.epoch == next.epoch
 }
 
-/// Returns the first offset that is in both ranges, provided that they have the same attempt and
-/// epoch.
+/// Returns the first offset that two ranges of deliveries have in common. Returns `None` if they do
+/// not overlap, or differ in attempt number or epoch.
 pub(crate) fn first_common(one: &Range, other: &Range) -> Option<u64> {
     let first = one.first.max(other.first);
     let end = |range: &Range| range.first.saturating_add(u64::from(range.count));

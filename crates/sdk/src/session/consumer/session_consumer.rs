@@ -1,13 +1,13 @@
-//! A consumer's state within one broker session: its outgoing requests and the delivery queues of
-//! the topics that it joined.
+//! A consumer's state within one broker session: its outgoing requests, and a delivery queue for
+//! each topic that it has joined (subscribed to).
 //!
-//! Whenever the connection can send, all pending acks, nacks, lease extensions and credit go out in
-//! one frame. Each queue has a limited number of settlements (batches of acks, nacks and
-//! extensions) in flight, and later ones accumulate. Acks that are not awaited linger, so that one
-//! frame carries several.
+//! Whenever the connection can send, all pending acks, nacks, lease extensions and flow-control
+//! credit go out in one frame. A settlement is one request with a batch of acks, nacks and
+//! extensions. Each queue has a limited number of settlements in flight, and later ones accumulate.
+//! Acks that are not awaited are delayed briefly, so that one frame carries several.
 //!
-//! Invariant: a delivery can be settled only on the queue that it came from. Lock order:
-//! supervisor, broker session, session consumer, prefetch buffer.
+//! Invariant: a message can be acked or nacked only on the delivery queue that it came from. Lock
+//! order: supervisor, broker session, session consumer, prefetch buffer.
 
 use super::prefetch::{DeliveryChunk, FreedCredit};
 use super::ranges::{DeliveryRanges, Range};
@@ -26,9 +26,11 @@ use std::sync::Arc;
 use std::task::Waker;
 use std::time::{Duration, Instant};
 
-/// Maximum number of settlement requests in flight per delivery queue.
+/// Maximum number of settlement requests (batches of acks, nacks and lease extensions) that a
+/// consumer may have awaiting a response on one topic.
 const SETTLEMENTS_IN_FLIGHT_MAX: usize = 2;
-/// Number of acked messages at which lingering acks are sent immediately.
+/// Once this many messages have acks that are being delayed for batching, the acks are sent without
+/// further delay.
 const LINGERING_ACKS_MAX: u64 = 100;
 
 /// One consumer's state in the session with one broker.
@@ -43,33 +45,39 @@ pub(crate) struct SessionConsumer {
 #[derive(Debug, Default)]
 struct ConsumerOutput {
     is_opened: bool,
-    /// Topics whose join requests have not been sent yet.
+    /// Topics for which the consumer has yet to send a join (subscribe) request.
     joins: Vec<String>,
     freed: FreedCredit,
     queues: ByNumber<QueueSettlements>,
-    /// Numbers of the queues that have a settlement ready to send, without duplicates.
+    /// Ids of the delivery queues whose pending acks, nacks or lease extensions can go into the
+    /// next frame, without duplicates.
     ready_queues: Vec<u32>,
-    /// Deadline until which the pending settlements may linger, or `None` if they must be sent now.
+    /// Time until which pending acks may be delayed for batching, or `None` if they must be sent
+    /// now.
     linger_until: Option<Instant>,
-    /// Number of messages covered by the pending acks.
+    /// Number of messages whose acks have not been sent yet.
     acked: u64,
     last_id: u64,
-    /// Urgency with which this consumer is on the session's ready list, or `None` if it is not on
-    /// it.
+    /// The send urgency that this consumer has reported to the session for its pending data, or
+    /// `None` if it is not queued for sending.
     ready_urgency: Option<SendUrgency>,
     close: CloseState,
 }
 
-/// The unsent and in-flight settlements of one delivery queue.
+/// One delivery queue's acks, nacks and lease extensions that are unsent or await the broker's
+/// response.
 #[derive(Debug, Default)]
 struct QueueSettlements {
     acks: DeliveryRanges,
-    /// Everything to send except acks: nacks, extensions, progress reports and parks.
+    /// The unsent requests other than acks: nacks, lease extensions, task progress reports, and
+    /// requests to park (suspend) a task.
     rest: Settle,
     reply: Option<Arc<SettleReply>>,
-    /// Whether the queue is in `ready_queues`.
+    /// Whether this delivery queue is already listed in the consumer's `ready_queues` for the next
+    /// frame.
     is_ready: bool,
-    /// Settlements that await the broker's response, oldest first.
+    /// Sent batches of acks, nacks and lease extensions that await the broker's response, oldest
+    /// first.
     in_flight: SmallVec<[InFlightSettlement; SETTLEMENTS_IN_FLIGHT_MAX]>,
 }
 
@@ -90,8 +98,8 @@ enum CloseState {
     Closed,
 }
 
-/// The stream of deliveries from one topic to one consumer, from its join until it leaves the
-/// topic.
+/// The stream of deliveries from one topic to one consumer. It lasts from the broker's confirmation
+/// of the subscribe request until the consumer leaves the topic or disconnects.
 #[derive(Debug)]
 pub(crate) struct DeliveryQueue {
     number: u32,
@@ -100,8 +108,8 @@ pub(crate) struct DeliveryQueue {
 }
 
 impl ConsumerOutput {
-    /// Returns the urgency of the pending output, or `None` if there is none or it may still
-    /// linger.
+    /// Returns how urgently the consumer's pending requests must be sent. Returns `None` if there
+    /// is nothing to send, or only acks that may still be delayed for batching.
     fn urgency(&self, has_credit: bool) -> Option<SendUrgency> {
         if matches!(self.close, CloseState::Sent | CloseState::Closed) {
             return None;
@@ -117,8 +125,8 @@ impl ConsumerOutput {
             .then_some(SendUrgency::Deferrable)
     }
 
-    /// Adds a queue to `ready_queues` if it has a pending settlement and is below the in-flight
-    /// limit.
+    /// Lists a delivery queue for the next frame if it has unsent acks, nacks or lease extensions
+    /// and is below its limit of requests in flight.
     fn mark_ready(&mut self, queue: u32) {
         let Some(settlements) = self.queues.get_mut(&queue) else { return };
         let may_be_sent =
@@ -138,11 +146,12 @@ impl ConsumerOutput {
 
 impl QueueSettlements {
     fn into_replies(self) -> impl Iterator<Item = Arc<SettleReply>> {
-        self.in_flight.into_iter().map(|first| first.reply).chain(self.reply)
+        self.in_flight.into_iter().map(|settlement| settlement.reply).chain(self.reply)
     }
 }
 
-/// Fails the given settlements because no response will arrive.
+/// Completes these pending acks, nacks and lease extensions with an error, because the broker's
+/// response will never arrive.
 fn fail_replies(replies: impl IntoIterator<Item = Arc<SettleReply>>) {
     let lost = SettleOutcome::Lost(
         "the consumer left the topic, or its session ended, before the broker responded",
@@ -160,8 +169,8 @@ impl SessionConsumer {
         Arc::new(SessionConsumer { number, session, supervisor, outgoing: Mutex::default() })
     }
 
-    /// Modifies the pending output, then notifies the session if it became ready, more urgent, or
-    /// started to linger.
+    /// Runs `change` on the consumer's pending requests. Then notifies the session if there is new
+    /// or more urgent data to send, or a new deadline for delayed acks.
     fn change<T>(self: &Arc<SessionConsumer>, change: impl FnOnce(&mut ConsumerOutput) -> T) -> T {
         let mut outgoing = self.outgoing.lock();
         let lingered = outgoing.linger_until;
@@ -183,12 +192,13 @@ impl SessionConsumer {
         changed
     }
 
-    /// Queues a request to join `topic`.
+    /// Queues a request to start receiving from `topic`.
     pub(super) fn join(self: &Arc<SessionConsumer>, topic: &str) {
         self.change(|outgoing| outgoing.joins.push(topic.to_owned()));
     }
 
-    /// Adds freed credit to be sent to the broker.
+    /// Adds flow-control credit, freed by consumed messages, to the amount that is next granted to
+    /// the broker.
     pub(super) fn return_credit(self: &Arc<SessionConsumer>, freed: FreedCredit) {
         self.change(|outgoing| {
             outgoing.freed.messages += freed.messages;
@@ -196,12 +206,14 @@ impl SessionConsumer {
         });
     }
 
-    /// Sends the pending settlements without lingering, because a caller awaits the response.
+    /// Ends the batching delay of the pending acks so that they are sent now, because a caller
+    /// awaits the response.
     pub(super) fn stop_lingering(self: &Arc<SessionConsumer>) {
         self.change(|outgoing| outgoing.linger_until = None);
     }
 
-    /// Queues a request to close the consumer, which releases its unacknowledged messages.
+    /// Queues a request to close the consumer. The broker then redelivers its unacknowledged
+    /// messages.
     pub(super) fn close(self: &Arc<SessionConsumer>) {
         self.change(|outgoing| {
             if outgoing.close == CloseState::Open {
@@ -222,15 +234,16 @@ impl SessionConsumer {
         self.session.leave_consumer(self.number, silence_max);
     }
 
-    /// Returns the earliest response deadline of the settlements in flight.
+    /// Returns the earliest time at which an ack, nack or lease extension that was sent times out,
+    /// or `None` if none awaits a response.
     pub(super) fn deadline(&self) -> Option<Instant> {
         let outgoing = self.outgoing.lock();
-        let firsts =
+        let oldest =
             outgoing.queues.values().filter_map(|settlements| settlements.in_flight.first());
-        firsts.map(|first| first.deadline).min()
+        oldest.map(|first| first.deadline).min()
     }
 
-    /// Returns the numbers of the consumer's delivery queues.
+    /// Returns the broker-assigned ids of the consumer's delivery queues, one for each topic.
     pub(crate) fn queues(&self) -> Vec<u32> {
         self.outgoing.lock().queues.keys().copied().collect()
     }
@@ -283,8 +296,9 @@ impl SessionConsumer {
         }
     }
 
-    /// Handles a join confirmation and returns the new delivery queue. The confirmation of a
-    /// pattern has no queue.
+    /// Handles the broker's confirmation that the consumer is subscribed to a topic, and returns
+    /// the topic's new delivery queue. Returns `None` for the confirmation of a topic pattern,
+    /// which has no queue of its own.
     pub(crate) fn joined(
         self: &Arc<SessionConsumer>,
         joined: Joined,
@@ -316,11 +330,12 @@ impl SessionConsumer {
         self.supervisor.session_consumer_ended(self, None);
     }
 
-    /// Handles the end of the session.
-    pub(crate) fn detached(&self, trouble: &SessionFailure) {
+    /// Handles the end of the broker session: fails the consumer's pending acks and reports the
+    /// failure to its supervisor, which may resubscribe.
+    pub(crate) fn detached(&self, failure: &SessionFailure) {
         let replies = self.outgoing.lock().end();
         fail_replies(replies);
-        self.supervisor.session_consumer_ended(self, Some(trouble));
+        self.supervisor.session_consumer_ended(self, Some(failure));
     }
 }
 
@@ -342,12 +357,13 @@ impl DeliveryQueue {
         self.number == number && self.belongs_to(consumer)
     }
 
-    /// Adds freed credit to be sent to the broker.
+    /// Adds flow-control credit, freed by consumed messages, to the amount that is next granted to
+    /// the broker.
     pub(super) fn return_credit(&self, freed: FreedCredit) {
         self.consumer.return_credit(freed);
     }
 
-    /// Returns whether enough credit has been freed to send it to the broker.
+    /// Returns whether `freed` is enough flow-control credit to be worth a message to the broker.
     pub(super) fn should_send_credit(&self, freed: FreedCredit) -> bool {
         self.consumer.supervisor.should_send_credit(freed)
     }
@@ -382,8 +398,8 @@ impl DeliveryQueue {
         }
     }
 
-    /// Adds a request to this queue's next settlement, which is sent after `linger` or with an
-    /// earlier frame.
+    /// Adds an ack, nack or lease extension to the next batched request for this topic. The batch
+    /// is sent after `linger` at the latest, or sooner if another frame goes out.
     fn enqueue(
         &self,
         deliveries: DeliveryRanges,
@@ -400,12 +416,12 @@ impl DeliveryQueue {
             add(settlements, &deliveries);
             let new = || Arc::new(SettleReply::new(Arc::downgrade(consumer)));
             let reply = Arc::clone(settlements.reply.get_or_insert_with(new));
-            let nothing_waited = outgoing.ready_queues.is_empty();
+            let was_idle = outgoing.ready_queues.is_empty();
             outgoing.mark_ready(self.number);
             outgoing.acked += acked;
             if linger.is_zero() || outgoing.acked >= LINGERING_ACKS_MAX {
                 outgoing.linger_until = None;
-            } else if nothing_waited {
+            } else if was_idle {
                 outgoing.linger_until = Some(Instant::now() + linger);
             }
             Some(reply)
@@ -431,13 +447,14 @@ impl DeliveryQueue {
         )
     }
 
-    /// Adds a request other than an ack to the next settlement, and sends it without lingering.
+    /// Adds a nack, lease extension, progress report or park request to the next batched request
+    /// for this topic, and sends that batch without the delay that applies to acks.
     pub(super) fn send_now(
         &self,
-        of: DeliveryRanges,
+        deliveries: DeliveryRanges,
         add: impl FnOnce(&mut Settle),
     ) -> SettleTicket {
-        self.enqueue(of, Duration::ZERO, 0, |settlements, _| add(&mut settlements.rest))
+        self.enqueue(deliveries, Duration::ZERO, 0, |settlements, _| add(&mut settlements.rest))
     }
 
     pub(crate) fn nack(&self, range: Range, delay: Duration, reason: String) -> SettleTicket {

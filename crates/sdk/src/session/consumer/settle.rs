@@ -1,7 +1,8 @@
-//! Futures for the responses to acks, nacks and lease extensions. All requests in one settlement
-//! share one response.
+//! Futures for the broker's responses to acks, nacks and lease extensions. These are sent in
+//! batches called settlements, and each settlement gets one response.
 //!
-//! Invariant: every future resolves, with an error if its delivery queue ends first.
+//! Invariant: every future completes. It fails if the consumer leaves the topic or disconnects
+//! before the response arrives.
 
 use super::ranges::{DeliveryRanges, first_common};
 use super::session_consumer::SessionConsumer;
@@ -15,20 +16,23 @@ use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-/// The result of one settlement request.
+/// The result of one settlement request: a batch of acks, nacks and lease extensions.
 #[derive(Debug, Clone)]
 pub(crate) enum SettleOutcome {
-    /// The broker responded.
+    /// The broker's response to the batch of acks, nacks and lease extensions.
     Settled(Arc<Settled>),
-    /// The delivery queue ended before the response arrived, which invalidated its deliveries.
+    /// The consumer left the topic or disconnected before the broker responded, so it no longer
+    /// holds the messages. The text gives the reason.
     Lost(&'static str),
 }
 
-/// Holds the response to one settlement request, shared by all callers that contributed to it.
+/// The slot for the broker's response to one batch of acks, nacks and lease extensions. All callers
+/// with a request in that batch wait on it.
 #[derive(Debug)]
 pub(crate) struct SettleReply {
     state: Mutex<SettleReplyState>,
-    /// The session consumer that sends the settlement.
+    /// The consumer that sends this batch, used to end the batching delay when a caller awaits the
+    /// response.
     consumer: Weak<SessionConsumer>,
 }
 
@@ -36,7 +40,8 @@ pub(crate) struct SettleReply {
 struct SettleReplyState {
     outcome: Option<SettleOutcome>,
     wakers: SmallVec<[Waker; 1]>,
-    /// Whether a caller awaits the response and lingering has already been stopped.
+    /// Whether a caller has begun to await the response. The first to do so ends the batching delay
+    /// of the acks.
     is_awaited: bool,
 }
 
@@ -74,7 +79,8 @@ impl SettleReply {
     }
 }
 
-/// One caller's share of a settlement: its deliveries on one topic and the source of the result.
+/// A handle for the result of one caller's ack, nack or lease extension on one topic. It names the
+/// caller's messages within the batched request.
 #[derive(Debug)]
 pub(crate) struct SettleTicket {
     pub(crate) topic: Arc<str>,
@@ -83,7 +89,7 @@ pub(crate) struct SettleTicket {
     slot: usize,
 }
 
-/// The source of a settlement's result.
+/// Where the result of an ack, nack or lease extension comes from: the broker or the client itself.
 #[derive(Debug)]
 pub(crate) enum ReplySource {
     /// The result comes from the broker's response.
@@ -107,8 +113,8 @@ impl SettleTicket {
         Error::LeaseLost { topic: self.topic.to_string(), offset, why }
     }
 
-    /// Polls for the broker's response. Fails if the settlement was not recorded or one of these
-    /// deliveries is stale.
+    /// Polls for the broker's response to an ack, nack or lease extension. Fails if the broker
+    /// could not persist it, or if the consumer no longer holds one of this caller's messages.
     fn poll(&mut self, context: &Context<'_>) -> Poll<Result<Option<Arc<Settled>>, Error>> {
         let outcome = match &self.source {
             ReplySource::Local(Ok(())) => return Poll::Ready(Ok(None)),
@@ -147,7 +153,7 @@ impl SettleTicket {
 ///
 /// An ack that is not awaited is batched with those of the next few milliseconds
 /// ([`ack_linger`](crate::ConsumerBuilder::ack_linger)). Awaiting it sends it immediately, and
-/// completes when the broker has recorded it as durably as a publish on the topic.
+/// completes when the broker has persisted it with the durability that the topic is configured for.
 ///
 /// ```no_run
 /// # async fn example(consumer: danube_sdk::Consumer) -> Result<(), danube_sdk::Error> {
@@ -182,8 +188,8 @@ impl Future for Ack {
 
 /// A pending lease extension, which is sent whether or not it is awaited.
 ///
-/// Resolves to the duration that the broker granted, counted from its response, or to `None` if the
-/// topic does not use acknowledgements.
+/// Resolves to the lease duration that the broker granted, measured from its response, or to `None`
+/// if the topic does not use acknowledgements.
 ///
 /// ```no_run
 /// # async fn example(consumer: danube_sdk::Consumer) -> Result<(), danube_sdk::Error> {

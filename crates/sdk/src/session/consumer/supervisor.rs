@@ -1,10 +1,11 @@
-//! The consumer supervisor: a task that looks up a consumer's topics, joins them on their brokers,
-//! rejoins with exponential backoff after failures, and extends the leases of prefetched messages.
+//! The consumer supervisor: a background task that looks up the broker of each of a consumer's
+//! topics, joins (subscribes to) the topic there, rejoins with exponential backoff after failures,
+//! and extends the leases of prefetched messages.
 //!
-//! A consumer has one `SessionConsumer` for each broker that serves one of its topics. For a
-//! pattern, the broker finds the matching topics, and the supervisor tracks one of them only after
-//! it has failed. When a delivery queue ends, its prefetched messages are discarded, because the
-//! broker redelivers them.
+//! A consumer has one `SessionConsumer` for each broker that serves one of its topics. For a topic
+//! pattern, the broker finds and joins the matching topics; the supervisor tracks such a topic
+//! individually only once it has to be rejoined. When the consumer loses a topic, the prefetched
+//! messages from it are discarded, because the broker redelivers them.
 
 use super::leases::WorkerLeases;
 use super::prefetch::{DeliveryChunk, FreedCredit, PrefetchBuffer};
@@ -24,16 +25,19 @@ use tokio::sync::{Notify, oneshot};
 /// The settings of a consumer.
 #[derive(Debug)]
 pub(crate) struct ConsumerSpec {
-    /// Template of the open request. Each session fills in its own consumer number.
+    /// The request that opens the consumer on a broker. Each broker session fills in its own id for
+    /// the consumer.
     pub(crate) open: OpenConsumer,
     pub(crate) credit: Credit,
     /// How long acks are held back to be batched.
     pub(crate) ack_linger: Duration,
-    /// Receives the deliveries in place of the prefetch buffer if the consumer belongs to a worker.
+    /// The lease tracker of the task worker that owns this consumer, if any. If set, it receives
+    /// the deliveries instead of the prefetch buffer.
     pub(crate) leases: Option<Arc<WorkerLeases>>,
 }
 
-/// Keeps one consumer joined to its topics across all brokers.
+/// Keeps one consumer subscribed to its topics on the brokers that serve them, and resubscribes
+/// after failures.
 #[derive(Debug)]
 pub(crate) struct ConsumerSupervisor {
     spec: ConsumerSpec,
@@ -49,32 +53,35 @@ struct SupervisorState {
     topics: BTreeMap<Arc<str>, TopicEntry>,
     sessions: Vec<(BrokerRoute, Arc<SessionConsumer>)>,
     is_closing: bool,
-    /// Next scheduled run of the supervisor task.
+    /// Time at which the supervisor task next wakes up to do scheduled work.
     wakes_at: Instant,
 }
 
 #[derive(Debug)]
 struct TopicEntry {
-    /// Whether the topic was discovered through a pattern. Its failure is not reported to the
-    /// application, and it is dropped with the pattern.
+    /// Whether the consumer receives from this topic only because it matches a topic pattern. A
+    /// failure of such a topic is not reported to the application, and its entry is removed when
+    /// the pattern is subscribed to again.
     is_from_pattern: bool,
     status: JoinStatus,
-    /// Number of consecutive failures.
+    /// Number of consecutive failures to subscribe, or stay subscribed, to this topic. It
+    /// determines the retry backoff.
     failures: u32,
-    /// Start of the last join attempt.
+    /// Time at which the last attempt to subscribe to this topic began.
     last_attempt: Instant,
-    /// Sender for the result of the first join, and the deadline until which `subscribe` waits for
-    /// it.
+    /// The channel that reports the result of the first attempt to subscribe to this topic to the
+    /// waiting `subscribe` call, and the time at which that call gives up.
     first_join: Option<(oneshot::Sender<Result<(), Error>>, Instant)>,
 }
 
-/// The progress of a consumer in joining one topic.
+/// The state of a consumer's attempt to subscribe to one topic.
 #[derive(Debug)]
 enum JoinStatus {
-    /// A topic lookup is due at this time.
+    /// The consumer waits until this time, then looks up the topic's broker.
     LookupDue(Instant),
     LookingUp,
-    /// A join request was sent through this session, and times out at this time.
+    /// The subscribe request was sent through this session and awaits a response. It times out at
+    /// this time.
     Joining(Arc<SessionConsumer>, Instant),
     Joined(Arc<SessionConsumer>),
     Ended,
@@ -94,8 +101,8 @@ impl TopicEntry {
 
     fn is_attached_through(&self, consumer: &SessionConsumer) -> bool {
         match &self.status {
-            JoinStatus::Joining(with, _) | JoinStatus::Joined(with) => {
-                std::ptr::eq(&**with, consumer)
+            JoinStatus::Joining(attached, _) | JoinStatus::Joined(attached) => {
+                std::ptr::eq(&**attached, consumer)
             }
             _ => false,
         }
@@ -103,7 +110,8 @@ impl TopicEntry {
 }
 
 impl SupervisorState {
-    /// Removes the pattern-discovered topics that have ended, usually because they were deleted.
+    /// Stops tracking the topics that matched a topic pattern and have failed permanently, usually
+    /// because they were deleted.
     fn remove_ended_pattern_topics(&mut self) {
         self.topics.retain(|_, entry| {
             !(entry.is_from_pattern && matches!(entry.status, JoinStatus::Ended))
@@ -112,15 +120,15 @@ impl SupervisorState {
 }
 
 impl ConsumerSupervisor {
-    /// Creates a supervisor for `topics`. Also returns, for each topic, a receiver for the result
-    /// of the first join.
+    /// Creates the supervisor of a consumer of `topics`. Also returns, for each topic, a channel
+    /// that receives the result of the initial subscribe.
     pub(crate) fn new(
         cluster: &Arc<ClusterConnections>,
         spec: ConsumerSpec,
         topics: impl IntoIterator<Item = String>,
     ) -> (Arc<ConsumerSupervisor>, Vec<oneshot::Receiver<Result<(), Error>>>) {
         let now = Instant::now();
-        let (mut entries, mut firsts) = (BTreeMap::new(), Vec::new());
+        let (mut entries, mut first_join_receivers) = (BTreeMap::new(), Vec::new());
         for topic in topics {
             let (first, first_rx) = oneshot::channel();
             let first = Some((first, now + cluster.options.call_timeout));
@@ -128,7 +136,7 @@ impl ConsumerSupervisor {
                 topic.into(),
                 TopicEntry { first_join: first, ..TopicEntry::due_at(now) },
             )]);
-            firsts.push(first_rx);
+            first_join_receivers.push(first_rx);
         }
         let prefetch = PrefetchBuffer::new(entries.len());
         let state = SupervisorState {
@@ -139,7 +147,10 @@ impl ConsumerSupervisor {
         };
         let (cluster, state) = (Arc::clone(cluster), Mutex::new(state));
         let changed = Notify::new();
-        (Arc::new(ConsumerSupervisor { spec, cluster, prefetch, state, changed }), firsts)
+        (
+            Arc::new(ConsumerSupervisor { spec, cluster, prefetch, state, changed }),
+            first_join_receivers,
+        )
     }
 
     pub(crate) fn prefetch(&self) -> &PrefetchBuffer {
@@ -162,7 +173,7 @@ impl ConsumerSupervisor {
         self.spec.ack_linger
     }
 
-    /// Returns the call timeout.
+    /// Returns the client's RPC timeout.
     pub(crate) fn timeout(&self) -> Duration {
         self.cluster.options.call_timeout
     }
@@ -173,15 +184,16 @@ impl ConsumerSupervisor {
         format!("consumer `{consumer_name}` of subscription `{subscription}` on topic `{topic}`")
     }
 
-    /// Returns whether enough credit has been freed to send it to the broker: a quarter of the
-    /// prefetch limit, or one task for a worker.
+    /// Returns whether `freed` is enough flow-control credit to be worth a message to the broker: a
+    /// quarter of the prefetch limit, or a single message if the consumer belongs to a task worker.
     pub(super) fn should_send_credit(&self, freed: FreedCredit) -> bool {
         let Credit { messages, bytes, .. } = self.spec.credit;
         let enough = if self.spec.leases.is_some() { 1 } else { messages.div_ceil(4) };
         freed.messages >= enough || freed.bytes >= bytes / 4
     }
 
-    /// Tells the supervisor task to close the consumer and release its messages.
+    /// Signals the supervisor task to close the consumer, which returns its unacknowledged messages
+    /// to the broker.
     pub(crate) fn close(&self) {
         self.state.lock().is_closing = true;
         self.changed.notify_one();
@@ -218,7 +230,7 @@ impl ConsumerSupervisor {
             }
             return;
         }
-        let entry = state.topics.get_mut(topic).filter(|known| known.is_attached_through(consumer));
+        let entry = state.topics.get_mut(topic).filter(|entry| entry.is_attached_through(consumer));
         let Some(entry) = entry else { return };
         entry.status = match std::mem::replace(&mut entry.status, JoinStatus::LookingUp) {
             JoinStatus::Joining(consumer, _) => JoinStatus::Joined(consumer),
@@ -237,8 +249,9 @@ impl ConsumerSupervisor {
         let mut state = self.state.lock();
         let topic: Arc<str> = left.topic.into();
         if !state.topics.contains_key(&topic) {
-            let found = TopicEntry { is_from_pattern: true, ..TopicEntry::due_at(Instant::now()) };
-            let entry = state.topics.entry(Arc::clone(&topic)).or_insert(found);
+            let new_entry =
+                TopicEntry { is_from_pattern: true, ..TopicEntry::due_at(Instant::now()) };
+            let entry = state.topics.entry(Arc::clone(&topic)).or_insert(new_entry);
             self.failed(&topic, entry, &failure);
         } else if let Some(entry) =
             state.topics.get_mut(&topic).filter(|entry| entry.is_attached_through(consumer))
@@ -250,8 +263,8 @@ impl ConsumerSupervisor {
         self.changed.notify_one();
     }
 
-    /// Handles the end of a session consumer: discards its prefetched messages and, after a
-    /// failure, schedules its topics to be rejoined.
+    /// Handles the end of this consumer's session with one broker: discards the messages prefetched
+    /// from that broker and, if the session failed, schedules its topics to be resubscribed.
     pub(crate) fn session_consumer_ended(
         &self,
         consumer: &SessionConsumer,
@@ -282,7 +295,8 @@ impl ConsumerSupervisor {
         self.changed.notify_one();
     }
 
-    /// Schedules a topic to be rejoined after a backoff, or ends it if the failure is fatal.
+    /// Handles a failure on one topic: schedules a resubscribe after a backoff, or stops consuming
+    /// from the topic if the failure is permanent.
     fn failed(&self, topic: &str, entry: &mut TopicEntry, failure: &SessionFailure) {
         let (options, now) = (&self.cluster.options, Instant::now());
         // Reset the backoff only after a long-lived join. Short ones, as when two consumers share a
@@ -307,7 +321,7 @@ impl ConsumerSupervisor {
             let backoff = (*after).max(options.backoff(entry.failures));
             if entry.first_join.as_ref().is_none_or(|(_, give_up_at)| now + backoff <= *give_up_at)
             {
-                tracing::warn!(error = %why, ?backoff, "{who} lost its attachment; rejoining");
+                tracing::warn!(error = %why, ?backoff, "{who} is disconnected; resubscribing");
                 entry.status = JoinStatus::LookupDue(now + backoff);
                 return;
             }
@@ -318,8 +332,8 @@ impl ConsumerSupervisor {
         self.end_topic(entry, Some(why));
     }
 
-    /// Marks a topic as ended, and reports the error to the pending subscribe call or to the
-    /// application.
+    /// Stops consuming from a topic for good. Reports the error to the `subscribe` call if that is
+    /// still waiting, and otherwise through the consumer's message stream.
     fn end_topic(&self, entry: &mut TopicEntry, why: Option<Error>) {
         if matches!(entry.status, JoinStatus::Ended) {
             return;
@@ -357,8 +371,9 @@ impl ConsumerSupervisor {
         self.leave().await;
     }
 
-    /// Starts due lookups, extends leases and handles timeouts. Returns the time of the next run,
-    /// or `None` if the consumer is finished.
+    /// Runs one iteration of the supervisor task: starts the topic lookups that are due, extends
+    /// the leases of prefetched messages and handles timeouts. Returns the time of the next
+    /// iteration, or `None` if the consumer is closing or has no topics left.
     fn run_due_work(&self, now: Instant, mut look_up: impl FnMut(Arc<str>)) -> Option<Instant> {
         let (due, extend_at) = self.prefetch.due_extensions(now);
         due.into_iter().for_each(|(queue, extensions)| queue.extend_prefetched(extensions));
@@ -404,7 +419,8 @@ impl ConsumerSupervisor {
         Some(next)
     }
 
-    /// Handles a lookup result by sending a join request to the topic's broker.
+    /// Handles the result of a topic lookup: sends a subscribe request to the topic's broker, or
+    /// records the failure.
     fn looked_up(
         self: &Arc<ConsumerSupervisor>,
         topic: &Arc<str>,
@@ -427,8 +443,8 @@ impl ConsumerSupervisor {
         }
     }
 
-    /// Returns this consumer's state in the session with the broker of `route`, opening both if
-    /// necessary.
+    /// Returns this consumer's state in the session with the broker of `route`. Starts the session
+    /// and registers the consumer in it if necessary.
     fn session_consumer(
         self: &Arc<ConsumerSupervisor>,
         state: &mut SupervisorState,
@@ -450,11 +466,11 @@ impl ConsumerSupervisor {
         }
     }
 
-    /// Closes the consumer in every session, after its pending settlements, and waits for the
-    /// brokers to confirm.
+    /// Closes the consumer on every broker, after sending its pending acks and nacks, and waits up
+    /// to the call timeout for the brokers to confirm.
     async fn leave(&self) {
         let consumers: Vec<_> =
-            self.state.lock().sessions.iter().map(|(_, m)| Arc::clone(m)).collect();
+            self.state.lock().sessions.iter().map(|(_, consumer)| Arc::clone(consumer)).collect();
         consumers.iter().for_each(SessionConsumer::close);
         let left = async {
             while !consumers.iter().all(|consumer| consumer.is_closed()) {

@@ -1,6 +1,8 @@
-//! Sealed batches, their buffers, and tracking of which messages the broker has responded to.
+//! Sealed publish batches (those that accept no more messages), their buffers, and tracking of
+//! which of their messages the broker has acknowledged or rejected.
 //!
-//! Invariant: each message is resolved once, even if the broker responds to it several times.
+//! Invariant: each message gets exactly one publish result, even if the broker responds to it
+//! several times.
 
 use super::receipt::{BatchState, PublishOutcome};
 use crate::error::Error;
@@ -14,14 +16,16 @@ use std::time::Instant;
 
 /// Target size of the encoded messages in one frame; a larger batch is sent in a frame of its own.
 ///
-/// The broker processes only complete frames, so a frame that held everything in flight would stop
-/// client, broker and disk from working in parallel. The value is just below the 64 KiB that TLS
-/// writes, and the broker reads, in one system call.
+/// The broker processes only complete frames, so one large frame with all pending messages would
+/// stop client, broker and disk from working in parallel. The value is just below 64 KiB, the
+/// amount that the TLS layer writes and the broker reads in one system call.
 const FRAME_LEN_MAX: usize = 60 * 1024;
 
-/// Batches up to this many bytes are allocated from shared blocks.
+/// The buffer of a publish batch of up to this many bytes is carved from a shared thread-local
+/// block instead of being allocated separately.
 const SMALL_LEN_MAX: usize = 2 * 1024;
-/// Size in bytes of a shared block for small batches. A block is freed with its last batch.
+/// Size in bytes of the thread-local block from which the buffers of small batches are carved. A
+/// block is freed when the last batch in it is dropped.
 const BLOCK_LEN: usize = 32 * 1024;
 
 /// Allocates a buffer for a batch of about `len` bytes. Small buffers come from a thread-local
@@ -46,7 +50,7 @@ pub(super) fn buffer(len: usize) -> BytesMut {
 pub(crate) struct FrameBudget(usize);
 
 impl FrameBudget {
-    /// Returns the budget of an empty frame.
+    /// Returns the byte budget of an empty outgoing frame: the whole target frame size.
     pub(crate) fn full() -> FrameBudget {
         FrameBudget(FRAME_LEN_MAX)
     }
@@ -60,7 +64,8 @@ impl FrameBudget {
     }
 }
 
-/// The outcome for a range of messages in a batch, not yet delivered to their receipts.
+/// The publish result for a range of messages in a batch, which has yet to be passed to the futures
+/// that wait for it.
 #[derive(Debug)]
 pub(super) struct Resolution {
     pub(super) state: Arc<BatchState>,
@@ -68,17 +73,20 @@ pub(super) struct Resolution {
     pub(super) outcome: PublishOutcome,
 }
 
-/// A list of publish outcomes, inline for the common case that a response covers one batch.
+/// A list of publish results to pass to waiting futures. One result is stored without allocating,
+/// because a response usually covers one batch.
 pub(super) type Resolutions = SmallVec<[Resolution; 1]>;
 
 impl Resolution {
-    /// Delivers the outcome to the receipts and wakes their tasks.
+    /// Passes the publish result to the receipts of these messages and wakes the tasks that await
+    /// them.
     pub(super) fn deliver(self) {
         self.state.resolve(self.messages, self.outcome);
     }
 }
 
-/// A batch that takes no more messages and still has unresolved ones.
+/// A publish batch that accepts no more messages, and in which some messages still await the
+/// broker's response.
 #[derive(Debug)]
 pub(super) struct SealedBatch {
     pub(super) state: Arc<BatchState>,
@@ -86,7 +94,8 @@ pub(super) struct SealedBatch {
     pub(super) deadline: Instant,
     /// Sequence number of the first message, or 0 until the batch is sent.
     pub(super) first_sequence: u64,
-    /// Index of the first message within `state`. Nonzero after a split.
+    /// Index of this batch's first message within the original batch that `state` tracks. It is
+    /// nonzero only if this batch was split off for a partial resend.
     base: u32,
     /// Indexes of the messages that have no response yet, in order.
     unresolved: UnresolvedMessages,
@@ -130,7 +139,8 @@ impl SealedBatch {
         matches!(&self.unresolved, UnresolvedMessages::Some(ranges) if ranges.is_empty())
     }
 
-    /// Resolves the messages in `sequences` that are still unresolved.
+    /// Records `outcome` as the publish result of the messages with these sequence numbers, except
+    /// those that already have a result. Appends the new results to `resolved`.
     pub(super) fn resolve(
         &mut self,
         sequences: Range<u64>,
@@ -149,20 +159,20 @@ impl SealedBatch {
             UnresolvedMessages::Some(ranges) => ranges.as_slice(),
         };
         for range in before {
-            let both = range.start.max(covered.start)..range.end.min(covered.end);
-            if both.is_empty() {
+            let overlap = range.start.max(covered.start)..range.end.min(covered.end);
+            if overlap.is_empty() {
                 rest.push(range.clone());
                 continue;
             }
-            let outcome = outcome(self.first_sequence + u64::from(both.start));
-            resolved.push(self.resolution(&both, outcome));
-            let outside = [range.start..both.start, both.end..range.end];
+            let outcome = outcome(self.first_sequence + u64::from(overlap.start));
+            resolved.push(self.resolution(&overlap, outcome));
+            let outside = [range.start..overlap.start, overlap.end..range.end];
             rest.extend(outside.into_iter().filter(|part| !part.is_empty()));
         }
         self.unresolved = UnresolvedMessages::Some(rest);
     }
 
-    /// Fails all unresolved messages with `error`.
+    /// Records `error` as the publish result of every message in the batch that has no result yet.
     pub(super) fn fail(&mut self, error: &Error, resolved: &mut Resolutions) {
         let all = self.first_sequence..self.end_sequence();
         self.resolve(all, &|_| PublishOutcome::Failed(Box::new(error.clone())), resolved);
@@ -176,9 +186,10 @@ impl SealedBatch {
         }
     }
 
-    /// Splits off the messages from `sequence` on as a new batch, and leaves this one fully
-    /// resolved. Returns `None` if `sequence` is not inside the batch or an earlier message is
-    /// unresolved; the batch must then be resent whole.
+    /// Splits off the messages from sequence number `sequence` on as a new batch, so that only they
+    /// are resent. Returns `None` if `sequence` is not after the first message and within the
+    /// batch, or if an earlier message still awaits its response; the whole batch must then be
+    /// resent.
     pub(super) fn split_off_unresolved(&mut self, sequence: u64) -> Option<SealedBatch> {
         let at = u32::try_from(sequence.checked_sub(self.first_sequence)?).ok()?;
         if at == 0 || at >= self.messages.count() {

@@ -9,7 +9,7 @@ use danube_wire::stream::ClientFrame;
 use futures::FutureExt;
 use std::time::{Duration, Instant};
 
-/// A send queue, with a buffer that stands in for the connection.
+/// A benchmark driver: a producer's send queue, with a buffer that replaces the network connection.
 #[derive(Debug)]
 pub(crate) struct PublishDriver {
     queue: SendQueue,
@@ -56,7 +56,7 @@ impl PublishDriver {
         self.offset += u64::from(count);
         self.queue.resolutions().into_iter().for_each(Resolution::deliver);
         for receipt in receipts {
-            receipt.now_or_never().expect("answered").expect("stored");
+            receipt.now_or_never().expect("the receipt is resolved").expect("stored");
         }
         self.connection.len()
     }

@@ -1,5 +1,5 @@
-//! A producer on one topic partition: connects its send queue to a broker session. `attach` handles
-//! reconnecting.
+//! A producer on one topic partition, which connects its send queue to a broker session. The
+//! `attach` module handles reconnecting.
 //!
 //! Invariant: the partition producer's lock is taken before the session's, and no task is woken
 //! while either is held.
@@ -43,9 +43,11 @@ pub(crate) struct PartitionProducer {
     inner: Mutex<PartitionState>,
     /// Notified when a response may have freed capacity in the flow-control window.
     capacity_freed: Notify,
-    /// Notified when the attachment state changes or the producer is released.
+    /// Notified when the producer opens on a broker or loses its session, and when the application
+    /// closes or drops it.
     changed: Notify,
-    /// Notified when the send queue may have an earlier deadline.
+    /// Notified when the send queue's next linger, backoff or timeout deadline may have moved
+    /// earlier, so that the timer is reset.
     deadline_changed: Notify,
 }
 
@@ -53,12 +55,12 @@ pub(crate) struct PartitionProducer {
 struct PartitionState {
     queue: SendQueue,
     attachment: ProducerAttachment,
-    /// Urgency with which this producer is on the session's ready list, or `None` if it is not on
-    /// it.
+    /// The send urgency that this producer has reported to the session for its pending data, or
+    /// `None` if it is not queued for sending.
     ready_urgency: Option<SendUrgency>,
     /// Whether the application has closed or dropped the producer.
     is_released: bool,
-    /// Number of tasks that are blocked by backpressure.
+    /// Number of async tasks that are waiting to publish because the flow-control window is full.
     blocked_tasks: usize,
 }
 
@@ -74,16 +76,16 @@ enum ProducerAttachment {
 /// The result of adding one producer's batches to a frame.
 #[derive(Debug, Default)]
 pub(crate) struct CollectResult {
-    /// Whether the producer went from idle to having a batch in flight, so that one more separate
-    /// response is expected.
+    /// Whether the producer had no batch in flight before this frame and has one now. Frame pacing
+    /// then counts one more outstanding response.
     pub(crate) expects_response: bool,
     /// Whether the producer has more to send than fitted into the frame.
     pub(crate) has_more: bool,
 }
 
 impl PartitionState {
-    /// Puts the producer on the session's ready list if it has something to send, or raises its
-    /// urgency. Returns a waker to wake after unlocking.
+    /// Tells the broker session that this producer has data to send, or that its data has become
+    /// urgent. Returns a waker that the caller must wake after releasing the lock.
     fn mark_ready(
         &mut self,
         producer: &Arc<PartitionProducer>,
@@ -139,12 +141,13 @@ impl PartitionProducer {
         })
     }
 
-    /// Returns the broker's warning from the last attach, if any.
+    /// Returns the warning, if any, that the broker sent when the producer was last opened on it.
     pub(crate) fn warning(&self) -> Option<String> {
         self.inner.lock().queue.warning().map(str::to_owned)
     }
 
-    /// Returns the schema id and version that the broker assigned at the last attach.
+    /// Returns the schema id and version that the broker assigned when the producer was last opened
+    /// on it.
     pub(crate) fn schema(&self) -> Option<(u64, u32)> {
         self.inner.lock().queue.schema()
     }
@@ -243,20 +246,20 @@ impl PartitionProducer {
     ) -> T {
         self.prefetch();
         let mut inner = self.inner.lock();
-        let mut begun = None;
-        let added = add(&mut inner.queue, &mut || *begun.insert(Instant::now()));
-        let outbox = inner.mark_ready(self, || begun.unwrap_or_else(Instant::now));
+        let mut batch_started_at = None;
+        let added = add(&mut inner.queue, &mut || *batch_started_at.insert(Instant::now()));
+        let outbox = inner.mark_ready(self, || batch_started_at.unwrap_or_else(Instant::now));
         let lingers = inner.queue.lingers();
         drop(inner);
-        if begun.is_some() && lingers {
+        if batch_started_at.is_some() && lingers {
             self.deadline_changed.notify_one();
         }
         outbox.into_iter().for_each(Waker::wake);
         added
     }
 
-    /// Seals the open batch so that it is sent without lingering, and returns all unresolved
-    /// batches.
+    /// Closes the batch being filled so that it is sent without waiting for the linger time.
+    /// Returns the states of all batches that the broker has not yet acknowledged or rejected.
     pub(crate) fn flush(self: &Arc<PartitionProducer>) -> Vec<Arc<BatchState>> {
         let mut inner = self.inner.lock();
         let batches = inner.queue.flush();
@@ -266,7 +269,8 @@ impl PartitionProducer {
         batches
     }
 
-    /// Flushes the producer and closes it once all its messages are resolved.
+    /// Starts closing the producer: flushes its messages, and closes it on the broker once all of
+    /// them have been acknowledged or have failed. Does not wait.
     pub(crate) fn release(self: &Arc<PartitionProducer>) {
         let mut inner = self.inner.lock();
         inner.is_released = true;
@@ -333,8 +337,9 @@ impl PartitionProducer {
         self.update_at(now, |inner| inner.queue.acked(ack));
     }
 
-    /// Handles a refusal from the broker. Returns whether it detached the producer, which the
-    /// session must then remove.
+    /// Handles the broker's rejection of an open request or a publish. Returns whether the
+    /// rejection ended the producer's use of this session, in which case the session must remove
+    /// the producer.
     pub(crate) fn refused(self: &Arc<PartitionProducer>, refusal: PublishRefusal) -> bool {
         let mut is_detached = false;
         self.update(|inner| {
@@ -369,13 +374,15 @@ impl PartitionProducer {
         self.changed.notify_one();
     }
 
-    /// Handles the end of the session.
+    /// Handles the end of the broker session: stops sending, and wakes the background task that
+    /// reconnects the producer.
     pub(crate) fn detached(self: &Arc<PartitionProducer>, failure: SessionFailure) {
         self.inner.lock().end(failure);
         self.changed.notify_one();
     }
 
-    /// Modifies the state, then resolves receipts and wakes waiters after releasing the lock.
+    /// Runs `change` on the producer's locked state. After releasing the lock, completes the
+    /// receipts that now have a result and wakes the waiting tasks.
     fn update(self: &Arc<PartitionProducer>, change: impl FnOnce(&mut PartitionState)) {
         self.update_at(Instant::now(), change);
     }
@@ -406,7 +413,8 @@ impl PartitionProducer {
 }
 
 impl PartitionState {
-    /// Detaches the producer, and returns the session that it was in with its number there.
+    /// Marks the producer as disconnected because of `failure`. Returns the broker session that it
+    /// was in, if any, and its id in that session.
     fn leave(&mut self, failure: SessionFailure) -> Option<(Arc<BrokerSession>, u32)> {
         let left = match &self.attachment {
             ProducerAttachment::Opening { session, number, .. }

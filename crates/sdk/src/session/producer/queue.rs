@@ -6,17 +6,12 @@
 //!                               └────── resend ◀─────┘
 //! ```
 //!
-//! A batch gets its sequence numbers when it is first sent. A batch that the broker may have seen
-//! keeps its boundaries, and also its numbers unless the broker reports that nothing from there on
-//! is stored.
+//! A batch gets its sequence numbers when it is first sent. So that the broker can deduplicate it,
+//! a resent batch has the same messages and the same sequence numbers. It is renumbered only if the
+//! broker reports that nothing from its first number on is stored.
 //!
-//! Invariant: sent sequence numbers have no gaps, and each message is resolved exactly once.
-//!
-//! ```text
-//!  put ─▶ [open batch] ─▶ [sealed, not sent] ─▶ [under way] ─▶ answered
-//!                               ▲                    │
-//!                               └──── sent again ◀───┘
-//! ```
+//! Invariant: sent sequence numbers have no gaps, and each message is resolved (acknowledged or
+//! failed) exactly once.
 
 mod responses;
 
@@ -69,18 +64,20 @@ struct OpenBatch {
     since: Instant,
 }
 
-/// Resend state after a refusal. Nothing is sent before `until`; then a single probe batch is sent
-/// and must be resolved first, so that responses to earlier sends cannot be mistaken for responses
-/// to the resend.
+/// The state of resending after the broker rejected a batch with a retryable error. Nothing is sent
+/// before `until`. Then a single probe batch is resent, and nothing more until it has its result,
+/// so that responses to earlier sends cannot be mistaken for responses to the resend.
 #[derive(Debug, Clone)]
 struct ResendBackoff {
     until: Instant,
-    /// Sequence numbers of the probe batch, once it is sent.
+    /// Sequence numbers of the probe: the one batch that is resent first after the backoff. `None`
+    /// until it is sent.
     probe: Option<Range<u64>>,
 }
 
 impl ResendBackoff {
-    /// Returns whether `sequence` belongs to the probe batch.
+    /// Returns whether `sequence` belongs to the probe: the one batch that was resent first after
+    /// the backoff.
     fn is_probe(&self, sequence: u64) -> bool {
         self.probe.as_ref().is_some_and(|probe| probe.contains(&sequence))
     }
@@ -89,7 +86,7 @@ impl ResendBackoff {
 /// The action that the send queue's owner must take after a response or a timeout.
 #[derive(Debug)]
 pub(super) enum QueueAction {
-    /// No action is needed.
+    /// The send queue needs no action from its owner, and the producer stays open.
     Continue,
     /// Reopen the producer, to learn from the broker which messages are stored.
     Reopen(SessionFailure),
@@ -117,12 +114,13 @@ pub(super) struct SendQueue {
     in_flight: usize,
     in_flight_bytes: u64,
     next_sequence: u64,
-    /// Encoded size of all unresolved messages.
+    /// Encoded size in bytes of all messages that are queued or await the broker's response.
     bytes: u64,
     /// Whether the producer is open on a broker.
     is_attached: bool,
     backoff: Option<ResendBackoff>,
-    /// Reason for the last retryable refusal. Cleared by the next ack.
+    /// The broker's reason for the last retryable rejection, to include in a timeout error. Cleared
+    /// by the next ack.
     refusal: Option<String>,
     fatal_error: Option<Error>,
     resolved: Resolutions,
@@ -153,13 +151,14 @@ impl SendQueue {
         }
     }
 
-    /// Takes the outcomes recorded since the last call. Deliver them after releasing the queue's
-    /// lock.
+    /// Takes the publish results recorded since the last call. The caller must pass them to the
+    /// waiting receipts after releasing the queue's lock.
     pub(super) fn resolutions(&mut self) -> Resolutions {
         std::mem::take(&mut self.resolved)
     }
 
-    /// Returns the cache lines that an ack of the oldest batch will touch.
+    /// Returns the memory that handling an ack of the oldest batch will touch, so that it can be
+    /// prefetched into the CPU cache.
     pub(super) fn cache_lines(&self) -> [CacheLines; 2] {
         [
             CacheLines::counts(&self.origin),
@@ -167,7 +166,7 @@ impl SendQueue {
         ]
     }
 
-    /// Returns the broker's warning from the last attach, if any.
+    /// Returns the warning, if any, that the broker sent when the producer was last opened on it.
     pub(super) fn warning(&self) -> Option<&str> {
         self.warning.as_deref()
     }
@@ -197,7 +196,7 @@ impl SendQueue {
         self.in_flight > 0
     }
 
-    /// Returns whether a sealed batch is waiting to be sent.
+    /// Returns whether a full or flushed batch is waiting to be sent.
     pub(super) fn has_sealed(&self) -> bool {
         self.in_flight < self.batches.len()
     }
@@ -244,8 +243,8 @@ impl SendQueue {
         Ok(Some(receipt))
     }
 
-    /// Seals the open batch so that it is sent without lingering, and returns the states of all
-    /// unresolved batches.
+    /// Closes the batch being filled so that it is sent without waiting for the linger time.
+    /// Returns the states of all batches that the broker has not yet acknowledged or rejected.
     pub(super) fn flush(&mut self) -> Vec<Arc<BatchState>> {
         self.seal();
         self.batches.iter().map(|batch| Arc::clone(&batch.state)).collect()
@@ -259,8 +258,8 @@ impl SendQueue {
         self.batches.push_back(SealedBatch::new(state, messages, since + self.limits.timeout));
     }
 
-    /// Appends the batches that may be sent now to `out`, until `budget` is used up. Returns
-    /// whether the budget held any back.
+    /// Appends the batches that may be sent now to `out`, until the frame's byte `budget` is used
+    /// up. Returns whether a batch that was ready to send did not fit.
     pub(super) fn take(
         &mut self,
         producer: u32,
@@ -332,8 +331,8 @@ impl SendQueue {
         [oldest, open, linger, backoff].into_iter().flatten().filter(|at| *at > now).min()
     }
 
-    /// Handles a successful attach: applies the broker's window and prepares all unresolved batches
-    /// to be resent.
+    /// Handles the broker's confirmation that the producer is open: applies the flow-control window
+    /// that it granted, and prepares all unacknowledged batches to be resent.
     pub(super) fn attached(&mut self, opened: &ProducerOpened, broker_url: &str) {
         self.window = SendWindow {
             batches: (opened.window_batches as usize).max(1),
@@ -352,21 +351,24 @@ impl SendQueue {
         });
         (self.in_flight, self.in_flight_bytes, self.backoff) = (0, 0, None);
         self.is_attached = true;
-        let stored = opened.last_sequence;
-        let seen = self.batches.iter().position(|b| !(1..=stored).contains(&b.first_sequence));
-        let fresh = seen.unwrap_or(self.batches.len());
-        let kept_end = self.batches.iter().take(fresh).map(SealedBatch::end_sequence).max();
-        self.next_sequence = kept_end.unwrap_or(0).max(stored + 1);
-        self.renumber(fresh, self.next_sequence);
+        let last_stored = opened.last_sequence;
+        let first_unstored =
+            self.batches.iter().position(|b| !(1..=last_stored).contains(&b.first_sequence));
+        let renumber_from = first_unstored.unwrap_or(self.batches.len());
+        let kept_end = self.batches.iter().take(renumber_from).map(SealedBatch::end_sequence).max();
+        self.next_sequence = kept_end.unwrap_or(0).max(last_stored + 1);
+        self.renumber(renumber_from, self.next_sequence);
     }
 
-    /// Stops sending after the session is lost. Unresolved batches are kept for the next attach.
+    /// Stops sending after the session with the broker is lost. Unacknowledged batches are kept, to
+    /// be resent once the producer has reconnected.
     pub(super) fn detached(&mut self) {
         self.is_attached = false;
         (self.in_flight, self.in_flight_bytes, self.backoff) = (0, 0, None);
     }
 
-    /// Renumbers the previously sent batches from index `from` on, consecutively from `sequence`.
+    /// Assigns new consecutive sequence numbers, starting at `sequence`, to the batches from index
+    /// `from` on that have been sent before.
     fn renumber(&mut self, from: usize, mut sequence: u64) {
         for batch in self.batches.range_mut(from..).take_while(|b| b.first_sequence > 0) {
             batch.first_sequence = sequence;

@@ -11,7 +11,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
-/// The result of publishing a run of consecutive messages.
+/// The result of publishing a range of consecutive messages of one batch.
 #[derive(Debug, Clone)]
 pub(super) enum PublishOutcome {
     /// The messages are stored, starting at this offset.
@@ -26,11 +26,12 @@ pub(crate) struct BatchState(Mutex<BatchOutcomes>);
 
 #[derive(Debug, Default)]
 struct BatchOutcomes {
-    /// The first outcome, stored inline because it usually covers the whole batch.
+    /// The first publish result of the batch, stored without allocating because it usually covers
+    /// all its messages.
     first: Option<(Range<u32>, PublishOutcome)>,
     others: Vec<(Range<u32>, PublishOutcome)>,
     resolved_count: u32,
-    /// Number of messages in the batch, once it is sealed.
+    /// Final number of messages in the batch, or `None` while messages can still be added.
     count: Option<u32>,
     wakers: SmallVec<[Waker; 1]>,
 }
@@ -51,7 +52,8 @@ impl BatchOutcomes {
         })
     }
 
-    /// Registers `waker` unless it is already at index `slot`, and updates `slot`.
+    /// Registers `waker` to be woken by the batch's next publish result. `slot` is the index at
+    /// which the caller last registered, which avoids duplicates; it is updated.
     fn wait(&mut self, slot: &mut usize, waker: &Waker) {
         match self.wakers.get_mut(*slot) {
             Some(own) if own.will_wake(waker) => {}
@@ -69,7 +71,8 @@ impl BatchState {
         self.0.lock().count = Some(count);
     }
 
-    /// Records the outcome of previously unresolved messages and wakes the waiting tasks.
+    /// Records the publish result of messages that had none yet, and wakes the tasks that wait for
+    /// it.
     pub(super) fn resolve(&self, messages: Range<u32>, outcome: PublishOutcome) {
         let mut state = self.0.lock();
         state.resolved_count += messages.end - messages.start;
@@ -82,7 +85,7 @@ impl BatchState {
         wakers.into_iter().for_each(Waker::wake);
     }
 
-    /// Waits until every message of the batch is resolved.
+    /// Waits until every message of the batch has been acknowledged or has failed.
     ///
     /// # Errors
     /// Returns the error of a message that failed.
@@ -147,7 +150,8 @@ impl Receipt {
 #[derive(Debug, Default)]
 #[must_use = "publish errors are reported only by awaiting the receipts or calling `flush`"]
 pub struct Receipts {
-    /// The unresolved messages, as runs of consecutive indexes within a batch.
+    /// The messages whose ids have not been collected yet, as ranges of consecutive indexes within
+    /// a batch.
     runs: VecDeque<(Arc<BatchState>, Range<u32>)>,
     /// Ids of the messages that are already stored.
     ids: Vec<MessageId>,
@@ -166,7 +170,7 @@ impl Receipts {
         }
     }
 
-    /// Returns the number of messages.
+    /// Returns the number of published messages that these receipts cover.
     ///
     /// ```no_run
     /// # fn example(receipts: danube_sdk::Receipts) {
@@ -177,7 +181,7 @@ impl Receipts {
         self.count
     }
 
-    /// Returns whether there are no messages.
+    /// Returns whether these receipts cover no messages.
     ///
     /// ```no_run
     /// # fn example(receipts: danube_sdk::Receipts) {

@@ -1,7 +1,7 @@
 //! The background task of a partition producer.
 //!
-//! One loop keeps the producer attached to the broker that serves its topic, and retries with
-//! exponential backoff. The other runs the send queue's timers, so that messages time out even
+//! One loop keeps the producer open on the broker that serves its topic, and reconnects with
+//! exponential backoff. A second loop runs the send queue's timers, so that messages time out even
 //! while no broker is reachable.
 
 use super::{PartitionProducer, ProducerAttachment};
@@ -14,8 +14,8 @@ use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 
 impl PartitionProducer {
-    /// Keeps the producer attached until it is closed or fails permanently. `opened` receives the
-    /// result of the first attach.
+    /// Runs the producer's background task, which keeps it connected to its topic's broker until it
+    /// is closed or fails permanently. `opened` receives the result of the initial open.
     pub(crate) async fn run(
         self: Arc<PartitionProducer>,
         cluster: Arc<ClusterConnections>,
@@ -44,11 +44,11 @@ impl PartitionProducer {
                         // The open call may have been cancelled.
                         let _ = opened.send(Ok(()));
                     }
-                    let began = Instant::now();
+                    let attached_at = Instant::now();
                     let Some(failure) = self.wait_until_detached().await else { return };
                     // Reset the backoff only after a long-lived attachment. Short ones count as
                     // consecutive failures.
-                    if began.elapsed() > cluster.options.backoff_max {
+                    if attached_at.elapsed() > cluster.options.backoff_max {
                         failures = 0;
                     }
                     failure
@@ -56,8 +56,8 @@ impl PartitionProducer {
             };
             failures += 1;
             let (mut why, mut after) = (failure.error().clone(), None);
-            if let SessionFailure::Transient { after: least, .. } = failure {
-                after = Some(least.max(cluster.options.backoff(failures)));
+            if let SessionFailure::Transient { after: min_delay, .. } = failure {
+                after = Some(min_delay.max(cluster.options.backoff(failures)));
             }
             if opened.is_some() && after.is_some_and(|after| Instant::now() + after > give_up_at) {
                 (why, after) = (failure.error().clone(), None);
@@ -70,7 +70,7 @@ impl PartitionProducer {
                 }
                 return;
             };
-            tracing::warn!(error = %why, ?backoff, "{} is not attached; retrying", self.description);
+            tracing::warn!(error = %why, ?backoff, "{} is disconnected; reconnecting", self.description);
             if self.is_done() {
                 return;
             }
@@ -78,7 +78,8 @@ impl PartitionProducer {
         }
     }
 
-    /// Returns whether the producer was released and has nothing left to send.
+    /// Returns whether the application has closed or dropped the producer and no message is left to
+    /// send or in flight.
     fn is_done(&self) -> bool {
         let inner = self.inner.lock();
         inner.is_released && inner.queue.is_empty()
@@ -139,7 +140,8 @@ impl PartitionProducer {
         }
     }
 
-    /// Waits until the producer is detached and returns the cause, or `None` if it was closed.
+    /// Waits until the producer loses its session with the broker and returns the cause, or `None`
+    /// if the producer was closed normally.
     async fn wait_until_detached(&self) -> Option<SessionFailure> {
         loop {
             let changed = self.changed.notified();

@@ -1,7 +1,7 @@
 //! Applies the broker's acks and refusals to the send queue.
 //!
-//! Invariant: after a refusal only one batch is in flight until it is resolved, so a response to an
-//! earlier send cannot be mistaken for a response to the resend.
+//! Invariant: after a retryable rejection, only one batch is resent until that batch has its
+//! result, so a response to an earlier send cannot be mistaken for a response to the resend.
 
 use super::{QueueAction, RESEND_BACKOFF_MIN, ResendBackoff, SendQueue};
 use crate::error::{Error, SessionFailure};
@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 impl SendQueue {
-    /// Resolves the acknowledged messages with their offsets.
+    /// Handles a publish ack: records the offsets of the acknowledged messages as their results.
     pub(in crate::session::producer) fn acked(&mut self, ack: &PublishAck) {
         let origin = Arc::clone(&self.origin);
         self.refusal = None;
@@ -23,8 +23,8 @@ impl SendQueue {
         });
     }
 
-    /// Handles a publish refusal by failing the messages, scheduling a resend, or asking to reopen
-    /// or fail the producer.
+    /// Handles the broker's rejection of a publish. Depending on the reason, fails the rejected
+    /// messages, schedules a resend, or tells the caller to reopen or fail the producer.
     pub(in crate::session::producer) fn refused(
         &mut self,
         refusal: PublishRefusal,
@@ -55,9 +55,10 @@ impl SendQueue {
         }
     }
 
-    /// Handles a sequence gap reported by the broker. During a resend backoff it is a consequence
-    /// of the earlier refusal and is ignored. Otherwise the queue resends from its oldest batch, or
-    /// reopens the producer if that cannot close the gap.
+    /// Handles the broker's report of a gap in the sequence numbers. If a resend is already
+    /// scheduled, the report is a consequence of the earlier rejection and is ignored. Otherwise
+    /// the queue resends from its oldest batch, or reopens the producer if that cannot close the
+    /// gap.
     fn out_of_order(&mut self, refusal: PublishRefusal, until: Instant) -> QueueAction {
         let first = self.batches.front().map_or(0, |batch| batch.first_sequence);
         match &self.backoff {
@@ -104,15 +105,17 @@ impl SendQueue {
         QueueAction::Continue
     }
 
-    /// Returns the failure that reopens the producer after a timed-out batch left a sequence gap.
-    /// Its numbers cannot be reused while responses to them may still arrive.
+    /// Returns the transient error that makes the producer reopen after a batch timed out and left
+    /// a gap in the sequence numbers. The gap cannot be filled with other messages while responses
+    /// to the old ones may still arrive.
     pub(super) fn sequence_gap_failure(&self) -> SessionFailure {
         let doing = format!("resending messages of {}", self.description);
         let why = Error::Timeout { doing, after: self.limits.timeout };
         SessionFailure::Transient { why, after: Duration::ZERO }
     }
 
-    /// Resolves the in-flight messages with the `count` sequence numbers from `first` on.
+    /// Records `outcome` as the publish result of the `count` in-flight messages from sequence
+    /// number `first` on, and removes the batches that are then complete.
     fn resolve(&mut self, first: u64, count: u32, outcome: impl Fn(u64) -> PublishOutcome) {
         let end = first + u64::from(count);
         let mut at = 0;

@@ -33,7 +33,7 @@ fn opened(last_sequence: u64) -> ProducerOpened {
 fn put(queue: &mut SendQueue, number: u32, now: Instant) -> Receipt {
     let payload = number.to_be_bytes();
     let message = Message { payload: &payload, ..Message::default() };
-    queue.put(&message, || now).expect("not over").expect("room")
+    queue.put(&message, || now).expect("the producer is open").expect("the window has capacity")
 }
 
 fn take(queue: &mut SendQueue, now: Instant) -> Vec<Batch> {
@@ -45,7 +45,7 @@ fn take(queue: &mut SendQueue, now: Instant) -> Vec<Batch> {
 fn numbers(batch: &Batch) -> Vec<u32> {
     let bytes = batch.messages.bytes();
     let number = |range| {
-        let message = proto::Message::decode(bytes.slice(range)).expect("our own");
+        let message = proto::Message::decode(bytes.slice(range)).expect("a valid message");
         u32::from_be_bytes(message.payload[..].try_into().expect("four bytes"))
     };
     batch.messages.ranges().map(number).collect()
@@ -55,12 +55,12 @@ fn deliver_outcomes(queue: &mut SendQueue) {
     queue.resolutions().into_iter().for_each(Resolution::deliver);
 }
 
-/// How the model broker handles the next batch.
+/// How the simulated broker responds to the next publish batch.
 #[derive(Debug, Clone, Copy)]
 enum BrokerBehavior {
     Store,
     Retry,
-    /// Rejects one message of the batch as invalid.
+    /// The simulated broker rejects one message of the batch as invalid and stores the others.
     RejectOne(u32),
 }
 
@@ -69,11 +69,12 @@ enum Step {
     Put(u32),
     Send,
     Handle(BrokerBehavior),
-    /// Delivers this many responses to the client.
+    /// A test step that delivers this many queued broker responses to the producer.
     Respond(usize),
-    /// Advances the clock by this many milliseconds.
+    /// A test step that advances the simulated clock by this many milliseconds.
     Wait(u64),
-    /// Breaks the stream, which loses the responses in transit, and reattaches the producer.
+    /// A test step that drops the connection, which loses the batches and responses in transit, and
+    /// reconnects the producer.
     Break,
 }
 
@@ -88,7 +89,8 @@ enum ModelResponse {
 struct ModelBroker {
     log: Vec<u32>,
     last_sequence: u64,
-    /// The responses to each accepted batch, by first sequence number, for replaying to duplicates.
+    /// The responses to each accepted batch, keyed by its first sequence number. They are sent
+    /// again if the batch arrives a second time.
     history: BTreeMap<u64, Vec<(u64, u32, Option<u64>)>>,
     wire: VecDeque<Batch>,
     responses: VecDeque<ModelResponse>,
@@ -101,34 +103,36 @@ impl ModelBroker {
         let expected = self.last_sequence + 1;
         let refusal = match behavior {
             _ if first < expected => {
-                let parts = self.history.get(&first).expect("a batch keeps number and boundaries");
+                let parts = self.history.get(&first).expect("a resent batch has the same range");
                 return parts.clone().into_iter().for_each(|part| self.respond(part));
             }
             _ if first > expected => Refusal::OutOfOrder,
             BrokerBehavior::Retry => Refusal::Retry,
             BrokerBehavior::Store | BrokerBehavior::RejectOne(_) => {
-                let wrong = match behavior {
+                let rejected_index = match behavior {
                     BrokerBehavior::RejectOne(index) => index % count,
                     _ => count,
                 };
-                return self.store(&batch, wrong);
+                return self.store(&batch, rejected_index);
             }
         };
         self.refuse(first, count, refusal);
     }
 
-    fn store(&mut self, batch: &Batch, wrong: u32) {
+    fn store(&mut self, batch: &Batch, rejected_index: u32) {
         let (first, count) = (batch.first_sequence, batch.messages.count());
         let mut parts = Vec::new();
         let all = numbers(batch);
-        for (range, is_wrong) in
-            [(0..wrong, false), (wrong..(wrong + 1).min(count), true), (wrong + 1..count, false)]
-        {
+        for (range, is_rejected) in [
+            (0..rejected_index, false),
+            (rejected_index..(rejected_index + 1).min(count), true),
+            (rejected_index + 1..count, false),
+        ] {
             if range.is_empty() {
                 continue;
             }
-            let offset = (!is_wrong).then_some(self.log.len() as u64);
-            if !is_wrong {
+            let offset = (!is_rejected).then_some(self.log.len() as u64);
+            if !is_rejected {
                 self.log.extend(&all[range.start as usize..range.end as usize]);
             }
             parts.push((first + u64::from(range.start), range.end - range.start, offset));
@@ -222,7 +226,7 @@ impl Simulation {
         self.queue.attached(&opened(self.broker.last_sequence), "");
     }
 
-    /// Runs without further faults until the queue is empty.
+    /// Runs the simulation without injecting further faults until every message has its result.
     fn heal(&mut self) {
         for _ in 0..1_000 {
             if self.queue.is_empty() {
@@ -234,7 +238,7 @@ impl Simulation {
                 self.step(step);
             }
         }
-        panic!("something is never answered: {:?}", self.queue);
+        panic!("a message never got a result: {:?}", self.queue);
     }
 }
 
@@ -261,12 +265,12 @@ fn steps(wait_ms: std::ops::Range<u64>) -> impl Strategy<Value = Vec<Step>> {
 proptest! {
     #[test]
     fn every_message_is_stored_once_and_in_order(steps in steps(0..4)) {
-        let mut world = Simulation::new();
-        steps.into_iter().for_each(|step| world.step(step));
-        world.heal();
+        let mut simulation = Simulation::new();
+        steps.into_iter().for_each(|step| simulation.step(step));
+        simulation.heal();
         let mut expected = Vec::new();
-        for (number, receipt) in world.receipts.into_iter().enumerate() {
-            match receipt.now_or_never().expect("everything is answered") {
+        for (number, receipt) in simulation.receipts.into_iter().enumerate() {
+            match receipt.now_or_never().expect("every receipt is resolved") {
                 Ok(id) => {
                     prop_assert_eq!(id.offset(), expected.len() as u64);
                     expected.push(number as u32);
@@ -275,20 +279,20 @@ proptest! {
                 Err(other) => panic!("{other}"),
             }
         }
-        prop_assert_eq!(world.broker.log, expected);
+        prop_assert_eq!(simulation.broker.log, expected);
     }
 
     /// Even with timeouts, every acknowledged message is at its reported offset, and nothing is
     /// stored twice or out of order.
     #[test]
     fn timed_out_messages_are_stored_at_most_once(steps in steps(0..20_000)) {
-        let mut world = Simulation::new();
-        steps.into_iter().for_each(|step| world.step(step));
-        world.heal();
-        let log = &world.broker.log;
+        let mut simulation = Simulation::new();
+        steps.into_iter().for_each(|step| simulation.step(step));
+        simulation.heal();
+        let log = &simulation.broker.log;
         prop_assert!(log.is_sorted_by(|one, next| one < next), "{:?}", log);
-        for (number, receipt) in world.receipts.into_iter().enumerate() {
-            if let Ok(id) = receipt.now_or_never().expect("everything is answered") {
+        for (number, receipt) in simulation.receipts.into_iter().enumerate() {
+            if let Ok(id) = receipt.now_or_never().expect("every receipt is resolved") {
                 prop_assert_eq!(log[id.offset() as usize], number as u32);
             }
         }
@@ -296,7 +300,7 @@ proptest! {
 }
 
 #[test]
-fn small_batches_are_few_and_grow() {
+fn messages_form_one_batch_while_four_small_batches_are_in_flight() {
     let now = Instant::now();
     let mut queue = queue(limits(100));
     queue.attached(&opened(0), "");
@@ -308,9 +312,9 @@ fn small_batches_are_few_and_grow() {
     for number in 4..50 {
         receipts.push(put(&mut queue, number, now));
     }
-    assert!(take(&mut queue, now).is_empty(), "four small ones are under way");
+    assert!(take(&mut queue, now).is_empty(), "four small batches are in flight");
     queue.acked(&PublishAck { producer: 1, first_sequence: 1, first_offset: 0, count: 1 });
-    let [batch] = &take(&mut queue, now)[..] else { panic!("one batch of all that waited") };
+    let [batch] = &take(&mut queue, now)[..] else { panic!("expected exactly one batch") };
     assert_eq!((batch.first_sequence, batch.messages.count()), (5, 46));
 }
 
@@ -323,7 +327,7 @@ fn a_batch_lingers_until_it_is_full_or_time_is_up() {
     assert!(!queue.may_send(now) && queue.next_deadline(now) == Some(now + 5 * MS));
     assert!(queue.may_send(now + 5 * MS));
     let _second = put(&mut queue, 1, now);
-    assert!(queue.may_send(now), "it is full");
+    assert!(queue.may_send(now), "a full batch does not linger");
 }
 
 #[test]
@@ -333,11 +337,11 @@ fn window_admits_one_message_then_applies_backpressure() {
     queue.attached(&ProducerOpened { window_bytes: 10, ..opened(0) }, "");
     let _first = put(&mut queue, 0, now);
     let second = queue.put(&Message { payload: b"second", ..Message::default() }, || now);
-    assert!(second.expect("not over").is_none());
+    assert!(second.expect("the producer is open").is_none());
 }
 
 #[test]
-fn a_refusal_within_a_batch_sends_the_rest_of_it_again() {
+fn a_partly_refused_batch_resends_only_the_refused_messages() {
     let now = Instant::now();
     let mut queue = queue(limits(4));
     queue.attached(&opened(0), "");
@@ -354,7 +358,7 @@ fn a_refusal_within_a_batch_sends_the_rest_of_it_again() {
     assert!(matches!(queue.refused(refusal, now), QueueAction::Continue));
     assert_eq!(queue.next_deadline(now), Some(now + 50 * MS));
     assert!(take(&mut queue, now).is_empty());
-    let [rest] = &take(&mut queue, now + 50 * MS)[..] else { panic!("the rest") };
+    let [rest] = &take(&mut queue, now + 50 * MS)[..] else { panic!("expected one resent batch") };
     assert_eq!((rest.first_sequence, numbers(rest)), (3, vec![2, 3]));
     queue.acked(&PublishAck { producer: 1, first_sequence: 3, first_offset: 9, count: 2 });
     deliver_outcomes(&mut queue);
@@ -381,6 +385,6 @@ fn timeout_error_includes_the_last_refusal() {
     assert!(matches!(queue.refused(refusal, now), QueueAction::Continue));
     queue.expire(now + TIMEOUT);
     deliver_outcomes(&mut queue);
-    let error = receipt.now_or_never().expect("resolved").expect_err("is not stored");
+    let error = receipt.now_or_never().expect("resolved").expect_err("the publish times out");
     assert!(error.to_string().contains("last refused: the disk is full"), "{error}");
 }
