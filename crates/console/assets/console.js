@@ -8,7 +8,7 @@
   select.addEventListener("change", () => select.form.requestSubmit());
 })();
 
-(function arrive() {
+(function onPageLoad() {
   // On a narrow screen the menu overflows, so scroll the current entry into view.
   const menu = document.querySelector(".top nav");
   const here = menu.querySelector("[aria-current]");
@@ -26,7 +26,7 @@
   if (!part || !window.EventSource) return;
   let source = null;
 
-  const say = (text, state) => {
+  const setStatus = (text, state) => {
     pulse.textContent = text;
     pulse.dataset.state = state;
   };
@@ -35,34 +35,34 @@
   const isInUse = () => {
     const active = document.activeElement;
     const selection = document.getSelection();
-    const marks = selection && !selection.isCollapsed && part.contains(selection.anchorNode);
-    return marks || (active && active !== document.body && part.contains(active));
+    const hasSelection = selection && !selection.isCollapsed && part.contains(selection.anchorNode);
+    return hasSelection || (active && active !== document.body && part.contains(active));
   };
 
   const show = (markup) => {
-    const open = [...part.querySelectorAll("details[open][id]")].map((one) => one.id);
+    const open = [...part.querySelectorAll("details[open][id]")].map((details) => details.id);
     part.innerHTML = markup;
     for (const id of open) {
-      const one = document.getElementById(id);
-      if (one) one.open = true;
+      const details = document.getElementById(id);
+      if (details) details.open = true;
     }
   };
 
   const start = () => {
     if (source) return;
     source = new EventSource(part.dataset.live);
-    source.addEventListener("open", () => say("Live", "on"));
-    source.addEventListener("same", () => say("Live", "on"));
+    source.addEventListener("open", () => setStatus("Live", "on"));
+    source.addEventListener("same", () => setStatus("Live", "on"));
     source.addEventListener("live", (event) => {
-      if (isInUse()) return say("Paused while focused", "paused");
+      if (isInUse()) return setStatus("Paused while focused", "paused");
       show(event.data);
-      say("Live", "on");
+      setStatus("Live", "on");
     });
     source.addEventListener("over", () => {
       stop();
-      say("Updates stopped: reload the page", "off");
+      setStatus("Updates stopped: reload the page", "off");
     });
-    source.addEventListener("error", () => say("Not connected", "off"));
+    source.addEventListener("error", () => setStatus("Not connected", "off"));
   };
 
   const stop = () => {

@@ -37,8 +37,8 @@ impl Access {
     }
 }
 
-/// A random 128-bit value that other sites cannot guess. Used as the CSRF token and as the id of
-/// held secrets.
+/// A random 128-bit value that other sites cannot guess. Used as the CSRF token, and as the id
+/// under which the server keeps a form's secret values between two steps.
 #[derive(Debug, Clone)]
 pub(crate) struct RandomToken(String);
 

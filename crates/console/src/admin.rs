@@ -9,7 +9,8 @@ use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 use std::sync::Arc;
 
-/// The noun and verb that identify an operation, such as `("topics", "create")`.
+/// The command group and subcommand that identify an admin operation, such as
+/// `("topics", "create")`.
 pub(crate) type OpPath = (&'static str, &'static str);
 
 /// Runs admin operations against the broker with one user's credentials.
@@ -25,7 +26,8 @@ pub(crate) struct OpResult<T> {
     pub(crate) command: String,
 }
 
-/// Looks up an operation by its noun and verb.
+/// Looks up an admin operation by its command group (`noun`) and subcommand (`verb`), such as
+/// `topics` and `create`.
 pub(crate) fn find(noun: &str, verb: &str) -> Option<&'static Op> {
     OPS.iter().find(|op| op.spec.path == (noun, verb))
 }
@@ -50,7 +52,8 @@ impl OpClient {
     /// Runs an operation and returns its raw reply.
     ///
     /// # Errors
-    /// The arguments are invalid, or the broker is unreachable or rejects the operation.
+    /// Fails if the arguments are invalid, or if the broker is unreachable or rejects the
+    /// operation.
     pub(crate) async fn run(
         &self,
         op: &'static Op,
@@ -62,7 +65,7 @@ impl OpClient {
     /// Runs a read-only operation or a dry run, and deserializes its result into `T`.
     ///
     /// # Errors
-    /// The operation fails, or its result does not match `T`.
+    /// Fails if the operation fails, or if its result does not match `T`.
     pub(crate) async fn read<T: DeserializeOwned>(
         &self,
         path: OpPath,

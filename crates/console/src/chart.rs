@@ -8,8 +8,8 @@ use std::fmt::Write as _;
 /// Size of a chart in SVG user units. The page scales it to fit.
 const WIDTH: f64 = 600.0;
 const HEIGHT: f64 = 100.0;
-/// The line of a chart is broken where two samples are more than this many sampling intervals
-/// apart.
+/// A chart shows a gap instead of a connecting line where two consecutive samples are more than
+/// this many sampling intervals apart.
 const GAP_INTERVALS: u64 = 3;
 
 /// The unit of a chart's values.
@@ -49,7 +49,7 @@ pub(crate) fn chart(
     name: &str,
     unit: Unit,
     value: f64,
-    frame: TimeAxis,
+    axis: TimeAxis,
     points: &[(u64, f64)],
 ) -> Markup {
     let highest = points.iter().map(|(_, value)| *value).fold(value, f64::max);
@@ -67,10 +67,10 @@ pub(crate) fn chart(
                 div.scale aria-hidden="true" { span { (unit.format(top)) } span { (unit.format(top / 2.0)) } span { "0" } }
                 svg viewBox={ "0 0 " (WIDTH) " " (HEIGHT) } preserveAspectRatio="none" role="img" aria-label=(label) {
                     path.grid d={ "M0 0H" (WIDTH) "M0 " (HEIGHT / 2.0) "H" (WIDTH) "M0 " (HEIGHT) "H" (WIDTH) } {}
-                    path.area d=(svg_path(frame, top, points, true)) {}
-                    path.line d=(svg_path(frame, top, points, false)) {}
+                    path.area d=(svg_path(axis, top, points, true)) {}
+                    path.line d=(svg_path(axis, top, points, false)) {}
                 }
-                div.times aria-hidden="true" { span { (ago(frame.span_ms)) } span { (ago(frame.span_ms / 2)) } span { "now" } }
+                div.times aria-hidden="true" { span { (ago(axis.span_ms)) } span { (ago(axis.span_ms / 2)) } span { "now" } }
             }
         }
     }
@@ -84,7 +84,8 @@ fn ago(ms: u64) -> String {
     }
 }
 
-/// Rounds `value` up to `least` times 1, 2, 5, 10, 20, 50, and so on.
+/// Returns a round upper bound for a chart's value axis: the smallest of `least` times 1, 2, 5, 10,
+/// 20, 50 and so on that is at least `value`.
 fn round_up(least: f64, value: f64) -> f64 {
     let mut top = least;
     for factor in [2.0, 2.5, 2.0].into_iter().cycle() {
@@ -97,15 +98,15 @@ fn round_up(least: f64, value: f64) -> f64 {
 }
 
 /// Returns SVG path data for the line through `points`, or for the area below it.
-fn svg_path(frame: TimeAxis, top: f64, points: &[(u64, f64)], is_area: bool) -> String {
+fn svg_path(axis: TimeAxis, top: f64, points: &[(u64, f64)], is_area: bool) -> String {
     let x = |at: u64| {
-        let ago = frame.now.saturating_sub(at).min(frame.span_ms);
-        WIDTH - WIDTH * ago as f64 / frame.span_ms as f64
+        let ago = axis.now.saturating_sub(at).min(axis.span_ms);
+        WIDTH - WIDTH * ago as f64 / axis.span_ms as f64
     };
     let y = |value: f64| HEIGHT - HEIGHT * value / top;
     let mut path = String::new();
     let joins = |a: &(u64, f64), b: &(u64, f64)| {
-        b.0.saturating_sub(a.0) <= GAP_INTERVALS * frame.interval_ms
+        b.0.saturating_sub(a.0) <= GAP_INTERVALS * axis.interval_ms
     };
     // Writing to a `String` cannot fail.
     for part in points.chunk_by(joins) {
@@ -148,9 +149,9 @@ mod tests {
         let tops = |least| [0.0, 1.1, 4.0, 7.0, 201.0].map(|value| round_up(least, value));
         assert_eq!(tops(1.0), [1.0, 2.0, 5.0, 10.0, 500.0]);
         assert_eq!(tops(2.0), [2.0, 2.0, 4.0, 10.0, 400.0]);
-        let drawn = chart("Published", Unit::PerSecond, 7.0, AXIS, &[]).into_string();
-        for wanted in ["<span>10/s</span>", "<span>5/s</span>", "<span>5 min ago</span>"] {
-            assert!(drawn.contains(wanted), "{wanted}: {drawn}");
+        let svg = chart("Published", Unit::PerSecond, 7.0, AXIS, &[]).into_string();
+        for expected in ["<span>10/s</span>", "<span>5/s</span>", "<span>5 min ago</span>"] {
+            assert!(svg.contains(expected), "{expected}: {svg}");
         }
         assert_eq!(
             [3_600_000, 1_800_000, 150_000].map(ago),

@@ -6,13 +6,13 @@ use maud::{Markup, html};
 /// The severity of a status shown in the console.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum StatusLevel {
-    /// The status is healthy.
+    /// The status shows that everything works normally.
     Good,
     /// The status is informational and needs no action.
     Info,
-    /// An operator should check the status.
+    /// The status shows a possible problem that an operator should check.
     Warn,
-    /// An operator must act.
+    /// The status shows a failure that an operator must fix.
     Bad,
 }
 
@@ -70,7 +70,7 @@ pub(crate) fn describe_status(code: &str) -> StatusDescription {
         ),
         "dead_letter_failing" => (
             StatusLevel::Bad,
-            "Dead letter not written",
+            "Dead-lettering failed",
             "The message is kept until its dead letter is stored. Fix the reported error, \
              such as a schema mismatch on the dead-letter topic, or choose another \
              dead-letter topic.",
@@ -197,7 +197,8 @@ pub(crate) fn describe_status(code: &str) -> StatusDescription {
     StatusDescription { level, label: word, advice }
 }
 
-/// Returns the display name of a topic intent.
+/// Returns the display name of a topic intent: a preset of topic settings for a use case, such as
+/// `task_queue`.
 pub(crate) fn intent_label(name: &str) -> &str {
     match name {
         "realtime" => "Real-time",
@@ -208,7 +209,8 @@ pub(crate) fn intent_label(name: &str) -> &str {
     }
 }
 
-/// Returns a one-sentence description of a topic intent.
+/// Returns a one-sentence description of a topic intent: a preset of topic settings for a use case,
+/// such as `task_queue`.
 pub(crate) fn intent_description(name: &str) -> &'static str {
     match name {
         "realtime" => "Only the latest values matter, as with live metrics and heartbeats.",
@@ -219,7 +221,7 @@ pub(crate) fn intent_description(name: &str) -> &'static str {
     }
 }
 
-/// Describes the durability of an acknowledged publish in a few words.
+/// Returns a short phrase for a topic's durability guarantee, such as "survives a power loss".
 pub(crate) fn durability(delivery: &str, wal_sync_mode: &str, persistence: &str) -> &'static str {
     match (delivery, wal_sync_mode, persistence) {
         ("NonReliable", ..) => "not stored",
@@ -346,9 +348,9 @@ mod tests {
             ["0 s", "4 min 5 s", "2 h 3 min", "3 d 4 h"]
         );
         assert_eq!(count(1, "topic", "topics") + &count(2, "topic", "topics"), "1 topic2 topics");
-        let shown =
+        let rendered =
             time(1_796_040_000_250).into_string() + &time_of_day(1_796_040_000_250).into_string();
-        assert!(shown.contains(">2026-11-30 12:00:00 UTC<"), "{shown}");
-        assert!(shown.contains(">12:00:00 UTC<"), "{shown}");
+        assert!(rendered.contains(">2026-11-30 12:00:00 UTC<"), "{rendered}");
+        assert!(rendered.contains(">12:00:00 UTC<"), "{rendered}");
     }
 }

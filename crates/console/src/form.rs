@@ -1,6 +1,6 @@
-//! Renders an HTML form for any operation from its argument schema, and parses submitted forms back
-//! into arguments. The field of an argument is named `arg.<name>`; `one.<name>` carries a single
-//! list element verbatim.
+//! Renders an HTML form for any admin operation from its argument schema, and parses submitted
+//! forms back into arguments. The form field for an argument is named `arg.<name>`. A field named
+//! `one.<name>` holds a single element of a list argument and is not split at line breaks.
 
 use crate::access::Access;
 use crate::admin::OpPath;
@@ -16,8 +16,8 @@ use serde_json::{Map, Value};
 /// Arguments that take multi-line text and are rendered as text areas.
 const MULTILINE_ARGUMENTS: &[&str] = &["manifest", "schema", "message", "payload", "description"];
 
-/// Hidden field that marks a form with user input, as opposed to a single button. Such a form is
-/// shown again if its operation fails.
+/// Name of the hidden field that marks a form with input fields, as opposed to a single action
+/// button. If its operation fails, such a form is shown again with the user's input.
 pub(crate) const FULL_FORM_FIELD: &str = "whole";
 
 /// Operations that need confirmation but delete no data, so their buttons are not red.
@@ -43,7 +43,7 @@ pub(crate) fn path(op: &Op) -> String {
     format!("/operations{}", crate::request::path(&parts))
 }
 
-/// Returns an operation's verb for display, such as "replay dead letters".
+/// Returns an operation's subcommand as a label for display, such as "replay dead letters".
 pub(crate) fn verb(op: &Op) -> String {
     op.spec.path.1.replace('-', " ").replace("dlq", "dead letters")
 }
@@ -59,7 +59,8 @@ pub(crate) fn csrf_field(shared: &ConsoleState) -> Markup {
     html! { input type="hidden" name="token" value=(shared.csrf_token.as_str()); }
 }
 
-/// Renders a button that runs `op` with fixed arguments and then redirects to the path `then`.
+/// Renders a button that runs the operation `op` with the fixed arguments `fields`. On success, the
+/// browser is redirected to the URL path in `then`.
 pub(crate) fn button(
     shared: &ConsoleState,
     op: &'static Op,
@@ -93,7 +94,8 @@ pub(crate) fn link(op: &'static Op, fields: &[(&str, &str)], then: &str, label: 
     html! { a.action href=(crate::request::with_query(&path(op), &pairs)) { (label) } }
 }
 
-/// Renders the full form of an operation, prefilled with the values that `given` returns.
+/// Renders an operation's form with an input field for each argument. `given` returns the initial
+/// value of a field by argument name.
 pub(crate) fn render(
     op: &'static Op,
     given: &dyn Fn(&str) -> Option<String>,
@@ -112,11 +114,11 @@ pub(crate) fn render(
     // Use the order of the command line, which puts the main arguments first.
     let command = op.command();
     let ids = command.get_arguments().map(|argument| argument.get_id().as_str().to_owned());
-    let own = ids.filter(|id| id != "namespace" || !has(properties, "topic"));
-    let own = own.filter_map(|id| Some((id.clone(), properties?.get(&id)?)));
+    let named_fields = ids.filter(|id| id != "namespace" || !has(properties, "topic"));
+    let named_fields = named_fields.filter_map(|id| Some((id.clone(), properties?.get(&id)?)));
     let manifest = properties
         .and_then(|properties| Some(("manifest".to_owned(), properties.get("manifest")?)));
-    let fields: Vec<(String, &Value)> = manifest.into_iter().chain(own).collect();
+    let fields: Vec<(String, &Value)> = manifest.into_iter().chain(named_fields).collect();
     let is_allowed = shared.access == Access::On || op.spec.effect == Effect::Read;
     let verb = match (op.spec.effect, capitalize(&verb(op))) {
         (Effect::Read, _) => "Show".to_owned(),
@@ -148,7 +150,7 @@ fn field(name: &str, property: &Value, is_required: bool, given: Option<String>)
     let id = format!("f-{name}");
     let kind = property.get("type").and_then(Value::as_str).unwrap_or("string");
     let help = property.get("description").and_then(Value::as_str).unwrap_or_default();
-    let words: Vec<&str> = property
+    let choices: Vec<&str> = property
         .get("enum")
         .and_then(Value::as_array)
         .into_iter()
@@ -170,10 +172,10 @@ fn field(name: &str, property: &Value, is_required: bool, given: Option<String>)
     html! {
         div.field {
             label for=(id) { (label) @if is_required { span.quiet { " (required)" } } }
-            @if !words.is_empty() {
+            @if !choices.is_empty() {
                 select id=(id) name=(field) aria-describedby=(hint) {
                     @if !is_required { option value="" { "—" } }
-                    @for word in words {
+                    @for word in choices {
                         option value=(word) selected[given.as_deref() == Some(word)] { (word) }
                     }
                 }
@@ -193,7 +195,7 @@ fn field(name: &str, property: &Value, is_required: bool, given: Option<String>)
 /// Converts the fields of a submitted form to the JSON arguments of `op`.
 ///
 /// # Errors
-/// An integer field does not hold a non-negative integer.
+/// Fails if an integer field does not hold a non-negative integer.
 pub(crate) fn arguments(op: &Op, form: &Pairs) -> Result<Map<String, Value>, ConsoleError> {
     let schema = op.input_schema();
     let properties = schema.get("properties").and_then(Value::as_object);
@@ -234,8 +236,9 @@ pub(crate) fn arguments(op: &Op, form: &Pairs) -> Result<Map<String, Value>, Con
     Ok(arguments)
 }
 
-/// Renders `arguments` as hidden fields for the next step of a form. Arguments that contain a
-/// secret stay on the server and are referred to by id.
+/// Renders `arguments` as hidden fields, to carry them from a confirmation or plan page to the
+/// final submission. Arguments that contain a secret stay on the server, and the page carries only
+/// their id.
 pub(crate) fn hidden_arguments(
     shared: &ConsoleState,
     op: &Op,
@@ -251,13 +254,14 @@ pub(crate) fn hidden_arguments(
     }
 }
 
-/// Renders the notice that secrets were removed from a form that is shown again.
+/// Renders the notice that tells the user to re-enter credentials, because they were left out when
+/// the form was shown again.
 pub(crate) fn secrets_omitted() -> Markup {
     html! { p.notice { "Values that may contain credentials are not shown again. Re-enter them before submitting." } }
 }
 
-/// Returns the field value `given` with secrets removed. In a list, only the lines that contain a
-/// secret are removed.
+/// Returns the value `given` of a form field with secrets removed, so that it can be shown again. A
+/// single value that contains a secret becomes empty; a list loses only the lines that contain one.
 fn without_secrets(op: &Op, name: &str, property: &Value, given: &str) -> String {
     if property["type"] != "array" {
         let is_secret = op.holds_secret(name, &Value::from(given));
@@ -323,7 +327,7 @@ mod tests {
                 "payload": "two\nlines", "dry_run": true,
             })
         );
-        let wrong = arguments(op, &form(&[("arg.offset", "seven")])).expect_err("no number");
-        assert!(wrong.message.contains("`seven`"), "{}", wrong.message);
+        let error = arguments(op, &form(&[("arg.offset", "seven")])).expect_err("no number");
+        assert!(error.message.contains("`seven`"), "{}", error.message);
     }
 }

@@ -1,4 +1,5 @@
-//! Keeps the secret arguments of a two-step form in memory, so that no page has to carry them.
+//! Keeps the secret arguments of a form in server memory while the user confirms the operation, so
+//! that they never appear in a page's HTML.
 
 use crate::access::RandomToken;
 use crate::problem::ConsoleError;
@@ -9,9 +10,11 @@ use std::collections::VecDeque;
 use std::fmt;
 use std::sync::Arc;
 
-/// The form field that carries the id of the secrets held on the server.
+/// Name of the hidden form field that carries the id under which the server keeps the form's secret
+/// arguments.
 pub(crate) const HELD_SECRETS_FIELD: &str = "held";
-/// Maximum number of forms whose secrets are held. The oldest is evicted first.
+/// Maximum number of unconfirmed forms whose secret arguments the server keeps. The oldest is
+/// evicted first.
 const HELD_FORMS_MAX: usize = 16;
 
 struct Entry {
@@ -40,7 +43,7 @@ impl HeldSecrets {
     /// Returns the secret arguments stored under `id`.
     ///
     /// # Errors
-    /// The entry was evicted, or belongs to another operation.
+    /// Fails if the entry was evicted or belongs to another operation.
     pub(crate) fn find(&self, op: &Op, id: &str) -> Result<Map<String, Value>, ConsoleError> {
         let entries = self.0.lock();
         let found =

@@ -26,7 +26,7 @@ const SECTIONS: &[(&str, &str)] = &[
     ("/operations", "Operations"),
 ];
 
-/// Seconds between reloads of a live page when JavaScript is disabled.
+/// Seconds between reloads of an auto-updating page when JavaScript is disabled.
 const REFRESH_S: u32 = 10;
 
 /// Maximum number of output lines shown directly in a success notice. Longer output is collapsed.
@@ -42,11 +42,11 @@ pub(crate) struct ConsolePage {
     pub(crate) breadcrumbs: Vec<(String, String)>,
     /// Tabs for related pages, including the current one.
     pub(crate) tabs: Vec<Tab>,
-    /// Static content shown above the live section.
+    /// Page content shown above the auto-updating section. It changes only on reload.
     pub(crate) top: Markup,
     /// The section that is updated through server-sent events, if the page has one.
     pub(crate) live: Option<Markup>,
-    /// Static content shown below the live section.
+    /// Page content shown below the auto-updating section. It changes only on reload.
     pub(crate) body: Markup,
     /// The `danube ctl` commands that are equivalent to this page.
     pub(crate) commands: Vec<String>,
@@ -65,11 +65,12 @@ pub(crate) const THEMES: [&str; 3] = ["auto", "light", "dark"];
 
 /// Builds the error page for `problem`.
 pub(crate) fn problem(problem: &ConsoleError) -> ConsolePage {
-    let next = problem.remedy.clone().unwrap_or_else(|| "go back, or open the overview".to_owned());
+    let remedy =
+        problem.remedy.clone().unwrap_or_else(|| "go back, or open the overview".to_owned());
     ConsolePage {
         title: problem.title().to_owned(),
         body: html! {
-            (error_notice(&ConsoleError { remedy: Some(next), ..problem.clone() }))
+            (error_notice(&ConsoleError { remedy: Some(remedy), ..problem.clone() }))
             p { a href="/" { "Overview" } " · " a href="/topics" { "All topics" } }
         },
         ..ConsolePage::default()
@@ -81,7 +82,7 @@ pub(crate) fn error_notice(problem: &ConsoleError) -> Markup {
     html! {
         div.notice.bad role="alert" {
             p { strong { (sentence(&problem.message)) } }
-            @if let Some(next) = &problem.remedy { p { (sentence(next)) } }
+            @if let Some(remedy) = &problem.remedy { p { (sentence(remedy)) } }
         }
     }
 }
@@ -102,7 +103,7 @@ pub(crate) fn render_reply(reply: &Reply) -> Markup {
 pub(crate) fn document(page: &ConsolePage, shared: &ConsoleState, request: &PageRequest) -> Markup {
     let theme = request.cookie("theme").filter(|theme| THEMES.contains(theme)).unwrap_or("auto");
     let live = page.live.is_some().then(|| format!("/live{}", request.target));
-    let here = page.tabs.iter().find(|tab| tab.is_current).map(|tab| tab.name);
+    let current_tab = page.tabs.iter().find(|tab| tab.is_current).map(|tab| tab.name);
     html! {
         (DOCTYPE)
         html lang="en" data-theme=(theme) {
@@ -110,7 +111,7 @@ pub(crate) fn document(page: &ConsolePage, shared: &ConsoleState, request: &Page
                 meta charset="utf-8";
                 meta name="viewport" content="width=device-width, initial-scale=1";
                 meta name="color-scheme" content=(if theme == "auto" { "light dark" } else { theme });
-                title { @if let Some(here) = here { (here) " · " } (page.title) " · Danube" }
+                title { @if let Some(current_tab) = current_tab { (current_tab) " · " } (page.title) " · Danube" }
                 link rel="stylesheet" href="/assets/console.css";
                 link rel="icon" href="/assets/icon.svg" type="image/svg+xml";
                 @if live.is_some() {
@@ -129,7 +130,7 @@ pub(crate) fn document(page: &ConsolePage, shared: &ConsoleState, request: &Page
                     }
                     div.head {
                         h1 { (page.title) }
-                        @if live.is_some() { span #pulse.pulse role="status" { "Refreshes on load" } }
+                        @if live.is_some() { span #pulse.pulse role="status" { "Reload to update" } }
                     }
                     @if !page.tabs.is_empty() {
                         nav.tabs aria-label={ "Pages of " (page.title) } {

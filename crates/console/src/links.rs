@@ -23,7 +23,8 @@ pub(crate) fn subscription_with_label(label: &str, topic: &str, name: &str) -> M
     html! { a href=(topic_path(topic, &["subscriptions", name])) { (label) } }
 }
 
-/// Returns a topic name without its `-part-N` suffix, if it has one.
+/// Returns the name of the partitioned topic that a partition belongs to, by removing the `-part-N`
+/// suffix. Any other name is returned unchanged.
 pub(crate) fn base_topic(topic: &str) -> &str {
     match topic.rsplit_once("-part-") {
         Some((base, index)) if index.bytes().all(|byte| byte.is_ascii_digit()) => base,

@@ -18,10 +18,10 @@ use tokio::sync::OwnedSemaphorePermit;
 
 /// Maximum number of concurrent live update streams.
 pub(crate) const VIEWERS_MAX: usize = 32;
-/// Time between two renderings of a page's live section.
+/// Interval at which the auto-updating section of an open page is rendered again.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
 
-/// The state of one live update stream.
+/// The state of one server-sent event stream that updates an open page in a browser.
 struct Viewer {
     shared: Arc<ConsoleState>,
     request: PageRequest,
@@ -30,10 +30,12 @@ struct Viewer {
     _permit: OwnedSemaphorePermit,
 }
 
-/// Starts a stream of updates to the live section of the requested page.
+/// Starts a server-sent event stream that keeps the auto-updating section of the requested page
+/// current.
 ///
 /// # Errors
-/// The stream limit is reached, or the page has no live section.
+/// Fails if the limit on concurrent streams is reached, or if the page has no auto-updating
+/// section.
 pub(crate) async fn stream_updates(
     shared: Arc<ConsoleState>,
     request: PageRequest,
@@ -78,8 +80,8 @@ impl Viewer {
         Some((Ok(event), self))
     }
 
-    /// Returns a `live` event with `markup` if it changed since the last event, otherwise a `same`
-    /// event.
+    /// Builds the next server-sent event: a `live` event that carries `markup` if the HTML has
+    /// changed since the last event, otherwise an empty `same` event.
     fn update_event(&mut self, markup: String) -> Event {
         if markup == self.last_sent {
             return Event::default().event("same").data("");

@@ -88,8 +88,9 @@ pub(crate) struct Topic {
 }
 
 impl Topic {
-    /// Returns the name of this topic's dead-letter topic, taken from its intent or from a
-    /// subscription's failure policy. A dead-letter topic returns its own name.
+    /// Returns the name of this topic's dead-letter topic, taken from the topic's intent (its
+    /// settings preset) or from a subscription's failure policy. For a dead-letter topic, returns
+    /// that topic's own name.
     pub(crate) fn dead_letter_topic(&self) -> Option<String> {
         if self.topic.ends_with("-dlq") {
             return Some(self.topic.clone());
@@ -299,17 +300,18 @@ pub(crate) struct Field {
 impl Partition {
     /// Returns the number of messages stored in the partition, excluding gaps in its offsets.
     pub(crate) fn messages(&self) -> u64 {
-        let left_out = |[first, end]: &[u64; 2]| end.saturating_sub(self.start_offset.max(*first));
-        (self.next_offset - self.start_offset).saturating_sub(self.gaps.iter().map(left_out).sum())
+        let gap_len = |[first, end]: &[u64; 2]| end.saturating_sub(self.start_offset.max(*first));
+        (self.next_offset - self.start_offset).saturating_sub(self.gaps.iter().map(gap_len).sum())
     }
 
-    /// Moves the exclusive end offset `end` back to the start of the offset gap that it falls in,
-    /// if any. The result is at least the partition's first offset.
+    /// Adjusts the exclusive end offset of a backwards read so that it skips a gap (a range of
+    /// offsets without messages): if `end` lies in a gap, returns the start of that gap. The result
+    /// is never below the partition's first offset.
     pub(crate) fn before_gap(&self, end: u64) -> u64 {
-        let past = |end, [first, last]: &[u64; 2]| {
+        let skip_gap = |end, [first, last]: &[u64; 2]| {
             if (*first..=*last).contains(&end) { *first } else { end }
         };
-        self.gaps.iter().rev().fold(end, past).max(self.start_offset)
+        self.gaps.iter().rev().fold(end, skip_gap).max(self.start_offset)
     }
 }
 

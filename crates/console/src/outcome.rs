@@ -16,12 +16,13 @@ const OUTCOMES_MAX: usize = 256;
 pub(crate) struct FormOutcome {
     /// The `danube ctl` command that is equivalent to the form.
     pub(crate) command: String,
-    /// Path of the page that the user continues to.
+    /// URL path that the "Continue" link on the result page leads to.
     pub(crate) then: Option<String>,
     pub(crate) reply: Reply,
 }
 
-/// Recent form results by id. A result is visible only with the auth token that submitted the form.
+/// The results of recently submitted forms, by id. A result is visible only to requests with the
+/// same auth token as the one that submitted the form.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct FormOutcomes {
     token: Option<String>,
@@ -36,26 +37,27 @@ struct OutcomeBuffer {
 }
 
 impl FormOutcomes {
-    /// Returns a view of the stored results for the user with this auth token.
+    /// Returns a handle to the shared form results that sees only those submitted with the auth
+    /// token `token`.
     pub(crate) fn for_user(&self, token: Option<&str>) -> FormOutcomes {
         FormOutcomes { token: token.map(str::to_owned), buffer: Arc::clone(&self.buffer) }
     }
 
     /// Stores a form result and returns its id.
     pub(crate) fn insert(&self, outcome: FormOutcome) -> u64 {
-        let mut kept = self.buffer.lock();
-        kept.last += 1;
-        let number = kept.last;
-        kept.outcomes.push_back((number, self.token.clone(), outcome));
-        if kept.outcomes.len() > OUTCOMES_MAX {
-            kept.outcomes.pop_front();
+        let mut buffer = self.buffer.lock();
+        buffer.last += 1;
+        let number = buffer.last;
+        buffer.outcomes.push_back((number, self.token.clone(), outcome));
+        if buffer.outcomes.len() > OUTCOMES_MAX {
+            buffer.outcomes.pop_front();
         }
         number
     }
 
     pub(crate) fn find(&self, number: u64) -> Option<FormOutcome> {
-        let kept = self.buffer.lock();
-        let mut outcomes = kept.outcomes.iter();
+        let buffer = self.buffer.lock();
+        let mut outcomes = buffer.outcomes.iter();
         let found = outcomes.find(|(id, token, _)| *id == number && *token == self.token);
         found.map(|(.., outcome)| outcome.clone())
     }

@@ -189,10 +189,10 @@ mod tests {
 
     #[test]
     fn pretty_printing_preserves_json_tokens() {
-        let laid =
+        let printed =
             pretty_print(r#"{"b":1.50, "a" : [ ],"t":"x, {\"y\": [1]}","l":[1,{"k":null}]}"#);
         assert_eq!(
-            laid,
+            printed,
             "{\n  \"b\": 1.50,\n  \"a\": [],\n  \"t\": \"x, {\\\"y\\\": [1]}\",\n  \"l\": [\n    1,\n    \
              {\n      \"k\": null\n    }\n  ]\n}"
         );
@@ -205,7 +205,10 @@ mod tests {
             dump(b"\xff\x00Apple <b>"),
             "000000  ff 00 41 70 70 6c 65 20 3c 62 3e                 ..Apple <b>\n"
         );
-        let shown = PayloadView::Bytes(b"<script>".to_vec()).render_full().into_string();
-        assert!(!shown.contains("<script>") && shown.contains("&lt;script&gt;"), "{shown}");
+        let rendered = PayloadView::Bytes(b"<script>".to_vec()).render_full().into_string();
+        assert!(
+            !rendered.contains("<script>") && rendered.contains("&lt;script&gt;"),
+            "{rendered}"
+        );
     }
 }

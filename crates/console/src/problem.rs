@@ -7,7 +7,7 @@ use danube_ops::{ErrorKind, OpError};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ConsoleError {
     pub(crate) status: StatusCode,
-    /// The error message: the event, the object and the cause.
+    /// The error text shown to the user, which says what failed and why.
     pub(crate) message: String,
     /// A suggested remedy, shown below the error message.
     pub(crate) remedy: Option<String>,
@@ -40,8 +40,8 @@ impl ConsoleError {
     }
 
     /// Adds a suggested remedy to the error.
-    pub(crate) fn with_remedy(self, next: impl Into<String>) -> ConsoleError {
-        ConsoleError { remedy: Some(next.into()), ..self }
+    pub(crate) fn with_remedy(self, remedy: impl Into<String>) -> ConsoleError {
+        ConsoleError { remedy: Some(remedy.into()), ..self }
     }
 
     /// Returns the heading of the error page.
@@ -68,7 +68,7 @@ impl From<OpError> for ConsoleError {
             ErrorKind::Unreachable => StatusCode::SERVICE_UNAVAILABLE,
         };
         let default_remedy = || "check the topic list; it may have been deleted".to_owned();
-        let next = error.help.or_else(|| error.not_found.then(default_remedy));
-        ConsoleError { status, message: error.message, remedy: next }
+        let remedy = error.help.or_else(|| error.not_found.then(default_remedy));
+        ConsoleError { status, message: error.message, remedy }
     }
 }

@@ -75,8 +75,9 @@ pub(crate) fn path(parts: &[&str]) -> String {
     parts.iter().map(|part| format!("/{}", encode_part(part))).collect()
 }
 
-/// Encodes one path segment. Browsers resolve `.` and `..` even when they are percent-encoded, so
-/// these two get the prefix `!`, which is encoded in every other name.
+/// Percent-encodes one URL path segment. The names `.` and `..` are written as `!.` and `!..`,
+/// because browsers would resolve them as relative paths even if percent-encoded. This is
+/// unambiguous, because a `!` in any other name is percent-encoded.
 fn encode_part(part: &str) -> String {
     match part {
         "." | ".." => format!("!{part}"),
@@ -91,9 +92,9 @@ fn decode_part(part: &str) -> String {
     }
 }
 
-/// Returns the path of a topic's page, followed by the segments `below`. The name after the
-/// namespace is one segment with its slashes encoded, so that the topic `/a/b/messages` is distinct
-/// from the Messages page of `/a/b`.
+/// Returns the URL path of a topic's page, with the segments `below` appended. The part of the
+/// topic name after the namespace is a single segment with its slashes encoded, so that the topic
+/// `/a/b/messages` is distinct from the Messages page of the topic `/a/b`.
 pub(crate) fn topic_path(topic: &str, below: &[&str]) -> String {
     let mut parts = vec!["topics"];
     parts.extend(topic.trim_start_matches('/').splitn(2, '/'));
@@ -113,9 +114,9 @@ pub(crate) fn with_query(path: &str, pairs: &[(&str, &str)]) -> String {
 
 /// Adds one query parameter to a URL that may already have a query string.
 pub(crate) fn append_param(target: &str, name: &str, value: &str) -> String {
-    let joint = if target.contains('?') { '&' } else { '?' };
+    let separator = if target.contains('?') { '&' } else { '?' };
     let pair = with_query("", &[(name, value)]);
-    format!("{target}{joint}{}", pair.trim_start_matches('?'))
+    format!("{target}{separator}{}", pair.trim_start_matches('?'))
 }
 
 /// Returns `target` only if it is a path on this site, to prevent open redirects.

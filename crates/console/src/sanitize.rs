@@ -1,7 +1,8 @@
-//! The last pass over every page: makes control characters visible and truncates very long text.
+//! Post-processes the HTML of every page: makes control characters visible and truncates very long
+//! text.
 //!
-//! The templates escape markup. They leave bidirectional overrides, with which a stored name could
-//! reorder the text around it, and they do not bound the length of a value.
+//! The templates escape HTML markup, but they neither limit the length of a value nor escape
+//! Unicode bidirectional overrides, with which a stored name could reorder the text around it.
 
 use danube_ops::text::escape_lines;
 use maud::Markup;
@@ -9,25 +10,26 @@ use maud::Markup;
 /// Maximum length in bytes of the text between two tags, except inside `<pre>` and `<textarea>`.
 const TEXT_LEN_MAX: usize = 8 << 10;
 
-/// Converts `markup` to HTML with control characters escaped and long text truncated. Attributes
-/// and text areas are unchanged, because forms submit them again.
+/// Converts `markup` to HTML with control characters escaped and long text truncated. Attribute
+/// values and text areas are left unchanged, because the browser submits their content back in
+/// forms.
 pub(crate) fn html(markup: Markup) -> String {
     let source = markup.into_string();
     let mut html = String::with_capacity(source.len());
-    let mut is_whole = false;
+    let mut in_pre = false;
     // The templates escape `<` and `>` in text and attributes, so each one delimits a tag.
     for piece in source.split_inclusive('>') {
         let (text, tag) = piece.split_at(piece.find('<').unwrap_or(piece.len()));
         if tag == "</textarea>" {
             html += text;
-        } else if is_whole || text.len() <= TEXT_LEN_MAX {
+        } else if in_pre || text.len() <= TEXT_LEN_MAX {
             html += &escape_lines(text);
         } else {
             html += &escape_lines(&text[..text.floor_char_boundary(TEXT_LEN_MAX)]);
             html.push('…');
         }
         html += tag;
-        is_whole = tag.starts_with("<pre") || (is_whole && tag != "</pre>");
+        in_pre = tag.starts_with("<pre") || (in_pre && tag != "</pre>");
     }
     html
 }

@@ -70,7 +70,8 @@ pub(crate) fn page(
 /// Verifies the submitted token with the broker, sets the session cookies and redirects.
 ///
 /// # Errors
-/// The form fails the CSRF check, or the token is malformed or rejected by the broker.
+/// Fails if the form does not pass the CSRF check, or if the token is malformed or the broker
+/// rejects it.
 pub(crate) async fn submit(
     shared: &ConsoleState,
     request: &PageRequest,
@@ -96,15 +97,15 @@ pub(crate) async fn submit(
 /// Clears the session cookies and redirects to the sign-in page.
 ///
 /// # Errors
-/// The form fails the CSRF check.
+/// Fails if the form does not pass the CSRF check.
 pub(crate) fn sign_out(
     shared: &ConsoleState,
     request: &PageRequest,
 ) -> Result<Response, ConsoleError> {
     check_form(request, &shared.csrf_token)?;
-    let gone =
+    let expired =
         [TOKEN_COOKIE, NAME_COOKIE].map(|name| format!("{}; Max-Age=0", cookie(request, name, "")));
-    Ok((headers(gone), Redirect::to(PATH)).into_response())
+    Ok((headers(expired), Redirect::to(PATH)).into_response())
 }
 
 fn headers(cookies: [String; 2]) -> HeaderMap {

@@ -24,7 +24,8 @@ pub(crate) struct ConsoleState {
 }
 
 impl ConsoleState {
-    /// Returns a copy of the state that acts with the auth token `token`.
+    /// Returns a copy of the console's state whose admin operations are authenticated with the
+    /// user's `token`.
     pub(crate) fn for_user(&self, token: Option<&str>) -> ConsoleState {
         let admin = OpClient::new(self.broker.clone(), token);
         ConsoleState { admin, outcomes: self.outcomes.for_user(token), ..self.clone() }

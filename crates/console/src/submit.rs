@@ -30,7 +30,8 @@ pub(crate) enum FormResponse {
 /// Handles a form that was submitted to the path of `request`.
 ///
 /// # Errors
-/// The form fails the CSRF check, the path names no operation, or the operation fails.
+/// Fails if the form does not pass the CSRF check, the path names no operation, or the operation
+/// fails.
 pub(crate) async fn post(
     shared: &ConsoleState,
     request: &PageRequest,
@@ -105,9 +106,9 @@ async fn run_operation(
     }
     let then = then.or_else(|| created_topic_path(&reply));
     let is_complete = reply.refused.is_none() && reply.partial.is_none();
-    let onward = then.clone().filter(|_| changes && is_complete);
+    let redirect_path = then.clone().filter(|_| changes && is_complete);
     let number = shared.outcomes.insert(FormOutcome { command: line, then, reply });
-    Ok(FormResponse::Redirect(match onward {
+    Ok(FormResponse::Redirect(match redirect_path {
         // A successful change is reported on the page that the user returns to. Other results get a
         // page of their own.
         Some(path) => append_param(&path, OUTCOME_PARAM, &number.to_string()),
@@ -115,8 +116,8 @@ async fn run_operation(
     }))
 }
 
-/// Redacts the arguments that become message content before a command is logged, because reading
-/// the broker's log does not require the `ReadPayload` permission.
+/// Returns `arguments` with message content (payloads, keys, attributes and task answers) redacted,
+/// for logging. Users without the `ReadPayload` permission may be able to read the broker's log.
 fn without_message_content(arguments: &Map<String, Value>) -> Map<String, Value> {
     const CONTENT: [&str; 6] = ["message", "payload", "key", "attribute", "answer", "default"];
     let mut arguments = arguments.clone();
@@ -176,7 +177,7 @@ async fn confirm(
             input type="hidden" name="confirmed" value="yes";
             @if let Some(then) = then { input type="hidden" name="then" value=(then); }
             div.actions {
-                button class=(form::class(op)) type="submit" { "Yes, do it" }
+                button class=(form::class(op)) type="submit" { "Confirm" }
                 a.action href=(then.unwrap_or("/")) { "Cancel" }
             }
         }

@@ -42,7 +42,7 @@ async fn send(
     let target = target.parse().expect("a target");
     let response = handle_for_test(console, method, target, sent, form.to_owned().into()).await;
     let (status, headers) = (response.status(), response.headers().clone());
-    let bytes = to_bytes(response.into_body(), 1 << 20).await.expect("a whole answer");
+    let bytes = to_bytes(response.into_body(), 1 << 20).await.expect("a complete body");
     TestResponse { status, headers, text: String::from_utf8_lossy(&bytes).into_owned() }
 }
 
@@ -76,13 +76,13 @@ fn pages_refer_only_to_existing_operations() {
     let mut count = 0;
     for source in sources {
         let calls = source.match_indices("((\"").map(|(at, _)| source.split_at(at + 3));
-        let asks = |before: &str| {
+        let is_op_call = |before: &str| {
             ["expect_op", "known", "read", ">"].iter().any(|end| before.ends_with(end))
         };
-        for (_, rest) in calls.filter(|(before, _)| asks(&before[..before.len() - 3])) {
+        for (_, rest) in calls.filter(|(before, _)| is_op_call(&before[..before.len() - 3])) {
             let words: Vec<&str> = rest.splitn(4, '"').collect();
             let (noun, verb) = (words[0], words[2]);
-            assert!(find(noun, verb).is_some(), "`{noun} {verb}` is no operation");
+            assert!(find(noun, verb).is_some(), "`{noun} {verb}` is not an operation");
             count += 1;
         }
     }
@@ -109,12 +109,12 @@ async fn every_response_has_security_headers() {
         ("/live/operations", StatusCode::NOT_FOUND),
         ("/outcomes/7", StatusCode::NOT_FOUND),
     ] {
-        let answer = get(&console, target).await;
-        assert_eq!(answer.status, status, "{target}");
-        let policy = answer.headers[header::CONTENT_SECURITY_POLICY].to_str().expect("text");
+        let response = get(&console, target).await;
+        assert_eq!(response.status, status, "{target}");
+        let policy = response.headers[header::CONTENT_SECURITY_POLICY].to_str().expect("text");
         assert!(policy.starts_with("default-src 'none'") && !policy.contains("unsafe"), "{target}");
-        assert_eq!(answer.headers[header::X_FRAME_OPTIONS], "DENY", "{target}");
-        assert_eq!(answer.headers[header::X_CONTENT_TYPE_OPTIONS], "nosniff", "{target}");
+        assert_eq!(response.headers[header::X_FRAME_OPTIONS], "DENY", "{target}");
+        assert_eq!(response.headers[header::X_CONTENT_TYPE_OPTIONS], "nosniff", "{target}");
     }
 }
 
@@ -123,9 +123,10 @@ async fn pages_have_no_inline_code_or_external_resources() {
     let console = console(Access::On);
     for target in ["/operations", "/operations/topics/create", "/apply", "/nowhere", "/"] {
         let text = get(&console, target).await.text;
-        for wrong in [" style=", "<style", " onclick", " onload", "javascript:", "=\"http", "=\"//"]
+        for forbidden in
+            [" style=", "<style", " onclick", " onload", "javascript:", "=\"http", "=\"//"]
         {
-            assert!(!text.contains(wrong), "{target} has {wrong}");
+            assert!(!text.contains(forbidden), "{target} has {forbidden}");
         }
     }
 }
@@ -168,19 +169,19 @@ async fn attack_36_forged_forms_are_rejected() {
             "another origin",
         ),
     ] {
-        let answer = post(headers, form).await;
-        assert_eq!(answer.status, StatusCode::FORBIDDEN, "{headers:?}");
-        assert!(answer.text.contains(why), "{headers:?}: {}", answer.text);
+        let response = post(headers, form).await;
+        assert_eq!(response.status, StatusCode::FORBIDDEN, "{headers:?}");
+        assert!(response.text.contains(why), "{headers:?}: {}", response.text);
     }
     // A valid form gets the confirmation page, because the operation is destructive.
-    let ours = &[
+    let same_origin = &[
         ("host", UNUSED_ADDRESS),
         ("origin", "http://127.0.0.1:1"),
         ("sec-fetch-site", "same-origin"),
     ];
-    let answer = post(ours, form).await;
-    assert_eq!(answer.status, StatusCode::OK);
-    assert!(answer.text.contains("Yes, do it"), "{}", answer.text);
+    let response = post(same_origin, form).await;
+    assert_eq!(response.status, StatusCode::OK);
+    assert!(response.text.contains(">Confirm</button>"), "{}", response.text);
 }
 
 #[tokio::test]
@@ -189,18 +190,20 @@ async fn read_only_console_rejects_changes() {
     let page = get(&console, "/operations/topics/create").await.text;
     assert!(page.contains("Read-only") && !page.contains(">Create</button>"), "{page}");
     let form = format!("token={}&arg.topic=/default/t", token(&page));
-    let answer = send(&console, Method::POST, "/operations/topics/create", &[], &form).await;
-    assert_eq!(answer.status, StatusCode::FORBIDDEN);
-    assert!(answer.text.contains("read-only"), "{}", answer.text);
+    let response = send(&console, Method::POST, "/operations/topics/create", &[], &form).await;
+    assert_eq!(response.status, StatusCode::FORBIDDEN);
+    assert!(response.text.contains("read-only"), "{}", response.text);
     // The theme can still be changed, because it is stored in the browser.
-    let answer =
+    let response =
         send(&console, Method::POST, "/theme", &[], &format!("{form}&theme=dark&then=/topics"))
             .await;
-    assert_eq!(answer.headers[header::LOCATION], "/topics");
-    assert!(answer.headers[header::SET_COOKIE].to_str().expect("text").starts_with("theme=dark;"));
-    let elsewhere = format!("{form}&theme=x&then=//evil.example");
-    let answer = send(&console, Method::POST, "/theme", &[], &elsewhere).await;
-    assert_eq!(answer.headers[header::LOCATION], "/");
+    assert_eq!(response.headers[header::LOCATION], "/topics");
+    assert!(
+        response.headers[header::SET_COOKIE].to_str().expect("text").starts_with("theme=dark;")
+    );
+    let external_redirect = format!("{form}&theme=x&then=//evil.example");
+    let response = send(&console, Method::POST, "/theme", &[], &external_redirect).await;
+    assert_eq!(response.headers[header::LOCATION], "/");
 }
 
 #[tokio::test]
@@ -214,8 +217,8 @@ async fn attack_36_hostile_text_is_escaped() {
         format!("/operations/topics/seek?topic={encoded}&then={encoded}"),
         format!("/{encoded}"),
     ] {
-        let answer = get(&console, &target).await;
-        assert!(!answer.text.contains("<script>"), "{target}");
+        let response = get(&console, &target).await;
+        assert!(!response.text.contains("<script>"), "{target}");
     }
     let form = get(&console, &format!("/operations/topics/seek?topic={encoded}")).await.text;
     assert!(form.contains("&lt;script&gt;alert('x')&lt;/script&gt;&quot;&amp;"), "{form}");
@@ -237,10 +240,10 @@ async fn attack_36_hostile_text_is_escaped() {
 
 #[tokio::test]
 async fn unreachable_broker_gives_an_error_page() {
-    let answer = get(&console(Access::On), "/").await;
-    assert_eq!(answer.status, StatusCode::SERVICE_UNAVAILABLE);
-    assert!(answer.text.contains("Failed to read the broker overview"), "{}", answer.text);
-    assert!(answer.text.contains("<h1>Unavailable</h1>"), "{}", answer.text);
+    let response = get(&console(Access::On), "/").await;
+    assert_eq!(response.status, StatusCode::SERVICE_UNAVAILABLE);
+    assert!(response.text.contains("Failed to read the broker overview"), "{}", response.text);
+    assert!(response.text.contains("<h1>Unavailable</h1>"), "{}", response.text);
 }
 
 #[test]

@@ -23,9 +23,9 @@ pub(super) async fn show(
     let OpResult { data: bindings, command: line } =
         shared.admin.read::<Vec<Binding>>(("security bindings", "list"), arguments).await?;
     let roles = shared.admin.read::<Vec<Role>>(("security roles", "list"), json!({})).await?;
-    let own = shared.admin.read::<Identity>(("security", "whoami"), json!({})).await?;
+    let identity = shared.admin.read::<Identity>(("security", "whoami"), json!({})).await?;
     let body = html! {
-        @if own.data.principal.is_none() {
+        @if identity.data.principal.is_none() {
             div.notice.warn { p {
                 strong { "Authentication is off." }
                 " Every client has full access. These roles and bindings apply once the \

@@ -50,7 +50,7 @@ fn fields(shared: &ConsoleState, manifest: &str) -> Markup {
 /// Builds the page that shows what the submitted manifest would change.
 ///
 /// # Errors
-/// The manifest is missing or invalid.
+/// Fails if the manifest is missing or invalid.
 pub(crate) async fn plan(
     shared: &ConsoleState,
     request: &PageRequest,

@@ -84,7 +84,7 @@ fn connections(connected: &ConnectionList) -> Markup {
                     "Connections, sorted by messages in flight",
                     &["Address", "Client", "Since (UTC)", "#In flight", "Publishes to", "Consumes"],
                 ))
-                tbody { @for one in &connected.connections { (connection(one)) } }
+                tbody { @for client in &connected.connections { (connection(client)) } }
             }
             @if connected.total > shown { p { (shown) " of " (number(connected.total)) " are shown." } }
         }

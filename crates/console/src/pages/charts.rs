@@ -12,7 +12,8 @@ use maud::{Markup, html};
 use serde_json::json;
 use std::collections::BTreeMap;
 
-/// The time ranges that a chart can cover. The longest equals the broker's metric retention.
+/// The time ranges, in milliseconds, that a chart can cover. The longest equals the time for which
+/// the broker keeps metric samples.
 const SPANS_MS: [u64; 4] = [300_000, 600_000, 1_200_000, 3_600_000];
 /// Interval at which the broker samples its metrics.
 const SAMPLE_INTERVAL_MS: u64 = 10_000;
@@ -37,17 +38,17 @@ pub(super) async fn of_topic(
     topic: &Topic,
     figures: &TopicStats,
 ) -> Result<Markup, ConsoleError> {
-    let (published, finished) = (Some(figures.in_per_s), Some(figures.out_per_s));
+    let (published, out_rate) = (Some(figures.in_per_s), Some(figures.out_per_s));
     let backlog = Some(figures.backlog as f64);
     let specs: &[ChartSpec] = match topic.is_reliable() {
         true => &[
             ("Published", Unit::PerSecond, published, "danube_topic_messages_in_total"),
-            ("Acknowledged", Unit::PerSecond, finished, "danube_subscription_ack_total"),
+            ("Acknowledged", Unit::PerSecond, out_rate, "danube_subscription_ack_total"),
             ("Backlog", Unit::Count, backlog, "danube_subscription_lag_messages"),
         ],
         false => &[
             ("Published", Unit::PerSecond, published, "danube_topic_messages_in_total"),
-            ("Delivered", Unit::PerSecond, finished, "danube_consumer_messages_out_total"),
+            ("Delivered", Unit::PerSecond, out_rate, "danube_consumer_messages_out_total"),
         ],
     };
     // The name of a partitioned topic selects all its partitions.
@@ -63,26 +64,25 @@ async fn charts(
 ) -> Result<Markup, ConsoleError> {
     let history: OpResult<Vec<Series>> =
         shared.admin.read(("brokers", "figures"), json!({"metrics": metrics})).await?;
-    let frame =
-        TimeAxis { now, span_ms: span(now, &history.data), interval_ms: SAMPLE_INTERVAL_MS };
+    let axis = TimeAxis { now, span_ms: span(now, &history.data), interval_ms: SAMPLE_INTERVAL_MS };
     Ok(html! {
-        div.charts { @for one in specs { (draw(one, frame, &history.data)) } }
+        div.charts { @for spec in specs { (draw(spec, axis, &history.data)) } }
     })
 }
 
-fn draw((name, unit, value, metric): &ChartSpec, frame: TimeAxis, series: &[Series]) -> Markup {
+fn draw((name, unit, value, metric): &ChartSpec, axis: TimeAxis, series: &[Series]) -> Markup {
     let mut points = sum(series.iter().filter(|series| series.name == *metric));
     let last = points.last().map_or(0.0, |(_, value)| *value);
     let value = value.unwrap_or(last);
-    points.push((frame.now, value));
-    chart(name, *unit, value, frame, &points)
+    points.push((axis.now, value));
+    chart(name, *unit, value, axis, &points)
 }
 
-/// Returns the shortest time range that covers all samples. A recently started broker has less than
-/// an hour of them.
+/// Returns the shortest of the predefined chart time ranges that covers all samples, so that the
+/// chart of a recently started broker is not mostly empty.
 fn span(now: u64, series: &[Series]) -> u64 {
-    let firsts = series.iter().filter_map(|series| series.points.first());
-    let age = firsts.map(|point| now.saturating_sub(point.at)).max().unwrap_or(0);
+    let first_points = series.iter().filter_map(|series| series.points.first());
+    let age = first_points.map(|point| now.saturating_sub(point.at)).max().unwrap_or(0);
     let [.., longest] = SPANS_MS;
     SPANS_MS.into_iter().find(|span| age <= *span).unwrap_or(longest)
 }

@@ -15,17 +15,20 @@ use serde_json::json;
 const HERE: &str = "/cluster";
 
 pub(super) async fn show(shared: &ConsoleState) -> Result<ConsolePage, ConsoleError> {
-    let (cluster, spread, moves): (OpResult<Cluster>, OpResult<LoadDistribution>, OpResult<Moves>) =
-        tokio::try_join!(
-            shared.admin.read(("cluster", "status"), json!({})),
-            shared.admin.read(("brokers", "balance"), json!({})),
-            shared.admin.read(("brokers", "moves"), json!({})),
-        )?;
+    let (cluster, distribution, moves): (
+        OpResult<Cluster>,
+        OpResult<LoadDistribution>,
+        OpResult<Moves>,
+    ) = tokio::try_join!(
+        shared.admin.read(("cluster", "status"), json!({})),
+        shared.admin.read(("brokers", "balance"), json!({})),
+        shared.admin.read(("brokers", "moves"), json!({})),
+    )?;
     let is_standalone = cluster.data.mode == "standalone";
     let live = html! {
         (health(&cluster.data))
         @if !is_standalone {
-            (brokers(shared, &cluster.data.members, &spread.data))
+            (brokers(shared, &cluster.data.members, &distribution.data))
             (moving(&moves.data))
         }
     };
@@ -39,7 +42,7 @@ pub(super) async fn show(shared: &ConsoleState) -> Result<ConsolePage, ConsoleEr
         section: HERE,
         live: Some(live),
         body,
-        commands: vec![cluster.command, spread.command, moves.command],
+        commands: vec![cluster.command, distribution.command, moves.command],
         ..ConsolePage::default()
     })
 }
@@ -61,22 +64,26 @@ fn health(cluster: &Cluster) -> Markup {
 fn brokers(
     shared: &ConsoleState,
     members: &[MemberStatusRow],
-    spread: &LoadDistribution,
+    distribution: &LoadDistribution,
 ) -> Markup {
     html! {
         section aria-labelledby="brokers" {
             h2 #brokers { "Brokers" }
             table.cards {
                 (table_header("Brokers", &["Broker", "State", "Role", "#Topics", "#Local-only topics", "#Load", "Action"]))
-                tbody { @for member in members { (broker(shared, member, spread)) } }
+                tbody { @for member in members { (broker(shared, member, distribution)) } }
             }
         }
     }
 }
 
-fn broker(shared: &ConsoleState, member: &MemberStatusRow, spread: &LoadDistribution) -> Markup {
+fn broker(
+    shared: &ConsoleState,
+    member: &MemberStatusRow,
+    distribution: &LoadDistribution,
+) -> Markup {
     let id = member.broker_id.to_string();
-    let load = spread.brokers.iter().find(|entry| entry.broker_id == member.broker_id);
+    let load = distribution.brokers.iter().find(|entry| entry.broker_id == member.broker_id);
     let op_link = |op, field, label| form::link(expect_op(op), &[(field, &id)], HERE, label);
     let (level, action) = match member.state.as_str() {
         "active" => (StatusLevel::Good, op_link(("brokers", "unload"), "broker_id", "Drain …")),
@@ -114,12 +121,12 @@ fn moving(moves: &Moves) -> Markup {
             @else {
                 table.cards {
                     (table_header("Topics being moved to another broker", &["Topic", "From", "To", "Since", "Waiting for"]))
-                    tbody { @for one in &moves.moves { tr {
-                        th scope="row" { (links::topic(&one.topic)) }
-                        td data-label="From" { (one.from) }
-                        td data-label="To" { (one.to) }
-                        td data-label="Since" { (one.since.as_deref().unwrap_or_default()) }
-                        td data-label="Waiting for" { (one.waits_for) }
+                    tbody { @for topic_move in &moves.moves { tr {
+                        th scope="row" { (links::topic(&topic_move.topic)) }
+                        td data-label="From" { (topic_move.from) }
+                        td data-label="To" { (topic_move.to) }
+                        td data-label="Since" { (topic_move.since.as_deref().unwrap_or_default()) }
+                        td data-label="Waiting for" { (topic_move.waits_for) }
                     } } }
                 }
                 @if moves.total > moves.moves.len() as u64 { p { (number(moves.total)) " in total." } }

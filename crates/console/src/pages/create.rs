@@ -1,5 +1,5 @@
-//! The page that creates a topic from a name and an intent. Partitions and schema are in a
-//! collapsed section.
+//! The page that creates a topic from a name and an intent: a preset of settings for a use case.
+//! The partition count and the schema are in a collapsed section.
 
 use crate::access::Access;
 use crate::admin::{OpResult, expect_op};
@@ -12,10 +12,12 @@ use crate::state::ConsoleState;
 use maud::{Markup, html};
 use serde_json::json;
 
-/// Value of the hidden form marker that sends a rejected submission back to this page.
+/// Value of the hidden field that identifies the topic creation form, so that a failed submission
+/// is shown on this page again rather than on the generic operation form.
 pub(super) const FORM: &str = "new-topic";
 
-/// A topic intent as it is offered on the form.
+/// One option on the topic creation form: an intent (a preset of topic settings) with its label,
+/// description and guarantees.
 struct IntentChoice {
     intent: &'static str,
     name: &'static str,
@@ -66,8 +68,8 @@ const INTENT_CHOICES: [IntentChoice; 4] = [
     },
 ];
 
-/// Builds the topic creation page, prefilled from `given`. `refused` is the error of the previous
-/// submission, if any.
+/// Builds the topic creation page. `given` returns the initial value of each field, and `refused`
+/// is the error of the previous submission, if any.
 pub(super) async fn show(
     shared: &ConsoleState,
     given: &(dyn Fn(&str) -> Option<String> + Sync),
@@ -90,7 +92,7 @@ pub(super) async fn show(
             }
             fieldset.choices {
                 legend { "Intent" }
-                @for purpose in &INTENT_CHOICES { (choice(purpose, intent.as_deref())) }
+                @for offered in &INTENT_CHOICES { (choice(offered, intent.as_deref())) }
             }
             (advanced_options(given, &subjects.data))
             div.actions {
@@ -110,16 +112,16 @@ pub(super) async fn show(
     })
 }
 
-fn choice(purpose: &IntentChoice, chosen: Option<&str>) -> Markup {
-    let id = format!("for-{}", purpose.intent);
+fn choice(offered: &IntentChoice, chosen: Option<&str>) -> Markup {
+    let id = format!("for-{}", offered.intent);
     html! {
         label.choice for=(id) {
-            input id=(id) type="radio" name="arg.intent" value=(purpose.intent) required
-                checked[chosen == Some(purpose.intent)];
-            span.choice-name { (purpose.name) }
-            span.choice-about { (purpose.about) }
-            ul { @for promise in purpose.guarantees { li { (promise) } } }
-            code.quiet { (purpose.intent) }
+            input id=(id) type="radio" name="arg.intent" value=(offered.intent) required
+                checked[chosen == Some(offered.intent)];
+            span.choice-name { (offered.name) }
+            span.choice-about { (offered.about) }
+            ul { @for guarantee in offered.guarantees { li { (guarantee) } } }
+            code.quiet { (offered.intent) }
         }
     }
 }
@@ -160,11 +162,11 @@ mod tests {
 
     #[test]
     fn every_offered_intent_has_a_description() {
-        for purpose in &INTENT_CHOICES {
+        for offered in &INTENT_CHOICES {
             assert!(
-                !crate::display::intent_description(purpose.intent).is_empty(),
+                !crate::display::intent_description(offered.intent).is_empty(),
                 "{}",
-                purpose.intent
+                offered.intent
             );
         }
     }

@@ -32,12 +32,12 @@ pub(super) async fn list(shared: &ConsoleState, name: &str) -> Result<ConsolePag
         shared.admin.read::<ReplayPreview>(("topics", "replay-dlq"), arguments).await?;
     let bodies = fetch_messages(shared, name, &data.letters).await?;
     let mut groups: Groups<'_> = BTreeMap::new();
-    for letter in &data.letters {
-        let of = (letter.subscription.as_deref(), letter.reason.as_deref());
-        groups.entry(of).or_default().push(letter);
+    for dead_letter in &data.letters {
+        let group_key = (dead_letter.subscription.as_deref(), dead_letter.reason.as_deref());
+        groups.entry(group_key).or_default().push(dead_letter);
     }
     let mut groups: Vec<_> = groups.into_iter().collect();
-    groups.sort_by_key(|(_, letters)| std::cmp::Reverse(letters.len()));
+    groups.sort_by_key(|(_, dead_letters)| std::cmp::Reverse(dead_letters.len()));
     let waiting = data.letters.len() as u64;
     let is_truncated = waiting >= DEAD_LETTERS_MAX;
     let body = html! {
@@ -50,11 +50,11 @@ pub(super) async fn list(shared: &ConsoleState, name: &str) -> Result<ConsolePag
             }
         }
         @if data.replayed_before > 0 {
-            p.quiet { (count(data.replayed_before, "was", "were")) " already replayed and " (if data.replayed_before == 1 { "is" } else { "are" }) " not shown. "
+            p.quiet { (count(data.replayed_before, "dead letter was", "dead letters were")) " already replayed and " (if data.replayed_before == 1 { "is" } else { "are" }) " not shown. "
                 a href=(topic_path(name, &["messages"])) { "All messages of this topic" } }
         }
-        @for (number, ((subscription, reason), letters)) in groups.iter().enumerate() {
-            (group(shared, name, number, *subscription, *reason, letters, &bodies))
+        @for (number, ((subscription, reason), dead_letters)) in groups.iter().enumerate() {
+            (group(shared, name, number, *subscription, *reason, dead_letters, &bodies))
         }
         @if waiting > 0 {
             section aria-labelledby="all" {
@@ -79,13 +79,13 @@ pub(super) async fn list(shared: &ConsoleState, name: &str) -> Result<ConsolePag
     })
 }
 
-/// Fetches the messages of these dead letters, keyed by offset.
+/// Fetches the stored messages for these dead-letter entries, keyed by offset.
 async fn fetch_messages(
     shared: &ConsoleState,
     name: &str,
-    letters: &[DeadLetterEntry],
+    dead_letters: &[DeadLetterEntry],
 ) -> Result<HashMap<u64, Message>, ConsoleError> {
-    let (Some(first), Some(last)) = (letters.first(), letters.last()) else {
+    let (Some(first), Some(last)) = (dead_letters.first(), dead_letters.last()) else {
         return Ok(HashMap::new());
     };
     // The range can include dead letters that were already replayed. They are fetched but not
@@ -93,8 +93,8 @@ async fn fetch_messages(
     let count = (last.offset - first.offset).saturating_add(1).min(DEAD_LETTERS_MAX * 2);
     let arguments =
         json!({"topic": name, "from": format!("offset:{}", first.offset), "count": count});
-    let answer = shared.admin.read::<Vec<Message>>(("topics", "peek"), arguments).await?;
-    Ok(answer.data.into_iter().map(|message| (message.offset, message)).collect())
+    let result = shared.admin.read::<Vec<Message>>(("topics", "peek"), arguments).await?;
+    Ok(result.data.into_iter().map(|message| (message.offset, message)).collect())
 }
 
 fn group(
@@ -103,16 +103,17 @@ fn group(
     number: usize,
     subscription: Option<&str>,
     reason: Option<&str>,
-    letters: &[&DeadLetterEntry],
+    dead_letters: &[&DeadLetterEntry],
     bodies: &HashMap<u64, Message>,
 ) -> Markup {
     let here = topic_path(name, &["dead-letters"]);
-    let why = reason.map(|reason| format!("x-failure-reason={reason}"));
+    let reason_filter = reason.map(|reason| format!("x-failure-reason={reason}"));
     let mut fields = vec![("topic", name)];
     fields.extend(subscription.map(|subscription| ("subscription", subscription)));
-    fields.extend(why.as_deref().map(|why| ("one.filter", why)));
+    fields.extend(reason_filter.as_deref().map(|reason_filter| ("one.filter", reason_filter)));
     let id = format!("group-{number}");
-    let mut targets: Vec<&str> = letters.iter().map(|letter| base_topic(&letter.to)).collect();
+    let mut targets: Vec<&str> =
+        dead_letters.iter().map(|dead_letter| base_topic(&dead_letter.to)).collect();
     targets.sort_unstable();
     targets.dedup();
     html! {
@@ -120,11 +121,11 @@ fn group(
             h2 id=(id) { (truncate_reason(reason.unwrap_or("No reason was given"))) }
             div.bar {
                 p.quiet {
-                    (count(letters.len() as u64, "dead letter", "dead letters"))
+                    (count(dead_letters.len() as u64, "dead letter", "dead letters"))
                     @if let Some(subscription) = subscription { ", failed in subscription " strong { (subscription) } }
                     @if let [to] = targets.as_slice() && !to.is_empty() { "; replays to " (links::topic(to)) }
                 }
-                @if letters.len() > 1 {
+                @if dead_letters.len() > 1 {
                     (button(shared, expect_op(("topics", "replay-dlq")), &fields, &here, "Replay this group …"))
                 }
             }
@@ -134,8 +135,8 @@ fn group(
                     &["Message", "Published (UTC)", "#Attempts", "Key", "Payload", "Actions"],
                 ))
                 // Newest first, like the other message lists.
-                tbody { @for letter in letters.iter().rev() {
-                    (row(shared, name, letter, bodies.get(&letter.offset)))
+                tbody { @for dead_letter in dead_letters.iter().rev() {
+                    (row(shared, name, dead_letter, bodies.get(&dead_letter.offset)))
                 } }
             }
         }
@@ -145,30 +146,30 @@ fn group(
 fn row(
     shared: &ConsoleState,
     name: &str,
-    letter: &DeadLetterEntry,
+    dead_letter: &DeadLetterEntry,
     message: Option<&Message>,
 ) -> Markup {
-    let offset = letter.offset.to_string();
+    let offset = dead_letter.offset.to_string();
     let path = topic_path(name, &["dead-letters", &offset]);
     let here = topic_path(name, &["dead-letters"]);
-    let one = [("topic", name), ("offset", offset.as_str())];
+    let fields = [("topic", name), ("offset", offset.as_str())];
     html! {
         tr {
             th scope="row" {
-                a href=(path) { "offset\u{a0}" (letter.offset) }
-                @if letter.replay_count > 1 { span.under { "replayed " (count((letter.replay_count - 1).into(), "time", "times")) " before" } }
+                a href=(path) { "offset\u{a0}" (dead_letter.offset) }
+                @if dead_letter.replay_count > 1 { span.under { "replayed " (count((dead_letter.replay_count - 1).into(), "time", "times")) " before" } }
             }
             td.word data-label="Published" { @if let Some(message) = message { (table_time(message.publish_time)) } }
             td.n data-label="Attempts" { (message.and_then(attempts).unwrap_or("—")) }
-            (links::key(letter.key.as_deref()))
+            (links::key(dead_letter.key.as_deref()))
             td.long data-label="Payload" {
                 @if let Some(message) = message { code { (PayloadView::of(message).preview()) } }
-                @if let Some(error) = &letter.error { p { (chip(StatusLevel::Warn, "Cannot be replayed yet")) " " (error) } }
+                @if let Some(error) = &dead_letter.error { p { (chip(StatusLevel::Warn, "Cannot be replayed yet")) " " (error) } }
             }
             td.doing data-label="Actions" {
                 a.action href=(path) { "Edit" }
-                (button(shared, expect_op(("topics", "replay-dlq")), &one, &here, "Replay …"))
-                (button(shared, expect_op(("topics", "discard")), &one, &here, "Discard …"))
+                (button(shared, expect_op(("topics", "replay-dlq")), &fields, &here, "Replay …"))
+                (button(shared, expect_op(("topics", "discard")), &fields, &here, "Discard …"))
             }
         }
     }
@@ -233,12 +234,12 @@ pub(super) async fn detail(
     let payload = editable(&data).map(|_| "…");
     let replay = json!({"topic": name, "offset": data.offset, "payload": payload});
     let replay = op.command_line(&crate::admin::arguments(replay));
-    let mut trail = breadcrumbs_above(name);
-    trail.push(("Dead letters".to_owned(), here.clone()));
+    let mut breadcrumbs = breadcrumbs_above(name);
+    breadcrumbs.push(("Dead letters".to_owned(), here.clone()));
     Ok(ConsolePage {
         title: format!("Dead letter {}", data.offset),
         section: "/topics",
-        breadcrumbs: trail,
+        breadcrumbs,
         body,
         commands: vec![line, replay],
         ..ConsolePage::default()

@@ -117,16 +117,17 @@ async fn newest(
     }
     lines.truncate(1);
     let rows = merge(heads);
-    let left: Vec<u64> = topic
+    let next_ends: Vec<u64> = topic
         .partitions
         .iter()
         .zip(&ends)
         .map(|(part, end)| next_end_offset(&rows, part, *end))
         .collect();
-    let has_older = topic.partitions.iter().zip(&left).any(|(part, end)| *end > part.start_offset);
+    let has_older =
+        topic.partitions.iter().zip(&next_ends).any(|(part, end)| *end > part.start_offset);
     let is_newest = topic.partitions.iter().zip(&ends).all(|(part, end)| *end >= part.next_offset);
     let here = topic_path(&topic.topic, &["messages"]);
-    let before = left.iter().map(u64::to_string).collect::<Vec<_>>().join("-");
+    let before = next_ends.iter().map(u64::to_string).collect::<Vec<_>>().join("-");
     let publish = expect_op(("topics", "publish"));
     let body = html! {
         div.bar {
@@ -146,14 +147,14 @@ async fn newest(
     Ok((body, lines))
 }
 
-/// Returns the exclusive end offset of the requested page in each partition, and the commands used
-/// to find them.
+/// Returns, for each partition, the offset before which the requested page of messages ends. Also
+/// returns the `danube ctl` commands equivalent to the lookups that this needed.
 async fn end_offsets(
     shared: &ConsoleState,
     request: &PageRequest,
     topic: &Topic,
 ) -> Result<(Vec<u64>, Vec<String>), ConsoleError> {
-    let whole = |part: &Partition| part.next_offset;
+    let latest_end = |part: &Partition| part.next_offset;
     let before = request.query("before").unwrap_or_default().split('-').map(str::parse);
     if let Ok(before) = before.collect::<Result<Vec<u64>, _>>()
         && before.len() == topic.partitions.len()
@@ -164,16 +165,17 @@ async fn end_offsets(
     let requested = position(request);
     for part in &topic.partitions {
         ends.push(match (requested.as_deref(), request.query("by")) {
-            (None | Some("latest"), _) => whole(part),
+            (None | Some("latest"), _) => latest_end(part),
             (Some("earliest"), _) => part.start_offset.saturating_add(PAGE_SIZE),
             // The message at a requested offset is the newest one shown.
             (Some(from), by) => {
                 let arguments = json!({"topic": part.name, "from": from, "count": 1});
-                let answer =
+                let result =
                     shared.admin.read::<Vec<Message>>(("topics", "peek"), arguments).await?;
-                lines.push(answer.command);
-                let found_offset = answer.data.first().map(|message| message.offset);
-                found_offset.map_or(whole(part), |offset| offset + u64::from(by == Some("offset")))
+                lines.push(result.command);
+                let found_offset = result.data.first().map(|message| message.offset);
+                found_offset
+                    .map_or(latest_end(part), |offset| offset + u64::from(by == Some("offset")))
             }
         });
     }
@@ -218,7 +220,8 @@ fn merge(mut heads: Vec<VecDeque<MessageRow>>) -> Vec<MessageRow> {
     rows
 }
 
-/// Returns a partition's exclusive end offset for the next (older) page.
+/// Returns the offset in one partition before which the next page of older messages ends: the
+/// lowest offset in `rows`, or the current end if `rows` has no message of that partition.
 fn next_end_offset(rows: &[MessageRow], part: &Partition, end: u64) -> u64 {
     let shown = rows.iter().filter(|row| row.topic == part.name).map(|row| row.offset);
     shown.min().unwrap_or(end.min(part.next_offset))
@@ -266,13 +269,13 @@ fn table(topic: &Topic, rows: &[MessageRow]) -> Markup {
 }
 
 fn start_position_form(here: &str, request: &PageRequest) -> Markup {
-    let words = [
+    let options = [
         ("", "the newest"),
         ("offset", "an offset"),
         ("time", "a time (UTC)"),
         ("earliest", "the oldest"),
     ];
-    position_form(request, here, "Show backwards from", &words, "Show")
+    position_form(request, here, "Show messages up to", &options, "Show")
 }
 
 /// Renders a form for choosing a position in a topic. [`position`] parses its query parameters.
@@ -280,17 +283,17 @@ pub(super) fn position_form(
     request: &PageRequest,
     action: &str,
     label: &str,
-    words: &[(&str, &str)],
+    options: &[(&str, &str)],
     submit: &str,
 ) -> Markup {
-    let by = request.query("by").or(words.first().map(|(word, _)| *word));
+    let by = request.query("by").or(options.first().map(|(word, _)| *word));
     html! {
         form.search method="get" action=(action) {
             div {
                 label for="by" { (label) }
                 select #by name="by" {
-                    @for (word, meaning) in words {
-                        option value=(word) selected[Some(*word) == by] { (meaning) }
+                    @for (word, option_label) in options {
+                        option value=(word) selected[Some(*word) == by] { (option_label) }
                     }
                 }
             }
@@ -318,8 +321,8 @@ pub(super) async fn read(
             .with_remedy("use an integer offset from the message list")
     })?;
     let arguments = json!({"topic": name, "from": format!("offset:{requested}"), "count": 1});
-    let answer = shared.admin.read::<Vec<Message>>(("topics", "peek"), arguments).await?;
-    let found = answer.data.into_iter().find(|message| message.offset == requested);
+    let result = shared.admin.read::<Vec<Message>>(("topics", "peek"), arguments).await?;
+    let found = result.data.into_iter().find(|message| message.offset == requested);
     let data = found.ok_or_else(|| {
         ConsoleError::not_found(format!("topic `{name}` has no message at offset {requested}"))
             .with_remedy(
@@ -327,7 +330,7 @@ pub(super) async fn read(
                  shows the available offsets",
             )
     })?;
-    Ok(OpResult { data, command: answer.command })
+    Ok(OpResult { data, command: result.command })
 }
 
 pub(super) async fn detail(
@@ -365,7 +368,7 @@ pub(super) fn metadata(message: &Message) -> Markup {
         None => format!("id {id}"),
     });
     // Attributes added by the broker start with `x-`. They are listed separately.
-    let (broker_attributes, own): (Vec<_>, Vec<_>) =
+    let (broker_attributes, user_attributes): (Vec<_>, Vec<_>) =
         message.attributes.iter().partition(|(name, _)| name.starts_with("x-"));
     let attribute =
         |name: &str, value: &str| html! { div { dt { code { (name) } } dd { (value) } } };
@@ -375,7 +378,7 @@ pub(super) fn metadata(message: &Message) -> Markup {
             div { dt { "Published" } dd { (time(message.publish_time)) " by " (message.producer_name) } }
             div { dt { "Key" } dd { @match &message.routing_key { Some(key) => code { (key) }, None => span.quiet { "none" } } } }
             @if let Some(schema) = schema { div { dt { "Schema" } dd { (schema) } } }
-            @for (name, value) in own { (attribute(name, value)) }
+            @for (name, value) in user_attributes { (attribute(name, value)) }
         }
         @if !broker_attributes.is_empty() {
             details {
@@ -386,7 +389,8 @@ pub(super) fn metadata(message: &Message) -> Markup {
     }
 }
 
-/// Returns the payload if it is text that survives a round trip through a text area unchanged.
+/// Returns the payload as a string if it can be edited in an HTML text area without being altered:
+/// it must be text without carriage returns.
 pub(super) fn editable(message: &Message) -> Option<String> {
     match (&message.payload, message.encoding.as_str()) {
         (Value::String(text), "text") if !text.contains('\r') => Some(text.clone()),
@@ -435,13 +439,13 @@ mod tests {
 
     #[test]
     fn browser_time_defaults_to_utc() {
-        for (given, wanted) in [
+        for (given, expected) in [
             ("2026-11-30T12:03", "2026-11-30T12:03:00Z"),
             ("2026-11-30T12:03:05", "2026-11-30T12:03:05Z"),
             ("2026-11-30T12:03:05Z", "2026-11-30T12:03:05Z"),
             ("2026-11-30T12:03:05+01:00", "2026-11-30T12:03:05+01:00"),
         ] {
-            assert_eq!(to_rfc3339(given), wanted);
+            assert_eq!(to_rfc3339(given), expected);
         }
     }
 }

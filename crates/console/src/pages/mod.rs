@@ -33,7 +33,7 @@ use danube_ops::Op;
 /// Builds the page for the path of `request`.
 ///
 /// # Errors
-/// No page has that path, or an operation that the page needs fails.
+/// Fails if no page has that path, or if an operation that the page needs fails.
 pub(crate) async fn show(
     shared: &ConsoleState,
     request: &PageRequest,
@@ -94,7 +94,7 @@ fn page_not_found() -> ConsoleError {
 /// Builds the page that shows a rejected form again, with the user's input and the error.
 ///
 /// # Errors
-/// The data that the form needs cannot be loaded.
+/// Fails if the data that the form needs cannot be loaded.
 pub(crate) async fn rejected_form(
     shared: &ConsoleState,
     request: &PageRequest,
@@ -124,33 +124,33 @@ impl<'a> TopicTabs<'a> {
     }
 
     fn tabs(&self, here: &str) -> Vec<Tab> {
-        let own = |below: &[&str]| topic_path(self.topic, below);
-        let letters =
+        let tab_path = |below: &[&str]| topic_path(self.topic, below);
+        let dead_letters_path =
             self.dead_letter_topic.as_ref().map(|name| topic_path(name, &["dead-letters"]));
         let tabs = [
-            ("Status", Some(own(&[]))),
-            ("Messages", Some(own(&["messages"]))),
-            ("Dead letters", letters),
-            ("Settings", Some(own(&["settings"]))),
+            ("Status", Some(tab_path(&[]))),
+            ("Messages", Some(tab_path(&["messages"]))),
+            ("Dead letters", dead_letters_path),
+            ("Settings", Some(tab_path(&["settings"]))),
         ];
         let tabs = tabs.into_iter().filter_map(|(name, path)| Some((name, path?)));
         tabs.map(|(name, path)| Tab { name, path, is_current: name == here }).collect()
     }
 }
 
-/// Returns the breadcrumbs above a topic: the topic list, then the parent of a partition or
-/// dead-letter topic.
+/// Returns the breadcrumb links that precede a topic's own name: the topic list and, for a
+/// partition or a dead-letter topic, the topic that it belongs to.
 fn breadcrumbs_above(name: &str) -> Vec<(String, String)> {
     let mut trail = vec![("Topics".to_owned(), "/topics".to_owned())];
-    let whole = base_topic(name);
-    let whole = whole.strip_suffix("-dlq").unwrap_or(whole);
-    if whole != name {
-        trail.push((whole.to_owned(), topic_path(whole, &[])));
+    let parent = base_topic(name);
+    let parent = parent.strip_suffix("-dlq").unwrap_or(parent);
+    if parent != name {
+        trail.push((parent.to_owned(), topic_path(parent, &[])));
     }
     trail
 }
 
-/// Returns the breadcrumbs for a page below a topic, ending with the topic itself.
+/// Returns the breadcrumb links for a subpage of a topic, ending with the link to the topic itself.
 fn breadcrumbs_including(name: &str) -> Vec<(String, String)> {
     let mut trail = breadcrumbs_above(name);
     trail.push((name.to_owned(), topic_path(name, &[])));

@@ -42,7 +42,8 @@ fn example(op: &Op) -> String {
     words.join(" ")
 }
 
-/// Returns the command line for the prefilled arguments, or `None` if there are none.
+/// Returns the `danube ctl` command for an operation with the values that its form is prefilled
+/// with, or `None` if no field is prefilled.
 fn prefilled_command(op: &Op, given: &dyn Fn(&str) -> Option<String>) -> Option<String> {
     let command = op.command();
     let names = command.get_arguments().map(|argument| argument.get_id().as_str());
@@ -79,8 +80,8 @@ pub(super) fn detail(
     Ok(form(shared, op, &|name: &str| request.query(name).map(str::to_owned), then, None))
 }
 
-/// Builds an operation's form page, prefilled from `given`. `refused` is the error of the previous
-/// submission, if any.
+/// Builds an operation's form page. `given` returns the initial value of each field, and `refused`
+/// is the error of the previous submission, if any.
 pub(super) fn form(
     shared: &ConsoleState,
     op: &'static Op,

@@ -9,7 +9,7 @@ use maud::html;
 /// Builds the page for the stored form result with the id `number`.
 ///
 /// # Errors
-/// The result was evicted, belongs to another user, or never existed.
+/// Fails if the result was evicted, belongs to another user, or never existed.
 pub(super) fn show(shared: &ConsoleState, number: &str) -> Result<ConsolePage, ConsoleError> {
     let found = number.parse().ok().and_then(|number| shared.outcomes.find(number));
     let FormOutcome { command: line, then, reply } = found.ok_or_else(|| {

@@ -66,22 +66,22 @@ struct AttentionGroup<'a> {
 
 fn group_attention(attention: &[AttentionItem]) -> Vec<AttentionGroup<'_>> {
     let mut lines: Vec<AttentionGroup<'_>> = Vec::new();
-    for one in attention {
-        let topic = base_topic(&one.topic);
-        let same = lines.iter_mut().find(|line| {
+    for item in attention {
+        let topic = base_topic(&item.topic);
+        let existing = lines.iter_mut().find(|line| {
             (line.topic, &line.first.code, &line.first.subscription)
-                == (topic, &one.code, &one.subscription)
+                == (topic, &item.code, &item.subscription)
         });
-        match same {
+        match existing {
             Some(line) => {
                 line.partitions += 1;
-                line.backlog += one.backlog;
+                line.backlog += item.backlog;
             }
             None => lines.push(AttentionGroup {
-                first: one,
+                first: item,
                 topic,
                 partitions: 1,
-                backlog: one.backlog,
+                backlog: item.backlog,
             }),
         }
     }
@@ -97,20 +97,20 @@ fn attention(data: &BrokerOverview) -> Markup {
                 p.calm { (chip(display::StatusLevel::Good, "OK")) " Nothing needs attention." }
             }
             ol.attention {
-                @for one in group_attention(&data.attention) { (attention_entry(&one)) }
+                @for item in group_attention(&data.attention) { (attention_entry(&item)) }
             }
             @if rest > 0 {
-                p.quiet { (count(rest, "more needs", "more need")) " attention." }
+                p.quiet { (count(rest, "more item needs", "more items need")) " attention." }
             }
         }
     }
 }
 
 fn attention_entry(line: &AttentionGroup<'_>) -> Markup {
-    let (one, description) = (line.first, describe_status(&line.first.code));
+    let (item, description) = (line.first, describe_status(&line.first.code));
     // A problem on several partitions links to the page of the whole topic.
-    let target = if line.partitions > 1 { line.topic } else { &one.topic };
-    let (path, label) = match (&one.subscription, one.code.as_str()) {
+    let target = if line.partitions > 1 { line.topic } else { &item.topic };
+    let (path, label) = match (&item.subscription, item.code.as_str()) {
         (_, "dead_letters") => (topic_path(target, &["dead-letters"]), "Inspect and replay"),
         (Some(name), code) => {
             let label = match code {
@@ -120,11 +120,11 @@ fn attention_entry(line: &AttentionGroup<'_>) -> Markup {
             };
             (topic_path(target, &["subscriptions", name]), label)
         }
-        (None, _) if one.topic.is_empty() => ("/broker".to_owned(), "View the broker"),
+        (None, _) if item.topic.is_empty() => ("/broker".to_owned(), "View the broker"),
         (None, _) => (topic_path(target, &[]), "View the topic"),
     };
     // Show dead letters under the name of their source topic.
-    let topic = match one.code.as_str() {
+    let topic = match item.code.as_str() {
         "dead_letters" => target.strip_suffix("-dlq").unwrap_or(target),
         _ => target,
     };
@@ -133,16 +133,16 @@ fn attention_entry(line: &AttentionGroup<'_>) -> Markup {
             (chip(description.level, description.label))
             div {
                 p.what {
-                    @if one.topic.is_empty() { (description.advice) } @else { (links::topic(topic)) }
-                    @if let Some(name) = &one.subscription {
+                    @if item.topic.is_empty() { (description.advice) } @else { (links::topic(topic)) }
+                    @if let Some(name) = &item.subscription {
                         " › " a href=(topic_path(target, &["subscriptions", name])) { (name) }
                     }
                 }
                 p {
                     @if line.partitions > 1 { "On " (line.partitions) " partitions; on the first: " }
-                    (sentence(&one.why))
+                    (sentence(&item.why))
                 }
-                @if line.backlog > 0 && one.code != "dead_letters" {
+                @if line.backlog > 0 && item.code != "dead_letters" {
                     p.quiet { (count(line.backlog, "message in the backlog", "messages in the backlog")) "." }
                 }
             }

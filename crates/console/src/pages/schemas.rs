@@ -13,7 +13,8 @@ use maud::{Markup, html};
 use serde_json::{Value, json};
 use similar::{ChangeTag, TextDiff};
 
-/// Length of the fingerprint prefix shown, which is enough to distinguish versions.
+/// Number of leading characters of a schema fingerprint that are shown, which is enough to tell
+/// versions apart.
 const FINGERPRINT_LEN: usize = "sha256:".len() + 12;
 
 pub(super) async fn list(shared: &ConsoleState) -> Result<ConsolePage, ConsoleError> {

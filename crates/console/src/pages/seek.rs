@@ -35,8 +35,8 @@ pub(super) async fn show(
             let dry_run: OpResult<SeekPreview> =
                 shared.admin.read(("topics", "seek"), arguments).await?;
             let next = first_message(shared, &dry_run.data).await?;
-            let done = json!({"topic": topic, "subscription": subscription, "to": to});
-            lines = vec![op.command_line(&crate::admin::arguments(done))];
+            let seek_arguments = json!({"topic": topic, "subscription": subscription, "to": to});
+            lines = vec![op.command_line(&crate::admin::arguments(seek_arguments))];
             let then = topic_path(topic, &["subscriptions", subscription]);
             let fields = [("topic", topic), ("subscription", subscription), ("to", to.as_str())];
             html! {
@@ -71,14 +71,14 @@ pub(super) async fn show(
 
 /// Renders a subscription's current cursor and backlog in each partition.
 fn current_position(topic: &Topic, subscription: &str) -> Markup {
-    let each = topic.subscriptions.iter().filter(|entry| entry.name == subscription);
+    let per_partition = topic.subscriptions.iter().filter(|entry| entry.name == subscription);
     html! {
         table.cards {
             (table_header(
                 "Current position of the subscription",
                 &["Partition", "#Cursor", "#First offset", "#Next offset", "#Backlog"],
             ))
-            tbody { @for entry in each {
+            tbody { @for entry in per_partition {
                 @let part = topic.partitions.iter().find(|part| part.name == entry.topic);
                 tr {
                     th scope="row" { (entry.topic) }
@@ -106,7 +106,7 @@ fn form(request: &PageRequest, topic: &str, subscription: &str) -> Markup {
 fn describe_seek(topic: &Topic, part: &crate::model::PartitionSeekPreview) -> Markup {
     let (old, new) = (part.old_offset, part.new_offset);
     let end = topic.partitions.iter().find(|entry| entry.name == part.topic);
-    let left = end.map_or(0, |end| end.next_offset.saturating_sub(new));
+    let remaining = end.map_or(0, |end| end.next_offset.saturating_sub(new));
     html! {
         p {
             strong { (part.topic) } ": "
@@ -118,7 +118,7 @@ fn describe_seek(topic: &Topic, part: &crate::model::PartitionSeekPreview) -> Ma
                 "moves forward from " (number(old)) " to " (number(new)) ": up to "
                 (count(new - old, "message is", "messages are")) " treated as acknowledged and never delivered to this subscription."
             } @else { "stays at " (number(old)) "; unacknowledged messages are delivered again." }
-            " That leaves " (count(left, "message", "messages")) " after the cursor. Unacknowledged deliveries are cancelled, and attempt counts are reset."
+            " That leaves " (count(remaining, "message", "messages")) " after the cursor. Unacknowledged deliveries are cancelled, and attempt counts are reset."
         }
     }
 }
@@ -127,13 +127,13 @@ fn describe_seek(topic: &Topic, part: &crate::model::PartitionSeekPreview) -> Ma
 /// has several partitions.
 async fn first_message(
     shared: &ConsoleState,
-    sought: &SeekPreview,
+    preview: &SeekPreview,
 ) -> Result<Option<Message>, ConsoleError> {
-    let [part] = sought.partitions.as_slice() else { return Ok(None) };
+    let [part] = preview.partitions.as_slice() else { return Ok(None) };
     let arguments =
         json!({"topic": part.topic, "from": format!("offset:{}", part.new_offset), "count": 1});
-    let answer = shared.admin.read::<Vec<Message>>(("topics", "peek"), arguments).await?;
-    Ok(answer.data.into_iter().next())
+    let result = shared.admin.read::<Vec<Message>>(("topics", "peek"), arguments).await?;
+    Ok(result.data.into_iter().next())
 }
 
 fn first_message_preview(message: &Message) -> Markup {

@@ -40,23 +40,23 @@ pub(super) async fn show(
         .with_remedy("the topic's page lists its subscriptions"));
     };
     let now = now_ms();
-    let letters = dead_letter_topic_name(first);
-    let target_exists = match per_partition.iter().any(|one| is_blocked(one)) {
+    let dead_letter_topic = dead_letter_topic_name(first);
+    let target_exists = match per_partition.iter().any(|subscription| is_blocked(subscription)) {
         // The dead-letter topic matters only when the page offers to dead-letter a blocked message.
-        true => has_topic(shared, &letters).await?,
+        true => has_topic(shared, &dead_letter_topic).await?,
         false => true,
     };
-    let to = DeadLetterTarget { name: &letters, exists: target_exists };
+    let to = DeadLetterTarget { name: &dead_letter_topic, exists: target_exists };
     let live = html! {
-        @for one in partitions_to_report(&per_partition) { (status_panel(shared, topic, one, &to, now)) }
+        @for subscription in partitions_to_report(&per_partition) { (status_panel(shared, topic, subscription, &to, now)) }
         (stat_tiles(&per_partition))
         @if per_partition.len() > 1 { (partitions(&per_partition)) }
-        @if per_partition.iter().any(|one| !one.failing.is_empty()) { (failing(&per_partition, now)) }
+        @if per_partition.iter().any(|subscription| !subscription.failing.is_empty()) { (failing(&per_partition, now)) }
         (consumers(first, &per_partition))
     };
     let body = html! {
         (actions(shared, topic, first))
-        @if let Some(of) = explained.data.subscriptions.get(name) { (failure_policy(topic, name, of)) }
+        @if let Some(explanation) = explained.data.subscriptions.get(name) { (failure_policy(topic, name, explanation)) }
     };
     let op = expect_op(("topics", "why"));
     let arguments = crate::admin::arguments(json!({"topic": topic, "subscription": name}));
@@ -71,39 +71,46 @@ pub(super) async fn show(
     })
 }
 
-/// Selects the partitions whose status is shown, most urgent first: every blocked partition, and
-/// one partition for each other problem.
+/// Selects the partitions of a subscription that get a status panel, most urgent first: every
+/// partition that is blocked by a failed message, and one example of each other problem. If there
+/// is no problem, selects one partition.
 fn partitions_to_report<'a>(per_partition: &[&'a Subscription]) -> Vec<&'a Subscription> {
     let mut sorted = per_partition.to_vec();
-    sorted.sort_by_key(|one| {
-        std::cmp::Reverse((is_blocked(one), describe_status(&one.why_code).level, one.backlog))
+    sorted.sort_by_key(|subscription| {
+        std::cmp::Reverse((
+            is_blocked(subscription),
+            describe_status(&subscription.why_code).level,
+            subscription.backlog,
+        ))
     });
     let mut selected: Vec<&Subscription> = Vec::new();
-    for one in sorted {
-        let has_same_reason = |entry: &&Subscription| entry.why_code == one.why_code;
-        let is_calm = describe_status(&one.why_code).level < StatusLevel::Warn;
-        if is_blocked(one)
-            || !selected.iter().any(has_same_reason) && (selected.is_empty() || !is_calm)
+    for subscription in sorted {
+        let has_same_reason = |entry: &&Subscription| entry.why_code == subscription.why_code;
+        let is_benign = describe_status(&subscription.why_code).level < StatusLevel::Warn;
+        if is_blocked(subscription)
+            || !selected.iter().any(has_same_reason) && (selected.is_empty() || !is_benign)
         {
-            selected.push(one);
+            selected.push(subscription);
         }
     }
     selected
 }
 
-/// The dead-letter topic that a subscription uses or would use, and whether it exists.
+/// The name of a subscription's dead-letter topic (the configured one, or else the default name),
+/// and whether that topic exists.
 struct DeadLetterTarget<'a> {
     name: &'a str,
     exists: bool,
 }
 
-fn dead_letter_topic_name(one: &Subscription) -> String {
-    let named = one.failure_policy.as_ref().and_then(|policy| policy.dead_letter_topic.clone());
-    named.unwrap_or_else(|| format!("{}-dlq", base_topic(&one.topic)))
+fn dead_letter_topic_name(subscription: &Subscription) -> String {
+    let named =
+        subscription.failure_policy.as_ref().and_then(|policy| policy.dead_letter_topic.clone());
+    named.unwrap_or_else(|| format!("{}-dlq", base_topic(&subscription.topic)))
 }
 
-fn is_blocked(one: &Subscription) -> bool {
-    one.failing.iter().any(|failing| failing.blocked)
+fn is_blocked(subscription: &Subscription) -> bool {
+    subscription.failing.iter().any(|failing| failing.blocked)
 }
 
 async fn has_topic(shared: &ConsoleState, name: &str) -> Result<bool, ConsoleError> {
@@ -127,18 +134,18 @@ fn now_ms() -> u64 {
 fn status_panel(
     shared: &ConsoleState,
     topic: &str,
-    one: &Subscription,
+    subscription: &Subscription,
     to: &DeadLetterTarget<'_>,
     now: u64,
 ) -> Markup {
-    let blocking = one.failing.iter().find(|failing| failing.blocked);
-    let code = match (blocking, one.why_code.as_str()) {
+    let blocking = subscription.failing.iter().find(|failing| failing.blocked);
+    let code = match (blocking, subscription.why_code.as_str()) {
         // A blocking message takes precedence over other reasons, such as having no consumer.
         (Some(_), code) if !matches!(code, "key_blocked" | "blocked") => "blocked",
         (_, code) => code,
     };
-    let known_reason = describe_status(code);
-    let class = match known_reason.level {
+    let description = describe_status(code);
+    let class = match description.level {
         StatusLevel::Bad => "why bad",
         StatusLevel::Warn => "why warn",
         StatusLevel::Info => "why calm",
@@ -146,36 +153,39 @@ fn status_panel(
     };
     html! {
         section class=(class) aria-label="Delivery status" {
-            p { (chip(known_reason.level, known_reason.label)) @if one.topic != topic { " on partition " (partition(&one.topic)) } }
+            p { (chip(description.level, description.label)) @if subscription.topic != topic { " on partition " (partition(&subscription.topic)) } }
             p.because {
                 @match blocking {
-                    Some(failing) => (blocked(one, failing, now)),
-                    None => (sentence(&one.why)),
+                    Some(failing) => (blocked(subscription, failing, now)),
+                    None => (sentence(&subscription.why)),
                 }
             }
-            @if blocking.is_some() && !matches!(one.why_code.as_str(), "key_blocked" | "blocked") {
-                p { "Also: " (sentence(&one.why)) }
+            @if blocking.is_some() && !matches!(subscription.why_code.as_str(), "key_blocked" | "blocked") {
+                p { "Also: " (sentence(&subscription.why)) }
             }
-            @if let (None, Some(failing)) = (blocking, one.failing.first()) {
+            @if let (None, Some(failing)) = (blocking, subscription.failing.first()) {
                 p { (retry_summary(failing, now)) }
             }
-            p.quiet { (known_reason.advice) }
-            @if let Some(failing) = blocking { (remedies(shared, one, failing, to)) }
+            p.quiet { (description.advice) }
+            @if let Some(failing) = blocking { (remedies(shared, subscription, failing, to)) }
         }
     }
 }
 
 fn stat_tiles(per_partition: &[&Subscription]) -> Markup {
-    let sum = |of: fn(&Subscription) -> u64| per_partition.iter().map(|one| of(one)).sum::<u64>();
-    let window = sum(|one| one.max_unacked_messages.into());
-    let (unmatched, dropped) = (sum(|one| one.unmatched), sum(|one| one.dropped));
+    let sum = |of: fn(&Subscription) -> u64| {
+        per_partition.iter().map(|subscription| of(subscription)).sum::<u64>()
+    };
+    let window = sum(|subscription| subscription.max_unacked_messages.into());
+    let (unmatched, dropped) =
+        (sum(|subscription| subscription.unmatched), sum(|subscription| subscription.dropped));
     html! {
         dl.tiles.small {
-            div { dt { "Backlog" } dd { (number(sum(|one| one.backlog))) } }
-            div { dt { "In flight" } dd { (number(sum(|one| one.in_flight))) @if window > 0 { span.quiet { " of " (number(window)) } } } }
-            div { dt { "Retrying" } dd { (number(sum(|one| one.waiting))) } }
-            div { dt { "Blocked" } dd { (number(sum(|one| one.blocked))) } }
-            @if let [one] = per_partition { div { dt { "Cursor" } dd { (number(one.cursor)) } } }
+            div { dt { "Backlog" } dd { (number(sum(|subscription| subscription.backlog))) } }
+            div { dt { "In flight" } dd { (number(sum(|subscription| subscription.in_flight))) @if window > 0 { span.quiet { " of " (number(window)) } } } }
+            div { dt { "Retrying" } dd { (number(sum(|subscription| subscription.waiting))) } }
+            div { dt { "Blocked" } dd { (number(sum(|subscription| subscription.blocked))) } }
+            @if let [subscription] = per_partition { div { dt { "Cursor" } dd { (number(subscription.cursor)) } } }
             @if unmatched > 0 { div { dt { "Skipped: no matching filter" } dd { (number(unmatched)) } } }
             @if dropped > 0 { div { dt { "Dropped" } dd { (number(dropped)) } } }
         }
@@ -191,15 +201,15 @@ fn partitions(per_partition: &[&Subscription]) -> Markup {
                     "Subscription status by partition",
                     &["Partition", "#Cursor", "#Backlog", "#In flight", "#Retrying", "#Blocked", "Status"],
                 ))
-                tbody { @for one in per_partition {
-                    @let why = describe_status(&one.why_code);
+                tbody { @for subscription in per_partition {
+                    @let why = describe_status(&subscription.why_code);
                     tr {
-                        th scope="row" { (links::subscription_with_label(partition(&one.topic), &one.topic, &one.name)) }
-                        (number_cell("Cursor", &number(one.cursor)))
-                        (number_cell("Backlog", &number(one.backlog)))
-                        (number_cell("In flight", &number(one.in_flight)))
-                        (number_cell("Retrying", &number(one.waiting)))
-                        (number_cell("Blocked", &number(one.blocked)))
+                        th scope="row" { (links::subscription_with_label(partition(&subscription.topic), &subscription.topic, &subscription.name)) }
+                        (number_cell("Cursor", &number(subscription.cursor)))
+                        (number_cell("Backlog", &number(subscription.backlog)))
+                        (number_cell("In flight", &number(subscription.in_flight)))
+                        (number_cell("Retrying", &number(subscription.waiting)))
+                        (number_cell("Blocked", &number(subscription.blocked)))
                         td.chips data-label="Status" { (chip(why.level, why.label)) }
                     }
                 } }
@@ -208,10 +218,10 @@ fn partitions(per_partition: &[&Subscription]) -> Markup {
     }
 }
 
-/// Describes a blocking message: "Blocked since 12:03:05 by offset 41, key order-7, after 6
-/// attempts; the last reason was …".
-fn blocked(one: &Subscription, failing: &FailingMessage, now: u64) -> Markup {
-    let path = topic_path(&one.topic, &["messages", &failing.offset.to_string()]);
+/// Renders a sentence about a failed message that blocks delivery, such as "Blocked since 12:03:05
+/// by offset 41, key order-7, after 6 attempts; the last reason was …".
+fn blocked(subscription: &Subscription, failing: &FailingMessage, now: u64) -> Markup {
+    let path = topic_path(&subscription.topic, &["messages", &failing.offset.to_string()]);
     html! {
         "Blocked "
         @if let Some(at) = failing.blocked_since { "since " (time_of_day(at)) " (" (span(now.saturating_sub(at))) ") " }
@@ -236,31 +246,31 @@ fn retry_summary(failing: &FailingMessage, now: u64) -> Markup {
 
 fn remedies(
     shared: &ConsoleState,
-    one: &Subscription,
+    subscription: &Subscription,
     failing: &FailingMessage,
     to: &DeadLetterTarget<'_>,
 ) -> Markup {
-    let here = topic_path(&one.topic, &["subscriptions", &one.name]);
+    let here = topic_path(&subscription.topic, &["subscriptions", &subscription.name]);
     let offset = failing.offset.to_string();
     let next = failing.offset.saturating_add(1).to_string();
     let dead_letter = [
-        ("topic", base_topic(&one.topic)),
-        ("subscription", one.name.as_str()),
+        ("topic", base_topic(&subscription.topic)),
+        ("subscription", subscription.name.as_str()),
         ("poison_policy", "dead_letter"),
     ];
     let skip = crate::request::with_query(
-        &topic_path(&one.topic, &["subscriptions", &one.name, "seek"]),
+        &topic_path(&subscription.topic, &["subscriptions", &subscription.name, "seek"]),
         &[("by", "offset"), ("offset", next.as_str())],
     );
     html! {
         div.actions {
-            a.action href=(topic_path(&one.topic, &["messages", &offset])) { "Read the message" }
+            a.action href=(topic_path(&subscription.topic, &["messages", &offset])) { "Read the message" }
             @if to.exists {
                 (button(shared, expect_op(("topics", "set-failure-policy")), &dead_letter, &here, "Move to the dead-letter topic"))
             } @else {
                 (button(shared, expect_op(("topics", "create")), &[("topic", to.name), ("intent", "event_stream")], &here, "Create the dead-letter topic first"))
             }
-            @if one.cursor == failing.offset { a.action href=(skip) { "Move the cursor past it …" } }
+            @if subscription.cursor == failing.offset { a.action href=(skip) { "Move the cursor past it …" } }
         }
         p.quiet {
             "Dead-lettering the message sets the failure policy of this subscription to "
@@ -278,11 +288,11 @@ fn failing(per_partition: &[&Subscription], now: u64) -> Markup {
                     "Unacknowledged messages that have failed",
                     &["Message", "Key", "State", "#Attempts", "Last reason"],
                 ))
-                tbody { @for one in per_partition { @for failing in &one.failing {
+                tbody { @for subscription in per_partition { @for failing in &subscription.failing {
                     tr {
                         th scope="row" {
-                            (links::message(&one.topic, failing.offset))
-                            @if per_partition.len() > 1 { span.under { "partition " (partition(&one.topic)) } }
+                            (links::message(&subscription.topic, failing.offset))
+                            @if per_partition.len() > 1 { span.under { "partition " (partition(&subscription.topic)) } }
                         }
                         (links::key(failing.key.as_deref()))
                         td.chips data-label="State" { (state(failing, now)) }
@@ -311,7 +321,7 @@ fn state(failing: &FailingMessage, now: u64) -> Markup {
 /// Renders the consumer table. A consumer attached to several partitions is one row.
 fn consumers(first: &Subscription, per_partition: &[&Subscription]) -> Markup {
     let mut by_name: BTreeMap<&str, Vec<&Consumer>> = BTreeMap::new();
-    for consumer in per_partition.iter().flat_map(|one| &one.consumers) {
+    for consumer in per_partition.iter().flat_map(|subscription| &subscription.consumers) {
         by_name.entry(&consumer.name).or_default().push(consumer);
     }
     html! {
@@ -354,17 +364,19 @@ fn consumer(name: &str, parts: &[&Consumer]) -> Markup {
     }
 }
 
-fn actions(shared: &ConsoleState, topic: &str, one: &Subscription) -> Markup {
-    let here = topic_path(topic, &["subscriptions", &one.name]);
+fn actions(shared: &ConsoleState, topic: &str, subscription: &Subscription) -> Markup {
+    let here = topic_path(topic, &["subscriptions", &subscription.name]);
     let back = topic_path(topic, &[]);
-    let names = [("topic", topic), ("subscription", one.name.as_str())];
-    let from = with_query(&topic_path(topic, &["messages"]), &[("subscription", &one.name)]);
-    let letters = one.failure_policy.as_ref().and_then(|entry| entry.dead_letter_topic.as_deref());
+    let names = [("topic", topic), ("subscription", subscription.name.as_str())];
+    let from =
+        with_query(&topic_path(topic, &["messages"]), &[("subscription", &subscription.name)]);
+    let dead_letter_topic =
+        subscription.failure_policy.as_ref().and_then(|entry| entry.dead_letter_topic.as_deref());
     html! {
         div.actions {
             a.action href=(from) { "Unacknowledged messages" }
-            @if let Some(letters) = letters { a.action href=(topic_path(letters, &["dead-letters"])) { "Dead letters" } }
-            a.action href=(topic_path(topic, &["subscriptions", &one.name, "seek"])) { "Seek …" }
+            @if let Some(dead_letter_topic) = dead_letter_topic { a.action href=(topic_path(dead_letter_topic, &["dead-letters"])) { "Dead letters" } }
+            a.action href=(topic_path(topic, &["subscriptions", &subscription.name, "seek"])) { "Seek …" }
             (form::link(expect_op(("topics", "set-dispatch-config")), &names, &here, "Change the in-flight limit"))
             (button(shared, expect_op(("topics", "unsubscribe")), &names, &back, "Remove the subscription …"))
         }
@@ -372,15 +384,15 @@ fn actions(shared: &ConsoleState, topic: &str, one: &Subscription) -> Markup {
 }
 
 /// Renders a summary of the subscription's failure policy, and its settings.
-fn failure_policy(topic: &str, name: &str, of: &SubscriptionExplanation) -> Markup {
+fn failure_policy(topic: &str, name: &str, explanation: &SubscriptionExplanation) -> Markup {
     let here = topic_path(topic, &["subscriptions", name]);
     let names = [("topic", topic), ("subscription", name)];
     html! {
         section aria-labelledby="policy" {
             h2 #policy { "Failure policy" }
-            @if let Some(summary) = &of.failures { p.lead { (sentence(summary)) } }
+            @if let Some(summary) = &explanation.failures { p.lead { (sentence(summary)) } }
             div.actions { (form::link(expect_op(("topics", "set-failure-policy")), &names, &here, "Change the failure policy")) }
-            (super::topic::settings("All settings", &of.settings, false))
+            (super::topic::settings("All settings", &explanation.settings, false))
         }
     }
 }

@@ -65,25 +65,25 @@ async fn tree(shared: &ConsoleState, root: &str) -> Result<ConsolePage, ConsoleE
     })
 }
 
-fn table(shared: &ConsoleState, found: &Tasks, here: &str) -> Markup {
-    let counts = STATES.iter().filter_map(|state| Some((*state, *found.states.get(*state)?)));
+fn table(shared: &ConsoleState, tasks: &Tasks, here: &str) -> Markup {
+    let counts = STATES.iter().filter_map(|state| Some((*state, *tasks.states.get(*state)?)));
     html! {
         p { @for (state, count) in counts { (chip(level(state), &format!("{} {}", number(count), word(state)))) " " } }
-        @if found.tasks.is_empty() { p { "No matching tasks. A task is a message in a topic with the intent task_queue." } }
+        @if tasks.tasks.is_empty() { p { "No matching tasks. A task is a message in a topic with the intent task_queue." } }
         @else {
             table.cards {
                 (table_header("Tasks", &["Task", "State", "Worker", "Since (UTC)", "Progress", "Actions"]))
-                tbody { @for task in &found.tasks { (row(shared, task, here)) } }
+                tbody { @for task in &tasks.tasks { (row(shared, task, here)) } }
             }
         }
-        @for gap in &found.gaps { p.quiet { (gap.replace('`', "")) } }
+        @for gap in &tasks.gaps { p.quiet { (gap.replace('`', "")) } }
     }
 }
 
 fn row(shared: &ConsoleState, task: &Task, here: &str) -> Markup {
     let (topic, offset) = task.id.rsplit_once('@').unwrap_or_default();
     let tree = with_query(HERE, &[("root", task.root.as_ref().unwrap_or(&task.id))]);
-    let this = [
+    let fields = [
         ("task", task.id.as_str()),
         ("subscription", task.subscription.as_deref().unwrap_or_default()),
     ];
@@ -111,8 +111,8 @@ fn row(shared: &ConsoleState, task: &Task, here: &str) -> Markup {
             td.doing data-label="Actions" {
                 @if tree != here { a.action href=(tree) { "Tree" } }
                 @if !has_ended(&task.state) {
-                    @if task.state == "parked" { (form::link(expect_op(("tasks", "resume")), &this, here, "Resume …")) }
-                    @else if task.subscription.is_some() { (form::link(expect_op(("tasks", "park")), &this, here, "Park …")) }
+                    @if task.state == "parked" { (form::link(expect_op(("tasks", "resume")), &fields, here, "Resume …")) }
+                    @else if task.subscription.is_some() { (form::link(expect_op(("tasks", "park")), &fields, here, "Park …")) }
                     (button(shared, expect_op(("tasks", "cancel")), &[("root", &task.id)], here, "Cancel …"))
                 }
             }

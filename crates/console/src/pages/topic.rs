@@ -59,9 +59,10 @@ pub(super) async fn describe(
     shared.admin.read(("topics", "describe"), json!({"topic": name})).await
 }
 
-/// Renders a topic's intent, durability, charts and counters.
-fn summary(data: &Topic, charts: &Markup, figures: &TopicStats, letters: u64) -> Markup {
-    let kept: u64 = data.partitions.iter().map(|part| part.messages()).sum();
+/// Renders the summary on a topic's status page: its intent (settings preset), durability
+/// guarantee, charts and counters.
+fn summary(data: &Topic, charts: &Markup, figures: &TopicStats, dead_letters: u64) -> Markup {
+    let stored: u64 = data.partitions.iter().map(|part| part.messages()).sum();
     html! {
         p.lead {
             @match &data.intent {
@@ -73,9 +74,9 @@ fn summary(data: &Topic, charts: &Markup, figures: &TopicStats, letters: u64) ->
         }
         (charts)
         dl.tiles {
-            @if data.is_reliable() { div { dt { "Messages stored" } dd { a href=(topic_path(&data.topic, &["messages"])) { (number(kept)) } } } }
+            @if data.is_reliable() { div { dt { "Messages stored" } dd { a href=(topic_path(&data.topic, &["messages"])) { (number(stored)) } } } }
             @if let Some(path) = data.dead_letter_topic().map(|name| topic_path(&name, &["dead-letters"])) {
-                div { dt { "Dead letters" } dd { a href=(path) { (number(letters)) } } }
+                div { dt { "Dead letters" } dd { a href=(path) { (number(dead_letters)) } } }
             }
             div { dt { "Producers" } dd { (number(figures.producers)) } }
             div { dt { "Consumers" } dd { (number(figures.consumers)) } }
@@ -114,12 +115,13 @@ fn subscriptions(data: &Topic) -> Markup {
 /// among them.
 fn subscription(data: &Topic, name: &str, parts: &[&Subscription]) -> Markup {
     let sum = |of: fn(&Subscription) -> u64| number(parts.iter().map(|part| of(part)).sum());
-    let connected = |part: &Subscription| part.consumers.iter().filter(|one| one.connected).count();
+    let connected =
+        |part: &Subscription| part.consumers.iter().filter(|consumer| consumer.connected).count();
     let Some(urgent) = parts.iter().max_by_key(|part| describe_status(&part.why_code).level) else {
         return html! {};
     };
     let why = describe_status(&urgent.why_code);
-    let alike = parts.iter().filter(|part| part.why_code == urgent.why_code).count();
+    let same_status = parts.iter().filter(|part| part.why_code == urgent.why_code).count();
     html! {
         tr {
             th scope="row" {
@@ -133,7 +135,7 @@ fn subscription(data: &Topic, name: &str, parts: &[&Subscription]) -> Markup {
             td.n data-label="Consumers" { (parts.iter().map(|part| connected(part)).max().unwrap_or(0)) }
             td.chips data-label="Status" {
                 (chip(why.level, why.label))
-                @if alike < parts.len() { " on " (alike) " of " (parts.len()) " partitions" }
+                @if same_status < parts.len() { " on " (same_status) " of " (parts.len()) " partitions" }
                 @if why.level != StatusLevel::Good { span.under { (sentence(&urgent.why)) } }
             }
         }
@@ -311,8 +313,8 @@ pub(super) fn settings(title: &str, settings: &[Setting], is_open: bool) -> Mark
     }
 }
 
-/// Checks whether to show a unit after a setting's value. Durations need none, because their names
-/// end in the unit.
+/// Returns whether to show a unit after a setting's value. Durations get none, because the
+/// setting's name already ends in `_ms`.
 fn shows_unit(setting: &Setting) -> bool {
     let is_number = setting.value.bytes().all(|byte| byte.is_ascii_digit());
     is_number && !setting.unit.is_empty() && setting.unit != "ms"

@@ -96,8 +96,8 @@ pub(super) async fn partitions(
 ) -> Result<Vec<TopicRow>, ConsoleError> {
     let arguments =
         json!({"search": format!("{topic}-part-"), "sort": "name", "limit": PARTITIONS_MAX});
-    let answer: OpResult<BrokerOverview> = shared.admin.read(("", "overview"), arguments).await?;
-    let mut rows = answer.data.rows;
+    let result: OpResult<BrokerOverview> = shared.admin.read(("", "overview"), arguments).await?;
+    let mut rows = result.data.rows;
     rows.retain(|row| base_topic(&row.topic) == topic);
     rows.sort_by_key(|row| partition(&row.topic).parse::<u32>().ok());
     Ok(rows)
@@ -127,8 +127,8 @@ fn search_form(search: Option<&str>, namespace: Option<&str>, sort: &str) -> Mar
                 input #namespace type="text" name="namespace" value=[namespace] autocomplete="off" spellcheck="false"; }
             div { label for="sort" { "Sort by" }
                 select #sort name="sort" {
-                    @for (order, words) in ORDERS {
-                        option value=(order) selected[*order == sort] { (words) }
+                    @for (order, label) in ORDERS {
+                        option value=(order) selected[*order == sort] { (label) }
                     }
                 } }
             button.action type="submit" { "Show" }
@@ -191,7 +191,7 @@ fn topic_row(
 ) -> Markup {
     let is_open = open.is_some_and(|open| open.topic == row.topic);
     let partitions = count(row.partitions.into(), "partition", "partitions");
-    let letters = topic_path(&format!("{}-dlq", row.topic), &["dead-letters"]);
+    let dead_letters_path = topic_path(&format!("{}-dlq", row.topic), &["dead-letters"]);
     html! {
         tr id=(anchor(&row.topic)) {
             th scope="row" {
@@ -220,8 +220,8 @@ fn topic_row(
                 (state(row))
                 @match (row.dead_letters, row.topics) {
                     (0, _) => {},
-                    (letters, 1..) => span.under { (count(letters, "dead letter", "dead letters")) },
-                    (waiting, 0) => a.under href=(letters) { (count(waiting, "dead letter", "dead letters")) },
+                    (total, 1..) => span.under { (count(total, "dead letter", "dead letters")) },
+                    (waiting, 0) => a.under href=(dead_letters_path) { (count(waiting, "dead letter", "dead letters")) },
                 }
             }
         }
