@@ -1,4 +1,5 @@
-//! What general gRPC tools meet: health checks on a TLS port, and the status of a request that is too large.
+//! Tests the behaviour that generic gRPC tools rely on: plaintext health checks on a TLS port, and
+//! the status code for an oversized request.
 
 use crate::harness::{Node, address};
 use crate::within;
@@ -7,7 +8,8 @@ use danube_wire::limit::REQUEST_LEN_MAX;
 use danube_wire::unary::Client;
 use tonic::{Code, Request};
 
-/// `SERVING` in a `grpc.health.v1.HealthCheckResponse`, which is encoded as a wrapped number is.
+/// The `SERVING` status of a `grpc.health.v1.HealthCheckResponse`. The response is decoded as a
+/// `u32`, because it has the same wire encoding as a protobuf `UInt32Value`.
 const SERVING: u32 = 1;
 
 async fn client(node: &Node) -> Client {
@@ -16,7 +18,7 @@ async fn client(node: &Node) -> Client {
 }
 
 #[tokio::test]
-async fn a_tls_port_answers_nothing_but_health_checks_without_tls() {
+async fn a_tls_port_serves_only_health_checks_in_plaintext() {
     let node = Node::start_with(&["--auth-mode", "auto-tls"]);
     let mut client = client(&node).await;
     let health = client.call::<(), u32>("/grpc.health.v1.Health/Check", Request::new(()));
@@ -27,9 +29,10 @@ async fn a_tls_port_answers_nothing_but_health_checks_without_tls() {
     assert_eq!(refused.code(), Code::Unauthenticated);
 }
 
-/// Released clients retry `RESOURCE_EXHAUSTED`, some of them without end.
+/// An oversized request must not get `RESOURCE_EXHAUSTED`, because released clients retry that
+/// status, some of them forever.
 #[tokio::test]
-async fn a_request_that_is_too_large_gets_a_final_status_that_names_the_limit() {
+async fn an_oversized_request_gets_a_non_retryable_status_that_names_the_limit() {
     let node = Node::start();
     for (path, limit) in [
         ("/danube.ProducerService/SendMessage", REQUEST_LEN_MAX),

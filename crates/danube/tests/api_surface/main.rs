@@ -1,8 +1,9 @@
-//! The APIs of every release still work: protobuf services, `danube-sdk`, `danube_wire::proto` and the Python
-//! package.
+//! Tests backward compatibility with the APIs of every release: the protobuf services,
+//! `danube-sdk`, `danube_wire::proto` and the Python package.
 //!
-//! [`records`] compares today's sources with the facts in `compat/surface`. [`programs`] has programs written
-//! against each release. `compat/surface/README.md` says how to record a release.
+//! [`records`] compares the current sources with the API descriptions recorded in `compat/surface`.
+//! [`programs`] has programs written against each release. `compat/surface/README.md` explains how
+//! to record a release.
 
 mod conventions;
 #[path = "../it/harness.rs"]
@@ -15,7 +16,9 @@ mod rust;
 
 use std::time::Duration;
 
-/// Fails a test that hangs.
+/// Awaits `future`, and panics if it takes longer than two minutes.
 async fn within<T>(future: impl Future<Output = T>) -> T {
-    tokio::time::timeout(Duration::from_secs(120), future).await.expect("it ends in time")
+    tokio::time::timeout(Duration::from_secs(120), future)
+        .await
+        .expect("the test does not time out")
 }

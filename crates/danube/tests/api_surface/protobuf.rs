@@ -1,10 +1,12 @@
-//! Reads the facts of the `.proto` files: methods, messages, fields and enum values.
+//! Lists the API that the `.proto` files define, with one line (a fact) for each method, message,
+//! field and enum value.
 
 use crate::records::Facts;
 use protox::prost_reflect::{FieldDescriptor, Kind};
 use std::path::Path;
 
-/// Returns the facts of all files in `danube/` below `directory`.
+/// Returns one line of text for each API element that the `.proto` files in `directory/danube`
+/// define.
 pub fn facts(directory: &Path) -> Facts {
     let files = std::fs::read_dir(directory.join("danube")).expect("a directory of .proto files");
     let mut compiler = protox::Compiler::new([directory]).expect("a directory");

@@ -1,4 +1,5 @@
-//! `Stream/Publish` and `Stream/Consume` behave as 7d52b48 documented them.
+//! Tests that the RPCs `Stream/Publish` and `Stream/Consume` still behave as documented in release
+//! 7d52b48.
 
 use crate::harness::{Node, danube_ok};
 use crate::within;
@@ -12,7 +13,7 @@ use tonic::{Code, Status, Streaming};
 
 const TOPIC: &str = "/default/jobs";
 
-/// Both halves of a call.
+/// The request sender and the response stream of a bidirectional streaming RPC.
 struct Call<Request, Response> {
     requests: mpsc::Sender<Request>,
     responses: Streaming<Response>,
@@ -32,7 +33,8 @@ impl<Request, Response> Call<Request, Response> {
         self.next().await
     }
 
-    /// Ends the requests, and returns the remaining responses and the status.
+    /// Closes the request stream, and returns the remaining responses and the RPC's final status
+    /// code.
     async fn end(self) -> (Vec<Response>, Code) {
         let Call { requests, mut responses } = self;
         drop(requests);
@@ -62,7 +64,8 @@ async fn client(node: &Node) -> StreamClient<tonic::transport::Channel> {
     StreamClient::connect(node.addresses().broker.clone()).await.expect("it listens")
 }
 
-/// Opens producer 1, and returns the call with the producer's last sequence number.
+/// Starts a `Publish` RPC and opens a producer with id 1. Returns the RPC and the last sequence
+/// number that the broker has stored for that producer.
 async fn publisher(node: &Node) -> (Call<PublishRequest, PublishResponse>, u64) {
     let (requests, outgoing) = requests();
     let responses = client(node).await.publish(outgoing).await.expect("admitted").into_inner();
@@ -115,7 +118,8 @@ async fn consumer(node: &Node, messages: u32) -> Call<ConsumeRequest, ConsumeRes
     call
 }
 
-/// Returns the only delivery of a response.
+/// Returns the range that identifies the single message in a consume response. Panics unless the
+/// response has exactly one.
 fn only(response: &ConsumeResponse) -> Range {
     let [Delivered { offset, attempt, .. }] = response.deliveries[..] else {
         panic!("{response:?}")
@@ -162,7 +166,8 @@ async fn deliveries_follow_credit_and_settlements_are_answered_in_order() {
     assert_eq!((a.first, a.attempt, response.lease_ms > 0), (1, 1, true));
     assert_eq!(response.deliveries[0].message.as_ref().expect("a message").payload, "a");
 
-    // The first waits for the journal and the last for nothing. No credit is left for `b`.
+    // The first request must wait for a journal write, and the last needs no I/O. The consumer has
+    // no credit left to receive `b`.
     call.send(ConsumeRequest { id: 5, acks: vec![a], ..Default::default() }).await;
     call.send(ConsumeRequest {
         id: 6,
@@ -226,7 +231,8 @@ async fn a_consume_stream_says_why_it_ends() {
     assert_eq!(why(last.next().await), Refusal::Moved);
 }
 
-/// Checks a handwritten message against the descriptors, in both directions.
+/// Asserts that a protobuf message type with a handwritten codec encodes and decodes as its
+/// `.proto` definition specifies. `text` is the same message in protobuf text format.
 fn assert_encodes_as<M: prost::Message + Default + PartialEq + std::fmt::Debug>(
     name: &str,
     message: &M,
@@ -245,7 +251,7 @@ fn assert_encodes_as<M: prost::Message + Default + PartialEq + std::fmt::Debug>(
 }
 
 #[test]
-fn the_handwritten_messages_are_those_of_the_contract() {
+fn handwritten_codecs_match_the_proto_definitions() {
     let range = Range { first: 4, ..Default::default() };
     let extension = Extension { range: Some(range), by_ms: 5 };
     let subscribe = Subscribe {

@@ -1,8 +1,9 @@
-//! Compares the facts of today's sources with those recorded for each release.
+//! Compares the public API of the current sources with the API recorded for each release.
 //!
-//! A fact is one line that begins with the name of an item. Every recorded fact must still hold. A fact of the
-//! form `ITEM requires ...` is a duty of the program, such as a parameter without a default: it may go away,
-//! but a recorded item must not gain one.
+//! An API is a set of facts: lines of text that each begin with the name of an item. Every recorded
+//! fact must still hold. The exception is a fact of the form `ITEM requires ...`, which states a
+//! requirement on callers, such as a parameter without a default. A requirement may be removed, but
+//! a recorded item must not gain one.
 
 use crate::{protobuf, rust};
 use std::collections::BTreeSet;
@@ -14,18 +15,19 @@ pub type Facts = BTreeSet<String>;
 
 const REQUIRES: &str = " requires ";
 
-/// Where today's sources differ from a record: release, kind, recorded text, and the text that must stand in
-/// its place.
+/// Accepted differences between the current API and that of a release, as (release, kind of API,
+/// recorded text, text to expect instead).
 const REPLACED: [(&str, &str, &str, &str); 6] = [
-    // 5f07a24 gave these two names to messages with other field numbers. Names are not sent.
+    // Release 5f07a24 reused these two names for messages with other field numbers. Message names
+    // are not sent on the wire, so renaming the older messages is compatible.
     ("7d52b48", "protobuf", "danube.stream.v1.Credit", "danube.stream.v1.ConsumeCredit"),
     ("7d52b48", "protobuf", "danube.stream.v1.Settled", "danube.stream.v1.ConsumeSettled"),
-    // The releases contradict each other, and the later one wins.
+    // The two releases are incompatible with each other here, so the later one applies.
     ("7d52b48", "rust", "Item = Result<Delivery, Status>", "Item = Result<Sent, Status>"),
     ("7d52b48", "rust", "stream::ProducerOpened impl Copy", "stream::ProducerOpened impl Clone"),
-    // Servers take any request body again, which includes this one.
+    // Servers are generic over the request body again, which covers the recorded body type.
     ("5f07a24", "rust", "Service<HttpRequest<Body>>", "Service<Request<B>>"),
-    // The same type without its alias.
+    // The type is unchanged; only its alias was removed.
     ("5f07a24", "rust", "Future = Served", "Future = BoxFuture<Self::Response, Self::Error>"),
 ];
 
@@ -42,20 +44,25 @@ fn python_facts(root: &Path) -> Facts {
     String::from_utf8_lossy(&output.stdout).lines().map(str::to_owned).collect()
 }
 
-/// Returns how programs written against `recorded` would break.
-fn breaks(recorded: &Facts, now: &Facts) -> Vec<String> {
+/// Returns a description of each change from the `recorded` API to the current one that would break
+/// existing programs: a removed or changed item, or a new requirement on callers.
+fn breaks(recorded: &Facts, current: &Facts) -> Vec<String> {
     let items: BTreeSet<&str> = recorded.iter().filter_map(|fact| fact.split(' ').next()).collect();
-    let lost = recorded.difference(now).filter(|fact| !fact.contains(REQUIRES));
-    let is_new_duty =
+    let lost = recorded.difference(current).filter(|fact| !fact.contains(REQUIRES));
+    let is_new_requirement =
         |fact: &&String| fact.split_once(REQUIRES).is_some_and(|(item, _)| items.contains(item));
-    let duties = now.difference(recorded).filter(is_new_duty);
+    let requirements = current.difference(recorded).filter(is_new_requirement);
     lost.map(|fact| format!("removed or changed: {fact}"))
-        .chain(duties.map(|fact| format!("new requirement: {fact}")))
+        .chain(requirements.map(|fact| format!("new requirement: {fact}")))
         .collect()
 }
 
-/// Checks the facts of this checkout against every release. `RECORD_RELEASE=COMMIT` first records them, or
-/// those of the checkout in `RECORD_SOURCES`, whose build of `danube-wire` wrote to `RECORD_GENERATED`.
+/// Asserts that the current API of the given `kind` is compatible with that of every recorded
+/// release.
+///
+/// If `RECORD_RELEASE=COMMIT` is set, first records the API as that release. To record another
+/// checkout, set `RECORD_SOURCES` to its root and `RECORD_GENERATED` to the generated code of its
+/// `danube-wire` build.
 fn check(kind: &str, facts_of: impl Fn(&Path, &Path) -> Facts) {
     let (root, generated) = (repository(), PathBuf::from(danube_wire::GENERATED_DIR));
     let records = root.join("compat/surface");
@@ -70,7 +77,7 @@ fn check(kind: &str, facts_of: impl Fn(&Path, &Path) -> Facts) {
         let text: String = facts.iter().map(|fact| format!("{fact}\n")).collect();
         file.expect("a release is recorded once").write_all(text.as_bytes()).expect("written");
     }
-    let now = facts_of(&root, &generated);
+    let current = facts_of(&root, &generated);
     let (mut problems, mut checked) = (Vec::new(), 0);
     for entry in std::fs::read_dir(&records).expect("the records are checked in") {
         let directory = entry.expect("readable").path();
@@ -86,8 +93,9 @@ fn check(kind: &str, facts_of: impl Fn(&Path, &Path) -> Facts) {
         }
         let recorded: Facts = text.lines().map(str::to_owned).collect();
         checked += recorded.len();
-        problems
-            .extend(breaks(&recorded, &now).iter().map(|problem| format!("{release}: {problem}")));
+        problems.extend(
+            breaks(&recorded, &current).iter().map(|problem| format!("{release}: {problem}")),
+        );
     }
     assert!(checked > 0, "no facts of the kind `{kind}` are recorded");
     assert!(
@@ -98,22 +106,23 @@ fn check(kind: &str, facts_of: impl Fn(&Path, &Path) -> Facts) {
 }
 
 #[test]
-fn protobuf_services_keep_every_release() {
+fn protobuf_services_are_compatible_with_every_release() {
     check("protobuf", |root, _| protobuf::facts(&root.join("crates/wire/proto")));
 }
 
 #[test]
-fn rust_crates_keep_every_release() {
+fn rust_crates_are_compatible_with_every_release() {
     check("rust", rust::facts);
 }
 
 #[test]
-fn the_python_package_keeps_every_release() {
+fn the_python_package_is_compatible_with_every_release() {
     check("python", |root, _| python_facts(root));
 }
 
-/// Writes `source` to `file` below a temporary directory, with each of the edits in turn, and checks which
-/// of them count as a break.
+/// Tests the detection of breaking changes. Applies each edit (old text, new text, whether it is
+/// breaking) separately to `source`, saved as `file` in a temporary directory, and asserts that it
+/// is classified as expected.
 fn assert_detects(
     file: &str,
     source: &str,

@@ -1,7 +1,9 @@
-//! Reads the facts of the public Rust API from the sources.
+//! Lists the public Rust API by parsing the sources, with one line of text (a fact) for each
+//! property of an item.
 //!
-//! Types are named by the last segment of their path, and parameter names are left out, so that moving an
-//! item or renaming a parameter changes no fact. Hidden modules are not public.
+//! Types are named by the last segment of their path, and parameter names are omitted, so that
+//! moving an item or renaming a parameter does not count as an API change. `#[doc(hidden)]` modules
+//! are skipped.
 
 mod render;
 mod sources;
@@ -14,7 +16,8 @@ use syn::punctuated::Punctuated;
 use syn::{Attribute, Fields, Generics, ImplItem, Item, ItemImpl, ItemTrait, Token, TraitItem};
 use syn::{Visibility, parse_quote};
 
-/// Returns the facts of the checkout at `root`, whose build of `danube-wire` wrote to `generated`.
+/// Lists the public API of `danube_sdk` and `danube_wire::proto` in the checkout at `root`.
+/// `generated` is the directory with the code that the build of `danube-wire` generated.
 pub fn facts(root: &Path, generated: &Path) -> Facts {
     facts_of_crates(
         root,
@@ -24,7 +27,7 @@ pub fn facts(root: &Path, generated: &Path) -> Facts {
     )
 }
 
-/// Returns the facts of the `public` modules of `crates`.
+/// Parses `crates` and lists the API of the modules named in `public`, one line per property.
 pub fn facts_of_crates(root: &Path, generated: &Path, crates: &[&str], public: &[&str]) -> Facts {
     let sources = Sources::read(root, generated, crates);
     let mut reader = Reader { sources: &sources, facts: Facts::new() };
@@ -44,7 +47,8 @@ struct Reader<'a> {
 }
 
 impl Reader<'_> {
-    /// Adds the facts of the module at `path`, which programs know as `public`.
+    /// Records the public items of the module defined at `path`, under the path `public` by which
+    /// users import it.
     fn module(&mut self, public: &str, path: &ItemPath) {
         for item in self.sources.items(path) {
             if let Some((name, visibility)) = name_of(item)
@@ -105,8 +109,9 @@ impl Reader<'_> {
         self.facts.insert(format!("{name} {fact}"));
     }
 
-    /// Adds a type with each number of type arguments that it takes (`struct/1`), what it derives, and whether
-    /// programs may list all its fields or variants.
+    /// Records the declaration of a struct or enum: each number of type arguments that it accepts
+    /// (as in `struct/1`), its derived traits, and whether users can construct or match it
+    /// exhaustively.
     fn declaration(
         &mut self,
         name: &str,
@@ -119,10 +124,12 @@ impl Reader<'_> {
         for count in required..=generics.type_params().count() {
             self.add(name, format!("{kind}/{count}"));
         }
-        if is_open && !attributes.iter().any(|one| one.path().is_ident("non_exhaustive")) {
+        if is_open
+            && !attributes.iter().any(|attribute| attribute.path().is_ident("non_exhaustive"))
+        {
             self.add(name, "exhaustive");
         }
-        for derive in attributes.iter().filter(|one| one.path().is_ident("derive")) {
+        for derive in attributes.iter().filter(|attribute| attribute.path().is_ident("derive")) {
             let traits =
                 derive.parse_args_with(Punctuated::<syn::Path, Token![,]>::parse_terminated);
             for derived in traits.expect("a list of traits") {
@@ -131,7 +138,8 @@ impl Reader<'_> {
         }
     }
 
-    /// Adds the public fields, which for a variant are all of them.
+    /// Records the names and types of the public fields of a struct, or of all fields of an enum
+    /// variant.
     fn fields(&mut self, name: &str, fields: &Fields, is_variant: bool) {
         for (member, field) in fields.members().zip(fields) {
             if is_variant || is_public(&field.vis) {
@@ -166,7 +174,8 @@ impl Reader<'_> {
         }
     }
 
-    /// Adds the members of an `impl` block of the type that is declared with `declared`.
+    /// Records the trait or the public members of an `impl` block. `declared` holds the generic
+    /// parameters from the type's declaration.
     fn implementation(&mut self, name: &str, declared: &Generics, block: &ItemImpl) {
         let none = Substitutions::new();
         if let Some((_, implemented, _)) = &block.trait_ {
@@ -189,7 +198,8 @@ impl Reader<'_> {
         let own = Substitutions::from([("Self".to_owned(), (*block.self_ty).clone())]);
         let bounds = where_clause(&block.generics, &none);
         self.members(name, block, &own, &bounds);
-        // A type whose parameters have defaults also has the members of a type without parameters.
+        // If all type parameters have defaults, also record the members as seen on the type without
+        // arguments.
         let defaults = declared
             .type_params()
             .map(|param| Some((param.ident.to_string(), param.default.clone()?)));

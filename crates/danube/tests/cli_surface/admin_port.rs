@@ -1,5 +1,5 @@
-//! Administration at 127.0.0.1:50051. Each test runs in a network namespace of its own, so the default
-//! ports belong to the brokers that it starts.
+//! Tests the additional admin API listener on 127.0.0.1:50051. Each test runs in its own network
+//! namespace, so no other process competes for the default ports.
 
 use crate::harness::{Run, command, danube, danube_ok};
 use std::io::{BufRead, BufReader};
@@ -8,14 +8,16 @@ use std::process::{Child, Command, Stdio};
 use tempfile::TempDir;
 
 const ADMIN: &str = "127.0.0.1:50051";
-/// Set in the copy of the test that runs inside the namespace.
+/// Environment variable that is set when the test binary runs itself again inside a new network
+/// namespace.
 const INSIDE: &str = "INSIDE_NETWORK_NAMESPACE";
-/// Brings the loopback interface up (`SIOCSIFFLAGS`), then runs its arguments. `ip` may not be installed.
+/// A Python script that brings the loopback interface up (`SIOCSIFFLAGS`) and then executes its
+/// arguments. It is used because the `ip` command may not be installed.
 const LOOPBACK_UP: &str = "import fcntl, os, socket, struct, sys
 fcntl.ioctl(socket.socket(), 0x8914, struct.pack('16sH22x', b'lo', 1))
 os.execv(sys.argv[1], sys.argv[1:])";
 
-/// Runs the calling test again in a new network namespace, where it runs `body`.
+/// Runs `body` in a new network namespace, by executing the calling test again in a child process.
 fn in_own_network(body: impl FnOnce()) {
     if std::env::var_os(INSIDE).is_some() {
         return body();
@@ -32,7 +34,7 @@ fn in_own_network(body: impl FnOnce()) {
     assert!(run.code == 0 && run.stdout.contains("1 passed"), "{}{}", run.stdout, run.stderr);
 }
 
-/// A broker with the default addresses, unless its flags give others.
+/// A broker process that listens on the default addresses unless its flags override them.
 struct Broker {
     child: Child,
     ready_line: String,
@@ -57,7 +59,7 @@ impl Broker {
 
 impl Drop for Broker {
     fn drop(&mut self) {
-        // Both fail only if it has already ended.
+        // These calls fail only if the process has already exited.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
@@ -92,7 +94,7 @@ fn the_first_broker_serves_both_ports_and_a_second_one_still_starts() {
 }
 
 #[test]
-fn the_port_is_left_alone_if_it_is_taken_turned_off_or_replaced() {
+fn the_extra_admin_port_is_not_bound_if_in_use_disabled_or_overridden() {
     in_own_network(|| {
         let other_program = TcpListener::bind(ADMIN).expect("the namespace is new");
         drop(Broker::start(&[]));
@@ -137,7 +139,7 @@ fn ctl_without_an_address_falls_back_to_the_port_and_says_so() {
                 "{flag}: {run:?}"
             );
             let given = danube(&["ctl", "--endpoint", "127.0.0.1:6650", "topics", "list"]);
-            assert_ne!(given.code, 0, "an address that was given has no fallback");
+            assert_ne!(given.code, 0, "an explicit address has no fallback");
         }
         let run = danube(&["ctl", "topics", "list"]);
         assert!(run.code == 3 && run.stderr.contains("127.0.0.1:6650"), "{run:?}");

@@ -1,6 +1,6 @@
-//! Holds the binary against the recorded surface of every release: commands, flags, variables,
-//! configuration and manifest keys, JSON fields, exit codes, routes, MCP tools and metrics.
-//! `compat/surface/README.md` describes the records.
+//! Tests that the binary is backward compatible with the recorded public interface of every
+//! release: commands, flags, environment variables, configuration and manifest keys, JSON fields,
+//! exit codes, routes, MCP tools and metrics. `compat/surface/README.md` describes the records.
 
 #[path = "../it/harness.rs"]
 mod harness;

@@ -1,4 +1,5 @@
-//! Compares observed facts with the records in `compat/surface`.
+//! Compares the public interface of the current binary with that of each release, as recorded in
+//! `compat/surface`.
 
 use crate::recorder::Surface;
 use crate::recorder::facts::{Claim, Facts};
@@ -13,7 +14,8 @@ fn read(path: &Path) -> String {
     text.unwrap_or_else(|error| panic!("cannot read {}: {error}", path.display()))
 }
 
-/// Fails with every recorded fact that no longer holds.
+/// Asserts that the current binary is backward compatible with every recorded release. The failure
+/// message lists each recorded property that no longer holds.
 pub fn assert_compatible(surface: &Surface) {
     let root = repository().join("compat/surface");
     let superseded = read(&root.join("superseded.txt"));
@@ -35,18 +37,19 @@ pub fn assert_compatible(surface: &Surface) {
     }
     assert!(
         problems.is_empty(),
-        "programs written against a release would break; add beside the old instead:\n{}",
+        "programs written against a release would break; keep the old form when adding a new one:\n{}",
         problems.join("\n")
     );
 }
 
-/// Returns the lines of `record` that do not hold, and the excuses that excuse nothing.
+/// Returns the incompatibilities with a release: the lines of `record` that no longer hold and are
+/// not listed in `excused`. Also reports entries of `excused` that are unnecessary.
 fn breaks(record: &str, excused: &[&str], now: &Facts) -> Vec<String> {
     let broken = record.lines().filter_map(|line| Some((line, now.check(line).err()?)));
-    let (known, new): (Vec<_>, Vec<_>) = broken.partition(|(line, _)| excused.contains(line));
-    let stale = excused.iter().filter(|excuse| !known.iter().any(|(line, _)| line == *excuse));
+    let (accepted, new): (Vec<_>, Vec<_>) = broken.partition(|(line, _)| excused.contains(line));
+    let stale = excused.iter().filter(|excuse| !accepted.iter().any(|(line, _)| line == *excuse));
     new.into_iter()
-        .map(|(line, instead)| format!("{line}\n    {instead}"))
+        .map(|(line, current)| format!("{line}\n    {current}"))
         .chain(stale.map(|line| format!("{line}\n    is in superseded.txt, but is not broken")))
         .collect()
 }
@@ -64,7 +67,7 @@ fn sample() -> Facts {
 }
 
 #[test]
-fn a_record_holds_for_its_own_surface_and_for_a_larger_one() {
+fn an_unchanged_or_extended_interface_is_compatible() {
     let now = sample();
     assert_eq!(breaks(&now.to_string(), &[], &now), [""; 0]);
     let smaller = "run requires <= --to <1>\nrun --count type in 2..=9\nrun --format values >= text\n\

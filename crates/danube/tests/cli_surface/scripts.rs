@@ -1,4 +1,5 @@
-//! What scripts of release 7d52b48 rely on and a record cannot express: values, and effects of flags.
+//! Tests behaviour that scripts written for release 7d52b48 rely on and that the recorded interface
+//! does not cover: output values and the effects of flags.
 
 use crate::harness::{Node, address, command, danube, danube_ok, danube_with};
 use crate::recorder::mcp::Server;
@@ -52,7 +53,7 @@ fn bench_topics_publishes_every_round_to_every_topic() {
 }
 
 #[test]
-fn a_script_can_delete_the_dead_letter_topic_that_went_with_its_topic() {
+fn a_script_can_delete_a_dead_letter_topic_already_deleted_with_its_topic() {
     let node = Node::start();
     danube_ok(&ctl(&node, "topics create jobs --intent task_queue"));
     danube_ok(&ctl(&node, "topics delete jobs"));
@@ -79,11 +80,11 @@ fn earlier_tool_and_argument_names_can_be_called() {
         assert!(!result["structuredContent"][field].is_null(), "{tool}: {result}");
     }
     let refused = call(&mut mcp(&node, &["--read-only"]), "apply_manifest", json!({}));
-    assert_eq!(refused, Value::Null, "an earlier name grants no more than the current one");
+    assert_eq!(refused, Value::Null, "a tool's old name needs the same permission");
 }
 
 #[test]
-fn the_limit_on_tool_answers_can_be_lifted() {
+fn the_size_limit_on_tool_results_can_be_disabled() {
     let node = Node::start();
     danube_ok(&ctl(&node, "topics create big --intent event_stream"));
     let (at, payload) = (&node.addresses().broker, "x".repeat(100_000));
@@ -112,7 +113,7 @@ fn mcp_token_guards_http_unless_it_is_a_broker_token() {
             stream.write_all(request.as_bytes())?;
             stream.read_to_string(&mut response)
         });
-        child.kill().and_then(|()| child.wait()).expect("our own child");
+        child.kill().and_then(|()| child.wait()).expect("the child process exists");
         exchanged.expect("it serves HTTP");
         response.split(' ').nth(1).expect("a status line").to_owned()
     };

@@ -1,4 +1,5 @@
-//! An unpacked archive of `compat/data`, and the comparison with what its release printed.
+//! Unpacks a data directory that an earlier release wrote, from `compat/data`, and compares the
+//! current version's command output on it with the output of that release.
 
 use crate::harness::{Node, Run, danube};
 use serde_json::Value;
@@ -7,12 +8,15 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use tempfile::TempDir;
 
-/// Fields that depend on the time of asking: a schedule's next firing.
+/// JSON fields that are excluded from the comparison because they depend on the current time.
+/// `next` is the next run time of a schedule.
 const CHANGING_FIELDS: [&str; 1] = ["next"];
 
-/// Wrong results that were corrected: where, what the release printed, and the right value.
+/// Values that an earlier release printed incorrectly, as (command and JSON path, value that the
+/// release printed, correct value).
 const CORRECTED: [(&str, &str, &str); 1] = [
-    // 7d52b48 showed the configured `max_message_size`, and enforced the smaller limit of the wire.
+    // Release 7d52b48 showed the configured `max_message_size`, but enforced the smaller limit of
+    // the wire protocol.
     ("namespaces policies shop .policies [6] .value", "10485760", "4128768"),
 ];
 
@@ -40,7 +44,8 @@ impl Archive {
         Node::start_in(Path::new(&self.path(data_dir)), &in_archive, &flags)
     }
 
-    /// Repeats every recorded command, and asserts that it still prints all that the release printed.
+    /// Runs every `danube ctl` command recorded in the archive against `node`, and asserts that its
+    /// output still contains everything that the earlier release printed.
     #[track_caller]
     pub fn assert_unchanged(&self, node: &Node, access: &[&str]) {
         let files = fs::read_dir(self.path("observed")).expect("the archive has observations");
@@ -58,7 +63,8 @@ impl Archive {
     }
 }
 
-/// Runs `danube ctl` with arguments that contain no spaces.
+/// Runs a `danube ctl` command against `node`. `command` is split at whitespace, so no argument can
+/// contain a space.
 pub fn ctl(node: &Node, access: &[&str], command: &str) -> Run {
     let words: Vec<&str> = command.split_whitespace().collect();
     danube(&[&["ctl", "--endpoint", &node.addresses().admin], access, &words].concat())
@@ -83,7 +89,8 @@ pub fn consume(node: &Node, topic: &str, subscription: &str, count: usize) -> Ve
     payloads.map(|(_, payload)| payload.to_owned()).collect()
 }
 
-/// Objects may have gained fields. Everything else must be equal.
+/// Asserts that the JSON value `printed` equals `recorded`, except that its objects may have
+/// additional fields.
 #[track_caller]
 fn assert_contains(printed: &Value, recorded: &Value, at: &str) {
     match (printed, recorded) {
@@ -102,8 +109,11 @@ fn assert_contains(printed: &Value, recorded: &Value, at: &str) {
                 assert_contains(found, value, &format!("{at} [{index}]"));
             }
         }
-        _ => match CORRECTED.iter().find(|(place, wrong, _)| *place == at && recorded == wrong) {
-            Some((_, _, right)) => assert_eq!(printed, right, "{at}"),
+        _ => match CORRECTED
+            .iter()
+            .find(|(path, recorded_value, _)| *path == at && recorded == recorded_value)
+        {
+            Some((_, _, correct_value)) => assert_eq!(printed, correct_value, "{at}"),
             None => assert_eq!(printed, recorded, "{at}"),
         },
     }

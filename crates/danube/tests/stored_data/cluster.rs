@@ -1,11 +1,13 @@
-//! Three brokers and their shared store.
+//! Tests that the current version opens the data of a three-broker cluster, and its shared remote
+//! storage, written by an earlier release.
 #![cfg(target_os = "linux")]
 
 use crate::archive::{Archive, consume, ctl, json};
 use crate::harness::Node;
 use std::fs::File;
 
-/// The recorded brokers know each other by these addresses.
+/// The Raft addresses of the three brokers. They are fixed because the archived cluster membership
+/// contains them.
 const PEERS: [&str; 3] = ["127.251.41.1:7650", "127.251.41.2:7650", "127.251.41.3:7650"];
 
 #[track_caller]
@@ -19,10 +21,10 @@ fn assert_consumers_continue(node: &Node) {
 
 #[test]
 fn the_brokers_of_5f07a24_form_their_cluster_again() {
-    // The addresses are fixed, so test runs on one machine take turns.
-    let turn =
+    // The addresses are fixed, so a file lock serializes test runs on the same machine.
+    let lock_file =
         File::create(std::env::temp_dir().join("danube-stored-cluster.lock")).expect("a file");
-    turn.lock().expect("a lock");
+    lock_file.lock().expect("a lock");
     let archive = Archive::unpack("5f07a24", "cluster");
     let (archive, seeds) = (&archive, &PEERS.join(","));
     let mut nodes = std::thread::scope(|scope| {
@@ -34,7 +36,7 @@ fn the_brokers_of_5f07a24_form_their_cluster_again() {
     });
     archive.assert_unchanged(&nodes[1], &[]);
 
-    // Broker 1 owns a topic, which now fails over through the store.
+    // Broker 1 owns a topic, which now fails over using the shared remote storage.
     nodes[0].kill();
     archive.assert_unchanged(&nodes[1], &[]);
     assert_consumers_continue(&nodes[1]);

@@ -1,6 +1,8 @@
-//! Data directories that released commits wrote open whole in this version.
+//! Tests that the current version opens data directories written by earlier releases without losing
+//! anything.
 //!
-//! `compat/data/record.sh` wrote the archives with the released binaries, and shows what is in each.
+//! The script `compat/data/record.sh` created the archives with the released binaries. Read it to
+//! see what each archive contains.
 
 mod archive;
 mod cluster;

@@ -1,6 +1,7 @@
-//! The first start on a data directory of 7d52b48, on an operator's bad day.
+//! Tests the migration of a data directory from release 7d52b48 when something goes wrong: the
+//! broker is killed, or files are missing.
 //!
-//! `crates/store/tests/it/migration.rs` crashes the migration at every single step.
+//! `crates/store/tests/it/migration.rs` tests a crash at each step of the migration.
 
 use crate::archive::Archive;
 use crate::harness::{command, danube};
@@ -12,7 +13,8 @@ fn start_arguments(data_dir: &str) -> [&str; 7] {
     ["start", "--data-dir", data_dir, "--broker-addr", "127.0.0.1:0", "--http-addr", "127.0.0.1:0"]
 }
 
-/// Starts a broker that must refuse to, and returns its error output.
+/// Tries to start a broker on the archive, asserts that startup fails, and returns its error
+/// output.
 fn refused(archive: &Archive) -> String {
     let run = danube(&start_arguments(&archive.path("data")));
     assert_eq!((run.code, run.stdout.as_str()), (1, ""), "{run:?}");
@@ -20,7 +22,7 @@ fn refused(archive: &Archive) -> String {
 }
 
 #[test]
-fn it_logs_its_progress_and_survives_being_killed() {
+fn the_migration_logs_its_progress_and_survives_being_killed() {
     let archive = Archive::unpack("7d52b48", "standalone");
     let mut start = command();
     start.args(start_arguments(&archive.path("data"))).stdout(Stdio::null()).stderr(Stdio::piped());
@@ -28,8 +30,8 @@ fn it_logs_its_progress_and_survives_being_killed() {
     let log = BufReader::new(broker.stderr.take().expect("piped")).lines().map_while(Result::ok);
     let mut progress = log.filter(|line| line.contains("migrating the log from format 3"));
     let second_report = progress.nth(1);
-    broker.kill().expect("our own child");
-    broker.wait().expect("our own child");
+    broker.kill().expect("the child process exists");
+    broker.wait().expect("the child process exists");
     assert!(second_report.is_some());
     archive.assert_unchanged(&archive.start("data", &[]), &[]);
 }

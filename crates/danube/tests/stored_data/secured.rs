@@ -1,4 +1,5 @@
-//! A broker with TLS and tokens: its authority, secret, roles, bindings, revocations and audit log.
+//! Tests that the security data of an earlier release is preserved: the CA, token secret, roles,
+//! role bindings, token revocations and audit log.
 
 use crate::archive::{Archive, ctl};
 use std::fs;

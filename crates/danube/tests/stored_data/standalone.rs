@@ -1,4 +1,5 @@
-//! A single broker that was killed: messages, cursors, attempts, dead letters, schemas and settings.
+//! Tests that the data of a killed standalone broker of an earlier release is preserved: messages,
+//! cursors, delivery attempts, dead letters, schemas and settings.
 
 use crate::archive::{Archive, consume, ctl, json};
 use crate::harness::{Node, danube_ok};
@@ -44,7 +45,8 @@ fn opens(commit: &str) {
     assert!(danube_ok(&["doctor", &archive.path("data")]).contains("nothing is wrong"));
 }
 
-/// Returns the payload and attempt number of the next job, and gives it back.
+/// Receives the next message of `/default/jobs` without acknowledging it, and returns its payload
+/// and delivery attempt number.
 fn first_job(node: &Node) -> (String, u32) {
     let receive = async {
         let client = Client::connect(&node.addresses().broker).await.expect("connects");

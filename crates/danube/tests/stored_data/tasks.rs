@@ -1,4 +1,5 @@
-//! A task queue: parked, delayed, cancelled and urgent tasks, de-duplication keys and a schedule.
+//! Tests that the task queue of an earlier release is preserved: parked, delayed, cancelled and
+//! high-priority tasks, deduplication keys and a schedule.
 
 use crate::archive::{Archive, consume, ctl, json};
 

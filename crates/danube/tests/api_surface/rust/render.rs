@@ -1,14 +1,16 @@
-//! Prints types and signatures in one spelling.
+//! Prints Rust types and signatures in a canonical form, so that they can be compared as text.
 
 use quote::ToTokens;
 use std::collections::HashMap;
 use syn::visit_mut::{self, VisitMut};
 use syn::{FnArg, Generics, ReturnType, Signature, Type, TypeParamBound, WherePredicate};
 
-/// Types that stand for `Self` and for type parameters, by name.
+/// The concrete types to substitute for `Self` and for type parameters when printing a signature,
+/// keyed by the name that they replace.
 pub type Substitutions = HashMap<String, Type>;
 
-/// Substitutes types, and cuts paths down to their last segment.
+/// A syntax tree visitor that replaces `Self` and type parameters with concrete types, and shortens
+/// each path to its last segment.
 pub struct Shorten<'a>(&'a Substitutions);
 
 impl VisitMut for Shorten<'_> {
@@ -42,7 +44,7 @@ impl VisitMut for Shorten<'_> {
     }
 }
 
-/// A piece of syntax that has paths in it.
+/// A Rust syntax node, such as a type or a trait bound, whose paths can be shortened for printing.
 pub trait Node: Clone + ToTokens {
     fn accept(&mut self, visitor: &mut Shorten<'_>);
 }
@@ -77,7 +79,7 @@ pub fn render(node: &impl Node, substitutions: &Substitutions) -> String {
     spacing.iter().fold(text, |text, (wide, narrow)| text.replace(wide, narrow))
 }
 
-/// Returns ` where ...` with all bounds of `generics`, or nothing if there are none.
+/// Returns all bounds of `generics` as a ` where ...` clause, or an empty string if there are none.
 pub fn where_clause(generics: &Generics, substitutions: &Substitutions) -> String {
     let inline = generics.type_params().filter(|param| !param.bounds.is_empty());
     let listed = generics.where_clause.iter().flat_map(|clause| &clause.predicates);

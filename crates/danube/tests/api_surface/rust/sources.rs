@@ -5,19 +5,20 @@ use std::collections::HashMap;
 use std::path::Path;
 use syn::{Attribute, Item, ItemImpl, Type, UseTree, Visibility};
 
-/// The segments of an item's path, from the name of its crate on.
+/// The segments of a Rust item's full path, starting with the crate name.
 pub type ItemPath = Vec<String>;
 
-/// The items of every module that is not for tests.
+/// The parsed items of every non-test module in a set of crates.
 #[derive(Default)]
 pub struct Sources {
     modules: HashMap<ItemPath, Vec<Item>>,
-    /// By the path of the type.
+    /// The `impl` blocks of each type, keyed by the type's full path.
     impls: HashMap<ItemPath, Vec<ItemImpl>>,
 }
 
 impl Sources {
-    /// Reads `crates/NAME` for each name. Files that are included from `OUT_DIR` are in `generated`.
+    /// Parses the sources in `crates/NAME` for each name in `crates`. Files that a crate includes
+    /// from `OUT_DIR` are read from `generated`.
     pub fn read(root: &Path, generated: &Path, crates: &[&str]) -> Sources {
         let mut sources = Sources::default();
         for name in crates {
@@ -78,7 +79,8 @@ impl Sources {
         self.impls.get(path).map_or(&[], Vec::as_slice)
     }
 
-    /// Finds the item that `path` names in `module`. Items of other crates are not found.
+    /// Resolves `path` as written in `module`, and returns the item with its full path. Returns
+    /// `None` for an item of a crate that was not parsed.
     pub fn resolve(&self, module: &[String], path: &[String]) -> Option<(ItemPath, &Item)> {
         let (first, rest) = path.split_first()?;
         match first.as_str() {
@@ -133,7 +135,8 @@ pub fn name_of(item: &Item) -> Option<(String, &Visibility)> {
     Some((name.to_string(), visibility))
 }
 
-/// Returns each name that a `use` introduces, with the path that it stands for. A glob is named `*`.
+/// Returns each name that a `use` declaration imports, with the path that it refers to. A glob
+/// import has the name `*`.
 pub fn imports(tree: &UseTree) -> Vec<(String, ItemPath)> {
     match tree {
         UseTree::Name(name) => vec![(name.ident.to_string(), vec![name.ident.to_string()])],

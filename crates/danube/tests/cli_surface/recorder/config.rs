@@ -1,5 +1,5 @@
-//! Observes the keys of the configuration file and their environment variables, through the errors of
-//! `danube start`. An invalid `--mode` ends every run before a broker starts.
+//! Discovers the keys of the configuration file and their environment variables from the error
+//! messages of `danube start`. An invalid `--mode` makes every run exit before a broker starts.
 
 use super::facts::{Claim, Facts};
 use super::program::{Program, between, finish};
@@ -15,12 +15,13 @@ pub fn observe(program: &Program) -> Facts {
     facts
 }
 
-/// Records the key at `path`, or the keys below it if it is a section.
+/// Records the type and environment variable of the configuration key at `path`. If `path` is a
+/// section, records all keys in it recursively.
 fn walk(program: &Program, path: &[&str], facts: &mut Facts) {
     let document = path.iter().rev().fold(json!({"?": 1}), |inner, key| json!({ *key: inner }));
     let error = start_with(program, &document);
-    if let Some(known) = between(&error, "unknown field `?`", "\n") {
-        for key in known.split('`').skip(1).step_by(2) {
+    if let Some(known_keys) = between(&error, "unknown field `?`", "\n") {
+        for key in known_keys.split('`').skip(1).step_by(2) {
             walk(program, &[path, &[key]].concat(), facts);
         }
         return;
@@ -37,7 +38,7 @@ fn walk(program: &Program, path: &[&str], facts: &mut Facts) {
     };
     facts.add(format!("{key} type"), kind);
 
-    // A variable that is read is refused for not being UTF-8; any other is ignored.
+    // Set the variable to invalid UTF-8: the binary reports an error only if it reads the variable.
     let variable = format!("DANUBE_{}", path.join("__").to_uppercase());
     program.write("probe.yml", "{}");
     let run = finish(program.command(START).env(&variable, OsStr::from_bytes(b"\xff")));

@@ -1,4 +1,5 @@
-//! Facts about a public surface, their text form, and when a later version still satisfies one.
+//! Facts: one-line statements about the binary's public interface, such as the values that a flag
+//! accepts. This module defines their text form, and when a later version still satisfies one.
 //!
 //! | line | holds while |
 //! |---|---|
@@ -11,7 +12,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-/// What a fact says about its key.
+/// A recorded property of one element of the public interface, such as a flag: that it exists, or
+/// its value, set of values or integer range.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Claim {
     Exists,
@@ -34,7 +36,7 @@ impl Claim {
         Claim::AtMost(words.into_iter().map(Into::into).collect())
     }
 
-    /// Returns whether a program that relies on this claim works where `now` is true.
+    /// Returns whether the current property `now` is backward compatible with this recorded one.
     fn is_kept_by(&self, now: &Claim) -> bool {
         match (self, now) {
             (Claim::Exists, _) => true,
@@ -66,7 +68,7 @@ fn line(key: &str, claim: &Claim) -> String {
     }
 }
 
-/// How an empty set is written.
+/// The placeholder for an empty set in a recorded line.
 const NONE: &str = "(none)";
 
 fn parse(line: &str) -> (&str, Claim) {
@@ -84,31 +86,33 @@ fn parse(line: &str) -> (&str, Claim) {
         .unwrap_or((line, Claim::Exists))
 }
 
-/// The facts of one kind, by key.
+/// The observed properties of one part of the binary's public interface, such as its commands or
+/// its metrics, keyed by element.
 #[derive(Debug, Default)]
 pub struct Facts(BTreeMap<String, Claim>);
 
 impl Facts {
-    /// Adds a fact. Sets that are given for the same key are united.
+    /// Records a property of the interface element `key`. If the key already has a set of values,
+    /// the sets are merged.
     pub fn add(&mut self, key: impl Into<String>, claim: Claim) {
         let key = key.into();
         match (self.0.get_mut(&key), claim) {
-            (Some(Claim::AtLeast(known)), Claim::AtLeast(more))
-            | (Some(Claim::AtMost(known)), Claim::AtMost(more)) => known.extend(more),
+            (Some(Claim::AtLeast(existing)), Claim::AtLeast(more))
+            | (Some(Claim::AtMost(existing)), Claim::AtMost(more)) => existing.extend(more),
             (Some(_), Claim::Exists) => {}
             (_, claim) => drop(self.0.insert(key, claim)),
         }
     }
 
-    /// Adds all facts of `other`.
+    /// Adds all properties recorded in `other` to this collection.
     pub fn merge(&mut self, other: Facts) {
         other.0.into_iter().for_each(|(key, claim)| self.add(key, claim));
     }
 
-    /// Checks one line of a record.
+    /// Checks that one line of a release's recorded interface still holds for the current binary.
     ///
     /// # Errors
-    /// What is true now instead.
+    /// Returns the current state of the element, or `removed`, if the line no longer holds.
     pub fn check(&self, recorded: &str) -> Result<(), String> {
         let (key, claim) = parse(recorded);
         match self.0.get(key) {
@@ -119,7 +123,7 @@ impl Facts {
     }
 }
 
-/// Writes one fact per line, sorted.
+/// Formats the recorded properties as sorted lines of text, one per property.
 impl fmt::Display for Facts {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let lines: BTreeSet<String> = self.0.iter().map(|(key, claim)| line(key, claim)).collect();

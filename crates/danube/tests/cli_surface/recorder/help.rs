@@ -2,26 +2,29 @@
 
 use super::program::between;
 
-/// The help of one command.
+/// The parsed `-h` output of one command.
 #[derive(Default)]
 pub struct Help {
-    /// The command's own words after `danube`, which differ from the typed ones for an alias.
+    /// The command's canonical subcommand path after `danube`. It differs from the typed path if an
+    /// alias was used.
     pub path: String,
     /// Names of subcommands, visible aliases included.
     pub subcommands: Vec<String>,
     pub positionals: Vec<Argument>,
     pub flags: Vec<Argument>,
-    /// What must be given: flags, positions such as `<1>`, or alternatives joined by `|`.
+    /// The required arguments: flags, positional arguments such as `<1>`, or alternatives joined by
+    /// `|`.
     pub required: Vec<String>,
 }
 
 /// A flag or a positional argument.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Argument {
-    /// Long spellings, the main one first; `<1>` for the first positional argument.
+    /// The long names of a flag, with the primary name first. A positional argument is named by its
+    /// position, such as `<1>`.
     pub names: Vec<String>,
     pub short: Option<String>,
-    /// The numbers of values that it takes: `0`, `1`, `many`.
+    /// How many values the argument accepts: any of `0`, `1` and `many`.
     pub arity: Vec<&'static str>,
     pub default: Option<String>,
     pub variable: Option<String>,
@@ -65,7 +68,8 @@ impl Help {
         Some(help)
     }
 
-    /// Reads a line such as `danube ctl topics seek [OPTIONS] --subscription <NAME> <--to <A>|--at <B>> <TOPIC>`.
+    /// Parses a usage line such as
+    /// `danube ctl topics seek [OPTIONS] --subscription <NAME> <--to <A>|--at <B>> <TOPIC>`.
     fn read_usage(&mut self, usage: &str) {
         let mut depth = 0;
         let is_gap = |character| {
@@ -98,7 +102,8 @@ impl Help {
 }
 
 impl Argument {
-    /// Reads a head such as `-s, --service-addr <URL>` and its description.
+    /// Parses a flag's help entry. `head` is its syntax, such as `-s, --service-addr <URL>`, and
+    /// `about` is its description.
     fn flag(head: &str, about: &str) -> Argument {
         let (short, long) = match head.split_once(", ") {
             Some((short, long)) if short.len() == 2 => (Some(short.to_owned()), long),
@@ -138,7 +143,8 @@ fn aliases(about: &str) -> Vec<String> {
     [list(about, "[alias: "), list(about, "[aliases: ")].concat()
 }
 
-/// Extracts the value from a default that may be prose. Prose alone is no fact, so that help can be reworded.
+/// Extracts a flag's default value from the `[default: ...]` text of its help. Returns `None` if
+/// the text is only a description, so that rewording it is not an incompatible change.
 fn default(text: &str) -> Option<String> {
     let value = text.rsplit("else ").next()?.split([';', ',']).next()?;
     match value.trim_start_matches("http://") {

@@ -1,4 +1,5 @@
-//! Observes the HTTP routes of a broker: probes, metrics, console pages and the forms of operations.
+//! Discovers the HTTP routes of a broker: health probes, metrics, console pages and operation
+//! forms.
 
 use super::broker::Broker;
 use super::facts::{Claim, Facts};
@@ -7,7 +8,8 @@ use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 
-/// Candidates, with names from the scenario. Those that the broker serves become facts.
+/// URL paths to request, with the names of objects that `scenario.txt` creates. Those that the
+/// broker serves are recorded.
 const PAGES: [&str; 31] = [
     "/healthz",
     "/readyz",
@@ -73,7 +75,8 @@ pub fn observe(program: &Program, broker: &Broker) -> Facts {
     facts
 }
 
-/// A response whose head has been read. The body of an event stream never ends.
+/// An HTTP response of which only the status line and headers have been read. The body is read on
+/// demand, because an event stream never ends.
 pub struct Response {
     head: String,
     stream: BufReader<TcpStream>,
@@ -107,7 +110,7 @@ impl Response {
         body
     }
 
-    /// Records the status and media type, unless the request was refused.
+    /// Records the response's status code and media type, if the status is 2xx or 3xx.
     fn record(&self, key: &str, facts: &mut Facts) {
         let status = self.head.split(' ').nth(1).unwrap_or_default();
         let kind = between(&self.head, "content-type: ", "\r").unwrap_or_default();

@@ -1,4 +1,4 @@
-//! Flattens a JSON Schema into facts, one path per field.
+//! Flattens a JSON Schema into lines that describe one field path each, for compatibility checks.
 
 use super::facts::{Claim, Facts};
 use serde_json::Value;
@@ -10,9 +10,11 @@ pub fn read(path: &Path) -> Value {
     serde_json::from_str(&text).expect("a JSON Schema is JSON")
 }
 
-/// One alternative of the schema of a field.
+/// A field in a JSON Schema with one of its possible schemas. A field has several if it uses
+/// `anyOf`, `oneOf` or `allOf`.
 pub struct Field<'a> {
-    /// Property names from the top; `[]` is any item of a list and `*` any value of a map.
+    /// The property names from the document root to the field. `[]` stands for any item of a list
+    /// and `*` for any value of a map.
     pub path: &'a [&'a str],
     pub schema: &'a Value,
     pub is_required: bool,
@@ -28,7 +30,8 @@ impl Field<'_> {
     }
 }
 
-/// Records what a program may send: types and values may grow, required keys may not.
+/// Records the JSON Schema of an input. Later versions may accept more types and values, but must
+/// not require more keys.
 pub fn input(facts: &mut Facts, name: &str, root: &Value) {
     visit(root, &mut |field| {
         let (key, schema) = (field.key(name), field.schema);
@@ -45,7 +48,8 @@ pub fn input(facts: &mut Facts, name: &str, root: &Value) {
     });
 }
 
-/// Records what a program may receive: fields may be added, but none gains a type or becomes optional.
+/// Records the JSON Schema of an output. Later versions may add fields, but an existing field must
+/// not gain a type or become optional.
 pub fn output(facts: &mut Facts, name: &str, root: &Value) {
     visit(root, &mut |field| {
         let absent = (!field.is_required).then(|| "absent".to_owned());
@@ -54,12 +58,14 @@ pub fn output(facts: &mut Facts, name: &str, root: &Value) {
     });
 }
 
-/// Calls `visitor` for every alternative of every field, with references resolved.
+/// Calls `visitor` for every field of a JSON Schema, once for each `anyOf`, `oneOf` or `allOf`
+/// branch, with `$ref`s resolved.
 pub fn visit(root: &Value, visitor: &mut dyn FnMut(&Field<'_>)) {
     descend(root, &Field { path: &[], schema: root, is_required: true }, &[], visitor);
 }
 
-/// `open` are the references being expanded, which stop a recursive type.
+/// Visits `field` and its nested fields recursively. `open` holds the `$ref`s that are being
+/// expanded, which prevents endless recursion on a recursive type.
 fn descend(root: &Value, field: &Field<'_>, open: &[&str], visitor: &mut dyn FnMut(&Field<'_>)) {
     if let Some(reference) = field.schema["$ref"].as_str() {
         let schema = root.pointer(&reference[1..]).expect("references stay in the document");
@@ -87,7 +93,7 @@ fn descend(root: &Value, field: &Field<'_>, open: &[&str], visitor: &mut dyn FnM
     }
 }
 
-/// Returns one value or a list of them as words.
+/// Converts a JSON value, or each element of a JSON array, to a string. Null gives an empty list.
 fn words(value: &Value) -> Vec<String> {
     match value {
         Value::Null => Vec::new(),

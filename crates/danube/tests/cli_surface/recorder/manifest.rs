@@ -1,5 +1,6 @@
-//! Observes the keys of manifests. Types, values and defaults come from the published JSON Schema.
-//! The keys of each section come from the binary, which lists them when it meets an unknown one.
+//! Discovers the keys of manifest files. Types, values and defaults come from the published JSON
+//! Schema. The keys of each section come from the binary, which lists them in its error for an
+//! unknown key.
 
 use super::facts::{Claim, Facts};
 use super::json_schema;
@@ -7,7 +8,8 @@ use super::program::{Program, between};
 use serde_json::{Value, json};
 use std::path::Path;
 
-/// Unlike any key, so that the error lists all keys instead of suggesting one.
+/// An invalid manifest key that resembles no valid one, so that the error lists all valid keys
+/// instead of suggesting the closest.
 const UNKNOWN: &str = "zzzzzzzzzzzzzzzzzzzz";
 
 pub fn observe(program: &Program, source: &Path) -> Facts {
@@ -21,14 +23,15 @@ pub fn observe(program: &Program, source: &Path) -> Facts {
         program.write("probe.json", &nested(field.path, json!({ UNKNOWN: 1 })).to_string());
         let run = program.run(["ctl", "apply", "--validate-only", "--file=probe.json"]);
         let error = run.stderr + &run.stdout;
-        if let Some(known) = between(&error, &format!("`{UNKNOWN}`; known are "), "\n") {
-            facts.add(field.key("manifest") + " keys", Claim::at_least(known.split(", ")));
+        if let Some(known_keys) = between(&error, &format!("`{UNKNOWN}`; known are "), "\n") {
+            facts.add(field.key("manifest") + " keys", Claim::at_least(known_keys.split(", ")));
         }
     });
     facts
 }
 
-/// Puts `inner` at `path`, beside the names without which an entry is not read further.
+/// Builds a manifest with `inner` at `path`. Adds the required `name` or `pattern` to each list
+/// entry on the way, so that validation gets as far as `inner`.
 fn nested(path: &[&str], inner: Value) -> Value {
     match path {
         [] => inner,

@@ -8,7 +8,8 @@ use serde_json::{Value, json};
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, ChildStdout, Command, Stdio};
 
-/// Returns the facts, and the table of metrics if the server offers it as a resource.
+/// Records the tools, prompts and resources of `danube mcp`. Also returns the metrics reference
+/// page, if the server offers it as a resource.
 pub fn observe(program: &Program, broker: &Broker) -> (Facts, Option<String>) {
     let mut facts = Facts::default();
     let start = |flags: &[&str]| Server::start(broker.client(program, [&["mcp"], flags].concat()));
@@ -23,7 +24,7 @@ pub fn observe(program: &Program, broker: &Broker) -> (Facts, Option<String>) {
         facts.add(format!("{key} offered at"), Claim::at_least(["destructive"]));
         json_schema::input(&mut facts, &format!("{key} input"), &tool["inputSchema"]);
         json_schema::output(&mut facts, &format!("{key} output"), &tool["outputSchema"]);
-        // Names that can be called but are not listed appear in the description.
+        // A tool's aliases can be called but are not listed; they appear only in its description.
         let also = text(&tool["description"]).split_once("Also known as ");
         for name in also.into_iter().flat_map(|(_, names)| names.split(", ")) {
             facts.add(format!("{key} aliases"), Claim::at_least([name]));
@@ -56,7 +57,7 @@ fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_default()
 }
 
-/// `danube mcp` after the handshake.
+/// A running `danube mcp` process that has completed the MCP initialization handshake.
 pub struct Server {
     child: Child,
     responses: BufReader<ChildStdout>,
@@ -82,7 +83,8 @@ impl Server {
         stdin.write_all(format!("{message}\n").as_bytes()).expect("the server reads");
     }
 
-    /// Returns the result of a request; null for an error.
+    /// Sends a JSON-RPC request to the MCP server and returns its result, or null if it returns an
+    /// error.
     pub fn call(&mut self, method: &str, params: Value) -> Value {
         self.last_id += 1;
         self.send(
@@ -100,7 +102,7 @@ impl Server {
 
 impl Drop for Server {
     fn drop(&mut self) {
-        // Both fail only if it has already ended.
+        // These calls fail only if the process has already exited.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }

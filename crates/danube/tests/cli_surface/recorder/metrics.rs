@@ -4,8 +4,9 @@ use super::broker::Broker;
 use super::facts::{Claim, Facts};
 use super::http::Response;
 
-/// Reads a scrape. `page` is the binary's own table of metrics, if it has one; it adds the labels of
-/// series that exist only after an event.
+/// Scrapes the broker's metrics and records their names, types and labels. `page` is the binary's
+/// metrics reference, if it has one, which supplies the labels of series that appear only after an
+/// event.
 pub fn observe(broker: &Broker, page: Option<&str>) -> Facts {
     let mut facts = Facts::default();
     for line in Response::get(broker.address("http"), "/metrics").body().lines() {

@@ -1,7 +1,8 @@
-//! Observes the public surface of a `danube` binary from outside, as a list of facts.
+//! Describes the public interface of a `danube` binary by running it as a black box. The result is
+//! a list of facts: one-line statements, such as the values that a flag accepts.
 //!
-//! The example `record_surface` stores the facts of a release. The tests observe the current binary
-//! with the same code and compare. Nothing here links against the product.
+//! The example `record_surface` stores the facts of a release. The tests run the same code on the
+//! current binary and compare the results. This module does not link against any Danube crate.
 
 mod broker;
 mod commands;
@@ -20,16 +21,18 @@ use facts::Facts;
 pub use program::Program;
 use std::path::Path;
 
-/// Facts by kind. A kind is stored as `compat/surface/RELEASE/KIND.txt`.
+/// The recorded public interface of a binary, grouped by kind, such as commands or metrics. Each
+/// kind is stored as `compat/surface/RELEASE/KIND.txt`.
 pub type Surface = Vec<(&'static str, Facts)>;
 
-/// Observes commands, flags and their environment variables.
+/// Records the binary's commands, flags and the environment variables of those flags.
 pub fn command_line(program: &Program) -> Surface {
     vec![("cli", commands::observe(program))]
 }
 
-/// Observes the keys of the files that operators write. `source` is the checkout that the binary was
-/// built from; it supplies the published JSON Schemas.
+/// Records the keys that operators can use in the configuration file, manifests and Helm chart
+/// values. `source` is the checkout that the binary was built from, which supplies the published
+/// JSON Schemas.
 pub fn file_keys(program: &Program, source: &Path) -> Surface {
     let chart = json_schema::read(&source.join("deploy/helm/danube/values.schema.json"));
     let mut helm = Facts::default();
@@ -41,7 +44,8 @@ pub fn file_keys(program: &Program, source: &Path) -> Surface {
     ]
 }
 
-/// Starts a broker, uses it, and observes JSON output, exit codes, routes, MCP and metrics.
+/// Starts a broker, runs a scenario of commands against it, and records JSON output fields, exit
+/// codes, HTTP routes, MCP tools and metrics.
 pub fn running_broker(program: &Program) -> Surface {
     let broker = broker::Broker::start(program, &[]);
     let mut json = scenario::while_running(program, &broker);

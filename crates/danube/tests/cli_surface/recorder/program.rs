@@ -1,4 +1,4 @@
-//! Runs the observed binary in an empty environment and a temporary directory.
+//! Runs the binary under test with no inherited environment variables, in a temporary directory.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -10,9 +10,9 @@ pub struct Program {
     home: TempDir,
 }
 
-/// The result of one run.
+/// The exit code and output of a process that has exited.
 pub struct Finished {
-    /// `None` after a signal.
+    /// The exit code, or `None` if a signal killed the process.
     pub code: Option<i32>,
     pub stdout: String,
     pub stderr: String,
@@ -24,7 +24,7 @@ impl Program {
         Program { binary, home: tempfile::tempdir().expect("a temporary directory") }
     }
 
-    /// Returns the working directory of every run.
+    /// Returns the temporary directory in which the binary is run.
     pub fn home(&self) -> &Path {
         self.home.path()
     }
@@ -46,7 +46,7 @@ impl Program {
     }
 }
 
-/// Runs a command to its end.
+/// Runs a command, waits for it to exit, and returns its exit code and output.
 pub fn finish(command: &mut Command) -> Finished {
     let output = command.output().expect("the binary can be run");
     Finished {

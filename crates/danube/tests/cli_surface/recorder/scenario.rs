@@ -1,5 +1,5 @@
-//! Runs the commands of `scenario.txt` against a broker, and records their exit codes and the fields of
-//! the JSON that they print.
+//! Runs the commands of `scenario.txt` against a broker, and records their exit codes and the
+//! fields of their JSON output.
 
 use super::broker::Broker;
 use super::facts::{Claim, Facts};
@@ -7,9 +7,11 @@ use super::program::{Finished, Program, finish};
 use serde_json::Value;
 
 const SCENARIO: &str = include_str!("scenario.txt");
-/// The line of the scenario at which the broker is stopped.
+/// The marker line in `scenario.txt` that separates the commands for a running broker from those
+/// that run after it has stopped.
 const STOP: &str = "\nstop\n";
-/// Output whose values are facts too: they are the defaults of the configuration.
+/// The command whose output values are recorded as well as its field types, because they are the
+/// configuration defaults.
 const DEFAULTS: &str = "ctl cluster export-config";
 
 const MANIFEST: &str = "\
@@ -29,7 +31,7 @@ pub fn while_running(program: &Program, broker: &Broker) -> Facts {
     std::fs::create_dir(program.home().join("store")).expect("the directory is writable");
     let mut facts = Facts::default();
     let fields = broker.ready_line.split_whitespace().filter_map(|word| word.split('=').next());
-    // Scripts cut this line by position.
+    // Scripts parse the broker's ready line by field position.
     for (position, field) in (1..).zip(fields) {
         facts.add(format!("ready line: word {position}"), Claim::equals(field));
     }
@@ -71,7 +73,7 @@ fn play(program: &Program, steps: &str, facts: &mut Facts, run: impl Fn(&[&str])
     }
 }
 
-/// Records the type of every field. A null says only that the field exists.
+/// Records the type of every field in a JSON value. For a null, records only that the field exists.
 fn shape(facts: &mut Facts, path: &str, value: &Value, with_values: bool) {
     let kind = match value {
         Value::Null => return facts.add(path, Claim::Exists),
