@@ -9,7 +9,8 @@ tests:
     interval: 15s
     input_series:
       - {series: 'up{job="danube",instance="b"}', values: "1x80"}
-      - {series: 'danube_leader_election_state{instance="b"}', values: "1x80"}
+      - {series: 'danube_leader_election_state{job="danube",instance="b"}', values: "1x80"}
+      - {series: 'danube_leader_election_state{job="danube",instance="follower"}', values: "0x80"}
       - {series: 'danube_wal_damaged_topics{instance="b"}', values: "0x80"}
       - {series: 'danube_wal_failures_total{instance="b"}', values: "0x80"}
       - {series: 'danube_subscription_lag_messages{topic="/a/t",subscription="s"}', values: "7x80"}
@@ -32,7 +33,7 @@ tests:
       - {series: 'up{job="danube",instance="b"}', values: "1x3 0x20"}
       - {series: 'danube_wal_damaged_topics{instance="b"}', values: "0x3 2x20"}
       - {series: 'danube_wal_failures_total{instance="b"}', values: "0x3 1x20"}
-      - {series: 'danube_leader_election_state{instance="b"}', values: "1x3 0x20"}
+      - {series: 'danube_leader_election_state{job="danube",instance="b"}', values: "1x3 0x20"}
     alert_rule_test:
       - eval_time: 1m
         alertname: DanubeDown
@@ -61,10 +62,10 @@ tests:
       - eval_time: 3m
         alertname: DanubeCatalogWithoutLeader
         exp_alerts:
-          - exp_labels: {severity: page, instance: b}
+          - exp_labels: {severity: page, job: danube}
             exp_annotations:
-              summary: "Broker b is not the Raft leader of the catalog"
-              action: "Metadata cannot be changed without a leader. Run `danube ctl cluster status` to see whether another broker leads, and check the broker's logs for Raft errors."
+              summary: "No broker of job danube is the Raft leader of the catalog"
+              action: "Metadata cannot be changed without a leader. Run `danube ctl cluster status` to see which brokers are reachable, and check their logs for Raft errors."
 
   - name: lost messages, blocked or stalled subscriptions, backlog and dead letters
     interval: 15s

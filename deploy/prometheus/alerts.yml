@@ -48,12 +48,12 @@ groups:
           action: "This is a broker bug. Run `danube ctl topics unload TOPIC` to resume delivery, and include the broker's log line in a bug report."
 
       - alert: DanubeCatalogWithoutLeader
-        expr: danube_leader_election_state == 0
+        expr: max by (job) (danube_leader_election_state) == 0
         for: 1m
         labels: {severity: page}
         annotations:
-          summary: "Broker {{ $labels.instance }} is not the Raft leader of the catalog"
-          action: "Metadata cannot be changed without a leader. Run `danube ctl cluster status` to see whether another broker leads, and check the broker's logs for Raft errors."
+          summary: "No broker of job {{ $labels.job }} is the Raft leader of the catalog"
+          action: "Metadata cannot be changed without a leader. Run `danube ctl cluster status` to see which brokers are reachable, and check their logs for Raft errors."
 
       - alert: DanubeOldMessages
         expr: danube_subscription_oldest_unacked_age_seconds > 900
