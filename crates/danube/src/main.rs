@@ -25,6 +25,7 @@ mod log_buffer;
 mod log_format;
 mod manual;
 mod mcp;
+mod memory;
 mod migrate;
 mod notify;
 mod output;
@@ -45,10 +46,6 @@ use clap::{CommandFactory, Parser, Subcommand};
 use failure::Failure;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::process::ExitCode;
-
-/// mimalloc is fast for many short-lived messages and returns freed memory to the system.
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// A message broker: durable queues and streams, ready with one command
 #[derive(Debug, Parser)]
@@ -91,7 +88,7 @@ enum Command {
 
 fn main() -> ExitCode {
     complete::run_if_requested();
-    disable_huge_pages();
+    memory::disable_huge_pages();
     raise_open_file_limit();
     let words = ctl::normalize_upstream_args(std::env::args_os());
     let cli = Cli::try_parse_from(&words)
@@ -120,14 +117,6 @@ fn main() -> ExitCode {
 fn workers() -> usize {
     let processors = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
     processors.saturating_sub(1).max(1)
-}
-
-/// Disables transparent huge pages. The kernel zeroes one on first touch, which can stall a thread
-/// for milliseconds on a virtual machine.
-fn disable_huge_pages() {
-    // A failure only makes latency less even.
-    #[cfg(target_os = "linux")]
-    let _ = rustix::thread::disable_transparent_huge_pages(true);
 }
 
 /// Raises the soft limit on open files, usually 1,024, to the hard limit.

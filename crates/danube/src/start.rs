@@ -114,6 +114,7 @@ pub async fn run(arguments: Arguments) -> Result<(), Failure> {
         arguments.restore_buffer,
     )
     .await?;
+    crate::memory::start_releasing();
     let progress = |progress| tracing::info!("{progress}");
     let start = Broker::start_with_pages(settings.broker, console, progress);
     let broker = tokio::select! {
@@ -172,7 +173,7 @@ async fn restore(
     buffer: Option<SecretUrl>,
 ) -> Result<(), Failure> {
     let Some(url) = url else { return Ok(()) };
-    let place = tier::location(&url, &store)?;
+    let location = tier::location(&url, &store)?;
     let buffer = buffer.as_ref().map(SecretUrl::expose);
     let owner = match owner {
         Owner::Gone => danube_tier::RestoreMode::TakeOverIfIdle,

@@ -17,18 +17,10 @@ impl Topics {
     pub fn start_unloading(self: &Arc<Topics>) {
         let topics = Arc::downgrade(self);
         tokio::spawn(async move {
-            // Start at 1 so that memory freed after startup is released too.
-            let mut unloaded_before = 1;
             while let Some(topics) = topics.upgrade() {
-                let unloaded = topics.unload_idle(topics.deps.clock.now());
+                topics.unload_idle(topics.deps.clock.now());
                 drop(topics);
                 tokio::time::sleep(IDLE_SCAN_INTERVAL).await;
-                // An actor may end only after the next scan, so release memory in two consecutive
-                // rounds.
-                if unloaded + unloaded_before > 0 {
-                    release_free_memory();
-                }
-                unloaded_before = unloaded;
             }
         });
     }
@@ -37,11 +29,4 @@ impl Topics {
     pub fn unload_idle(&self, now: Tick) -> usize {
         self.table.unload_idle(|topic: &TopicHandle| topic.is_idle(now))
     }
-}
-
-/// Makes the allocator return freed memory to the operating system, which it does when a thread
-/// exits. Otherwise it would keep about 200 MB after 20,000 topics are unloaded.
-fn release_free_memory() {
-    // Best effort: if the thread cannot be spawned, the memory stays with the allocator.
-    let _ = std::thread::Builder::new().name("memory".to_owned()).spawn(|| ());
 }
