@@ -82,6 +82,7 @@ async fn measure_many(
     if subject.wire == Wire::Compatible {
         return Err(Failure::usage("--topics needs --wire native"));
     }
+    check_size(load)?;
     let (base, subscription) = (unique_name("bench"), unique_name("bench"));
     let names = topics::make(subject, &base, topics).await?;
     let mut producers = Vec::new();
@@ -127,6 +128,16 @@ async fn measure_many(
     Ok(Report { setting, size: load.size, ..report })
 }
 
+/// Checks that a payload has room for the stamp that identifies and times each message.
+fn check_size(load: &Load) -> Result<(), Failure> {
+    if load.size_bytes() < STAMP_LEN {
+        return Err(Failure::usage(format!(
+            "--size must be at least {STAMP_LEN} for this workload"
+        )));
+    }
+    Ok(())
+}
+
 /// Measures a work queue on a single topic.
 pub async fn measure(
     subject: &Subject,
@@ -134,11 +145,7 @@ pub async fn measure(
     count: u64,
     workers: u32,
 ) -> Result<Report, Failure> {
-    if load.size_bytes() < STAMP_LEN {
-        return Err(Failure::usage(format!(
-            "--size must be at least {STAMP_LEN} for this workload"
-        )));
-    }
+    check_size(load)?;
     let topic = subject.create_topic().await?;
     let opened = open_producers(subject, topic.as_str(), load).await?;
     let producers: Vec<_> = opened.into_iter().map(Arc::new).collect();
