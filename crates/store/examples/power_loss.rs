@@ -1,7 +1,7 @@
 //! Runs many histories of the power-loss simulation on all cores and prints a report.
 //!
 //! `cargo run --release -p danube-store --example power_loss -- --histories 100000 --seed 1`
-//! prints the failing seeds. `--story SEED` prints the event log of one history, and `--lie N`
+//! prints the failing seeds. `--trace SEED` prints the event log of one history, and `--bug N`
 //! plants bug number N of `PlantedBug::ALL`.
 //!
 //! A printed seed reproduces its history on any machine, unless it uses background threads.
@@ -26,11 +26,13 @@ fn main() -> ExitCode {
         match (flag.as_str(), value) {
             ("--histories", Some(value)) => histories = value,
             ("--seed", Some(value)) => first = value,
-            ("--story", Some(value)) => trace_seed = Some(value),
-            ("--lie", Some(value)) => bug = PlantedBug::ALL.get(value as usize).copied(),
+            ("--trace", Some(value)) => trace_seed = Some(value),
+            ("--bug", Some(value)) if value < PlantedBug::ALL.len() as u64 => {
+                bug = Some(PlantedBug::ALL[value as usize]);
+            }
             _ => {
                 eprintln!(
-                    "usage: power_loss [--histories COUNT] [--seed FIRST] [--story SEED] [--lie N]"
+                    "usage: power_loss [--histories COUNT] [--seed FIRST] [--trace SEED] [--bug N]"
                 );
                 return ExitCode::from(2);
             }
