@@ -155,7 +155,7 @@ class Console(Scene):
         await page.get_by_role("button", name="Replay with this payload").click()
         await expect(page.locator(".notice.warn")).to_contain_text("cannot be undone")
         await self.picture(page, "walk-3-confirm")
-        await page.get_by_role("button", name="Yes, do it").click()
+        await page.get_by_role("button", name="Confirm", exact=True).click()
         await expect(page.locator(".notice.good")).to_contain_text("Done")
         came = await self.worked("the mended order", lambda m: b"12.50" in m.payload)
         self.assertEqual(came.payload.decode(), '{"order": 41, "total": 12.50}')

@@ -2,7 +2,7 @@
 
 use crate::options::BrokerOptions;
 use crate::parts::Parts;
-use danube_broker_cluster::{Failovers, SuffixRecovery, drain, retired, watch};
+use danube_broker_cluster::{Failovers, SuffixRecovery, drain, failure_detector, retired};
 use futures::FutureExt;
 use std::sync::Arc;
 
@@ -27,7 +27,7 @@ pub(crate) fn start(options: &BrokerOptions, parts: &Parts) {
         transfers: Arc::clone(transfers),
     };
     for task in [
-        watch::run(catalog.clone(), Arc::clone(availability)).boxed(),
+        failure_detector::run(catalog.clone(), Arc::clone(availability)).boxed(),
         Arc::clone(lease).run().boxed(),
         Arc::new(failovers).run().boxed(),
         Arc::new(recovery).run().boxed(),

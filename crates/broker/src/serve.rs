@@ -5,8 +5,8 @@ use crate::listeners::Listeners;
 use crate::options::BrokerOptions;
 use crate::parts::Parts;
 use danube_broker_access::connections::{ConnectionSlots, Connections, LimitedListener};
-use danube_broker_access::doors;
 use danube_broker_access::health;
+use danube_broker_access::misdirected;
 use danube_broker_access::peer::{self, Peer};
 use danube_broker_access::server;
 use danube_broker_api::{Services, http, tasks};
@@ -99,8 +99,8 @@ impl Servers<'_> {
         let router = http::router(parts.status.clone(), parts.access.clone()).merge(pages);
         let router = self.options.browser_guard(addresses.http).protect(router);
         self.serve_at(
-            doors::reject_grpc(router, addresses),
-            doors::plaintext_exemptions(self.options.security.open_metrics),
+            misdirected::reject_grpc(router, addresses),
+            misdirected::plaintext_exemptions(self.options.security.open_metrics),
             // Do not request a client certificate: a browser would prompt its user for one.
             TlsServer::config,
             listeners.http,
@@ -130,7 +130,7 @@ impl Servers<'_> {
         slots: &Arc<ConnectionSlots>,
         local_addr: SocketAddr,
     ) {
-        let router = doors::with_wrong_port_fallback(
+        let router = misdirected::with_wrong_port_fallback(
             services.into_routes(&self.parts.status),
             local_addr,
             self.addresses,
@@ -157,9 +157,11 @@ impl Servers<'_> {
         let security = &self.options.security;
         let tls = security.tls.as_ref().map(tls);
         let router = match &tls {
-            Some(_) => {
-                doors::reject_plaintext(router, security.authority.as_deref(), plaintext_allowed)
-            }
+            Some(_) => misdirected::reject_plaintext(
+                router,
+                security.authority.as_deref(),
+                plaintext_allowed,
+            ),
             None => router,
         };
         let limited = LimitedListener::new(listener, slots, tls);

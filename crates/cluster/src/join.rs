@@ -68,7 +68,7 @@ impl ClusterJoin<'_> {
             new_cluster: format!("{:016x}{:016x}", random(), random()),
             address: raft_address.clone(),
             seeds: cluster.seeds.clone(),
-            force_recovery: cluster.recovery.of_seeds,
+            force_recovery: cluster.recovery.seeds_are_survivors,
             waits_to_be_added: cluster.join,
             peers: Arc::new(raft_transport::RaftTransport(links)),
             serve,

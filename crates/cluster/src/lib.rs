@@ -15,6 +15,7 @@ mod background;
 mod client;
 pub mod drain;
 mod failover;
+pub mod failure_detector;
 pub mod gateway;
 mod inspect;
 mod join;
@@ -29,7 +30,6 @@ mod server;
 mod startup_endpoint;
 mod storage_checks;
 mod transfer;
-pub mod watch;
 
 pub use client::{PeerConnections, Peers};
 pub use failover::Failovers;

@@ -96,7 +96,7 @@ impl LoadManager {
         let counters = [process.cpu_seconds, self.store.stats().bytes as f64];
         let [cpu, bytes] = self.meter.rates(self.clock.elapsed().as_secs_f64(), counters);
         let activity = |topic: &Topic| {
-            let gauges = self.topics.if_loaded(topic.id)?.vitals().read(self.clock.now());
+            let gauges = self.topics.if_loaded(topic.id)?.gauges().read(self.clock.now());
             let activity = TopicTraffic {
                 messages_per_s: (gauges.published_rate + gauges.finished_rate) as f64 / 1_000.0,
                 clients: gauges.producers + gauges.sums.consumers,

@@ -19,7 +19,7 @@ pub struct ClusterOptions {
 #[derive(Debug, Clone, Default)]
 pub struct Recovery {
     /// Whether the seed brokers are the only survivors and are to become the whole membership.
-    pub of_seeds: bool,
+    pub seeds_are_survivors: bool,
     /// Load balancing rules to use instead of the catalog's while this broker is the leader.
     pub load_manager: Option<danube_catalog::LoadManager>,
 }

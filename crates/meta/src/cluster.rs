@@ -411,8 +411,8 @@ impl RaftCluster {
                 None => Ok(()),
             },
             Err(_) => Err(Fault::retry(
-                "the change was committed, but this broker is too far behind to report its \
-                 result; check the current state before retrying",
+                "this broker's copy of the catalog is too far behind the leader's; a requested \
+                 change may have been committed, so check the current state before retrying",
             )),
         }
     }

@@ -99,19 +99,6 @@ impl Meta {
         self.propose_command(Command::new(change.into(), at)).await
     }
 
-    /// Like [`Meta::propose`], and records the principal `by` in the catalog's audit trail.
-    ///
-    /// # Errors
-    /// As [`Meta::propose`].
-    pub async fn propose_by(
-        &self,
-        change: impl Into<Change>,
-        at: WallMs,
-        by: String,
-    ) -> Result<Outcome, Fault> {
-        self.propose_command(Command::new(change.into(), at).by(by)).await
-    }
-
     /// Proposes a prebuilt command after checking it against the catalog's [admission
     /// rules](Catalog::admit). All proposals go through this method.
     ///

@@ -17,6 +17,9 @@ use tokio::sync::watch;
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Reads and changes the catalog on behalf of one broker. Cheap to clone.
+///
+/// Only registration with the cluster proposes to [`Meta`] directly, because it first happens during
+/// startup, before this client and the reconciler exist.
 #[derive(Clone)]
 pub struct CatalogClient(Arc<Inner>);
 
@@ -71,7 +74,15 @@ impl CatalogClient {
     /// # Errors
     /// As [`Meta::propose`].
     pub async fn commit(&self, change: impl Into<Change>) -> Result<Outcome, Fault> {
-        self.0.meta.propose(change, Clock::wall()).await
+        self.commit_command(Command::new(change.into(), Clock::wall())).await
+    }
+
+    /// Like [`commit`](Self::commit), for a command that names its author.
+    ///
+    /// # Errors
+    /// As [`Meta::propose`].
+    pub async fn commit_command(&self, command: Command) -> Result<Outcome, Fault> {
+        self.0.meta.propose_command(command).await
     }
 
     /// Commits a change, then waits until the reconciler has applied it to this broker's topics.
@@ -89,7 +100,7 @@ impl CatalogClient {
     /// # Errors
     /// As [`Meta::propose`].
     pub async fn commit_command_and_wait(&self, command: Command) -> Result<Outcome, Fault> {
-        let outcome = self.0.meta.propose_command(command).await?;
+        let outcome = self.commit_command(command).await?;
         let revision = *self.watch().borrow();
         let mut reconciled = self.0.reconciled.subscribe();
         let reached = reconciled.wait_for(|reconciled| *reconciled >= revision);

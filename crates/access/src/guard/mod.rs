@@ -32,7 +32,7 @@ use danube_keys::{AuditEntry, PeerAuthError, TokenClaims};
 use danube_wire::peer::{CLIENT_ADDRESS, HANDED_ON};
 use danube_wire::status::{code_name, to_status};
 use resource::AuthResource;
-pub use resource::Names;
+pub use resource::AuthorizableRequest;
 use std::sync::Arc;
 use tonic::Extensions;
 use tonic::metadata::MetadataMap;
@@ -74,7 +74,7 @@ pub struct AuthRequest<'a> {
 impl AuthRequest<'_> {
     /// Extracts the authorization inputs from a gRPC request. Returns `None` if authentication is
     /// off.
-    pub fn of<'a, R: Names>(
+    pub fn of<'a, R: AuthorizableRequest>(
         control: &AccessControl,
         request: &'a tonic::Request<R>,
     ) -> Option<AuthRequest<'a>> {
@@ -209,8 +209,12 @@ async fn audit_completion(
     error: Option<&Fault>,
 ) -> Result<(), Fault> {
     control.audit.write(ended(entry, error)).await.map_err(|fault| {
+        let outcome = match error {
+            None => "succeeded, but".to_owned(),
+            Some(error) => format!("failed ({}), and", error.message),
+        };
         Fault::internal(format!(
-            "the operation succeeded, but is not in the audit log: {}",
+            "the operation {outcome} is not in the audit log: {}",
             fault.message
         ))
     })
@@ -258,12 +262,12 @@ fn ended(entry: AuditEntry, fault: Option<&Fault>) -> AuditEntry {
 }
 
 /// Returns the topic whose owner must handle `request`, if it names a topic.
-pub fn topic_of(request: &impl Names, view: &Catalog) -> Option<TopicName> {
+pub fn topic_of(request: &impl AuthorizableRequest, view: &Catalog) -> Option<TopicName> {
     topic_named(request, view).map(|name| request.routing_topic(view).unwrap_or(name))
 }
 
 /// Returns the topic that `request` is authorized against, if any.
-pub fn topic_named(request: &impl Names, view: &Catalog) -> Option<TopicName> {
+pub fn topic_named(request: &impl AuthorizableRequest, view: &Catalog) -> Option<TopicName> {
     match request.resource(view).ok()?.resolved() {
         AuthResource::Topic(name) => Some(name.clone()),
         _ => None,

@@ -123,7 +123,7 @@ impl fmt::Display for AuthResource {
 }
 
 /// A request that identifies the resources that it must be authorized against.
-pub trait Names {
+pub trait AuthorizableRequest {
     /// Returns the resource on which the caller needs the RPC's permission.
     ///
     /// # Errors
@@ -223,11 +223,11 @@ fn dead_letter_topic_of(
     }
 }
 
-/// Implements [`Names`] for request types. Each entry gives the resource to authorize; after `and`,
+/// Implements [`AuthorizableRequest`] for request types. Each entry gives the resource to authorize; after `and`,
 /// the permission needed on a second topic; after `at`, the topic whose owner handles the request.
 macro_rules! resources {
     ($($request:ty: |$self:ident, $view:pat_param| $resource:expr $(, and $secondary_topic:expr $(=> at $at:path)?)?;)+) => {$(
-        impl Names for $request {
+        impl AuthorizableRequest for $request {
             fn resource(&self, $view: &Catalog) -> Result<AuthResource, Fault> {
                 let $self = self;
                 $resource
@@ -247,10 +247,10 @@ macro_rules! resources {
     )+};
 }
 
-/// Implements [`Names`] for request types that need a cluster-wide permission.
+/// Implements [`AuthorizableRequest`] for request types that need a cluster-wide permission.
 macro_rules! cluster {
     ($($request:ty),+ $(,)?) => {$(
-        impl Names for $request {
+        impl AuthorizableRequest for $request {
             fn resource(&self, _: &Catalog) -> Result<AuthResource, Fault> {
                 Ok(AuthResource::Cluster)
             }

@@ -76,7 +76,7 @@ async fn in_flight_by_consumer(
         roles.filter_map(Role::consumer).filter_map(ConsumerId::topic).collect();
     let busy_topics = topics.into_iter().filter_map(|topic| {
         let handle = deps.topics.if_loaded(topic)?;
-        (handle.vitals().read(now).sums.in_flight > 0).then_some(handle)
+        (handle.gauges().read(now).sums.in_flight > 0).then_some(handle)
     });
     let queries = stream::iter(busy_topics).map(async |topic| topic.describe().await);
     let descriptions = queries.buffer_unordered(CONCURRENT_QUERIES_MAX).collect::<Vec<_>>().await;

@@ -85,7 +85,7 @@ impl ConsumerAttachment {
 
     /// Prefetches the memory that a settlement accesses into the CPU cache.
     pub(super) fn prefetch(&self) {
-        self.topic.lines_of_call().into_iter().for_each(CacheLines::prefetch);
+        self.topic.call_cache_lines().into_iter().for_each(CacheLines::prefetch);
         CacheLines::of(self.subscription.as_str()).prefetch();
     }
 
@@ -217,18 +217,19 @@ fn parse_settlements(
     consumer: ConsumerId,
 ) -> (Few<proto::Range>, Vec<ClientSettlement>) {
     let (mut ranges, mut settlements) = (Few::new(), Vec::with_capacity(request.acks.len()));
-    let mut add =
-        |range: Option<proto::Range>, is_single_message: bool, verdict: ClientDisposition| {
-            let Some(mut range) = range else { return };
-            if is_single_message {
-                range.count = 1;
-            }
-            let (first, number) = (Offset(range.first), range.attempt);
-            let attempt = Some(AttemptId { number, consumer, epoch: range.epoch });
-            let end = first.plus(range.count.into());
-            ranges.push(range);
-            settlements.push(ClientSettlement { first, end, attempt, connection: None, verdict });
-        };
+    let mut add = |range: Option<proto::Range>,
+                   is_single_message: bool,
+                   disposition: ClientDisposition| {
+        let Some(mut range) = range else { return };
+        if is_single_message {
+            range.count = 1;
+        }
+        let (first, number) = (Offset(range.first), range.attempt);
+        let attempt = Some(AttemptId { number, consumer, epoch: range.epoch });
+        let end = first.plus(range.count.into());
+        ranges.push(range);
+        settlements.push(ClientSettlement { first, end, attempt, connection: None, disposition });
+    };
     for progress in request.reports {
         let (checkpoint, status) =
             (progress.checkpoint.map(Into::into), progress.status.as_deref().map(shared_reason));

@@ -305,7 +305,7 @@ fn encode_batch(
         deps,
         handle: topic,
         len_max: topic.limit(Limit::MaxMessageSize),
-        schema_validator: topic.gate().snapshot(),
+        schema_validator: topic.schema_validator().snapshot(),
     };
     let traces = deps.traces.is_enabled();
     let (mut runs, mut refused): (Few<MessageRun>, _) = (Few::new(), Vec::new());

@@ -443,7 +443,7 @@ async fn an_async_publish_is_acknowledged_before_the_write_and_delivered_after_i
     let stall = fixture.disk.stall.lock();
     fixture.publish("/default/t", "two").await.expect("is acknowledged while the disk is stalled");
     // Wait until the topic has no pending timer, so that only the write can wake it.
-    while !handle.vitals().is_quiescent(1) {
+    while !handle.gauges().is_quiescent(1) {
         tokio::time::sleep(std::time::Duration::from_millis(10)).await;
     }
     drop(stall);

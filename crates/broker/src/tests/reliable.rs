@@ -327,14 +327,14 @@ async fn native_deliveries_have_attempt_numbers_and_leases() {
         assert_eq!(terms, DeliveryTerms { epoch: 0, lease_ms: 30_000 });
     }
     fixture.until("all are with the client", |sub| sub.in_flight == 50).await;
-    let settlement = |first: u64, end: u64, number: u32, verdict: ClientDisposition| {
+    let settlement = |first: u64, end: u64, number: u32, disposition: ClientDisposition| {
         let attempt = Some(AttemptId { number, consumer: consumer("c"), epoch: 0 });
         ClientSettlement {
             first: Offset(first),
             end: Offset(end),
             attempt,
             connection: None,
-            verdict,
+            disposition,
         }
     };
     let offsets = |range: std::ops::Range<u64>| range.map(Offset).collect::<Vec<_>>();

@@ -5,7 +5,7 @@ use super::{
     owner_changed, wait_for_retry,
 };
 use bytes::Bytes;
-use danube_broker_access::guard::{self, Names};
+use danube_broker_access::guard::{self, AuthorizableRequest};
 use danube_catalog::Catalog;
 use danube_catalog::access::{Access, Resource};
 use danube_core::{NodeId, TopicName};
@@ -53,7 +53,7 @@ struct LocalCall<'a, R, H, T> {
 
 impl<'a, R, H, T> RoutableCall for LocalCall<'a, R, H, T>
 where
-    R: Names + Outgoing + Clone + 'static,
+    R: AuthorizableRequest + Outgoing + Clone + 'static,
     H: Fn(Request<R>) -> ResponseFuture<'a, T> + Send + Sync,
     T: Send,
 {
@@ -94,7 +94,7 @@ pub fn serve<'a, R, T>(
     handler: impl Fn(Request<R>) -> ResponseFuture<'a, T> + Send + Sync + 'a,
 ) -> ResponseFuture<'a, T>
 where
-    R: Names + Outgoing + Clone + 'static,
+    R: AuthorizableRequest + Outgoing + Clone + 'static,
     T: Message + Default + 'static,
 {
     if !gateway.catalog.in_cluster() {

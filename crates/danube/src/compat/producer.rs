@@ -65,7 +65,7 @@ pub struct Producer {
 impl Producer {
     /// Attaches a producer to each partition in turn, creating missing ones.
     pub async fn create(cluster: &Cluster, spec: ProducerSpec) -> Result<Producer, Failure> {
-        let context = format!("no producer on topic `{}`", spec.topic);
+        let context = format!("cannot create a producer on topic `{}`", spec.topic);
         let targets = targets(cluster, &spec).await.map_err(|s| channel::failure(&context, &s))?;
         let mut partitions = Vec::with_capacity(targets.len());
         for (topic, name) in targets {

@@ -29,8 +29,8 @@ fn parse(text: &str) -> Result<(Layer, Recovery), String> {
     let mut layer: Layer =
         serde_json::from_value(keys.into()).map_err(|error| error.to_string())?;
     layer.auth.super_admins = admins.or(layer.auth.super_admins);
-    let of_seeds = layer.seed_nodes.is_some();
-    Ok((layer, Recovery { of_seeds, load_manager }))
+    let seeds_are_survivors = layer.seed_nodes.is_some();
+    Ok((layer, Recovery { seeds_are_survivors, load_manager }))
 }
 
 fn load_manager(section: Value) -> Result<Option<LoadManager>, String> {
@@ -53,8 +53,8 @@ mod tests {
         let (layer, recovery) = parse(text).expect("well formed");
         assert_eq!(layer.auth.super_admins, Some(vec!["ada".to_owned()]));
         assert_eq!(recovery.load_manager.and_then(|manager| manager.rebalance), Some(false));
-        assert!(!recovery.of_seeds, "only seed_nodes in the file changes the voters");
-        assert!(parse("seed_nodes: ['a:1']").expect("well formed").1.of_seeds);
+        assert!(!recovery.seeds_are_survivors, "only seed_nodes in the file changes the voters");
+        assert!(parse("seed_nodes: ['a:1']").expect("well formed").1.seeds_are_survivors);
         assert!(parse("seed_node: []").expect_err("misspelt").contains("seed_node"));
         assert!(
             parse("load_manager: {assignment_strategy: x}")

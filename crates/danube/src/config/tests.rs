@@ -164,7 +164,7 @@ fn file_errors_name_the_key_and_line() {
     assert_file_rejected(
         "data_dir: [\n",
         expect![[r#"
-            config file `FILE`: this is not YAML: while parsing a node, did not find expected node content at line 2
+            config file `FILE`: invalid YAML: while parsing a node, did not find expected node content at line 2
             help: fix or remove the key; the keys of a section are indented under its name"#]],
     );
     assert_file_rejected(

@@ -299,7 +299,7 @@ fn concurrent_applies_leave_one_consistent_state_and_report_a_conflict() {
     assert!(won >= 1, "{runs:?}");
     for run in runs.iter().filter(|run| run.code != 0) {
         assert_eq!(run.code, 1, "{run:?}");
-        assert!(run.stderr.contains("conflict: another apply is under way"), "{}", run.stderr);
+        assert!(run.stderr.contains("conflict: another apply is in progress"), "{}", run.stderr);
     }
     let same = [&first, &second].map(|path| ctl(&node, &["diff", "-f", text(path)]).code == 0);
     assert_eq!(same.iter().filter(|same| **same).count(), 1, "exactly one manifest matches");

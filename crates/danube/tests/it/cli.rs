@@ -125,7 +125,7 @@ fn help_of_produce() {
 
             Options:
               -s, --service-addr <URL>
-                      The broker's client address [default: under `ctl` what --endpoint or the context says,
+                      The broker's client address [default: with `ctl`, --endpoint or the context's address,
                       else 127.0.0.1:6650]
 
                       [env: DANUBE_SERVICE_ADDR=]
@@ -182,7 +182,7 @@ fn help_of_produce() {
                       The routing key: messages with the same key go to one partition, in order
 
               -p, --partitions <N>
-                      How many partitions to publish to [default: those of the topic]
+                      Number of partitions to publish to [default: all of the topic's]
 
               -c, --count <N>
                       How many times to publish the text or file [default: once]
@@ -223,7 +223,7 @@ fn help_of_produce() {
                       [env: DANUBE_TLS=]
 
                   --ca <FILE>
-                      CA certificate that verifies the broker [default: those that the system trusts]
+                      CA certificate that verifies the broker [default: the system's trust store]
 
                       [env: DANUBE_CA=]
 
@@ -258,7 +258,7 @@ fn help_of_consume() {
 
             Options:
               -s, --service-addr <URL>
-                      The broker's client address [default: under `ctl` what --endpoint or the context says,
+                      The broker's client address [default: with `ctl`, --endpoint or the context's address,
                       else 127.0.0.1:6650]
 
                       [env: DANUBE_SERVICE_ADDR=]
@@ -358,7 +358,7 @@ fn help_of_consume() {
                       [env: DANUBE_TLS=]
 
                   --ca <FILE>
-                      CA certificate that verifies the broker [default: those that the system trusts]
+                      CA certificate that verifies the broker [default: the system's trust store]
 
                       [env: DANUBE_CA=]
 
@@ -410,14 +410,14 @@ fn help_of_ctl() {
                           nothing
               drift       List objects that no longer match their applied manifest, and who changed them; exits
                           with code 1 if there are any
-              context     The clusters that this machine knows by name
+              context     Manage named cluster connections
               produce     Publish messages to a topic
               consume     Receive messages of a topic and print them
               help        Print this message or the help of the given subcommand(s)
 
             Options:
                   --endpoint <URL>
-                      The broker's address [default: that of the context, else 127.0.0.1:6650]
+                      The broker's address [default: the context's address, else 127.0.0.1:6650]
 
                       [env: DANUBE_ADMIN_ENDPOINT=]
 
@@ -450,7 +450,7 @@ fn help_of_ctl() {
                       [env: DANUBE_ADMIN_TLS=]
 
                   --ca <FILE>
-                      CA certificate that verifies the broker [default: those that the system trusts]
+                      CA certificate that verifies the broker [default: the system's trust store]
 
                       [env: DANUBE_ADMIN_CA=]
 
@@ -529,7 +529,7 @@ fn help_of_ctl() {
 
             Options:
                   --endpoint <URL>
-                      The broker's address [default: that of the context, else 127.0.0.1:6650]
+                      The broker's address [default: the context's address, else 127.0.0.1:6650]
 
                       [env: DANUBE_ADMIN_ENDPOINT=]
 
@@ -562,7 +562,7 @@ fn help_of_ctl() {
                       [env: DANUBE_ADMIN_TLS=]
 
                   --ca <FILE>
-                      CA certificate that verifies the broker [default: those that the system trusts]
+                      CA certificate that verifies the broker [default: the system's trust store]
 
                       [env: DANUBE_ADMIN_CA=]
 
@@ -597,7 +597,7 @@ fn help_of_ctl() {
 
             Options:
                   --endpoint <URL>
-                      The broker's address [default: that of the context, else 127.0.0.1:6650]
+                      The broker's address [default: the context's address, else 127.0.0.1:6650]
 
                       [env: DANUBE_ADMIN_ENDPOINT=]
 
@@ -663,7 +663,7 @@ fn help_of_ctl() {
                       [env: DANUBE_ADMIN_TLS=]
 
                   --ca <FILE>
-                      CA certificate that verifies the broker [default: those that the system trusts]
+                      CA certificate that verifies the broker [default: the system's trust store]
 
                       [env: DANUBE_ADMIN_CA=]
 
@@ -699,7 +699,7 @@ fn help_of_ctl() {
 
             Options:
                   --endpoint <URL>
-                      The broker's address [default: that of the context, else 127.0.0.1:6650]
+                      The broker's address [default: the context's address, else 127.0.0.1:6650]
 
                       [env: DANUBE_ADMIN_ENDPOINT=]
 
@@ -770,7 +770,7 @@ fn help_of_ctl() {
                       [env: DANUBE_ADMIN_TLS=]
 
                   --ca <FILE>
-                      CA certificate that verifies the broker [default: those that the system trusts]
+                      CA certificate that verifies the broker [default: the system's trust store]
 
                       [env: DANUBE_ADMIN_CA=]
 
@@ -828,13 +828,13 @@ fn help_of_bench() {
 
             Options:
               -s, --service-addr <URL>
-                      The broker's client address [default: under `ctl` what --endpoint or the context says,
+                      The broker's client address [default: with `ctl`, --endpoint or the context's address,
                       else 127.0.0.1:6650]
 
                       [env: DANUBE_SERVICE_ADDR=]
 
               -t, --topic <TOPIC>
-                      The topic [default: a new one]
+                      The topic [default: a new topic]
 
                   --reliable
                       Create the topic as reliable; this is the default
@@ -861,8 +861,8 @@ fn help_of_bench() {
                       [default: native]
 
                   --pid <PID>
-                      The broker's process id, for reporting its CPU time and memory [default: whoever listens
-                      at the client address on this machine]
+                      The broker's process id, for reporting its CPU time and memory [default: the local
+                      process that listens on the client address]
 
                   --count <N>
                       Number of messages
@@ -887,7 +887,7 @@ fn help_of_bench() {
 
                   --batch <N>
                       Native protocol: send batches of this many messages, lingering briefly to fill them
-                      [default: whatever waits goes]
+                      [default: send what is queued, without lingering]
 
                   --warm-up <N>
                       Number of warm-up messages sent before measuring
@@ -926,7 +926,7 @@ fn help_of_bench() {
                       [env: DANUBE_TLS=]
 
                   --ca <FILE>
-                      CA certificate that verifies the broker [default: those that the system trusts]
+                      CA certificate that verifies the broker [default: the system's trust store]
 
                       [env: DANUBE_CA=]
 

@@ -97,7 +97,7 @@ fn watch_reprints_on_change_and_rejects_mutating_commands() {
     let admin = node.addresses().admin.as_str();
     let write = danube(&["ctl", "--endpoint", admin, "namespaces", "create", "a", "--watch=1"]);
     assert_eq!(write.code, 2, "{write:?}");
-    assert!(write.stderr.contains("for verbs that change nothing"), "{}", write.stderr);
+    assert!(write.stderr.contains("works only with read-only commands"), "{}", write.stderr);
     let mut watching = command()
         .args(["ctl", "--endpoint", admin, "namespaces", "list", "--output", "json", "--watch=1"])
         .stdout(Stdio::piped())
@@ -184,8 +184,7 @@ fn destructive_commands_ask_for_confirmation_on_a_terminal() {
         shell.stdin.take().expect("piped").write_all(answer.as_bytes()).expect("written");
         Run::from(shell.wait_with_output().expect("ended"))
     };
-    let question =
-        "topic `/default/t` will be deleted, with all its messages and subscriptions. Go on? [y/N]";
+    let question = "topic `/default/t` will be deleted, with all its messages and subscriptions. Continue? [y/N]";
     for answer in ["n\n", "\n", "of course\n"] {
         let run = run_in_terminal(&delete, answer);
         assert!(run.code == 1 && run.stdout.contains(question), "{run:?}");
@@ -193,9 +192,9 @@ fn destructive_commands_ask_for_confirmation_on_a_terminal() {
     }
     let purge = [&ctl[..], &["purge", "/default/t"]].concat();
     let dry_run = run_in_terminal(&[&purge[..], &["--dry-run"]].concat(), "");
-    assert!(dry_run.code == 0 && !dry_run.stdout.contains("Go on?"), "{dry_run:?}");
+    assert!(dry_run.code == 0 && !dry_run.stdout.contains("Continue?"), "{dry_run:?}");
     let confirmed = run_in_terminal(&[&purge[..], &["--yes"]].concat(), "");
-    assert!(confirmed.code == 0 && !confirmed.stdout.contains("Go on?"), "{confirmed:?}");
+    assert!(confirmed.code == 0 && !confirmed.stdout.contains("Continue?"), "{confirmed:?}");
     // Without a terminal there is no prompt.
     danube_ok(&purge);
     let run = run_in_terminal(&delete, "y\n");

@@ -66,7 +66,7 @@ impl Browser<'_> {
         let form = format!("token={token}&{fields}");
         let mut response = self.request("POST", path, "", &form);
         if response.status == 200 {
-            assert!(response.body.contains("Yes, do it"), "{}", response.body);
+            assert!(response.body.contains(">Confirm</button>"), "{}", response.body);
             response = self.request("POST", path, "", &format!("{form}&confirmed=yes"));
         }
         assert_eq!(response.status, 303, "{}", response.body);

@@ -166,7 +166,7 @@ async fn create(wire: &mut Wire, topic: &Topic) -> Option<u64> {
     if topic.persisted {
         return wire.create_producer(topic.name, PRODUCER_NAME).await.ok();
     }
-    wire.create_fleeting_producer(topic.name, PRODUCER_NAME).await.ok()
+    wire.create_non_reliable_producer(topic.name, PRODUCER_NAME).await.ok()
 }
 
 /// Reads back every persisted topic and compares it with what the broker confirmed.

@@ -21,7 +21,7 @@ fn the_demo_runs_to_completion() {
     let mut rest = &*stdout;
     for expected in [
         "$ danube ctl topics create /default/thumbnails --intent task_queue",
-        "fox.png           ok, it is on the disk",
+        "fox.png           acknowledged, on disk",
         "worker-1  cat.png           killed",
         "worker-2  cat.png           done (2nd delivery)",
         "worker-2  dog.svg           failed: cannot read SVG (3rd delivery, after ",

@@ -20,14 +20,14 @@ const MIB: usize = 1 << 20;
 const TRIES: usize = 24;
 
 /// A 16 MiB tmpfs for a broker's journal, with a filler file that can be deleted to free space.
-pub struct Tight {
+pub struct SmallDisk {
     mount_point: TempDir,
     /// The process that keeps the mount namespace alive, or `None` if no namespace was needed.
     holder: Option<Child>,
 }
 
-impl Tight {
-    pub fn make() -> Tight {
+impl SmallDisk {
+    pub fn make() -> SmallDisk {
         let mount_point = tempfile::tempdir().expect("a temporary directory can be made");
         let mounted = Command::new("mount")
             .args(["-t", "tmpfs", "-o", "size=16m", "tmpfs"])
@@ -37,9 +37,9 @@ impl Tight {
             .status();
         let holder = match mounted {
             Ok(status) if status.success() => None,
-            _ => Some(Tight::mount_in_namespace(mount_point.path())),
+            _ => Some(SmallDisk::mount_in_namespace(mount_point.path())),
         };
-        let disk = Tight { mount_point, holder };
+        let disk = SmallDisk { mount_point, holder };
         std::fs::write(disk.path_from_host().join("filler"), vec![1; 6 * MIB])
             .expect("space is free");
         disk
@@ -113,7 +113,7 @@ impl Tight {
     }
 }
 
-impl Drop for Tight {
+impl Drop for SmallDisk {
     fn drop(&mut self) {
         match &mut self.holder {
             Some(holder) => {
@@ -131,7 +131,7 @@ impl Drop for Tight {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_full_disk_rejects_publishes_and_recovers_when_space_is_freed() {
-    let disk = Tight::make();
+    let disk = SmallDisk::make();
     let mut node = block_in_place(|| disk.start(&[]));
     let at = node.addresses().clone();
     let mut control = Control::connect(&at.admin).await;

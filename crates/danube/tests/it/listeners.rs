@@ -20,7 +20,7 @@ fn one_port_serves_clients_and_admin_and_errors_name_the_right_port() {
         "{misdirected}"
     );
     let ctl = danube(&["ctl", "--endpoint", &at.http, "topics", "list"]);
-    let hint = format!("is served at port {}, not at this one", port(&at.broker));
+    let hint = format!("is served at port {}, not at port", port(&at.broker));
     assert!(ctl.code == 1 && ctl.stderr.contains(&hint), "{ctl:?}");
     let produce = danube(&["produce", "-s", &at.http, "-t", "/default/t", "-m", "x"]);
     assert!(produce.code == 1 && produce.stderr.contains(&hint), "{produce:?}");
@@ -36,7 +36,7 @@ fn the_admin_api_can_have_a_separate_port() {
         (vec!["produce", "-s", &at.admin, "-t", "/default/t", "-m", "x"], &at.broker),
     ] {
         let misdirected = danube(&command);
-        let hint = format!("is served at port {}, not at this one", port(to));
+        let hint = format!("is served at port {}, not at port", port(to));
         assert!(misdirected.code == 1 && misdirected.stderr.contains(&hint), "{misdirected:?}");
     }
     let topics = danube(&["ctl", "--endpoint", &at.admin, "topics", "list", "--output", "json"]);

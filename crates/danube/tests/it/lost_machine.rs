@@ -60,7 +60,7 @@ fn wait_until_shipped(node: &Node) {
 }
 
 /// Counts the log files of the data directory `data` that are offloaded to remote storage.
-pub fn files_away(data: &Path) -> usize {
+pub fn count_offloaded_files(data: &Path) -> usize {
     let names =
         std::fs::read_dir(data.join("wal")).expect("lists").flatten().map(|entry| entry.path());
     names.filter(|path| path.extension().is_some_and(|end| end == "away")).count()
@@ -150,11 +150,11 @@ async fn a_restore_recovers_messages_and_metadata_and_fences_the_old_owner() {
         wait_until_shipped(&node);
         // `danube tier` reads the same data from remote storage without disturbing the broker.
         let ls = danube_ok(&["tier", "ls", &url]);
-        assert!(ls.contains("yes") && ls.contains("no") && ls.contains("a restore begins"), "{ls}");
+        assert!(ls.contains("yes") && ls.contains("no") && ls.contains("a restore starts"), "{ls}");
         let cat = danube_ok(&["tier", "cat", &url, "/default/jobs"]);
         assert!(cat.contains(r#""payload":"a job""#), "{cat}");
         let verified = danube_ok(&["tier", "verify", &url]);
-        assert!(verified.contains("all is whole: 2 topics with 1 offsets"), "{verified}");
+        assert!(verified.contains("the log is intact: 2 topics with 1 offsets"), "{verified}");
         // The broker now has a local log, so --restore-from is harmless on a restart.
         node.terminate();
         node.restart();
@@ -229,7 +229,7 @@ async fn offloaded_history_is_readable_and_prevents_disabling_remote_storage() {
     block_in_place(|| {
         use_shared_storage(&node, dir.path());
         let data = node.data_dir().to_owned();
-        let offloaded = || files_away(&data);
+        let offloaded = || count_offloaded_files(&data);
         wait_until(&node, "files are offloaded", |_| offloaded() > 0);
         assert!(ctl_ok(&node, &peek).contains("0 xxx"), "it is read from the store");
         let rejected = ctl(&node, &["cluster", "storage", "local", "--force"]);
@@ -258,7 +258,8 @@ async fn local_retention_is_configured_at_runtime() {
         assert!(rejected.code != 0 && rejected.stderr.contains("give 1048576 to"), "{rejected:?}");
         wal(&node, &["--rotate-max-bytes", "1048576"]);
         let output = wal(&node, &["--retention-size-mb", "1"]);
-        for line in ["rotate_max_bytes: 1048576", "rotate_max_hours: not set", "there is none"] {
+        for line in ["rotate_max_bytes: 1048576", "rotate_max_hours: not set", "none is configured"]
+        {
             assert!(output.contains(line), "{output}");
         }
         ctl_ok(&node, &["topics", "create", "/default/ledger", "--intent", "audit_log"]);
@@ -274,11 +275,11 @@ async fn local_retention_is_configured_at_runtime() {
         node.terminate();
         node.restart();
         use_shared_storage(&node, dir.path());
-        wait_until(&node, "files are offloaded", |_| files_away(&data) > 1);
+        wait_until(&node, "files are offloaded", |_| count_offloaded_files(&data) > 1);
         assert!(ctl_ok(&node, &peek).contains("0 xxx"), "it is read from the store");
         let output = wal(&node, &["--clear-retention"]);
         assert!(output.contains("size_mb: not set") && output.contains("1048576"), "{output}");
-        wait_until(&node, "files are downloaded", |_| files_away(&data) == 0);
+        wait_until(&node, "files are downloaded", |_| count_offloaded_files(&data) == 0);
         assert!(!wal(&node, &["--rotate-max-bytes", "0"]).contains("1048576"));
     });
 }

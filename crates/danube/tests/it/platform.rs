@@ -31,7 +31,7 @@ fn the_health_probe_reports_whether_the_broker_is_ready() {
     assert_eq!((ready.code, ready.stdout.as_str()), (0, "ready\n"), "{}", ready.stderr);
     let wrong = probe(&bare(&at.admin));
     assert_eq!(wrong.code, 1, "{}", wrong.stderr);
-    assert!(wrong.stderr.contains("is no broker"), "{}", wrong.stderr);
+    assert!(wrong.stderr.contains("is not a Danube broker"), "{}", wrong.stderr);
     node.terminate();
     let gone = probe(&bare(&at.http));
     assert_eq!(gone.code, 3, "{}", gone.stderr);

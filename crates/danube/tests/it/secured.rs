@@ -104,7 +104,7 @@ fn attack_38_secrets_are_generated_once_and_never_disclosed() {
     assert!(at.broker.starts_with("https://") && at.http.starts_with("https://"), "{at:?}");
     let ca = read(tls.join("ca.pem")).expect("readable");
     let response = http_get(connect(&at.broker, &ca).expect("a trusted certificate"), "/");
-    assert!(response.contains("This port speaks gRPC"), "{response}");
+    assert!(response.contains("This port serves gRPC"), "{response}");
     assert!(
         http_get(connect(&at.http, &ca).expect("trusted"), "/readyz").starts_with("HTTP/1.1 200")
     );
@@ -303,7 +303,7 @@ async fn attack_18_half_open_connections_do_not_lock_out_other_clients() {
             handshake(other, &ca, &at.ip().to_string()).expect("another address is accepted"),
             "/",
         );
-        assert!(response.contains("This port speaks gRPC"), "{response}");
+        assert!(response.contains("This port serves gRPC"), "{response}");
         let refused = metric(&node, "danube_tls_handshakes_failed_total{reason=\"too_many\"}");
         assert!(refused > 50.0, "{refused}");
     });
@@ -375,10 +375,10 @@ fn invalid_auth_settings_prevent_startup() {
     };
     let canary = "canary-canary-canary";
     for (flags, environment, expected) in [
-        (&["--tls-cert=c.pem"][..], &[][..], "is for auth mode `tls`, and this broker has `none`"),
+        (&["--tls-cert=c.pem"][..], &[][..], "requires auth mode `tls`, but the mode is `none`"),
         (&["--auth-mode=tls"], &[], "needs --tls-cert"),
-        (&["--auth-mode=tsl"], &[], "is no mode"),
-        (&["--auth-mode=auto-tls", "--insecure"], &[], "is for auth mode `none`"),
+        (&["--auth-mode=tsl"], &[], "is not a valid mode"),
+        (&["--auth-mode=auto-tls", "--insecure"], &[], "requires auth mode `none`"),
         (&["--auth-mode=auto-tls"], &[("DANUBE_CLUSTER_SECRET", canary)], "20 characters"),
         (
             &["--auth-mode=tls", "--tls-cert=/nowhere/c", "--tls-key=k", "--jwt-secret", canary],

@@ -11,15 +11,15 @@ pub const JOBS: &str = "/default/jobs";
 const LONG_TIME: Duration = Duration::from_secs(60);
 
 /// A worker whose task outcomes the test decides. Dropping an [`OutcomeSender`] panics its handler.
-pub struct Puppet {
+pub struct ScriptedWorker {
     pub worker: Worker,
     pub started: mpsc::Receiver<(Task, OutcomeSender)>,
 }
 
 type OutcomeSender = oneshot::Sender<Outcome>;
 
-impl Puppet {
-    pub async fn start(client: &Client, topic: &str) -> Puppet {
+impl ScriptedWorker {
+    pub async fn start(client: &Client, topic: &str) -> ScriptedWorker {
         let (start, started) = mpsc::channel(1);
         let worker = client.worker(topic, "workers").start(move |task| {
             let (start, (end, ended)) = (start.clone(), oneshot::channel());
@@ -28,7 +28,7 @@ impl Puppet {
                 Ok(ended.await.expect("the test wants a panic"))
             }
         });
-        Puppet { worker: worker.await.expect("starts"), started }
+        ScriptedWorker { worker: worker.await.expect("starts"), started }
     }
 
     pub async fn next(&mut self) -> (Task, OutcomeSender) {
@@ -53,8 +53,8 @@ async fn start() -> (Node, Client) {
 async fn a_task_is_parked_across_a_crash_released_and_cancelled_with_its_child() {
     let (mut node, client) = start().await;
     let id = client.submit(JOBS, NewMessage::new("plan")).await.expect("stored").to_string();
-    let mut puppet = Puppet::start(&client, JOBS).await;
-    let (task, end) = puppet.next().await;
+    let mut scripted = ScriptedWorker::start(&client, JOBS).await;
+    let (task, end) = scripted.next().await;
     task.progress("half", Some(b"page 7".into())).await.expect("kept");
     assert!(matches!(task.progress("", Some(vec![0; 65_537])).await, Err(Error::Refused { .. })));
     node.kill();
@@ -62,11 +62,11 @@ async fn a_task_is_parked_across_a_crash_released_and_cancelled_with_its_child()
     node.restart();
     within("the end of the lease", task.cancelled()).await;
     client.resume(&id, "yes").await.expect("it is parked");
-    let _running = puppet.next().await;
-    puppet.worker.close(Duration::ZERO).await;
+    let _running = scripted.next().await;
+    scripted.worker.close(Duration::ZERO).await;
 
-    let mut puppet = Puppet::start(&client, JOBS).await;
-    let (task, mut end) = puppet.next().await;
+    let mut scripted = ScriptedWorker::start(&client, JOBS).await;
+    let (task, mut end) = scripted.next().await;
     assert_eq!(
         (task.attempt(), task.checkpoint(), task.answer()),
         (1, Some(b"page 7".into()), Some(b"yes".into()))
@@ -75,10 +75,10 @@ async fn a_task_is_parked_across_a_crash_released_and_cancelled_with_its_child()
     assert_eq!(client.cancel_task_tree(JOBS, &id, None).await, Ok(1));
     within("the handler to be dropped", end.closed()).await;
     client.submit(JOBS, NewMessage::new("other")).await.expect("stored");
-    assert_eq!(puppet.end(Outcome::Done).await.payload(), "other");
+    assert_eq!(scripted.end(Outcome::Done).await.payload(), "other");
     danube_ok(&["ctl", "--endpoint", &node.addresses().broker, "topics", "delete", JOBS, "--yes"]);
     assert!(
-        within("the worker to stop", puppet.worker.ended())
+        within("the worker to stop", scripted.worker.ended())
             .await
             .to_string()
             .contains("was deleted")
@@ -113,9 +113,9 @@ async fn the_broker_applies_every_submit_option() {
     ] {
         client.submit(JOBS, message).await.expect("stored");
     }
-    let mut puppet = Puppet::start(&client, JOBS).await;
+    let mut scripted = ScriptedWorker::start(&client, JOBS).await;
     for text in ["new", "a", "last"] {
-        assert_eq!(puppet.end(Outcome::Done).await.payload(), text);
+        assert_eq!(scripted.end(Outcome::Done).await.payload(), text);
     }
 }
 
@@ -124,15 +124,15 @@ async fn a_request_returns_the_reply_or_the_reason_for_its_failure() {
     let (_node, client) = start().await;
     let request = || client.request_reply(JOBS, "/default/replies", "?", None, LONG_TIME);
     assert!(matches!(request().await, Err(Error::NoResponder { .. })));
-    let mut puppet = Puppet::start(&client, JOBS).await;
-    let (reply, _) = tokio::join!(request(), puppet.end(Outcome::Reply("!".into())));
+    let mut scripted = ScriptedWorker::start(&client, JOBS).await;
+    let (reply, _) = tokio::join!(request(), scripted.end(Outcome::Reply("!".into())));
     assert_eq!(reply.expect("answered").payload(), "!");
-    let (reply, ()) = tokio::join!(request(), async { drop(puppet.next().await) });
+    let (reply, ()) = tokio::join!(request(), async { drop(scripted.next().await) });
     assert_eq!(
         reply.expect_err("a panic").to_string(),
         "request `/default/jobs@1` failed: the worker panicked"
     );
-    puppet.worker.close(LONG_TIME).await;
+    scripted.worker.close(LONG_TIME).await;
     let dying = client.consumer(JOBS, "workers").subscribe().await.expect("subscribes");
     let expire_lease = async { dying.extend(&dying.next().await?, Duration::from_millis(1)).await };
     assert!(matches!(

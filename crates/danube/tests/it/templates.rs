@@ -37,7 +37,8 @@ async fn first_use_over_either_protocol_creates_a_topic_from_its_template() {
 
     let url = &node.addresses().broker;
     let mut upstream = Wire::connect(url).await;
-    let id = upstream.create_fleeting_producer("/agents/emea/planner", "p").await.expect("created");
+    let id =
+        upstream.create_non_reliable_producer("/agents/emea/planner", "p").await.expect("created");
     upstream.send(message("/agents/emea/planner", id, "p", b"plan".to_vec())).await.expect("sent");
     // Consumers of the upstream clients look up partitions before they subscribe.
     let mut discovery = DiscoveryClient::new(connect(url).await);

@@ -304,7 +304,7 @@ async fn unusable_otel_variables_disable_tracing_but_not_startup() {
         (&["OTEL_TRACES_EXPORTER=none"][..], None),
         (&["OTEL_TRACES_EXPORTER=zipkin"], Some("only otlp")),
         (&["OTEL_EXPORTER_OTLP_PROTOCOL=http/protobuf"], Some("only grpc")),
-        (&["OTEL_EXPORTER_OTLP_TRACES_ENDPOINT=http://a b"], Some("is no URL")),
+        (&["OTEL_EXPORTER_OTLP_TRACES_ENDPOINT=http://a b"], Some("is not a URL")),
         (&[&secure, "OTEL_EXPORTER_OTLP_CERTIFICATE=/nonexistent"], Some("cannot read")),
     ] {
         let mut all = vec![format!("OTEL_EXPORTER_OTLP_ENDPOINT={endpoint}")];

@@ -59,7 +59,7 @@ impl Wire {
     }
 
     /// Creates a producer with non-reliable dispatch and returns its id.
-    pub async fn create_fleeting_producer(
+    pub async fn create_non_reliable_producer(
         &mut self,
         topic: &str,
         name: &str,

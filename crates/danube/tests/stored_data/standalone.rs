@@ -42,7 +42,7 @@ fn opens(commit: &str) {
     assert_eq!(jobs, ["fails in a segment", "job 2", "job 3"]);
 
     assert!(node.terminate().success());
-    assert!(danube_ok(&["doctor", &archive.path("data")]).contains("nothing is wrong"));
+    assert!(danube_ok(&["doctor", &archive.path("data")]).contains("no problems found"));
 }
 
 /// Receives the next message of `/default/jobs` without acknowledging it, and returns its payload

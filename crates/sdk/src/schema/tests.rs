@@ -33,7 +33,7 @@ fn invalid_values_fail_to_encode_and_decode() {
     assert!(written.contains("version 3 of schema `orders`"), "{written}");
     error_text(lists.decode::<Vec<String>>(br#"["no number"]"#));
     let number = error_text(schema_of("number", "").encode(&2.5));
-    assert!(number.ends_with("is not made from JSON; give its bytes"), "{number}");
+    assert!(number.ends_with("cannot be encoded from JSON; provide the raw bytes"), "{number}");
     assert!(error_text(schema_of("avro", "{").encode(&1)).contains("version 3 of schema `orders`"));
 }
 

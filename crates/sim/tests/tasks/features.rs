@@ -175,7 +175,10 @@ fn a_rate_limit_affects_only_its_key_and_persists_while_the_key_is_idle() {
     queue.publish("a", "compute-cost-units=3", 2);
     queue.publish("b", "", 1);
     assert_eq!(queue.keys(9), "b");
-    assert_eq!(queue.why(), "a task with key `a` waits for the key's rate limit, 5.0 s more");
+    assert_eq!(
+        queue.why(),
+        "a task with key `a` waits for the key's rate limit, which allows it in 5.0 s"
+    );
     for (ms, keys) in [(4_999, ""), (1, "a"), (14_999, ""), (1, "a"), (20_000, "")] {
         queue.wait(ms);
         assert_eq!(queue.keys(9), keys);

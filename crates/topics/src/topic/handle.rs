@@ -270,7 +270,7 @@ impl TopicHandle {
     }
 
     /// Returns the cache lines to prefetch before sending a request to the actor.
-    pub fn lines_of_call(&self) -> [CacheLines; 2] {
+    pub fn call_cache_lines(&self) -> [CacheLines; 2] {
         [CacheLines::of(&self.0.mailbox), CacheLines::of(&self.0.signals)]
     }
 
@@ -280,7 +280,7 @@ impl TopicHandle {
     }
 
     /// Returns the topic's gauges, as last updated by its actor.
-    pub fn vitals(&self) -> &TopicGauges {
+    pub fn gauges(&self) -> &TopicGauges {
         &self.0.gauges
     }
 
@@ -290,7 +290,7 @@ impl TopicHandle {
     }
 
     /// Returns the schema validator that messages must pass before they are published.
-    pub fn gate(&self) -> &TopicValidator {
+    pub fn schema_validator(&self) -> &TopicValidator {
         &self.0.validator
     }
 

@@ -31,7 +31,7 @@ pub struct ClientSettlement {
     /// The connection that sent the settlement, for protocols that do not identify delivery
     /// attempts.
     pub connection: Option<Connection>,
-    pub verdict: ClientDisposition,
+    pub disposition: ClientDisposition,
 }
 
 /// What a client wants done with a delivered message: ack, nack, extend its lease, and so on.
@@ -86,13 +86,13 @@ pub struct SettlementOutcome {
 
 impl ClientSettlement {
     /// Creates a settlement of one message, for a client that cannot identify the delivery attempt.
-    pub fn of(offset: Offset, verdict: ClientDisposition) -> ClientSettlement {
+    pub fn of(offset: Offset, disposition: ClientDisposition) -> ClientSettlement {
         ClientSettlement {
             first: offset,
             end: offset.next(),
             attempt: None,
             connection: None,
-            verdict,
+            disposition,
         }
     }
 
@@ -103,7 +103,7 @@ impl ClientSettlement {
 
     fn event(&self, offset: Offset) -> EngineEvent {
         let attempt = self.attempt;
-        match &self.verdict {
+        match &self.disposition {
             ClientDisposition::Ack => EngineEvent::Acked { offset, attempt },
             ClientDisposition::Nack { delay_ms, reason } => {
                 EngineEvent::Nacked { offset, attempt, delay_ms: *delay_ms, reason: reason.clone() }

@@ -11,7 +11,9 @@ use super::Topics;
 use danube_broker_telemetry::Clock;
 use danube_catalog as catalog;
 use danube_catalog::Catalog;
-use danube_catalog::change::{DeleteTopic, EXPIRE_TOPICS_MAX, ExpireTopics, Outcome, UnusedTopic};
+use danube_catalog::change::{
+    Command, DeleteTopic, EXPIRE_TOPICS_MAX, ExpireTopics, Outcome, UnusedTopic,
+};
 use danube_core::ownership::DrainReason;
 use danube_core::{Fault, Tick, TopicName};
 use std::sync::Arc;
@@ -118,7 +120,8 @@ impl Topics {
         let is_empty = !held.unused.is_empty() && self.is_finished(&view, name);
         if is_empty {
             let change = DeleteTopic { name: name.clone() };
-            self.deps.catalog.meta().propose_by(change, Clock::wall(), by).await?;
+            let command = Command::new(change.into(), Clock::wall()).by(by);
+            self.deps.catalog.commit_command(command).await?;
         }
         Ok(is_empty)
     }

@@ -54,7 +54,7 @@ async fn only_a_pinning_handle_keeps_a_topic_loaded() {
     let handle = topics.get_or_create(&name, Delivery::Reliable).await.expect("created");
     let (unpinned, later) = (handle.unpinned(), danube_core::Tick(3_600_000));
     // Wait for the actor's first turn, after which only pins keep the topic from being idle.
-    while !handle.vitals().is_quiescent(0) {
+    while !handle.gauges().is_quiescent(0) {
         tokio::task::yield_now().await;
     }
     assert!(!unpinned.is_idle(later));

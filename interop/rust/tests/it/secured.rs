@@ -27,7 +27,7 @@ async fn publishing_and_receiving_over_tls_require_a_valid_token() {
     send_all(&producer, ["one", "two"]).await;
     assert_eq!(texts(&inbox.take_many(2).await), ["one", "two"]);
 
-    for (token, reason) in [(None, "asks for a token"), (Some("x.y.z"), "malformed")] {
+    for (token, reason) in [(None, "requires a token"), (Some("x.y.z"), "malformed")] {
         let unauthenticated = client(&broker, token).await;
         let mut producer = unauthenticated
             .new_producer()

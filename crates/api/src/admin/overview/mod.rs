@@ -130,7 +130,7 @@ impl<'a> PartitionSnapshot<'a> {
         let bounds = log.as_ref().map_or(empty, TopicLog::bounds);
         let loaded = deps.topics.if_loaded(topic.id);
         let gauges = match (&loaded, &log) {
-            (Some(handle), _) => handle.vitals().read(deps.clock.now()),
+            (Some(handle), _) => handle.gauges().read(deps.clock.now()),
             (None, Some(log)) => {
                 unloaded_gauges(log, bounds, topic, deps.topics.dormant_count(topic.id))
             }

@@ -22,7 +22,7 @@ async fn each_policy_accepts_rejects_and_counts_as_specified() {
         ((Some(id), Some(1)), b"5", None),
         ((Some(id), None), b"5", None),
         ((None, None), b"5", Some("no schema_id")),
-        ((Some(999), Some(1)), b"5", Some("no subject of the registry has")),
+        ((Some(999), Some(1)), b"5", Some("which is not registered")),
         ((Some(other), Some(1)), b"5", Some("subject `o`")),
         ((Some(id), Some(2)), b"5", Some("no version 2")),
         ((Some(id), Some(1)), b"5.5", Some("5.5")),

@@ -260,7 +260,7 @@ async fn attacks_13_15_and_25_forwarding_requires_a_broker_identity_and_the_clie
         )
         .await
     };
-    refused(forward(None).await, Code::Unauthenticated, "asks for a token");
+    refused(forward(None).await, Code::Unauthenticated, "requires a token");
     refused(forward(Some(&forged)).await, Code::Unauthenticated, "not signed");
     refused(forward(Some(&eve)).await, Code::PermissionDenied, "lacks Consume");
     forward(Some(&ann)).await.expect("ann may consume");

@@ -2,7 +2,7 @@
 
 use super::Cluster;
 use crate::harness::get;
-use crate::tasks::Puppet;
+use crate::tasks::ScriptedWorker;
 use crate::wire::within;
 use danube_sdk::{NewMessage, Outcome};
 use futures::FutureExt;
@@ -83,7 +83,7 @@ fn a_local_only_topic_needs_force_move_and_its_messages_are_recovered_when_the_d
     cluster.ok(&format!("topics create {JOBS} --intent task_queue"));
     cluster.ok(&format!("topics publish {JOBS} -m before"));
     let force = format!("topics force-move {JOBS} --accept-loss");
-    cluster.refused(&force, "is reachable, so nothing has to be lost");
+    cluster.refused(&force, "is reachable, so a forced move is not needed");
     let owner = cluster.owner(JOBS);
     cluster.nodes[owner].kill();
     cluster.avoid(owner);
@@ -121,7 +121,7 @@ async fn a_fenced_and_isolated_owner_acknowledges_nothing_and_reports_why() {
     cluster.nodes[owner].signal(Signal::CONT);
     let ready = format!("{}/readyz", cluster.nodes[owner].addresses().http);
     cluster.until("the old owner detects that it is fenced", |_| {
-        get(&ready).contains("have given this one up")
+        get(&ready).contains("was declared dead and cannot reach")
     });
     others.iter().for_each(|other| other.signal(Signal::CONT));
     let late = late.await.expect("no panic").expect("the client finds the new owner");
@@ -155,7 +155,7 @@ async fn without_a_lease_a_broker_delivers_only_where_duplicate_delivery_is_safe
     let client = cluster.client(owner);
     let exclusive = client.consumer(JOBS, "one").exclusive().subscribe().await.expect("joins");
     let shared = client.consumer(JOBS, "any").subscribe().await.expect("joins");
-    let mut worker = Puppet::start(&client, JOBS).await;
+    let mut worker = ScriptedWorker::start(&client, JOBS).await;
     let producer = client.producer(JOBS).open().await.expect("opens");
     let lease_expiries =
         |cluster: &Cluster| cluster.nodes[owner].stderr().matches("lease expired").count();

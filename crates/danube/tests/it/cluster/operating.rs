@@ -2,7 +2,7 @@
 
 use super::Cluster;
 use crate::harness::get;
-use crate::lost_machine::files_away;
+use crate::lost_machine::count_offloaded_files;
 use crate::wire::within;
 use rustix::process::Signal;
 use std::time::Duration;
@@ -145,8 +145,9 @@ fn the_object_store_cannot_be_removed_while_it_holds_offloaded_segments() {
     cluster.share_storage();
     cluster.avoid(owner);
     cluster.ok("cluster wal --retention-size-mb 1");
-    cluster
-        .until("segments are offloaded", |cluster| files_away(cluster.nodes[owner].data_dir()) > 0);
+    cluster.until("segments are offloaded", |cluster| {
+        count_offloaded_files(cluster.nodes[owner].data_dir()) > 0
+    });
     let local = "cluster storage local --force";
     cluster.refused(
         local,
@@ -159,7 +160,7 @@ fn the_object_store_cannot_be_removed_while_it_holds_offloaded_segments() {
 
 #[test]
 fn a_broker_with_a_full_disk_hands_over_its_topics_with_all_acknowledged_messages() {
-    let tight = crate::disk_full::Tight::make();
+    let tight = crate::disk_full::SmallDisk::make();
     let cluster = Cluster::start_with_launcher(false, &|at, flags| {
         if at == 0 { tight.start(flags) } else { crate::harness::Node::start_with(flags) }
     });

@@ -1,7 +1,7 @@
 //! Task leases, cancellations and schedules across failovers and topic moves.
 
 use super::Cluster;
-use crate::tasks::{JOBS, Puppet};
+use crate::tasks::{JOBS, ScriptedWorker};
 use crate::wire::within;
 use danube_sdk::{NewMessage, Outcome, Schedule};
 use std::time::Duration;
@@ -12,10 +12,10 @@ async fn a_lease_a_tombstone_and_a_schedule_survive_three_failovers_and_a_move()
     cluster.share_storage();
     cluster.ok(&format!("topics create {JOBS} --intent task_queue --persistence tier"));
     let client = cluster.client(0);
-    let mut first = Puppet::start(&client, JOBS).await;
+    let mut first = ScriptedWorker::start(&client, JOBS).await;
     client.submit(JOBS, NewMessage::new("long")).await.expect("stored");
     let (long, end) = first.next().await;
-    let mut second = Puppet::start(&client, JOBS).await;
+    let mut second = ScriptedWorker::start(&client, JOBS).await;
     client.cancel_task_tree(JOBS, "run", None).await.expect("cancelled");
     let each_second = Schedule::every(Duration::from_secs(1));
     client.schedule(JOBS, "tick", each_second, NewMessage::new("tick")).await.expect("set");

@@ -309,7 +309,7 @@ fn invalid_commands_fail_and_change_nothing() {
         (
             "danube consume -t '/default/*' --from earliest",
             2,
-            "a pattern of topics needs --subscription",
+            "a topic pattern needs --subscription",
         ),
         ("danube consume -t /default/missing --from earliest", 1, "`/default/missing`"),
         ("danube ctl topics peek /default/jobs --start-offset x", 2, "--start-offset"),
@@ -325,7 +325,7 @@ fn invalid_commands_fail_and_change_nothing() {
             2,
             "cannot be used with",
         ),
-        ("danube ctl topics seek /default/jobs -s workers --to-offset 9", 1, "is not there yet"),
+        ("danube ctl topics seek /default/jobs -s workers --to-offset 9", 1, "does not exist yet"),
         (
             "danube ctl topics seek /default/jobs -s workers --to-timestamp-ns yesterday",
             2,

@@ -129,7 +129,7 @@ fn prune_keeps_resources_in_use_unless_forced_and_always_keeps_built_in_ones() {
     let forced = apply("namespaces: [shed]", &["--prune", "--force"]);
     assert_eq!(forced.code, 0, "{forced:?}");
     assert!(forced.stdout.contains("pruned    topic        /shed/a\n"), "{}", forced.stdout);
-    assert!(forced.stdout.contains("it is built in, and stays"), "{}", forced.stdout);
+    assert!(forced.stdout.contains("it is built in and is not deleted"), "{}", forced.stdout);
     assert!(forced.stdout.ends_with("1 pruned, 2 unchanged\n"), "{}", forced.stdout);
 }
 

@@ -207,7 +207,7 @@ async fn namespaces_and_topics(admin: &mut Admin) {
     let odd = t(1, "/default/odd");
     admin.expect_error(create, &[odd.clone(), t(4, "haste")], invalid, "`haste`").await;
     let both = [odd.clone(), n(3, 1), t(4, "realtime")];
-    admin.expect_error(create, &both, invalid, "leave one of them out").await;
+    admin.expect_error(create, &both, invalid, "omit one of them").await;
     admin.expect_error("TopicAdmin/DescribeTopic", &[odd], Code::NotFound, "/default/odd").await;
     let wide = [t(1, "/default/wide"), n(2, 2), t(5, "event_stream")];
     admin.expect_ok("TopicAdmin/CreatePartitionedTopic", &wide, &["1:1"]).await;
@@ -276,12 +276,14 @@ async fn subscriptions(admin: &mut Admin) {
     let seek = "TopicAdmin/SeekSubscription";
     admin.expect_ok(seek, &with(&[n(3, 3)]), &["1:1 ", "3:workers 4:3 "]).await;
     admin.expect_ok(explain, &workers, &["3:caught_up"]).await;
-    admin.expect_ok(seek, &with(&[n(4, 1_500_000)]), &["5:goes on at /default/jobs: 0"]).await;
+    admin
+        .expect_ok(seek, &with(&[n(4, 1_500_000)]), &["5:delivery resumes at /default/jobs: 0"])
+        .await;
     let both = with(&[n(3, 1), n(4, 1)]);
     admin.expect_error(seek, &both, Code::InvalidArgument, "one of to_offset and").await;
     admin.expect_error(seek, &workers, Code::InvalidArgument, "one of to_offset and").await;
     let beyond = with(&[n(3, 99)]);
-    admin.expect_error(seek, &beyond, Code::FailedPrecondition, "not there yet").await;
+    admin.expect_error(seek, &beyond, Code::FailedPrecondition, "does not exist yet").await;
 
     let dead_letter_topic = t(6, "/default/jobs-dlq");
     let policy = t(3, [n(1, 0), n(2, 60_000), n(3, 1), n(4, 1), dead_letter_topic].concat());

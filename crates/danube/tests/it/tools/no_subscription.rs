@@ -88,7 +88,7 @@ async fn default_intent_applies_to_topics_created_without_an_intent() {
     let flags = ["--config-file", file.to_str().expect("UTF-8")];
     let node = block_in_place(|| Node::start_with(&flags));
     let mut wire = Wire::connect(&node.addresses().broker).await;
-    wire.create_fleeting_producer(JOBS, "p").await.expect("the topic is created on first use");
+    wire.create_non_reliable_producer(JOBS, "p").await.expect("the topic is created on first use");
     block_in_place(|| {
         topics_ok(&node, &["create", "/default/plain"]);
         topics_ok(&node, &["create", LIVE, "--dispatch-strategy", "non_reliable"]);

@@ -33,7 +33,7 @@ async fn seek_cancels_in_flight_deliveries() {
         let described = topics_json(&node, &["describe", topic]);
         assert_eq!(described["subscriptions"][0]["cursor"], 0, "a dry run moves nothing");
 
-        refused(&seek("offset:101", &[]), 1, "is not there yet");
+        refused(&seek("offset:101", &[]), 1, "does not exist yet");
         refused(&seek("offset:x", &[]), 2, "earliest, latest, offset:N");
         refused(&topics(&node, &["seek", topic, "-s", "t", "--to", "latest"]), 1, "`t`");
         refused(&topics(&node, &["seek", "/default/no", "-s", "s", "--to", "latest"]), 1, "/no");

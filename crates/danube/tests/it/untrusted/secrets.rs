@@ -196,7 +196,7 @@ async fn a_planted_secret_is_not_in_the_audit_log_or_the_json_log() {
     }
     let token = direct.run_ok("security_tokens_issue", json!({"subject": "ann"})).await.text;
     let audit = direct.run_ok("security_audit_tail", json!({"count": 500})).await.data.to_string();
-    assert!(audit.contains("cannot be trusted with a log"), "{audit}");
+    assert!(audit.contains("cannot safely store a log"), "{audit}");
     node.kill();
     for (context, log) in [("the audit log", audit), ("the broker's log", node.stderr())] {
         assert_clean(context, &log.replace(&token, MARKER));

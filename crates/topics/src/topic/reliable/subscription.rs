@@ -308,7 +308,7 @@ impl ReliableSubscription {
         let mut effects = EFFECTS.take();
         let (mut acked, mut extended, traced) = (0, 0, &mut self.traced);
         let on_result = |event_outcome: EventOutcome| {
-            match (&settlement.verdict, &event_outcome) {
+            match (&settlement.disposition, &event_outcome) {
                 (_, EventOutcome::Extended { .. }) => extended += 1,
                 (_, EventOutcome::Stale) => {}
                 (ClientDisposition::Ack, _) => {

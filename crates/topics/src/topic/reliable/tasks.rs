@@ -158,7 +158,7 @@ impl ReliableTopic {
     ) -> Result<(), Fault> {
         let (topic, mut added_bytes) = (&self.topic.name, 0);
         for settlement in settlements {
-            let (bytes, status_text) = match &settlement.verdict {
+            let (bytes, status_text) = match &settlement.disposition {
                 ClientDisposition::Report(report) => {
                     (report.checkpoint.as_deref(), report.status.as_deref())
                 }
@@ -181,7 +181,7 @@ impl ReliableTopic {
                 .ok_or_else(|| self.topic.no_subscription(subscription))?;
             let empty = SavedTaskState::default().bytes();
             added_bytes += match (
-                &settlement.verdict,
+                &settlement.disposition,
                 sub.engine.progress().tasks().saved.get(&settlement.first),
             ) {
                 (ClientDisposition::Report(_), _) if bytes.is_none() && status_text.is_none() => 0,

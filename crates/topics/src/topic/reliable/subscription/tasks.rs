@@ -39,7 +39,7 @@ impl ReliableSubscription {
         turn: &mut Turn<'_>,
         settlement: &ClientSettlement,
     ) -> bool {
-        if matches!(settlement.verdict, ClientDisposition::Report(_)) {
+        if matches!(settlement.disposition, ClientDisposition::Report(_)) {
             turn.signals.mark(FeatureMark::Leases);
             self.step(turn, EngineEvent::UsesLeases);
         }

@@ -7,7 +7,6 @@
 //! Invariant: a new leader declares no broker dead before it has had time to hear from it.
 
 use danube_broker_node::{Availability, CatalogClient, mark_alive};
-use danube_broker_telemetry::Clock;
 use danube_catalog::change::{LOSE_TOPICS_MAX, LoseBroker, Outcome};
 use danube_core::liveness::HEARTBEAT_TIMEOUT_MS;
 use danube_core::{Fault, NodeId};
@@ -32,18 +31,18 @@ pub async fn run(catalog: CatalogClient, availability: Arc<Availability>) {
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     for count in (0..CHECKS_PER_FAILOVER_SCAN).cycle() {
         ticks.tick().await;
-        if let Err(fault) = check_liveness(catalog.meta(), &availability, count == 0).await {
+        if let Err(fault) = check_liveness(&catalog, &availability, count == 0).await {
             tracing::debug!(%fault, "cannot determine which brokers are unreachable at the moment");
         }
     }
 }
 
 async fn check_liveness(
-    meta: &Meta,
+    catalog: &CatalogClient,
     availability: &Availability,
     rescan_failovers: bool,
 ) -> Result<(), Fault> {
-    let view = meta.view();
+    let (meta, view) = (catalog.meta(), catalog.view());
     let is_due = |broker| {
         let is_marked_alive =
             view.broker(broker).is_some_and(|entry| entry.unreachable_since.is_none());
@@ -51,7 +50,7 @@ async fn check_liveness(
     };
     if availability.is_stalled() {
         if is_due(meta.node()) {
-            declare_dead(meta, meta.node()).await?;
+            declare_dead(catalog, meta.node()).await?;
         }
     } else if view.broker(meta.node()).is_some_and(|me| me.unreachable_since.is_some()) {
         tracing::warn!("this broker had been declared dead and has rejoined the cluster");
@@ -65,14 +64,13 @@ async fn check_liveness(
             continue;
         }
         tracing::warn!(%broker, "a broker is unreachable; its topics fail over to other brokers where possible");
-        declare_dead(meta, broker).await?;
+        declare_dead(catalog, broker).await?;
     }
     Ok(())
 }
 
-async fn declare_dead(meta: &Meta, broker: NodeId) -> Result<(), Fault> {
-    while let Outcome::BrokerChanged { moved } =
-        meta.propose(LoseBroker { broker }, Clock::wall()).await?
+async fn declare_dead(catalog: &CatalogClient, broker: NodeId) -> Result<(), Fault> {
+    while let Outcome::BrokerChanged { moved } = catalog.commit(LoseBroker { broker }).await?
         && moved as usize >= LOSE_TOPICS_MAX
     {}
     Ok(())
