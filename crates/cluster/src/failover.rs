@@ -394,7 +394,7 @@ impl Failovers {
             blocking(move || RestoredLog::open(&failovers, owner, &all, &into).map(Arc::new))
                 .await?;
         let outcome = match &restored {
-            Ok(restored) => restored.take_all(self, owner, orphans).await,
+            Ok(restored) => restored.take_all(self, owner, groups).await,
             Err(fault) => Err(fault.clone()),
         };
         let _ = blocking(move || {

@@ -12,6 +12,7 @@ const RELEASE_INTERVAL: Duration = Duration::from_secs(2);
 ///
 /// By itself, mimalloc does that only during allocations, so a broker that has become idle would
 /// keep its peak size. The thread is not a serving thread, because releasing makes system calls.
+#[expect(clippy::disallowed_methods, reason = "it sleeps on its own thread")]
 pub fn start_releasing() {
     let release = || {
         loop {

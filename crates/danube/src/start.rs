@@ -184,11 +184,11 @@ async fn restore(
     let progress = |bytes: u64| {
         if bytes >= reported_bytes + PROGRESS_BYTES {
             reported_bytes = bytes;
-            tracing::info!(%place, "restoring the log: {} MiB", bytes >> 20);
+            tracing::info!(%location, "restoring the log: {} MiB", bytes >> 20);
         }
     };
-    match danube_broker::restore(options, &place, owner, buffer, progress).await {
-        Ok(Some(bytes)) => tracing::info!(%place, bytes, "restored the log"),
+    match danube_broker::restore(options, &location, owner, buffer, progress).await {
+        Ok(Some(bytes)) => tracing::info!(%location, bytes, "restored the log"),
         Ok(None) => tracing::info!("a local log exists; skipping the restore"),
         Err(error) => return Err(Failure::refused(format!("cannot restore the log: {error}"))),
     }
