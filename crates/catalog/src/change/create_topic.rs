@@ -212,7 +212,8 @@ impl CreateTopic {
                 count - 1
             ))),
             None if index >= PARTITIONS_MAX => Err(Fault::invalid(format!(
-                "topic `{name}` cannot be created: a topic has at most {PARTITIONS_MAX} partitions"
+                "topic `{name}` cannot be created: the partition number in its name is too high; a \
+                 topic has at most {PARTITIONS_MAX} partitions"
             ))),
             _ => Ok(()),
         }

@@ -48,7 +48,7 @@ impl Operation for GetDispatchConfig {
         let response = call(topics.get_subscription_dispatch_config(request)).await;
         let response = response.map_err(|status| channel::error(&context, &status))?;
         let config = response.dispatch_config.ok_or_else(|| {
-            OpError::refused(format!("{context}: the broker's response does not contain one"))
+            OpError::refused(format!("{context}: the broker's response has no dispatch config"))
         })?;
         let max_unacked_messages = config.max_unacked_messages;
         Ok(DispatchConfig { topic, subscription, max_unacked_messages })

@@ -36,7 +36,8 @@ pub(crate) struct ReadyQueue {
 /// Per-topic state of the ready queue.
 #[derive(Debug, Default)]
 pub(super) struct ReadyQueueSlot {
-    /// The tick at which the topic stops counting as busy.
+    /// Before this tick, a new message queues the topic's wake-up, so that messages are handled in
+    /// batches. From this tick on, it wakes the topic's actor at once.
     quiet_at: AtomicU64,
     is_queued: AtomicBool,
 }
