@@ -38,7 +38,7 @@ pub fn previous_release(workspace: &Workspace) -> Result<()> {
 /// Runs all unit and integration tests of the workspace.
 pub fn tests(workspace: &Workspace) -> Result<()> {
     let shell = workspace.shell()?;
-    Ok(cmd!(shell, "cargo test --locked --workspace --tests").run()?)
+    Ok(cmd!(shell, "cargo test --locked --workspace --tests --no-fail-fast").run()?)
 }
 
 /// Runs the tests under `tests/it` whose names contain `filter`. Fails if there are none, so that

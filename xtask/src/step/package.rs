@@ -104,7 +104,7 @@ pub fn setup(workspace: &Workspace) -> Result<()> {
     )
     .env("CARGO_TARGET_DIR", workspace.target.join("tools-build"))
     // The tool runs once per verification, so its build time matters more than its speed.
-    .env("CARGO_PROFILE_RELEASE_OPT_LEVEL", "1")
+    .env("CARGO_PROFILE_RELEASE_OPT_LEVEL", "0")
     .env("CARGO_PROFILE_RELEASE_LTO", "off")
     .run()
     .context("failed to install cargo-deb")
