@@ -144,7 +144,7 @@ fn clean(error: ErrorData) -> ErrorData {
 }
 
 fn too_long(len: usize, max: usize) -> OpError {
-    OpError::refused(format!("the response has {len} bytes; the limit is {max}"))
+    OpError::refused(format!("the response has {len} bytes; at most {max} are allowed"))
         .help("request less, such as a smaller count or one topic; the operator can raise --max-answer-bytes")
 }
 

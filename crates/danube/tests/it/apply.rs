@@ -61,7 +61,7 @@ fn replace_recreates_a_topic_and_needs_force_to_discard_its_data() {
     let refused = ctl(&node, &replace);
     assert_eq!(refused.code, 1, "{refused:?}");
     assert!(
-        refused.stdout.contains("it has 5 messages and 1 producer, which a replacement loses"),
+        refused.stdout.contains("it has 5 messages and 1 producer, which would be lost"),
         "{refused:?}"
     );
     let done = ctl(&node, &[&replace[..], &["--force"]].concat());

@@ -861,8 +861,8 @@ fn help_of_bench() {
                       [default: native]
 
                   --pid <PID>
-                      The broker's process id, for reporting its CPU time and memory [default: the local
-                      process that listens on the client address]
+                      The broker's process id, for reporting its CPU time and memory [default: the local process
+                      that listens on the client address]
 
                   --count <N>
                       Number of messages

@@ -183,7 +183,7 @@ async fn the_sync_mode_of_a_topic_changes_while_producers_are_connected() {
             "7d",
         ]);
         assert_eq!(refused.code, 1, "{refused:?}");
-        assert!(refused.stderr.contains("is NonReliable: nothing is stored there"), "{refused:?}");
+        assert!(refused.stderr.contains("is NonReliable: it stores no messages"), "{refused:?}");
     });
 }
 

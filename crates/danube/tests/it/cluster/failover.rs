@@ -92,7 +92,7 @@ fn a_local_only_topic_needs_force_move_and_its_messages_are_recovered_when_the_d
     cluster.refused(&format!("cluster remove-node --node-id {}", cluster.ids[owner]), "force-move");
     cluster.refused(&format!("topics force-move {JOBS}"), "--accept-loss");
     assert_eq!(cluster.owner(JOBS), owner);
-    assert!(cluster.ok(&force).starts_with("2 topics continue"));
+    assert!(cluster.ok(&force).starts_with("2 topics were reassigned"));
     cluster.ok(&format!("topics publish {JOBS} -m after"));
     assert_eq!(cluster.payloads(JOBS), ["after"]);
     cluster.nodes[owner].restart();
