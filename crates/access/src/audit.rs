@@ -1,8 +1,8 @@
 //! The queue of the audit log, which records administrative changes and denied calls.
 //!
 //! A call submits an entry and waits until it is stored. One task appends the entries to the audit
-//! topic, which clients may read but not write. [`danube_keys::Chain`] defines the tamper-evident
-//! format.
+//! topic, which clients may read but not write. [`danube_keys::AuditChain`] defines the
+//! tamper-evident format.
 //!
 //! Invariant: no administrative change starts while the audit log is known to be unwritable.
 //! Denials above a rate limit are only counted, so they cannot fill the disk.
