@@ -14,6 +14,7 @@ mod tools;
 use crate::runner::Phase::{Build, Check, Test};
 use crate::runner::Resource::{CleanClone, DebugBuild};
 use crate::runner::{Step, Suite};
+use newcomer::Optimisation;
 
 const BINARY: &[&str] = &["binary"];
 
@@ -37,8 +38,10 @@ pub const VERIFY: Suite = Suite {
         Step::new(Build, "previous-release", "build for the upgrade test", build::previous_release)
             .needs(BINARY)
             .uses(DebugBuild),
-        Step::new(Build, "release", "release build in a clean clone", newcomer::build_release)
-            .uses(CleanClone),
+        Step::new(Build, "release", "unoptimised release build in a clean clone", |workspace| {
+            newcomer::build_release(workspace, Optimisation::Off)
+        })
+        .uses(CleanClone),
         Step::new(Build, "fuzz", "each fuzz target for a few seconds", fuzz::short)
             .opt_in("runs in `cargo xtask soak`, or with `cargo xtask verify fuzz`"),
         Step::new(Test, "test", "unit, property and process tests", build::tests).needs(&[
@@ -78,13 +81,17 @@ pub const VERIFY: Suite = Suite {
         Step::new(Test, "observability", "alerts and dashboard on Prometheus", interop::prometheus)
             .setup(interop::setup_prometheus)
             .needs(BINARY),
-        Step::new(Test, "newcomer", "the README's tour in a clean clone", newcomer::run)
-            .needs(&["release"])
-            .uses(CleanClone),
-        Step::new(Test, "package", "the release binary and the Debian package", package::run)
-            .setup(package::setup)
-            .needs(&["release"])
-            .uses(CleanClone),
+        Step::new(Test, "newcomer", "the README's tour in a clean clone", |workspace| {
+            newcomer::run(workspace, Optimisation::Off)
+        })
+        .needs(&["release"])
+        .uses(CleanClone),
+        Step::new(Test, "package", "the release binary and the Debian package", |workspace| {
+            package::run(workspace, Optimisation::Off)
+        })
+        .setup(package::setup)
+        .needs(&["release"])
+        .uses(CleanClone),
     ],
 };
 
@@ -105,5 +112,7 @@ pub const SOAK: Suite = Suite {
         Step::new(Test, "power-loss", "the log on a simulated failing disk", soak::power_loss),
         Step::new(Test, "engine", "simulation of the subscription engine", soak::engine),
         Step::new(Test, "fuzz", "each fuzz target for a minute", fuzz::long),
+        Step::new(Test, "release", "tour and package with the optimised build", soak::release)
+            .setup(package::setup),
     ],
 };

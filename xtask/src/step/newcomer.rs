@@ -1,7 +1,7 @@
 //! Steps `release` and `newcomer`: build a clean clone of HEAD and run the README's tour in it.
 //!
 //! The commands run exactly as written. Environment variables move the broker to free ports, in
-//! case a developer's own broker has the default ones.
+//! case a developer's own broker has the default ones, and turn optimisation off in `verify`.
 
 use crate::terminal::{PageRunner, free_addresses};
 use crate::tour;
@@ -10,25 +10,50 @@ use anyhow::{Result, bail};
 use std::path::PathBuf;
 use xshell::{Shell, cmd};
 
+/// How the release profile is compiled in the clean clone.
+#[derive(Debug, Clone, Copy)]
+pub enum Optimisation {
+    /// For `verify`. Optimising would be a third of its time, and does not change what it checks.
+    Off,
+    /// For `soak`: the profile as users build it.
+    On,
+}
+
+impl Optimisation {
+    /// Returns the environment variable, if any, that makes `cargo --release` build this way.
+    fn variable(self) -> Option<(&'static str, String)> {
+        match self {
+            Optimisation::Off => Some(("CARGO_PROFILE_RELEASE_OPT_LEVEL", "0".to_owned())),
+            Optimisation::On => None,
+        }
+    }
+}
+
 /// Builds the release binary in the clean clone, so that the tour does not compile during tests.
-pub fn build_release(workspace: &Workspace) -> Result<()> {
+pub fn build_release(workspace: &Workspace, optimisation: Optimisation) -> Result<()> {
     let shell = workspace.shell()?;
     if !cmd!(shell, "git status --porcelain").quiet().read()?.is_empty() {
         eprintln!("warning: the release build uses HEAD and ignores your uncommitted changes");
     }
     let clone = CleanClone::update(workspace)?;
     shell.change_dir(&clone.root);
-    cmd!(shell, "cargo build --release --locked").env("CARGO_TARGET_DIR", &clone.target).run()?;
+    cmd!(shell, "cargo build --release --locked")
+        .env("CARGO_TARGET_DIR", &clone.target)
+        .envs(optimisation.variable())
+        .run()?;
     Ok(())
 }
 
-pub fn run(workspace: &Workspace) -> Result<()> {
+/// Runs the README's tour with the binary that [`build_release`] has built.
+pub fn run(workspace: &Workspace, optimisation: Optimisation) -> Result<()> {
     let clone = CleanClone::update(workspace)?;
     let blocks = tour::parse_readme(&workspace.shell()?.read_file(clone.root.join("README.md"))?)?;
     if blocks.is_empty() {
         bail!("README.md has no code blocks marked `tour`");
     }
-    PageRunner::new("README.md", &clone.root, &clone.target, free_addresses()?).run(&blocks)
+    let mut environment = free_addresses()?;
+    environment.extend(optimisation.variable());
+    PageRunner::new("README.md", &clone.root, &clone.target, environment).run(&blocks)
 }
 
 /// A clone of the repository that contains exactly the files of HEAD.

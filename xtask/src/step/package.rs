@@ -4,7 +4,7 @@
 //! `deploy/debian/try.sh` installs the package in an in-memory overlay of the root file system, so
 //! the machine is not changed. That requires Debian and root.
 
-use super::newcomer::CleanClone;
+use super::newcomer::{CleanClone, Optimisation};
 use crate::runner::skip;
 use crate::workspace::Workspace;
 use anyhow::{Context, Result, bail};
@@ -16,17 +16,23 @@ const GLIBC_MAX: (u32, u32) = (2, 36);
 /// Shared libraries that every Debian installation has.
 const BASE_LIBRARIES: [&str; 4] = ["libc.so.6", "libm.so.6", "libgcc_s.so.1", "ld-linux"];
 const CARGO_DEB_VERSION: &str = "3.8.0";
-/// Size limit of the stripped `--release` binary, in megabytes. Find out what grew before
-/// raising it.
-const BINARY_MB_MAX: u64 = 105;
 
-pub fn run(workspace: &Workspace) -> Result<()> {
+/// Returns the size limit of the stripped `--release` binary, in megabytes. Find out what grew
+/// before raising it.
+fn binary_mb_max(optimisation: Optimisation) -> u64 {
+    match optimisation {
+        Optimisation::Off => 105,
+        Optimisation::On => 105,
+    }
+}
+
+pub fn run(workspace: &Workspace, optimisation: Optimisation) -> Result<()> {
     let clone = CleanClone::update(workspace)?;
     let shell = workspace.shell()?;
     shell.change_dir(&clone.root);
     shell.set_var("CARGO_TARGET_DIR", &clone.target);
     let binary = clone.target.join("release/danube");
-    check_binary(&shell, &binary)?;
+    check_binary(&shell, &binary, binary_mb_max(optimisation))?;
     if !has_dpkg(&shell) {
         return skip("the binary was checked, but building the package requires dpkg");
     }
@@ -47,7 +53,7 @@ pub fn run(workspace: &Workspace) -> Result<()> {
 }
 
 /// Checks the binary's shared libraries, required glibc version and stripped size.
-fn check_binary(shell: &Shell, binary: &Path) -> Result<()> {
+fn check_binary(shell: &Shell, binary: &Path, mb_max: u64) -> Result<()> {
     let dynamic = cmd!(shell, "readelf --dynamic --wide {binary}").read()?;
     for line in dynamic.lines().filter(|line| line.contains("(NEEDED)")) {
         if !BASE_LIBRARIES.iter().any(|library| line.contains(library)) {
@@ -69,8 +75,8 @@ fn check_binary(shell: &Shell, binary: &Path) -> Result<()> {
         glibc.0,
         glibc.1
     );
-    if len > BINARY_MB_MAX * 1_000_000 {
-        bail!("the stripped binary has {len} bytes, over the limit of {BINARY_MB_MAX} MB");
+    if len > mb_max * 1_000_000 {
+        bail!("the stripped binary has {len} bytes, over the limit of {mb_max} MB");
     }
     Ok(())
 }

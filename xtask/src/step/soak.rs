@@ -1,6 +1,7 @@
-//! The long randomised test runs of `cargo xtask soak`.
+//! The steps of `cargo xtask soak`: long randomised tests, and the optimised release build.
 
-use super::{build, interop};
+use super::newcomer::{self, Optimisation};
+use super::{build, interop, package};
 use crate::runner::{SEED_VARIABLES, seed};
 use crate::workspace::Workspace;
 use anyhow::Result;
@@ -47,6 +48,13 @@ pub fn properties(workspace: &Workspace) -> Result<()> {
     }
     shell.set_var("PROPTEST_CASES", HOSTILE_STRINGS);
     build::matching_tests(&shell, "untrusted::")
+}
+
+/// Repeats the steps `release`, `newcomer` and `package` of `verify` with optimisation.
+pub fn release(workspace: &Workspace) -> Result<()> {
+    newcomer::build_release(workspace, Optimisation::On)?;
+    newcomer::run(workspace, Optimisation::On)?;
+    package::run(workspace, Optimisation::On)
 }
 
 pub fn power_loss(workspace: &Workspace) -> Result<()> {
