@@ -20,11 +20,14 @@ pub enum Optimisation {
 }
 
 impl Optimisation {
-    /// Returns the environment variable, if any, that makes `cargo --release` build this way.
-    fn variable(self) -> Option<(&'static str, String)> {
+    /// Returns the environment variables that make `cargo --release` build this way.
+    fn variables(self) -> Vec<(&'static str, String)> {
         match self {
-            Optimisation::Off => Some(("CARGO_PROFILE_RELEASE_OPT_LEVEL", "0".to_owned())),
-            Optimisation::On => None,
+            Optimisation::Off => vec![
+                ("CARGO_PROFILE_RELEASE_OPT_LEVEL", "0".to_owned()),
+                ("CARGO_PROFILE_RELEASE_LTO", "off".to_owned()),
+            ],
+            Optimisation::On => Vec::new(),
         }
     }
 }
@@ -39,7 +42,7 @@ pub fn build_release(workspace: &Workspace, optimisation: Optimisation) -> Resul
     shell.change_dir(&clone.root);
     cmd!(shell, "cargo build --release --locked")
         .env("CARGO_TARGET_DIR", &clone.target)
-        .envs(optimisation.variable())
+        .envs(optimisation.variables())
         .run()?;
     Ok(())
 }
@@ -52,7 +55,7 @@ pub fn run(workspace: &Workspace, optimisation: Optimisation) -> Result<()> {
         bail!("README.md has no code blocks marked `tour`");
     }
     let mut environment = free_addresses()?;
-    environment.extend(optimisation.variable());
+    environment.extend(optimisation.variables());
     PageRunner::new("README.md", &clone.root, &clone.target, environment).run(&blocks)
 }
 

@@ -21,8 +21,8 @@ const CARGO_DEB_VERSION: &str = "3.8.0";
 /// before raising it.
 fn binary_mb_max(optimisation: Optimisation) -> u64 {
     match optimisation {
-        Optimisation::Off => 105,
-        Optimisation::On => 105,
+        Optimisation::Off => 200,
+        Optimisation::On => 90,
     }
 }
 
