@@ -9,6 +9,7 @@ import http.client
 import json
 import os
 import pathlib
+import random
 import shutil
 import socket
 import subprocess
@@ -29,9 +30,10 @@ def free_ports(count):
     with contextlib.ExitStack() as taken:
         while len(ports) < count:
             held, above = taken.enter_context(socket.socket()), taken.enter_context(socket.socket())
-            held.bind(("127.0.0.1", 0))
-            port = held.getsockname()[1]
-            with contextlib.suppress(OSError, OverflowError):
+            # Below the ephemeral range, so that no connection takes a port before the server binds it.
+            port = random.SystemRandom().randrange(12_000, 22_000)
+            with contextlib.suppress(OSError):
+                held.bind(("127.0.0.1", port))
                 above.bind(("127.0.0.1", port + 10_000))
                 ports.append(port)
     return ports
