@@ -26,6 +26,7 @@ mod log_format;
 mod manual;
 mod mcp;
 mod memory;
+mod message;
 mod migrate;
 mod notify;
 mod output;

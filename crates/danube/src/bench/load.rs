@@ -3,8 +3,8 @@
 use super::cleanup::CreatedResources;
 use super::process;
 use crate::channel::{self, Broker};
-use crate::compat;
 use crate::failure::Failure;
+use crate::message::unix_ms;
 use crate::output::Format;
 use crate::wire::Wire;
 use danube_core::{Intent, TopicName};
@@ -189,7 +189,7 @@ impl Subject {
 /// Returns a unique name with the prefix `what`.
 pub fn unique_name(what: &str) -> String {
     static COUNT: AtomicU64 = AtomicU64::new(0);
-    format!("{what}-{}-{}", compat::unix_ms(), COUNT.fetch_add(1, Ordering::Relaxed))
+    format!("{what}-{}-{}", unix_ms(), COUNT.fetch_add(1, Ordering::Relaxed))
 }
 
 /// Hands out message numbers to all connections until the run's count or deadline is reached.

@@ -9,8 +9,8 @@ use super::load::{Load, RunLimit, Subject};
 use super::producer::{BenchProducer, open_producers, open_producers_with_schema};
 use super::report::Progress;
 use crate::channel::{self, Target, call};
-use crate::compat::{self, SchemaTag};
 use crate::failure::Failure;
+use crate::message::{SchemaTag, unix_ms};
 use crate::output;
 use danube_core::TopicName;
 use danube_wire::proto::danube_schema as proto;
@@ -25,7 +25,7 @@ const ROUNDS: usize = 10;
 /// Runs the comparison and prints the report.
 pub async fn run(subject: &Subject, seconds: u64, load: &Load) -> Result<(), Failure> {
     let broker = subject.broker.target()?;
-    let name = format!("bench-{}", compat::unix_ms());
+    let name = format!("bench-{}", unix_ms());
     let topic = |kind: &str| format!("/default/{name}-{kind}");
     for kind in ["plain", "enforced"] {
         subject.created.topic(&TopicName::parse(&topic(kind))?);

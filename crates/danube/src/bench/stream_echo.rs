@@ -8,8 +8,8 @@ use super::load::{Load, RunLength, RunLimit};
 use super::process::UsageMeter;
 use super::report::{Latencies, Progress, Report};
 use crate::channel::{self, Target};
-use crate::compat;
 use crate::failure::Failure;
+use crate::message::unix_ms;
 use bytes::BytesMut;
 use danube_core::WallMs;
 use danube_wire::connect::Channel;
@@ -137,7 +137,7 @@ async fn run(
 
 fn encoded(load: &Load, count: u32) -> EncodedMessages {
     let (payload, mut out) = (load.payload(), BytesMut::new());
-    let publish_time = WallMs(compat::unix_ms());
+    let publish_time = WallMs(unix_ms());
     let message = Message { payload: &payload, publish_time, ..Message::default() };
     (0..count).for_each(|_| EncodedMessages::put(&mut out, &message));
     EncodedMessages::new(out.freeze(), count)

@@ -2,8 +2,8 @@
 
 use super::load::Load;
 use crate::channel::{self, call};
-use crate::compat::{self, SchemaTag};
 use crate::failure::Failure;
+use crate::message::{SchemaTag, unix_ms};
 use bytes::Bytes;
 use danube_wire::connect::Channel;
 use danube_wire::proto::danube as proto;
@@ -29,7 +29,7 @@ impl UnaryProducer {
                 topic_offset: 0,
             }),
             payload: load.payload(),
-            publish_time: compat::unix_ms(),
+            publish_time: unix_ms(),
             producer_name: format!("bench-{index}"),
             ..proto::StreamMessage::default()
         };

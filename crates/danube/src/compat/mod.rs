@@ -1,4 +1,4 @@
-//! A minimal client of the compatible API, for `--wire compatible` and the demo.
+//! A minimal client of the compatible API, for `--wire compatible`.
 //!
 //! `danube-sdk` cannot replace it: the SDK speaks only the native protocol, which upstream brokers
 //! do not serve. New commands use the SDK.
@@ -12,7 +12,7 @@ mod producer;
 mod route;
 
 pub use consumer::{Consumer, ConsumerSpec, Received, SubscriptionType};
-pub use producer::{Message, Producer, ProducerSpec, SchemaTag, unix_ms};
+pub use producer::{Producer, ProducerSpec};
 pub use route::Cluster;
 
 use crate::channel;

@@ -4,13 +4,11 @@ use super::route::{Cluster, Route};
 use super::{RETRIES_MAX, backoff, with_retries};
 use crate::channel::{self, call};
 use crate::failure::Failure;
-use bytes::Bytes;
+use crate::message::{Message, SchemaTag, unix_ms};
 use danube_core::ids::partition_of;
 use danube_wire::proto::danube as proto;
 use proto::producer_service_client::ProducerServiceClient;
 use proto::schema_reference::VersionRef;
-use std::collections::BTreeMap;
-use std::time::{SystemTime, UNIX_EPOCH};
 use tonic::Status;
 
 /// Settings for creating a producer.
@@ -26,24 +24,6 @@ pub struct ProducerSpec {
     pub reliable: bool,
     /// Schema version to tag messages with.
     pub schema: Option<SchemaTag>,
-}
-
-/// Identifies a registered schema version in published messages.
-#[derive(Debug, Clone)]
-pub struct SchemaTag {
-    pub subject: String,
-    pub schema_id: u64,
-    pub version: u32,
-}
-
-/// A message to be published.
-#[derive(Debug, Clone, Default)]
-pub struct Message {
-    pub payload: Bytes,
-    /// Application-defined key-value pairs.
-    pub attributes: BTreeMap<String, String>,
-    /// Routing key; messages with the same key go to one partition, in order.
-    pub key: Option<String>,
 }
 
 /// A message that was acknowledged.
@@ -211,10 +191,4 @@ impl PartitionProducer {
         let response = call(client.send_message(self.route.request(request))).await?;
         Ok(response.request_id)
     }
-}
-
-/// Returns milliseconds since the Unix epoch, or 0 if the clock is earlier.
-pub fn unix_ms() -> u64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }

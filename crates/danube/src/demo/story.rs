@@ -4,9 +4,9 @@
 use super::narrator::{EventOutcome, Narrator};
 use super::temporary::TemporaryBroker;
 use super::worker::{Job, Worker};
-use crate::channel::Target;
-use crate::compat::{Cluster, Message, Producer, ProducerSpec};
 use crate::failure::Failure;
+use crate::wire;
+use danube_sdk::Client;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
@@ -55,20 +55,21 @@ pub async fn play(narrator: &Narrator, broker: &TemporaryBroker) -> Result<(), F
             at.broker
         ))
         .await?;
-    let cluster = Cluster::connect(&Target::plain(format!("http://{}", at.broker))).await?;
+    let client = Client::connect(format!("http://{}", at.broker)).await;
+    let client = client.map_err(|error| wire::failure("cannot connect to the broker", &error))?;
     let mut counts = JobCounts::default();
 
-    let first = make_queue(narrator, &cluster).await?;
-    publish(narrator, &cluster).await?;
-    let second = crash_worker(narrator, &cluster, first, &mut counts).await?;
+    let first = make_queue(narrator, &client).await?;
+    publish(narrator, &client).await?;
+    let second = crash_worker(narrator, &client, first, &mut counts).await?;
     let second = exhaust_retries(narrator, second, &mut counts).await?;
     read_dead_letter(narrator).await?;
-    drop(second);
-    fix_and_replay(narrator, &cluster, &mut counts).await?;
+    second.stop().await;
+    fix_and_replay(narrator, &client, &mut counts).await?;
     drain(narrator, &counts, began).await
 }
 
-async fn make_queue(narrator: &Narrator, cluster: &Cluster) -> Result<Worker, Failure> {
+async fn make_queue(narrator: &Narrator, client: &Client) -> Result<Worker, Failure> {
     narrator.heading("1. Create a task queue").await?;
     narrator.ctl(&format!("topics create {TOPIC} --intent task_queue")).await?;
     narrator
@@ -77,34 +78,27 @@ async fn make_queue(narrator: &Narrator, cluster: &Cluster) -> Result<Worker, Fa
              and dead-lettered if it keeps failing. Limit each job to three deliveries:",
         )
         .await?;
-    let worker = Worker::subscribe("worker-1", cluster, TOPIC, WORKERS).await?;
+    let worker = Worker::subscribe("worker-1", client, TOPIC, WORKERS).await?;
     let change =
         format!("--max-redelivery-count {} --base-redelivery-delay-ms 500", DELIVERIES_MAX - 1);
     narrator.ctl(&format!("topics set-failure-policy {TOPIC} -s {WORKERS} {change}")).await?;
     Ok(worker)
 }
 
-async fn publish(narrator: &Narrator, cluster: &Cluster) -> Result<(), Failure> {
+async fn publish(narrator: &Narrator, client: &Client) -> Result<(), Failure> {
     narrator.heading("2. Publish six jobs").await?;
-    let spec = ProducerSpec {
-        name: "producer".to_owned(),
-        topic: TOPIC.to_owned(),
-        partitions: None,
-        reliable: true,
-        schema: None,
-    };
-    let mut producer = Producer::create(cluster, spec).await?;
+    let failed = |error| wire::failure("cannot publish the jobs", &error);
+    let producer = client.producer(TOPIC).name("producer").open().await.map_err(failed)?;
     for file in FILES {
-        let message = Message { payload: file.into(), ..Message::default() };
-        producer.send(&message).await?;
+        producer.send(file, None).await.map_err(failed)?;
         narrator.event("producer", file, EventOutcome::Good, "acknowledged, on disk").await?;
     }
-    Ok(())
+    producer.close().await.map_err(failed)
 }
 
 async fn crash_worker(
     narrator: &Narrator,
-    cluster: &Cluster,
+    client: &Client,
     mut first: Worker,
     counts: &mut JobCounts,
 ) -> Result<Worker, Failure> {
@@ -122,7 +116,7 @@ async fn crash_worker(
     narrator
         .narrate("The broker immediately redelivers the unacknowledged job to the next worker:")
         .await?;
-    let mut second = Worker::subscribe("worker-2", cluster, TOPIC, WORKERS).await?;
+    let mut second = Worker::subscribe("worker-2", client, TOPIC, WORKERS).await?;
     let job = second.next().await?;
     let count = counts.delivered(&job);
     expect(job.file == CRASH_JOB && count == 2, || {
@@ -189,23 +183,24 @@ async fn read_dead_letter(narrator: &Narrator) -> Result<(), Failure> {
 
 async fn fix_and_replay(
     narrator: &Narrator,
-    cluster: &Cluster,
+    client: &Client,
     counts: &mut JobCounts,
 ) -> Result<(), Failure> {
     narrator.heading("6. Fix the worker, replay the dead letter").await?;
     narrator.narrate("worker-3 is a new version that reads SVG. Preview the replay first:").await?;
-    let mut worker = Worker::subscribe("worker-3", cluster, TOPIC, WORKERS).await?;
+    let mut worker = Worker::subscribe("worker-3", client, TOPIC, WORKERS).await?;
     narrator.ctl(&format!("topics replay-dlq {TOPIC}-dlq --dry-run")).await?;
     let replay = narrator.ctl(&format!("topics replay-dlq {TOPIC}-dlq")).await?;
     expect(replay.data["replayed"] == 1, || format!("unexpected replay result {}", replay.data))?;
     let job = worker.next().await?;
     counts.delivered(&job);
-    let replays = job.message().attributes.get("x-replay-count").cloned().unwrap_or_default();
+    let replays = job.message.attribute("x-replay-count").unwrap_or_default();
     expect(job.file == FAILING_JOB && replays == "1", || {
         format!("received {} with replay count {replays}", job.file)
     })?;
     worker.done(narrator, &job, ", delivery count reset").await?;
     counts.done(&job);
+    worker.stop().await;
     Ok(())
 }
 

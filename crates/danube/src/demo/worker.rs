@@ -1,11 +1,10 @@
 //! The demo's simulated thumbnail workers.
 
 use super::narrator::{EventOutcome, Narrator};
-use crate::compat::{Cluster, Consumer, ConsumerSpec, Received, SubscriptionType};
 use crate::failure::Failure;
-use danube_wire::proto::danube::StreamMessage;
+use crate::wire;
+use danube_sdk::{Client, Consumer, Message};
 use std::time::Duration;
-use tonic::Status;
 
 /// How long a worker waits for a job before the demo fails.
 const JOB_TIMEOUT: Duration = Duration::from_secs(10);
@@ -18,33 +17,24 @@ pub struct Worker {
 
 /// A job delivered to a worker and not yet acknowledged.
 pub struct Job {
-    received: Received,
+    pub message: Message,
     /// Name of the image file to process.
     pub file: String,
-}
-
-impl Job {
-    pub fn message(&self) -> &StreamMessage {
-        &self.received.message
-    }
 }
 
 impl Worker {
     /// Creates a worker as a consumer of a shared subscription.
     pub async fn subscribe(
         name: &'static str,
-        cluster: &Cluster,
+        client: &Client,
         topic: &str,
         subscription: &str,
     ) -> Result<Worker, Failure> {
-        let spec = ConsumerSpec {
-            name: name.to_owned(),
-            topic: topic.to_owned(),
-            subscription: subscription.to_owned(),
-            kind: SubscriptionType::Shared,
-            key_filters: Vec::new(),
-        };
-        Ok(Worker { name, consumer: Consumer::subscribe(cluster, spec).await? })
+        let consumer =
+            client.consumer(topic, subscription).name(name).prefetch(1).subscribe().await;
+        let consumer =
+            consumer.map_err(|error| wire::failure(&format!("{name} cannot subscribe"), &error))?;
+        Ok(Worker { name, consumer })
     }
 
     /// Waits up to [`JOB_TIMEOUT`] for the next job.
@@ -56,14 +46,15 @@ impl Worker {
                 self.name,
                 JOB_TIMEOUT.as_secs()
             ))
-        })??;
-        let file = String::from_utf8_lossy(&received.message.payload).into_owned();
-        Ok(Job { received, file })
+        })?;
+        let message = received.map_err(|error| self.failure("receive", &error))?;
+        let file = String::from_utf8_lossy(&message.payload()).into_owned();
+        Ok(Job { message, file })
     }
 
     /// Acknowledges `job` and prints the event.
     pub async fn done(&self, narrator: &Narrator, job: &Job, note: &str) -> Result<(), Failure> {
-        self.consumer.ack(&job.received).await.map_err(|status| self.refused(&status))?;
+        self.consumer.ack(&job.message).await.map_err(|error| self.failure("ack", &error))?;
         narrator.event(self.name, &job.file, EventOutcome::Good, &format!("done{note}")).await
     }
 
@@ -75,25 +66,24 @@ impl Worker {
         reason: &str,
         note: &str,
     ) -> Result<(), Failure> {
-        let nacked = self.consumer.nack(&job.received, reason).await;
-        nacked.map_err(|status| self.refused(&status))?;
+        let nacked = self.consumer.nack(&job.message, Duration::ZERO, reason).await;
+        nacked.map_err(|error| self.failure("nack", &error))?;
         narrator
             .event(self.name, &job.file, EventOutcome::Bad, &format!("failed: {reason}{note}"))
             .await
     }
 
-    /// Simulates a crash by disconnecting without acknowledging `job`.
+    /// Stands in for a crash by disconnecting without acknowledging `job`.
     pub async fn crash(self, narrator: &Narrator, job: Job) -> Result<(), Failure> {
-        let Worker { name, consumer } = self;
-        drop(consumer);
-        narrator.event(name, &job.file, EventOutcome::Bad, "killed during the job").await
+        self.consumer.close().await;
+        narrator.event(self.name, &job.file, EventOutcome::Bad, "killed during the job").await
     }
 
-    fn refused(&self, status: &Status) -> Failure {
-        Failure::refused(format!(
-            "failed to ack or nack a job of {}: {}",
-            self.name,
-            status.message()
-        ))
+    pub async fn stop(self) {
+        self.consumer.close().await;
+    }
+
+    fn failure(&self, action: &str, error: &danube_sdk::Error) -> Failure {
+        wire::failure(&format!("{} failed to {action} a job", self.name), error)
     }
 }

@@ -8,8 +8,8 @@ mod input;
 mod publisher;
 
 use crate::channel::Broker;
-use crate::compat::{self, SchemaTag};
 use crate::failure::{Exit, Failure};
+use crate::message::{Message, SchemaTag};
 use crate::output::{self, Format};
 use crate::schema::SchemaArguments;
 use crate::wire::Wire;
@@ -172,7 +172,7 @@ async fn publish(
                 Ok(Some(payload)) => {
                     sent.bytes += payload.len() as u64;
                     let (attributes, key) = (attributes.clone(), arguments.key.clone());
-                    publisher.send(compat::Message { payload, attributes, key }).await?;
+                    publisher.send(Message { payload, attributes, key }).await?;
                 }
             },
             else => break,

@@ -2,8 +2,9 @@
 
 use super::Arguments;
 use crate::channel::Target;
-use crate::compat::{self, Cluster, ProducerSpec, SchemaTag};
+use crate::compat::{self, Cluster, ProducerSpec};
 use crate::failure::Failure;
+use crate::message::{Message, SchemaTag};
 use crate::wire::{self, Wire};
 use danube_core::TopicName;
 use danube_sdk::{NewMessage, Receipt, SchemaChoice};
@@ -102,7 +103,7 @@ impl Publisher {
         }
     }
 
-    pub async fn send(&mut self, message: compat::Message) -> Result<(), Failure> {
+    pub async fn send(&mut self, message: Message) -> Result<(), Failure> {
         match self {
             Publisher::Compatible { producer, receipts } => {
                 let sent = producer.send(&message).await?;
