@@ -225,7 +225,7 @@ fn storage_at(location: &StorageLocation) -> Storage {
     }
 }
 
-/// Returns whether `dir` contains anything other than `lost+restored`.
+/// Returns whether `dir` contains anything other than `lost+found`.
 fn has_files(dir: &Path) -> bool {
     let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
     entries.into_iter().any(|entry| entry.file_name() != "lost+found")
