@@ -25,6 +25,7 @@ mod options;
 mod peer_guard;
 mod raft_transport;
 mod recover;
+mod reports;
 pub mod retired;
 mod server;
 mod startup_endpoint;

@@ -5,7 +5,7 @@
 //! cached nor stored in the catalog.
 
 use crate::client::Peers;
-use crate::drain;
+use crate::{drain, reports};
 use danube_broker_node::CatalogClient;
 use danube_broker_telemetry::Clock;
 use danube_broker_telemetry::metrics::ProcessUsage;
@@ -14,7 +14,6 @@ use danube_catalog::balance::{Balancer, BrokerLoadReport, LoadModel, PlannedMove
 use danube_catalog::{Catalog, Topic};
 use danube_core::NodeId;
 use danube_store::Store;
-use danube_wire::peer::Empty;
 use futures::StreamExt;
 use futures::future::join_all;
 use parking_lot::Mutex;
@@ -127,9 +126,10 @@ impl LoadManager {
         if node == self.catalog.node() {
             return Some((node, self.measure()));
         }
-        let request = self.peers.call(node, |mut peer| async move { peer.load(Empty {}).await });
+        let request =
+            self.peers.call(node, |mut peer| async move { peer.load(reports::REQUEST).await });
         let response = timeout(REPORT_TIMEOUT, request).await.ok()?.ok()?;
-        Some((node, serde_json::from_slice(&response.body).ok()?))
+        Some((node, reports::decode_load(response).ok()?))
     }
 
     /// Starts the given topic moves and returns how many the catalog accepted. Topics that were

@@ -16,7 +16,7 @@ use danube_wire::connect::peer::is_connection_refused;
 use danube_wire::connect::{Cause, ConnectError};
 use danube_wire::peer::peer_client::PeerClient;
 use danube_wire::peer::peer_server::Peer;
-use danube_wire::peer::{JsonBody, PEER_MESSAGE_LEN_MAX};
+use danube_wire::peer::{ConsensusRequest, ConsensusResponse, JsonBody, PEER_MESSAGE_LEN_MAX};
 use std::sync::Arc;
 use tokio::net::TcpListener;
 use tonic::service::Routes;
@@ -29,29 +29,45 @@ impl PeerTransport for RaftTransport {
     fn send(
         &self,
         address: &str,
-        message: Vec<u8>,
+        request: ConsensusRequest,
+    ) -> BoxedFuture<Result<Option<ConsensusResponse>, PeerTransportError>> {
+        let (links, address) = (Arc::clone(&self.0), address.to_owned());
+        Box::pin(async move {
+            match connect(&links, &address).await?.consensus(request).await {
+                Ok(response) => Ok(Some(response.into_inner())),
+                Err(status) if status.code() == Code::Unimplemented => Ok(None),
+                Err(status) => Err(call_failed(&address, &status)),
+            }
+        })
+    }
+
+    fn send_json(
+        &self,
+        address: &str,
+        request: Vec<u8>,
     ) -> BoxedFuture<Result<Vec<u8>, PeerTransportError>> {
         let (links, address) = (Arc::clone(&self.0), address.to_owned());
         Box::pin(async move {
-            let channel =
-                links.channel_to(&address).await.map_err(|failed| match failed.error {
-                    ConnectError::Untrusted { why, .. } => untrusted_peer(&address, &why),
-                    error => unreachable_peer(&address, error.to_string(), failed.is_refused),
-                })?;
-            let mut client =
-                PeerClient::new(channel).max_decoding_message_size(PEER_MESSAGE_LEN_MAX);
-            let response = client.ask(JsonBody { body: message.into() }).await;
-            let response = response.map_err(|status| match Cause::of(&status) {
-                _ if status.code() == Code::Unauthenticated => {
-                    untrusted_peer(&address, status.message())
-                }
-                Cause::Untrusted(why) => untrusted_peer(&address, &why),
-                Cause::Broken(why) => {
-                    unreachable_peer(&address, why, is_connection_refused(&status))
-                }
-            })?;
-            Ok(response.into_inner().body.into())
+            let response =
+                connect(&links, &address).await?.ask(JsonBody { body: request.into() }).await;
+            Ok(response.map_err(|status| call_failed(&address, &status))?.into_inner().body.into())
         })
+    }
+}
+
+async fn connect(links: &PeerConnections, address: &str) -> Result<PeerClient, PeerTransportError> {
+    let channel = links.channel_to(address).await.map_err(|failed| match failed.error {
+        ConnectError::Untrusted { why, .. } => untrusted_peer(address, &why),
+        error => unreachable_peer(address, error.to_string(), failed.is_refused),
+    })?;
+    Ok(PeerClient::new(channel).max_decoding_message_size(PEER_MESSAGE_LEN_MAX))
+}
+
+fn call_failed(address: &str, status: &Status) -> PeerTransportError {
+    match Cause::of(status) {
+        _ if status.code() == Code::Unauthenticated => untrusted_peer(address, status.message()),
+        Cause::Untrusted(why) => untrusted_peer(address, &why),
+        Cause::Broken(why) => unreachable_peer(address, why, is_connection_refused(status)),
     }
 }
 
@@ -110,17 +126,23 @@ async fn run(
     }
 }
 
-/// The peer service on the Raft port. It implements only the `Ask` RPC, which carries Raft and
-/// catalog messages.
+/// The peer service on the Raft port. It implements only the Raft and catalog RPCs.
 struct RaftService(PeerRpcHandler);
 
 #[tonic::async_trait]
 impl Peer for RaftService {
+    async fn consensus(
+        &self,
+        request: tonic::Request<ConsensusRequest>,
+    ) -> Result<tonic::Response<ConsensusResponse>, Status> {
+        Ok(tonic::Response::new(self.0.handle(request.into_inner()).await))
+    }
+
     async fn ask(
         &self,
         request: tonic::Request<JsonBody>,
     ) -> Result<tonic::Response<JsonBody>, Status> {
-        let response = self.0.handle(&request.get_ref().body).await;
+        let response = self.0.handle_json(&request.get_ref().body).await;
         Ok(tonic::Response::new(JsonBody { body: response.into() }))
     }
 }

@@ -5,13 +5,15 @@ mod tunnel;
 use crate::inspect::Inspector;
 use crate::load::LoadManager;
 use crate::peer_guard::PeerGuard;
+use crate::reports;
 use crate::storage_checks::StorageChecks;
 use crate::transfer::Transfers;
 use danube_broker_topics::Topics;
 use danube_core::Fault;
 use danube_wire::peer::peer_server::Peer;
 use danube_wire::peer::{
-    Copies, Empty, InspectRequest, InspectResponse, JsonBody, LogPart, PartTaken, Tunnelled,
+    Copies, Empty, InspectRequest, InspectResponse, LoadReport, LogPart, OffloadedSegments,
+    PartTaken, ReportRequest, Tunnelled, UnusableFolders,
 };
 use danube_wire::proto::danube::consumer_service_server::ConsumerService;
 use danube_wire::proto::danube::producer_service_server::ProducerService;
@@ -51,16 +53,22 @@ impl<S: ProducerService + ConsumerService + Clone> Peer for PeerService<S> {
         respond(self.topics.publish_local_copies(request.into_inner()).await.map(|()| Empty {}))
     }
 
-    async fn load(&self, _: Request<Empty>) -> Result<Response<JsonBody>, Status> {
-        respond(json(&self.load.measure()))
+    async fn load(&self, request: Request<ReportRequest>) -> Result<Response<LoadReport>, Status> {
+        respond(reports::encode_load(request.into_inner(), &self.load.measure()))
     }
 
-    async fn away(&self, _: Request<Empty>) -> Result<Response<JsonBody>, Status> {
-        respond(self.storage_checks.offloaded_segments().and_then(|count| json(&count)))
+    async fn away(
+        &self,
+        request: Request<ReportRequest>,
+    ) -> Result<Response<OffloadedSegments>, Status> {
+        let count = self.storage_checks.offloaded_segments();
+        respond(count.and_then(|count| reports::encode_offloaded(request.into_inner(), count)))
     }
 
-    async fn check_folders(&self, _: Request<Empty>) -> Result<Response<JsonBody>, Status> {
-        respond(self.storage_checks.unusable_folders().await.and_then(|folders| json(&folders)))
+    async fn check_folders(&self, _: Request<Empty>) -> Result<Response<UnusableFolders>, Status> {
+        respond(self.storage_checks.unusable_folders().await.map(|folders| UnusableFolders {
+            causes: folders.into_iter().map(|(owner, cause)| (owner.0, cause)).collect(),
+        }))
     }
 
     async fn inspect(
@@ -81,9 +89,4 @@ impl<S: ProducerService + ConsumerService + Clone> Peer for PeerService<S> {
 
 fn respond<T>(result: Result<T, Fault>) -> Result<Response<T>, Status> {
     result.map(Response::new).map_err(|fault| to_status(&fault))
-}
-
-fn json(value: &impl serde::Serialize) -> Result<JsonBody, Fault> {
-    let body = serde_json::to_vec(value).map_err(|error| Fault::internal(error.to_string()))?;
-    Ok(JsonBody { body: body.into() })
 }

@@ -6,20 +6,19 @@
 
 mod members;
 
-pub use members::RaftMember;
-
 use crate::file::{CatalogFile, ClusterIdentity};
 use crate::peers::{
-    CommittedBatch, NodeInfo, PeerRpc, PeerTransport, PeerTransportError, RpcEnvelope,
-    RpcRejection, RpcResult, SnapshotChunk, decode_message, encode_message,
+    CommittedBatch, FromReply, NodeInfo, PeerReply, PeerRpc, PeerTransport, PeerTransportError,
+    RaftMember, RpcEnvelope, RpcRejection, RpcResult, SnapshotChunk, SnapshotResult, json,
+    protobuf,
 };
 use crate::published::PublishedState;
 use crate::types::{CommandBatch, Raft, RaftMetrics};
 use danube_core::Fault;
 use danube_core::liveness::lease_ms;
+use danube_wire::peer::{ConsensusRequest, ConsensusResponse};
 use openraft::error::{Fatal, RaftError};
 use openraft::raft::InstallSnapshotRequest;
-use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::future::Future;
@@ -38,16 +37,14 @@ const LEADER_RETRY_DELAY: Duration = Duration::from_millis(50);
 pub struct PeerRpcHandler(pub(crate) Arc<RaftCluster>);
 
 impl PeerRpcHandler {
-    /// Handles one encoded peer RPC and returns the encoded response. Errors are encoded in the
-    /// response.
-    pub async fn handle(&self, envelope: &[u8]) -> Vec<u8> {
-        match decode_message::<RpcEnvelope>(envelope) {
-            Ok((envelope, payload)) => self.0.dispatch(envelope, payload).await,
-            Err(why) => {
-                let fault = Fault::invalid(format!("malformed peer RPC: {why}"));
-                encode_message(&RpcResult::<()>::Err(RpcRejection::Fault(fault)), &[])
-            }
-        }
+    /// Handles one peer RPC. Errors are part of the response.
+    pub async fn handle(&self, request: ConsensusRequest) -> ConsensusResponse {
+        protobuf::encode_response(self.0.dispatch(protobuf::decode_request(request)).await)
+    }
+
+    /// Handles one peer RPC from a broker of release 5f07a24.
+    pub async fn handle_json(&self, request: &[u8]) -> Vec<u8> {
+        json::encode_response(&self.0.dispatch(json::decode_request(request)).await)
     }
 }
 
@@ -161,26 +158,19 @@ impl RaftCluster {
 
     /// Sends a peer RPC to `address`. If the target's node id `to` is given, the receiver verifies
     /// it and the result updates that peer's liveness.
-    pub(crate) async fn call_peer<T: DeserializeOwned>(
+    pub(crate) async fn call_peer<T: FromReply>(
         &self,
         (to, address): (Option<u64>, &str),
         rpc: PeerRpc,
-        payload: &[u8],
     ) -> Result<RpcResult<T>, PeerTransportError> {
-        let transport_error = |is_refused, why: String| PeerTransportError { is_refused, why };
         let Some(peers) = &self.peers else {
-            return Err(transport_error(true, "a standalone broker has no peers".to_owned()));
+            let why = "a standalone broker has no peers".to_owned();
+            return Err(PeerTransportError { is_refused: true, why });
         };
         let cluster = self.identity().cluster.clone();
         let is_raft_rpc = rpc.is_raft_rpc();
-        let envelope = encode_message(&RpcEnvelope { cluster, from: self.node, to, rpc }, payload);
-        let malformed =
-            |why| transport_error(false, format!("malformed response from {address}: {why}"));
-        let response = peers.send(address, envelope).await.and_then(|response| {
-            decode_message::<RpcResult<T>>(&response)
-                .map(|(response, _)| response)
-                .map_err(malformed)
-        });
+        let envelope = RpcEnvelope { cluster, from: self.node, to, rpc };
+        let response = exchange(&**peers, address, &envelope).await;
         if let Some(to) = to {
             let mut contacts = self.contacts();
             let contact =
@@ -200,36 +190,34 @@ impl RaftCluster {
         response
     }
 
-    async fn dispatch(&self, envelope: RpcEnvelope, payload: &[u8]) -> Vec<u8> {
-        if let Err(rejection) = self.check_recipient(&envelope) {
-            return encode_message(&RpcResult::<()>::Err(rejection), &[]);
-        }
-        match envelope.rpc {
-            PeerRpc::Identify => encode_message(&RpcResult::Ok(self.node_info()), &[]),
-            PeerRpc::Vote(request) => {
-                encode_message(&self.with_raft(|raft| raft.vote(request)).await, &[])
-            }
+    async fn dispatch(&self, decoded: Result<RpcEnvelope, String>) -> RpcResult<PeerReply> {
+        let envelope = decoded.map_err(|why| {
+            RpcRejection::Fault(Fault::invalid(format!("malformed peer RPC: {why}")))
+        })?;
+        self.check_recipient(&envelope)?;
+        Ok(match envelope.rpc {
+            PeerRpc::Identify => self.node_info().into(),
+            PeerRpc::Vote(request) => self.with_raft(|raft| raft.vote(request)).await?.into(),
             PeerRpc::Append(request) => {
                 self.leader_heartbeat.send_replace(());
-                encode_message(&self.with_raft(|raft| raft.append_entries(*request)).await, &[])
+                self.with_raft(|raft| raft.append_entries(*request)).await?.into()
             }
-            PeerRpc::Snapshot(chunk) => {
-                encode_message(&self.install_snapshot_chunk(*chunk, payload).await, &[])
-            }
-            PeerRpc::Propose(batch) => encode_message(&self.write_as_leader(batch).await, &[]),
-            PeerRpc::ReadIndex => encode_message(&self.read_index_as_leader().await, &[]),
-            PeerRpc::Lease => encode_message(&self.grant_lease(envelope.from).await, &[]),
-            PeerRpc::Members => encode_message(&self.members_as_leader(), &[]),
+            PeerRpc::Snapshot(chunk) => self.install_snapshot_chunk(*chunk).await?.into(),
+            PeerRpc::Propose(batch) => self.write_as_leader(batch).await?.into(),
+            PeerRpc::ReadIndex => self.read_index_as_leader().await?.into(),
+            PeerRpc::Lease => self.grant_lease(envelope.from).await?.into(),
+            PeerRpc::Members => self.members_as_leader()?.into(),
             // A broker that is not yet a member does not know the leader, so forward the request
             // for it.
-            PeerRpc::ChangeMembership(change) if envelope.cluster.is_none() => encode_message(
-                &self.change_membership(&change).await.map_err(RpcRejection::Fault),
-                &[],
-            ),
+            PeerRpc::ChangeMembership(change) if envelope.cluster.is_none() => self
+                .change_membership(&change)
+                .await
+                .map(PeerReply::Done)
+                .map_err(RpcRejection::Fault)?,
             PeerRpc::ChangeMembership(change) => {
-                encode_message(&self.change_membership_as_leader(&change).await, &[])
+                self.change_membership_as_leader(&change).await.map(PeerReply::Done)?
             }
-        }
+        })
     }
 
     fn node_info(&self) -> NodeInfo {
@@ -284,10 +272,9 @@ impl RaftCluster {
 
     async fn install_snapshot_chunk(
         &self,
-        SnapshotChunk { vote, meta, offset, done }: SnapshotChunk,
-        data: &[u8],
-    ) -> RpcResult<Result<crate::types::Vote, openraft::error::InstallSnapshotError>> {
-        let request = InstallSnapshotRequest { vote, meta, offset, done, data: data.to_vec() };
+        SnapshotChunk { vote, meta, offset, done, data }: SnapshotChunk,
+    ) -> RpcResult<SnapshotResult> {
+        let request = InstallSnapshotRequest { vote, meta, offset, done, data };
         match self.raft()?.install_snapshot(request).await {
             Ok(response) => Ok(Ok(response.vote)),
             Err(RaftError::APIError(error)) => Ok(Err(error)),
@@ -423,7 +410,7 @@ impl RaftCluster {
     /// An attempt that was certainly not executed, such as one sent to a former leader, is repeated
     /// for up to [`LEADER_TIMEOUT`]. A write that may have been executed is never repeated: the
     /// caller gets a `Retry` error that says that the outcome is unknown.
-    pub(crate) async fn on_leader<T: DeserializeOwned, F: Future<Output = RpcResult<T>>>(
+    pub(crate) async fn on_leader<T: FromReply, F: Future<Output = RpcResult<T>>>(
         &self,
         rpc: impl Fn() -> PeerRpc,
         local: impl Fn() -> F,
@@ -445,7 +432,7 @@ impl RaftCluster {
                 let may_step_down = matches!(rpc, PeerRpc::ChangeMembership(_));
                 let deposed = metrics.wait_for(|current| current.current_leader != Some(leader));
                 let response = tokio::select! {
-                    response = self.call_peer((Some(leader), &address), rpc, &[]) => response,
+                    response = self.call_peer((Some(leader), &address), rpc) => response,
                     _ = deposed, if !may_step_down => {
                         Err(PeerTransportError { is_refused: is_read_only, why: "the leader changed".to_owned() })
                     }
@@ -472,6 +459,30 @@ impl RaftCluster {
                 Err(_) => return Err(no_leader()),
             }
         }
+    }
+}
+
+/// Sends one RPC, and sends it again as JSON if the receiver runs release 5f07a24. Nothing is
+/// remembered about the receiver, so its upgrade takes effect at once.
+async fn exchange<T: FromReply>(
+    peers: &dyn PeerTransport,
+    address: &str,
+    envelope: &RpcEnvelope,
+) -> Result<RpcResult<T>, PeerTransportError> {
+    let malformed = |why: String| PeerTransportError {
+        is_refused: false,
+        why: format!("malformed response from {address}: {why}"),
+    };
+    let response = match peers.send(address, protobuf::encode_request(envelope)).await? {
+        Some(response) => protobuf::decode_response(response),
+        None => {
+            let response = peers.send_json(address, json::encode_request(envelope)).await?;
+            json::decode_response(&envelope.rpc, &response)
+        }
+    };
+    match response.map_err(malformed)?.map(T::from_reply).transpose() {
+        Some(response) => Ok(response),
+        None => Err(malformed("it belongs to another kind of request".to_owned())),
     }
 }
 

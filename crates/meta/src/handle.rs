@@ -1,10 +1,10 @@
 //! [`Meta`], the public handle to the replicated catalog.
 
-use crate::cluster::{RaftCluster, RaftMember};
+use crate::cluster::RaftCluster;
 use crate::error::MetaError;
 use crate::node::{self, ClusterTask, NodeRequest, PROPOSALS_MAX};
 use crate::options::{ClusterOptions, MetaOptions};
-use crate::peers::{BoxedFuture, MembershipChange};
+use crate::peers::{BoxedFuture, MembershipChange, RaftMember};
 use crate::published::{MetaStats, PublishedState};
 use danube_catalog::Catalog;
 use danube_catalog::change::{Change, Command, Outcome};

@@ -37,11 +37,11 @@ mod state_machine;
 mod tests;
 mod types;
 
-pub use cluster::{PeerRpcHandler, RaftMember};
+pub use cluster::PeerRpcHandler;
 pub use error::MetaError;
 pub use handle::Meta;
 pub use options::{ClusterOptions, MetaOptions, StartupWait};
-pub use peers::{BoxedFuture, MembershipChange, PeerTransport, PeerTransportError};
+pub use peers::{BoxedFuture, MembershipChange, PeerTransport, PeerTransportError, RaftMember};
 pub use published::MetaStats;
 pub use restore::restore;
 

@@ -2,8 +2,10 @@
 //! refuses the connection or a different broker responds at its address.
 
 use crate::cluster::RaftCluster;
-use crate::peers::{PeerRpc, PeerTransportError, RpcResult, SnapshotChunk};
-use crate::types::{Types, Vote};
+use crate::peers::{
+    FromReply, PeerRpc, PeerTransportError, RpcResult, SnapshotChunk, SnapshotResult,
+};
+use crate::types::Types;
 use openraft::BasicNode;
 use openraft::error::{
     InstallSnapshotError, NetworkError, RPCError, RaftError, RemoteError, Unreachable,
@@ -13,7 +15,6 @@ use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, InstallSnapshotResponse,
     VoteRequest, VoteResponse,
 };
-use serde::de::DeserializeOwned;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -53,14 +54,13 @@ impl RaftNetworkFactory<Types> for RaftClientFactory {
 }
 
 impl RaftPeerClient {
-    async fn call<T: DeserializeOwned, E: std::error::Error>(
+    async fn call<T: FromReply, E: std::error::Error>(
         &mut self,
         rpc: PeerRpc,
-        payload: &[u8],
     ) -> Result<T, RaftRpcError<E>> {
         let replicates = !matches!(rpc, PeerRpc::Vote(_));
         let response: Result<RpcResult<T>, PeerTransportError> =
-            self.cluster.call_peer((Some(self.to), &self.address), rpc, payload).await;
+            self.cluster.call_peer((Some(self.to), &self.address), rpc).await;
         let response = match response {
             Ok(Ok(response)) => Ok(response),
             Ok(Err(rejection)) => {
@@ -88,7 +88,7 @@ impl RaftNetwork<Types> for RaftPeerClient {
         request: AppendEntriesRequest<Types>,
         _: RPCOption,
     ) -> Result<AppendEntriesResponse<u64>, RaftRpcError<RaftError<u64>>> {
-        self.call(PeerRpc::Append(Box::new(request)), &[]).await
+        self.call(PeerRpc::Append(Box::new(request))).await
     }
 
     async fn install_snapshot(
@@ -98,8 +98,8 @@ impl RaftNetwork<Types> for RaftPeerClient {
     ) -> Result<InstallSnapshotResponse<u64>, RaftRpcError<RaftError<u64, InstallSnapshotError>>>
     {
         let InstallSnapshotRequest { vote, meta, offset, data, done } = request;
-        let rpc = PeerRpc::Snapshot(Box::new(SnapshotChunk { vote, meta, offset, done }));
-        let installed: Result<Vote, InstallSnapshotError> = self.call(rpc, &data).await?;
+        let rpc = PeerRpc::Snapshot(Box::new(SnapshotChunk { vote, meta, offset, done, data }));
+        let installed: SnapshotResult = self.call(rpc).await?;
         installed.map(|vote| InstallSnapshotResponse { vote }).map_err(|error| {
             RPCError::RemoteError(RemoteError::new(self.to, RaftError::APIError(error)))
         })
@@ -110,6 +110,6 @@ impl RaftNetwork<Types> for RaftPeerClient {
         request: VoteRequest<u64>,
         _: RPCOption,
     ) -> Result<VoteResponse<u64>, RaftRpcError<RaftError<u64>>> {
-        self.call(PeerRpc::Vote(request), &[]).await
+        self.call(PeerRpc::Vote(request)).await
     }
 }

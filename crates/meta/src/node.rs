@@ -312,7 +312,7 @@ async fn elect_early_on_leader_exit(cluster: Arc<RaftCluster>, raft: Raft) {
         let is_refusing = async || {
             let response = timeout(
                 IDENTIFY_TIMEOUT,
-                cluster.call_peer::<NodeInfo>((None, &at.addr), PeerRpc::Identify, &[]),
+                cluster.call_peer::<NodeInfo>((None, &at.addr), PeerRpc::Identify),
             );
             response.await.is_ok_and(|response| response.is_err_and(|error| error.is_refused))
         };
@@ -374,7 +374,7 @@ async fn create_or_join(
             for seed in &cluster.seeds {
                 let response = timeout(
                     IDENTIFY_TIMEOUT,
-                    cluster.call_peer::<NodeInfo>((None, seed), PeerRpc::Identify, &[]),
+                    cluster.call_peer::<NodeInfo>((None, seed), PeerRpc::Identify),
                 );
                 let response = response.await.ok();
                 if let Some(Err(error)) = &response
@@ -395,7 +395,7 @@ async fn create_or_join(
                         address: cluster.address.clone(),
                     };
                     match cluster
-                        .call_peer::<()>((None, &address), PeerRpc::ChangeMembership(add_self), &[])
+                        .call_peer::<()>((None, &address), PeerRpc::ChangeMembership(add_self))
                         .await
                     {
                         Ok(Ok(())) => join_requested = true,
@@ -446,7 +446,7 @@ async fn update_own_address(
             let add_self =
                 MembershipChange::Add { node: cluster.node, address: cluster.address.clone() };
             if let Ok(Ok(())) = cluster
-                .call_peer::<()>((Some(*node), address), PeerRpc::ChangeMembership(add_self), &[])
+                .call_peer::<()>((Some(*node), address), PeerRpc::ChangeMembership(add_self))
                 .await
             {
                 return;

@@ -1,28 +1,41 @@
-//! Messages and encoding of the Raft and catalog RPCs between brokers.
+//! The Raft and catalog RPCs between brokers.
 //!
-//! A message is a length-prefixed JSON document, followed by raw bytes for a snapshot chunk. The
-//! caller supplies the [`PeerTransport`] and passes incoming requests to
-//! [`PeerRpcHandler`](crate::PeerRpcHandler). Brokers of different versions exchange this JSON, so
-//! its keys and tags must not change.
+//! They are sent as the protobuf messages of `peer.proto`, or as JSON to and from brokers of release
+//! 5f07a24. The serde attributes here define that JSON and must not change. The caller supplies the
+//! [`PeerTransport`] and passes incoming requests to [`PeerRpcHandler`](crate::PeerRpcHandler).
 //!
 //! Invariant: a request names its cluster and target node, so a wiped machine or a broker of
 //! another cluster never responds in place of the intended peer.
 
-use crate::types::{CommandBatch, Types};
+pub(crate) mod json;
+pub(crate) mod protobuf;
+#[cfg(test)]
+mod tests;
+
+use crate::types::{CommandBatch, Types, Vote};
 use danube_catalog::change::Outcome;
-use danube_core::Fault;
-use openraft::raft::{AppendEntriesRequest, VoteRequest};
-use serde::de::DeserializeOwned;
+use danube_core::{Fault, NodeId};
+use danube_wire::peer::{ConsensusRequest, ConsensusResponse};
+use openraft::error::InstallSnapshotError;
+use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest, VoteResponse};
 use serde::{Deserialize, Serialize};
 use std::future::Future;
 use std::pin::Pin;
 
 pub type BoxedFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
-/// Transport that carries encoded Raft and catalog RPCs to other brokers.
+/// Transport that carries Raft and catalog RPCs to other brokers.
 pub trait PeerTransport: Send + Sync + 'static {
-    /// Sends an encoded request to the broker at `address` and returns its encoded response.
+    /// Sends a request to the broker at `address`. Returns `None` if that broker does not implement
+    /// the protobuf form, and so has not executed the request.
     fn send(
+        &self,
+        address: &str,
+        request: ConsensusRequest,
+    ) -> BoxedFuture<Result<Option<ConsensusResponse>, PeerTransportError>>;
+
+    /// Sends a request in the JSON form of release 5f07a24, and returns the encoded response.
+    fn send_json(
         &self,
         address: &str,
         request: Vec<u8>,
@@ -38,9 +51,6 @@ pub struct PeerTransportError {
     pub is_refused: bool,
     pub why: String,
 }
-
-/// Size of the little-endian length prefix before the JSON document of a peer RPC.
-const LEN_BYTES: usize = 4;
 
 /// A peer RPC together with its sender and intended recipient.
 #[derive(Debug, Serialize, Deserialize)]
@@ -65,7 +75,7 @@ pub(crate) enum PeerRpc {
     Vote(VoteRequest<u64>),
     /// Raft AppendEntries.
     Append(Box<AppendEntriesRequest<Types>>),
-    /// Raft InstallSnapshot. The chunk's bytes follow the JSON document.
+    /// Raft InstallSnapshot.
     Snapshot(Box<SnapshotChunk>),
     /// Asks the leader to commit a batch of commands. The response is a [`CommittedBatch`].
     Propose(CommandBatch),
@@ -75,7 +85,7 @@ pub(crate) enum PeerRpc {
     /// Asks the leader for a liveness lease. The response is its duration in milliseconds and the
     /// log index to apply before relying on it.
     Lease,
-    /// Asks the leader for the [`RaftMember`](crate::RaftMember) list.
+    /// Asks the leader for the [`RaftMember`] list.
     Members,
     /// Asks the leader to add, promote or remove a member.
     #[serde(rename = "enrol")]
@@ -90,14 +100,17 @@ impl PeerRpc {
     }
 }
 
-/// Header of an InstallSnapshot RPC. The snapshot bytes are sent after it.
+/// A part of a catalog snapshot, sent in an InstallSnapshot RPC.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct SnapshotChunk {
-    pub vote: crate::types::Vote,
+    pub vote: Vote,
     pub meta: crate::types::SnapshotMeta,
     pub offset: u64,
     pub done: bool,
+    /// In the JSON form, these bytes follow the document.
+    #[serde(skip)]
+    pub data: Vec<u8>,
 }
 
 /// A broker's node id, cluster and seed list, returned by the `Identify` RPC.
@@ -156,43 +169,73 @@ pub(crate) enum RpcRejection {
 
 pub(crate) type RpcResult<T> = Result<T, RpcRejection>;
 
-/// Encodes a peer RPC message: the length of the JSON, the JSON of `document`, then the raw
-/// `payload`.
-pub(crate) fn encode_message(document: &impl Serialize, payload: &[u8]) -> Vec<u8> {
-    let json = serde_json::to_vec(document).expect("a peer RPC serializes to JSON");
-    let len = u32::try_from(json.len()).expect("a document is far below 4 GiB");
-    [&len.to_le_bytes()[..], &json, payload].concat()
+/// A broker's Raft role, liveness and replication lag, normally as seen by the leader.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RaftMember {
+    pub node: NodeId,
+    /// The broker's advertised Raft address.
+    pub address: String,
+    /// Whether the broker is a Raft voter rather than a learner.
+    #[serde(rename = "votes")]
+    pub is_voter: bool,
+    #[serde(rename = "leads")]
+    pub is_leader: bool,
+    /// Milliseconds since the broker last responded to a peer RPC.
+    pub silent_ms: u64,
+    /// Number of consecutive connection attempts that the broker's address refused.
+    #[serde(rename = "refused")]
+    pub refused_connections: u32,
+    /// Number of Raft log entries that the broker lags behind the leader, if known.
+    #[serde(rename = "behind")]
+    pub lag: Option<u64>,
 }
 
-/// Decodes a peer RPC message into its JSON document and trailing payload.
-///
-/// # Errors
-/// Fails if the message is truncated or its JSON is invalid.
-pub(crate) fn decode_message<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, &[u8]), String> {
-    let truncated = || "the message is truncated".to_owned();
-    let (len, payload) = bytes.split_first_chunk::<LEN_BYTES>().ok_or_else(truncated)?;
-    let (json, payload) =
-        payload.split_at_checked(u32::from_le_bytes(*len) as usize).ok_or_else(truncated)?;
-    let document = serde_json::from_slice(json).map_err(|error| error.to_string())?;
-    Ok((document, payload))
-}
+/// The receiver's vote, or an error if the chunk does not continue the snapshot being received.
+pub(crate) type SnapshotResult = Result<Vote, InstallSnapshotError>;
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn envelope_round_trips_and_malformed_input_is_rejected() {
-        let envelope =
-            RpcEnvelope { cluster: Some("c".into()), from: 1, to: None, rpc: PeerRpc::Identify };
-        let bytes = encode_message(&envelope, b"rest");
-        let (read, payload) =
-            decode_message::<RpcEnvelope>(&bytes).expect("the message is complete");
-        assert_eq!((read.from, payload), (1, &b"rest"[..]));
-        assert!(matches!(read.rpc, PeerRpc::Identify));
-        for len in 0..bytes.len() - 4 {
-            assert!(decode_message::<RpcEnvelope>(&bytes[..len]).is_err(), "cut at {len}");
+/// Defines [`PeerReply`], with conversions from and to the content of each variant.
+macro_rules! peer_replies {
+    ($($variant:ident($content:ty),)*) => {
+        /// The successful response to a [`PeerRpc`].
+        #[derive(Debug, Serialize)]
+        #[serde(untagged)]
+        pub(crate) enum PeerReply {
+            $($variant($content),)*
         }
-        assert!(decode_message::<RpcEnvelope>(&encode_message(&"no letter", &[])).is_err());
-    }
+
+        $(
+            impl From<$content> for PeerReply {
+                fn from(content: $content) -> PeerReply {
+                    PeerReply::$variant(content)
+                }
+            }
+
+            impl FromReply for $content {
+                fn from_reply(reply: PeerReply) -> Option<$content> {
+                    match reply {
+                        PeerReply::$variant(content) => Some(content),
+                        _ => None,
+                    }
+                }
+            }
+        )*
+    };
+}
+
+peer_replies! {
+    Info(NodeInfo),
+    Vote(VoteResponse<u64>),
+    Append(AppendEntriesResponse<u64>),
+    Snapshot(SnapshotResult),
+    Committed(CommittedBatch),
+    ReadIndex(u64),
+    Lease((u64, u64)),
+    Members(Vec<RaftMember>),
+    Done(()),
+}
+
+/// The content of one variant of [`PeerReply`].
+pub(crate) trait FromReply: Sized {
+    /// Returns `None` if `reply` is another variant.
+    fn from_reply(reply: PeerReply) -> Option<Self>;
 }

@@ -120,7 +120,7 @@ async fn check_excluded_are_down(
     survivors: &BTreeSet<u64>,
 ) -> Result<(), String> {
     for (node, at) in members.nodes().filter(|(node, _)| !survivors.contains(node)) {
-        let ping = cluster.call_peer::<NodeInfo>((Some(*node), &at.addr), PeerRpc::Identify, &[]);
+        let ping = cluster.call_peer::<NodeInfo>((Some(*node), &at.addr), PeerRpc::Identify);
         if let Ok(Ok(Ok(_))) = tokio::time::timeout(PING_TIMEOUT, ping).await {
             return Err(format!(
                 "the recovery file omits broker {node}, but it responds at {}; add it to the \

@@ -73,7 +73,7 @@ pub fn was_replaced(metadata: &MetadataMap) -> bool {
 #[cfg(test)]
 mod tests {
     /// Pins the protobuf definitions of the RPCs between brokers. Two versions communicate during a
-    /// rolling upgrade, so lines may be added to `peer-contract.txt` but not changed.
+    /// rolling upgrade, so every change to `peer-contract.txt` must keep the encoded form.
     #[test]
     fn the_peer_contract_is_pinned() {
         let contract = include_str!(concat!(env!("OUT_DIR"), "/peer/contract.txt"));

@@ -58,7 +58,11 @@ const ALLOWED: &[Allowed] = &[
     Allowed { name: "danube-wire", internal: &["danube-core"], external: None },
     Allowed { name: "danube-store", internal: &["danube-core"], external: None },
     Allowed { name: "danube-tier", internal: &["danube-core", "danube-store"], external: None },
-    Allowed { name: "danube-meta", internal: &["danube-catalog", "danube-core"], external: None },
+    Allowed {
+        name: "danube-meta",
+        internal: &["danube-catalog", "danube-core", "danube-wire"],
+        external: None,
+    },
     Allowed {
         name: "danube-broker-telemetry",
         internal: &["danube-core", "danube-meta", "danube-store", "danube-wire"],

@@ -63,7 +63,8 @@ impl StorageChecks {
             }
             let response =
                 self.peers.call(node, |mut peer| async move { peer.check_folders(Empty {}).await });
-            serde_json::from_slice(&response.await.ok()?.body).ok()
+            let causes = response.await.ok()?.causes.into_iter();
+            Some(causes.map(|(owner, cause)| (NodeId(owner), cause)).collect())
         };
         (node, timeout(CHECK_TIMEOUT, unusable).await.ok().flatten())
     }

@@ -5,8 +5,8 @@
 //! has no such segment.
 
 use super::StorageChecks;
+use crate::reports;
 use danube_core::{Fault, NodeId};
-use danube_wire::peer::Empty;
 use futures::future::try_join_all;
 
 impl StorageChecks {
@@ -24,15 +24,16 @@ impl StorageChecks {
         let count = match node == self.catalog.node() {
             true => self.offloaded_segments()?,
             false => {
-                let response = self.peers.call(node, |mut peer| async move { peer.away(Empty {}).await }).await.map_err(|fault| {
-            Fault::precondition(format!(
-                "{}, and may have older messages that exist only in the current object store; \
-                 restart it, or remove it from the cluster",
-                fault.message
-            ))
-        })?;
-                serde_json::from_slice(&response.body)
-                    .map_err(|error| Fault::internal(error.to_string()))?
+                let response = self
+                    .peers
+                    .call(node, |mut peer| async move { peer.away(reports::REQUEST).await });
+                reports::decode_offloaded(&response.await.map_err(|fault| {
+                    Fault::precondition(format!(
+                        "{}, and may have older messages that exist only in the current object \
+                         store; restart it, or remove it from the cluster",
+                        fault.message
+                    ))
+                })?)?
             }
         };
         match count {
@@ -46,7 +47,7 @@ impl StorageChecks {
     }
 
     /// Returns the number of this broker's segments that exist only in remote storage.
-    pub(crate) fn offloaded_segments(&self) -> Result<usize, Fault> {
-        self.storage.offloaded_file_count(&self.log_dir)
+    pub(crate) fn offloaded_segments(&self) -> Result<u64, Fault> {
+        self.storage.offloaded_file_count(&self.log_dir).map(|count| count as u64)
     }
 }

@@ -4,13 +4,12 @@
 //! leader never removes itself; it steps down first.
 
 use crate::cluster::{PeerContact, RaftCluster};
-use crate::peers::{MembershipChange, NodeInfo, PeerRpc, RpcRejection, RpcResult};
+use crate::peers::{MembershipChange, NodeInfo, PeerRpc, RaftMember, RpcRejection, RpcResult};
 use crate::types::RaftMetrics;
 use danube_core::liveness::HEARTBEAT_TIMEOUT_MS;
 use danube_core::{Fault, NodeId};
 use openraft::error::{ChangeMembershipError, ClientWriteError, RaftError};
 use openraft::{BasicNode, ChangeMembers};
-use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
@@ -24,27 +23,6 @@ const PROMOTION_LAG_MAX: u64 = 100;
 const PING_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a leader that steps down waits for another broker to be elected.
 const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_secs(8);
-
-/// A broker's Raft role, liveness and replication lag, normally as seen by the leader.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RaftMember {
-    pub node: NodeId,
-    /// The broker's advertised Raft address.
-    pub address: String,
-    /// Whether the broker is a Raft voter rather than a learner.
-    #[serde(rename = "votes")]
-    pub is_voter: bool,
-    #[serde(rename = "leads")]
-    pub is_leader: bool,
-    /// Milliseconds since the broker last responded to a peer RPC.
-    pub silent_ms: u64,
-    /// Number of consecutive connection attempts that the broker's address refused.
-    #[serde(rename = "refused")]
-    pub refused_connections: u32,
-    /// Number of Raft log entries that the broker lags behind the leader, if known.
-    #[serde(rename = "behind")]
-    pub lag: Option<u64>,
-}
 
 impl RaftMember {
     /// Returns whether the broker responded within the last two seconds.
@@ -86,11 +64,9 @@ impl RaftCluster {
     /// # Errors
     /// `Precondition` if no broker responds there.
     pub(crate) async fn node_id_at(&self, address: &str) -> Result<NodeId, Fault> {
-        let response = timeout(
-            ALIVE_WINDOW,
-            self.call_peer::<NodeInfo>((None, address), PeerRpc::Identify, &[]),
-        )
-        .await;
+        let response =
+            timeout(ALIVE_WINDOW, self.call_peer::<NodeInfo>((None, address), PeerRpc::Identify))
+                .await;
         let why = match response {
             Ok(Ok(Ok(info))) => return Ok(NodeId(info.node)),
             Ok(Ok(Err(rejection))) => crate::cluster::into_fault(rejection).message,
@@ -132,7 +108,7 @@ impl RaftCluster {
         for member in members.iter_mut().filter(|member| member.node.0 != self.node) {
             let at = (Some(member.node.0), &*member.address);
             let response =
-                timeout(PING_TIMEOUT, self.call_peer::<NodeInfo>(at, PeerRpc::Identify, &[])).await;
+                timeout(PING_TIMEOUT, self.call_peer::<NodeInfo>(at, PeerRpc::Identify)).await;
             let is_reachable = matches!(response, Ok(Ok(Ok(_))));
             member.silent_ms = if is_reachable { 0 } else { u64::MAX };
         }

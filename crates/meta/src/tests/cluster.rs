@@ -7,6 +7,7 @@ use crate::{
     PeerTransportError, StartupWait,
 };
 use danube_core::{Fault, FaultKind, NodeId, WallMs};
+use danube_wire::peer::{ConsensusRequest, ConsensusResponse};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -16,6 +17,8 @@ use tokio::time::timeout;
 
 /// Generous timeout for any step of a test.
 const TIMEOUT: Duration = Duration::from_secs(60);
+/// The address of the node that accepts only JSON RPCs, like release 5f07a24.
+const JSON_ONLY: &str = "c";
 
 /// In-memory network that routes peer RPCs by address and can partition nodes.
 #[derive(Clone, Default)]
@@ -40,22 +43,38 @@ impl TestNetwork {
     }
 }
 
-impl PeerTransport for TestTransport {
-    fn send(&self, to: &str, request: Vec<u8>) -> BoxedFuture<Result<Vec<u8>, PeerTransportError>> {
+impl TestTransport {
+    fn connect(&self, to: &str) -> Result<PeerRpcHandler, PeerTransportError> {
         let state = self.0.0.lock().unwrap();
-        let is_cut = state.cut_off.contains(&self.1) != state.cut_off.contains(to);
-        let handler = state.handlers.get(to).cloned();
-        let to = to.to_owned();
+        let failure =
+            |is_refused| PeerTransportError { is_refused, why: format!("{to} is unreachable") };
+        if state.cut_off.contains(&self.1) != state.cut_off.contains(to) {
+            return Err(failure(false));
+        }
+        state.handlers.get(to).cloned().ok_or_else(|| failure(true))
+    }
+}
+
+impl PeerTransport for TestTransport {
+    fn send(
+        &self,
+        to: &str,
+        request: ConsensusRequest,
+    ) -> BoxedFuture<Result<Option<ConsensusResponse>, PeerTransportError>> {
+        let (handler, is_json_only) = (self.connect(to), to == JSON_ONLY);
         Box::pin(async move {
-            let failure = |is_refused| {
-                Err(PeerTransportError { is_refused, why: format!("{to} is unreachable") })
-            };
-            match handler {
-                _ if is_cut => failure(false),
-                None => failure(true),
-                Some(handler) => Ok(handler.handle(&request).await),
-            }
+            let handler = handler?;
+            Ok(if is_json_only { None } else { Some(handler.handle(request).await) })
         })
+    }
+
+    fn send_json(
+        &self,
+        to: &str,
+        request: Vec<u8>,
+    ) -> BoxedFuture<Result<Vec<u8>, PeerTransportError>> {
+        let handler = self.connect(to);
+        Box::pin(async move { Ok(handler?.handle_json(&request).await) })
     }
 }
 

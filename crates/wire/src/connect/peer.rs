@@ -52,7 +52,7 @@ pub fn is_connection_refused(error: &(dyn Error + 'static)) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::peer::{Empty, peer_client::PeerClient};
+    use crate::peer::{ReportRequest, peer_client::PeerClient};
 
     #[tokio::test]
     async fn a_closed_port_counts_as_refused_at_connect_and_at_reconnect() {
@@ -63,7 +63,7 @@ mod tests {
         assert!(connector.connect_to_peer(&url).await.err().unwrap().is_refused);
 
         let channel = connector.endpoint(&url).unwrap().connect_lazy();
-        let status = PeerClient::new(channel).load(Empty {}).await.unwrap_err();
+        let status = PeerClient::new(channel).load(ReportRequest::default()).await.unwrap_err();
         assert!(is_connection_refused(&status), "{status:?}");
     }
 

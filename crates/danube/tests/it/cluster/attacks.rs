@@ -18,6 +18,7 @@ use tonic::{Code, Request, Status};
 
 const ASK: &str = "/danube.peer.v1.Peer/Ask";
 const AWAY: &str = "/danube.peer.v1.Peer/Away";
+const CONSENSUS: &str = "/danube.peer.v1.Peer/Consensus";
 const INSPECT: &str = "/danube.peer.v1.Peer/Inspect";
 const LOAD: &str = "/danube.peer.v1.Peer/Load";
 const PUBLISH: &str = "/danube.peer.v1.Peer/Publish";
@@ -172,7 +173,7 @@ async fn attack_14_the_peer_port_accepts_only_broker_certificates() {
     let call_peer = async |identity, credential: &str| {
         let credentials =
             Credentials { ca: Some(authority.pem.clone()), identity, ..Credentials::default() };
-        call(connect(&raft, credentials, Some(credential)).await, ASK).await
+        call(connect(&raft, credentials, Some(credential)).await, CONSENSUS).await
     };
     let (good, credential) = (
         authority.issue("two", SERVER_AND_CLIENT, 2200),
@@ -202,7 +203,13 @@ async fn attack_14_the_peer_port_accepts_only_broker_certificates() {
         "secret",
     );
     let plain = connect(&raft, Credentials::default(), Some(&credential)).await;
-    refused(call(plain, ASK).await, Code::Unauthenticated, "no TLS client certificate");
+    for path in [CONSENSUS, ASK] {
+        refused(
+            call(plain.clone(), path).await,
+            Code::Unauthenticated,
+            "no TLS client certificate",
+        );
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
