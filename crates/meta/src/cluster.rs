@@ -220,7 +220,7 @@ impl RaftCluster {
         })
     }
 
-    fn node_info(&self) -> NodeInfo {
+    pub(crate) fn node_info(&self) -> NodeInfo {
         let cluster = self.identity().cluster.clone();
         NodeInfo { node: self.node, cluster, seeds: self.seeds.clone() }
     }

@@ -29,6 +29,7 @@ pub struct Meta {
     timeout: Duration,
     published: Arc<PublishedState>,
     node: NodeId,
+    cluster_name: Option<Arc<str>>,
     /// The Raft thread drops the sender of this channel after closing the catalog's files.
     alive: watch::Receiver<()>,
 }
@@ -78,12 +79,13 @@ impl Meta {
             .map_err(|error| not_started(format!("failed to spawn the Raft thread: {error}")))?;
         // The thread exits without reporting only if it panics, which redb may do on a corrupted
         // file.
-        let node = opened.await.unwrap_or_else(|_| {
+        let info = opened.await.unwrap_or_else(|_| {
             Err(not_started(
                 "the Raft thread panicked; the catalog file may be damaged, see the log".to_owned(),
             ))
         })?;
-        Ok(Meta { requests, tasks, timeout, published, node, alive })
+        let (node, cluster_name) = (NodeId(info.node), info.cluster.map(Arc::from));
+        Ok(Meta { requests, tasks, timeout, published, node, cluster_name, alive })
     }
 
     /// Commits `change` through Raft and applies it, with `at` as its timestamp. On success the
@@ -225,6 +227,12 @@ impl Meta {
     /// Returns this broker's Raft node id.
     pub fn node(&self) -> NodeId {
         self.node
+    }
+
+    /// Returns the name of this broker's cluster, or `None` in standalone mode. Forced recovery
+    /// appends a plus sign and a hash to the name.
+    pub fn cluster_name(&self) -> Option<String> {
+        self.cluster_name.as_deref().map(str::to_owned)
     }
 
     /// Returns current Raft statistics.

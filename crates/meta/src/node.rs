@@ -79,7 +79,7 @@ pub(crate) type ClusterTask = Box<dyn FnOnce(Arc<RaftCluster>) -> BoxedFuture<()
 pub(crate) fn run(
     (options, cluster): (&MetaOptions, Option<ClusterOptions>),
     published: &Arc<PublishedState>,
-    mut ready: oneshot::Sender<Result<NodeId, MetaError>>,
+    mut ready: oneshot::Sender<Result<NodeInfo, MetaError>>,
     (requests, tasks): (mpsc::Receiver<NodeRequest>, mpsc::Receiver<ClusterTask>),
     alive: watch::Sender<()>,
 ) {
@@ -91,7 +91,7 @@ pub(crate) fn run(
             return;
         }
     };
-    let _ = ready.send(Ok(NodeId(cluster.node)));
+    let _ = ready.send(Ok(cluster.node_info()));
     runtime.spawn(run_tasks(Arc::clone(&cluster), tasks));
     runtime.block_on(serve(&cluster, requests));
     drop(cluster);
@@ -108,7 +108,7 @@ type Started = (tokio::runtime::Runtime, Arc<RaftCluster>);
 fn start(
     (options, options_cluster): (&MetaOptions, Option<ClusterOptions>),
     published: &Arc<PublishedState>,
-    ready: &mut oneshot::Sender<Result<NodeId, MetaError>>,
+    ready: &mut oneshot::Sender<Result<NodeInfo, MetaError>>,
 ) -> Result<Option<Started>, MetaError> {
     let not_started = |why: String| MetaError::NotStarted { dir: options.dir.clone(), why };
     let mut runtime = tokio::runtime::Builder::new_current_thread();

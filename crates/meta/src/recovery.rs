@@ -4,7 +4,8 @@
 //! Before Raft starts, each survivor appends the same membership entry to its own log, making the
 //! survivors the only voters. A normal election then picks the longest log. The cluster is renamed
 //! so that RPCs from the excluded brokers are rejected; those brokers are later declared dead like
-//! any silent one.
+//! any silent one. The new name is the previous one, a plus sign and a hash, so it shows which
+//! cluster it supersedes.
 //!
 //! Invariant: recovery is refused if an excluded broker responds, and the same survivor list is
 //! applied only once, however often it is given.
@@ -49,7 +50,9 @@ pub(crate) async fn recover(
     {
         check_excluded_are_down(cluster, &members, &voters).await?;
         let name = format!("{:?} {voters:?}", before.cluster);
-        identity.cluster = Some(format!("{:016x}", fnv1a_64(FNV_OFFSET_BASIS, name.as_bytes())));
+        let hash = fnv1a_64(FNV_OFFSET_BASIS, name.as_bytes());
+        let previous = before.cluster.as_deref().unwrap_or_default();
+        identity.cluster = Some(format!("{previous}+{hash:016x}"));
         tracing::warn!(
             ?voters,
             "forced recovery: the brokers in the recovery file are now the only voters"

@@ -4,7 +4,7 @@
 //! receive the snapshot. An existing catalog is never overwritten.
 
 use crate::error::MetaError;
-use crate::file::{CatalogFile, FILE};
+use crate::file::{CatalogFile, ClusterIdentity, FILE};
 use crate::types::{LogId, Membership, SnapshotMeta, Vote};
 use danube_catalog::Catalog;
 use danube_core::NodeId;
@@ -13,11 +13,17 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 /// Creates a catalog file in `dir` that holds `catalog`, with `node` as the only voter. Other
-/// brokers in the catalog become learners, and are declared dead if they stay silent.
+/// brokers in the catalog become learners, and are declared dead if they stay silent. With
+/// `cluster`, the catalog belongs to the cluster of that name and opens only in cluster mode.
 ///
 /// # Errors
 /// Fails if `dir` already holds a catalog or cannot be written.
-pub fn restore(dir: &Path, catalog: &Catalog, NodeId(node): NodeId) -> Result<(), MetaError> {
+pub fn restore(
+    dir: &Path,
+    catalog: &Catalog,
+    NodeId(node): NodeId,
+    cluster: Option<&str>,
+) -> Result<(), MetaError> {
     if dir.join(FILE).exists() {
         let why = "a catalog already exists in this directory".to_owned();
         return Err(MetaError::NotStarted { dir: dir.to_path_buf(), why });
@@ -33,7 +39,9 @@ pub fn restore(dir: &Path, catalog: &Catalog, NodeId(node): NodeId) -> Result<()
         last_membership: Membership::new(Some(at), members),
         snapshot_id: "restored".to_owned(),
     };
-    file.save_snapshot(&meta, catalog.level(), &catalog.encode())
+    let identity = ClusterIdentity { cluster: cluster.map(Into::into), ..Default::default() };
+    file.save_identity(&identity)
+        .and_then(|()| file.save_snapshot(&meta, catalog.level(), &catalog.encode()))
         .and_then(|()| file.purge(&at))
         .and_then(|()| file.save_vote(&Vote::new(2, node)))
         .map_err(|error| file.error("write", &error))

@@ -229,6 +229,7 @@ async fn standalone_node_grows_into_a_cluster_and_is_then_removed() {
     let standalone =
         Meta::open(MetaOptions::new(first.dir.path())).await.expect("the catalog opens");
     create_with_retry(&standalone, "/default/mine").await;
+    assert_eq!(standalone.cluster_name(), None);
     standalone.close().await;
     let meta = open(&net, &first, NodeSetup { number: 5, ..NodeSetup::default() }, None).await;
     assert_eq!(meta.node(), NodeId::STANDALONE);
@@ -318,6 +319,9 @@ async fn forced_recovery_keeps_the_longest_log_and_excludes_other_brokers() {
     let (first, learner) =
         tokio::join!(open(&net, &a, survivors, None), open(&net, &d, survivors, None));
     assert!(learner.view().topic(&topic("/default/late")).is_some());
+    let name = first.cluster_name().expect("it is in a cluster");
+    assert_eq!(name.strip_prefix("of 10+").map(str::len), Some(16), "{name}");
+    assert_eq!(learner.cluster_name(), Some(name));
     // The two excluded brokers still form a quorum of the old membership.
     let before = NodeSetup { seeds: &SEEDS, ..NodeSetup::default() };
     let (second, _third) = tokio::join!(open(&net, &b, before, None), open(&net, &c, before, None));
@@ -335,11 +339,12 @@ async fn node_joining_a_restored_broker_receives_the_restored_catalog() {
     let mut catalog = danube_catalog::Catalog::default();
     let old = danube_catalog::change::Command::new(create("/default/old").into(), WallMs(1));
     catalog.apply(&old).expect("created");
-    crate::restore(a.dir.path(), &catalog, NodeId::STANDALONE).expect("written");
+    crate::restore(a.dir.path(), &catalog, NodeId::STANDALONE, Some("kept")).expect("written");
     let _first = open(&net, &a, NodeSetup::default(), None).await;
     let second =
         open(&net, &b, NodeSetup { number: 7, seeds: &["a"], ..NodeSetup::default() }, None).await;
     assert!(second.view().topic(&topic("/default/old")).is_some());
+    assert_eq!(second.cluster_name().as_deref(), Some("kept"));
 }
 
 async fn until_voters_are(meta: &Meta, expected: &[u64]) {
