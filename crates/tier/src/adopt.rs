@@ -10,15 +10,17 @@
 
 use crate::location::RemoteStore;
 use crate::objects::segment_path;
-use crate::remote_checkpoint::upload_segment;
+use crate::remote_checkpoint::{run_gc, upload_segment};
 use crate::restore::{CONCURRENT_STUBS, RestoreError, write_stub};
 use danube_store::SnapshotSegment;
 use danube_store::disk::OsDisk;
 use futures::{StreamExt, TryStreamExt};
 use object_store::ObjectStoreExt;
 use object_store::path::Path;
+use std::pin::pin;
 use std::sync::Arc;
-use tokio::sync::{OwnedRwLockReadGuard, RwLock, Semaphore, mpsc, oneshot};
+use std::task::Poll;
+use tokio::sync::{OwnedRwLockReadGuard, RwLock, Semaphore, mpsc, oneshot, watch};
 
 /// Locally built segments uploaded concurrently during adoption.
 const CONCURRENT_UPLOADS: usize = 8;
@@ -26,11 +28,19 @@ const CONCURRENT_UPLOADS: usize = 8;
 /// Handle for requesting remote checkpoints from a running uploader.
 #[derive(Clone)]
 pub struct RemoteCheckpoints {
-    pub(crate) store: RemoteStore,
+    store: RemoteStore,
     /// Checkpoint requests. Each sender is notified when the checkpoint has been uploaded.
-    pub(crate) requests: mpsc::Sender<oneshot::Sender<()>>,
+    requests: mpsc::Sender<oneshot::Sender<()>>,
+    gc_lock: Arc<GcLock>,
+}
+
+/// Keeps garbage collection and segment adoption apart.
+#[derive(Default)]
+struct GcLock {
     /// Write-locked by garbage collection and read-locked by segment adoption.
-    pub(crate) gc_lock: Arc<RwLock<()>>,
+    lock: Arc<RwLock<()>>,
+    /// Interrupts garbage collection when it is sent to or dropped.
+    interrupt: watch::Sender<()>,
 }
 
 /// A segment adoption in progress. Garbage collection of this broker's remote log is paused while
@@ -41,12 +51,40 @@ pub struct SegmentAdoption {
 }
 
 impl RemoteCheckpoints {
-    /// Pauses garbage collection and starts adopting segments from another broker's log.
+    pub(crate) fn new(
+        store: RemoteStore,
+        requests: mpsc::Sender<oneshot::Sender<()>>,
+    ) -> RemoteCheckpoints {
+        RemoteCheckpoints { store, requests, gc_lock: Arc::default() }
+    }
+
+    /// Starts garbage collection in a task of its own, unless one is running or segments are being
+    /// adopted.
+    pub(crate) fn start_gc(&self) {
+        // Subscribe first, so that an adoption that finds the lock taken always reaches this run.
+        let interrupt = self.gc_lock.interrupt.subscribe();
+        let Ok(running) = Arc::clone(&self.gc_lock.lock).try_write_owned() else { return };
+        let store = self.store.clone();
+        tokio::spawn(async move {
+            run_gc(&store, interrupt).await;
+            drop(running);
+        });
+    }
+
+    /// Interrupts and pauses garbage collection, and starts adopting segments from another broker's
+    /// log. Waits only for the delete requests that have already been sent.
     pub async fn begin_adoption(self) -> SegmentAdoption {
-        SegmentAdoption {
-            _gc_paused: Arc::clone(&self.gc_lock).read_owned().await,
-            checkpoints: self,
-        }
+        // Queue for the lock before interrupting, so that no new run can start in between.
+        let mut paused =
+            pin!(tokio::task::unconstrained(Arc::clone(&self.gc_lock.lock).read_owned()));
+        let paused = match std::future::poll_fn(|cx| Poll::Ready(paused.as_mut().poll(cx))).await {
+            Poll::Ready(paused) => paused,
+            Poll::Pending => {
+                self.gc_lock.interrupt.send_replace(());
+                paused.await
+            }
+        };
+        SegmentAdoption { _gc_paused: paused, checkpoints: self }
     }
 
     /// Requests a remote checkpoint without waiting for it, so that newly sealed segments are
@@ -89,5 +127,69 @@ impl SegmentAdoption {
     pub async fn publish(self) -> bool {
         let (tx, rx) = oneshot::channel();
         self.checkpoints.requests.send(tx).await.is_ok() && rx.await.is_ok()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::objects::{ObjectKind, RemoteCheckpoint, checkpoint_path, encode_object};
+    use crate::remote_checkpoint::GC_GRACE_PERIOD;
+    use std::fs;
+    use std::time::SystemTime;
+
+    const GARBAGE: usize = 2000;
+
+    /// Returns a handle for a log in `dir` that has `GARBAGE` old, unreferenced segments.
+    async fn log_with_garbage(dir: &std::path::Path) -> RemoteCheckpoints {
+        let location =
+            crate::StorageLocation::parse(&format!("file://{}", dir.display()), [].into());
+        let store = location.unwrap().open().unwrap();
+        let (files, checkpoint, catalog_snapshot) = Default::default();
+        let body = RemoteCheckpoint { from: 1, files, checkpoint, catalog_snapshot }.encode();
+        let object =
+            encode_object(ObjectKind::Checkpoint, crate::objects::random_write_id(), &body);
+        store.put(&checkpoint_path(1, 1), object.into()).await.unwrap();
+        fs::create_dir(dir.join("data")).unwrap();
+        for name in 0..GARBAGE {
+            let file = fs::File::create(dir.join(format!("data/{name}"))).unwrap();
+            file.set_modified(SystemTime::now() - 2 * GC_GRACE_PERIOD).unwrap();
+        }
+        RemoteCheckpoints::new(store, mpsc::channel(1).0)
+    }
+
+    #[tokio::test]
+    async fn gc_yields_to_an_adoption_and_ends_with_the_last_handle() {
+        let dir = tempfile::tempdir().unwrap();
+        let checkpoints = log_with_garbage(dir.path()).await;
+        let lock = Arc::clone(&checkpoints.gc_lock.lock);
+        let left = || fs::read_dir(dir.path().join("data")).unwrap().count();
+        // The runtime has one thread, so garbage collection advances only while this test waits.
+        let start_deleting = async |checkpoints: &RemoteCheckpoints| {
+            let before = left();
+            checkpoints.start_gc();
+            while left() == before {
+                tokio::task::yield_now().await;
+            }
+        };
+
+        start_deleting(&checkpoints).await;
+        let adoption = checkpoints.clone().begin_adoption().await;
+        let interrupted_at = left();
+        assert!(interrupted_at > 0);
+        checkpoints.start_gc();
+        drop(adoption);
+        drop(lock.try_write().expect("no run starts during an adoption"));
+        assert_eq!(left(), interrupted_at);
+
+        start_deleting(&checkpoints).await;
+        let successor = RemoteCheckpoints::new(checkpoints.store.clone(), mpsc::channel(1).0);
+        drop(checkpoints);
+        drop(lock.read().await);
+        assert!(left() > 0);
+
+        successor.start_gc();
+        drop(successor.gc_lock.lock.read().await);
+        assert_eq!(left(), 0);
     }
 }

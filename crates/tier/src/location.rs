@@ -2,29 +2,30 @@
 //!
 //! A location is a URL (`s3://bucket/prefix`, `file:///mnt/shared`), or a backend, root and options
 //! as in the flags and manifests of the upstream Danube project. Credentials that are not given
-//! come from the cloud's usual sources: environment, files or instance identity. Unknown options
+//! come from the environment or the machine's identity. Unknown options
 //! are rejected, and secrets are never printed.
 
+mod directory;
+mod http;
 mod profile;
+mod s3;
 
 use crate::causes::with_causes;
 use danube_core::secret::{REDACTED, redact_url};
+use directory::{DirectoryStore, Root};
+use http::Connector;
 use object_store::aws::AmazonS3Builder;
 use object_store::azure::MicrosoftAzureBuilder;
 use object_store::gcp::GoogleCloudStorageBuilder;
-use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::prefix::PrefixStore;
-use object_store::{ClientOptions, ObjectStore, RetryConfig};
+use object_store::{ObjectStore, RetryConfig};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Timeout for connecting to the object store.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum retries of an object store request that timed out or failed with a retryable status.
 const RETRIES_MAX: usize = 3;
 /// Total time after which an object store request is no longer retried.
@@ -225,8 +226,8 @@ impl StorageLocation {
     }
 
     /// Rejects bucket names and option values that are invalid in an HTTP request, because
-    /// `object_store` would panic on them. Call it on new user input; a stored location has already
-    /// served requests.
+    /// `object_store` would panic on them, and options that would be ignored. Call it on new user
+    /// input; a stored location has already served requests.
     ///
     /// # Errors
     /// [`StorageLocationError::Invalid`], naming the option but not its value.
@@ -262,6 +263,14 @@ impl StorageLocation {
             };
             return refuse(&format!("option `{name}`"), rule);
         }
+        let has = |name: &str| self.options.contains_key(name);
+        if has("role_arn") && (has("access_key") || has("profile")) {
+            return refuse(
+                "option `role_arn`",
+                "works only with a web identity token, not with `access_key` or `profile`; remove \
+                 it, or give the role's own keys",
+            );
+        }
         Ok(())
     }
 
@@ -279,13 +288,36 @@ impl StorageLocation {
         &self.options
     }
 
-    /// Creates the object store client. Sends no request.
+    /// Creates the object store client. Sends no request and does not touch a shared directory,
+    /// which may hang: a missing directory fails each request instead.
     ///
     /// # Errors
-    /// [`StorageLocationError::OpenFailed`] if the directory does not exist or credentials cannot
-    /// be read.
+    /// [`StorageLocationError::OpenFailed`] if credentials cannot be read.
     pub fn open(&self) -> Result<RemoteStore, StorageLocationError> {
         self.open_with(RETRIES_MAX)
+    }
+
+    /// Like [`open`](Self::open), but first checks that a shared directory exists.
+    ///
+    /// # Errors
+    /// As [`open`](Self::open), or if the directory is missing or does not respond.
+    pub async fn open_checked(&self) -> Result<RemoteStore, StorageLocationError> {
+        if self.backend == RemoteBackend::Filesystem {
+            Root::new(&self.root).check().await.map_err(|why| self.open_error(&why))?;
+        }
+        self.open()
+    }
+
+    /// Creates a shared directory's subdirectory without blocking the runtime. Does nothing for
+    /// other backends, or if the parent is missing, because its volume may not be mounted.
+    ///
+    /// # Errors
+    /// [`StorageLocationError::OpenFailed`] if the directory cannot be created in time.
+    pub async fn create_directory(&self) -> Result<(), StorageLocationError> {
+        if self.backend != RemoteBackend::Filesystem {
+            return Ok(());
+        }
+        Root::new(&self.root).create().await.map_err(|why| self.open_error(&why))
     }
 
     /// Like [`open`](Self::open), but requests are retried until the retry timeout with no limit on
@@ -300,84 +332,64 @@ impl StorageLocation {
     fn open_with(&self, retries: usize) -> Result<RemoteStore, StorageLocationError> {
         // The HTTP client cannot be built from an empty trust store, even for a plain endpoint.
         // The trust store is tried first, since credentials may still be fetched over TLS.
-        self.build(retries, self.client()).or_else(|error| match self.is_plain_http() {
-            true => self.build(retries, self.client().with_no_system_certificates(true)),
-            false => Err(error),
-        })
+        let mut connector = Connector::default();
+        let built = self.build(retries, connector).or_else(|error| {
+            connector.has_system_certificates = false;
+            if self.is_plain_http() { self.build(retries, connector) } else { Err(error) }
+        });
+        built.map_err(|error| self.open_error(&with_causes(&error)))
     }
 
-    fn build(
-        &self,
-        retries: usize,
-        client: ClientOptions,
-    ) -> Result<RemoteStore, StorageLocationError> {
+    fn build(&self, retries: usize, connector: Connector) -> object_store::Result<RemoteStore> {
         install_crypto_provider();
         let (bucket, prefix) = self.root.split_once('/').unwrap_or((&self.root, ""));
-        let built = match self.backend {
+        let store: RemoteStore = match self.backend {
             RemoteBackend::Filesystem => {
-                // Do not create the directory: if its volume is not mounted, data would go to the
-                // local disk.
-                let store = LocalFileSystem::new_with_prefix(if self.root.is_empty() {
-                    "/"
-                } else {
-                    &self.root
-                });
-                return match store {
-                    Ok(store) => Ok(Arc::new(store.with_fsync(true))),
-                    Err(_) if matches!(std::fs::exists(&self.root), Ok(false)) => Err(self
-                        .open_error(&"there is no such directory; mount its volume or create it")),
-                    Err(error) => Err(self.open_error(&with_causes(&error))),
-                };
+                return Ok(Arc::new(DirectoryStore::new(Root::new(&self.root))));
             }
             RemoteBackend::S3 => {
-                let builder = AmazonS3Builder::from_env().with_bucket_name(bucket);
-                self.configured(builder, AmazonS3Builder::with_config).and_then(
-                    |builder: AmazonS3Builder| {
-                        let builder =
-                            builder.with_client_options(client).with_retry(retry(retries));
-                        Ok(Arc::new(builder.build()?) as RemoteStore)
-                    },
-                )
+                let builder = self.s3_builder(AmazonS3Builder::from_env(), bucket)?;
+                Arc::new(builder.with_http_connector(connector).with_retry(retry(retries)).build()?)
             }
             RemoteBackend::Gcs => {
                 let builder = GoogleCloudStorageBuilder::from_env().with_bucket_name(bucket);
-                self.configured(builder, GoogleCloudStorageBuilder::with_config).and_then(
-                    |builder| {
-                        let builder =
-                            builder.with_client_options(client).with_retry(retry(retries));
-                        Ok(Arc::new(builder.build()?) as RemoteStore)
-                    },
-                )
+                let builder = self.configured(builder, GoogleCloudStorageBuilder::with_config)?;
+                Arc::new(builder.with_http_connector(connector).with_retry(retry(retries)).build()?)
             }
             RemoteBackend::Azblob => {
                 let builder = MicrosoftAzureBuilder::from_env().with_container_name(bucket);
-                self.configured(builder, MicrosoftAzureBuilder::with_config).and_then(|builder| {
-                    let builder = builder.with_client_options(client).with_retry(retry(retries));
-                    Ok(Arc::new(builder.build()?) as RemoteStore)
-                })
+                let builder = self.configured(builder, MicrosoftAzureBuilder::with_config)?;
+                Arc::new(builder.with_http_connector(connector).with_retry(retry(retries)).build()?)
             }
         };
-        let store = built.map_err(|error| self.open_error(&with_causes(&error)))?;
         match prefix {
             "" => Ok(store),
             prefix => Ok(Arc::new(PrefixStore::new(store, Path::from(prefix)))),
         }
     }
 
+    fn s3_builder(
+        &self,
+        environment: AmazonS3Builder,
+        bucket: &str,
+    ) -> object_store::Result<AmazonS3Builder> {
+        let builder = environment.with_bucket_name(bucket);
+        s3::configure(
+            self.configured(builder, AmazonS3Builder::with_config)?,
+            bucket,
+            &self.options,
+        )
+        .map_err(|why| object_store::Error::Generic { store: "profile", source: why.into() })
+    }
+
     /// Applies this location's options to an `object_store` builder.
     fn configured<B, K: FromStr<Err = object_store::Error>>(
         &self,
-        builder: B,
+        mut builder: B,
         set: fn(B, K, String) -> B,
-    ) -> Result<B, object_store::Error> {
+    ) -> object_store::Result<B> {
         let (_, _, supported) = self.backend.row();
-        let mut builder = builder;
-        let profile = self.options.get("profile").map(|name| profile::options(name));
-        let profile = profile
-            .transpose()
-            .map_err(|why| object_store::Error::Generic { store: "profile", source: why.into() })?;
-        // Explicit options come last and so override the AWS profile.
-        for (name, value) in profile.iter().flatten().chain(&self.options) {
+        for (name, value) in &self.options {
             let key = supported
                 .iter()
                 .find(|(supported_name, _)| supported_name == name)
@@ -387,18 +399,14 @@ impl StorageLocation {
                 builder = set(builder, key.parse()?, value);
             }
         }
+        if self.options.contains_key("endpoint") {
+            builder = set(builder, "allow_http".parse()?, self.is_plain_http().to_string());
+        }
         Ok(builder)
     }
 
     fn is_plain_http(&self) -> bool {
         self.options.get("endpoint").is_some_and(|endpoint| endpoint.starts_with("http://"))
-    }
-
-    fn client(&self) -> ClientOptions {
-        ClientOptions::new()
-            .with_allow_http(self.is_plain_http())
-            .with_connect_timeout(CONNECT_TIMEOUT)
-            .with_timeout(RESPONSE_TIMEOUT)
     }
 
     fn open_error(&self, error: &dyn fmt::Display) -> StorageLocationError {
@@ -444,6 +452,11 @@ impl fmt::Debug for StorageLocation {
 }
 
 #[cfg(test)]
+pub(crate) mod mock;
+#[cfg(test)]
+mod s3_tests;
+
+#[cfg(test)]
 mod tests {
     use super::*;
 
@@ -484,6 +497,7 @@ mod tests {
             ("s3://a b", &[], "the name of a bucket"),
             ("s3://b", &[("endpoint", "host:9000")], "option `endpoint` is not a URL"),
             ("s3://b", &[("region", "eu west")], "option `region` may have only"),
+            ("s3://b", &[("role_arn", "r"), ("access_key", "a")], "only with a web identity"),
             ("s3://b", &[("access_key", "a\n")], "`access_key` contains a control character"),
         ] {
             let error = StorageLocation::parse(url, options(given)).expect_err(url).to_string();
@@ -513,17 +527,24 @@ mod tests {
         }
     }
 
-    #[test]
-    fn missing_directory_is_not_created() {
+    #[tokio::test]
+    async fn missing_directory_is_not_created() {
         let dir = tempfile::tempdir().expect("a temporary directory can be made");
-        let missing = dir.path().join("missing");
+        let missing = dir.path().join("missing/broker-1");
         let location = StorageLocation::new(
             RemoteBackend::Filesystem,
             missing.to_str().expect("text"),
             BTreeMap::new(),
         );
-        let error =
-            location.expect("a path").open().expect_err("the directory does not exist").to_string();
-        assert!(error.contains("missing") && !missing.exists(), "{error}");
+        let location = location.expect("a path");
+        location.create_directory().await.expect("a missing parent is left to the requests");
+        let on_open = location.open_checked().await.unwrap_err().to_string();
+        let store = location.open().expect("the directory is not touched");
+        let on_request = crate::retire(&store).await.unwrap_err().to_string();
+        assert!(on_open.contains("no such directory") && !missing.exists(), "{on_open}");
+        assert!(on_request.ends_with(&on_open), "{on_request}");
+        std::fs::create_dir(dir.path().join("missing")).unwrap();
+        location.create_directory().await.unwrap();
+        crate::retire(&store).await.expect("the directory exists now");
     }
 }

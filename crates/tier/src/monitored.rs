@@ -1,11 +1,10 @@
 //! An object store wrapper that tracks health and counts billable requests.
 //!
-//! Expected errors such as "already exists" count as healthy responses. For a shared directory,
-//! requests fail once the volume is unmounted, because writes below the mount point would go to the
-//! local disk.
+//! Expected errors such as "already exists" count as healthy responses.
 
 use crate::causes::with_causes;
-use crate::location::{RemoteBackend, RemoteStore, StorageLocation, StorageLocationError};
+use crate::location::{RemoteStore, StorageLocation, StorageLocationError};
+use crate::objects::REQUEST_TIMEOUT;
 use crate::redacted::RedactingStore;
 use async_trait::async_trait;
 use futures::StreamExt;
@@ -14,15 +13,18 @@ use object_store::path::Path;
 use object_store::{
     CopyOptions, Error, GetOptions, GetResult, ListResult, MultipartUpload, ObjectMeta,
     ObjectStore, PutMultipartOptions, PutOptions, PutPayload, PutResult, Result as StoreResult,
+    UploadPart,
 };
 use parking_lot::Mutex;
 use std::fmt;
-use std::os::unix::fs::MetadataExt;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
+
+/// Age from which a dropped request counts as timed out. It is below the callers' timeout, whose
+/// timer starts before the request does.
+const OVERDUE: Duration = REQUEST_TIMEOUT.saturating_sub(Duration::from_secs(1));
 
 /// Health and request counters of an object store since it was opened.
 #[derive(Debug, Default)]
@@ -44,9 +46,9 @@ enum RequestKind {
 /// Counts of the requests sent to an object store.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct RemoteRequestCounts {
-    /// PUT and LIST requests, which providers bill at the higher rate.
+    /// Requests that providers bill at the higher rate: writes, upload parts, copies and listings.
     pub writes: u64,
-    /// Bytes written by successful single-part PUT requests.
+    /// Bytes written by successful writes and upload parts.
     pub bytes_written: u64,
     /// GET requests, including ranged reads.
     pub reads: u64,
@@ -91,22 +93,44 @@ impl RemoteStoreHealth {
     }
 }
 
-/// Guard for a request in flight. Dropping it before completion records a timeout.
-struct RequestGuard<'a>(Option<&'a RemoteStoreHealth>, RequestKind);
+/// Guard for a request in flight. Dropping it records a timeout only if the request is overdue,
+/// because a caller also drops requests that it no longer needs, such as read-ahead.
+struct RequestGuard {
+    /// `None` once the request has ended.
+    health: Option<Arc<RemoteStoreHealth>>,
+    kind: RequestKind,
+    began: Instant,
+}
 
-impl RequestGuard<'_> {
-    fn end<T>(mut self, result: StoreResult<T>) -> StoreResult<T> {
-        if let Some(health) = self.0.take() {
-            health.record(self.1, &result);
+impl RequestGuard {
+    fn begin(health: &Arc<RemoteStoreHealth>, kind: RequestKind) -> RequestGuard {
+        RequestGuard { health: Some(Arc::clone(health)), kind, began: Instant::now() }
+    }
+
+    /// Counts and begins a write request.
+    fn write(health: &Arc<RemoteStoreHealth>) -> RequestGuard {
+        health.writes.fetch_add(1, Relaxed);
+        RequestGuard::begin(health, RequestKind::Writing)
+    }
+
+    fn end<T>(self, result: StoreResult<T>) -> StoreResult<T> {
+        self.end_upload(0, result)
+    }
+
+    /// Records the result, and `len` bytes as written if it is a success.
+    fn end_upload<T>(mut self, len: usize, result: StoreResult<T>) -> StoreResult<T> {
+        if let Some(health) = self.health.take() {
+            health.record(self.kind, &result);
+            health.bytes_written.fetch_add(if result.is_ok() { len as u64 } else { 0 }, Relaxed);
         }
         result
     }
 }
 
-impl Drop for RequestGuard<'_> {
+impl Drop for RequestGuard {
     fn drop(&mut self) {
-        if let Some(health) = self.0 {
-            health.fail(self.1, "the request timed out");
+        if let Some(health) = self.health.take().filter(|_| self.began.elapsed() >= OVERDUE) {
+            health.fail(self.kind, "the request timed out");
         }
     }
 }
@@ -121,42 +145,48 @@ pub fn open_monitored(
     redact: impl Fn(&str) -> String + Send + Sync + 'static,
 ) -> Result<(RemoteStore, Arc<RemoteStoreHealth>), StorageLocationError> {
     let store = Arc::new(RedactingStore::new(location.open()?, redact));
-    let directory = (location.backend() == RemoteBackend::Filesystem).then(|| {
-        let path = PathBuf::from(location.root());
-        (identity(&path), path)
-    });
     let health = Arc::new(RemoteStoreHealth::default());
-    Ok((Arc::new(MonitoredStore { store, health: Arc::clone(&health), directory }), health))
-}
-
-/// Returns the device and inode numbers of a directory, which change when its volume is unmounted.
-fn identity(path: &std::path::Path) -> Option<(u64, u64)> {
-    let found = std::fs::metadata(path).ok()?;
-    Some((found.dev(), found.ino()))
+    Ok((Arc::new(MonitoredStore { store, health: Arc::clone(&health) }), health))
 }
 
 #[derive(Debug)]
 struct MonitoredStore {
     store: RemoteStore,
     health: Arc<RemoteStoreHealth>,
-    /// For a shared directory: its device and inode numbers when it was opened, and its path.
-    directory: Option<(Option<(u64, u64)>, PathBuf)>,
 }
 
 impl MonitoredStore {
-    fn begin_request(&self, kind: RequestKind) -> StoreResult<RequestGuard<'_>> {
-        let guard = RequestGuard(Some(&self.health), kind);
-        match &self.directory {
-            Some((original, path)) if identity(path) != *original => {
-                let why = format!(
-                    "directory {} was removed or replaced since it was opened; is its volume \
-                     mounted?",
-                    path.display()
-                );
-                guard.end(Err(Error::Generic { store: "directory", source: why.into() }))
-            }
-            _ => Ok(guard),
-        }
+    fn monitor_listing(
+        &self,
+        listing: BoxStream<'static, StoreResult<ObjectMeta>>,
+    ) -> BoxStream<'static, StoreResult<ObjectMeta>> {
+        let health = Arc::clone(&self.health);
+        health.writes.fetch_add(1, Relaxed);
+        listing.inspect(move |result| health.record(RequestKind::Reading, result)).boxed()
+    }
+}
+
+#[derive(Debug)]
+struct MonitoredUpload {
+    upload: Box<dyn MultipartUpload>,
+    health: Arc<RemoteStoreHealth>,
+}
+
+#[async_trait]
+impl MultipartUpload for MonitoredUpload {
+    fn put_part(&mut self, part: PutPayload) -> UploadPart {
+        let (len, guard) = (part.content_length(), RequestGuard::write(&self.health));
+        let put = self.upload.put_part(part);
+        Box::pin(async move { guard.end_upload(len, put.await) })
+    }
+
+    async fn complete(&mut self) -> StoreResult<PutResult> {
+        RequestGuard::write(&self.health).end(self.upload.complete().await)
+    }
+
+    /// Records nothing: an abort is free, and its success must not hide the failure before it.
+    async fn abort(&mut self) -> StoreResult<()> {
+        self.upload.abort().await
     }
 }
 
@@ -174,28 +204,24 @@ impl ObjectStore for MonitoredStore {
         bytes: PutPayload,
         options: PutOptions,
     ) -> StoreResult<PutResult> {
-        self.health.writes.fetch_add(1, Relaxed);
-        let len = bytes.content_length() as u64;
-        let guard = self.begin_request(RequestKind::Writing)?;
-        let result = guard.end(self.store.put_opts(at, bytes, options).await)?;
-        self.health.bytes_written.fetch_add(len, Relaxed);
-        Ok(result)
+        let len = bytes.content_length();
+        RequestGuard::write(&self.health)
+            .end_upload(len, self.store.put_opts(at, bytes, options).await)
     }
 
-    /// Counts the requests that start and complete a multipart upload, but not its parts.
     async fn put_multipart_opts(
         &self,
         at: &Path,
         options: PutMultipartOptions,
     ) -> StoreResult<Box<dyn MultipartUpload>> {
-        self.health.writes.fetch_add(2, Relaxed);
-        let guard = self.begin_request(RequestKind::Writing)?;
-        guard.end(self.store.put_multipart_opts(at, options).await)
+        let guard = RequestGuard::write(&self.health);
+        let upload = guard.end(self.store.put_multipart_opts(at, options).await)?;
+        Ok(Box::new(MonitoredUpload { upload, health: Arc::clone(&self.health) }))
     }
 
     async fn get_opts(&self, at: &Path, options: GetOptions) -> StoreResult<GetResult> {
         self.health.reads.fetch_add(1, Relaxed);
-        let guard = self.begin_request(RequestKind::Reading)?;
+        let guard = RequestGuard::begin(&self.health, RequestKind::Reading);
         guard.end(self.store.get_opts(at, options).await)
     }
 
@@ -207,28 +233,57 @@ impl ObjectStore for MonitoredStore {
     }
 
     fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, StoreResult<ObjectMeta>> {
-        let health = Arc::clone(&self.health);
-        health.writes.fetch_add(1, Relaxed);
-        self.store
-            .list(prefix)
-            .inspect(move |result| health.record(RequestKind::Reading, result))
-            .boxed()
+        self.monitor_listing(self.store.list(prefix))
+    }
+
+    fn list_with_offset(
+        &self,
+        prefix: Option<&Path>,
+        offset: &Path,
+    ) -> BoxStream<'static, StoreResult<ObjectMeta>> {
+        self.monitor_listing(self.store.list_with_offset(prefix, offset))
     }
 
     async fn list_with_delimiter(&self, prefix: Option<&Path>) -> StoreResult<ListResult> {
         self.health.writes.fetch_add(1, Relaxed);
-        let guard = self.begin_request(RequestKind::Reading)?;
+        let guard = RequestGuard::begin(&self.health, RequestKind::Reading);
         guard.end(self.store.list_with_delimiter(prefix).await)
     }
 
     async fn copy_opts(&self, from: &Path, to: &Path, options: CopyOptions) -> StoreResult<()> {
-        self.store.copy_opts(from, to, options).await
+        RequestGuard::write(&self.health).end(self.store.copy_opts(from, to, options).await)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use object_store::ObjectStoreExt;
+    use object_store::memory::InMemory;
+
+    #[test]
+    fn dropped_request_is_a_failure_only_if_it_is_overdue() {
+        let health = Arc::default();
+        drop(RequestGuard::begin(&health, RequestKind::Reading));
+        assert!(health.failing().is_none());
+        let mut overdue = RequestGuard::begin(&health, RequestKind::Reading);
+        overdue.began -= OVERDUE;
+        drop(overdue);
+        assert_eq!(health.failing().unwrap().1, "the request timed out");
+    }
+
+    #[tokio::test]
+    async fn parts_and_copies_are_counted() {
+        let store = MonitoredStore { store: Arc::new(InMemory::new()), health: Arc::default() };
+        let mut upload = store.put_multipart(&"a".into()).await.unwrap();
+        for part in ["one", "three"] {
+            upload.put_part(part.into()).await.unwrap();
+        }
+        upload.complete().await.unwrap();
+        store.copy(&"a".into(), &"b".into()).await.unwrap();
+        let expected = RemoteRequestCounts { writes: 5, bytes_written: 8, reads: 0 };
+        assert_eq!(store.health.requests(), expected);
+    }
 
     #[test]
     fn full_store_is_reported_as_failing_although_reads_succeed() {

@@ -6,20 +6,26 @@
 //! Invariant: an object is created once, its name is never reused, and it carries a write id by
 //! which a writer recognizes its own attempt after a timeout.
 
+mod download;
+
+pub(crate) use download::{DownloadError, download};
+
 use crate::location::RemoteStore;
 use bytes::Bytes;
 use danube_core::upload::{CreateOutcome, ObjectContent, WriteId};
 use danube_store::{SnapshotSegment, WalChunk};
 use object_store::path::Path;
-use object_store::{Error, ObjectStoreExt, PutMode, PutPayload};
+use object_store::{Error, GetOptions, PutMode, PutPayload};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
 
-/// Timeout of one object store request. After a create times out, the object is read to learn the
-/// outcome.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// Timeout of a request that transfers little data. After a create times out, the object is read to
+/// learn the outcome.
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// Size from which an upload has no fixed timeout. The store ends it when it stops progressing.
+pub(crate) const LARGE_UPLOAD_BYTES: usize = 64 << 10;
 /// Delay before retrying a failed object store request.
 pub(crate) const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// Length of the header that identifies an object's kind and write id.
@@ -63,6 +69,11 @@ pub(crate) const PACKS: &str = "pack";
 /// Returns the name of object `number` in a log generation. Object 0 is the ownership claim.
 pub(crate) fn log_object_path(generation: u64, number: u64) -> Path {
     generation_prefix(generation).join(format!("{number:020}"))
+}
+
+/// Returns whether a log object is its generation's ownership claim.
+pub(crate) fn is_claim_path(at: &Path) -> bool {
+    at.filename() == log_object_path(1, 0).filename()
 }
 
 /// Returns the name of the remote checkpoint taken when `number` was the generation's next object
@@ -191,8 +202,9 @@ pub(crate) fn random_write_id() -> WriteId {
 /// Makes one attempt to create an object if it does not exist. After an error or timeout the
 /// outcome is unknown.
 pub(crate) async fn create(store: &RemoteStore, at: &Path, payload: PutPayload) -> CreateOutcome {
+    let is_large = payload.content_length() >= LARGE_UPLOAD_BYTES;
     let put = store.put_opts(at, payload, PutMode::Create.into());
-    match tokio::time::timeout(REQUEST_TIMEOUT, put).await {
+    match if is_large { Ok(put.await) } else { tokio::time::timeout(REQUEST_TIMEOUT, put).await } {
         Ok(Ok(_)) => CreateOutcome::Created,
         Ok(Err(Error::AlreadyExists { .. } | Error::Precondition { .. })) => CreateOutcome::Exists,
         Ok(Err(error)) => {
@@ -203,11 +215,18 @@ pub(crate) async fn create(store: &RemoteStore, at: &Path, payload: PutPayload) 
     }
 }
 
+/// Marks a read that may succeed only if the object is durable. In a bucket every visible object is.
+#[derive(Clone)]
+pub(crate) struct ConfirmDurable;
+
 /// Reads an object's header to learn whether it is a fence or which write created it. Returns
-/// `None` if the object does not exist, and retries on any other error.
+/// `None` if the object does not exist, and retries on any other error. A writer may rely on the
+/// durability of an object that it finds.
 pub(crate) async fn identify_object(store: &RemoteStore, at: &Path) -> Option<ObjectContent> {
     loop {
-        let head = store.get_range(at, 0..HEADER_BYTES as u64);
+        let mut options = GetOptions::new().with_range(Some(0..HEADER_BYTES as u64));
+        options.extensions.insert(ConfirmDurable);
+        let head = async { store.get_opts(at, options).await?.bytes().await };
         match tokio::time::timeout(REQUEST_TIMEOUT, head).await {
             Ok(Ok(head)) => {
                 return Some(match parse_header(&head) {

@@ -2,7 +2,8 @@
 //!
 //! Several S3-compatible servers ignore the condition of a create-if-absent, or let all concurrent
 //! creators succeed. Two brokers could then both believe that they own a topic, so an object store
-//! is probed before use. A check that errors or times out counts as failed. The probe deletes its
+//! is probed before use. A create whose response is unclear is decided by reading the object, as an
+//! upload is. A check that keeps failing or times out counts as failed. The probe deletes its
 //! objects afterwards.
 
 use crate::location::RemoteStore;
@@ -18,6 +19,10 @@ const RACES: usize = 3;
 /// Concurrent writers in each round of the concurrent-create check.
 const RACERS: usize = 8;
 const CHECK_TIMEOUT: Duration = Duration::from_secs(60);
+/// Attempts of a write whose request fails.
+const ATTEMPTS: usize = 3;
+/// Delay between attempts. GCS and R2 accept one write a second to an object.
+const RETRY_DELAY: Duration = Duration::from_millis(1100);
 /// Content of the probe's test object.
 const CONTENT: &[u8] = b"0123456789";
 
@@ -132,6 +137,19 @@ fn random() -> u64 {
     RandomState::new().hash_one(std::process::id())
 }
 
+/// Repeats `write` while it fails with an error that may be temporary, such as throttling.
+async fn with_retries<T, F: Future<Output = Result<T, Error>>>(
+    write: impl Fn() -> F,
+) -> Result<T, Error> {
+    for _ in 1..ATTEMPTS {
+        match write().await {
+            Err(Error::Generic { .. }) => tokio::time::sleep(RETRY_DELAY).await,
+            result => return result,
+        }
+    }
+    write().await
+}
+
 struct ProbeRun<'a> {
     store: &'a RemoteStore,
     /// Prefix of all objects that this probe run writes.
@@ -168,13 +186,35 @@ impl ProbeRun<'_> {
         Ok(self.store.get(&self.object(name)).await?.bytes().await?.to_vec())
     }
 
+    /// Like [`creates`](Self::creates), but reads the object unless the response is a success. A
+    /// failed request may have taken effect, and "already exists" may answer the client's own retry.
+    async fn creates_or_finds_own(&self, name: &str, content: &[u8]) -> Result<bool, Error> {
+        match self.creates(name, content.to_vec()).await {
+            Ok(true) => Ok(true),
+            response => match (self.content(name).await, response) {
+                (Ok(found), _) => Ok(found == content),
+                (Err(Error::NotFound { .. }), response) | (_, response @ Err(_)) => response,
+                (Err(error), _) => Err(error),
+            },
+        }
+    }
+
+    async fn remove(&self, object: &Path) -> Result<(), Error> {
+        match with_retries(|| self.store.delete(object)).await {
+            Err(Error::NotFound { .. }) => Ok(()),
+            removed => removed,
+        }
+    }
+
     async fn create(&self) -> Result<(), CheckFailure> {
-        if !self.creates("one", CONTENT.to_vec()).await? {
+        if !with_retries(|| self.creates_or_finds_own("one", CONTENT)).await? {
             return Err(CheckFailure::Violation(
                 "the object store reported that a new object already exists".to_owned(),
             ));
         }
-        if self.creates("one", b"another".to_vec()).await? {
+        // Only a definite response counts here: a throttled write does not show that the object
+        // store checks the condition.
+        if with_retries(|| self.creates("one", b"another".to_vec())).await? {
             let why = "the object store overwrote an existing object despite create-if-absent, so \
                  brokers cannot be fenced";
             return Err(CheckFailure::Violation(why.to_owned()));
@@ -185,8 +225,11 @@ impl ProbeRun<'_> {
     async fn race(&self) -> Result<(), CheckFailure> {
         for race in 0..RACES {
             let name = format!("race-{race}");
-            let racers =
-                (0..RACERS).map(|racer| self.creates(&name, racer.to_string().into_bytes()));
+            let contents: Vec<String> = (0..RACERS).map(|racer| racer.to_string()).collect();
+            let mut racers = Vec::new();
+            for content in &contents {
+                racers.push(with_retries(|| self.creates_or_finds_own(&name, content.as_bytes())));
+            }
             let created: Vec<bool> =
                 join_all(racers).await.into_iter().collect::<Result<_, _>>()?;
             let winners: Vec<usize> = (0..RACERS).filter(|racer| created[*racer]).collect();
@@ -244,7 +287,7 @@ impl ProbeRun<'_> {
 
     async fn delete(&self) -> Result<(), CheckFailure> {
         let one = self.object("one");
-        self.store.delete(&one).await?;
+        self.remove(&one).await?;
         match self.store.get(&one).await {
             Err(Error::NotFound { .. }) => Ok(()),
             Err(error) => Err(error.into()),
@@ -257,7 +300,7 @@ impl ProbeRun<'_> {
     async fn clean(&self) {
         let deletion = async {
             let listed = self.listed().await?;
-            try_join_all(listed.iter().map(|object| self.store.delete(object))).await
+            try_join_all(listed.iter().map(|object| self.remove(object))).await
         };
         let _ = tokio::time::timeout(CHECK_TIMEOUT, deletion).await;
     }

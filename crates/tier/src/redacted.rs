@@ -5,17 +5,18 @@ use crate::causes::with_causes;
 use crate::location::RemoteStore;
 use async_trait::async_trait;
 use futures::stream::BoxStream;
-use futures::{StreamExt, TryStreamExt};
+use futures::{StreamExt, TryFutureExt, TryStreamExt};
 use object_store::path::Path;
 use object_store::{
     CopyOptions, Error, GetOptions, GetResult, ListResult, MultipartUpload, ObjectMeta,
-    ObjectStore, PutMultipartOptions, PutOptions, PutPayload, PutResult, Result,
+    ObjectStore, PutMultipartOptions, PutOptions, PutPayload, PutResult, Result, UploadPart,
 };
 use std::fmt;
 use std::sync::Arc;
 
 type Redact = Arc<dyn Fn(&str) -> String + Send + Sync>;
 
+#[derive(Clone)]
 pub(crate) struct RedactingStore {
     store: RemoteStore,
     redact: Redact,
@@ -76,7 +77,8 @@ impl ObjectStore for RedactingStore {
         at: &Path,
         options: PutMultipartOptions,
     ) -> Result<Box<dyn MultipartUpload>> {
-        self.store.put_multipart_opts(at, options).await.map_err(self.cleaner())
+        let upload = self.store.put_multipart_opts(at, options).await.map_err(self.cleaner())?;
+        Ok(Box::new(RedactingUpload { upload, store: self.clone() }))
     }
 
     async fn get_opts(&self, at: &Path, options: GetOptions) -> Result<GetResult> {
@@ -94,12 +96,41 @@ impl ObjectStore for RedactingStore {
         self.store.list(prefix).map_err(self.cleaner()).boxed()
     }
 
+    fn list_with_offset(
+        &self,
+        prefix: Option<&Path>,
+        offset: &Path,
+    ) -> BoxStream<'static, Result<ObjectMeta>> {
+        self.store.list_with_offset(prefix, offset).map_err(self.cleaner()).boxed()
+    }
+
     async fn list_with_delimiter(&self, prefix: Option<&Path>) -> Result<ListResult> {
         self.store.list_with_delimiter(prefix).await.map_err(self.cleaner())
     }
 
     async fn copy_opts(&self, from: &Path, to: &Path, options: CopyOptions) -> Result<()> {
         self.store.copy_opts(from, to, options).await.map_err(self.cleaner())
+    }
+}
+
+#[derive(Debug)]
+struct RedactingUpload {
+    upload: Box<dyn MultipartUpload>,
+    store: RedactingStore,
+}
+
+#[async_trait]
+impl MultipartUpload for RedactingUpload {
+    fn put_part(&mut self, part: PutPayload) -> UploadPart {
+        Box::pin(self.upload.put_part(part).map_err(self.store.cleaner()))
+    }
+
+    async fn complete(&mut self) -> Result<PutResult> {
+        self.upload.complete().await.map_err(self.store.cleaner())
+    }
+
+    async fn abort(&mut self) -> Result<()> {
+        self.upload.abort().await.map_err(self.store.cleaner())
     }
 }
 

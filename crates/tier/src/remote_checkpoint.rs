@@ -9,8 +9,8 @@
 use crate::location::RemoteStore;
 use crate::objects::{
     CHECKPOINTS, DATA, LOGS, ObjectKind, PACKS, RETRY_DELAY, RemoteCheckpoint, checkpoint_path,
-    create_with_retry, decode_object, encode_object, log_object_path, parse_checkpoint_path,
-    random_write_id, segment_path,
+    create_with_retry, decode_object, encode_object, is_claim_path, log_object_path,
+    parse_checkpoint_path, random_write_id, segment_path,
 };
 use crate::pack;
 use crate::tiered_disk::retention::UploadedSegment;
@@ -20,6 +20,9 @@ use futures::{StreamExt, TryStreamExt};
 use object_store::path::Path;
 use object_store::{Error, MultipartUpload, ObjectMeta, ObjectStoreExt};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -153,10 +156,10 @@ pub(crate) async fn upload_segment(
     uploaded.map(drop)
 }
 
-/// Runs garbage collection on the object store and logs the result. A failure is left for the next
-/// run.
-pub(crate) async fn run_gc(store: &RemoteStore) {
-    match collect_garbage(store, GC_GRACE_PERIOD).await {
+/// Runs garbage collection on the object store and logs the result. Stops early when `interrupt`
+/// changes or closes. What is left after a failure or an interruption is deleted by the next run.
+pub(crate) async fn run_gc(store: &RemoteStore, interrupt: watch::Receiver<()>) {
+    match collect_garbage(store, GC_GRACE_PERIOD, interrupt).await {
         Ok(0) => {}
         Ok(deleted) => tracing::debug!(deleted, "deleted unreferenced objects"),
         Err(error) => {
@@ -168,19 +171,73 @@ pub(crate) async fn run_gc(store: &RemoteStore) {
 /// Returns whether a log object is a fence (header only) or an ownership claim. These are never
 /// deleted, because they keep former owners from writing.
 pub(crate) fn is_fence_or_claim(object: &ObjectMeta) -> bool {
-    object.size <= crate::objects::HEADER_BYTES as u64
-        || object.location.filename() == log_object_path(1, 0).filename()
+    object.size <= crate::objects::HEADER_BYTES as u64 || is_claim_path(&object.location)
 }
 
-/// Deletes objects that no live checkpoint needs and that are older than `grace`, and returns their
-/// number. Age is measured against the newest checkpoint's timestamp, so only the object store's
-/// clock is used.
-pub(crate) async fn collect_garbage(store: &RemoteStore, grace: Duration) -> Result<usize, Error> {
+/// Deletes the objects that [`find_garbage`] finds, and returns their number.
+async fn collect_garbage(
+    store: &RemoteStore,
+    grace: Duration,
+    mut interrupt: watch::Receiver<()>,
+) -> Result<usize, Error> {
+    let garbage = tokio::select! {
+        biased;
+        _ = interrupt.changed() => return Ok(0),
+        garbage = find_garbage(store, grace) => garbage?,
+    };
+    let mut deleted = 0;
+    // Delete checkpoints first, so that none references a missing object.
+    for paths in [garbage.checkpoints, garbage.others] {
+        // Requests already sent are awaited, not cancelled: a late delete could remove a segment
+        // that an adoption has stored under the same name.
+        let interrupt = interrupt.clone();
+        let paths =
+            paths.into_iter().take_while(move |_| interrupt.has_changed().ok() == Some(false));
+        deleted += delete_all(store, paths).await?;
+    }
+    Ok(deleted)
+}
+
+/// Deletes objects in bulk, in no particular order, and returns their number. An object that is
+/// already gone counts as deleted.
+///
+/// # Errors
+/// Returns the first error, after the requests already sent have ended.
+pub(crate) async fn delete_all(
+    store: &RemoteStore,
+    paths: impl Iterator<Item = Path> + Send + 'static,
+) -> Result<usize, Error> {
+    let has_failed = Arc::new(AtomicBool::new(false));
+    let should_stop = Arc::clone(&has_failed);
+    let paths = paths.take_while(move |_| !should_stop.load(Relaxed));
+    let mut results = store.delete_stream(futures::stream::iter(paths.map(Ok)).boxed());
+    let mut deleted = Ok(0);
+    while let Some(result) = results.next().await {
+        deleted = deleted.and_then(|count| match result {
+            Ok(_) | Err(Error::NotFound { .. }) => Ok(count + 1),
+            Err(error) => Err(error),
+        });
+        has_failed.store(deleted.is_err(), Relaxed);
+    }
+    deleted
+}
+
+/// Objects that garbage collection may delete.
+#[derive(Default)]
+struct Garbage {
+    checkpoints: Vec<Path>,
+    /// Segments, log objects and packs.
+    others: Vec<Path>,
+}
+
+/// Finds the objects that no live checkpoint needs and that are older than `grace`. Age is measured
+/// against the newest checkpoint's timestamp, so only the object store's clock is used.
+async fn find_garbage(store: &RemoteStore, grace: Duration) -> Result<Garbage, Error> {
     let list =
         |prefix: &str| store.list(Some(&Path::from(prefix))).try_collect::<Vec<ObjectMeta>>();
     let mut checkpoints = list(CHECKPOINTS).await?;
     checkpoints.sort_by(|a, b| a.location.cmp(&b.location));
-    let Some(newest) = checkpoints.last() else { return Ok(0) };
+    let Some(newest) = checkpoints.last() else { return Ok(Garbage::default()) };
     let now = newest.last_modified;
     let is_old = |object: &ObjectMeta| {
         (now - object.last_modified).to_std().is_ok_and(|age| age > grace || grace.is_zero())
@@ -196,13 +253,15 @@ pub(crate) async fn collect_garbage(store: &RemoteStore, grace: Duration) -> Res
             (decode_object(&bytes), parse_checkpoint_path(&object.location))
         else {
             // An unreadable checkpoint could reference any object, so delete nothing.
-            return Ok(0);
+            return Ok(Garbage::default());
         };
-        let Some(checkpoint) = RemoteCheckpoint::decode(&body) else { return Ok(0) };
+        let Some(checkpoint) = RemoteCheckpoint::decode(&body) else {
+            return Ok(Garbage::default());
+        };
         referenced.extend(checkpoint.files.into_values().map(Path::from));
         replay_start.get_or_insert((generation, checkpoint.from));
     }
-    let Some((generation, from)) = replay_start else { return Ok(0) };
+    let Some((generation, from)) = replay_start else { return Ok(Garbage::default()) };
     let files = list(DATA)
         .await?
         .into_iter()
@@ -217,14 +276,7 @@ pub(crate) async fn collect_garbage(store: &RemoteStore, grace: Duration) -> Res
         is_old(object) && object.location < pack::listing_offset(generation, from)
     });
     let others = files.chain(entries).chain(packs).map(|object| object.location);
-    let all: Vec<Path> = superseded_paths.into_iter().chain(others).collect();
-    for path in &all {
-        match store.delete(path).await {
-            Ok(()) | Err(Error::NotFound { .. }) => {}
-            Err(error) => return Err(error),
-        }
-    }
-    Ok(all.len())
+    Ok(Garbage { checkpoints: superseded_paths, others: others.collect() })
 }
 
 #[cfg(test)]
@@ -233,7 +285,6 @@ mod tests {
     use crate::objects::{HEADER_BYTES, generation_prefix};
     use danube_core::upload::WriteId;
     use object_store::memory::InMemory;
-    use std::sync::Arc;
 
     async fn objects(store: &RemoteStore) -> BTreeSet<String> {
         let listed = store.list(None).map_ok(|object| object.location.to_string());
@@ -290,14 +341,19 @@ mod tests {
         write_checkpoint(&store, (1, 1), 1, [1, 2]).await;
         write_checkpoint(&store, (2, 1), 1, [2, 3]).await;
         write_checkpoint(&store, (2, 3), 2, [3, 4]).await;
+        for other in ["committed", "cluster/id", "buffer/1"] {
+            write(&store, &other.into(), 200).await;
+        }
+        let interrupt = watch::Sender::new(());
+        let collect = |grace| collect_garbage(&store, grace, interrupt.subscribe());
         let before = objects(&store).await;
         assert_eq!(
-            collect_garbage(&store, GC_GRACE_PERIOD).await.expect("GC succeeds"),
+            collect(GC_GRACE_PERIOD).await.expect("GC succeeds"),
             0,
             "every object is within the grace period"
         );
         assert_eq!(objects(&store).await, before);
-        let deleted = collect_garbage(&store, Duration::ZERO).await.expect("GC succeeds");
+        let deleted = collect(Duration::ZERO).await.expect("GC succeeds");
         let after = objects(&store).await;
         let missing: Vec<&String> = before.difference(&after).collect();
         let at = |generation, number| log_object_path(generation, number).to_string();
@@ -314,6 +370,6 @@ mod tests {
         );
         // An unreadable checkpoint could reference any object, so nothing is deleted.
         store.put(&checkpoint_name(2, 3), "damaged".into()).await.expect("writes");
-        assert_eq!(collect_garbage(&store, Duration::ZERO).await.expect("GC succeeds"), 0);
+        assert_eq!(collect(Duration::ZERO).await.expect("GC succeeds"), 0);
     }
 }

@@ -7,7 +7,7 @@
 
 use crate::location::RemoteStore;
 use crate::objects::{CHECKPOINTS, DATA, LOGS, PACKS};
-use crate::remote_checkpoint::{GC_GRACE_PERIOD, is_fence_or_claim};
+use crate::remote_checkpoint::{GC_GRACE_PERIOD, delete_all, is_fence_or_claim};
 use futures::TryStreamExt;
 use object_store::path::Path;
 use object_store::{Error, ObjectMeta, ObjectStoreExt};
@@ -40,10 +40,9 @@ pub async fn delete_retired(store: &RemoteStore, now: SystemTime) -> Result<usiz
     // Delete checkpoints first, so that none references a missing object.
     for prefix in [CHECKPOINTS, DATA, PACKS, LOGS] {
         let listed: Vec<ObjectMeta> = store.list(Some(&Path::from(prefix))).try_collect().await?;
-        for object in listed.iter().filter(|object| prefix != LOGS || !is_fence_or_claim(object)) {
-            store.delete(&object.location).await?;
-            deleted += 1;
-        }
+        let obsolete =
+            listed.into_iter().filter(move |object| prefix != LOGS || !is_fence_or_claim(object));
+        deleted += delete_all(store, obsolete.map(|object| object.location)).await?;
     }
     Ok(deleted)
 }

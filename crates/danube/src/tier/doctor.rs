@@ -20,7 +20,8 @@ pub(super) struct Doctor {
 impl Doctor {
     pub(super) async fn run(self) -> Result<(), Failure> {
         let location = self.at.location()?;
-        let store = location.open().map_err(|error| Failure::refused(error.to_string()))?;
+        let store =
+            location.open_checked().await.map_err(|error| Failure::refused(error.to_string()))?;
         let report = probe(&store).await;
         output::print(self.output, &document(&report), &text(&report))?;
         match report.fault() {

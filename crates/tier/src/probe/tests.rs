@@ -10,6 +10,7 @@ use object_store::{
     PutMultipartOptions, PutOptions, PutPayload, PutResult, Result as StoreResult,
 };
 use std::sync::Arc;
+use std::time::SystemTime;
 
 /// A defect that the faulty test object store simulates.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -22,6 +23,14 @@ enum StoreDefect {
     ListsLate,
     /// Fails every write with a connection error.
     Unreachable,
+    /// Refuses a write to an object that was written within the last second.
+    Throttles,
+    /// Both throttles and ignores the condition.
+    ThrottlesAndOverwrites,
+    /// Reports an error after each successful create.
+    LosesResponses,
+    /// Reports "already exists" after each successful create, as after the client's own retry.
+    RetriesCreates,
 }
 
 #[derive(Debug)]
@@ -48,7 +57,23 @@ impl ObjectStore for FaultyStore {
             StoreDefect::ChecksThenWrites if self.0.head(at).await.is_err() => {
                 tokio::task::yield_now().await
             }
-            StoreDefect::Overwrites => {}
+            StoreDefect::Throttles | StoreDefect::ThrottlesAndOverwrites
+                if self.0.head(at).await.is_ok_and(|object| {
+                    SystemTime::from(object.last_modified) + Duration::from_secs(1)
+                        > SystemTime::now()
+                }) =>
+            {
+                return Err(Error::Generic { store: "s", source: "429 Too Many Requests".into() });
+            }
+            StoreDefect::LosesResponses => {
+                self.0.put_opts(at, content, options).await?;
+                return Err(Error::Generic { store: "s", source: "500 Internal Error".into() });
+            }
+            StoreDefect::RetriesCreates => {
+                self.0.put_opts(at, content.clone(), options.clone()).await?;
+                return self.0.put_opts(at, content, options).await;
+            }
+            StoreDefect::Overwrites | StoreDefect::ThrottlesAndOverwrites => {}
             _ => return self.0.put_opts(at, content, options).await,
         }
         self.0.put_opts(at, content, PutMode::Overwrite.into()).await
@@ -121,4 +146,15 @@ async fn faulty_store_fails_the_matching_checks() {
         let store = Arc::new(FaultyStore(InMemory::new(), defect)) as RemoteStore;
         assert_eq!(faults(&store).await, found, "{defect:?}");
     }
+}
+
+#[tokio::test]
+async fn unclear_responses_do_not_fail_a_correct_store_or_hide_a_faulty_one() {
+    let store = |defect| Arc::new(FaultyStore(InMemory::new(), defect)) as RemoteStore;
+    for defect in [StoreDefect::Throttles, StoreDefect::LosesResponses, StoreDefect::RetriesCreates]
+    {
+        assert_eq!(probe(&store(defect)).await.fault(), None, "{defect:?}");
+    }
+    let fault = probe(&store(StoreDefect::ThrottlesAndOverwrites)).await.fault().unwrap();
+    assert!(fault.starts_with("create: the object store overwrote"), "{fault}");
 }
