@@ -6,6 +6,7 @@
 
 mod members;
 
+use crate::addresses::MovedMembers;
 use crate::file::{CatalogFile, ClusterIdentity};
 use crate::peers::{
     CommittedBatch, FromReply, NodeInfo, PeerReply, PeerRpc, PeerTransport, PeerTransportError,
@@ -14,11 +15,12 @@ use crate::peers::{
 };
 use crate::published::PublishedState;
 use crate::types::{CommandBatch, Raft, RaftMetrics};
+use crate::vote_guard::{VotePolicy, status_request};
 use danube_core::Fault;
 use danube_core::liveness::lease_ms;
 use danube_wire::peer::{ConsensusRequest, ConsensusResponse};
 use openraft::error::{Fatal, RaftError};
-use openraft::raft::InstallSnapshotRequest;
+use openraft::raft::{InstallSnapshotRequest, VoteRequest, VoteResponse};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::future::Future;
@@ -64,6 +66,8 @@ pub(crate) struct RaftCluster {
     suspects: Mutex<Vec<u64>>,
     /// Notified on every AppendEntries RPC from a leader, including heartbeats.
     pub(crate) leader_heartbeat: tokio::sync::watch::Sender<()>,
+    pub(crate) vote_policy: tokio::sync::watch::Sender<VotePolicy>,
+    pub(crate) moved: MovedMembers,
     pub(crate) published: Arc<PublishedState>,
 }
 
@@ -94,6 +98,8 @@ impl RaftCluster {
             contacts: Mutex::default(),
             suspects: Mutex::default(),
             leader_heartbeat: tokio::sync::watch::Sender::new(()),
+            vote_policy: tokio::sync::watch::Sender::new(VotePolicy::Starting),
+            moved: MovedMembers::default(),
             published,
         })
     }
@@ -157,7 +163,8 @@ impl RaftCluster {
     }
 
     /// Sends a peer RPC to `address`. If the target's node id `to` is given, the receiver verifies
-    /// it and the result updates that peer's liveness.
+    /// it, the result updates that peer's liveness, and a peer that has moved is called at its new
+    /// address.
     pub(crate) async fn call_peer<T: FromReply>(
         &self,
         (to, address): (Option<u64>, &str),
@@ -170,8 +177,17 @@ impl RaftCluster {
         let cluster = self.identity().cluster.clone();
         let is_raft_rpc = rpc.is_raft_rpc();
         let envelope = RpcEnvelope { cluster, from: self.node, to, rpc };
-        let response = exchange(&**peers, address, &envelope).await;
+        let found_at = to.and_then(|to| self.moved.found_at(to, address));
+        let response = exchange(&**peers, found_at.as_deref().unwrap_or(address), &envelope).await;
         if let Some(to) = to {
+            let is_absent = matches!(
+                response,
+                Ok(Err(RpcRejection::WrongPeer(_)))
+                    | Err(PeerTransportError { is_refused: true, .. })
+            );
+            if is_absent && found_at.is_some() {
+                self.moved.forget(to);
+            }
             let mut contacts = self.contacts();
             let contact =
                 contacts.entry(to).or_insert(PeerContact { at: Instant::now(), refused: 0 });
@@ -197,12 +213,16 @@ impl RaftCluster {
         self.check_recipient(&envelope)?;
         Ok(match envelope.rpc {
             PeerRpc::Identify => self.node_info().into(),
-            PeerRpc::Vote(request) => self.with_raft(|raft| raft.vote(request)).await?.into(),
+            PeerRpc::Vote(request) => self.vote(request).await?.into(),
             PeerRpc::Append(request) => {
+                self.wait_for_first_poll().await;
                 self.leader_heartbeat.send_replace(());
                 self.with_raft(|raft| raft.append_entries(*request)).await?.into()
             }
-            PeerRpc::Snapshot(chunk) => self.install_snapshot_chunk(*chunk).await?.into(),
+            PeerRpc::Snapshot(chunk) => {
+                self.wait_for_first_poll().await;
+                self.install_snapshot_chunk(*chunk).await?.into()
+            }
             PeerRpc::Propose(batch) => self.write_as_leader(batch).await?.into(),
             PeerRpc::ReadIndex => self.read_index_as_leader().await?.into(),
             PeerRpc::Lease => self.grant_lease(envelope.from).await?.into(),
@@ -218,6 +238,20 @@ impl RaftCluster {
                 self.change_membership_as_leader(&change).await.map(PeerReply::Done)?
             }
         })
+    }
+
+    async fn vote(&self, request: VoteRequest<u64>) -> RpcResult<VoteResponse<u64>> {
+        if self.vote_policy.borrow().supports(request.last_log_id) {
+            return self.with_raft(|raft| raft.vote(request)).await;
+        }
+        let status = self.with_raft(|raft| raft.vote(status_request())).await?;
+        Ok(VoteResponse { vote_granted: false, ..status })
+    }
+
+    /// Waits until a restarted broker has polled the other voters once.
+    async fn wait_for_first_poll(&self) {
+        let mut policy = self.vote_policy.subscribe();
+        let _ = policy.wait_for(|policy| *policy != VotePolicy::Starting).await;
     }
 
     pub(crate) fn node_info(&self) -> NodeInfo {

@@ -237,11 +237,24 @@ impl CatalogFile {
         &self,
         range: impl RangeBounds<u64>,
     ) -> Result<Vec<Entry>, CatalogFileError> {
+        self.entries_within(range, usize::MAX)
+    }
+
+    /// Returns the first entries of `range` that fit in `bytes_max` as stored, and at least one.
+    pub(crate) fn entries_within(
+        &self,
+        range: impl RangeBounds<u64>,
+        bytes_max: usize,
+    ) -> Result<Vec<Entry>, CatalogFileError> {
         let read = self.database.begin_read()?;
         let log = read.open_table(LOG)?;
-        let mut entries = Vec::new();
+        let (mut entries, mut total_bytes) = (Vec::new(), 0);
         for item in log.range::<u64>(range)? {
             let (index, bytes) = item?;
+            total_bytes += bytes.value().len();
+            if total_bytes > bytes_max && !entries.is_empty() {
+                break;
+            }
             entries.push(decode_entry(index.value(), bytes.value())?);
         }
         Ok(entries)

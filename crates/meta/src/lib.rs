@@ -18,6 +18,7 @@
 // The print macros panic if stdout or stderr cannot be written.
 #![cfg_attr(not(test), warn(clippy::print_stdout, clippy::print_stderr))]
 
+mod addresses;
 mod bootstrap;
 mod cluster;
 mod error;
@@ -36,6 +37,7 @@ mod state_machine;
 #[cfg(test)]
 mod tests;
 mod types;
+mod vote_guard;
 
 pub use cluster::PeerRpcHandler;
 pub use error::MetaError;

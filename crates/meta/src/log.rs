@@ -3,6 +3,7 @@
 //! Invariant (required by openraft): the log has no gaps, and writes are serialized.
 
 use crate::file::CatalogFile;
+use crate::published::PublishedState;
 use crate::types::{Entry, LogId, StorageError, Types, Vote};
 use openraft::storage::{LogFlushed, RaftLogStorage};
 use openraft::{AnyError, LogState, RaftLogReader, StorageIOError};
@@ -10,15 +11,21 @@ use std::fmt::Debug;
 use std::ops::RangeBounds;
 use std::sync::Arc;
 
+/// Size limit of the entries in one AppendEntries RPC, and of the commands in one entry. A single
+/// larger one is sent alone. The follower must store them within one heartbeat interval, or the
+/// leader sends the same RPC again.
+pub(crate) const APPEND_BYTES_MAX: usize = 256 << 10;
+
 /// Storage for the Raft log and vote. Clones share the same file.
 #[derive(Debug, Clone)]
 pub(crate) struct RaftLogStore {
     file: Arc<CatalogFile>,
+    published: Arc<PublishedState>,
 }
 
 impl RaftLogStore {
-    pub(crate) fn new(file: Arc<CatalogFile>) -> RaftLogStore {
-        RaftLogStore { file }
+    pub(crate) fn new(file: Arc<CatalogFile>, published: Arc<PublishedState>) -> RaftLogStore {
+        RaftLogStore { file, published }
     }
 }
 
@@ -31,6 +38,15 @@ impl RaftLogReader<Types> for RaftLogStore {
             .file
             .entries(range)
             .map_err(|error| StorageIOError::read_logs(AnyError::new(&error)))?)
+    }
+
+    async fn limited_get_log_entries(
+        &mut self,
+        start: u64,
+        end: u64,
+    ) -> Result<Vec<Entry>, StorageError> {
+        let entries = self.file.entries_within(start..end, APPEND_BYTES_MAX);
+        Ok(entries.map_err(|error| StorageIOError::read_logs(AnyError::new(&error)))?)
     }
 }
 
@@ -59,8 +75,19 @@ impl RaftLogStorage<Types> for RaftLogStore {
             .map_err(|error| StorageIOError::write_vote(AnyError::new(&error)))?)
     }
 
+    /// Returns the stored vote as if its election had not been won, so that a starting broker
+    /// knows no leader. Otherwise openraft lets a former leader resume its term, and one whose file
+    /// is an older copy would give new entries the log ids of committed ones.
     async fn read_vote(&mut self) -> Result<Option<Vote>, StorageError> {
-        Ok(self.file.vote().map_err(|error| StorageIOError::read_vote(AnyError::new(&error)))?)
+        let vote =
+            self.file.vote().map_err(|error| StorageIOError::read_vote(AnyError::new(&error)))?;
+        Ok(vote.map(|vote| Vote { committed: false, ..vote }))
+    }
+
+    /// Publishes the commit index. It is not stored, because the next leader supplies it again.
+    async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), StorageError> {
+        self.published.set_commit_index(committed.map_or(0, |committed| committed.index));
+        Ok(())
     }
 
     async fn append<I>(

@@ -15,8 +15,9 @@ use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, InstallSnapshotResponse,
     VoteRequest, VoteResponse,
 };
+use std::collections::BTreeSet;
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 /// Backoff between attempts to reach an unreachable peer. It is short because these attempts also
@@ -25,7 +26,32 @@ const UNREACHABLE_BACKOFF: Duration = Duration::from_millis(150);
 
 /// Creates a Raft RPC client for each peer.
 #[derive(Debug, Clone)]
-pub(crate) struct RaftClientFactory(pub(crate) Arc<RaftCluster>);
+pub(crate) struct RaftClientFactory {
+    cluster: Arc<RaftCluster>,
+    failing: Arc<FailingPeers>,
+}
+
+impl RaftClientFactory {
+    pub(crate) fn new(cluster: Arc<RaftCluster>) -> RaftClientFactory {
+        RaftClientFactory { cluster, failing: Arc::default() }
+    }
+}
+
+/// The peers whose last replication RPC failed. All clients share it, because openraft creates new
+/// ones for every leadership check.
+#[derive(Debug, Default)]
+struct FailingPeers(Mutex<BTreeSet<u64>>);
+
+impl FailingPeers {
+    /// Records the result of an RPC, and returns whether it is the first of a series of failures.
+    fn record(&self, peer: u64, has_failed: bool) -> bool {
+        let mut failing = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if !has_failed {
+            failing.remove(&peer);
+        }
+        has_failed && failing.insert(peer)
+    }
+}
 
 /// Sends Raft RPCs to one peer.
 #[derive(Debug)]
@@ -33,9 +59,7 @@ pub(crate) struct RaftPeerClient {
     cluster: Arc<RaftCluster>,
     to: u64,
     address: String,
-    /// Whether the last RPC to this peer failed, so that only the first of a series of failures is
-    /// logged.
-    is_failing: bool,
+    failing: Arc<FailingPeers>,
 }
 
 type RaftRpcError<E> = RPCError<u64, BasicNode, E>;
@@ -45,10 +69,10 @@ impl RaftNetworkFactory<Types> for RaftClientFactory {
 
     async fn new_client(&mut self, to: u64, at: &BasicNode) -> RaftPeerClient {
         RaftPeerClient {
-            cluster: Arc::clone(&self.0),
+            cluster: Arc::clone(&self.cluster),
             to,
             address: at.addr.clone(),
-            is_failing: false,
+            failing: Arc::clone(&self.failing),
         }
     }
 }
@@ -70,8 +94,10 @@ impl RaftPeerClient {
             Err(error) if error.is_refused => Err(RPCError::Unreachable(Unreachable::new(&error))),
             Err(error) => Err(RPCError::Network(NetworkError::new(&error))),
         };
-        let was_failing = std::mem::replace(&mut self.is_failing, response.is_err());
-        if let (Err(why), true) = (&response, replicates && !was_failing) {
+        if replicates
+            && self.failing.record(self.to, response.is_err())
+            && let Err(why) = &response
+        {
             tracing::warn!(broker = self.to, %why, "failed to replicate the catalog to a broker");
         }
         response
@@ -111,5 +137,18 @@ impl RaftNetwork<Types> for RaftPeerClient {
         _: RPCOption,
     ) -> Result<VoteResponse<u64>, RaftRpcError<RaftError<u64>>> {
         self.call(PeerRpc::Vote(request)).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_first_of_a_series_of_failures_is_reported_for_each_peer() {
+        let failing = FailingPeers::default();
+        let results = [(1, true), (1, true), (2, true), (1, false), (2, true), (1, true)];
+        let reported = results.map(|(peer, has_failed)| failing.record(peer, has_failed));
+        assert_eq!(reported, [true, false, true, false, false, true]);
     }
 }

@@ -6,11 +6,12 @@
 //!
 //! Invariant: when the node reports ready, it has applied every entry committed until then.
 
+use crate::addresses::{self, IDENTIFY_TIMEOUT};
 use crate::bootstrap::{BootstrapStep, next_step};
 use crate::cluster::{PeerContact, PeerRpcHandler, RaftCluster, into_fault};
 use crate::error::MetaError;
 use crate::file::{CatalogFile, ClusterIdentity};
-use crate::log::RaftLogStore;
+use crate::log::{APPEND_BYTES_MAX, RaftLogStore};
 use crate::network::RaftClientFactory;
 use crate::options::{ClusterOptions, MetaOptions, StartupWait};
 use crate::peers::{BoxedFuture, MembershipChange, NodeInfo, PeerRpc};
@@ -19,13 +20,16 @@ use crate::recovery::recover;
 use crate::seed_promotion;
 use crate::state_machine::CatalogStateMachine;
 use crate::types::{CommandBatch, Raft};
+use crate::vote_guard;
 use danube_catalog::change::Outcome;
 use danube_core::{Fault, NodeId};
 use openraft::{BasicNode, Config, SnapshotPolicy};
 use std::collections::BTreeMap;
+use std::mem::take;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
+use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout, timeout_at};
 
 /// Capacity of the proposal queue, and the maximum number of proposals batched into one Raft log
@@ -40,8 +44,6 @@ const ENTRIES_KEPT_CLUSTER: u64 = 10_000;
 const SELF_ELECTION_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval between polls of other brokers while creating, joining or rejoining a cluster.
 const DISCOVERY_INTERVAL: Duration = Duration::from_millis(500);
-/// Timeout of an `Identify` RPC to a seed node or a silent leader.
-const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(1);
 /// Raft heartbeat interval.
 const HEARTBEAT_MS: u64 = 250;
 /// Minimum and maximum election timeout. openraft waits for the leader lease (the maximum) plus one
@@ -132,7 +134,7 @@ fn start(
     let machine = CatalogStateMachine::load(Arc::clone(&file), Arc::clone(published))
         .map_err(read)?
         .map_err(|fault| MetaError::Unreadable { dir: options.dir.clone(), fault })?;
-    let log = RaftLogStore::new(Arc::clone(&file));
+    let log = RaftLogStore::new(Arc::clone(&file), Arc::clone(published));
     let (advertised, peers) = match &options_cluster {
         None => Default::default(),
         Some(cluster_options) => (
@@ -148,6 +150,7 @@ fn start(
         Arc::clone(published),
     );
     if let Some(cluster_options) = &options_cluster {
+        runtime.block_on(addresses::check_id_is_unused(&cluster, &file)).map_err(not_started)?;
         let survivors = if cluster_options.force_recovery { &*cluster_options.seeds } else { &[] };
         runtime.block_on(recover(&cluster, &file, survivors)).map_err(not_started)?;
     }
@@ -186,7 +189,7 @@ async fn start_raft(
     log: RaftLogStore,
     machine: CatalogStateMachine,
 ) -> Result<Raft, String> {
-    let network = RaftClientFactory(Arc::clone(cluster));
+    let network = RaftClientFactory::new(Arc::clone(cluster));
     let raft = Raft::new(cluster.node, Arc::new(config), network, log, machine).await;
     let raft = raft.map_err(|error| error.to_string())?;
     cluster.set_raft(raft.clone());
@@ -236,13 +239,15 @@ async fn start_clustered(
         election_timeout_min: ELECTION_TIMEOUT_MS.0,
         election_timeout_max: ELECTION_TIMEOUT_MS.1,
         enable_tick: true,
+        // `vote_guard` enables elections.
+        enable_elect: false,
         ..config(options)
     };
     let raft = start_raft(config, cluster, log, machine).await?;
     let ClusterOptions { new_cluster, waits_to_be_added, serve, on_wait: mut report_wait, .. } =
         cluster_options;
+    let initialised = raft.is_initialized().await.map_err(|error| error.to_string())?;
     tokio::spawn(serve(PeerRpcHandler(Arc::clone(cluster))));
-    tokio::spawn(elect_early_on_leader_exit(Arc::clone(cluster), raft.clone()));
     let mut last_reason = String::new();
     let mut report_wait = |reason: String| {
         if last_reason != reason {
@@ -250,25 +255,38 @@ async fn start_clustered(
             report_wait(StartupWait { node: NodeId(cluster.node), reason });
         }
     };
-    let initialised = raft.is_initialized().await.map_err(|error| error.to_string())?;
+    let mut until_caught_up = JoinSet::new();
     if initialised {
         // A formerly standalone node becomes the first member of a new cluster and keeps its
         // catalog.
         let new = ClusterIdentity { cluster: Some(new_cluster), ..ClusterIdentity::default() };
         cluster.join(new).map_err(|fault| fault.message)?;
+        let (cluster, raft) = (Arc::clone(cluster), raft.clone());
+        until_caught_up.spawn(async move {
+            tokio::join!(
+                vote_guard::run(&cluster, &raft),
+                addresses::find_moved_members(&cluster, &raft)
+            )
+        });
     } else {
+        vote_guard::lift(cluster, &raft);
         create_or_join(cluster, &raft, (new_cluster, waits_to_be_added), &mut report_wait).await?;
     }
-    update_own_address(cluster, &raft, &mut report_wait).await;
     if is_only_voter(cluster, &raft) {
         raft.trigger().elect().await.map_err(|error| error.to_string())?;
     }
+    addresses::update_own_address(cluster, &raft, &mut report_wait).await;
     while let Err(why) = cluster.catch_up().await {
         if let Some(stopped) = cluster.published.stopped() {
             return Err(stopped.message.clone());
         }
         report_wait(why.message);
     }
+    until_caught_up.shutdown().await;
+    // A peer that was silent during startup may still hold a lease from an earlier leader.
+    cluster.contacts().clear();
+    vote_guard::lift(cluster, &raft);
+    tokio::spawn(elect_early_on_leader_exit(Arc::clone(cluster), raft.clone()));
     if !waits_to_be_added {
         seed_promotion::start(cluster, &raft).await;
     }
@@ -416,51 +434,6 @@ async fn create_or_join(
     Ok(())
 }
 
-/// Updates this node's address in the Raft membership if it has changed, retrying until a leader
-/// accepts it.
-async fn update_own_address(
-    cluster: &Arc<RaftCluster>,
-    raft: &Raft,
-    report_wait: &mut impl FnMut(String),
-) {
-    let mut metrics = raft.metrics();
-    loop {
-        let members: BTreeMap<u64, String> = {
-            let state = metrics.borrow_and_update();
-            let nodes = state.membership_config.nodes();
-            nodes.map(|(node, at)| (*node, at.addr.clone())).collect()
-        };
-        let registered = members.get(&cluster.node);
-        if members.is_empty() || registered.is_none_or(|address| *address == cluster.address) {
-            return;
-        }
-        if is_only_voter(cluster, raft) {
-            let add_self =
-                MembershipChange::Add { node: cluster.node, address: cluster.address.clone() };
-            let _ = raft.trigger().elect().await;
-            if cluster.change_membership(&add_self).await.is_ok() {
-                return;
-            }
-        }
-        for (node, address) in members.iter().filter(|(node, _)| **node != cluster.node) {
-            let add_self =
-                MembershipChange::Add { node: cluster.node, address: cluster.address.clone() };
-            if let Ok(Ok(())) = cluster
-                .call_peer::<()>((Some(*node), address), PeerRpc::ChangeMembership(add_self))
-                .await
-            {
-                return;
-            }
-        }
-        report_wait(
-            "this broker's address has changed; waiting for a leader to record the new one"
-                .to_owned(),
-        );
-        let has_leader = metrics.wait_for(|current| current.current_leader.is_some());
-        let _ = timeout(DISCOVERY_INTERVAL, has_leader).await;
-    }
-}
-
 fn config(options: &MetaOptions) -> Config {
     Config {
         cluster_name: "danube".to_owned(),
@@ -485,10 +458,16 @@ async fn serve(cluster: &Arc<RaftCluster>, mut requests: mpsc::Receiver<NodeRequ
     let mut waiting = Vec::new();
     let mut closing = false;
     while !closing && requests.recv_many(&mut waiting, PROPOSALS_MAX).await > 0 {
-        let (mut commands, mut replies) = (Vec::new(), Vec::new());
+        let (mut commands, mut replies, mut batch_bytes) = (Vec::new(), Vec::new(), 0);
         for request in waiting.drain(..) {
             match request {
                 NodeRequest::Propose { command, reply } => {
+                    let bytes = command.to_string().len();
+                    if batch_bytes + bytes > APPEND_BYTES_MAX && !commands.is_empty() {
+                        write(cluster, take(&mut commands), take(&mut replies)).await;
+                        batch_bytes = 0;
+                    }
+                    batch_bytes += bytes;
                     commands.push(command);
                     replies.push(reply);
                 }

@@ -144,7 +144,8 @@ pub enum MembershipChange {
         /// The broker's advertised Raft address.
         address: String,
     },
-    /// Promotes a learner to voter. The learner must have caught up with the leader.
+    /// Promotes a learner to voter. The learner must have caught up with the leader. If a silent
+    /// voter has the same address, that one becomes a learner instead.
     Promote {
         node: u64,
         /// The promotion is rejected if the cluster already has this many voters.

@@ -26,6 +26,7 @@ pub(crate) struct PublishedState {
     stopped: OnceLock<Fault>,
     raft: OnceLock<RaftStatsSource>,
     snapshot_bytes: AtomicU64,
+    commit_index: AtomicU64,
 }
 
 /// Source of the Raft statistics in [`MetaStats`].
@@ -45,6 +46,8 @@ pub struct MetaStats {
     pub elections: u64,
     /// Index of the last entry in the local Raft log.
     pub last_log_index: u64,
+    /// Index of the last Raft log entry that this broker knows to be committed.
+    pub commit_index: u64,
     /// Index of the last Raft log entry applied to the local catalog.
     pub applied_index: u64,
     /// Size of the latest catalog snapshot in bytes, or 0 if there is none.
@@ -65,6 +68,7 @@ impl PublishedState {
             stopped: OnceLock::new(),
             raft: OnceLock::new(),
             snapshot_bytes: AtomicU64::new(0),
+            commit_index: AtomicU64::new(0),
         }
     }
 
@@ -132,17 +136,25 @@ impl PublishedState {
         self.snapshot_bytes.store(bytes as u64, Relaxed);
     }
 
+    /// Records the commit index for statistics.
+    pub(crate) fn set_commit_index(&self, index: u64) {
+        self.commit_index.store(index, Relaxed);
+    }
+
     pub(crate) fn stats(&self) -> MetaStats {
         let snapshot_bytes = self.snapshot_bytes.load(Relaxed);
         let Some(raft) = self.raft.get() else {
             return MetaStats { snapshot_bytes, ..MetaStats::default() };
         };
         let metrics = raft.metrics.borrow();
+        let applied_index = metrics.last_applied.map_or(0, |applied| applied.index);
         MetaStats {
             term: metrics.current_term,
             elections: metrics.current_term.saturating_sub(raft.term_before),
             last_log_index: metrics.last_log_index.unwrap_or(0),
-            applied_index: metrics.last_applied.map_or(0, |applied| applied.index),
+            // Loading a snapshot applies entries without reporting a commit.
+            commit_index: self.commit_index.load(Relaxed).max(applied_index),
+            applied_index,
             snapshot_bytes,
             is_leader: metrics.current_leader == Some(metrics.id),
             leader: metrics.current_leader.map(NodeId),

@@ -71,7 +71,9 @@ pub(crate) async fn recover(
 }
 
 /// Returns the last Raft log id and the membership in effect at that entry.
-fn last_membership(file: &CatalogFile) -> Result<Option<(LogId, Members)>, CatalogFileError> {
+pub(crate) fn last_membership(
+    file: &CatalogFile,
+) -> Result<Option<(LogId, Members)>, CatalogFileError> {
     let snapshot = file.snapshot_meta()?.unwrap_or_default();
     let mut latest =
         snapshot.last_log_id.map(|at| (at, snapshot.last_membership.membership().clone()));

@@ -2,7 +2,8 @@
 //!
 //! Seed nodes that bootstrap the cluster together are all voters. A seed node that joins later,
 //! because the cluster grows or a machine was replaced, requests promotion to voter while the
-//! cluster has fewer voters than seeds.
+//! cluster has fewer voters than seeds. A former voter at this node's own address does not count,
+//! and the leader gives its vote to this node.
 
 use crate::cluster::RaftCluster;
 use crate::peers::MembershipChange;
@@ -45,8 +46,10 @@ fn is_voter(cluster: &RaftCluster, metrics: &RaftMetrics) -> bool {
 }
 
 fn has_vacancy(cluster: &RaftCluster, metrics: &RaftMetrics) -> bool {
-    !is_voter(cluster, metrics)
-        && metrics.membership_config.voter_ids().count() < cluster.seeds.len()
+    let members = metrics.membership_config.membership();
+    let voters = members.voter_ids().filter_map(|voter| members.get_node(&voter));
+    let elsewhere = voters.filter(|voter| voter.addr != cluster.address);
+    !is_voter(cluster, metrics) && elsewhere.count() < cluster.seeds.len()
 }
 
 async fn request(cluster: &RaftCluster) {

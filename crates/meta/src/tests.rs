@@ -2,12 +2,13 @@
 
 mod cluster;
 mod damage;
+mod restarts;
 mod storage;
 
 use crate::cluster::RaftCluster;
 use crate::file::CatalogFile;
-use crate::log::RaftLogStore;
-use crate::node::{NodeRequest, start_standalone};
+use crate::log::{APPEND_BYTES_MAX, RaftLogStore};
+use crate::node::{NodeRequest, PROPOSALS_MAX, start_standalone};
 use crate::published::PublishedState;
 use crate::state_machine::CatalogStateMachine;
 use crate::types::{CommandBatch, Raft};
@@ -60,7 +61,7 @@ async fn start_raft(dir: &Path) -> (Raft, Arc<PublishedState>) {
     let machine = CatalogStateMachine::load(Arc::clone(&file), Arc::clone(&published))
         .expect("the file is intact")
         .expect("the snapshot can be read");
-    let log = RaftLogStore::new(Arc::clone(&file));
+    let log = RaftLogStore::new(Arc::clone(&file), Arc::clone(&published));
     let standalone = RaftCluster::new(
         1,
         Default::default(),
@@ -209,6 +210,29 @@ async fn concurrent_proposals_each_get_their_own_result() {
         .collect();
     assert_eq!(ids, (1..=25).collect());
     meta.close().await;
+}
+
+#[tokio::test]
+async fn a_batch_of_proposals_is_limited_by_bytes() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let meta = open(dir.path()).await;
+    let mut proposals = tokio::task::JoinSet::new();
+    for at in 0..PROPOSALS_MAX {
+        let (meta, name) = (meta.clone(), format!("/default/{}{at}", "x".repeat(200)));
+        proposals.spawn(async move { meta.propose(create(&name), WallMs(1)).await });
+    }
+    for result in proposals.join_all().await {
+        result.expect("the topic is created");
+    }
+    meta.close().await;
+    let file = CatalogFile::open(dir.path(), 1).expect("the file opens");
+    let sizes = file.entries(..).expect("the log is intact").into_iter().map(|entry| {
+        let openraft::EntryPayload::Normal(batch) = entry.payload else { return 0 };
+        batch.commands.iter().map(|command| command.to_string().len()).sum()
+    });
+    let sizes: Vec<usize> = sizes.collect();
+    assert!(sizes.iter().sum::<usize>() > APPEND_BYTES_MAX, "{sizes:?}");
+    assert!(sizes.iter().all(|size| *size <= APPEND_BYTES_MAX), "{sizes:?}");
 }
 
 #[tokio::test]

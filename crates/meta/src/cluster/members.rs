@@ -3,6 +3,7 @@
 //! Invariant: changes run one at a time, and none may leave the cluster without a live quorum. A
 //! leader never removes itself; it steps down first.
 
+use crate::addresses::identify;
 use crate::cluster::{PeerContact, RaftCluster};
 use crate::peers::{MembershipChange, NodeInfo, PeerRpc, RaftMember, RpcRejection, RpcResult};
 use crate::types::RaftMetrics;
@@ -146,6 +147,15 @@ impl RaftCluster {
     }
 
     async fn add(&self, members: &[RaftMember], node: u64, address: &str) -> RpcResult<()> {
+        if let Some(NodeInfo { cluster: Some(other), .. }) = identify(self, address).await
+            && self.identity().cluster.as_ref() != Some(&other)
+        {
+            return refused(format!(
+                "the broker at `{}` cannot be added: it belongs to another cluster ({other}); \
+                 check the address, or start that broker with an empty data directory and --join",
+                address.escape_debug()
+            ));
+        }
         let existing = members.iter().find(|member| member.node.0 == node);
         if existing.is_some_and(|existing| existing.address == address) {
             return Ok(());
@@ -163,8 +173,13 @@ impl RaftCluster {
         if member.is_voter {
             return Ok(());
         }
-        let voters = members.iter().filter(|member| member.is_voter).count();
-        if voters >= voters_max {
+        let voters = || members.iter().filter(|member| member.is_voter);
+        // A voter whose address this broker has taken over, such as after the loss of a disk.
+        let predecessor = voters().find(|voter| voter.address == member.address);
+        let kept = voters().filter(|voter| Some(*voter) != predecessor);
+        let mut next_voters: BTreeSet<u64> = kept.map(|voter| voter.node.0).collect();
+        let voters = voters().count();
+        if voters >= voters_max && predecessor.is_none() {
             return refused(format!(
                 "broker {node} cannot become a voter: the cluster has {voters} voters and \
                  the limit is {voters_max}; it still serves topics as a non-voter"
@@ -174,7 +189,20 @@ impl RaftCluster {
             let why = format!("broker {node} has not caught up with the catalog yet; try again");
             return Err(RpcRejection::Fault(Fault::retry(why)));
         }
-        self.change(ChangeMembers::AddVoterIds([node].into())).await
+        match predecessor {
+            None => self.change(ChangeMembers::AddVoterIds([node].into())).await,
+            Some(predecessor) if predecessor.is_alive() => {
+                Err(RpcRejection::Fault(Fault::retry(format!(
+                    "broker {node} has the address of voter {}, which responded moments ago; try \
+                     again",
+                    predecessor.node.0
+                ))))
+            }
+            Some(_) => {
+                next_voters.insert(node);
+                self.replace_voters(next_voters).await
+            }
+        }
     }
 
     async fn remove(&self, members: &[RaftMember], node: u64) -> RpcResult<()> {
@@ -218,22 +246,35 @@ impl RaftCluster {
     /// Completes a joint-consensus membership change that a previous leader left unfinished.
     pub(crate) async fn finish_joint_consensus(&self) {
         let Ok(metrics) = self.metrics() else { return };
-        let pending_voters = {
-            let state = metrics.borrow();
-            let configs = state.membership_config.membership().get_joint_config();
-            (configs.len() > 1).then(|| configs.last().cloned()).flatten()
+        let configs = metrics.borrow().membership_config.membership().get_joint_config().clone();
+        let [before, .., after] = &configs[..] else { return };
+        let finished = match after.is_subset(before) {
+            true => self.change(ChangeMembers::ReplaceAllVoters(after.clone())).await,
+            false => self.replace_voters(after.clone()).await,
         };
-        if let Some(voters) = pending_voters
-            && let Err(rejection) = self.change(ChangeMembers::ReplaceAllVoters(voters)).await
-        {
+        if let Err(rejection) = finished {
             let why = crate::cluster::into_fault(rejection);
             tracing::warn!(%why, "failed to complete a pending change of Raft voters");
         }
     }
 
+    /// Sets the voters. A replaced voter stays a learner until an operator removes it, because it
+    /// may still own topics.
+    async fn replace_voters(&self, voters: BTreeSet<u64>) -> RpcResult<()> {
+        self.commit_change(ChangeMembers::ReplaceAllVoters(voters), true).await
+    }
+
     async fn change(&self, change: ChangeMembers<u64, BasicNode>) -> RpcResult<()> {
+        self.commit_change(change, false).await
+    }
+
+    async fn commit_change(
+        &self,
+        change: ChangeMembers<u64, BasicNode>,
+        keeps_former_voters: bool,
+    ) -> RpcResult<()> {
         let retry = |why: String| Err(RpcRejection::Fault(Fault::retry(why)));
-        match self.raft()?.change_membership(change, false).await {
+        match self.raft()?.change_membership(change, keeps_former_voters).await {
             Ok(_) => Ok(()),
             Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_))) => retry(
                 "the cluster's leader changed during the membership change; check `danube \

@@ -3,7 +3,7 @@
 use super::{create, topic};
 use crate::cluster::PeerRpcHandler;
 use crate::{
-    BoxedFuture, ClusterOptions, MembershipChange, Meta, MetaOptions, PeerTransport,
+    BoxedFuture, ClusterOptions, MembershipChange, Meta, MetaError, MetaOptions, PeerTransport,
     PeerTransportError, StartupWait,
 };
 use danube_core::{Fault, FaultKind, NodeId, WallMs};
@@ -16,13 +16,13 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 /// Generous timeout for any step of a test.
-const TIMEOUT: Duration = Duration::from_secs(60);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
 /// The address of the node that accepts only JSON RPCs, like release 5f07a24.
 const JSON_ONLY: &str = "c";
 
 /// In-memory network that routes peer RPCs by address and can partition nodes.
 #[derive(Clone, Default)]
-struct TestNetwork(Arc<Mutex<NetworkState>>);
+pub(super) struct TestNetwork(Arc<Mutex<NetworkState>>);
 
 #[derive(Default)]
 struct NetworkState {
@@ -34,11 +34,15 @@ struct NetworkState {
 struct TestTransport(TestNetwork, String);
 
 impl TestNetwork {
-    fn cut_off(&self, address: &str) {
+    pub(super) fn cut_off(&self, address: &str) {
         self.0.lock().unwrap().cut_off.insert(address.to_owned());
     }
 
-    fn heal(&self) {
+    pub(super) fn is_serving(&self, address: &str) -> bool {
+        self.0.lock().unwrap().handlers.contains_key(address)
+    }
+
+    pub(super) fn heal(&self) {
         self.0.lock().unwrap().cut_off.clear();
     }
 }
@@ -78,30 +82,39 @@ impl PeerTransport for TestTransport {
     }
 }
 
-struct Node {
-    dir: TempDir,
-    address: String,
+pub(super) struct Node {
+    pub dir: TempDir,
+    pub address: String,
 }
 
-fn node(address: &str) -> Node {
+pub(super) fn node(address: &str) -> Node {
     Node { dir: tempfile::tempdir().expect("a directory"), address: address.to_owned() }
 }
 
 /// Startup options of a test node.
 #[derive(Clone, Copy, Default)]
-struct NodeSetup<'a> {
-    number: u64,
-    seeds: &'a [&'a str],
-    waits: bool,
-    recovers: bool,
+pub(super) struct NodeSetup<'a> {
+    pub number: u64,
+    pub seeds: &'a [&'a str],
+    pub waits: bool,
+    pub recovers: bool,
 }
 
-async fn open(
+pub(super) async fn open(
     net: &TestNetwork,
     node: &Node,
     setup: NodeSetup<'_>,
     wait_tx: Option<mpsc::Sender<StartupWait>>,
 ) -> Meta {
+    try_open(net, node, setup, wait_tx).await.expect("the catalog opens")
+}
+
+pub(super) async fn try_open(
+    net: &TestNetwork,
+    node: &Node,
+    setup: NodeSetup<'_>,
+    wait_tx: Option<mpsc::Sender<StartupWait>>,
+) -> Result<Meta, MetaError> {
     let (network, at) = (net.clone(), node.address.clone());
     let cluster = ClusterOptions {
         new_node: NodeId(setup.number),
@@ -121,17 +134,17 @@ async fn open(
         }),
     };
     let opened = Meta::open_in_cluster(MetaOptions::new(node.dir.path()), cluster);
-    timeout(TIMEOUT, opened).await.expect("startup completes in time").expect("the catalog opens")
+    timeout(TIMEOUT, opened).await.expect("startup completes in time")
 }
 
 /// Stops a node so that its peers see refused connections, as after a process exit.
-async fn close(net: &TestNetwork, node: &Node, meta: Meta) {
+pub(super) async fn close(net: &TestNetwork, node: &Node, meta: Meta) {
     net.0.lock().unwrap().handlers.remove(&node.address);
     meta.close().await;
 }
 
 /// Creates a topic, retrying until the cluster has a leader.
-async fn create_with_retry(meta: &Meta, name: &str) {
+pub(super) async fn create_with_retry(meta: &Meta, name: &str) {
     let creating = async {
         loop {
             match meta.propose(create(name), WallMs(1)).await {
@@ -145,9 +158,9 @@ async fn create_with_retry(meta: &Meta, name: &str) {
     assert!(meta.view().topic(&topic(name)).is_some(), "the proposer sees its own change");
 }
 
-const SEEDS: [&str; 3] = ["a", "b", "c"];
+pub(super) const SEEDS: [&str; 3] = ["a", "b", "c"];
 
-async fn start_three_nodes(net: &TestNetwork) -> [(Node, Meta); 3] {
+pub(super) async fn start_three_nodes(net: &TestNetwork) -> [(Node, Meta); 3] {
     let nodes = SEEDS.map(node);
     let setup = |number| NodeSetup { number, seeds: &SEEDS, waits: false, ..NodeSetup::default() };
     let (a, b, c) = tokio::join!(
@@ -159,7 +172,7 @@ async fn start_three_nodes(net: &TestNetwork) -> [(Node, Meta); 3] {
     [(first, a), (second, b), (third, c)]
 }
 
-async fn assert_converged(metas: &[&Meta]) {
+pub(super) async fn assert_converged(metas: &[&Meta]) {
     for meta in metas {
         let caught_up = async { while meta.catch_up().await.is_err() {} };
         timeout(TIMEOUT, caught_up).await.expect("the node catches up in time");
@@ -210,6 +223,9 @@ async fn partitioned_leader_cannot_commit() {
     net.cut_off(&isolated.address);
     let lost = old.propose(create("/default/lost"), WallMs(1)).await;
     assert_eq!(lost.expect_err("there is no quorum").kind, FaultKind::Retry);
+    let stats = old.stats();
+    assert_eq!(stats.commit_index, stats.applied_index);
+    assert_eq!(stats.commit_index + 1, stats.last_log_index);
     create_with_retry(other, "/default/after").await;
     let unreachable = other.members().await.expect("the catalog is open");
     let unreachable: Vec<_> = unreachable.iter().filter(|member| !member.is_alive()).collect();
@@ -372,13 +388,26 @@ async fn seed_nodes_that_join_later_become_voters_and_other_nodes_do_not() {
         tokio::join!(open(&net, &b, seeded(20), None), open(&net, &c, seeded(30), None));
     until_voters_are(&first, &[10, 20, 30]).await;
 
-    // An empty machine at a seed address becomes a voter once its predecessor is removed.
+    // An empty machine at a seed address takes the vote of its predecessor, which stays a member.
     close(&net, &c, third).await;
     let _replacement = open(&net, &replacement, seeded(50), None).await;
-    until_voters_are(&first, &[10, 20, 30]).await;
+    until_voters_are(&first, &[10, 20, 50]).await;
+    assert_eq!(first.members().await.expect("the catalog is open").len(), 5);
     let removed = async {
         while first.change_membership(MembershipChange::Remove { node: 30 }).await.is_err() {}
     };
     timeout(TIMEOUT, removed).await.expect("the old node is removed");
     until_voters_are(&first, &[10, 20, 50]).await;
+}
+
+#[tokio::test]
+async fn a_broker_of_another_cluster_cannot_be_added() {
+    let (net, a, b) = (TestNetwork::default(), node("a"), node("b"));
+    let ours = open(&net, &a, NodeSetup { number: 10, ..NodeSetup::default() }, None).await;
+    let _theirs = open(&net, &b, NodeSetup { number: 20, ..NodeSetup::default() }, None).await;
+    let add = MembershipChange::Add { node: 20, address: "b".to_owned() };
+    let fault = ours.change_membership(add).await.expect_err("it has a cluster");
+    assert_eq!(fault.kind, FaultKind::Precondition);
+    assert!(fault.message.contains("belongs to another cluster (of 20)"), "{fault}");
+    assert_eq!(ours.members().await.expect("the catalog is open").len(), 1);
 }

@@ -18,10 +18,11 @@ impl StoreBuilder<crate::types::Types, RaftLogStore, CatalogStateMachine, TempDi
     ) -> Result<(TempDir, RaftLogStore, CatalogStateMachine), crate::types::StorageError> {
         let dir = tempfile::tempdir().expect("a directory");
         let file = Arc::new(CatalogFile::open(dir.path(), 0).expect("the file opens"));
-        let machine = CatalogStateMachine::load(Arc::clone(&file), Arc::new(PublishedState::new()))
+        let published = Arc::new(PublishedState::new());
+        let machine = CatalogStateMachine::load(Arc::clone(&file), Arc::clone(&published))
             .expect("the file is intact")
             .expect("there is no snapshot");
-        Ok((dir, RaftLogStore::new(file), machine))
+        Ok((dir, RaftLogStore::new(file, published), machine))
     }
 }
 
@@ -32,6 +33,23 @@ fn storage_passes_the_openraft_suite() {
 
 fn id(term: u64, index: u64) -> LogId {
     LogId { leader_id: CommittedLeaderId::new(term, 1), index }
+}
+
+#[tokio::test]
+async fn an_append_is_limited_by_bytes_but_has_at_least_one_entry() {
+    use openraft::RaftLogReader;
+    let dir = tempfile::tempdir().expect("a directory");
+    let file = Arc::new(CatalogFile::open(dir.path(), 1).expect("the file opens"));
+    for (index, len) in (0..).zip([100_000, 100_000, 100_000, 600_000, 10, 10]) {
+        let batch = CommandBatch { commands: vec!["x".repeat(len).into()] };
+        let entry = Entry { log_id: id(1, index), payload: EntryPayload::Normal(batch) };
+        file.append(&[entry]).expect("written");
+    }
+    let mut log = RaftLogStore::new(file, Arc::new(PublishedState::new()));
+    for (start, expected) in [(0, 2), (2, 1), (3, 1), (4, 2)] {
+        let entries = log.limited_get_log_entries(start, 6).await.expect("the log is intact");
+        assert_eq!((entries[0].log_id.index, entries.len()), (start, expected));
+    }
 }
 
 fn check<T: Serialize + DeserializeOwned + PartialEq + Debug>(pinned: &str, record: &T) {

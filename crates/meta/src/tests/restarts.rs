@@ -1,0 +1,144 @@
+//! Tests of brokers that start on an older copy of their directory, or at a new address.
+
+use super::cluster::{
+    Node, NodeSetup, SEEDS, TIMEOUT, TestNetwork, assert_converged, close, create_with_retry, node,
+    open, start_three_nodes, try_open,
+};
+use super::topic;
+use crate::{FILE_NAME, Meta};
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+
+/// Starts an idle cluster of three, and returns the leader first.
+async fn start_leader_first(net: &TestNetwork) -> [(Node, Meta); 3] {
+    let mut nodes = start_three_nodes(net).await;
+    create_with_retry(&nodes[0].1, "/default/early").await;
+    assert_converged(&[&nodes[0].1, &nodes[1].1, &nodes[2].1]).await;
+    let leader = nodes[0].1.stats().leader;
+    nodes.sort_by_key(|(_, meta)| Some(meta.node()) != leader);
+    nodes
+}
+
+/// Copies the directory of an idle node, like a disk snapshot.
+fn copy(original: &Node, address: &str) -> Node {
+    let copy = node(address);
+    let [from, to] = [original, &copy].map(|node| node.dir.path().join(FILE_NAME));
+    std::fs::copy(from, to).expect("copied");
+    copy
+}
+
+async fn restart(net: &TestNetwork, node: &Node) -> Meta {
+    open(net, node, NodeSetup { seeds: &SEEDS, ..NodeSetup::default() }, None).await
+}
+
+async fn until(what: &str, condition: impl Fn() -> bool) {
+    let polling = async {
+        while !condition() {
+            sleep(Duration::from_millis(10)).await;
+        }
+    };
+    timeout(TIMEOUT, polling).await.expect(what);
+}
+
+async fn assert_all_have(metas: &[&Meta], name: &str) {
+    assert_converged(metas).await;
+    assert!(metas[0].view().topic(&topic(name)).is_some(), "{name} is lost");
+    assert!(metas.iter().all(|meta| meta.failure().is_none()));
+}
+
+#[tokio::test]
+async fn a_restarted_leader_leads_only_in_a_new_term() {
+    let (net, a) = (TestNetwork::default(), node("a"));
+    let first = open(&net, &a, NodeSetup { number: 10, ..NodeSetup::default() }, None).await;
+    let term = first.stats().term;
+    close(&net, &a, first).await;
+    assert_eq!(restart(&net, &a).await.stats().term, term + 1);
+}
+
+#[tokio::test]
+async fn a_leader_or_follower_on_an_older_copy_catches_up() {
+    for position in [0, 1] {
+        let net = TestNetwork::default();
+        let mut nodes = start_leader_first(&net).await;
+        nodes.swap(0, position);
+        let [(a, first), (_b, second), (_c, third)] = nodes;
+        let older = copy(&a, &a.address);
+        for at in 0..10 {
+            create_with_retry(&first, &format!("/default/t{at}")).await;
+        }
+        close(&net, &a, first).await;
+        let first = restart(&net, &older).await;
+        create_with_retry(&first, "/default/after").await;
+        assert_all_have(&[&first, &second, &third], "/default/t9").await;
+        assert_eq!(first.view().topics().count(), 12);
+    }
+}
+
+#[tokio::test]
+async fn a_voter_on_an_older_copy_does_not_elect_a_leader_that_lacks_a_committed_entry() {
+    let net = TestNetwork::default();
+    let [(a, first), (b, second), (c, third)] = start_leader_first(&net).await;
+    let older = copy(&a, &a.address);
+    net.cut_off(&c.address);
+    create_with_retry(&first, "/default/on-two").await;
+    close(&net, &a, first).await;
+    close(&net, &b, second).await;
+    net.heal();
+    let (first, second) = tokio::join!(restart(&net, &older), async {
+        until("the older copy starts", || net.is_serving(&a.address)).await;
+        let term = third.stats().term;
+        let has_campaigned = || third.stats().term >= term + 2 || third.stats().leader.is_some();
+        until("the third node campaigns", has_campaigned).await;
+        restart(&net, &b).await
+    });
+    assert_all_have(&[&first, &second, &third], "/default/on-two").await;
+}
+
+#[tokio::test]
+async fn a_majority_starts_without_the_third_voter() {
+    let net = TestNetwork::default();
+    let [(a, first), (b, second), (c, third)] = start_leader_first(&net).await;
+    for (node, meta) in [(&a, first), (&b, second), (&c, third)] {
+        close(&net, node, meta).await;
+    }
+    let (second, third) = tokio::join!(restart(&net, &b), restart(&net, &c));
+    create_with_retry(&second, "/default/after").await;
+    assert_all_have(&[&second, &third], "/default/early").await;
+}
+
+#[tokio::test]
+async fn a_copy_starts_at_a_new_address_only_after_the_original_has_stopped() {
+    let net = TestNetwork::default();
+    let [(a, leader), (_b, second), (_c, third)] = start_leader_first(&net).await;
+    let moved = copy(&a, "new");
+    let refused = try_open(&net, &moved, NodeSetup::default(), None).await;
+    let error = refused.expect_err("the id is in use").to_string();
+    assert!(error.contains(&format!("which is running at {}", a.address)), "{error}");
+    assert!(!net.is_serving("new"));
+    close(&net, &a, leader).await;
+    let first = restart(&net, &moved).await;
+    create_with_retry(&first, "/default/after").await;
+    assert_all_have(&[&first, &second, &third], "/default/after").await;
+}
+
+#[tokio::test]
+async fn new_seed_addresses_suffice_when_all_brokers_have_moved() {
+    // Two brokers swap their addresses, and the third gets an unknown one.
+    const MOVED: [&str; 3] = ["b", "a", "z"];
+    let net = TestNetwork::default();
+    let mut nodes = Vec::new();
+    for ((mut node, meta), address) in start_three_nodes(&net).await.into_iter().zip(MOVED) {
+        close(&net, &node, meta).await;
+        node.address = address.to_owned();
+        nodes.push(node);
+    }
+    let setup = NodeSetup { seeds: &MOVED, ..NodeSetup::default() };
+    let start = |at: usize| open(&net, &nodes[at], setup, None);
+    let (first, second, third) = tokio::join!(start(0), start(1), start(2));
+    create_with_retry(&first, "/default/after").await;
+    assert_all_have(&[&first, &second, &third], "/default/after").await;
+    let members = first.members().await.expect("the catalog is open");
+    let addresses: Vec<_> =
+        members.iter().map(|member| (member.node.0, &*member.address)).collect();
+    assert_eq!(addresses, [(10, "a"), (20, "z"), (30, "b")]);
+}
