@@ -1,0 +1,185 @@
+//! Reads a log generation from all servers of a write buffer, for a restore or a failover.
+//!
+//! Invariant: every reachable primary is fenced before anything is read, so the former owner
+//! cannot acknowledge a write there that the recovery misses.
+
+use super::connection::{Role, Server, UnreachableServer};
+use super::keys::{SessionMarker, ValkeyKeys};
+use super::recovery_plan::{BufferSurvey, ServerContent};
+use super::session::{fence_sessions, newest_session};
+use super::{ValkeyBuffer, WriteBufferError};
+use crate::location::RemoteStore;
+use bytes::Bytes;
+use danube_store::{LogRebuilder, RebuildError};
+use futures::future::join_all;
+
+/// The result of connecting to every endpoint.
+#[derive(Default)]
+struct Connections {
+    servers: Vec<Server>,
+    unreachable: Vec<UnreachableServer>,
+}
+
+impl ValkeyBuffer {
+    /// Fences `generation` in the write buffer and replays its buffered WAL chunks into
+    /// `rebuilder`, which must already hold what `store` has. Returns the buffered catalog snapshot
+    /// if the replay added any frames. Fails if acknowledged frames may be missing.
+    pub(crate) async fn recover(
+        &self,
+        store: &RemoteStore,
+        location: &str,
+        generation: u64,
+        rebuilder: &mut LogRebuilder,
+    ) -> Result<Option<Bytes>, WriteBufferError> {
+        let keys = ValkeyKeys::new(location, generation);
+        let mut connections = self.connect_all(&keys).await;
+        let fenced = self.fence_primaries(&mut connections.servers, &keys).await;
+        fence_sessions(store, generation).await?;
+        // Read the record after fencing, so that no later session can begin unnoticed.
+        let session = newest_session(store, generation).await?;
+        if session.and_then(|session| session.end).is_some_and(|end| end <= rebuilder.next_lsn()) {
+            return Ok(None);
+        }
+        fenced?;
+        let (mut servers, survey) = connections.survey(&keys).await?;
+        let plan = survey.plan(self, session, rebuilder.next_lsn())?;
+        let mut catalog_snapshot = None;
+        for index in plan.replay_order {
+            let (server, before) = (&mut servers[index], rebuilder.next_lsn());
+            for stream in &survey.reachable[index].streams {
+                replay_stream(server, stream, rebuilder).await?;
+            }
+            if rebuilder.next_lsn() > before {
+                match server.get(keys.catalog_snapshot()).await? {
+                    Some(newer) => catalog_snapshot = Some(newer),
+                    None => tracing::warn!(
+                        server = server.address,
+                        "the write buffer has lost its catalog snapshot; topics created after the last upload may be missing"
+                    ),
+                }
+            }
+        }
+        if rebuilder.next_lsn() < plan.required_end {
+            let (from, last) = (rebuilder.next_lsn(), plan.required_end - 1);
+            return Err(WriteBufferError::Incomplete { from, last });
+        }
+        Ok(catalog_snapshot)
+    }
+
+    /// Returns the log sequence number after the last frame that any reachable server holds for
+    /// `generation`, or `None` if they hold none. Neither fences nor writes.
+    ///
+    /// # Errors
+    /// Fails if no server can be read.
+    pub async fn buffered_end(
+        &self,
+        location: &str,
+        generation: u64,
+    ) -> Result<Option<u64>, WriteBufferError> {
+        let keys = ValkeyKeys::new(location, generation);
+        let (_, survey) = self.connect_all(&keys).await.survey(&keys).await?;
+        survey.require_reachable()?;
+        Ok(survey.reachable.iter().filter_map(|server| server.end).max())
+    }
+
+    async fn connect_all(&self, keys: &ValkeyKeys) -> Connections {
+        let mut attempts = Vec::new();
+        for endpoint in &self.endpoints {
+            attempts.push(Server::connect(self, endpoint, keys));
+        }
+        let mut connections = Connections::default();
+        for attempt in join_all(attempts).await {
+            match attempt {
+                Ok(server) => connections.servers.push(server),
+                Err(unreachable) => connections.unreachable.push(unreachable),
+            }
+        }
+        connections
+    }
+
+    async fn fence_primaries(
+        &self,
+        servers: &mut [Server],
+        keys: &ValkeyKeys,
+    ) -> Result<(), WriteBufferError> {
+        for server in servers {
+            if server.role == Role::Primary {
+                server.fence(keys).await?;
+                // Let the fence survive a later promotion. Too few replicas are no error: a
+                // primary that has just been promoted has none.
+                server.wait_for_replicas(self).await?;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Connections {
+    /// Reads what each server holds, and returns the servers in the order of the survey. A replica
+    /// that cannot be read, for example while it loads a snapshot, counts as unreachable.
+    async fn survey(
+        self,
+        keys: &ValkeyKeys,
+    ) -> Result<(Vec<Server>, BufferSurvey), WriteBufferError> {
+        let mut survey = BufferSurvey { reachable: Vec::new(), unreachable: self.unreachable };
+        let mut readable = Vec::new();
+        for mut server in self.servers {
+            match read_content(&mut server, keys).await {
+                Ok(content) => {
+                    survey.reachable.push(content);
+                    readable.push(server);
+                }
+                Err(error) if server.role == Role::Primary => return Err(error),
+                Err(error) => survey.unreachable.push(UnreachableServer {
+                    address: server.address,
+                    cause: error.to_string(),
+                    is_stopped: false,
+                }),
+            }
+        }
+        Ok((readable, survey))
+    }
+}
+
+async fn read_content(
+    server: &mut Server,
+    keys: &ValkeyKeys,
+) -> Result<ServerContent, WriteBufferError> {
+    // Read the fence first: on a replica, it vouches only for what is read after it.
+    let is_fenced = server.get(keys.fence()).await?.is_some();
+    let marker = server.get(keys.marker()).await?;
+    let marker = marker.and_then(|bytes| SessionMarker::decode(str::from_utf8(&bytes).ok()?));
+    let (streams, mut end) = (server.list_streams(keys).await?, None);
+    for stream in &streams {
+        end = end.max(server.stream_end(stream).await?);
+    }
+    Ok(ServerContent {
+        address: server.address.clone(),
+        role: server.role,
+        is_fenced,
+        marker,
+        streams,
+        end,
+    })
+}
+
+/// Appends the frames of `stream` that continue the log. Stops at a gap, which another stream may
+/// fill; the caller checks how far the log reaches in the end.
+async fn replay_stream(
+    server: &mut Server,
+    stream: &str,
+    rebuilder: &mut LogRebuilder,
+) -> Result<(), WriteBufferError> {
+    loop {
+        let from = rebuilder.next_lsn();
+        for chunk in server.read_chunks(stream, from).await? {
+            match rebuilder.append_chunk(&chunk) {
+                Err(RebuildError::Missing { .. }) => return Ok(()),
+                appended => appended?,
+            }
+        }
+        if rebuilder.next_lsn() == from {
+            return Ok(());
+        }
+    }
+}

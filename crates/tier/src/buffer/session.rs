@@ -1,0 +1,217 @@
+//! Records in the object store that a log generation acknowledges writes from the write buffer.
+//!
+//! A session lasts from a writer's first connection until the writer stops, and spans reconnects.
+//! Only its beginning needs the object store, so writes continue during an outage of the store.
+//!
+//! Invariant: a session's record is stored before its first acknowledgement, and a session begins
+//! only after the object store has everything that earlier sessions acknowledged.
+
+use super::WriteBufferError;
+use super::keys::SessionMarker;
+use crate::location::RemoteStore;
+use crate::objects::random_write_id;
+use object_store::path::Path;
+use object_store::{Error, ObjectStoreExt, PutPayload};
+use serde::{Deserialize, Serialize};
+use std::time::Duration;
+
+/// Timeout of a writer's access to the session records.
+const RECORD_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// What the object store knows about a generation's newest session.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct SessionRecord {
+    pub number: u64,
+    /// Log sequence number after the last acknowledged frame, if the session has ended in order.
+    pub end: Option<u64>,
+}
+
+/// Body of the object that ends a session.
+#[derive(Serialize, Deserialize)]
+struct EndedBody {
+    end: u64,
+}
+
+fn begun_path(generation: u64, number: u64) -> Path {
+    Path::from(format!("buffer/{generation:010}-{number:010}-begun"))
+}
+
+fn ended_path(generation: u64, number: u64) -> Path {
+    Path::from(format!("buffer/{generation:010}-{number:010}-ended"))
+}
+
+fn fence_path(generation: u64) -> Path {
+    Path::from(format!("buffer/{generation:010}-fenced"))
+}
+
+async fn exists(store: &RemoteStore, path: &Path) -> Result<bool, Error> {
+    match store.head(path).await {
+        Ok(_) => Ok(true),
+        Err(Error::NotFound { .. }) => Ok(false),
+        Err(error) => Err(error),
+    }
+}
+
+/// Forbids further sessions of the generation, for a recovery that may be unable to fence the
+/// buffer itself. A writer looks for this fence after storing its record, so either the writer
+/// stops or a later [`newest_session`] returns its session.
+pub(super) async fn fence_sessions(
+    store: &RemoteStore,
+    generation: u64,
+) -> Result<(), WriteBufferError> {
+    let path = fence_path(generation);
+    if !exists(store, &path).await.map_err(record_error)? {
+        store.put(&path, PutPayload::default()).await.map_err(record_error)?;
+    }
+    Ok(())
+}
+
+/// Returns the number of the generation's sessions. Probes each name, because listings may lag.
+async fn count_sessions(store: &RemoteStore, generation: u64) -> Result<u64, Error> {
+    let mut count = 0;
+    while exists(store, &begun_path(generation, count + 1)).await? {
+        count += 1;
+    }
+    Ok(count)
+}
+
+/// Returns the generation's newest session. There is none if the generation has never used the
+/// buffer, or if release 5f07a24 wrote it.
+pub(super) async fn newest_session(
+    store: &RemoteStore,
+    generation: u64,
+) -> Result<Option<SessionRecord>, WriteBufferError> {
+    let number = count_sessions(store, generation).await.map_err(record_error)?;
+    if number == 0 {
+        return Ok(None);
+    }
+    let body = async { store.get(&ended_path(generation, number)).await?.bytes().await };
+    let end = match body.await {
+        Ok(body) => serde_json::from_slice(&body).ok().map(|EndedBody { end }| end),
+        Err(Error::NotFound { .. }) => None,
+        Err(error) => return Err(record_error(error)),
+    };
+    Ok(Some(SessionRecord { number, end }))
+}
+
+fn record_error(error: Error) -> WriteBufferError {
+    WriteBufferError::SessionRecord(error.to_string())
+}
+
+async fn with_timeout<T>(
+    request: impl Future<Output = Result<T, Error>>,
+) -> Result<T, WriteBufferError> {
+    match tokio::time::timeout(RECORD_TIMEOUT, request).await {
+        Ok(result) => result.map_err(record_error),
+        Err(_) => Err(WriteBufferError::SessionRecord("the request timed out".to_owned())),
+    }
+}
+
+/// A writer's current session. Dropping it records its end in the background, after which a
+/// recovery needs the buffer only if the object store lacks acknowledged frames.
+pub(super) struct Session {
+    store: Option<RemoteStore>,
+    generation: u64,
+    /// Its `end` follows the last acknowledged frame.
+    marker: SessionMarker,
+    is_recorded: bool,
+    /// Whether the record is stored and no fence preceded it.
+    may_acknowledge: bool,
+}
+
+impl Session {
+    /// Picks the generation's next session number. Without a store, nothing is recorded.
+    pub async fn next(
+        store: Option<RemoteStore>,
+        generation: u64,
+    ) -> Result<Session, WriteBufferError> {
+        let count = match &store {
+            Some(store) => with_timeout(count_sessions(store, generation)).await?,
+            None => 0,
+        };
+        let marker = SessionMarker { session: count + 1, id: random_write_id().0 as u64, end: 0 };
+        Ok(Session { store, generation, marker, is_recorded: false, may_acknowledge: false })
+    }
+
+    /// Stores the session's record unless it is stored already. Call this once the buffer has the
+    /// marker; otherwise a crash in between would look like a lost buffer.
+    pub async fn record(&mut self) -> Result<(), WriteBufferError> {
+        if let Some(store) = self.store.as_ref().filter(|_| !self.may_acknowledge) {
+            let path = begun_path(self.generation, self.marker.session);
+            with_timeout(store.put(&path, PutPayload::default())).await?;
+            self.is_recorded = true;
+            if with_timeout(exists(store, &fence_path(self.generation))).await? {
+                return Err(WriteBufferError::Fenced);
+            }
+            self.may_acknowledge = true;
+        }
+        Ok(())
+    }
+
+    /// Returns the marker for a server that has received the frames below `end`. It also covers
+    /// frames that were acknowledged from another server and are still to be sent again.
+    pub fn marker(&self, end: u64) -> SessionMarker {
+        SessionMarker { end: self.marker.end.max(end), ..self.marker }
+    }
+
+    /// Notes that the frames below `end` are about to be acknowledged.
+    pub fn acknowledge(&mut self, end: u64) {
+        self.marker = self.marker(end);
+    }
+
+    pub fn acknowledged_end(&self) -> u64 {
+        self.marker.end
+    }
+}
+
+impl Drop for Session {
+    fn drop(&mut self) {
+        let store = self.store.take().filter(|_| self.is_recorded);
+        let (Some(store), Ok(runtime)) = (store, tokio::runtime::Handle::try_current()) else {
+            return;
+        };
+        let path = ended_path(self.generation, self.marker.session);
+        let body = serde_json::to_vec(&EndedBody { end: self.marker.end })
+            .expect("a number serializes to JSON");
+        runtime.spawn(async move {
+            if let Err(error) = with_timeout(store.put(&path, body.into())).await {
+                tracing::warn!(%path, %error, "the end of a write buffer session was not recorded; a restore of this generation will need the buffer");
+            }
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use object_store::memory::InMemory;
+    use std::sync::Arc;
+
+    #[tokio::test]
+    async fn store_knows_the_newest_recorded_session_and_its_end() {
+        let store: RemoteStore = Arc::new(InMemory::new());
+        let newest = async |generation| newest_session(&store, generation).await.expect("reads");
+        let next = async || Session::next(Some(store.clone()), 4).await.expect("reads");
+        drop(next().await);
+        assert_eq!(newest(4).await, None, "the session was never recorded");
+
+        let mut session = next().await;
+        session.record().await.expect("writes");
+        session.acknowledge(90);
+        assert_eq!([session.marker(40).end, session.marker(95).end], [90, 95]);
+        assert_eq!(newest(4).await, Some(SessionRecord { number: 1, end: None }));
+        drop(session);
+        tokio::task::yield_now().await;
+        assert_eq!(newest(4).await, Some(SessionRecord { number: 1, end: Some(90) }));
+        let ended = store.get(&"buffer/0000000004-0000000001-ended".into()).await.expect("exists");
+        assert_eq!(ended.bytes().await.expect("reads"), r#"{"end":90}"#);
+
+        let mut session = next().await;
+        session.record().await.expect("writes");
+        assert_eq!(newest(4).await, Some(SessionRecord { number: 2, end: None }));
+        assert_eq!(newest(5).await, None);
+
+        fence_sessions(&store, 4).await.expect("writes");
+        assert!(matches!(next().await.record().await, Err(WriteBufferError::Fenced)));
+    }
+}
