@@ -76,6 +76,7 @@ pub use segment::SEGMENT_VERSION;
 pub use shared::Appended;
 pub use shared::health::DiskFailure;
 pub use ship::rebuild::{LogRebuilder, RebuildError};
+pub use ship::tip::UploadedTip;
 pub use ship::{ChunkTopic, WalChunk, WalReader};
 pub use store::Store;
 pub use store::topic_log::append::{PendingAppends, WriterWakeup};

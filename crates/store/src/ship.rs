@@ -24,6 +24,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::{AcqRel, Acquire, Release};
 
 pub(crate) mod rebuild;
+pub(crate) mod tip;
 
 /// A run of journal frames, encoded as a self-contained journal file for upload.
 #[derive(Debug, Clone, PartialEq, Eq)]

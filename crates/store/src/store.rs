@@ -34,6 +34,7 @@ use init::init_shared;
 /// An open log, which stores the messages of all topics in one directory. Dropping it closes the
 /// log.
 pub struct Store {
+    end_at_open: u64,
     shared: Arc<SharedLog>,
     compactor: Arc<Mutex<Compactor>>,
     running: Mutex<Option<LogThreads>>,
@@ -96,7 +97,7 @@ impl Store {
             shared.reads.close();
             OpenError::io("start threads for", &dir, &error)
         })?;
-        Ok(Store { shared, compactor, running: Mutex::new(Some(running)) })
+        Ok(Store { end_at_open: tip.lsn, shared, compactor, running: Mutex::new(Some(running)) })
     }
 
     /// Runs all due maintenance and blocks until it is done: sealing, retention, compaction,
@@ -264,6 +265,11 @@ impl Store {
     ) -> Result<(), MaintenanceError> {
         let topics: Vec<_> = topics.iter().map(|(from, to)| (&*from.topic, &*to.topic)).collect();
         self.compactor.lock().adopt_segments(&former.compactor.lock(), &topics, transfer)
+    }
+
+    /// Returns the log sequence number after the last frame that recovery found.
+    pub fn end_at_open(&self) -> u64 {
+        self.end_at_open
     }
 
     /// Syncs everything written so far and returns the next log sequence number.
