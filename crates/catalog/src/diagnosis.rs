@@ -38,6 +38,23 @@ pub struct Finding {
     pub remedy: Option<String>,
 }
 
+const ALL_FAIL_OVER: &str = "Every topic fails over when its broker is lost.";
+
+impl Diagnosis {
+    /// Adds problems with remote storage or failovers that the brokers have reported. Any such
+    /// problem makes the cluster degraded.
+    #[must_use]
+    pub fn with_storage_problems(mut self, mut problems: Vec<Finding>) -> Diagnosis {
+        if problems.is_empty() {
+            return self;
+        }
+        self.findings.retain(|finding| finding.description != ALL_FAIL_OVER);
+        problems.append(&mut self.findings);
+        let health = if self.health == "healthy" { "degraded" } else { self.health };
+        Diagnosis { health, findings: problems }
+    }
+}
+
 fn finding(what: impl Into<String>, next: impl Into<String>) -> Finding {
     Finding { description: what.into(), remedy: Some(next.into()).filter(|next| !next.is_empty()) }
 }
@@ -146,7 +163,7 @@ impl Catalog {
                 "danube ctl cluster storage object-store, or shared-fs",
             ),
             (0, Some(_)) if !is_storage_usable => return None,
-            (0, Some(_)) => finding("Every topic fails over when its broker is lost.", ""),
+            (0, Some(_)) => finding(ALL_FAIL_OVER, ""),
             (_, Some(_)) => finding(
                 format!(
                     "Shared storage is not enabled for {}: such a topic is unavailable while \

@@ -26,6 +26,7 @@ mod broker;
 mod diagnosis;
 mod document;
 mod failover;
+mod history;
 mod index;
 mod level;
 mod limits;

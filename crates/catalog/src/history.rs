@@ -1,0 +1,63 @@
+//! Compares two copies of a catalog, to find out whether one of them went back in time.
+
+use crate::Catalog;
+
+impl Catalog {
+    /// Returns whether this catalog records something that stored data may depend on and that
+    /// `other` lacks: a topic, a subscription, a schema or a change of owner.
+    ///
+    /// A later state of the same catalog never lacks any of these, since ids and epochs only grow.
+    pub fn is_ahead_of(&self, other: &Catalog) -> bool {
+        let mut stored = self.topics().filter(|(_, topic)| !topic.is_stateless());
+        self.next_topic > other.next_topic
+            || self.next_schema > other.next_schema
+            || stored.any(|(name, topic)| {
+                other.topic_by_id(topic.id).is_some_and(|(other_name, other)| {
+                    name != other_name
+                        || topic.epoch > other.epoch
+                        || topic.next_subscription > other.next_subscription
+                })
+            })
+    }
+
+    /// Returns the latest of several copies of a catalog, which are given in the order in which
+    /// they were uploaded. That order only breaks ties, because a broker's replica may lag.
+    pub fn latest(copies: impl IntoIterator<Item = Catalog>) -> Option<Catalog> {
+        copies.into_iter().reduce(|earlier, later| {
+            let is_stale = earlier.is_ahead_of(&later) && !later.is_ahead_of(&earlier);
+            if is_stale { earlier } else { later }
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Topic;
+    use danube_core::{Delivery, NodeId, TopicId, TopicName, WallMs};
+
+    fn with_topic(name: &str) -> (Catalog, TopicName) {
+        let (mut catalog, name) = (Catalog::default(), TopicName::parse(name).unwrap());
+        let topic = Topic::new(TopicId(1), WallMs(1), Delivery::Reliable, None, None);
+        catalog.names.insert_mut(topic.id, name.clone());
+        catalog.topics.insert_mut(name.clone(), topic);
+        catalog.next_topic = TopicId(2);
+        (catalog, name)
+    }
+
+    #[test]
+    fn a_later_state_is_ahead_and_wins_whenever_it_was_uploaded() {
+        let (created, name) = with_topic("/default/a");
+        let mut moved = created.clone();
+        moved.transfer_ownership(&name, NodeId(7));
+        let mut subscribed = moved.clone();
+        subscribed.topic_mut(&name).unwrap().next_subscription.0 += 1;
+        for pair in [Catalog::default(), created.clone(), moved, subscribed].windows(2) {
+            assert!(pair[1].is_ahead_of(&pair[0]) && !pair[0].is_ahead_of(&pair[1]));
+            assert_eq!(Catalog::latest(pair.iter().cloned()).as_ref(), Some(&pair[1]));
+            assert_eq!(Catalog::latest(pair.iter().rev().cloned()).as_ref(), Some(&pair[1]));
+        }
+        assert!(!created.is_ahead_of(&created));
+        assert!(created.is_ahead_of(&with_topic("/default/b").0), "the id was used twice");
+    }
+}
