@@ -33,6 +33,7 @@ tests:
       - {series: 'up{job="danube",instance="b"}', values: "1x3 0x20"}
       - {series: 'danube_wal_damaged_topics{instance="b"}', values: "0x3 2x20"}
       - {series: 'danube_wal_failures_total{instance="b"}', values: "0x3 1x20"}
+      - {series: 'danube_upload_failing{instance="b"}', values: "0x3 1x20"}
       - {series: 'danube_leader_election_state{job="danube",instance="b"}', values: "1x3 0x20"}
     alert_rule_test:
       - eval_time: 1m
@@ -59,6 +60,13 @@ tests:
             exp_annotations:
               summary: "Broker b cannot write to its message log"
               action: "Check whether the disk is full or failing. Publishing resumes automatically once space is available."
+      - eval_time: 3m
+        alertname: DanubeUploadsFail
+        exp_alerts:
+          - exp_labels: {severity: page, instance: b}
+            exp_annotations:
+              summary: "Broker b cannot upload its log to shared storage"
+              action: "Run `danube ctl cluster status` for the cause. Topics that depend on shared storage reject publishes until it is fixed."
       - eval_time: 3m
         alertname: DanubeCatalogWithoutLeader
         exp_alerts:

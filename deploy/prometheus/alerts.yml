@@ -25,6 +25,14 @@ groups:
           summary: "Broker {{ $labels.instance }} cannot write to its message log"
           action: "Check whether the disk is full or failing. Publishing resumes automatically once space is available."
 
+      - alert: DanubeUploadsFail
+        expr: danube_upload_failing > 0
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: "Broker {{ $labels.instance }} cannot upload its log to shared storage"
+          action: "Run `danube ctl cluster status` for the cause. Topics that depend on shared storage reject publishes until it is fixed."
+
       - alert: DanubeMessagesLost
         expr: increase(danube_subscription_gap_messages_total[10m]) > 0
         labels: {severity: page}

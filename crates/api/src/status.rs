@@ -3,6 +3,7 @@
 use danube_broker_access::connections::Connections;
 use danube_broker_node::Availability;
 use danube_broker_node::CatalogClient;
+use danube_broker_node::storage::RemoteStorage;
 use danube_broker_telemetry::Clock;
 use danube_broker_telemetry::metrics::Metrics;
 use danube_broker_telemetry::metrics::{
@@ -21,6 +22,7 @@ use tokio_util::sync::CancellationToken;
 pub struct BrokerStatus {
     pub catalog: CatalogClient,
     pub store: Arc<Store>,
+    pub storage: Arc<RemoteStorage>,
     pub topics: Arc<Topics>,
     pub availability: Arc<Availability>,
     pub connections: Arc<Connections>,
@@ -78,6 +80,7 @@ impl BrokerStatus {
             meta: self.catalog.meta().stats(),
             process: ProcessUsage::read(),
             log_failing: self.store.disk_failure().is_some().into(),
+            upload_failing: self.storage.problem().is_some().into(),
             connections: self.connections.counts(),
             handshakes_failed: self.connections.failures(),
             certificate_days: tls.map(|tls| days(tls.certificate().expires_at())),

@@ -1,7 +1,7 @@
 //! Starts and stops a broker.
 //!
 //! Startup binds the listeners first, so that a port conflict is reported before any file changes.
-//! It then opens the catalog, checks it against the log, obtains a new incarnation, recovers the
+//! It then opens the catalog, checks the log against it and against remote storage, recovers the
 //! log and begins to serve. Shutdown stops the topics, drains connections, syncs the log and closes
 //! the catalog.
 //!
@@ -13,6 +13,7 @@ use crate::error::STOP_TIMEOUT;
 use crate::error::{StartError, StopError};
 use crate::inside::{self, Inside};
 use crate::listeners::Listeners;
+use crate::open_log::{self, OpenedLog};
 use crate::options::BrokerOptions;
 use crate::parts::{Opened, Parts};
 use crate::serve::Servers;
@@ -22,15 +23,12 @@ use danube_broker_node::Addresses;
 use danube_broker_node::data_dir;
 use danube_broker_telemetry::Clock;
 use danube_catalog::change::{
-    AcceptLog, Change, CreateNamespace, OpenLog, Outcome, StartIncarnation, TASKS_LEVEL,
-    UNACKED_MESSAGES_MAX, UseTasks,
+    Change, CreateNamespace, OpenLog, TASKS_LEVEL, UNACKED_MESSAGES_MAX, UseTasks,
 };
-use danube_core::{Fault, FaultKind, Incarnation, NamespaceName};
+use danube_core::{FaultKind, NamespaceName};
 use danube_meta::{Meta, MetaOptions};
 use danube_store::disk::OsDisk;
-use danube_store::started::{self, StartMarker};
-use danube_store::{RecoveryProgress, Store, StoreOptions};
-use danube_tier::TieredDisk;
+use danube_store::started::StartMarker;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
@@ -91,28 +89,18 @@ impl Broker {
         };
         let addresses = listeners.addresses;
         let broker_url = broker_url(&options, addresses.broker);
+        let log_dir = options.log_dir();
+        let OpenedLog { store, disk, incarnation, accepts_loss } =
+            open_log::open(&options, &meta, &mut progress).await?;
+        // Registering cancels the failovers of this broker's topics, so the log must be usable first.
         if let (Some(cluster), Some(membership)) = (&options.cluster, &membership) {
             let raft = membership.raft_address.clone();
             let advertised = cluster::advertised_addresses(&options, addresses, &broker_url, raft);
             register(&meta, cluster, advertised).await?;
         }
-        let log_dir = options.log_dir();
-        let found = StartMarker::read(&OsDisk, &log_dir)?;
-        let view = meta.view();
-        started::check(&log_dir, found, view.incarnation(), view.log_opened_by(meta.node()))?;
-        if let Some(StartMarker { incarnation: last_start, accepted: true }) = found {
-            tracing::warn!(log = %log_dir.display(), "opening the log as it is, because the operator accepted the data loss");
-            let accept = AcceptLog { last_start, is_empty: last_start.0 == 0 };
-            meta.propose(accept, Clock::wall()).await?;
-        }
-        data_dir::create_private(&log_dir)
-            .map_err(|error| StartError::LogDir { path: log_dir.clone(), error })?;
-        let incarnation = start_incarnation(&meta).await?;
         for namespace in &options.bootstrap_namespaces {
             create_namespace(&meta, namespace).await?;
         }
-        let disk = Arc::new(TieredDisk::new(Arc::new(OsDisk), tokio::runtime::Handle::current()));
-        let store = open_store(&options, &log_dir, incarnation, &disk, &mut progress)?;
         // Record the start in the log before the catalog, so that a crash in between is not
         // mistaken for a mismatch.
         StartMarker { incarnation, accepted: false }.write(&OsDisk, &log_dir)?;
@@ -125,6 +113,7 @@ impl Broker {
             store,
             disk: Some(disk),
             incarnation,
+            accepts_loss,
             membership,
             addresses,
             broker_url,
@@ -229,16 +218,6 @@ fn broker_url(options: &BrokerOptions, bound: SocketAddr) -> String {
     }
 }
 
-async fn start_incarnation(meta: &Meta) -> Result<Incarnation, StartError> {
-    let change = Change::StartIncarnation(StartIncarnation {});
-    match meta.propose(change, Clock::wall()).await? {
-        Outcome::IncarnationStarted { incarnation } => Ok(incarnation),
-        other => Err(StartError::Refused(Fault::internal(format!(
-            "unexpected catalog response to the request for an incarnation: {other:?}"
-        )))),
-    }
-}
-
 async fn create_namespace(meta: &Meta, name: &str) -> Result<(), StartError> {
     let name = NamespaceName::parse(name)?;
     let change = Change::CreateNamespace(CreateNamespace { name });
@@ -246,34 +225,4 @@ async fn create_namespace(meta: &Meta, name: &str) -> Result<(), StartError> {
         Err(fault) if fault.kind != FaultKind::AlreadyExists => Err(fault.into()),
         _ => Ok(()),
     }
-}
-
-fn open_store(
-    options: &BrokerOptions,
-    dir: &Path,
-    incarnation: Incarnation,
-    disk: &Arc<TieredDisk>,
-    progress: &mut (impl FnMut(String) + Send),
-) -> Result<Store, StartError> {
-    let mut store = StoreOptions::new(dir, incarnation);
-    store.file_bytes_max = options.storage.journal_file_bytes;
-    store.flush_interval_ms = options.storage.flush_interval_ms;
-    store.sync_interval_ms = options.storage.sync_interval_ms;
-    store.flush_max_batch_bytes = bytes(options.storage.flush_max_batch_bytes);
-    store.cache_bytes_max = bytes(options.storage.cache_bytes);
-    store.clock = Arc::new(Clock::start());
-    let mut report_progress = |at: RecoveryProgress| {
-        progress(format!(
-            "recovering the log: file {} of {}, {} of {} MiB",
-            at.files,
-            at.files_total,
-            at.bytes >> 20,
-            at.bytes_total >> 20
-        ));
-    };
-    Ok(Store::open_on(Arc::clone(disk) as _, store, &mut report_progress)?)
-}
-
-fn bytes(count: u64) -> usize {
-    usize::try_from(count).unwrap_or(usize::MAX)
 }

@@ -15,6 +15,7 @@ pub(crate) fn start(options: &BrokerOptions, parts: &Parts) {
         store: Arc::clone(store),
         storage: Arc::clone(&parts.storage),
         transfers: Arc::clone(transfers),
+        checks: Arc::clone(&parts.storage_checks),
         incarnation: parts.incarnation,
         scratch_dir: options.data_dir.join("failover"),
         journal_file_bytes: options.storage.journal_file_bytes,

@@ -8,6 +8,7 @@
 #![cfg_attr(not(test), warn(clippy::print_stdout, clippy::print_stderr))]
 
 mod broker;
+mod catch_up;
 mod cluster;
 mod cluster_tasks;
 mod error;
@@ -15,6 +16,7 @@ mod inside;
 mod listeners;
 #[doc(hidden)]
 pub mod measured;
+mod open_log;
 mod options;
 mod parts;
 mod restore;

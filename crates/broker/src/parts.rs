@@ -44,6 +44,8 @@ pub(crate) struct Opened {
     /// The log's disk, if segments can be offloaded from it to remote storage.
     pub(crate) disk: Option<Arc<TieredDisk>>,
     pub(crate) incarnation: Incarnation,
+    /// Whether an operator has accepted the loss of data that the log lacks.
+    pub(crate) accepts_loss: bool,
     /// `None` for a standalone broker.
     pub(crate) membership: Option<Membership>,
     pub(crate) addresses: Addresses,
@@ -76,7 +78,7 @@ pub(crate) struct Parts {
     rpc_deps: Arc<RpcDeps>,
     admin_deps: Arc<AdminDeps>,
     inspector: Arc<Inspector>,
-    storage_checks: Arc<StorageChecks>,
+    pub(crate) storage_checks: Arc<StorageChecks>,
     membership: Option<Membership>,
     tuner: Arc<LogTuner>,
 }
@@ -85,7 +87,16 @@ impl Parts {
     /// Builds the components and starts the background tasks that every broker runs, whether it is
     /// standalone or a cluster member.
     pub(crate) fn start(options: &BrokerOptions, opened: Opened) -> Arc<Parts> {
-        let Opened { meta, store, disk, incarnation, membership, addresses, broker_url } = opened;
+        let Opened {
+            meta,
+            store,
+            disk,
+            incarnation,
+            accepts_loss,
+            membership,
+            addresses,
+            broker_url,
+        } = opened;
         let (clock, stopping) = (Clock::start(), CancellationToken::new());
         let metrics = Arc::new(Metrics::new(&options.metrics));
         let traces = Traces::new(options.tracer.clone());
@@ -170,6 +181,7 @@ impl Parts {
         let status = Arc::new(BrokerStatus {
             catalog: catalog.clone(),
             store: store.clone(),
+            storage: storage.clone(),
             topics: topics.clone(),
             availability: availability.clone(),
             connections: connections.clone(),
@@ -277,12 +289,17 @@ impl Parts {
             membership,
             tuner,
         };
-        parts.start_uploading(options, disk);
+        parts.start_uploading(options, disk, accepts_loss);
         Arc::new(parts)
     }
 
     /// Starts the task that uploads the log to the remote storage that the catalog names.
-    fn start_uploading(&self, options: &BrokerOptions, disk: Option<Arc<TieredDisk>>) {
+    fn start_uploading(
+        &self,
+        options: &BrokerOptions,
+        disk: Option<Arc<TieredDisk>>,
+        accepts_loss: bool,
+    ) {
         let retention = tuning::start(&self.tuner, disk.clone());
         if let Some(disk) = disk {
             // Older messages may exist only in remote storage, and a consumer may read them at
@@ -305,6 +322,7 @@ impl Parts {
             meta: self.catalog.meta().clone(),
             dir: options.log_dir(),
             has_successors: self.catalog.in_cluster(),
+            accepts_loss,
             retention,
         };
         let task = tokio::spawn(uploader.run(move || {

@@ -12,7 +12,7 @@ use crate::options::BrokerOptions;
 use danube_broker_node::CatalogClient;
 use danube_broker_node::data_dir;
 use danube_broker_node::storage;
-use danube_broker_node::storage::RemoteStorage;
+use danube_broker_node::storage::{ClaimError, RemoteStorage, STANDALONE_NAME, StorageRoot};
 use danube_broker_telemetry::Clock;
 use danube_catalog::change::{Command, ConfigureStorage, ConfigureWriteBuffer};
 use danube_catalog::{Catalog, Storage, StorageMode, WriteBuffer};
@@ -22,7 +22,7 @@ use danube_store::OpenError;
 use danube_store::disk::OsDisk;
 use danube_store::started::StartMarker;
 use danube_tier::{
-    RemoteBackend, RestoreError, RestoreMode, RestoredLog, StorageLocation, StorageLocationError,
+    RemoteBackend, RestoreError, RestoreMode, StorageLocation, StorageLocationError,
 };
 use std::io;
 use std::path::{Path, PathBuf};
@@ -59,6 +59,9 @@ pub enum RestoreFailed {
     /// The uploaded log cannot be restored.
     #[error(transparent)]
     Log(#[from] RestoreError),
+    /// Remote storage cannot be taken over from the cluster that owns it.
+    #[error(transparent)]
+    Claim(#[from] ClaimError),
     /// The uploaded catalog snapshot cannot be decoded or updated.
     #[error("cannot restore the uploaded catalog snapshot: {0}")]
     Catalog(#[from] Fault),
@@ -127,17 +130,24 @@ pub async fn restore(
         Some(storage::buffer(&with_endpoint_override(configured, buffer)))
     };
     let url = location.to_string();
-    let (node, restored) = match brokers.is_empty() {
-        true => {
-            let restored = danube_tier::restore(&store, &url, &log, mode, buffered, progress);
-            (NodeId::STANDALONE, restored.await?)
+    let root = StorageRoot::open(&storage_at(location))?;
+    let (node, mut catalog, cluster, last_start, bytes) = if brokers.is_empty() {
+        let restored = danube_tier::restore(&store, &url, &log, mode, buffered, progress).await?;
+        if let Some(damage) = restored.damage {
+            tracing::warn!(damage, "restored the log only up to the damage");
         }
-        false => (
-            danube_broker_cluster::new_node_id(),
-            catalog_of_cluster(location, brokers, mode).await?,
-        ),
+        // The log is that of a cluster's only broker.
+        if let Some(claim) = root.claim().await?.filter(|_| mode != RestoreMode::Copy) {
+            root.take_over(Some(claim), STANDALONE_NAME).await?;
+        }
+        let catalog = Catalog::decode(&restored.catalog_snapshot)?;
+        (NodeId::STANDALONE, catalog, None, restored.last_start, restored.bytes)
+    } else {
+        let node = danube_broker_cluster::new_node_id();
+        let (catalog, cluster) = take_over_cluster(&root, location, node, mode).await?;
+        let bytes = catalog.encode().len() as u64;
+        (node, catalog, Some(cluster), Incarnation(0), bytes)
     };
-    let mut catalog = Catalog::decode(&restored.catalog_snapshot)?;
     let configured =
         catalog.write_buffer().map(|configured| with_endpoint_override(configured, buffer));
     let mut configure = |storage| {
@@ -152,7 +162,7 @@ pub async fn restore(
         let change = ConfigureWriteBuffer { buffer: Some(configured) };
         catalog.apply(&Command::new(change.into(), Clock::wall()))?;
     }
-    danube_meta::restore(&raft, &catalog, node)?;
+    danube_meta::restore(&raft, &catalog, node, cluster.as_deref())?;
     if mode != RestoreMode::Copy {
         // Writing the start marker below syncs the directory, which makes this marker durable.
         let path = log.join(RESTORED_FILE);
@@ -160,30 +170,28 @@ pub async fn restore(
     }
     // The next start skips offsets that were reserved but not uploaded. In a cluster, each failover
     // does so.
-    StartMarker { incarnation: restored.last_start, accepted: node.is_alone() }
-        .write(&OsDisk, &log)?;
-    Ok(Some(restored.bytes))
+    StartMarker { incarnation: last_start, accepted: node.is_alone() }.write(&OsDisk, &log)?;
+    Ok(Some(bytes))
 }
 
-/// Returns the newest catalog snapshot uploaded under `root` by any of `brokers` or by an earlier
-/// standalone broker.
-async fn catalog_of_cluster(
-    root: &StorageLocation,
-    brokers: Vec<NodeId>,
+/// Takes remote storage over from the cluster that wrote it, for a new cluster of the broker `node`.
+/// Returns the latest stored catalog and the new cluster's name.
+async fn take_over_cluster(
+    root: &StorageRoot,
+    location: &StorageLocation,
+    node: NodeId,
     mode: RestoreMode,
-) -> Result<RestoredLog, RestoreFailed> {
-    let mut logs = Vec::new();
-    for node in brokers.into_iter().chain([NodeId::STANDALONE]) {
-        let location = storage::log_location(&storage_at(root), node)?;
-        logs.push((location.open_with_unlimited_retries()?, location.to_string()));
+) -> Result<(Catalog, String), RestoreFailed> {
+    for owner in root.logs().await? {
+        let log = storage::log_location(&storage_at(location), owner)?;
+        danube_tier::check_owner_idle(&log.open_with_unlimited_retries()?, &log.to_string(), mode)
+            .await?;
     }
-    let snapshot = danube_tier::newest_catalog_snapshot(&logs, mode).await?;
-    let snapshot = snapshot.ok_or_else(|| RestoreError::NoLog(root.to_string()))?;
-    Ok(RestoredLog {
-        bytes: snapshot.len() as u64,
-        catalog_snapshot: snapshot,
-        last_start: Incarnation(0),
-    })
+    let previous = root.claim().await?;
+    let name = previous.as_ref().map_or("restored", |claim| &claim.cluster);
+    let name = format!("{name}+{:016x}", node.0);
+    let catalog = root.take_over(previous, &name).await?;
+    Ok((catalog.ok_or_else(|| RestoreError::NoLog(location.to_string()))?, name))
 }
 
 /// Waits, after a restore, until the restored log has been uploaded to remote storage. Before that,

@@ -9,6 +9,7 @@
 //! failover includes every write whose acknowledgement waited for remote storage.
 
 use crate::background::{RETRY_DELAY, blocking};
+use crate::storage_checks::StorageChecks;
 use crate::transfer::{Transfers, append_frames, read_frames};
 use danube_broker_node::CatalogClient;
 use danube_broker_node::data_dir;
@@ -37,6 +38,8 @@ pub struct Failovers {
     pub store: Arc<Store>,
     pub storage: Arc<RemoteStorage>,
     pub transfers: Arc<Transfers>,
+    /// Receives the cause of each failed attempt, for the cluster's health report.
+    pub checks: Arc<StorageChecks>,
     pub incarnation: Incarnation,
     /// The directory into which the logs of dead brokers are restored.
     pub scratch_dir: PathBuf,
@@ -59,6 +62,14 @@ const ADOPT_THRESHOLD_DIVISOR: u64 = 8;
 const SEAL_THRESHOLD_DIVISOR: u64 = 3;
 /// The first cluster format level at which every broker can read adopted segments.
 const ADOPTION_LEVEL: u32 = 14;
+
+const NO_LOG: &str = "remote storage has no log of the failed broker";
+
+fn not_uploading() -> Fault {
+    Fault::retry(
+        "this broker's own log is not being uploaded; see danube ctl cluster storage status",
+    )
+}
 
 /// A topic that this broker is to take over, with its catalog entry from before the old log was
 /// fenced.
@@ -102,8 +113,8 @@ fn pending_failovers(view: &Catalog, successor: NodeId) -> BTreeMap<NodeId, Fail
 /// A dead broker's log, restored from remote storage.
 struct RestoredLog {
     log: Store,
-    /// Whether remote storage held any log of the dead broker.
-    was_uploaded: bool,
+    /// What remote storage lacks of the dead broker's log, if it may lack acknowledged messages.
+    damage: Option<String>,
     /// Bytes read from one topic in a single copy step.
     part_bytes: usize,
     /// Size of the restored journal across all topics, excluding sealed segments.
@@ -126,7 +137,7 @@ impl RestoredLog {
         let disk = TieredDisk::new(Arc::new(ScratchDisk), Handle::current());
         let cancelled =
             failovers.catalog.until(|view| !topics.iter().any(|topic| topic.is_pending_in(view)));
-        let was_uploaded = Handle::current().block_on(async {
+        let damage = Handle::current().block_on(async {
             tokio::select! {
                 biased;
                 () = failovers.stopping.cancelled() => Err(Fault::retry("the broker is stopping")),
@@ -143,7 +154,7 @@ impl RestoredLog {
         let part_bytes = PART_BYTES_MAX.min(COPIED_BYTES_MAX / topics.len().clamp(1, COPIES_MAX));
         Ok(RestoredLog {
             log: log.map_err(|error| Fault::retry(error.to_string()))?,
-            was_uploaded,
+            damage,
             part_bytes,
             journal_bytes,
         })
@@ -197,12 +208,6 @@ impl RestoredLog {
         if groups.is_empty() {
             return Ok(());
         }
-        let not_uploading = || {
-            Fault::retry(
-                "this broker's own log is not being uploaded; see danube ctl cluster storage \
-                 status",
-            )
-        };
         let adoption = failovers.storage.states().ok_or_else(not_uploading)?.begin_adoption().await;
         let prepared: Vec<_> =
             groups.iter().map(|group| self.prepare_group(failovers, group)).collect();
@@ -298,11 +303,8 @@ impl RestoredLog {
         group: &'a [FailoverTopic],
     ) -> PreparedGroup<'a> {
         let prepare = |pending: &'a FailoverTopic| {
-            if !self.was_uploaded && !pending.failover.accepts_loss {
-                return Err(Fault::precondition(
-                    "remote storage has no log of the failed broker; restart that broker, or \
-                     see danube ctl topics force-move",
-                ));
+            if let Some(damage) = self.damage.as_ref().filter(|_| !pending.failover.accepts_loss) {
+                return Err(Fault::precondition(damage));
             }
             if let Some(damage) = self.source_log(pending).damage() {
                 return Err(Fault::internal(damage.to_string()));
@@ -374,6 +376,7 @@ impl Failovers {
                     .broker(*owner)
                     .and_then(|entry| entry.unreachable_since)
                     .is_some();
+                self.checks.record_failover(*owner, outcome.as_ref().err());
                 if let (Err(fault), true) = (outcome, is_unreachable) {
                     tracing::warn!(broker = %owner, %fault, "cannot fail over the topics of an unreachable broker yet");
                     tokio::time::sleep(RETRY_DELAY).await;
@@ -405,19 +408,23 @@ impl Failovers {
         outcome
     }
 
-    /// Fences the log of `owner` in remote storage and restores it into `dir`. Returns `false` if
-    /// there is no such log.
+    /// Fences the log of `owner` in remote storage and restores it into `dir`. Returns what is
+    /// missing if the log is damaged or absent.
     async fn restore(
         &self,
         owner: NodeId,
         topics: &[FailoverTopic],
         disk: &TieredDisk,
         dir: &Path,
-    ) -> Result<bool, Fault> {
+    ) -> Result<Option<String>, Fault> {
         let view = self.catalog.view();
-        let Some(storage) = view.storage() else { return Ok(false) };
+        let Some(storage) = view.storage() else { return Ok(Some(NO_LOG.to_owned())) };
+        // Only an uploading broker has checked that the storage belongs to its cluster.
+        if self.storage.states().is_none() {
+            return Err(not_uploading());
+        }
         let to_fault = |error: danube_tier::StorageLocationError| Fault::retry(error.to_string());
-        let location = storage::prepare_log_location(storage, owner).map_err(to_fault)?;
+        let location = storage::prepare_log_location(storage, owner).await.map_err(to_fault)?;
         let object_store = location.open().map_err(to_fault)?;
         disk.set_remote_store(Arc::clone(&object_store));
         // Read the write buffer only if a topic's durability depends on it, so that an unreachable
@@ -436,10 +443,12 @@ impl Failovers {
         )
         .await
         {
-            Ok(_) => Ok(true),
-            Err(RestoreError::NoLog(_)) => Ok(false),
+            Ok(restored) => Ok(restored
+                .damage
+                .map(|damage| format!("its log at {location} is damaged: {damage}"))),
+            Err(RestoreError::NoLog(_)) => Ok(Some(NO_LOG.to_owned())),
             Err(RestoreError::Buffer(error)) => Err(Fault::retry(error.to_string())),
-            Err(error) => Err(Fault::retry(error.to_string())),
+            Err(error) => Err(Fault::retry(storage.redact(&error.to_string()))),
         }
     }
 

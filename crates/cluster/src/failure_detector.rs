@@ -48,7 +48,7 @@ async fn check_liveness(
             view.broker(broker).is_some_and(|entry| entry.unreachable_since.is_none());
         is_marked_alive || (rescan_failovers && view.has_topics_awaiting_failover(broker))
     };
-    if availability.is_stalled() {
+    if availability.must_fail_over() {
         if is_due(meta.node()) {
             declare_dead(catalog, meta.node()).await?;
         }

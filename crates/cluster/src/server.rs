@@ -13,7 +13,7 @@ use danube_core::Fault;
 use danube_wire::peer::peer_server::Peer;
 use danube_wire::peer::{
     Copies, Empty, InspectRequest, InspectResponse, LoadReport, LogPart, OffloadedSegments,
-    PartTaken, ReportRequest, Tunnelled, UnusableFolders,
+    PartTaken, ReportRequest, StorageReport, Tunnelled, UnusableFolders,
 };
 use danube_wire::proto::danube::consumer_service_server::ConsumerService;
 use danube_wire::proto::danube::producer_service_server::ProducerService;
@@ -69,6 +69,10 @@ impl<S: ProducerService + ConsumerService + Clone> Peer for PeerService<S> {
         respond(self.storage_checks.unusable_folders().await.map(|folders| UnusableFolders {
             causes: folders.into_iter().map(|(owner, cause)| (owner.0, cause)).collect(),
         }))
+    }
+
+    async fn check_storage(&self, _: Request<Empty>) -> Result<Response<StorageReport>, Status> {
+        Ok(Response::new(self.storage_checks.report().await))
     }
 
     async fn inspect(

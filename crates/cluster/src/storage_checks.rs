@@ -2,10 +2,14 @@
 
 mod folders;
 mod offloaded;
+mod problems;
 
 use crate::client::Peers;
 use danube_broker_node::CatalogClient;
 use danube_broker_node::storage::RemoteStorage;
+use danube_core::NodeId;
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -16,6 +20,8 @@ pub struct StorageChecks {
     storage: Arc<RemoteStorage>,
     log_dir: PathBuf,
     folders_passed: folders::LastPass,
+    /// Why this broker's last attempt to take over topics failed, by their owner.
+    failover_problems: Mutex<BTreeMap<NodeId, String>>,
 }
 
 impl StorageChecks {
@@ -25,6 +31,13 @@ impl StorageChecks {
         storage: Arc<RemoteStorage>,
         log_dir: PathBuf,
     ) -> StorageChecks {
-        StorageChecks { catalog, peers, storage, log_dir, folders_passed: Arc::default() }
+        StorageChecks {
+            catalog,
+            peers,
+            storage,
+            log_dir,
+            folders_passed: Arc::default(),
+            failover_problems: Mutex::default(),
+        }
     }
 }

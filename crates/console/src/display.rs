@@ -168,6 +168,11 @@ pub(crate) fn describe_status(code: &str) -> StatusDescription {
             "Publishes and acks are rejected. Repair the disk or free some space; the broker \
              then recovers automatically.",
         ),
+        "upload_failing" => (
+            StatusLevel::Bad,
+            "Upload failing",
+            "Topics that depend on shared storage reject publishes. The Cluster page has the cause.",
+        ),
         "disk_full" => (
             StatusLevel::Bad,
             "Disk full",

@@ -19,6 +19,7 @@ use danube_broker::{
 };
 use danube_console::{Access, Console, Options};
 use danube_ops::secret::{SecretOption, SecretUrl};
+use danube_tier::RestoreMode;
 use std::io::IsTerminal;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
@@ -53,6 +54,10 @@ pub struct Arguments {
     /// URL of the write buffer with the newest messages, if it has moved; none skips those messages
     #[arg(long, value_name = "URL", requires = "restore_from")]
     restore_buffer: Option<SecretUrl>,
+    /// Restore a damaged log up to the damage, and lose the messages after it. Fences the broker
+    /// that wrote the log
+    #[arg(long, requires = "restore_from", conflicts_with = "restore_owner")]
+    restore_accept_loss: bool,
 }
 
 /// State of the broker that wrote the log being restored.
@@ -106,11 +111,17 @@ pub async fn run(arguments: Arguments) -> Result<(), Failure> {
         Console::new(options).router()
     };
     crate::migrate::run(settings.broker.log_dir()).await?;
+    let mode = match arguments.restore_owner {
+        _ if arguments.restore_accept_loss => RestoreMode::TakeOverDamaged,
+        Owner::Gone => RestoreMode::TakeOverIfIdle,
+        Owner::Ended => RestoreMode::ForceTakeOver,
+        Owner::Stays => RestoreMode::Copy,
+    };
     restore(
         &settings.broker,
         arguments.restore_from,
         arguments.store_options,
-        arguments.restore_owner,
+        mode,
         arguments.restore_buffer,
     )
     .await?;
@@ -169,17 +180,12 @@ async fn restore(
     options: &BrokerOptions,
     url: Option<String>,
     store: Vec<SecretOption>,
-    owner: Owner,
+    mode: RestoreMode,
     buffer: Option<SecretUrl>,
 ) -> Result<(), Failure> {
     let Some(url) = url else { return Ok(()) };
     let location = tier::location(&url, &store)?;
     let buffer = buffer.as_ref().map(SecretUrl::expose);
-    let owner = match owner {
-        Owner::Gone => danube_tier::RestoreMode::TakeOverIfIdle,
-        Owner::Ended => danube_tier::RestoreMode::ForceTakeOver,
-        Owner::Stays => danube_tier::RestoreMode::Copy,
-    };
     let mut reported_bytes = 0;
     let progress = |bytes: u64| {
         if bytes >= reported_bytes + PROGRESS_BYTES {
@@ -187,7 +193,7 @@ async fn restore(
             tracing::info!(%location, "restoring the log: {} MiB", bytes >> 20);
         }
     };
-    match danube_broker::restore(options, &location, owner, buffer, progress).await {
+    match danube_broker::restore(options, &location, mode, buffer, progress).await {
         Ok(Some(bytes)) => tracing::info!(%location, bytes, "restored the log"),
         Ok(None) => tracing::info!("a local log exists; skipping the restore"),
         Err(error) => return Err(Failure::refused(format!("cannot restore the log: {error}"))),

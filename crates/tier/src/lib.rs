@@ -11,6 +11,8 @@
 mod adopt;
 mod buffer;
 mod causes;
+mod cluster_claim;
+mod committed;
 mod cost;
 mod folder_access;
 mod inventory;
@@ -25,25 +27,32 @@ mod redacted;
 mod remote_checkpoint;
 mod restore;
 mod retire;
+mod survey;
 mod sweep;
 mod tiered_disk;
 mod uploader;
 
 pub use adopt::{RemoteCheckpoints, SegmentAdoption};
 pub use buffer::{ValkeyBuffer, ValkeyWriter, WriteBufferError};
+pub use cluster_claim::ClusterClaim;
 pub use cost::{StorageCosts, TopicStorageCost};
 pub use folder_access::{FolderError, check_folder};
 pub use inventory::{GenerationSummary, ObjectTotals, StorageInventory, take_inventory};
 pub use location::{RemoteBackend, RemoteStore, StorageLocation, StorageLocationError};
 pub use monitored::{RemoteRequestCounts, RemoteStoreHealth, open_monitored};
 pub use objects::OBJECT_VERSION;
-pub use owner::{OWNER_FILE, OwnershipError, begin_generation};
+pub use owner::{
+    OWNER_FILE, OwnershipError, accept_local_log, begin_generation, fence_log, owns_log,
+    record_local_end,
+};
 pub use probe::{ProbeCheck, ProbeFinding, ProbeReport, probe};
 pub use progress::{CatalogSnapshotFn, UploadProgress};
 pub use restore::{
-    RestoreError, RestoreMode, RestoredLog, newest_catalog_snapshot, prefixes, restore,
+    RestoreError, RestoreMode, RestoredLog, check_owner_idle, newest_catalog_snapshot, prefixes,
+    restore,
 };
 pub use retire::{delete_retired, retire};
+pub use survey::{RemoteLogEnd, is_retired, remote_log_end};
 pub use sweep::sweep_partial_uploads;
 pub use tiered_disk::TieredDisk;
 pub use tiered_disk::retention::LocalRetention;

@@ -6,12 +6,13 @@
 //!
 //! Invariant: a generation is begun only after the previous one is fenced.
 
+use crate::committed::{self, GenerationEnd};
 use crate::location::RemoteStore;
 use crate::objects::{
     self, CHECKPOINTS, LOGS, ObjectKind, RETRY_DELAY, RemoteCheckpoint, create, create_with_retry,
     decode_object, encode_object, identify_object, log_object_path, random_write_id,
 };
-use crate::pack;
+use crate::survey::remote_log_end;
 use danube_core::upload::{LogFencer, ObjectContent, ObjectRequest, WriteId};
 use futures::TryStreamExt;
 use object_store::path::Path;
@@ -49,6 +50,12 @@ pub enum OwnershipError {
         /// Path of the local ownership file.
         path: PathBuf,
     },
+    /// The remote log has frames that this broker's disk lacked when the broker started.
+    #[error(
+        "the log at {location} is newer than this broker's disk, which was probably put back from \
+         a snapshot; restart the broker while that storage is reachable"
+    )]
+    Outdated { location: String },
     #[error("failed to read the log's owner from the object store: {0}")]
     Store(#[from] Error),
     #[error("cannot write {}: {error}", path.display())]
@@ -68,6 +75,14 @@ struct GenerationClaim {
 struct OwnershipFile {
     place: String,
     claims: Vec<GenerationClaim>,
+    /// The end of the local log at the first start after the last claim, before any new write. Set
+    /// until the local log has been compared with the remote one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    resumed_at: Option<u64>,
+    /// Whether an operator has chosen the local log over a remote one that another copy of this
+    /// broker's disk has continued.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    overrides_claims: bool,
 }
 
 /// Body of an ownership claim: the owner's host name and the start time in Unix milliseconds.
@@ -97,7 +112,25 @@ impl OwnershipFile {
         let owned = read.and_then(|bytes| serde_json::from_slice(&bytes).ok());
         owned
             .filter(|owned: &OwnershipFile| owned.place == location)
-            .unwrap_or_else(|| OwnershipFile { place: location.to_owned(), claims: Vec::new() })
+            .unwrap_or_else(|| OwnershipFile::new(location, Vec::new()))
+    }
+
+    fn new(location: &str, claims: Vec<GenerationClaim>) -> OwnershipFile {
+        OwnershipFile { place: location.to_owned(), claims, ..OwnershipFile::default() }
+    }
+
+    /// Returns the claim of `generation` if this broker made it. If the claim's object is lost, the
+    /// generation's number decides.
+    async fn own_claim(&self, store: &RemoteStore, generation: u64) -> Option<GenerationClaim> {
+        let stored = match identify_object(store, &log_object_path(generation, 0)).await {
+            Some(ObjectContent::Batch(id)) => GenerationClaim::new(generation, id),
+            _ => {
+                let own = self.claims.iter().any(|claim| claim.log == generation);
+                return (own || self.overrides_claims)
+                    .then(|| GenerationClaim::new(generation, WriteId(0)));
+            }
+        };
+        (self.overrides_claims || self.claims.contains(&stored)).then_some(stored)
     }
 
     fn write(&self, dir: &std::path::Path) -> Result<(), OwnershipError> {
@@ -118,7 +151,8 @@ pub(crate) async fn newest_generation(store: &RemoteStore) -> Result<Option<u64>
     let listed = listed.iter().filter_map(|path| path.filename()?.parse::<u64>().ok()).max();
     // Listings may lag, and a crash may leave a generation's directory without its claim, so probe
     // the claims directly.
-    let mut next = listed.unwrap_or(0).max(1);
+    let marked = committed::read_marker(store).await?.map_or(0, |marker| marker.generation);
+    let mut next = listed.unwrap_or(0).max(marked.saturating_add(1));
     while identify_object(store, &log_object_path(next, 0)).await.is_some() {
         next += 1;
     }
@@ -147,16 +181,19 @@ pub(crate) async fn newest_checkpoint(
 }
 
 /// Fences a log generation by creating a fence object at its first free number. Anything that its
-/// owner uploads afterwards is ignored.
-pub(crate) async fn fence_generation(store: &RemoteStore, generation: u64) -> Result<(), Error> {
+/// owner uploads afterwards is ignored. The number of a lost object does not count as free.
+pub(crate) async fn fence_generation(
+    store: &RemoteStore,
+    generation: u64,
+) -> Result<GenerationEnd, Error> {
     let newest = newest_checkpoint(store)
         .await?
         .filter(|(checkpoint_generation, ..)| *checkpoint_generation == generation);
     let from = newest.map_or(1, |(.., checkpoint)| checkpoint.from);
     // Start at the checkpoint, because garbage collection may have deleted earlier objects.
-    let last_stored = pack::first_missing(store, generation, from).await?.saturating_sub(1);
+    let end = committed::find_end(store, generation, from).await?;
     let fence = encode_object(ObjectKind::Fence, WriteId(0), &[]);
-    let (mut fencer, mut request) = LogFencer::after(last_stored);
+    let (mut fencer, mut request) = LogFencer::after(end.next.saturating_sub(1));
     loop {
         let next = match request {
             ObjectRequest::Create(number) => fencer.on_create(
@@ -172,24 +209,81 @@ pub(crate) async fn fence_generation(store: &RemoteStore, generation: u64) -> Re
         };
         match next {
             Some(next) => request = next,
-            None => return Ok(()),
+            None => return Ok(end),
         }
     }
+}
+
+/// Fences the newest generation of the log in `store`, if there is a log.
+///
+/// # Errors
+/// Returns the first object store error.
+pub async fn fence_log(store: &RemoteStore) -> Result<(), Error> {
+    match newest_generation(store).await? {
+        Some(generation) => fence_generation(store, generation).await.map(drop),
+        None => Ok(()),
+    }
+}
+
+/// Returns whether the broker whose journal is in `dir` began the newest generation at `location`.
+///
+/// # Errors
+/// Returns the first object store error.
+pub async fn owns_log(
+    store: &RemoteStore,
+    location: &str,
+    dir: &std::path::Path,
+) -> Result<bool, Error> {
+    let Some(generation) = newest_generation(store).await? else { return Ok(false) };
+    Ok(OwnershipFile::read(dir, location).own_claim(store, generation).await.is_some())
+}
+
+/// Records `end` as the end of the local log in `dir` before this start's first write, so that
+/// [`begin_generation`] can check it later. An earlier start's record that was never checked stays.
+/// Returns the end that is on record.
+///
+/// # Errors
+/// Fails if the ownership file cannot be written.
+pub fn record_local_end(
+    location: &str,
+    dir: &std::path::Path,
+    end: u64,
+) -> Result<u64, OwnershipError> {
+    let mut owned = OwnershipFile::read(dir, location);
+    if owned.resumed_at.is_none() && !owned.claims.is_empty() {
+        owned.resumed_at = Some(end);
+        owned.write(dir)?;
+    }
+    Ok(owned.resumed_at.unwrap_or(end))
+}
+
+/// Lets the local log in `dir` replace the one at `location`, however far that one reaches. With
+/// `overrides_claims`, it may also replace generations that this disk did not begin.
+///
+/// # Errors
+/// Fails if the ownership file cannot be written.
+pub fn accept_local_log(
+    location: &str,
+    dir: &std::path::Path,
+    overrides_claims: bool,
+) -> Result<(), OwnershipError> {
+    let owned = OwnershipFile::read(dir, location);
+    OwnershipFile { resumed_at: Some(u64::MAX), overrides_claims, ..owned }.write(dir)
 }
 
 /// Fences the previous log generation at `location`, begins a new one for the broker whose journal
 /// is in `dir`, and returns its number.
 ///
 /// # Errors
-/// Fails if another broker owns the location, if this broker's log has disappeared from it, or on
-/// an I/O error.
+/// Fails if another broker owns the location, if this broker's log has disappeared from it or is
+/// newer than the local one, or on an I/O error.
 pub async fn begin_generation(
     store: &RemoteStore,
     location: &str,
     dir: &std::path::Path,
     now_ms: u64,
 ) -> Result<u64, OwnershipError> {
-    let mut owned = OwnershipFile::read(dir, location);
+    let owned = OwnershipFile::read(dir, location);
     let newest = newest_generation(store).await?;
     if newest.is_none() && !owned.claims.is_empty() {
         return Err(OwnershipError::Missing {
@@ -199,23 +293,24 @@ pub async fn begin_generation(
     }
     let mut before = Vec::new();
     if let Some(generation) = newest {
-        let id = match identify_object(store, &log_object_path(generation, 0)).await {
-            Some(ObjectContent::Batch(id)) => id,
-            _ => WriteId(0),
-        };
-        let claim = GenerationClaim::new(generation, id);
-        if !owned.claims.contains(&claim) {
+        let Some(claim) = owned.own_claim(store, generation).await else {
             return Err(taken_error(store, location, generation).await);
-        }
+        };
         fence_generation(store, generation).await?;
+        // Frames are synced to the disk before they are uploaded, so only a disk that went back in
+        // time can be behind. A new generation would replace the frames that it lacks.
+        if let Some(local_end) = owned.resumed_at
+            && remote_log_end(store).await?.is_some_and(|remote| remote.end > local_end)
+        {
+            return Err(OwnershipError::Outdated { location: location.to_owned() });
+        }
         before.push(claim);
     }
     let (generation, id) = (newest.unwrap_or(0) + 1, random_write_id());
     // Record the claim locally first, so that after a crash between the two writes this broker owns
     // whichever generation is newest.
-    owned.claims = before;
-    owned.claims.push(GenerationClaim::new(generation, id));
-    owned.write(dir)?;
+    before.push(GenerationClaim::new(generation, id));
+    OwnershipFile::new(location, before).write(dir)?;
     let owner = serde_json::to_vec(&ClaimBody { host: host(), at: now_ms })
         .expect("a claim serializes to JSON");
     match create_with_retry(
@@ -239,13 +334,11 @@ pub(crate) async fn take_ownership(
     dir: &std::path::Path,
     generation: u64,
 ) -> Result<(), OwnershipError> {
-    let Some(ObjectContent::Batch(id)) =
-        identify_object(store, &log_object_path(generation, 0)).await
-    else {
-        return Ok(());
+    let id = match identify_object(store, &log_object_path(generation, 0)).await {
+        Some(ObjectContent::Batch(id)) => id,
+        _ => WriteId(0),
     };
-    OwnershipFile { place: location.to_owned(), claims: vec![GenerationClaim::new(generation, id)] }
-        .write(dir)
+    OwnershipFile::new(location, vec![GenerationClaim::new(generation, id)]).write(dir)
 }
 
 async fn taken_error(store: &RemoteStore, location: &str, generation: u64) -> OwnershipError {

@@ -9,8 +9,9 @@
 //! last.
 
 use crate::buffer::{ValkeyBuffer, WriteBufferError};
+use crate::committed;
 use crate::location::RemoteStore;
-use crate::objects::{LOGS, LogObject, decode_log_object, log_object_path};
+use crate::objects::{self, DownloadError, LOGS, LogObject, decode_log_object, log_object_path};
 use crate::owner::{self, OwnershipError, newest_checkpoint, newest_generation};
 use crate::pack;
 use crate::tiered_disk;
@@ -24,7 +25,6 @@ use object_store::{Error, ObjectStoreExt};
 use std::io;
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
-use tokio::io::AsyncWriteExt;
 
 /// Segments downloaded concurrently when copying a log.
 const CONCURRENT_DOWNLOADS: usize = 4;
@@ -41,8 +41,10 @@ pub enum RestoreMode {
     TakeOverIfIdle,
     /// Fence the owner and take over its log, even if it is still running.
     ForceTakeOver,
+    /// Like `ForceTakeOver`, but restore a damaged log up to the damage.
+    TakeOverDamaged,
     /// Fence the owner and restore into scratch files without fsync. For a successor that only
-    /// reads the result and starts over after a crash.
+    /// reads the result and starts over after a crash. A damaged log is restored up to the damage.
     Failover,
     /// Leave the owner running and download a full copy of its log.
     Copy,
@@ -57,6 +59,8 @@ pub struct RestoredLog {
     pub last_start: Incarnation,
     /// Bytes downloaded from the object store.
     pub bytes: u64,
+    /// Why the log ends early, in the modes that accept a damaged log.
+    pub damage: Option<String>,
 }
 
 /// Why a log cannot be restored from remote storage.
@@ -76,6 +80,12 @@ pub enum RestoreError {
     },
     #[error("failed to read the log from the object store: {0}")]
     Store(#[from] Error),
+    /// A part of the log that may hold acknowledged messages is missing or corrupt.
+    #[error(
+        "the log at {location} is damaged: {damage}. Put the object back, or start the broker that \
+         has the log on its disk. To restore the log up to the damage, pass --restore-accept-loss"
+    )]
+    Damaged { location: String, damage: String },
     #[error("cannot restore from object `{at}`: {error}")]
     Object { at: Path, error: RebuildError },
     /// The write buffer, which holds the newest messages, cannot be read.
@@ -108,18 +118,31 @@ pub async fn restore(
     let no_log = || RestoreError::NoLog(location.to_owned());
     let generation = newest_generation(store).await?.ok_or_else(no_log)?;
     check_owner_idle(store, location, mode).await?;
-    if mode != RestoreMode::Copy {
-        // Fence before listing checkpoints: the owner acknowledges no write on the basis of a
-        // checkpoint that it uploads after the fence.
-        owner::fence_generation(store, generation).await?;
-    }
-    let (checkpoint_generation, _, remote_checkpoint) =
-        newest_checkpoint(store).await?.ok_or_else(no_log)?;
+    // Fence before listing checkpoints: the owner acknowledges no write on the basis of a
+    // checkpoint that it uploads after the fence.
+    let fenced = match mode {
+        RestoreMode::Copy => None,
+        _ => Some(owner::fence_generation(store, generation).await?),
+    };
+    let damaged = |damage| RestoreError::Damaged { location: location.to_owned(), damage };
+    let marked = committed::read_marker(store).await?.map(|marker| marker.generation);
+    let newest = newest_checkpoint(store).await?;
+    let mut damage = marked
+        .filter(|marked| newest.as_ref().is_none_or(|(found, ..)| found < marked))
+        .map(|marked| format!("the checkpoint `state/{marked:010}-*` is missing or corrupt"));
+    let Some((checkpoint_generation, _, remote_checkpoint)) = newest else {
+        // Nothing can be restored, so only a failover can continue, with empty topics.
+        return Err(damage.filter(|_| mode != RestoreMode::Failover).map_or_else(no_log, damaged));
+    };
+    let end = match fenced.filter(|_| generation == checkpoint_generation) {
+        Some(end) => end,
+        None => committed::find_end(store, checkpoint_generation, remote_checkpoint.from).await?,
+    };
     let object_error = |at: Path| move |error| RestoreError::Object { at, error };
     let disk: &dyn Disk = if mode == RestoreMode::Failover { &ScratchDisk } else { &OsDisk };
     let rebuilder = LogRebuilder::begin(dir, &remote_checkpoint.checkpoint);
-    let rebuilder = rebuilder
-        .map_err(object_error(crate::objects::checkpoint_path(checkpoint_generation, 0)))?;
+    let rebuilder =
+        rebuilder.map_err(object_error(objects::checkpoint_path(checkpoint_generation, 0)))?;
     let mut rebuilder =
         if mode == RestoreMode::Failover { rebuilder.as_scratch() } else { rebuilder };
     let mut bytes = remote_checkpoint.checkpoint.len() as u64;
@@ -138,7 +161,7 @@ pub async fn restore(
                 progress(bytes);
             }
         }
-        RestoreMode::TakeOverIfIdle | RestoreMode::ForceTakeOver | RestoreMode::Failover => {
+        _ => {
             let files = files
                 .map(|(path, at)| write_stub(store, at, path, disk))
                 .buffer_unordered(CONCURRENT_STUBS);
@@ -147,85 +170,99 @@ pub async fn restore(
     }
     let mut catalog_snapshot = remote_checkpoint.catalog_snapshot;
     let mut entries = pack::objects(store, checkpoint_generation, remote_checkpoint.from).await?;
-    while let Some(found) = entries.next().await {
-        let (number, found) = match found {
-            // A copy does not fence, so it ends at the owner's latest object.
-            Err(Error::NotFound { .. }) if mode == RestoreMode::Copy => break,
-            found => found?,
+    for number in remote_checkpoint.from.. {
+        let at = log_object_path(checkpoint_generation, number);
+        let found = match entries.next().await {
+            Some(Ok((_, found))) => {
+                bytes += found.len() as u64;
+                Some(decode_log_object(found))
+            }
+            None | Some(Err(Error::NotFound { .. })) => None,
+            Some(Err(error)) => return Err(error.into()),
         };
-        bytes += found.len() as u64;
-        match decode_log_object(found) {
-            LogObject::Fence => break,
-            LogObject::CatalogSnapshot(newer) => catalog_snapshot = newer,
-            LogObject::WalChunk(chunk) => rebuilder.append_chunk(&chunk).map_err(|error| {
-                object_error(log_object_path(checkpoint_generation, number))(error)
-            })?,
+        let problem = match found {
+            Some(LogObject::Fence) if number > end.committed => break,
+            // A copy does not fence, so it ends at the owner's latest object.
+            None if number > end.committed && mode == RestoreMode::Copy => break,
+            None | Some(LogObject::Fence) => Some("is missing".to_owned()),
+            Some(LogObject::CatalogSnapshot(newer)) => {
+                catalog_snapshot = newer;
+                None
+            }
+            Some(LogObject::WalChunk(chunk)) => match rebuilder.append_chunk(&chunk) {
+                Ok(()) => None,
+                Err(error @ RebuildError::Disk(_)) => return Err(object_error(at)(error)),
+                Err(error) => Some(format!("cannot be used ({error})")),
+            },
+        };
+        if let Some(problem) = problem {
+            damage.get_or_insert(format!("object `{at}` {problem}"));
+            break;
         }
         progress(bytes);
     }
+    if !matches!(mode, RestoreMode::Failover | RestoreMode::TakeOverDamaged)
+        && let Some(damage) = damage
+    {
+        return Err(damaged(damage));
+    }
     // A copy skips the write buffer, because reading it would fence the owner.
     if mode != RestoreMode::Copy
+        && damage.is_none()
         && let Some(buffer) = buffer(&catalog_snapshot)
     {
         catalog_snapshot = buffer
-            .recover(location, checkpoint_generation, &mut rebuilder)
+            .recover(store, location, checkpoint_generation, &mut rebuilder)
             .await?
             .unwrap_or(catalog_snapshot);
     }
     let last_start = rebuilder
         .finish()
-        .map_err(object_error(crate::objects::generation_prefix(checkpoint_generation)))?;
-    if matches!(mode, RestoreMode::TakeOverIfIdle | RestoreMode::ForceTakeOver) {
+        .map_err(object_error(objects::generation_prefix(checkpoint_generation)))?;
+    if !matches!(mode, RestoreMode::Failover | RestoreMode::Copy) {
         owner::take_ownership(store, location, dir, generation).await?;
     }
-    Ok(RestoredLog { catalog_snapshot, last_start, bytes })
+    Ok(RestoredLog { catalog_snapshot, last_start, bytes, damage })
 }
 
-/// Returns the most recently uploaded catalog snapshot among `logs`, each given with its location.
-/// Changes nothing in remote storage.
+/// Returns the last catalog snapshot of the log in `store`, with the time of its upload. Changes
+/// nothing in remote storage. Missing objects are skipped; a restore of the log reports them.
 ///
 /// # Errors
-/// See [`RestoreError`]. `OwnerAlive` occurs only with [`RestoreMode::TakeOverIfIdle`].
+/// Returns the first object store error.
 pub async fn newest_catalog_snapshot(
-    logs: &[(RemoteStore, String)],
-    mode: RestoreMode,
-) -> Result<Option<Bytes>, RestoreError> {
-    let mut found = Vec::new();
-    for (store, location) in logs {
-        check_owner_idle(store, location, mode).await?;
-        let Some((generation, stored, remote_checkpoint)) = newest_checkpoint(store).await? else {
-            continue;
-        };
-        found.push((stored, remote_checkpoint.catalog_snapshot));
-        let (mut entries, mut last) =
-            (pack::objects(store, generation, remote_checkpoint.from).await?, None);
-        while let Some(object) = entries.next().await {
-            let (number, object) = match object {
-                Err(Error::NotFound { .. }) => break,
-                object => object?,
-            };
-            match decode_log_object(object) {
-                LogObject::Fence => break,
-                LogObject::CatalogSnapshot(catalog_snapshot) => {
-                    last = Some((number, catalog_snapshot))
-                }
-                LogObject::WalChunk(_) => {}
-            }
-        }
-        if let Some((number, catalog_snapshot)) = last {
-            found.push((
-                store.head(&log_object_path(generation, number)).await?.last_modified.into(),
-                catalog_snapshot,
-            ));
+    store: &RemoteStore,
+) -> Result<Option<(SystemTime, Bytes)>, RestoreError> {
+    let Some((generation, mut stored, checkpoint)) = newest_checkpoint(store).await? else {
+        return Ok(None);
+    };
+    let end = committed::find_end(store, generation, checkpoint.from).await?;
+    let (mut snapshot, mut last) = (checkpoint.catalog_snapshot, None);
+    let mut entries = pack::objects(store, generation, checkpoint.from).await?;
+    for _ in checkpoint.from..end.next {
+        match entries.next().await {
+            None | Some(Err(Error::NotFound { .. })) => {}
+            Some(Err(error)) => return Err(error.into()),
+            Some(Ok((number, object))) => match decode_log_object(object) {
+                LogObject::Fence if number > end.committed => break,
+                LogObject::CatalogSnapshot(newer) => (snapshot, last) = (newer, Some(number)),
+                LogObject::Fence | LogObject::WalChunk(_) => {}
+            },
         }
     }
-    Ok(found
-        .into_iter()
-        .max_by_key(|(stored, _)| *stored)
-        .map(|(_, catalog_snapshot)| catalog_snapshot))
+    if let Some(number) = last
+        && let Ok(object) = store.head(&log_object_path(generation, number)).await
+    {
+        stored = object.last_modified.into();
+    }
+    Ok(Some((stored, snapshot)))
 }
 
-async fn check_owner_idle(
+/// Checks that the log's owner may be fenced in this `mode`.
+///
+/// # Errors
+/// `OwnerAlive` in mode [`RestoreMode::TakeOverIfIdle`], or an object store error.
+pub async fn check_owner_idle(
     store: &RemoteStore,
     location: &str,
     mode: RestoreMode,
@@ -282,14 +319,8 @@ pub(crate) async fn write_stub(
 }
 
 async fn download(store: &RemoteStore, at: Path, path: PathBuf) -> Result<u64, RestoreError> {
-    let mut pieces = store.get(&at).await?.into_stream();
-    let failed = |error| RestoreError::Disk { path: path.clone(), error };
-    let mut file = tokio::fs::File::create(&path).await.map_err(failed)?;
-    let mut len = 0;
-    while let Some(piece) = pieces.try_next().await? {
-        len += piece.len() as u64;
-        file.write_all(&piece).await.map_err(failed)?;
-    }
-    file.sync_all().await.map_err(failed)?;
-    Ok(len)
+    objects::download(store, &at, &path).await.map_err(|error| match error {
+        DownloadError::Store(error) => RestoreError::Store(error),
+        DownloadError::Disk(error) => RestoreError::Disk { path, error },
+    })
 }

@@ -8,6 +8,7 @@
 //! durable can be restored from there.
 
 use crate::adopt::RemoteCheckpoints;
+use crate::committed;
 use crate::cost::StorageCosts;
 use crate::location::RemoteStore;
 use crate::objects::{
@@ -161,6 +162,8 @@ pub struct LogUploader {
     /// Log sequence number up to which WAL chunks are committed. Updated even while the log is not
     /// yet restorable.
     journal_end: watch::Sender<u64>,
+    /// Number of the last committed object, published once the log is restorable.
+    committed: watch::Sender<u64>,
     progress: UploadProgress,
     progress_tx: watch::Sender<UploadProgress>,
     /// Notified when a producer waits for its write to be uploaded.
@@ -179,11 +182,7 @@ impl LogUploader {
     ) -> LogUploader {
         let (requests, checkpoint_requests) = mpsc::channel(1);
         LogUploader {
-            checkpoints: RemoteCheckpoints {
-                store: store.clone(),
-                requests,
-                gc_lock: Arc::default(),
-            },
+            checkpoints: RemoteCheckpoints::new(store.clone(), requests),
             packer: Packer::new(store.clone(), generation),
             checkpoint_requests,
             checkpoint_waiter: None,
@@ -211,6 +210,7 @@ impl LogUploader {
             sealed: None,
             files: watch::Sender::default(),
             journal_end: watch::Sender::new(0),
+            committed: watch::Sender::new(0),
             progress: UploadProgress::default(),
             progress_tx,
             flush_requested: Arc::new(Notify::new()),
@@ -271,6 +271,12 @@ impl LogUploader {
         mut wal_reader: WalReader,
         snapshotter: LogSnapshotter,
     ) -> Result<(), UploadError> {
+        let mut marker = JoinSet::new();
+        marker.spawn(committed::keep_marker(
+            self.store.clone(),
+            self.generation,
+            self.committed.subscribe(),
+        ));
         let mut interval = tokio::time::interval(UPLOAD_INTERVAL);
         let (snapshotter, flush_requested) =
             (Arc::new(snapshotter), Arc::clone(&self.flush_requested));
@@ -364,7 +370,8 @@ impl LogUploader {
         &mut self,
         mut wal_reader: WalReader,
     ) -> Result<(WalReader, usize), UploadError> {
-        let (number, id, now) = (self.sequencer.next(), random_write_id(), Instant::now());
+        let (number, id, now) =
+            (self.sequencer.next(), committed::write_id(self.sequencer.stored()), Instant::now());
         let (confirms, catalog_snapshot) = (self.is_confirming, Arc::clone(&self.catalog_snapshot));
         let (before, journaled) = (self.bytes_chunked, wal_reader.bytes_journaled());
         let chunk = tokio::task::spawn_blocking(move || {
@@ -504,6 +511,7 @@ impl LogUploader {
         self.journal_end.send_replace(self.progress.end);
         if self.confirmed_by.is_some_and(|number| number <= stored) {
             wal_reader.mark_restorable(self.progress.end);
+            self.committed.send_if_modified(|last| std::mem::replace(last, stored) != stored);
         }
         self.publish_progress();
         Ok(())
@@ -542,14 +550,9 @@ impl LogUploader {
                 self.since_checkpoint = (0, Some(Instant::now()));
                 let uploaded_segments = self.uploaded_segments.take();
                 self.last_checkpoint_number = next.max(self.last_checkpoint_number + 1);
-                let (name, gc_lock) = (
-                    (self.generation, self.last_checkpoint_number),
-                    Arc::clone(&self.checkpoints.gc_lock),
-                );
+                let name = (self.generation, self.last_checkpoint_number);
                 let store = self.store.clone();
                 let journal_end = self.journal_end.subscribe();
-                let runs_gc = self.last_gc.elapsed() >= GC_INTERVAL;
-                self.last_gc = if runs_gc { Instant::now() } else { self.last_gc };
                 Some(Box::pin(async move {
                     let stored = remote_checkpoint::upload_checkpoint(
                         &store,
@@ -561,9 +564,6 @@ impl LogUploader {
                         journal_end,
                     )
                     .await;
-                    if runs_gc && let Ok(_guard) = gc_lock.try_write() {
-                        remote_checkpoint::run_gc(&store).await;
-                    }
                     Ok(CheckpointStep::Uploaded(stored))
                 }))
             }
@@ -573,6 +573,10 @@ impl LogUploader {
                 lsn,
                 files,
             }) => {
+                if self.last_gc.elapsed() >= GC_INTERVAL {
+                    self.last_gc = Instant::now();
+                    self.checkpoints.start_gc();
+                }
                 self.replay_from = self.pending_replay_from;
                 self.files.send_replace(files);
                 self.uploaded_segments = Some(uploaded_segments);

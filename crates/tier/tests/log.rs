@@ -178,6 +178,29 @@ async fn log_is_restored_elsewhere_and_its_old_owner_is_fenced() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_disk_that_went_back_in_time_cannot_begin_a_generation_until_it_is_accepted() {
+    let (local_dir, shared) = (dir(), dir());
+    let ((at, shared), local) = (open_remote(shared.path()), local_dir.path());
+    let store = open(local, 1);
+    let generation = begin_generation(&shared, &at, local, 1).await.unwrap();
+    let (uploader, mut progress) = start_uploader(&store, &shared, generation, u64::MAX);
+    publish(&store.topic(TopicId(1), Epoch(1)), "kept".to_owned()).await;
+    let end = store.sync().unwrap();
+    wait_for_upload(&mut progress, end).await;
+    uploader.abort();
+    assert_eq!(danube_tier::remote_log_end(&shared).await.unwrap().unwrap().end, end);
+
+    // The second start has written enough to reach the remote end, but the first one counts.
+    for local_end in [end - 1, end + 5] {
+        assert_eq!(danube_tier::record_local_end(&at, local, local_end).unwrap(), end - 1);
+        let refused = begin_generation(&shared, &at, local, 2).await.unwrap_err();
+        assert!(matches!(refused, OwnershipError::Outdated { .. }), "{refused}");
+    }
+    danube_tier::accept_local_log(&at, local, false).unwrap();
+    assert_eq!(begin_generation(&shared, &at, local, 2).await.unwrap(), generation + 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn restore_is_complete_after_sealing_and_compaction() {
     let (local_dir, restore_dir, shared) = (dir(), dir(), dir());
     let (at, shared) = open_remote(shared.path());

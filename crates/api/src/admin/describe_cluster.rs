@@ -25,9 +25,13 @@ pub(super) async fn call(
         is_alive: entry.is_alive(),
     };
     let statuses: Vec<RaftMemberStatus> = members.iter().map(to_status).collect();
-    let checks = deps.storage_checks.check_all_folders(&statuses).await;
-    let Diagnosis { health, findings } =
-        view.diagnose_with_folders(&statuses, &checks, Clock::wall());
+    let (checks, problems) = tokio::join!(
+        deps.storage_checks.check_all_folders(&statuses),
+        deps.storage_checks.problems(&statuses)
+    );
+    let Diagnosis { health, findings } = view
+        .diagnose_with_folders(&statuses, &checks, Clock::wall())
+        .with_storage_problems(problems);
     let findings = findings
         .into_iter()
         .map(|Finding { description: what, remedy: next }| ClusterFinding { what, next });

@@ -4,7 +4,7 @@
 
 use crate::admin::deps::AdminDeps;
 use danube_broker_access::guard::Caller;
-use danube_broker_node::storage::{UploadStatus, log_location};
+use danube_broker_node::storage::{StorageRoot, UploadStatus, log_location};
 use danube_catalog::change::{ConfigureStorage, ConfigureTopic};
 use danube_catalog::{Storage, StorageMode, TopicOverrides};
 use danube_core::intent::Persistence;
@@ -61,13 +61,18 @@ pub(super) async fn configure(
     Ok(proto::ConfigureClusterStorageResponse { success: true, message, active_mode })
 }
 
-/// Rejects a change of storage location while offloaded segments exist only in the current one.
-/// Call this last before the commit, because segments can be offloaded at any time.
+/// Rejects a storage location that belongs to another cluster, and a change of location while
+/// offloaded segments exist only in the current one. Call this last before the commit, because segments can be offloaded at any time.
 pub(super) async fn check_location_change(
     deps: &AdminDeps,
     next: Option<&Storage>,
 ) -> Result<(), Fault> {
     let view = deps.catalog.view();
+    if let Some(next) = next {
+        let cluster = deps.catalog.meta().cluster_name();
+        let admitted = async { StorageRoot::open(next)?.admit(cluster.as_deref(), &view).await };
+        admitted.await.map_err(|error| Fault::precondition(next.redact(&error.to_string())))?;
+    }
     let location = |storage: &Storage| (storage.backend.clone(), storage.root.clone());
     match view.storage() {
         Some(current) if next.map(location) != Some(location(current)) => {
@@ -85,7 +90,8 @@ pub(super) async fn verify(storage: &Storage) -> Result<String, Fault> {
     let location = log_location(storage, danube_core::NodeId::STANDALONE).map_err(invalid)?;
     location.check_text().map_err(invalid)?;
     let redacted = |error: danube_tier::StorageLocationError| storage.redact(&error.to_string());
-    let store = location.open().map_err(|error| Fault::precondition(redacted(error)))?;
+    let store =
+        location.open_checked().await.map_err(|error| Fault::precondition(redacted(error)))?;
     let report = tokio::time::timeout(PROBE_TIMEOUT, probe(&store)).await.map_err(|_| {
         Fault::precondition(format!(
             "the check of remote storage at {location} timed out after {} s; make sure that the \

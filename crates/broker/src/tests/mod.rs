@@ -33,6 +33,15 @@ fn start_parts(
     let broker_url = "http://broker:6650".to_owned();
     Parts::start(
         options,
-        Opened { meta, store, disk: None, incarnation, membership: None, addresses, broker_url },
+        Opened {
+            meta,
+            store,
+            disk: None,
+            incarnation,
+            accepts_loss: false,
+            membership: None,
+            addresses,
+            broker_url,
+        },
     )
 }

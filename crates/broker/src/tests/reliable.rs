@@ -219,7 +219,8 @@ async fn a_message_is_kept_if_its_stored_dead_letter_topic_is_the_audit_log() {
         catalog.apply(&Command::new(change, Clock::wall())).expect("a stored entry applies");
     }
     let dir = tempfile::tempdir().expect("a temporary directory can be made");
-    danube_meta::restore(&dir.path().join("raft"), &catalog, NodeId::STANDALONE).expect("written");
+    danube_meta::restore(&dir.path().join("raft"), &catalog, NodeId::STANDALONE, None)
+        .expect("written");
     // A catalog with topics does not start without a log.
     let log = dir.path().join("wal");
     std::fs::create_dir(&log).expect("created");

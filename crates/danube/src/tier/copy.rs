@@ -5,7 +5,7 @@ use crate::failure::Failure;
 use danube_catalog::Catalog;
 use danube_core::Incarnation;
 use danube_store::{Store, StoreOptions};
-use danube_tier::{RestoreMode, restore};
+use danube_tier::{RestoreMode, StorageLocation, restore};
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
@@ -30,9 +30,39 @@ pub(super) struct RestoredLog {
 }
 
 impl Source {
-    pub(super) async fn take(self) -> Result<RestoredLog, Failure> {
-        let location = self.at.location()?;
-        let scratch = self.scratch.unwrap_or_else(std::env::temp_dir);
+    pub(super) async fn take(&self) -> Result<RestoredLog, Failure> {
+        self.take_at(&self.at.location()?).await
+    }
+
+    /// Returns the location of each broker's log if this is the root of a cluster's storage.
+    pub(super) async fn cluster_logs(&self) -> Result<Vec<StorageLocation>, Failure> {
+        let root = self.at.location()?;
+        let store = root.open().map_err(|error| Failure::refused(error.to_string()))?;
+        let prefixes = danube_tier::prefixes(&store)
+            .await
+            .map_err(|error| Failure::refused(error.to_string()))?;
+        let mut logs = Vec::new();
+        for prefix in prefixes.iter().filter(|prefix| prefix.starts_with("broker-")) {
+            let url = format!("{}/{prefix}", self.at.url.trim_end_matches('/'));
+            let log = super::location(&url, &self.at.options)?;
+            // The log of a removed broker is no longer needed, and is deleted after an hour.
+            let store = log.open().map_err(|error| Failure::refused(error.to_string()))?;
+            if !danube_tier::is_retired(&store).await {
+                logs.push(log);
+            }
+        }
+        // A broker that used to be standalone keeps its log at the root.
+        if !logs.is_empty()
+            && prefixes.iter().any(|prefix| prefix == "log")
+            && !danube_tier::is_retired(&store).await
+        {
+            logs.push(root);
+        }
+        Ok(logs)
+    }
+
+    pub(super) async fn take_at(&self, location: &StorageLocation) -> Result<RestoredLog, Failure> {
+        let scratch = self.scratch.clone().unwrap_or_else(std::env::temp_dir);
         let dir = tempfile::Builder::new()
             .prefix("danube-tier-")
             .permissions(Permissions::from_mode(0o700))

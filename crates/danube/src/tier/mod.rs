@@ -42,7 +42,7 @@ struct ObjectStoreArguments {
 }
 
 impl ObjectStoreArguments {
-    fn location(self) -> Result<StorageLocation, Failure> {
+    fn location(&self) -> Result<StorageLocation, Failure> {
         location(&self.url, &self.options)
     }
 }

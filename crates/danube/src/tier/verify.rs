@@ -1,7 +1,7 @@
-//! `danube tier verify`: performs a trial restore. Exit code 0 means that the whole log can be
-//! restored.
+//! `danube tier verify`: performs a trial restore. Exit code 0 means that the whole log, or every
+//! log of a cluster, can be restored.
 
-use super::copy::Source;
+use super::copy::{RestoredLog, Source};
 use crate::failure::Failure;
 use crate::output;
 use danube_store::disk::{Disk, OsDisk};
@@ -16,22 +16,33 @@ pub(super) struct Verify {
 
 impl Verify {
     pub(super) async fn run(self) -> Result<(), Failure> {
-        let copy = self.source.take().await?;
-        let disk: Arc<dyn Disk> = Arc::new(OsDisk);
-        let report = doctor::examine(&disk, copy.dir.path())
-            .map_err(|error| Failure::refused(error.to_string()))?;
-        for problem in report.problems.iter().filter(|problem| problem.is_damage) {
-            output::line(format!("damage: {}; {}", problem.what, problem.impact))?;
+        let logs = self.source.cluster_logs().await?;
+        if logs.is_empty() {
+            return examine(&self.source.take().await?);
         }
-        if !report.is_healthy() {
-            return Err(Failure::refused("the stored log can be restored only in part")
-                .help("keep the broker's own disk, and store the log in another location"));
+        for log in &logs {
+            output::line(format!("{log}:"))?;
+            examine(&self.source.take_at(log).await?)?;
         }
-        let messages: u64 = report.topics.iter().map(|topic| topic.next - topic.start).sum();
-        let topics = copy.catalog.topics().count();
-        output::line(format!(
-            "the log is intact: {topics} topics with {messages} offsets, {} bytes",
-            copy.bytes
-        ))
+        output::line(format!("all {} logs of the cluster are intact", logs.len()))
     }
+}
+
+fn examine(copy: &RestoredLog) -> Result<(), Failure> {
+    let disk: Arc<dyn Disk> = Arc::new(OsDisk);
+    let report = doctor::examine(&disk, copy.dir.path())
+        .map_err(|error| Failure::refused(error.to_string()))?;
+    for problem in report.problems.iter().filter(|problem| problem.is_damage) {
+        output::line(format!("damage: {}; {}", problem.what, problem.impact))?;
+    }
+    if !report.is_healthy() {
+        return Err(Failure::refused("the stored log can be restored only in part")
+            .help("keep the broker's own disk, and store the log in another location"));
+    }
+    let messages: u64 = report.topics.iter().map(|topic| topic.next - topic.start).sum();
+    let topics = copy.catalog.topics().count();
+    output::line(format!(
+        "the log is intact: {topics} topics with {messages} offsets, {} bytes",
+        copy.bytes
+    ))
 }

@@ -2,8 +2,7 @@
 
 use danube_catalog::{OnWaitTimeout, Storage, WriteBuffer};
 use danube_core::NodeId;
-use danube_tier::{RemoteBackend, StorageLocation, StorageLocationError, ValkeyBuffer};
-use std::io::ErrorKind;
+use danube_tier::{StorageLocation, StorageLocationError, ValkeyBuffer};
 use std::time::Duration;
 
 /// Converts the catalog's write buffer settings into connection settings for the buffer.
@@ -51,20 +50,11 @@ pub fn brokers(prefixes: &[String]) -> Vec<NodeId> {
 ///
 /// # Errors
 /// As [`log_location`], or if the subdirectory cannot be created.
-pub fn prepare_log_location(
+pub async fn prepare_log_location(
     storage: &Storage,
     node: NodeId,
 ) -> Result<StorageLocation, StorageLocationError> {
     let location = log_location(storage, node)?;
-    if location.backend() == RemoteBackend::Filesystem && !node.is_alone() {
-        // Never create the shared root: its volume may not be mounted. Opening the location reports
-        // a missing root.
-        if let Err(error) = std::fs::create_dir(location.root())
-            && !matches!(error.kind(), ErrorKind::AlreadyExists | ErrorKind::NotFound)
-        {
-            let why = format!("cannot create the directory: {error}");
-            return Err(StorageLocationError::OpenFailed { location: location.to_string(), why });
-        }
-    }
+    location.create_directory().await?;
     Ok(location)
 }

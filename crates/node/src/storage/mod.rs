@@ -1,10 +1,13 @@
 //! Remote storage of this broker's log: where it is, the upload task, and its status.
 
 mod location;
+mod ownership;
 mod status;
 mod uploader;
 
 pub use location::{brokers, buffer, log_location, prefix, prepare_log_location};
+pub use ownership::{ClaimError, STANDALONE_NAME, StorageRoot};
+pub(crate) use status::Displacement;
 pub use status::{FENCED_AND_ISOLATED, RemoteStorage, UploadStatus};
 pub use uploader::UploadSupervisor;
 

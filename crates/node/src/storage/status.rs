@@ -66,6 +66,18 @@ pub(super) enum UploadState {
     CutOff,
     /// Uploading has stopped permanently, for the given reason.
     Ended(String),
+    /// Uploading has stopped permanently, and remote storage has newer data than this cluster
+    /// member's disk. It must not serve the topics that depend on remote storage.
+    Displaced(Displacement, String),
+}
+
+/// Why a cluster member's copy of its topics is no longer the current one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Displacement {
+    /// Another copy of this broker's disk has continued its log. Its topics must fail over.
+    OutdatedDisk,
+    /// Remote storage belongs to another cluster.
+    OtherCluster,
 }
 
 /// Handles for observing and controlling a running upload.
@@ -153,7 +165,7 @@ impl RemoteStorage {
             UploadState::Opening(Some(why)) => why.clone(),
             UploadState::CutOff => return Err(Fault::retry(FENCED_AND_ISOLATED)),
             UploadState::Local => "remote storage is no longer configured".to_owned(),
-            UploadState::Ended(why) => {
+            UploadState::Ended(why) | UploadState::Displaced(_, why) => {
                 return Err(Fault::precondition(format!(
                     "the topic's messages must be uploaded to remote storage, and this \
                      broker cannot write there: {why}"
@@ -184,6 +196,24 @@ impl RemoteStorage {
     /// failed over without its knowledge.
     pub(crate) fn is_cut_off(&self) -> bool {
         matches!(*self.state.borrow(), UploadState::CutOff)
+    }
+
+    pub(crate) fn displacement(&self) -> Option<Displacement> {
+        match *self.state.borrow() {
+            UploadState::Displaced(displacement, _) => Some(displacement),
+            _ => None,
+        }
+    }
+
+    /// Returns why the log is not being uploaded in time, or `None` if it is or there is no remote
+    /// storage. Health reports, the overview and the metrics all use this.
+    pub fn problem(&self) -> Option<String> {
+        let UploadStatus { phase, why, .. } = self.status();
+        match phase {
+            "shipping" => None,
+            "behind" => why.or_else(|| Some("uploads cannot keep up with publishes".to_owned())),
+            _ => why,
+        }
     }
 
     fn check_buffer(&self) -> Result<(), Fault> {
@@ -222,7 +252,7 @@ impl RemoteStorage {
                 why: Some(FENCED_AND_ISOLATED.into()),
                 ..UploadStatus::default()
             },
-            UploadState::Ended(why) => {
+            UploadState::Ended(why) | UploadState::Displaced(_, why) => {
                 UploadStatus { phase: "ended", why: Some(why), ..UploadStatus::default() }
             }
             UploadState::Uploading(upload) => {
@@ -291,7 +321,7 @@ impl RemoteStorage {
                 if upload.progress.wait_for(|progress| progress.safe_at.is_some()).await.is_ok() {
                     return true;
                 }
-            } else if matches!(state, UploadState::Ended(_)) {
+            } else if matches!(state, UploadState::Ended(_) | UploadState::Displaced(..)) {
                 return false;
             }
             // Cannot fail: `self` owns the sender.

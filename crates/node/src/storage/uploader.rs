@@ -1,16 +1,19 @@
 //! The task that uploads this broker's log to the remote storage that the catalog names, and
 //! restarts the upload after a failure, a fence or a change of configuration.
 
-use super::location::{buffer, prepare_log_location};
-use super::status::{ActiveUpload, FENCED_AND_ISOLATED, RemoteStorage, UploadState};
+use super::location::{buffer, log_location};
+use super::ownership::{ClaimError, StorageRoot};
+use super::status::{ActiveUpload, Displacement, FENCED_AND_ISOLATED, RemoteStorage, UploadState};
 use crate::rejoin::mark_alive;
 use danube_broker_telemetry::Clock;
 use danube_catalog::{Catalog, OnWaitTimeout, Storage};
+use danube_core::NodeId;
 use danube_meta::Meta;
 use danube_store::{LogSnapshotter, WalReader};
 use danube_tier::{
-    CatalogSnapshotFn, LocalRetention, LogUploader, OwnershipError, StorageLocationError,
-    UploadError, UploadProgress, ValkeyWriter, WriteBufferError, begin_generation, open_monitored,
+    CatalogSnapshotFn, LocalRetention, LogUploader, OwnershipError, RemoteStore,
+    StorageLocationError, UploadError, UploadProgress, ValkeyWriter, WriteBufferError,
+    begin_generation, open_monitored,
 };
 use parking_lot::Mutex;
 use std::convert::Infallible;
@@ -26,8 +29,8 @@ const UPLOAD_RETRY_DELAY: Duration = Duration::from_secs(5);
 const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Delay between attempts to reach the catalog leader.
 const REJOIN_RETRY_DELAY: Duration = Duration::from_millis(250);
-/// Minimum interval between uploaded catalog snapshots in a cluster. A successor uses its own
-/// replica, so no journal frame has to wait for a snapshot.
+/// Minimum interval between uploaded catalog snapshots in a cluster, for changes that do not
+/// affect this broker's topics.
 const CLUSTER_SNAPSHOT_INTERVAL: Duration = Duration::from_secs(10);
 
 /// An error that stopped the upload of the log.
@@ -38,6 +41,8 @@ enum UploaderError {
     #[error(transparent)]
     Owner(#[from] OwnershipError),
     #[error(transparent)]
+    Claim(#[from] ClaimError),
+    #[error(transparent)]
     Upload(#[from] UploadError),
 }
 
@@ -46,9 +51,22 @@ impl UploaderError {
     fn is_permanent(&self) -> bool {
         matches!(
             self,
-            UploaderError::Owner(OwnershipError::Taken { .. })
+            UploaderError::Owner(OwnershipError::Taken { .. } | OwnershipError::Outdated { .. })
+                | UploaderError::Claim(ClaimError::Foreign(_) | ClaimError::CatalogBehind(_))
                 | UploaderError::Upload(UploadError::Fenced(_) | UploadError::Foreign(_))
         )
+    }
+
+    /// Returns why a cluster member that gets this error no longer has the current copy of its
+    /// topics.
+    fn displacement(&self) -> Option<Displacement> {
+        match self {
+            UploaderError::Owner(
+                OwnershipError::Taken { .. } | OwnershipError::Outdated { .. },
+            ) => Some(Displacement::OutdatedDisk),
+            UploaderError::Claim(ClaimError::Foreign(_)) => Some(Displacement::OtherCluster),
+            _ => None,
+        }
     }
 }
 
@@ -62,6 +80,8 @@ pub struct UploadSupervisor {
     pub retention: watch::Receiver<LocalRetention>,
     /// Whether another broker may take over this broker's topics in a failover.
     pub has_successors: bool,
+    /// Whether an operator has accepted, for this start, the loss of data that this broker lacks.
+    pub accepts_loss: bool,
     /// Opens a journal reader for the write buffer, starting at the given frame.
     pub open_buffer_reader: Box<dyn Fn(u64) -> Option<WalReader> + Send + Sync>,
     /// Stops the topics that have failed over, or may have.
@@ -97,7 +117,7 @@ impl UploadSupervisor {
     ) {
         while let Some((wal_reader, snapshotter)) = store() {
             let Err(error) = self.upload(storage, wal_reader, snapshotter).await else { return };
-            let why = error.to_string();
+            let why = storage.redact(&error.to_string());
             let is_in_cluster = self.meta.view().broker(self.meta.node()).is_some();
             if is_in_cluster && matches!(error, UploaderError::Upload(UploadError::Fenced(_))) {
                 tracing::warn!(
@@ -108,7 +128,12 @@ impl UploadSupervisor {
             }
             if error.is_permanent() {
                 tracing::error!(why, "log uploads have stopped");
-                self.shared.set(UploadState::Ended(why));
+                let has_peers = self.meta.view().brokers().nth(1).is_some();
+                self.shared.set(match error.displacement().filter(|_| has_peers) {
+                    Some(displacement) => UploadState::Displaced(displacement, why),
+                    None => UploadState::Ended(why),
+                });
+                (self.fence)();
                 self.fail_pending_writes(store);
                 return std::future::pending().await;
             }
@@ -124,16 +149,21 @@ impl UploadSupervisor {
         wal_reader: WalReader,
         snapshotter: LogSnapshotter,
     ) -> Result<(), UploaderError> {
-        let location = prepare_log_location(storage, self.meta.node())?;
+        let location = log_location(storage, self.meta.node())?;
         let secrets = storage.clone();
         let (store, health) = open_monitored(&location, move |text| secrets.redact(text))?;
         self.shared.set(UploadState::Beginning(Arc::clone(&health)));
+        let (root, cluster) = (StorageRoot::open(storage)?, self.meta.cluster_name());
+        let admission = root.admit(cluster.as_deref(), &self.meta.view()).await?;
+        location.create_directory().await?;
         let run =
             begin_generation(&store, &location.to_string(), &self.dir, Clock::wall().0).await?;
+        let (node, view) = (self.meta.node(), self.meta.view());
+        root.confirm(admission, cluster.as_deref(), node, &view, self.accepts_loss).await?;
         self.rejoin().await;
         let (tx, rx) = watch::channel(UploadProgress::default());
         let mut uploader =
-            LogUploader::new(store, run, catalog_snapshot_source(self.meta.clone()), tx);
+            LogUploader::new(store.clone(), run, catalog_snapshot_source(self.meta.clone()), tx);
         if self.has_successors {
             uploader = uploader.with_checkpoint_per_file();
         }
@@ -143,7 +173,7 @@ impl UploadSupervisor {
         };
         let (flush_requested, costs, states) =
             (uploader.flush_notifier(), uploader.costs(), uploader.checkpoints());
-        let buffering = self.run_write_buffer(location.to_string(), run, rx.clone());
+        let buffering = self.run_write_buffer(store, location.to_string(), run, rx.clone());
         self.shared.set(UploadState::Uploading(ActiveUpload {
             progress: rx,
             health,
@@ -213,6 +243,7 @@ impl UploadSupervisor {
     /// configures one.
     async fn run_write_buffer(
         &self,
+        store: RemoteStore,
         location: String,
         run: u64,
         progress: watch::Receiver<UploadProgress>,
@@ -233,7 +264,8 @@ impl UploadSupervisor {
                 catalog_snapshot_source(self.meta.clone()),
                 progress.clone(),
                 tx,
-            );
+            )
+            .with_store(store.clone());
             let write_loop = async {
                 if let WriteBufferError::Fenced = buffering.run(&self.open_buffer_reader).await {
                     tracing::error!(
@@ -251,7 +283,8 @@ impl UploadSupervisor {
 }
 
 /// Returns the callback that encodes catalog snapshots to upload with the log, for use in a
-/// restore. Unless forced, it skips a snapshot that is unchanged or too recent.
+/// restore. Unless forced, it skips a snapshot that is unchanged, or that is too recent and changes
+/// nothing that this broker's frames can depend on.
 fn catalog_snapshot_source(meta: Meta) -> CatalogSnapshotFn {
     let last: Mutex<Option<(Arc<Catalog>, Instant)>> = Mutex::default();
     Arc::new(move |force| {
@@ -259,7 +292,10 @@ fn catalog_snapshot_source(meta: Meta) -> CatalogSnapshotFn {
         let mut last = last.lock();
         let is_fresh = last.as_ref().is_some_and(|(last, at)| {
             let is_replicated = view.brokers().nth(1).is_some();
-            Arc::ptr_eq(last, &view) || (is_replicated && at.elapsed() < CLUSTER_SNAPSHOT_INTERVAL)
+            Arc::ptr_eq(last, &view)
+                || (is_replicated
+                    && at.elapsed() < CLUSTER_SNAPSHOT_INTERVAL
+                    && !affects_topics_of(meta.node(), last, &view))
         });
         if is_fresh && !force {
             return None;
@@ -268,4 +304,11 @@ fn catalog_snapshot_source(meta: Meta) -> CatalogSnapshotFn {
         *last = Some((view, Instant::now()));
         Some(bytes)
     })
+}
+
+/// Returns whether the changes from `before` to `after` affect a topic that `node` owns in either.
+fn affects_topics_of(node: NodeId, before: &Catalog, after: &Catalog) -> bool {
+    let owns =
+        |view: &Catalog, id| view.topic_by_id(id).is_some_and(|(_, topic)| topic.owner == node);
+    after.affected_since(before).into_iter().any(|id| owns(before, id) || owns(after, id))
 }

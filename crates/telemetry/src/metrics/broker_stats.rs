@@ -33,6 +33,8 @@ pub struct BrokerWideStats {
     pub store: StoreStats,
     /// 1 while the local log cannot be written, otherwise 0.
     pub log_failing: u64,
+    /// 1 while the log is not being uploaded to remote storage in time, otherwise 0.
+    pub upload_failing: u64,
     pub meta: MetaStats,
     pub process: ProcessUsage,
     /// Open and refused connections per listener, in the order of [`LISTENER_LABELS`].
@@ -74,6 +76,7 @@ impl BrokerWideStats {
         frames: store.frames;
         failures: store.failures;
         log_failing: log_failing;
+        upload_failing: upload_failing;
         refused: store.refused;
         queued_bytes: store.queued_bytes;
         files: store.files;
@@ -84,7 +87,7 @@ impl BrokerWideStats {
         damaged_topics: store.topics_damaged;
         term: meta.term;
         elections: meta.elections;
-        last_log_index: meta.last_log_index;
+        commit_index: meta.commit_index;
         snapshot_bytes: meta.snapshot_bytes;
         resident_bytes: process.resident_bytes;
         open_files: process.open_files;

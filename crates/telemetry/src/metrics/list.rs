@@ -302,6 +302,7 @@ pub(super) static METRICS: &[Metric] = &[
     metric!(Counter "danube_wal_frames_total" [] "Frames written to the journal" Broker(BrokerWideStats::frames)),
     metric!(Counter "danube_wal_failures_total" [] "Group commits that failed" Broker(BrokerWideStats::failures)),
     metric!(Gauge "danube_wal_failing" [] "1 while writes to the log are failing, 0 otherwise" Broker(BrokerWideStats::log_failing)),
+    metric!(Gauge "danube_upload_failing" [] "1 while the log is not being uploaded to remote storage in time, 0 otherwise" Broker(BrokerWideStats::upload_failing)),
     metric!(Counter "danube_wal_refused_total" [] "Appends rejected because the write queue was full" Broker(BrokerWideStats::refused)),
     metric!(Gauge "danube_wal_queued_bytes" [] "Bytes queued for writing to the log" Broker(BrokerWideStats::queued_bytes)),
     metric!(Counter "danube_wal_file_rotate_total" ["reason"] "Journal file rotations because the previous file was full" Broker(BrokerWideStats::rotations)),
@@ -317,7 +318,7 @@ pub(super) static METRICS: &[Metric] = &[
     metric!(Gauge "danube_leader_election_state" [] "1 if this broker is the catalog's Raft leader, 0 otherwise" Broker(BrokerWideStats::is_leader_sample)),
     metric!(Gauge "danube_raft_term" [] "Current Raft term of the catalog" Broker(BrokerWideStats::term)),
     metric!(Counter "danube_raft_elections_total" [] "Raft elections since this broker started, including the one at startup" Broker(BrokerWideStats::elections)),
-    metric!(Gauge "danube_raft_commit_index" [] "Index of the last entry in this broker's copy of the catalog's Raft log" Broker(BrokerWideStats::last_log_index)),
+    metric!(Gauge "danube_raft_commit_index" [] "Index of the last entry of the catalog's Raft log that this broker knows to be committed" Broker(BrokerWideStats::commit_index)),
     metric!(Gauge "danube_raft_apply_lag_entries" [] "Entries of the catalog's Raft log that this broker has stored but not yet applied" Broker(BrokerWideStats::apply_lag)),
     metric!(Gauge "danube_raft_snapshot_bytes" [] "Size of the catalog's latest snapshot in bytes; 0 if there is none" Broker(BrokerWideStats::snapshot_bytes)),
     // The process.

@@ -59,8 +59,8 @@ pub(super) async fn collect(
     (items, total)
 }
 
-/// Returns an attention item if the local log is failing or the disk is full, which affects every
-/// topic.
+/// Returns an attention item for a problem of the whole broker: its log is failing, its disk is
+/// full, or it cannot upload its log.
 fn log_attention(deps: &Arc<AdminDeps>) -> Option<Attention> {
     let (code, why) = match deps.status.log_failing() {
         Some(why) => ("log_failing", why),
@@ -69,7 +69,7 @@ fn log_attention(deps: &Arc<AdminDeps>) -> Option<Attention> {
                 "the disk is full: large messages are rejected; small ones are still accepted";
             ("disk_full", why.to_owned())
         }
-        None => return None,
+        None => ("upload_failing", deps.storage.problem()?),
     };
     Some(Attention { code: code.to_owned(), why, ..Attention::default() })
 }
@@ -97,7 +97,7 @@ fn problem_score(gauges: &TopicGaugeSnapshot) -> u8 {
 /// Returns the sort rank of a reason code, lowest first, or `None` if it needs no attention.
 fn rank(code: &str) -> Option<u8> {
     Some(match code {
-        "log_failing" | "disk_full" | "damaged" => 0,
+        "log_failing" | "disk_full" | "upload_failing" | "damaged" => 0,
         "stalled" | "read_failing" => 1,
         "dead_letter_failing" => 2,
         "key_blocked" | "blocked" => 3,

@@ -11,6 +11,7 @@ mod lab;
 #[cfg(target_os = "linux")]
 mod lossy;
 mod operating;
+mod operator_errors;
 mod publish_consume;
 mod tasks;
 mod upgrade;

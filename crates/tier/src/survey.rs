@@ -1,0 +1,69 @@
+//! Finds out how far a remote log reaches, without changing it or reading all of it.
+
+use crate::committed::find_end;
+use crate::location::RemoteStore;
+use crate::objects::{HEADER_BYTES, log_object_path};
+use crate::owner::newest_checkpoint;
+use danube_core::Incarnation;
+use danube_store::{UploadedTip, WalChunk};
+use futures::StreamExt;
+use object_store::{Error, ObjectStoreExt};
+
+/// Concurrent requests while searching for the last WAL chunk.
+const CONCURRENT_READS: usize = 16;
+
+/// The end of the log that a restore would produce.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct RemoteLogEnd {
+    /// The generation that a restore would read.
+    pub generation: u64,
+    /// The log sequence number after the last frame.
+    pub end: u64,
+    /// The last broker start that wrote to the log.
+    pub last_start: Incarnation,
+}
+
+/// Returns the end of the log in `store`, or `None` if nothing can be restored from it.
+///
+/// # Errors
+/// Returns the first object store error.
+pub async fn remote_log_end(store: &RemoteStore) -> Result<Option<RemoteLogEnd>, Error> {
+    let Some((generation, _, checkpoint)) = newest_checkpoint(store).await? else {
+        return Ok(None);
+    };
+    let next = find_end(store, generation, checkpoint.from).await?.next;
+    let chunk = last_chunk(store, generation, checkpoint.from..next).await?;
+    let tips = UploadedTip::of_checkpoint(&checkpoint.checkpoint).into_iter().chain(chunk);
+    let tip = tips.reduce(|a, b| UploadedTip {
+        end: a.end.max(b.end),
+        last_start: a.last_start.max(b.last_start),
+    });
+    Ok(tip.map(|UploadedTip { end, last_start }| RemoteLogEnd { generation, end, last_start }))
+}
+
+/// Returns whether the log in `store` is marked as that of a broker that has left its cluster.
+pub async fn is_retired(store: &RemoteStore) -> bool {
+    store.head(&"retired".into()).await.is_ok()
+}
+
+async fn last_chunk(
+    store: &RemoteStore,
+    generation: u64,
+    numbers: std::ops::Range<u64>,
+) -> Result<Option<UploadedTip>, Error> {
+    let chunks = futures::stream::iter(numbers.rev()).map(|number| async move {
+        let at = log_object_path(generation, number);
+        match store.get_range(&at, 0..HEADER_BYTES as u64).await {
+            Ok(head) => Ok(WalChunk::id(&head).map(|_| at)),
+            Err(Error::NotFound { .. }) => Ok(None),
+            Err(error) => Err(error),
+        }
+    });
+    let mut chunks = chunks.buffered(CONCURRENT_READS);
+    while let Some(found) = chunks.next().await {
+        if let Some(at) = found? {
+            return Ok(UploadedTip::of_chunk(&store.get(&at).await?.bytes().await?));
+        }
+    }
+    Ok(None)
+}
