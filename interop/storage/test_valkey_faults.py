@@ -33,6 +33,7 @@ class WriteBufferFaults(unittest.TestCase):
         self.home = pathlib.Path(self.enterContext(tempfile.TemporaryDirectory()))
         self.shared, self.away = self.home / "shared", self.home / "away"
         self.shared.mkdir()
+        self.servers = []
         self.restore_flags = ("--restore-from", f"file://{self.shared}", "--restore-owner", "ended")
         self.broker = Broker(self.home)
         self.addCleanup(self.broker.kill)
@@ -42,6 +43,7 @@ class WriteBufferFaults(unittest.TestCase):
         # A directory each, or a restarted primary would load its replica's snapshot.
         server = Server(pathlib.Path(tempfile.mkdtemp(dir=self.home)), "--repl-diskless-sync-delay", "0", *flags)
         self.addCleanup(server.kill)
+        self.servers.append(server)
         return server
 
     def try_enable(self, *urls, replicas=0):
@@ -53,7 +55,7 @@ class WriteBufferFaults(unittest.TestCase):
         enabled = self.try_enable(*urls, replicas=replicas)
         self.assertEqual(enabled.returncode, 0, enabled.stderr)
         self.broker.ctl("topics", "create", TOPIC, "--intent", "audit_log", "--persistence", "wal_buffered")
-        wait("the session record", lambda: any(self.shared.glob("buffer/*-begun")))
+        wait("the first write", lambda: any(keys(server, "danube:*:beside") for server in self.servers))
 
     def replicated_buffer(self):
         primary = self.server()
