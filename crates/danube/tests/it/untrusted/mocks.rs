@@ -143,6 +143,7 @@ async fn serve_valkey(stream: TcpStream, state: SharedState) -> Option<()> {
             }
             "ROLE" => "*1\r\n$6\r\nmaster\r\n",
             "WAIT" => ":0\r\n",
+            _ if words.iter().any(|word| word.starts_with("danube:{trial}:")) => "$-1\r\n",
             _ => "-ERR not supported\r\n",
         };
         stream.write_all(response.as_bytes()).await.ok()?;
