@@ -4,9 +4,12 @@
 //! Invariant: a forwarded write is retried only if it is certain that the leader did not execute
 //! it.
 
+pub(crate) mod addresses;
 mod members;
+pub(crate) mod vote_guard;
 
-use crate::addresses::MovedMembers;
+use crate::cluster::addresses::MovedMembers;
+use crate::cluster::vote_guard::{VotePolicy, status_request};
 use crate::file::{CatalogFile, ClusterIdentity};
 use crate::peers::{
     CommittedBatch, FromReply, NodeInfo, PeerReply, PeerRpc, PeerTransport, PeerTransportError,
@@ -15,7 +18,6 @@ use crate::peers::{
 };
 use crate::published::PublishedState;
 use crate::types::{CommandBatch, Raft, RaftMetrics};
-use crate::vote_guard::{VotePolicy, status_request};
 use danube_core::Fault;
 use danube_core::liveness::lease_ms;
 use danube_wire::peer::{ConsensusRequest, ConsensusResponse};

@@ -18,7 +18,6 @@
 // The print macros panic if stdout or stderr cannot be written.
 #![cfg_attr(not(test), warn(clippy::print_stdout, clippy::print_stderr))]
 
-mod addresses;
 mod bootstrap;
 mod cluster;
 mod error;
@@ -37,7 +36,6 @@ mod state_machine;
 #[cfg(test)]
 mod tests;
 mod types;
-mod vote_guard;
 
 pub use cluster::PeerRpcHandler;
 pub use error::MetaError;

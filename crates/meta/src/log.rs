@@ -4,9 +4,9 @@
 
 use crate::file::CatalogFile;
 use crate::published::PublishedState;
-use crate::types::{Entry, LogId, StorageError, Types, Vote};
+use crate::types::{Entry, LogId, Members, StorageError, Types, Vote};
 use openraft::storage::{LogFlushed, RaftLogStorage};
-use openraft::{AnyError, LogState, RaftLogReader, StorageIOError};
+use openraft::{AnyError, EntryPayload, LogState, RaftLogReader, StorageIOError};
 use std::fmt::Debug;
 use std::ops::RangeBounds;
 use std::sync::Arc;
@@ -126,4 +126,20 @@ impl RaftLogStorage<Types> for RaftLogStore {
             .purge(&last)
             .map_err(|error| StorageIOError::write_logs(AnyError::new(&error)))?)
     }
+}
+
+/// Returns the last Raft log id and the membership in effect at that entry.
+pub(crate) fn last_membership(
+    file: &CatalogFile,
+) -> Result<Option<(LogId, Members)>, crate::file::CatalogFileError> {
+    let snapshot = file.snapshot_meta()?.unwrap_or_default();
+    let mut latest =
+        snapshot.last_log_id.map(|at| (at, snapshot.last_membership.membership().clone()));
+    for entry in file.entries(snapshot.last_log_id.map_or(0, |at| at.index + 1)..)? {
+        latest = match entry.payload {
+            EntryPayload::Membership(members) => Some((entry.log_id, members)),
+            _ => latest.map(|(_, members)| (entry.log_id, members)),
+        };
+    }
+    Ok(latest)
 }

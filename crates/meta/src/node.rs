@@ -6,8 +6,9 @@
 //!
 //! Invariant: when the node reports ready, it has applied every entry committed until then.
 
-use crate::addresses::{self, IDENTIFY_TIMEOUT};
 use crate::bootstrap::{BootstrapStep, next_step};
+use crate::cluster::addresses::{self, IDENTIFY_TIMEOUT};
+use crate::cluster::vote_guard;
 use crate::cluster::{PeerContact, PeerRpcHandler, RaftCluster, into_fault};
 use crate::error::MetaError;
 use crate::file::{CatalogFile, ClusterIdentity};
@@ -20,7 +21,6 @@ use crate::recovery::recover;
 use crate::seed_promotion;
 use crate::state_machine::CatalogStateMachine;
 use crate::types::{CommandBatch, Raft};
-use crate::vote_guard;
 use danube_catalog::change::Outcome;
 use danube_core::{Fault, NodeId};
 use openraft::{BasicNode, Config, SnapshotPolicy};

@@ -12,10 +12,11 @@
 
 use crate::cluster::RaftCluster;
 use crate::file::{CatalogFile, CatalogFileError, ClusterIdentity};
+use crate::log::last_membership;
 use crate::peers::{NodeInfo, PeerRpc};
-use crate::types::{Entry, LogId, Vote};
+use crate::types::{Entry, LogId, Members, Vote};
 use danube_core::ids::{FNV_OFFSET_BASIS, fnv1a_64};
-use openraft::{BasicNode, EntryPayload, Membership};
+use openraft::EntryPayload;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -24,8 +25,6 @@ const PING_TIMEOUT: Duration = Duration::from_secs(2);
 /// Terms to skip for the forced membership entry, so that its log id cannot match a real entry on
 /// another broker.
 const TERM_GAP: u64 = 1 << 20;
-
-type Members = Membership<u64, BasicNode>;
 
 /// Makes the brokers at the `survivors` addresses the only voters, unless they already form a
 /// quorum or this list was applied before.
@@ -68,22 +67,6 @@ pub(crate) async fn recover(
     file.save_recovery(&identity, forced).map_err(failed)?;
     *cluster.identity() = identity;
     Ok(())
-}
-
-/// Returns the last Raft log id and the membership in effect at that entry.
-pub(crate) fn last_membership(
-    file: &CatalogFile,
-) -> Result<Option<(LogId, Members)>, CatalogFileError> {
-    let snapshot = file.snapshot_meta()?.unwrap_or_default();
-    let mut latest =
-        snapshot.last_log_id.map(|at| (at, snapshot.last_membership.membership().clone()));
-    for entry in file.entries(snapshot.last_log_id.map_or(0, |at| at.index + 1)..)? {
-        latest = match entry.payload {
-            EntryPayload::Membership(members) => Some((entry.log_id, members)),
-            _ => latest.map(|(_, members)| (entry.log_id, members)),
-        };
-    }
-    Ok(latest)
 }
 
 /// Resolves the `survivors` addresses to the new voter set. Returns `None` if they already form a
@@ -140,6 +123,7 @@ async fn check_excluded_are_down(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use openraft::BasicNode;
 
     #[test]
     fn recovery_needs_a_minority_of_known_members_that_includes_this_broker() {

@@ -30,6 +30,7 @@ pub(crate) struct CommandBatch {
 pub(crate) type Entry = openraft::Entry<Types>;
 pub(crate) type LogId = openraft::LogId<u64>;
 pub(crate) type Vote = openraft::Vote<u64>;
+pub(crate) type Members = openraft::Membership<u64, openraft::BasicNode>;
 pub(crate) type Membership = openraft::StoredMembership<u64, openraft::BasicNode>;
 pub(crate) type SnapshotMeta = openraft::SnapshotMeta<u64, openraft::BasicNode>;
 pub(crate) type Snapshot = openraft::Snapshot<Types>;

@@ -8,9 +8,9 @@
 //! that references it. A hard link keeps its source's age, so the grace period would not protect
 //! it.
 
-use crate::location::RemoteStore;
 use crate::objects::segment_path;
 use crate::remote_checkpoint::{run_gc, upload_segment};
+use crate::remote_store::RemoteStore;
 use crate::restore::{CONCURRENT_STUBS, RestoreError, write_stub};
 use danube_store::SnapshotSegment;
 use danube_store::disk::OsDisk;

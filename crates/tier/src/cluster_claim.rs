@@ -2,8 +2,8 @@
 //!
 //! Claims are numbered and created once. The one with the highest number applies.
 
-use crate::location::RemoteStore;
 use crate::objects::random_write_id;
+use crate::remote_store::RemoteStore;
 use futures::TryStreamExt;
 use object_store::path::Path;
 use object_store::{Error, ObjectStoreExt, PutMode};

@@ -5,9 +5,9 @@
 //! stored. Two records show that: each WAL chunk's write id names the last object that was committed
 //! before it, and the object `committed` names a recent one, which covers the end of an idle log.
 
-use crate::location::RemoteStore;
 use crate::objects::{generation_prefix, identify_object, log_object_path, random_write_id};
 use crate::pack;
+use crate::remote_store::RemoteStore;
 use danube_core::upload::{ObjectContent, WriteId};
 use futures::TryStreamExt;
 use object_store::path::Path;

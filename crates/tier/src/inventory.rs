@@ -1,10 +1,10 @@
 //! Summarizes the content of a remote storage location, mostly from object names and sizes.
 
-use crate::location::RemoteStore;
 use crate::objects::{
     CHECKPOINTS, DATA, HEADER_BYTES, LOGS, decode_object, log_object_path, parse_checkpoint_path,
 };
 use crate::owner::ClaimBody;
+use crate::remote_store::RemoteStore;
 use futures::TryStreamExt;
 use object_store::path::Path;
 use object_store::{Error, ObjectMeta, ObjectStoreExt};

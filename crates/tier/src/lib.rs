@@ -25,6 +25,7 @@ mod probe;
 mod progress;
 mod redacted;
 mod remote_checkpoint;
+mod remote_store;
 mod restore;
 mod retire;
 mod survey;
@@ -38,7 +39,7 @@ pub use cluster_claim::ClusterClaim;
 pub use cost::{StorageCosts, TopicStorageCost};
 pub use folder_access::{FolderError, check_folder};
 pub use inventory::{GenerationSummary, ObjectTotals, StorageInventory, take_inventory};
-pub use location::{RemoteBackend, RemoteStore, StorageLocation, StorageLocationError};
+pub use location::{RemoteBackend, StorageLocation, StorageLocationError};
 pub use monitored::{RemoteRequestCounts, RemoteStoreHealth, open_monitored};
 pub use objects::OBJECT_VERSION;
 pub use owner::{
@@ -47,6 +48,7 @@ pub use owner::{
 };
 pub use probe::{ProbeCheck, ProbeFinding, ProbeReport, probe};
 pub use progress::{CatalogSnapshotFn, UploadProgress};
+pub use remote_store::RemoteStore;
 pub use restore::{
     RestoreError, RestoreMode, RestoredLog, check_owner_idle, newest_catalog_snapshot, prefixes,
     restore,

@@ -11,15 +11,16 @@ mod profile;
 mod s3;
 
 use crate::causes::with_causes;
+use crate::remote_store::RemoteStore;
 use danube_core::secret::{REDACTED, redact_url};
 use directory::{DirectoryStore, Root};
 use http::Connector;
+use object_store::RetryConfig;
 use object_store::aws::AmazonS3Builder;
 use object_store::azure::MicrosoftAzureBuilder;
 use object_store::gcp::GoogleCloudStorageBuilder;
 use object_store::path::Path;
 use object_store::prefix::PrefixStore;
-use object_store::{ObjectStore, RetryConfig};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
@@ -30,9 +31,6 @@ use std::time::Duration;
 const RETRIES_MAX: usize = 3;
 /// Total time after which an object store request is no longer retried.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// An open object store client whose paths are relative to the storage location's root.
-pub type RemoteStore = Arc<dyn ObjectStore>;
 
 /// The kind of remote storage service.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

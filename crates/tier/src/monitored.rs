@@ -3,9 +3,10 @@
 //! Expected errors such as "already exists" count as healthy responses.
 
 use crate::causes::with_causes;
-use crate::location::{RemoteStore, StorageLocation, StorageLocationError};
+use crate::location::{StorageLocation, StorageLocationError};
 use crate::objects::REQUEST_TIMEOUT;
 use crate::redacted::RedactingStore;
+use crate::remote_store::RemoteStore;
 use async_trait::async_trait;
 use futures::StreamExt;
 use futures::stream::BoxStream;

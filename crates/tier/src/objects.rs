@@ -10,7 +10,7 @@ mod download;
 
 pub(crate) use download::{DownloadError, download};
 
-use crate::location::RemoteStore;
+use crate::remote_store::RemoteStore;
 use bytes::Bytes;
 use danube_core::upload::{CreateOutcome, ObjectContent, WriteId};
 use danube_store::{SnapshotSegment, WalChunk};

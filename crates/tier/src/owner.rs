@@ -7,20 +7,18 @@
 //! Invariant: a generation is begun only after the previous one is fenced.
 
 use crate::committed::{self, GenerationEnd};
-use crate::location::RemoteStore;
 use crate::objects::{
-    self, CHECKPOINTS, LOGS, ObjectKind, RETRY_DELAY, RemoteCheckpoint, create, create_with_retry,
-    decode_object, encode_object, identify_object, log_object_path, random_write_id,
+    LOGS, ObjectKind, RETRY_DELAY, create, create_with_retry, decode_object, encode_object,
+    identify_object, log_object_path, random_write_id,
 };
+use crate::remote_checkpoint::newest_checkpoint;
+use crate::remote_store::RemoteStore;
 use crate::survey::remote_log_end;
 use danube_core::upload::{LogFencer, ObjectContent, ObjectRequest, WriteId};
-use futures::TryStreamExt;
 use object_store::path::Path;
 use object_store::{Error, ObjectStoreExt};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
 use std::path::PathBuf;
-use std::time::SystemTime;
 use std::{fs, io};
 
 /// Name of the file in the journal directory that records which remote log generations this broker
@@ -157,27 +155,6 @@ pub(crate) async fn newest_generation(store: &RemoteStore) -> Result<Option<u64>
         next += 1;
     }
     Ok((next > 1).then_some(next - 1))
-}
-
-/// Returns the newest readable remote checkpoint with its generation and upload time.
-pub(crate) async fn newest_checkpoint(
-    store: &RemoteStore,
-) -> Result<Option<(u64, SystemTime, RemoteCheckpoint)>, Error> {
-    let paths = store.list(Some(&Path::from(CHECKPOINTS))).map_ok(|object| object.location);
-    let paths: BTreeSet<Path> = paths.try_collect().await?;
-    for path in paths.iter().rev() {
-        let Some((generation, _)) = objects::parse_checkpoint_path(path) else { continue };
-        let object = store.get(path).await?;
-        let (stored, bytes) = (object.meta.last_modified.into(), object.bytes().await?);
-        let checkpoint = decode_object(&bytes).filter(|(kind, _)| *kind == ObjectKind::Checkpoint);
-        match checkpoint.and_then(|(_, body)| RemoteCheckpoint::decode(&body)) {
-            Some(checkpoint) => return Ok(Some((generation, stored, checkpoint))),
-            None => {
-                tracing::warn!(%path, "a remote checkpoint is damaged; falling back to an earlier one")
-            }
-        }
-    }
-    Ok(None)
 }
 
 /// Fences a log generation by creating a fence object at its first free number. Anything that its

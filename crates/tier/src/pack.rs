@@ -6,10 +6,10 @@
 //! Invariant: a pack is a redundant copy of committed objects. Losing one only slows a restore
 //! down.
 
-use crate::location::RemoteStore;
 use crate::objects::{
     ObjectKind, PACKS, create, decode_object, encode_object, log_object_path, random_write_id,
 };
+use crate::remote_store::RemoteStore;
 use bytes::{Buf, Bytes};
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};

@@ -6,7 +6,7 @@
 //! upload is. A check that keeps failing or times out counts as failed. The probe deletes its
 //! objects afterwards.
 
-use crate::location::RemoteStore;
+use crate::remote_store::RemoteStore;
 use futures::TryStreamExt;
 use futures::future::{join_all, try_join_all};
 use object_store::path::Path;

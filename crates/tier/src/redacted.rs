@@ -2,7 +2,7 @@
 //! token that it rejects.
 
 use crate::causes::with_causes;
-use crate::location::RemoteStore;
+use crate::remote_store::RemoteStore;
 use async_trait::async_trait;
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryFutureExt, TryStreamExt};

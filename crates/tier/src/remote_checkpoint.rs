@@ -6,13 +6,13 @@
 //! objects are deleted only after a grace period, because a reader may still be using an older
 //! checkpoint.
 
-use crate::location::RemoteStore;
 use crate::objects::{
     CHECKPOINTS, DATA, LOGS, ObjectKind, PACKS, RETRY_DELAY, RemoteCheckpoint, checkpoint_path,
     create_with_retry, decode_object, encode_object, is_claim_path, log_object_path,
     parse_checkpoint_path, random_write_id, segment_path,
 };
 use crate::pack;
+use crate::remote_store::RemoteStore;
 use crate::tiered_disk::retention::UploadedSegment;
 use danube_core::WallMs;
 use danube_store::{LogSnapshot, SnapshotSegment};
@@ -108,6 +108,27 @@ pub(crate) async fn upload_checkpoint(
     // checkpoints.
     create_with_retry(store, &at, id, remote_checkpoint.into()).await;
     UploadedCheckpoint { objects: referenced, bytes, lsn, files: segments }
+}
+
+/// Returns the newest readable remote checkpoint with its generation and upload time.
+pub(crate) async fn newest_checkpoint(
+    store: &RemoteStore,
+) -> Result<Option<(u64, std::time::SystemTime, RemoteCheckpoint)>, Error> {
+    let paths = store.list(Some(&Path::from(CHECKPOINTS))).map_ok(|object| object.location);
+    let paths: BTreeSet<Path> = paths.try_collect().await?;
+    for path in paths.iter().rev() {
+        let Some((generation, _)) = parse_checkpoint_path(path) else { continue };
+        let object = store.get(path).await?;
+        let (stored, bytes) = (object.meta.last_modified.into(), object.bytes().await?);
+        let checkpoint = decode_object(&bytes).filter(|(kind, _)| *kind == ObjectKind::Checkpoint);
+        match checkpoint.and_then(|(_, body)| RemoteCheckpoint::decode(&body)) {
+            Some(checkpoint) => return Ok(Some((generation, stored, checkpoint))),
+            None => {
+                tracing::warn!(%path, "a remote checkpoint is damaged; falling back to an earlier one")
+            }
+        }
+    }
+    Ok(None)
 }
 
 /// Returns the object names of those `files` that are stored at their full length. Retries until

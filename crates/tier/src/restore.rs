@@ -10,10 +10,11 @@
 
 use crate::buffer::{ValkeyBuffer, WriteBufferError};
 use crate::committed;
-use crate::location::RemoteStore;
 use crate::objects::{self, DownloadError, LOGS, LogObject, decode_log_object, log_object_path};
-use crate::owner::{self, OwnershipError, newest_checkpoint, newest_generation};
+use crate::owner::{self, OwnershipError, newest_generation};
 use crate::pack;
+use crate::remote_checkpoint::newest_checkpoint;
+use crate::remote_store::RemoteStore;
 use crate::tiered_disk;
 use bytes::Bytes;
 use danube_core::Incarnation;

@@ -5,9 +5,9 @@
 //! grace period. Its broker's absence from the catalog is not enough, because the log may belong to
 //! another cluster.
 
-use crate::location::RemoteStore;
 use crate::objects::{CHECKPOINTS, DATA, LOGS, PACKS};
 use crate::remote_checkpoint::{GC_GRACE_PERIOD, delete_all, is_fence_or_claim};
+use crate::remote_store::RemoteStore;
 use futures::TryStreamExt;
 use object_store::path::Path;
 use object_store::{Error, ObjectMeta, ObjectStoreExt};

@@ -1,9 +1,9 @@
 //! Finds out how far a remote log reaches, without changing it or reading all of it.
 
 use crate::committed::find_end;
-use crate::location::RemoteStore;
 use crate::objects::{HEADER_BYTES, log_object_path};
-use crate::owner::newest_checkpoint;
+use crate::remote_checkpoint::newest_checkpoint;
+use crate::remote_store::RemoteStore;
 use danube_core::Incarnation;
 use danube_store::{UploadedTip, WalChunk};
 use futures::StreamExt;

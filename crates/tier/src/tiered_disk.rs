@@ -10,7 +10,7 @@
 mod cache;
 pub(crate) mod retention;
 
-use crate::location::RemoteStore;
+use crate::remote_store::RemoteStore;
 use bytes::Bytes;
 use cache::DiskBlockCache;
 use danube_store::disk::{Disk, DiskFile, UncachedFile};

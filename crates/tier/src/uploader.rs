@@ -10,7 +10,6 @@
 use crate::adopt::RemoteCheckpoints;
 use crate::committed;
 use crate::cost::StorageCosts;
-use crate::location::RemoteStore;
 use crate::objects::{
     ObjectKind, RETRY_DELAY, create, encode_object, generation_prefix, identify_object,
     log_object_path, random_write_id,
@@ -18,6 +17,7 @@ use crate::objects::{
 use crate::pack::Packer;
 use crate::progress::{CatalogSnapshotFn, UploadProgress};
 use crate::remote_checkpoint::{self, UploadedCheckpoint};
+use crate::remote_store::RemoteStore;
 use crate::tiered_disk::TieredDisk;
 use crate::tiered_disk::retention::{LocalRetention, UploadedSegment};
 use danube_core::upload::{

@@ -3,7 +3,7 @@
 //! Invariant: changes run one at a time, and none may leave the cluster without a live quorum. A
 //! leader never removes itself; it steps down first.
 
-use crate::addresses::identify;
+use crate::cluster::addresses::identify;
 use crate::cluster::{PeerContact, RaftCluster};
 use crate::peers::{MembershipChange, NodeInfo, PeerRpc, RaftMember, RpcRejection, RpcResult};
 use crate::types::RaftMetrics;

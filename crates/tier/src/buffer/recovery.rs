@@ -8,7 +8,7 @@ use super::keys::{SessionMarker, ValkeyKeys};
 use super::recovery_plan::{BufferSurvey, ServerContent};
 use super::session::{fence_sessions, newest_session};
 use super::{ValkeyBuffer, WriteBufferError};
-use crate::location::RemoteStore;
+use crate::remote_store::RemoteStore;
 use bytes::Bytes;
 use danube_store::{LogRebuilder, RebuildError};
 use futures::future::join_all;

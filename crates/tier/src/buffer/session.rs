@@ -8,8 +8,8 @@
 
 use super::WriteBufferError;
 use super::keys::SessionMarker;
-use crate::location::RemoteStore;
 use crate::objects::random_write_id;
+use crate::remote_store::RemoteStore;
 use object_store::path::Path;
 use object_store::{Error, ObjectStoreExt, PutPayload};
 use serde::{Deserialize, Serialize};

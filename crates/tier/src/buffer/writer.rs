@@ -8,9 +8,9 @@ use super::connection::{PrimarySearch, Server, UNKNOWN_POLICY, require_no_evicti
 use super::keys::ValkeyKeys;
 use super::session::Session;
 use super::{ValkeyBuffer, WriteBufferError};
-use crate::location::RemoteStore;
 use crate::objects::random_write_id;
 use crate::progress::{CatalogSnapshotFn, UploadProgress};
+use crate::remote_store::RemoteStore;
 use danube_store::{MaintenanceError, WalChunk, WalReader};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -1,7 +1,7 @@
 //! Downloads a large object to a local file by ranges, so that no single request must last for the
 //! whole transfer and an interruption loses no progress.
 
-use crate::location::RemoteStore;
+use crate::remote_store::RemoteStore;
 use futures::TryStreamExt;
 use object_store::path::Path;
 use object_store::{Error, GetOptions, ObjectStoreExt};

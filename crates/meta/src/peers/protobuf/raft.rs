@@ -2,7 +2,7 @@
 
 use super::{Decoded, required};
 use crate::peers::{SnapshotChunk, SnapshotResult};
-use crate::types::{CommandBatch, Entry, LogId, Membership, SnapshotMeta, Types, Vote};
+use crate::types::{CommandBatch, Entry, LogId, Members, Membership, SnapshotMeta, Types, Vote};
 use danube_wire::peer as proto;
 use openraft::error::{InstallSnapshotError, SnapshotMismatch};
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest, VoteResponse};
@@ -12,8 +12,6 @@ use proto::append_result::Result as AppendResult;
 use proto::log_entry::Payload;
 use proto::snapshot_result::Result as ChunkResult;
 use std::collections::BTreeMap;
-
-type Members = openraft::Membership<u64, BasicNode>;
 
 pub(super) fn encode_request_vote(request: &VoteRequest<u64>) -> proto::RequestVote {
     proto::RequestVote {

@@ -2,10 +2,10 @@
 
 use super::threads::THREADS_MAX;
 use super::*;
-use crate::location::RemoteStore;
 use crate::objects::{
     ObjectKind, create, download, encode_object, identify_object, log_object_path,
 };
+use crate::remote_store::RemoteStore;
 use danube_core::upload::{CreateOutcome, ObjectContent, WriteId};
 use futures::future::join_all;
 use std::fs;

@@ -8,8 +8,8 @@
 //! A majority must be able to start without the other voters, so the broker waits for those only
 //! for [`GRACE_PERIOD`]. It also follows an existing leader without waiting for them.
 
-use crate::addresses::IDENTIFY_TIMEOUT;
 use crate::cluster::RaftCluster;
+use crate::cluster::addresses::IDENTIFY_TIMEOUT;
 use crate::peers::PeerRpc;
 use crate::types::{LogId, Raft, Vote};
 use openraft::raft::{VoteRequest, VoteResponse};

@@ -5,8 +5,8 @@
 
 use crate::cluster::RaftCluster;
 use crate::file::CatalogFile;
+use crate::log::last_membership;
 use crate::peers::{MembershipChange, NodeInfo, PeerRpc};
-use crate::recovery::last_membership;
 use crate::types::Raft;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
