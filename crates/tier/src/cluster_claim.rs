@@ -9,8 +9,6 @@ use object_store::path::Path;
 use object_store::{Error, ObjectStoreExt, PutMode};
 use serde::{Deserialize, Serialize};
 
-const CLAIMS: &str = "cluster";
-
 /// A cluster's claim to a storage location.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterClaim {
@@ -25,19 +23,25 @@ pub struct ClusterClaim {
 }
 
 fn claim_path(generation: u64) -> Path {
-    Path::from(format!("{CLAIMS}/{generation:010}"))
+    Path::from(format!("{}/{generation:010}", ClusterClaim::PREFIX))
 }
 
 impl ClusterClaim {
+    /// The prefix below the root that holds the claims.
+    pub const PREFIX: &str = "cluster";
+
     /// Reads the claim that applies to the storage at `root`, if there is one.
     ///
     /// # Errors
     /// Fails if the storage cannot be read or the claim is damaged.
     pub async fn read(root: &RemoteStore) -> Result<Option<ClusterClaim>, Error> {
-        let listed = root.list(Some(&Path::from(CLAIMS))).try_fold(1, |newest: u64, object| {
-            let number = object.location.filename().and_then(|name| name.parse::<u64>().ok());
-            std::future::ready(Ok(newest.max(number.unwrap_or(0))))
-        });
+        let listed = root.list(Some(&Path::from(ClusterClaim::PREFIX))).try_fold(
+            1,
+            |newest: u64, object| {
+                let number = object.location.filename().and_then(|name| name.parse::<u64>().ok());
+                std::future::ready(Ok(newest.max(number.unwrap_or(0))))
+            },
+        );
         // Listings may lag, so probe the numbers after the last listed one.
         let (mut generation, mut newest) = (listed.await?, None);
         loop {

@@ -9,7 +9,12 @@
 use super::location::{brokers, log_location};
 use danube_catalog::{Catalog, Storage};
 use danube_core::{Fault, NodeId};
-use danube_tier::{ClusterClaim, RemoteStore, RestoreError, StorageLocationError};
+use danube_tier::{
+    ClusterClaim, RemoteBackend, RemoteStore, RestoreError, StorageLocation, StorageLocationError,
+};
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
 
 /// The name in the claim of a standalone broker that has been restored from a cluster's storage.
 pub const STANDALONE_NAME: &str = "standalone";
@@ -79,7 +84,7 @@ fn next_step(
 /// The root of remote storage, which holds the cluster's claim and the logs of all its brokers.
 pub struct StorageRoot {
     storage: Storage,
-    location: String,
+    location: StorageLocation,
     store: RemoteStore,
 }
 
@@ -92,11 +97,7 @@ impl StorageRoot {
     /// Fails if the storage cannot be opened.
     pub fn open(storage: &Storage) -> Result<StorageRoot, StorageLocationError> {
         let location = log_location(storage, NodeId::STANDALONE)?;
-        Ok(StorageRoot {
-            storage: storage.clone(),
-            location: location.to_string(),
-            store: location.open()?,
-        })
+        Ok(StorageRoot { storage: storage.clone(), store: location.open()?, location })
     }
 
     /// Reads the claim that applies.
@@ -128,7 +129,7 @@ impl StorageRoot {
     ) -> Result<Admission, ClaimError> {
         let (logs, claim) = (self.logs().await?, self.claim().await?);
         match next_step(cluster, claim.as_ref(), &logs, |node| view.broker(node).is_some()) {
-            Step::Refuse => Err(ClaimError::Foreign(self.location.clone())),
+            Step::Refuse => Err(ClaimError::Foreign(self.location.to_string())),
             step => Ok(Admission(step)),
         }
     }
@@ -150,17 +151,20 @@ impl StorageRoot {
         loop {
             let claim = self.claim().await?;
             match next_step(cluster, claim.as_ref(), &[], |node| view.broker(node).is_some()) {
-                Step::Proceed => return Ok(()),
+                Step::Proceed => {
+                    self.share_claims().await;
+                    return Ok(());
+                }
                 Step::Claim if admitted != Step::Supersede => {
                     self.create_claim(claim.as_ref(), name, false).await?
                 }
                 Step::Claim | Step::Refuse => {
-                    return Err(ClaimError::Foreign(self.location.clone()));
+                    return Err(ClaimError::Foreign(self.location.to_string()));
                 }
                 Step::Supersede => {
                     let (claim, latest) = self.supersede(claim, name, Some(node)).await?;
                     if !accepts_loss && latest.is_some_and(|latest| latest.is_ahead_of(view)) {
-                        return Err(ClaimError::CatalogBehind(self.location.clone()));
+                        return Err(ClaimError::CatalogBehind(self.location.to_string()));
                     }
                     self.create_claim(Some(&claim), name, false).await?;
                 }
@@ -195,7 +199,7 @@ impl StorageRoot {
             self.create_claim(previous.as_ref(), name, true).await?;
         }
         let claim = self.claim().await?.filter(|claim| claim.cluster == name);
-        let claim = claim.ok_or_else(|| ClaimError::Foreign(self.location.clone()))?;
+        let claim = claim.ok_or_else(|| ClaimError::Foreign(self.location.to_string()))?;
         let mut catalogs = Vec::new();
         for node in self.logs().await?.into_iter().filter(|node| Some(*node) != own) {
             let log = log_location(&self.storage, node)?.open()?;
@@ -206,6 +210,24 @@ impl StorageRoot {
         }
         catalogs.sort_by_key(|(at, _)| *at);
         Ok((claim, Catalog::latest(catalogs.into_iter().map(|(_, catalog)| catalog))))
+    }
+
+    /// Makes the claims in a shared directory readable to all users, whatever the umask. Brokers
+    /// with different uids cannot fail over, but each must still be able to upload its own log.
+    async fn share_claims(&self) {
+        if self.location.backend() != RemoteBackend::Filesystem {
+            return;
+        }
+        let dir = Path::new(self.location.root()).join(ClusterClaim::PREFIX);
+        // Only the broker that created a claim can change its mode, so errors are expected.
+        let share = move || {
+            for claim in fs::read_dir(&dir).into_iter().flatten().flatten() {
+                let _ = fs::set_permissions(claim.path(), Permissions::from_mode(0o644));
+            }
+            let mode = fs::metadata(&dir)?.permissions().mode();
+            fs::set_permissions(&dir, Permissions::from_mode(mode | 0o055))
+        };
+        let _ = tokio::task::spawn_blocking(share).await;
     }
 
     async fn create_claim(
