@@ -53,8 +53,8 @@ pub use restore::{
     RestoreError, RestoreMode, RestoredLog, check_owner_idle, newest_catalog_snapshot, prefixes,
     restore,
 };
-pub use retire::{delete_retired, retire};
-pub use survey::{RemoteLogEnd, is_retired, remote_log_end};
+pub use retire::{delete_retired, is_retired, retire};
+pub use survey::{RemoteLogEnd, remote_log_end};
 pub use sweep::sweep_partial_uploads;
 pub use tiered_disk::TieredDisk;
 pub use tiered_disk::retention::LocalRetention;

@@ -25,6 +25,11 @@ pub async fn retire(store: &RemoteStore) -> Result<(), Error> {
     store.put(&Path::from(RETIRED), Default::default()).await.map(drop)
 }
 
+/// Returns whether the log in `store` is marked as that of a broker that has left its cluster.
+pub async fn is_retired(store: &RemoteStore) -> bool {
+    store.head(&Path::from(RETIRED)).await.is_ok()
+}
+
 /// Deletes the remote log in `store`, except fences and claims, if it was retired at least a grace
 /// period before `now`. Returns the number of objects deleted.
 ///

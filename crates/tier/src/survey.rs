@@ -41,11 +41,6 @@ pub async fn remote_log_end(store: &RemoteStore) -> Result<Option<RemoteLogEnd>,
     Ok(tip.map(|UploadedTip { end, last_start }| RemoteLogEnd { generation, end, last_start }))
 }
 
-/// Returns whether the log in `store` is marked as that of a broker that has left its cluster.
-pub async fn is_retired(store: &RemoteStore) -> bool {
-    store.head(&"retired".into()).await.is_ok()
-}
-
 async fn last_chunk(
     store: &RemoteStore,
     generation: u64,
