@@ -13,6 +13,7 @@ use crate::error::STOP_TIMEOUT;
 use crate::error::{StartError, StopError};
 use crate::inside::{self, Inside};
 use crate::listeners::Listeners;
+use crate::log_end::LogEndRecorder;
 use crate::open_log::{self, OpenedLog};
 use crate::options::BrokerOptions;
 use crate::parts::{Opened, Parts};
@@ -164,7 +165,8 @@ impl Broker {
         if tokio::time::timeout(DRAIN_TIMEOUT, self.parts.topics.stop_all()).await.is_err() {
             tracing::warn!("the log has not confirmed the last writes of some topics");
         }
-        tokio::time::sleep(STREAM_REOPEN_GRACE).await;
+        let recorded = LogEndRecorder::new(&self.parts).record_before_stop();
+        tokio::join!(tokio::time::sleep(STREAM_REOPEN_GRACE), recorded);
         self.stop.cancel();
         let drained = async { while self.servers.join_next().await.is_some() {} };
         if tokio::time::timeout(DRAIN_TIMEOUT, drained).await.is_err() {

@@ -1,5 +1,6 @@
 //! Starts the background tasks of a cluster member.
 
+use crate::log_end::LogEndRecorder;
 use crate::options::BrokerOptions;
 use crate::parts::Parts;
 use danube_broker_cluster::{Failovers, SuffixRecovery, drain, failure_detector, retired};
@@ -33,6 +34,7 @@ pub(crate) fn start(options: &BrokerOptions, parts: &Parts) {
         Arc::new(failovers).run().boxed(),
         Arc::new(recovery).run().boxed(),
         Arc::clone(&parts.load).run().boxed(),
+        LogEndRecorder::new(parts).run().boxed(),
         retired::run(catalog.clone()).boxed(),
         drain::when_failing(catalog.clone(), Arc::clone(store)).boxed(),
         drain::when_stalled(

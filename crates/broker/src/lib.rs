@@ -14,6 +14,7 @@ mod cluster_tasks;
 mod error;
 mod inside;
 mod listeners;
+mod log_end;
 #[doc(hidden)]
 pub mod measured;
 mod open_log;

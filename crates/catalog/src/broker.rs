@@ -34,6 +34,10 @@ pub struct Broker {
     /// has. A broker that used to be standalone keeps using [`Catalog::log_opened`] instead.
     #[serde(default = "no_start", skip_serializing_if = "is_no_start")]
     pub log_opened: Incarnation,
+    /// A log sequence number that the log has fsynced since it was last opened; 0 if none is
+    /// recorded. Needs format level 16.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub(crate) log_end: u64,
     /// The highest catalog format level that this broker supports.
     pub level: u32,
     /// Whether this broker's load is so far above the others' that new topics avoid it. Needs
@@ -103,6 +107,10 @@ impl BrokerState {
             BrokerState::Drained => "drained",
         }
     }
+}
+
+fn is_zero(number: &u64) -> bool {
+    *number == 0
 }
 
 fn no_start() -> Incarnation {

@@ -31,6 +31,7 @@ mod index;
 mod level;
 mod limits;
 mod load_manager;
+mod log_end;
 mod namespace;
 mod object_fields;
 mod overrides;
@@ -79,6 +80,7 @@ use danube_core::ids::{Incarnation, NodeId, SchemaId, TopicId, WallMs};
 use danube_core::name::{NamespaceName, TopicName};
 use danube_core::pattern::TopicPattern;
 use danube_core::schema::SubjectName;
+use log_end::ContentToken;
 use recent_changes::RecentTopicChanges;
 use retained_limits::RetainedLimits;
 use security::Security;
@@ -157,6 +159,7 @@ pub struct Catalog {
     /// Number of topics that each broker owns, derived from `topics`.
     owned: Map<NodeId, u64>,
     recent_changes: RecentTopicChanges,
+    content: ContentToken,
 }
 
 impl Default for Catalog {
@@ -195,6 +198,7 @@ impl Default for Catalog {
             retained_limits: Map::new_sync(),
             owned: Map::new_sync(),
             recent_changes: RecentTopicChanges::default(),
+            content: ContentToken::default(),
         }
     }
 }
@@ -354,12 +358,14 @@ impl Catalog {
         self.storage.as_ref()
     }
 
-    /// Returns a copy without the remote storage configuration and the write buffer's credentials.
-    /// This is the form that is uploaded to remote storage.
+    /// Returns a copy without the remote storage configuration, the write buffer's credentials and
+    /// the ends of the brokers' local logs. This is the form that is uploaded to remote storage.
     #[must_use]
     pub fn without_storage(&self) -> Catalog {
         let write_buffer = self.write_buffer.as_ref().map(WriteBuffer::without_credentials);
-        Catalog { storage: None, write_buffer, ..self.clone() }
+        let mut copy = Catalog { storage: None, write_buffer, ..self.clone() };
+        self.brokers.keys().for_each(|node| copy.clear_log_end(*node));
+        copy
     }
 
     /// Returns the configuration of the write buffer, which holds published messages until they

@@ -6,6 +6,7 @@
 //! never a partial catalog.
 
 use super::applied::Applied;
+use super::log_end::ContentToken;
 use super::namespace::limits_before_level_4;
 use super::recent_changes::RecentTopicChanges;
 use super::retained_limits::RetainedLimits;
@@ -247,6 +248,7 @@ impl Catalog {
             log_opened: read.log_opened,
             logs_lost: read.logs_lost,
             recent_changes: RecentTopicChanges::default(),
+            content: ContentToken::default(),
             templates: read.templates,
             security: read.security,
             storage: read.storage,

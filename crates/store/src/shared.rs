@@ -255,6 +255,8 @@ pub(crate) struct SharedLog {
     /// All frames below this log sequence number are in the journal files and will not be rolled
     /// back. They may not be synced yet.
     pub written_lsn: AtomicU64,
+    /// All frames below this log sequence number are fsynced.
+    pub durable_lsn: AtomicU64,
     /// Sequence number of the journal file that still has its temporary file name, or `u64::MAX` if
     /// there is none.
     pub unnamed: AtomicU64,

@@ -272,6 +272,12 @@ impl Store {
         self.end_at_open
     }
 
+    /// Returns the log sequence number below which all frames are fsynced, without causing an
+    /// fsync. After a crash or power loss, [`end_at_open`](Self::end_at_open) is at least this.
+    pub fn durable_end(&self) -> u64 {
+        self.shared.durable_lsn.load(Acquire)
+    }
+
     /// Syncs everything written so far and returns the next log sequence number.
     ///
     /// # Errors

@@ -39,6 +39,7 @@ mod force_move;
 mod forget_tails;
 mod lose_broker;
 mod open_log;
+mod record_log_end;
 mod register_broker;
 mod register_schema;
 mod release_topic;
@@ -91,6 +92,7 @@ pub use force_move::ForceMove;
 pub use forget_tails::ForgetTails;
 pub use lose_broker::{LOSE_TOPICS_MAX, LoseBroker};
 pub use open_log::OpenLog;
+pub use record_log_end::{LOG_END_LEVEL, RecordLogEnd};
 pub use register_broker::RegisterBroker;
 pub use register_schema::{DESCRIPTION_LEN_MAX, LABEL_LEN_MAX, RegisterSchema, TAGS_MAX};
 pub use release_topic::{HANDOVER_LEVEL, Handover, ReleaseTopic};
@@ -114,6 +116,7 @@ pub use crate::topic::TopicRef;
 
 use crate::level::too_new;
 use crate::limits::Authority;
+use crate::log_end::ContentToken;
 use crate::security::Creator;
 use crate::{AUDIT_TOPIC, Catalog, CompatibilitySettings, ObjectKey, TrailEntry};
 use danube_core::fault::Fault;
@@ -274,6 +277,7 @@ pub enum Change {
     CancelTree(CancelTree),
     UseTasks(UseTasks),
     ConfigureWal(ConfigureWal),
+    RecordLogEnd(RecordLogEnd),
 }
 
 impl Change {
@@ -376,6 +380,7 @@ impl Change {
             | Change::RemoveBroker(_) => 11,
             Change::SetBrokerBusy(_) | Change::ConfigureLoadManager(_) => 12,
             Change::ConfigureWal(_) => 14,
+            Change::RecordLogEnd(_) => LOG_END_LEVEL,
             Change::CancelTree(change) if change.keeps_expired => 14,
             Change::UseTasks(_) | Change::CancelTree(_) => TASKS_LEVEL,
         }
@@ -407,6 +412,7 @@ impl Change {
             Change::ApplySteps(_) => apply_steps::OUTCOMES,
             Change::OpenLog(_) => open_log::OUTCOMES,
             Change::AcceptLog(_) => accept_log::OUTCOMES,
+            Change::RecordLogEnd(_) => record_log_end::OUTCOMES,
             Change::AssignTopic(_) => assign_topic::OUTCOMES,
             Change::ReleaseTopic(_) => release_topic::OUTCOMES,
             Change::SetTemplate(_) => set_template::OUTCOMES,
@@ -483,6 +489,7 @@ impl Change {
             | Change::ApplySteps(_)
             | Change::OpenLog(_)
             | Change::AcceptLog(_)
+            | Change::RecordLogEnd(_)
             | Change::AssignTopic(_)
             | Change::ReleaseTopic(_)
             | Change::ExpireTopics(_)
@@ -538,6 +545,7 @@ impl Change {
             Change::ApplySteps(change) => change.apply(catalog, stamp),
             Change::OpenLog(change) => change.apply(catalog, stamp),
             Change::AcceptLog(change) => change.apply(catalog, stamp),
+            Change::RecordLogEnd(change) => change.apply(catalog, stamp),
             Change::AssignTopic(change) => change.apply(catalog, stamp),
             Change::ReleaseTopic(change) => change.apply(catalog, stamp),
             Change::SetTemplate(change) => change.apply(catalog, stamp),
@@ -607,6 +615,7 @@ change_from!(
     ApplySteps,
     OpenLog,
     AcceptLog,
+    RecordLogEnd,
     AssignTopic,
     ReleaseTopic,
     SetTemplate,
@@ -655,6 +664,9 @@ impl Catalog {
                 change,
                 object,
             });
+        }
+        if !matches!(command.change, Change::RecordLogEnd(_)) {
+            next.content = ContentToken::default();
         }
         next.level = next.level.max(command.level);
         *self = next;
@@ -745,6 +757,10 @@ pub enum Outcome {
         /// Lowest offset that new messages on existing topics can get.
         first_offset: Offset,
     },
+    LogEndRecorded {
+        /// The end that the catalog now has for the proposer's log.
+        end: u64,
+    },
     /// The topic has a new owner or a pending move.
     TopicAssigned {
         topic: TopicRef,
@@ -793,6 +809,7 @@ impl Outcome {
                 | Outcome::TopicCreated { .. }
                 | Outcome::ConsumerAttached { .. }
                 | Outcome::IncarnationStarted { .. }
+                | Outcome::LogEndRecorded { .. }
         )
     }
 }

@@ -36,6 +36,9 @@ impl OpenLog {
                 self.incarnation, catalog.incarnation
             )));
         }
+        if self.incarnation > catalog.log_opened_by(stamp.node) {
+            catalog.clear_log_end(stamp.node);
+        }
         match catalog.brokers.get_mut(&stamp.node).filter(|_| !stamp.node.is_alone()) {
             Some(broker) => broker.log_opened = broker.log_opened.max(self.incarnation),
             None => catalog.log_opened = catalog.log_opened.max(self.incarnation),

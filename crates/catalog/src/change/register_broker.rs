@@ -66,6 +66,7 @@ impl RegisterBroker {
                 reason: if self.drained { "it has just joined".to_owned() } else { String::new() },
                 unreachable_since: None,
                 log_opened: Incarnation(0),
+                log_end: 0,
                 failovers: 0,
                 is_busy: false,
                 unreplicated_suffixes: Map::new_sync(),

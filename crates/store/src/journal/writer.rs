@@ -89,6 +89,7 @@ impl Writer {
             self.journal.rotate(self.tip);
         }
         self.shared.unsynced.store(self.journal.has_unsynced(), Release);
+        self.shared.durable_lsn.store(self.journal.durable_lsn(), Release);
         let due = self.shared.commands.load().0 > 0;
         self.group.clear(due);
     }

@@ -34,6 +34,7 @@ pub(super) fn init_shared(
         uploaded_below: AtomicU64::new(u64::MAX),
         wal_reader_counts: Default::default(),
         written_lsn: AtomicU64::new(recovered.tip.lsn),
+        durable_lsn: AtomicU64::new(recovered.tip.lsn),
         deferred_acks: DeferredAcks::default(),
         pinned_segments: Mutex::default(),
         disk_full: AtomicBool::new(false),

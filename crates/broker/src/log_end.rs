@@ -1,0 +1,71 @@
+//! Records the fsynced end of a cluster member's log in the catalog, so that the next start can
+//! tell the broker's disk from an older snapshot of it.
+//!
+//! Invariant: a recorded end is fsynced, so no crash or power loss leaves a log that ends before it.
+
+use crate::parts::Parts;
+use danube_broker_node::CatalogClient;
+use danube_catalog::change::{LOG_END_LEVEL, RecordLogEnd};
+use danube_core::Incarnation;
+use danube_store::Store;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Time between two records while the log grows. Each record is one Raft log entry.
+const RECORD_INTERVAL: Duration = Duration::from_secs(2);
+/// How long a stopping broker waits for its last record. The cluster may have no quorum left.
+const STOP_RECORD_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Proposes [`RecordLogEnd`] for this broker.
+pub(crate) struct LogEndRecorder {
+    catalog: CatalogClient,
+    store: Arc<Store>,
+    incarnation: Incarnation,
+}
+
+impl LogEndRecorder {
+    pub(crate) fn new(parts: &Parts) -> LogEndRecorder {
+        let (catalog, store) = (parts.catalog.clone(), Arc::clone(&parts.store));
+        LogEndRecorder { catalog, store, incarnation: parts.incarnation }
+    }
+
+    /// Records the end periodically. It causes no fsync of the log, and no proposal while the log
+    /// is idle.
+    pub(crate) async fn run(self) {
+        loop {
+            tokio::time::sleep(RECORD_INTERVAL).await;
+            self.record(self.store.durable_end()).await;
+        }
+    }
+
+    /// Syncs the log and records its end, waiting only briefly. Does nothing on a standalone broker.
+    pub(crate) async fn record_before_stop(self) {
+        if !self.catalog.in_cluster() {
+            return;
+        }
+        let store = Arc::clone(&self.store);
+        let record = async {
+            if let Ok(Ok(end)) = tokio::task::spawn_blocking(move || store.sync()).await {
+                self.record(end).await;
+            }
+        };
+        if tokio::time::timeout(STOP_RECORD_TIMEOUT, record).await.is_err() {
+            tracing::debug!("timed out recording the end of the log in the catalog");
+        }
+    }
+
+    async fn record(&self, end: u64) {
+        let (view, node) = (self.catalog.view(), self.catalog.node());
+        // Every copy of the disk that has this incarnation's start marker reaches `end_at_open`.
+        let has_grown = end > view.log_end_of(node).max(self.store.end_at_open());
+        let is_current =
+            view.broker(node).is_some() && view.log_opened_by(node) == self.incarnation;
+        if !(has_grown && is_current && view.level() >= LOG_END_LEVEL) {
+            return;
+        }
+        let change = RecordLogEnd { incarnation: self.incarnation, end };
+        if let Err(fault) = self.catalog.commit(change).await {
+            tracing::debug!(%fault, "failed to record the end of the log in the catalog");
+        }
+    }
+}

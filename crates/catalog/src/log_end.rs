@@ -1,0 +1,37 @@
+//! The fsynced end of each cluster broker's log. It changes every few seconds under load, so
+//! readers that copy the catalog can tell such a change from any other.
+
+use crate::Catalog;
+use danube_core::ids::NodeId;
+use std::sync::Arc;
+
+/// Shared by catalogs between which only log ends were recorded. It is kept in memory only, and is
+/// ignored when catalogs are compared for equality.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct ContentToken(Arc<()>);
+
+impl PartialEq for ContentToken {
+    fn eq(&self, _: &ContentToken) -> bool {
+        true
+    }
+}
+
+impl Catalog {
+    /// Returns a log sequence number that the log of `node` has fsynced since it was last opened,
+    /// or 0 if none is recorded.
+    pub fn log_end_of(&self, node: NodeId) -> u64 {
+        self.brokers.get(&node).map_or(0, |broker| broker.log_end)
+    }
+
+    /// Returns whether at most log ends were recorded since the earlier state `before`. Takes
+    /// constant time, and returns false if a snapshot was installed in between.
+    pub fn is_unchanged_since(&self, before: &Catalog) -> bool {
+        Arc::ptr_eq(&self.content.0, &before.content.0)
+    }
+
+    pub(crate) fn clear_log_end(&mut self, node: NodeId) {
+        if let Some(broker) = self.brokers.get_mut(&node) {
+            broker.log_end = 0;
+        }
+    }
+}
