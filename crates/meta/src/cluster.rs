@@ -7,9 +7,11 @@
 pub(crate) mod addresses;
 mod members;
 pub(crate) mod vote_guard;
+mod voter_poll;
 
 use crate::cluster::addresses::MovedMembers;
-use crate::cluster::vote_guard::{VotePolicy, status_request};
+use crate::cluster::vote_guard::VotePolicy;
+use crate::cluster::voter_poll::status_request;
 use crate::file::{CatalogFile, ClusterIdentity};
 use crate::peers::{
     CommittedBatch, FromReply, NodeInfo, PeerReply, PeerRpc, PeerTransport, PeerTransportError,

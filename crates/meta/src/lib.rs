@@ -32,6 +32,7 @@ mod published;
 mod recovery;
 mod restore;
 mod seed_promotion;
+mod startup_wait;
 mod state_machine;
 #[cfg(test)]
 mod tests;

@@ -11,7 +11,7 @@ use crate::cluster::addresses::{self, IDENTIFY_TIMEOUT};
 use crate::cluster::vote_guard;
 use crate::cluster::{PeerContact, PeerRpcHandler, RaftCluster, into_fault};
 use crate::error::MetaError;
-use crate::file::{CatalogFile, ClusterIdentity};
+use crate::file::{CatalogFile, ClusterIdentity, FILE};
 use crate::log::{APPEND_BYTES_MAX, RaftLogStore};
 use crate::network::RaftClientFactory;
 use crate::options::{ClusterOptions, MetaOptions, StartupWait};
@@ -19,6 +19,7 @@ use crate::peers::{BoxedFuture, MembershipChange, NodeInfo, PeerRpc};
 use crate::published::PublishedState;
 use crate::recovery::recover;
 use crate::seed_promotion;
+use crate::startup_wait::WaitReporter;
 use crate::state_machine::CatalogStateMachine;
 use crate::types::{CommandBatch, Raft};
 use danube_catalog::change::Outcome;
@@ -120,6 +121,7 @@ fn start(
     }
     let runtime = runtime.build().map_err(|error| not_started(error.to_string()))?;
     let new = options_cluster.as_ref().map_or(STANDALONE_NODE, |cluster| cluster.new_node.0);
+    let is_restart = options.dir.join(FILE).exists();
     let file = Arc::new(CatalogFile::open(&options.dir, new)?);
     let read = |error| file.error("read", &error);
     let node = file.node().map_err(read)?;
@@ -160,7 +162,8 @@ fn start(
             match options_cluster {
                 None => start_standalone(options, &cluster, log, machine).await,
                 Some(cluster_options) => {
-                    start_clustered(options, cluster_options, &cluster, log, machine).await
+                    start_clustered(options, cluster_options, &cluster, log, machine, is_restart)
+                        .await
                 }
             }
         };
@@ -223,13 +226,14 @@ pub(crate) async fn start_standalone(
 }
 
 /// Starts Raft as a cluster member, creating or joining the cluster if necessary, and waits until
-/// this node has caught up with the leader.
+/// this node has caught up with the leader. `is_restart` is false if the node id is new.
 async fn start_clustered(
     options: &MetaOptions,
     cluster_options: ClusterOptions,
     cluster: &Arc<RaftCluster>,
     log: RaftLogStore,
     machine: CatalogStateMachine,
+    is_restart: bool,
 ) -> Result<Raft, String> {
     let config = Config {
         max_in_snapshot_log_to_keep: ENTRIES_KEPT_CLUSTER,
@@ -244,57 +248,55 @@ async fn start_clustered(
         ..config(options)
     };
     let raft = start_raft(config, cluster, log, machine).await?;
-    let ClusterOptions { new_cluster, waits_to_be_added, serve, on_wait: mut report_wait, .. } =
-        cluster_options;
+    let ClusterOptions { new_cluster, waits_to_be_added, serve, mut on_wait, .. } = cluster_options;
     let initialised = raft.is_initialized().await.map_err(|error| error.to_string())?;
     tokio::spawn(serve(PeerRpcHandler(Arc::clone(cluster))));
-    let mut last_reason = String::new();
-    let mut report_wait = |reason: String| {
-        if last_reason != reason {
-            last_reason.clone_from(&reason);
-            report_wait(StartupWait { node: NodeId(cluster.node), reason });
-        }
-    };
+    let node = NodeId(cluster.node);
+    let reporter = Arc::new(WaitReporter::new(move |reason| on_wait(StartupWait { node, reason })));
     let mut until_caught_up = JoinSet::new();
-    if initialised {
-        // A formerly standalone node becomes the first member of a new cluster and keeps its
-        // catalog.
-        let new = ClusterIdentity { cluster: Some(new_cluster), ..ClusterIdentity::default() };
-        cluster.join(new).map_err(|fault| fault.message)?;
-        let (cluster, raft) = (Arc::clone(cluster), raft.clone());
+    // Even a file without a log may be an older copy of a voter's.
+    if is_restart {
+        let (cluster, raft, reporter) = (Arc::clone(cluster), raft.clone(), Arc::clone(&reporter));
         until_caught_up.spawn(async move {
             tokio::join!(
-                vote_guard::run(&cluster, &raft),
+                vote_guard::run(&cluster, &raft, &reporter),
                 addresses::find_moved_members(&cluster, &raft)
             )
         });
     } else {
         vote_guard::lift(cluster, &raft);
-        create_or_join(cluster, &raft, (new_cluster, waits_to_be_added), &mut report_wait).await?;
     }
-    if is_only_voter(cluster, &raft) {
-        raft.trigger().elect().await.map_err(|error| error.to_string())?;
+    if initialised {
+        // A formerly standalone node becomes the first member of a new cluster and keeps its
+        // catalog.
+        let new = ClusterIdentity { cluster: Some(new_cluster), ..ClusterIdentity::default() };
+        cluster.join(new).map_err(|fault| fault.message)?;
+    } else {
+        create_or_join(cluster, &raft, (new_cluster, waits_to_be_added), &reporter).await?;
     }
-    addresses::update_own_address(cluster, &raft, &mut report_wait).await;
+    addresses::update_own_address(cluster, &raft, &reporter).await;
     while let Err(why) = cluster.catch_up().await {
         if let Some(stopped) = cluster.published.stopped() {
             return Err(stopped.message.clone());
         }
-        report_wait(why.message);
+        let leader = raft.metrics().borrow().current_leader;
+        reporter.set_step(match leader {
+            Some(leader) => format!("cannot catch up with the leader, broker {leader}: {why}"),
+            None => "no leader has contacted this broker; check that the other brokers can reach \
+                     its Raft address, and that their `cluster status` lists it as a member"
+                .to_owned(),
+        });
     }
     until_caught_up.shutdown().await;
+    reporter.set_obstacle(None);
     // A peer that was silent during startup may still hold a lease from an earlier leader.
     cluster.contacts().clear();
     vote_guard::lift(cluster, &raft);
     tokio::spawn(elect_early_on_leader_exit(Arc::clone(cluster), raft.clone()));
     if !waits_to_be_added {
-        seed_promotion::start(cluster, &raft).await;
+        seed_promotion::start(cluster, &raft, &reporter).await;
     }
     Ok(raft)
-}
-
-fn is_only_voter(cluster: &RaftCluster, raft: &Raft) -> bool {
-    raft.metrics().borrow().membership_config.voter_ids().all(|voter| voter == cluster.node)
 }
 
 /// Starts an election early when the leader's address refuses connections. openraft cannot tell a
@@ -358,7 +360,7 @@ async fn create_or_join(
     cluster: &Arc<RaftCluster>,
     raft: &Raft,
     (new_cluster, waits_to_be_added): (String, bool),
-    report_wait: &mut impl FnMut(String),
+    reporter: &WaitReporter,
 ) -> Result<(), String> {
     let mut metrics = raft.metrics();
     let mut join_requested = false;
@@ -376,9 +378,9 @@ async fn create_or_join(
             ..ClusterIdentity::default()
         };
         if belongs_to.is_some() || join_requested {
-            report_wait("waiting for the cluster's leader to replicate the catalog".to_owned());
+            reporter.set_step("waiting for the cluster's leader to replicate the catalog");
         } else if waits_to_be_added {
-            report_wait(format!(
+            reporter.set_step(format!(
                 "waiting to be added to a cluster: danube ctl cluster add-node --node-addr {}",
                 cluster.address
             ));
@@ -417,11 +419,14 @@ async fn create_or_join(
                         .await
                     {
                         Ok(Ok(())) => join_requested = true,
-                        Ok(Err(rejection)) => report_wait(into_fault(rejection).message),
-                        Err(error) => report_wait(error.why),
+                        Ok(Err(rejection)) => reporter.set_step(format!(
+                            "the broker at {address} cannot add this one to its cluster: {}",
+                            into_fault(rejection).message
+                        )),
+                        Err(error) => reporter.set_step(error.why),
                     }
                 }
-                BootstrapStep::Wait(why) => report_wait(match transport_error {
+                BootstrapStep::Wait(why) => reporter.set_step(match transport_error {
                     Some(transport_error) => format!("{why}: {transport_error}"),
                     None => why,
                 }),

@@ -7,14 +7,15 @@
 
 use crate::cluster::RaftCluster;
 use crate::peers::MembershipChange;
+use crate::startup_wait::WaitReporter;
 use crate::types::{Raft, RaftMetrics};
 use danube_core::FaultKind;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
-/// How long startup waits for promotion to voter. An orchestrator may restart another broker as
-/// soon as this one is ready, and the quorum may then depend on it.
+/// How long startup waits for promotion to voter while the cluster grows. An orchestrator may
+/// restart another broker as soon as this one is ready, and the quorum may then depend on it.
 const STARTUP_WAIT: Duration = Duration::from_secs(10);
 /// Backoff between promotion requests while this node catches up or another membership change is in
 /// progress.
@@ -23,11 +24,20 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Requests promotion to voter now, and again later, whenever the cluster has fewer voters than
-/// seed nodes.
-pub(crate) async fn start(cluster: &Arc<RaftCluster>, raft: &Raft) {
+/// seed nodes. The replacement of a voter waits for its promotion without a time limit, because
+/// the cluster is one voter short until then.
+pub(crate) async fn start(cluster: &Arc<RaftCluster>, raft: &Raft, reporter: &WaitReporter) {
     let mut metrics = raft.metrics();
     if has_vacancy(cluster, &metrics.borrow()) {
-        let _ = timeout(STARTUP_WAIT, request(cluster)).await;
+        let predecessor = predecessor(cluster, &metrics.borrow());
+        if let Some(voter) = predecessor {
+            reporter.set_step(format!(
+                "waiting to take over the vote of broker {voter}, which had this address"
+            ));
+            request(cluster).await;
+        } else {
+            let _ = timeout(STARTUP_WAIT, request(cluster)).await;
+        }
     }
     if is_voter(cluster, &metrics.borrow()) {
         return;
@@ -43,6 +53,14 @@ pub(crate) async fn start(cluster: &Arc<RaftCluster>, raft: &Raft) {
 
 fn is_voter(cluster: &RaftCluster, metrics: &RaftMetrics) -> bool {
     metrics.membership_config.voter_ids().any(|voter| voter == cluster.node)
+}
+
+/// Returns the voter that is registered at this node's address.
+fn predecessor(cluster: &RaftCluster, metrics: &RaftMetrics) -> Option<u64> {
+    let members = metrics.membership_config.membership();
+    let is_here =
+        |voter: &u64| members.get_node(voter).is_some_and(|at| at.addr == cluster.address);
+    members.voter_ids().find(is_here)
 }
 
 fn has_vacancy(cluster: &RaftCluster, metrics: &RaftMetrics) -> bool {

@@ -7,6 +7,7 @@ use crate::cluster::RaftCluster;
 use crate::file::CatalogFile;
 use crate::log::last_membership;
 use crate::peers::{MembershipChange, NodeInfo, PeerRpc};
+use crate::startup_wait::WaitReporter;
 use crate::types::Raft;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -52,7 +53,7 @@ pub(crate) async fn identify(cluster: &RaftCluster, address: &str) -> Option<Nod
 }
 
 /// Returns the node id of the broker at `address`, if it responds and belongs to this cluster.
-async fn member_at(cluster: &RaftCluster, address: &str) -> Option<u64> {
+pub(crate) async fn member_at(cluster: &RaftCluster, address: &str) -> Option<u64> {
     let info = identify(cluster, address).await?;
     (info.cluster == cluster.identity().cluster).then_some(info.node)
 }
@@ -104,7 +105,7 @@ pub(crate) async fn find_moved_members(cluster: &RaftCluster, raft: &Raft) {
 pub(crate) async fn update_own_address(
     cluster: &RaftCluster,
     raft: &Raft,
-    report_wait: &mut impl FnMut(String),
+    reporter: &WaitReporter,
 ) {
     let add_self = MembershipChange::Add { node: cluster.node, address: cluster.address.clone() };
     loop {
@@ -126,10 +127,9 @@ pub(crate) async fn update_own_address(
                 return;
             }
         }
-        report_wait(
+        reporter.set_step(
             "this broker's address has changed; waiting for a leader to record the new one. If \
-             other brokers have moved too, list their new addresses in --seed-nodes"
-                .to_owned(),
+             other brokers have moved too, list their new addresses in --seed-nodes",
         );
         sleep(RETRY_INTERVAL).await;
     }

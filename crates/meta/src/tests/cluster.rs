@@ -42,6 +42,11 @@ impl TestNetwork {
         self.0.lock().unwrap().handlers.contains_key(address)
     }
 
+    /// Makes `address` refuse connections.
+    pub(super) fn disconnect(&self, address: &str) {
+        self.0.lock().unwrap().handlers.remove(address);
+    }
+
     pub(super) fn heal(&self) {
         self.0.lock().unwrap().cut_off.clear();
     }
@@ -139,7 +144,7 @@ pub(super) async fn try_open(
 
 /// Stops a node so that its peers see refused connections, as after a process exit.
 pub(super) async fn close(net: &TestNetwork, node: &Node, meta: Meta) {
-    net.0.lock().unwrap().handlers.remove(&node.address);
+    net.disconnect(&node.address);
     meta.close().await;
 }
 
@@ -282,7 +287,7 @@ async fn standalone_node_grows_into_a_cluster_and_is_then_removed() {
 
     // A wiped machine at the same address is a different node.
     let wiped = node("b");
-    net.0.lock().unwrap().handlers.remove("b");
+    net.disconnect("b");
     let (wait_tx, mut waits) = mpsc::channel(16);
     let opening = open(
         &net,
@@ -300,7 +305,7 @@ async fn standalone_node_grows_into_a_cluster_and_is_then_removed() {
         _ = opening => panic!("the wiped node must not join"),
         polled = timeout(TIMEOUT, polling) => polled.expect("the original node is reported as not alive"),
     }
-    net.0.lock().unwrap().handlers.remove("b");
+    net.disconnect("b");
     joined.close().await;
     let joined = open(&net, &second, NodeSetup { number: 1, ..NodeSetup::default() }, None).await;
     assert_eq!(joined.node(), NodeId(7));

@@ -5,8 +5,10 @@ use super::cluster::{
     open, start_three_nodes, try_open,
 };
 use super::topic;
-use crate::{FILE_NAME, Meta};
+use crate::file::CatalogFile;
+use crate::{FILE_NAME, MembershipChange, Meta, StartupWait};
 use std::time::Duration;
+use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
 /// Starts an idle cluster of three, and returns the leader first.
@@ -29,6 +31,29 @@ fn copy(original: &Node, address: &str) -> Node {
 
 async fn restart(net: &TestNetwork, node: &Node) -> Meta {
     open(net, node, NodeSetup { seeds: &SEEDS, ..NodeSetup::default() }, None).await
+}
+
+/// Starts a node, waits until it reports a reason that contains `text`, and returns that reason
+/// once the node has stopped again.
+async fn blocked_start(net: &TestNetwork, node: &Node, seeds: &[&str], text: &str) -> String {
+    let (wait_tx, mut waits) = mpsc::channel::<StartupWait>(16);
+    let reported = async {
+        loop {
+            let reason = waits.recv().await.expect("the node is starting").reason;
+            if reason.contains(text) {
+                return reason;
+            }
+        }
+    };
+    let reason = tokio::select! {
+        _ = open(net, node, NodeSetup { seeds, ..NodeSetup::default() }, Some(wait_tx)) => {
+            panic!("the node must not start")
+        }
+        reason = reported => reason,
+    };
+    net.disconnect(&node.address);
+    until("the file is closed", || CatalogFile::open(node.dir.path(), 0).is_ok()).await;
+    reason
 }
 
 async fn until(what: &str, condition: impl Fn() -> bool) {
@@ -76,9 +101,25 @@ async fn a_leader_or_follower_on_an_older_copy_catches_up() {
 
 #[tokio::test]
 async fn a_voter_on_an_older_copy_does_not_elect_a_leader_that_lacks_a_committed_entry() {
+    lose_the_quorum_of_an_entry(|original, _| copy(original, &original.address)).await;
+}
+
+#[tokio::test]
+async fn neither_does_a_voter_on_a_copy_from_before_the_cluster_was_formed() {
+    lose_the_quorum_of_an_entry(|original, meta| {
+        let empty = node(&original.address);
+        CatalogFile::open(empty.dir.path(), meta.node().0).expect("created");
+        empty
+    })
+    .await;
+}
+
+/// Commits an entry on two voters, stops both, and starts the first on what `take_copy` returned
+/// earlier. The third voter campaigns before the second returns.
+async fn lose_the_quorum_of_an_entry(take_copy: impl Fn(&Node, &Meta) -> Node) {
     let net = TestNetwork::default();
     let [(a, first), (b, second), (c, third)] = start_leader_first(&net).await;
-    let older = copy(&a, &a.address);
+    let older = take_copy(&a, &first);
     net.cut_off(&c.address);
     create_with_retry(&first, "/default/on-two").await;
     close(&net, &a, first).await;
@@ -87,11 +128,66 @@ async fn a_voter_on_an_older_copy_does_not_elect_a_leader_that_lacks_a_committed
     let (first, second) = tokio::join!(restart(&net, &older), async {
         until("the older copy starts", || net.is_serving(&a.address)).await;
         let term = third.stats().term;
-        let has_campaigned = || third.stats().term >= term + 2 || third.stats().leader.is_some();
+        let has_campaigned = || {
+            let now = third.stats();
+            now.term >= term + 2 || (now.term > term && now.leader.is_some())
+        };
         until("the third node campaigns", has_campaigned).await;
         restart(&net, &b).await
     });
     assert_all_have(&[&first, &second, &third], "/default/on-two").await;
+}
+
+#[tokio::test]
+async fn a_copy_from_before_the_cluster_grew_does_not_elect_itself() {
+    let (net, [a, b, c]) = (TestNetwork::default(), SEEDS.map(node));
+    let seeded = |number| NodeSetup { number, seeds: &SEEDS, ..NodeSetup::default() };
+    let first = open(&net, &a, NodeSetup { number: 10, ..NodeSetup::default() }, None).await;
+    let older = copy(&a, &a.address);
+    let second = open(&net, &b, seeded(20), None).await;
+    let third = open(&net, &c, seeded(30), None).await;
+    create_with_retry(&first, "/default/later").await;
+    close(&net, &a, first).await;
+    let first = restart(&net, &older).await;
+    assert!(first.view().topic(&topic("/default/later")).is_some());
+    create_with_retry(&first, "/default/after").await;
+    assert_all_have(&[&first, &second, &third], "/default/after").await;
+}
+
+#[tokio::test]
+async fn the_only_voter_does_not_start_on_a_copy_that_is_older_than_a_learner() {
+    let (net, a, b) = (TestNetwork::default(), node("a"), node("b"));
+    let first = open(&net, &a, NodeSetup { number: 10, ..NodeSetup::default() }, None).await;
+    let joins = NodeSetup { number: 20, seeds: &["a"], ..NodeSetup::default() };
+    let learner = open(&net, &b, joins, None).await;
+    // An ordinary restart is not mistaken for a copy.
+    close(&net, &a, first).await;
+    let first = open(&net, &a, NodeSetup::default(), None).await;
+    let older = copy(&a, &a.address);
+    create_with_retry(&learner, "/default/later").await;
+    close(&net, &a, first).await;
+    blocked_start(&net, &older, &[], "older copy: broker 20 at b has a newer catalog").await;
+
+    // The remedy that the message gives.
+    close(&net, &b, learner).await;
+    let survivor = NodeSetup { seeds: &["b"], recovers: true, ..NodeSetup::default() };
+    let second = open(&net, &b, survivor, None).await;
+    let empty = node("a");
+    let joins = NodeSetup { number: 30, seeds: &["b"], ..NodeSetup::default() };
+    let first = open(&net, &empty, joins, None).await;
+    second.change_membership(MembershipChange::Remove { node: 10 }).await.expect("removed");
+    assert_all_have(&[&first, &second], "/default/later").await;
+}
+
+#[tokio::test]
+async fn a_broker_that_starts_without_a_majority_names_the_missing_voters() {
+    let net = TestNetwork::default();
+    let [(a, first), (b, second), (c, third)] = start_three_nodes(&net).await;
+    for (node, meta) in [(&a, first), (&b, second), (&c, third)] {
+        close(&net, node, meta).await;
+    }
+    let reason = blocked_start(&net, &a, &SEEDS, "no quorum").await;
+    assert!(reason.contains("missing: broker 10 at b, broker 20 at c."), "{reason}");
 }
 
 #[tokio::test]
