@@ -81,9 +81,9 @@ impl Broker {
         make_dir(&options.data_dir)?;
         let (meta, membership) = match (&options.cluster, listeners.raft.take()) {
             (Some(cluster), Some(listener)) => {
-                let public = [&listeners.broker, &listeners.http];
+                let public = listeners.public();
                 let (meta, membership) =
-                    cluster::join(&options, cluster, listener, public, &mut progress).await?;
+                    cluster::join(&options, cluster, listener, &public, &mut progress).await?;
                 (meta, Some(membership))
             }
             _ => (Meta::open(MetaOptions::new(options.data_dir.join("raft"))).await?, None),

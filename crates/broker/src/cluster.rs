@@ -23,7 +23,7 @@ pub(crate) async fn join(
     options: &BrokerOptions,
     cluster: &ClusterOptions,
     listener: TcpListener,
-    public: [&TcpListener; 2],
+    public: &[&TcpListener],
     progress: &mut (impl FnMut(String) + Send),
 ) -> Result<(Meta, Membership), StartError> {
     let raft_address = raft_address(options, &listener)?;

@@ -39,6 +39,12 @@ impl Listeners {
         let addresses = Addresses { broker: broker_addr, admin: admin_addr, http: http_addr };
         Ok(Listeners { broker, admin, extra_admin, http, raft, addresses })
     }
+
+    /// Returns the listeners for clients and operators, which are all but the Raft listener.
+    pub(crate) fn public(&self) -> Vec<&TcpListener> {
+        let extra_admin = self.extra_admin.as_ref().map(|(listener, _)| listener);
+        [&self.broker, &self.http].into_iter().chain(&self.admin).chain(extra_admin).collect()
+    }
 }
 
 /// Binds the extra admin address. Returns `None` if that fails, which is not fatal because another

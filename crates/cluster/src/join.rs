@@ -33,8 +33,8 @@ pub struct ClusterJoin<'a> {
     pub guard: PeerGuard,
     /// The listener for Raft connections from other brokers.
     pub listener: TcpListener,
-    /// The client-facing listeners, which report startup progress until the catalog is open.
-    pub client_listeners: [&'a TcpListener; 2],
+    /// The listeners that report startup progress until the catalog is open.
+    pub client_listeners: &'a [&'a TcpListener],
 }
 
 /// Why a broker could not join its cluster.

@@ -31,7 +31,7 @@ const CLUSTER_STATUS_PATH: &str = "/danube_admin.ClusterAdmin/ClusterStatus";
 
 /// Serves the startup endpoint on `listeners` until the future is dropped.
 pub(crate) async fn serve(
-    listeners: [&TcpListener; 2],
+    listeners: &[&TcpListener],
     tls: Option<&TlsServer>,
     public_urls: &[String],
     raft_addr: &str,
@@ -39,7 +39,7 @@ pub(crate) async fn serve(
 ) -> std::io::Result<Infallible> {
     let shutdown = CancellationToken::new();
     let _shutdown_on_drop = shutdown.clone().drop_guard();
-    for listener in listeners {
+    for &listener in listeners {
         let copy = rustix::io::dup(listener)?;
         let copy = TcpListener::from_std(copy.into())?;
         let (ready_rx, fallback_rx, raft) =
