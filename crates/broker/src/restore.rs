@@ -3,10 +3,15 @@
 //! The restored broker starts as after a crash. It skips offsets that were reserved but not
 //! uploaded, and serves only once remote storage has recorded that, so no offset is reused even if
 //! this machine is lost too. For a cluster, only the catalog is restored, on one new broker; the
-//! old brokers appear unreachable and their topics fail over to it.
+//! old brokers appear unreachable and their topics fail over to it. A copy of a cluster is a
+//! standalone broker instead.
 //!
 //! Invariant: an existing log is never overwritten, and a broker never starts from an incomplete
 //! restore.
+
+mod buffered_catalog;
+mod cluster_copy;
+mod copy_plan;
 
 use crate::options::BrokerOptions;
 use danube_broker_node::CatalogClient;
@@ -48,11 +53,35 @@ pub enum RestoreFailed {
     /// Remote storage holds a cluster's logs, and this broker is not configured to restore a
     /// cluster.
     #[error(
-        "{0} contains the logs of a cluster. Restore all of them on one broker: start it with \
-         --mode cluster, and without --seed-nodes, --join or `--restore-owner stays`; other \
-         brokers join it afterwards"
+        "{0} contains the logs of a cluster. Restore all of them on one broker, without \
+         --seed-nodes or --join: with --mode cluster to replace the cluster, after which other \
+         brokers can join, or with `--restore-owner stays` to make a copy"
     )]
     Cluster(String),
+    /// A log that is to be copied is damaged or absent.
+    #[error(
+        "cannot copy the log at {location}: {why}. Put the missing objects back, or restart the \
+         broker that wrote the log, which uploads it again"
+    )]
+    NotCopied {
+        /// The location of the log.
+        location: String,
+        /// What is missing.
+        why: String,
+    },
+    /// Topics moved on again each time that their owner's log was copied.
+    #[error("topics kept moving between the brokers during the copy; try again after the moves")]
+    TopicsKeepMoving,
+    /// The local log of a copy cannot be written.
+    #[error("cannot write the copy: {0}")]
+    CopyNotWritten(String),
+    /// A log relied on a write buffer that the stored catalog does not name yet.
+    #[error(
+        "the newest messages of the log at {0} may be in a write buffer whose address was not \
+         uploaded. Give it with --restore-buffer URL, or restore without its messages: \
+         --restore-buffer none"
+    )]
+    UnknownBuffer(String),
     /// Remote storage cannot be opened.
     #[error(transparent)]
     Place(#[from] StorageLocationError),
@@ -114,9 +143,11 @@ pub async fn restore(
     }
     let store = location.open_with_unlimited_retries()?;
     let brokers = storage::brokers(&danube_tier::prefixes(&store).await?);
-    let is_first =
-        options.cluster.as_ref().is_some_and(|cluster| cluster.seeds.is_empty() && !cluster.join);
-    if !brokers.is_empty() && (!is_first || mode == RestoreMode::Copy) {
+    let may_hold_cluster = match &options.cluster {
+        Some(cluster) => cluster.seeds.is_empty() && !cluster.join,
+        None => mode == RestoreMode::Copy,
+    };
+    if !brokers.is_empty() && !may_hold_cluster {
         return Err(RestoreFailed::Cluster(location.to_string()));
     }
     data_dir::prepare(&options.data_dir)
@@ -132,7 +163,8 @@ pub async fn restore(
     let url = location.to_string();
     let root = StorageRoot::open(&storage_at(location))?;
     let (node, mut catalog, cluster, last_start, bytes) = if brokers.is_empty() {
-        let restored = danube_tier::restore(&store, &url, &log, mode, buffered, progress).await?;
+        let restored = danube_tier::restore(&store, &url, &log, mode, buffered, progress).await;
+        let restored = restored.map_err(|error| restore_failed(error, mode))?;
         if let Some(damage) = restored.damage {
             tracing::warn!(damage, "restored the log only up to the damage");
         }
@@ -142,9 +174,15 @@ pub async fn restore(
         }
         let catalog = Catalog::decode(&restored.catalog_snapshot)?;
         (NodeId::STANDALONE, catalog, None, restored.last_start, restored.bytes)
+    } else if mode == RestoreMode::Copy {
+        let logs = root.logs().await?;
+        let (catalog, bytes) = cluster_copy::copy(options, location, &logs, progress).await?;
+        (NodeId::STANDALONE, catalog, None, cluster_copy::INCARNATION, bytes)
     } else {
         let node = danube_broker_cluster::new_node_id();
         let (catalog, cluster) = take_over_cluster(&root, location, node, mode).await?;
+        let logs = root.logs().await?;
+        let catalog = buffered_catalog::recover(catalog, location, &logs, buffer).await?;
         let bytes = catalog.encode().len() as u64;
         (node, catalog, Some(cluster), Incarnation(0), bytes)
     };
@@ -172,6 +210,17 @@ pub async fn restore(
     // does so.
     StartMarker { incarnation: last_start, accepted: node.is_alone() }.write(&OsDisk, &log)?;
     Ok(Some(bytes))
+}
+
+/// Converts the error of a log's restore. The usual advice for a damaged log would fence its owner,
+/// so a copy gets different advice.
+fn restore_failed(error: RestoreError, mode: RestoreMode) -> RestoreFailed {
+    match error {
+        RestoreError::Damaged { location, damage } if mode == RestoreMode::Copy => {
+            RestoreFailed::NotCopied { location, why: damage }
+        }
+        error => error.into(),
+    }
 }
 
 /// Takes remote storage over from the cluster that wrote it, for a new cluster of the broker `node`.

@@ -1,6 +1,8 @@
-//! Compares two copies of a catalog, to find out whether one of them went back in time.
+//! Compares stored copies of a catalog, to find out which of them is the latest or went back in
+//! time, and detaches a copy from its cluster.
 
-use crate::Catalog;
+use crate::{Catalog, Map};
+use danube_core::{NodeId, TopicName};
 
 impl Catalog {
     /// Returns whether this catalog records something that stored data may depend on and that
@@ -28,13 +30,25 @@ impl Catalog {
             if is_stale { earlier } else { later }
         })
     }
+
+    /// Returns the catalog of a standalone broker that owns all topics of this one, and knows no
+    /// other broker.
+    #[must_use]
+    pub fn into_standalone(mut self) -> Catalog {
+        let names: Vec<TopicName> = self.topics().map(|(name, _)| name.clone()).collect();
+        for name in names {
+            self.transfer_ownership(&name, NodeId::STANDALONE);
+        }
+        self.brokers = Map::new_sync();
+        self
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::Topic;
-    use danube_core::{Delivery, NodeId, TopicId, TopicName, WallMs};
+    use danube_core::{Delivery, TopicId, WallMs};
 
     fn with_topic(name: &str) -> (Catalog, TopicName) {
         let (mut catalog, name) = (Catalog::default(), TopicName::parse(name).unwrap());

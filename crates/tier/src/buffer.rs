@@ -100,6 +100,11 @@ pub enum WriteBufferError {
     )]
     Incomplete { from: u64, last: u64 },
     #[error(
+        "the write buffer has messages of this log but has lost the catalog snapshot that \
+         describes their topics; if another server has the data, use it as an endpoint"
+    )]
+    SnapshotLost,
+    #[error(
         "only a replica of the write buffer has this log's data ({0}), and a replica cannot fence \
          the previous broker; make the primary reachable, or promote the replica with \
          REPLICAOF NO ONE"

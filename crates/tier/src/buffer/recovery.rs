@@ -5,8 +5,8 @@
 
 use super::connection::{Role, Server, UnreachableServer};
 use super::keys::{SessionMarker, ValkeyKeys};
-use super::recovery_plan::{BufferSurvey, ServerContent};
-use super::session::{fence_sessions, newest_session};
+use super::recovery_plan::{BufferSurvey, RecoveryPlan, ServerContent};
+use super::session::{discard_sessions, fence_sessions, newest_session};
 use super::{ValkeyBuffer, WriteBufferError};
 use crate::remote_store::RemoteStore;
 use bytes::Bytes;
@@ -18,6 +18,14 @@ use futures::future::join_all;
 struct Connections {
     servers: Vec<Server>,
     unreachable: Vec<UnreachableServer>,
+}
+
+/// A generation that is fenced in the write buffer, and ready to be read.
+struct FencedGeneration {
+    /// The readable servers, in the order of `survey`.
+    servers: Vec<Server>,
+    survey: BufferSurvey,
+    plan: RecoveryPlan,
 }
 
 impl ValkeyBuffer {
@@ -32,17 +40,8 @@ impl ValkeyBuffer {
         rebuilder: &mut LogRebuilder,
     ) -> Result<Option<Bytes>, WriteBufferError> {
         let keys = ValkeyKeys::new(location, generation);
-        let mut connections = self.connect_all(&keys).await;
-        let fenced = self.fence_primaries(&mut connections.servers, &keys).await;
-        fence_sessions(store, generation).await?;
-        // Read the record after fencing, so that no later session can begin unnoticed.
-        let session = newest_session(store, generation).await?;
-        if session.and_then(|session| session.end).is_some_and(|end| end <= rebuilder.next_lsn()) {
-            return Ok(None);
-        }
-        fenced?;
-        let (mut servers, survey) = connections.survey(&keys).await?;
-        let plan = survey.plan(self, session, rebuilder.next_lsn())?;
+        let fenced = self.fence_generation(store, &keys, rebuilder.next_lsn()).await?;
+        let Some(FencedGeneration { mut servers, survey, plan }) = fenced else { return Ok(None) };
         let mut catalog_snapshot = None;
         for index in plan.replay_order {
             let (server, before) = (&mut servers[index], rebuilder.next_lsn());
@@ -64,6 +63,84 @@ impl ValkeyBuffer {
             return Err(WriteBufferError::Incomplete { from, last });
         }
         Ok(catalog_snapshot)
+    }
+
+    /// Fences `generation` in the write buffer. Returns the buffered catalog snapshot if the buffer
+    /// has frames at or beyond `uploaded_end`, where the log in `store` ends.
+    ///
+    /// # Errors
+    /// Fails if acknowledged frames or their catalog snapshot may be missing.
+    pub async fn recover_catalog_snapshot(
+        &self,
+        store: &RemoteStore,
+        location: &str,
+        generation: u64,
+        uploaded_end: u64,
+    ) -> Result<Option<Bytes>, WriteBufferError> {
+        let keys = ValkeyKeys::new(location, generation);
+        let fenced = self.fence_generation(store, &keys, uploaded_end).await?;
+        let Some(FencedGeneration { mut servers, survey, plan }) =
+            fenced.filter(|fenced| fenced.plan.required_end > uploaded_end)
+        else {
+            return Ok(None);
+        };
+        let mut complete = plan.replay_order;
+        complete.retain(|index| survey.reachable[*index].end >= Some(plan.required_end));
+        if complete.is_empty() {
+            let (from, last) = (uploaded_end, plan.required_end - 1);
+            return Err(WriteBufferError::Incomplete { from, last });
+        }
+        for index in complete.into_iter().rev() {
+            if let Some(snapshot) = servers[index].get(keys.catalog_snapshot()).await? {
+                return Ok(Some(snapshot));
+            }
+        }
+        Err(WriteBufferError::SnapshotLost)
+    }
+
+    /// Returns whether `generation` may have acknowledged frames at or beyond `end` from a write
+    /// buffer, according to its session records in `store`.
+    ///
+    /// # Errors
+    /// Fails if the records cannot be read.
+    pub async fn is_needed(
+        store: &RemoteStore,
+        generation: u64,
+        end: u64,
+    ) -> Result<bool, WriteBufferError> {
+        let session = newest_session(store, generation).await?;
+        Ok(session.is_some_and(|session| !session.is_covered_by(end)))
+    }
+
+    /// Gives up the frames of `generation` that only the write buffer has, so that later recoveries
+    /// succeed without the buffer.
+    ///
+    /// # Errors
+    /// Fails if the session records in `store` cannot be written.
+    pub async fn discard(store: &RemoteStore, generation: u64) -> Result<(), WriteBufferError> {
+        discard_sessions(store, generation).await
+    }
+
+    /// Fences a generation and plans its recovery. Returns `None` if the object store, which has
+    /// the log up to `uploaded_end`, is known to have every acknowledged frame.
+    async fn fence_generation(
+        &self,
+        store: &RemoteStore,
+        keys: &ValkeyKeys,
+        uploaded_end: u64,
+    ) -> Result<Option<FencedGeneration>, WriteBufferError> {
+        let mut connections = self.connect_all(keys).await;
+        let fenced = self.fence_primaries(&mut connections.servers, keys).await;
+        fence_sessions(store, keys.generation).await?;
+        // Read the record after fencing, so that no later session can begin unnoticed.
+        let session = newest_session(store, keys.generation).await?;
+        if session.is_some_and(|session| session.is_covered_by(uploaded_end)) {
+            return Ok(None);
+        }
+        fenced?;
+        let (servers, survey) = connections.survey(keys).await?;
+        let plan = survey.plan(self, session, uploaded_end)?;
+        Ok(Some(FencedGeneration { servers, survey, plan }))
     }
 
     /// Returns the log sequence number after the last frame that any reachable server holds for

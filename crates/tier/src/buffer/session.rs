@@ -26,6 +26,13 @@ pub(super) struct SessionRecord {
     pub end: Option<u64>,
 }
 
+impl SessionRecord {
+    /// Returns whether the session has ended without acknowledging a frame at or beyond `end`.
+    pub fn is_covered_by(self, end: u64) -> bool {
+        self.end.is_some_and(|acknowledged| acknowledged <= end)
+    }
+}
+
 /// Body of the object that ends a session.
 #[derive(Serialize, Deserialize)]
 struct EndedBody {
@@ -92,6 +99,24 @@ pub(super) async fn newest_session(
         Err(error) => return Err(record_error(error)),
     };
     Ok(Some(SessionRecord { number, end }))
+}
+
+/// Records that the generation's newest session has acknowledged nothing, so that no recovery reads
+/// the buffer.
+pub(super) async fn discard_sessions(
+    store: &RemoteStore,
+    generation: u64,
+) -> Result<(), WriteBufferError> {
+    fence_sessions(store, generation).await?;
+    let number = count_sessions(store, generation).await.map_err(record_error)?;
+    if number > 0 {
+        store.put(&ended_path(generation, number), ended_body(0)).await.map_err(record_error)?;
+    }
+    Ok(())
+}
+
+fn ended_body(end: u64) -> PutPayload {
+    serde_json::to_vec(&EndedBody { end }).expect("a number serializes to JSON").into()
 }
 
 fn record_error(error: Error) -> WriteBufferError {
@@ -171,10 +196,9 @@ impl Drop for Session {
             return;
         };
         let path = ended_path(self.generation, self.marker.session);
-        let body = serde_json::to_vec(&EndedBody { end: self.marker.end })
-            .expect("a number serializes to JSON");
+        let body = ended_body(self.marker.end);
         runtime.spawn(async move {
-            if let Err(error) = with_timeout(store.put(&path, body.into())).await {
+            if let Err(error) = with_timeout(store.put(&path, body)).await {
                 tracing::warn!(%path, %error, "the end of a write buffer session was not recorded; a restore of this generation will need the buffer");
             }
         });
