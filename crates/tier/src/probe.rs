@@ -6,6 +6,10 @@
 //! upload is. A check that keeps failing or times out counts as failed. The probe deletes its
 //! objects afterwards.
 
+mod shared;
+
+pub use shared::SharedProbe;
+
 use crate::remote_store::RemoteStore;
 use futures::TryStreamExt;
 use futures::future::{join_all, try_join_all};
