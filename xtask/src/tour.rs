@@ -16,6 +16,7 @@
 //! ```python                               is saved to a file and run
 //! ```text shows                           each line must occur in the terminal's output
 //! ```console not-run="it takes minutes"   is not run, and must give the reason
+//! ```console tested-by="FILE"             is run by the process test in that file instead
 //! ````
 //!
 //! A block waits until the previous command in its terminal has exited.
@@ -61,7 +62,7 @@ pub fn parse_page(page: &str) -> Result<Vec<Block>> {
         let runs = ["sh", "python"].contains(&language);
         let shows = language == "text" && (rest == "shows" || rest.starts_with("shows "));
         if language == "console" {
-            match rest.split_once("not-run=\"") {
+            match rest.split_once("not-run=\"").or(rest.split_once("tested-by=\"")) {
                 Some((_, why)) if why.len() > 3 => return Ok(None),
                 _ => bail!(
                     "the block on line {line} is not run and does not say why; add not-run=\"REASON\""
@@ -175,7 +176,8 @@ mod tests {
     #[test]
     fn every_runnable_block_of_a_page_is_selected() {
         let page = "```sh\na\n```\n```text\nnot looked at\n```\n```text shows\nb\n```\n\
-            ```python\nprint(1)\n```\n```console not-run=\"needs a cluster\"\nkubectl\n```\n";
+            ```python\nprint(1)\n```\n```console not-run=\"needs a cluster\"\nkubectl\n```\n\
+            ```console tested-by=\"runbook.rs\"\ndanube start\n```\n";
         let blocks = parse_page(page).expect("well formed");
         assert_eq!(blocks.len(), 3);
         assert_eq!(

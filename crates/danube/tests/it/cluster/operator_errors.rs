@@ -7,20 +7,20 @@ use rustix::process::Signal;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-const JOBS: &str = "/default/jobs";
+pub(super) const JOBS: &str = "/default/jobs";
 
 fn copy_dir(from: &Path, to: &Path) {
     assert!(Command::new("cp").arg("-a").args([from, to]).status().expect("cp runs").success());
 }
 
-fn put_back(node: &Node, snapshot: &Path) {
+pub(super) fn put_back(node: &Node, snapshot: &Path) {
     std::fs::remove_dir_all(node.data_dir()).expect("removed");
     copy_dir(snapshot, node.data_dir());
 }
 
 impl Cluster {
     /// Starts a cluster with shared storage and the `tier` topic [`JOBS`].
-    fn with_jobs() -> Cluster {
+    pub(super) fn with_jobs() -> Cluster {
         let mut cluster = Cluster::start();
         cluster.share_storage();
         cluster.ok(&format!("topics create {JOBS} --intent audit_log --persistence tier"));
@@ -28,7 +28,7 @@ impl Cluster {
     }
 
     /// Publishes to [`JOBS`], and adds the acknowledged payloads to `acknowledged`.
-    fn publish_jobs(&self, count: usize, acknowledged: &mut Vec<String>) {
+    pub(super) fn publish_jobs(&self, count: usize, acknowledged: &mut Vec<String>) {
         for _ in 0..count {
             let payload = format!("job-{}", acknowledged.len());
             self.ok(&format!("topics publish {JOBS} -m {payload}"));
@@ -37,7 +37,7 @@ impl Cluster {
     }
 
     /// Copies the data directory of a running broker, as a volume snapshot does.
-    fn snapshot(&self, at: usize) -> PathBuf {
+    pub(super) fn snapshot(&self, at: usize) -> PathBuf {
         let to = self.home.path().join(format!("snapshot-{at}"));
         self.nodes[at].signal(Signal::STOP);
         copy_dir(self.nodes[at].data_dir(), &to);
@@ -45,23 +45,23 @@ impl Cluster {
         to
     }
 
-    fn kill_all(&mut self) {
+    pub(super) fn kill_all(&mut self) {
         self.nodes.iter().for_each(|node| node.signal(Signal::KILL));
         self.nodes.iter_mut().for_each(|node| _ = node.wait());
     }
 
-    fn restart_all(&mut self) {
+    pub(super) fn restart_all(&mut self) {
         std::thread::scope(|scope| {
             self.nodes.iter_mut().for_each(|node| _ = scope.spawn(|| node.restart()))
         });
     }
 
-    fn storage_url(&self) -> String {
+    pub(super) fn storage_url(&self) -> String {
         format!("file://{}/shared", self.home.path().display())
     }
 
     /// Starts a new cluster of one broker from this cluster's storage.
-    fn restore(&self) -> Node {
+    pub(super) fn restore(&self) -> Node {
         let (url, raft) = (self.storage_url(), super::raft_address());
         Node::start_with(&[
             "--restore-from",
@@ -74,7 +74,7 @@ impl Cluster {
     }
 
     /// Deletes the last but `newer` WAL chunk of broker `at`.
-    fn delete_chunk(&self, at: usize, newer: usize) -> String {
+    pub(super) fn delete_chunk(&self, at: usize, newer: usize) -> String {
         let logs = self.home.path().join(format!("shared/broker-{}/log", self.ids[at]));
         let list = |dir: &Path| {
             let mut paths: Vec<_> = std::fs::read_dir(dir)
@@ -95,18 +95,18 @@ impl Cluster {
     }
 
     #[track_caller]
-    fn until_status_says(&self, text: &str) {
+    pub(super) fn until_status_says(&self, text: &str) {
         self.until(text, |cluster| cluster.ok("cluster status").contains(text));
     }
 }
 
-fn ctl(node: &Node, line: &str) -> Run {
+pub(super) fn ctl(node: &Node, line: &str) -> Run {
     let line = format!("ctl {line} --endpoint {}", node.addresses().admin);
     danube(&line.split(' ').collect::<Vec<_>>())
 }
 
 #[track_caller]
-fn assert_has(node: &Node, acknowledged: &[String]) {
+pub(super) fn assert_has(node: &Node, acknowledged: &[String]) {
     let peeked = ctl(node, &format!("topics peek {JOBS} --from earliest -n 100 --output json"));
     let messages: Vec<serde_json::Value> =
         serde_json::from_str(&peeked.stdout).unwrap_or_else(|_| panic!("{peeked:?}"));

@@ -12,7 +12,7 @@ const PREVIOUS: &str = "5f07a24d5bc08444c345ddb127027d7e5c8a2c9d";
 
 /// Returns the path of the previous release's binary. The first call builds it from the git
 /// history, which takes several minutes; later runs reuse it.
-fn previous_binary() -> String {
+pub(super) fn previous_binary() -> String {
     static BINARY: std::sync::LazyLock<String> = std::sync::LazyLock::new(build_previous_binary);
     BINARY.clone()
 }
