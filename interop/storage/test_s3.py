@@ -95,8 +95,8 @@ class Server:
 class Broker:
     """A broker that can lose its machine."""
 
-    def __init__(self, home, *flags, host="127.0.0.1"):
-        self.home = home
+    def __init__(self, home, *flags, host="127.0.0.1", environment=None):
+        self.home, self.environment = home, environment or {}
         self.addresses = [f"{host}:{port}" for port in free_ports(2)]
         self.start(*flags)
 
@@ -107,7 +107,7 @@ class Broker:
             self.process = subprocess.Popen(
                 [DANUBE, "start", "--data-dir", self.home / "data", "--broker-addr", broker,
                  "--http-addr", http_address, *flags],
-                stdout=subprocess.PIPE, stderr=log, env=environment, text=True,
+                stdout=subprocess.PIPE, stderr=log, env=environment | self.environment, text=True,
             )
         line = self.process.stdout.readline()
         assert line.startswith("danube ready"), (line, (self.home / "broker.log").read_text()[-3000:])
