@@ -318,6 +318,11 @@ impl StorageLocation {
         Root::new(&self.root).create().await.map_err(|why| self.open_error(&why))
     }
 
+    /// Runs `work` with the path of a shared directory, on the threads that may hang with it.
+    pub(crate) async fn visit_directory(&self, work: fn(&std::path::Path)) {
+        Root::new(&self.root).visit(work).await;
+    }
+
     /// Like [`open`](Self::open), but requests are retried until the retry timeout with no limit on
     /// attempts. For callers that can wait for an object store that is still starting.
     ///

@@ -8,14 +8,13 @@ use crate::objects::{CHECKPOINTS, DATA, LOGS, PACKS};
 use crate::remote_checkpoint::GC_GRACE_PERIOD;
 use std::convert::Infallible;
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 /// Periodically removes old partial uploads from a shared directory. Does nothing for other
 /// backends, and never returns.
 pub async fn sweep_partial_uploads(location: &StorageLocation) -> Infallible {
     while location.backend() == RemoteBackend::Filesystem {
-        let root = PathBuf::from(location.root());
-        let _ = tokio::task::spawn_blocking(move || sweep_log(&root)).await;
+        location.visit_directory(sweep_log).await;
         tokio::time::sleep(GC_GRACE_PERIOD / 6).await;
     }
     std::future::pending().await

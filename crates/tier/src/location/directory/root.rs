@@ -19,6 +19,7 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::SystemTime;
 
 type SyncDirectory = Box<dyn Fn(&Path) -> io::Result<()> + Send + Sync>;
 
@@ -46,6 +47,8 @@ struct State {
 struct Mount {
     device: u64,
     inode: u64,
+    /// Tells the directory from a new one that has got the inode number of the deleted one.
+    created: Option<SystemTime>,
     files: LocalFileSystem,
 }
 
@@ -69,6 +72,16 @@ impl Root {
         let threads = IoThreads::new(&self.path);
         let checked = threads.run(0, move || Ok(self.metadata().map(drop))).await;
         checked.map_err(|error| with_causes(&error))?
+    }
+
+    /// Runs `work` with the directory's path on a dedicated thread. Stops waiting after a timeout.
+    pub(in crate::location) async fn visit(self, work: impl FnOnce(&Path) + Send + 'static) {
+        let path = self.path;
+        let visit = move || {
+            work(&path);
+            Ok(())
+        };
+        let _ = self.threads.run(0, visit).await;
     }
 
     /// Creates the directory if only its last component is missing.
@@ -111,10 +124,12 @@ impl Root {
             directory_error(StorageLocationError::OpenFailed { location, why }.to_string())
         };
         let found = self.metadata().map_err(refused)?;
-        let (device, inode) = (found.dev(), found.ino());
+        let (device, inode, created) = (found.dev(), found.ino(), found.created().ok());
+        let is_same =
+            |mount: &Mount| (mount.device, mount.inode, mount.created) == (device, inode, created);
         let previous = self.state.lock().mount.clone();
         match previous {
-            Some(mount) if (mount.device, mount.inode) == (device, inode) => return Ok(mount.files),
+            Some(mount) if is_same(&mount) => return Ok(mount.files),
             Some(_) if !self.holds_the_log() => {
                 let why = "the directory was replaced by one without this log; mount its volume";
                 return Err(refused(why.to_owned()));
@@ -126,7 +141,7 @@ impl Root {
         }
         let files = LocalFileSystem::new_with_prefix(&self.path);
         let files = files.map_err(|error| refused(with_causes(&error)))?.with_fsync(true);
-        self.state.lock().mount = Some(Mount { device, inode, files: files.clone() });
+        self.state.lock().mount = Some(Mount { device, inode, created, files: files.clone() });
         Ok(files)
     }
 
