@@ -54,8 +54,8 @@ pub struct Arguments {
     /// URL of the write buffer with the newest messages, if it has moved; none skips those messages
     #[arg(long, value_name = "URL", requires = "restore_from")]
     restore_buffer: Option<SecretUrl>,
-    /// Restore a damaged log up to the damage, and lose the messages after it. Fences the broker
-    /// that wrote the log
+    /// Restore what is left of a damaged log, and lose the other messages. Fences the broker that
+    /// wrote the log
     #[arg(long, requires = "restore_from", conflicts_with = "restore_owner")]
     restore_accept_loss: bool,
 }

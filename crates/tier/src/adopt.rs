@@ -8,6 +8,7 @@
 //! that references it. A hard link keeps its source's age, so the grace period would not protect
 //! it.
 
+use crate::monitored::RemoteStoreHealth;
 use crate::objects::segment_path;
 use crate::remote_checkpoint::{run_gc, upload_segment};
 use crate::remote_store::RemoteStore;
@@ -32,6 +33,8 @@ pub struct RemoteCheckpoints {
     /// Checkpoint requests. Each sender is notified when the checkpoint has been uploaded.
     requests: mpsc::Sender<oneshot::Sender<()>>,
     gc_lock: Arc<GcLock>,
+    /// Counts the copies of adopted segments, which do not go through `store`.
+    pub(crate) health: Arc<RemoteStoreHealth>,
 }
 
 /// Keeps garbage collection and segment adoption apart.
@@ -55,7 +58,7 @@ impl RemoteCheckpoints {
         store: RemoteStore,
         requests: mpsc::Sender<oneshot::Sender<()>>,
     ) -> RemoteCheckpoints {
-        RemoteCheckpoints { store, requests, gc_lock: Arc::default() }
+        RemoteCheckpoints { store, requests, gc_lock: Arc::default(), health: Arc::default() }
     }
 
     /// Starts garbage collection in a task of its own, unless one is running or segments are being
@@ -114,6 +117,7 @@ impl SegmentAdoption {
                 let _permit = uploads.acquire().await;
                 upload_segment(&self.checkpoints.store, target).await?;
             } else {
+                self.checkpoints.health.count_copy();
                 root.copy(&below(former, source), &below(own, target)).await?;
             }
             write_stub(&self.checkpoints.store, segment_path(target), target.path.clone(), &OsDisk)

@@ -14,6 +14,7 @@ mod causes;
 mod cluster_claim;
 mod committed;
 mod cost;
+mod fence_record;
 mod folder_access;
 mod inventory;
 mod location;
@@ -28,6 +29,7 @@ mod remote_checkpoint;
 mod remote_store;
 mod restore;
 mod retire;
+mod scrub;
 mod survey;
 mod sweep;
 mod tiered_disk;
@@ -43,10 +45,10 @@ pub use location::{RemoteBackend, StorageLocation, StorageLocationError};
 pub use monitored::{RemoteRequestCounts, RemoteStoreHealth, open_monitored};
 pub use objects::OBJECT_VERSION;
 pub use owner::{
-    OWNER_FILE, OwnershipError, accept_local_log, begin_generation, fence_log, owns_log,
+    OWNER_FILE, OwnershipError, accept_local_log, uncompared_end, begin_generation, fence_log, owns_log,
     record_local_end,
 };
-pub use probe::{ProbeCheck, ProbeFinding, ProbeReport, probe};
+pub use probe::{ProbeCheck, ProbeFinding, ProbeReport, SharedProbe, probe};
 pub use progress::{CatalogSnapshotFn, UploadProgress};
 pub use remote_store::RemoteStore;
 pub use restore::{

@@ -36,6 +36,7 @@ pub struct RemoteStoreHealth {
     /// Start time and latest cause of the current failure, indexed by [`RequestKind`]. Writes and
     /// reads are tracked separately because a full object store still serves reads.
     failing: [Mutex<Option<(Instant, String)>>; 2],
+    damage: Mutex<Option<String>>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -61,6 +62,27 @@ impl RemoteStoreHealth {
     pub fn failing(&self) -> Option<(Duration, String)> {
         let failure = self.failing.iter().find_map(|failing| failing.lock().clone());
         failure.map(|(since, why)| (since.elapsed(), why))
+    }
+
+    /// Returns what the [scrub](crate::LogUploader::with_scrub) found missing from this broker's
+    /// log, until it is repaired. Requests may succeed meanwhile.
+    pub fn damage(&self) -> Option<String> {
+        self.damage.lock().clone()
+    }
+
+    /// Keeps reporting the damage that the previous generation at this location found, until the
+    /// scrub of the new one finds none. Call it before the uploader is created.
+    pub fn inherit_damage(&self, previous: &RemoteStoreHealth) {
+        self.replace_damage(previous.damage());
+    }
+
+    pub(crate) fn replace_damage(&self, damage: Option<String>) -> Option<String> {
+        std::mem::replace(&mut self.damage.lock(), damage)
+    }
+
+    /// Counts a copy into this store that was requested through another client.
+    pub(crate) fn count_copy(&self) {
+        self.writes.fetch_add(1, Relaxed);
     }
 
     pub fn requests(&self) -> RemoteRequestCounts {

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use danube_core::upload::{CreateOutcome, ObjectContent, WriteId};
 use danube_store::{SnapshotSegment, WalChunk};
 use object_store::path::Path;
-use object_store::{Error, GetOptions, PutMode, PutPayload};
+use object_store::{Error, GetOptions, ObjectStoreExt, PutMode, PutPayload};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
@@ -91,6 +91,16 @@ pub(crate) fn parse_checkpoint_path(path: &Path) -> Option<(u64, u64)> {
 /// Returns the object name of a sealed file, derived from its number and checksum.
 pub(crate) fn segment_path(file: &SnapshotSegment) -> Path {
     Path::from(format!("{DATA}/{:016x}-{:016x}", file.number, file.fingerprint))
+}
+
+/// Returns whether a segment with these first and last 64 bytes has the checksums that its object
+/// name gives.
+pub(crate) fn matches_segment_path(at: &Path, begin: &[u8], end: &[u8]) -> bool {
+    let checksum = |edge: &[u8]| Some(u32::from_le_bytes(*edge.get(8..)?.first_chunk()?));
+    let checksums = checksum(begin).zip(checksum(end));
+    checksums.is_some_and(|(header, footer)| {
+        at.as_ref().ends_with(&format!("-{header:08x}{footer:08x}"))
+    })
 }
 
 /// Encodes a control object: the checksummed header followed by `body`.
@@ -238,6 +248,10 @@ pub(crate) async fn identify_object(store: &RemoteStore, at: &Path) -> Option<Ob
                 });
             }
             Ok(Err(Error::NotFound { .. })) => return None,
+            // No range of an empty object can be read, however often that is retried.
+            Ok(Err(_)) if is_empty(store, at).await => {
+                return Some(ObjectContent::Batch(WriteId(0)));
+            }
             Ok(Err(error)) => {
                 tracing::warn!(%at, %error, "failed to read an object header from the object store; retrying")
             }
@@ -247,6 +261,11 @@ pub(crate) async fn identify_object(store: &RemoteStore, at: &Path) -> Option<Ob
         }
         tokio::time::sleep(RETRY_DELAY).await;
     }
+}
+
+async fn is_empty(store: &RemoteStore, at: &Path) -> bool {
+    let head = tokio::time::timeout(REQUEST_TIMEOUT, store.head(at)).await;
+    matches!(head, Ok(Ok(found)) if found.size == 0)
 }
 
 /// Creates an object, retrying until it exists. Returns `false` if another writer created it first.

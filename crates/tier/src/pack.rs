@@ -15,6 +15,7 @@ use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
 use object_store::path::Path;
 use object_store::{Error, ObjectStoreExt, PutPayload};
+use std::collections::BTreeMap;
 use std::future::ready;
 use std::ops::RangeInclusive;
 use tokio::task::JoinSet;
@@ -61,6 +62,8 @@ pub(crate) struct Packer {
     /// Number and byte offset in `objects` of the first log object that is not in any pack.
     first_unpacked: (u64, usize),
     writes: JoinSet<()>,
+    /// The size of each pack that a restore may read, whether or not its upload succeeded.
+    sizes: BTreeMap<Path, u64>,
 }
 
 impl Packer {
@@ -72,7 +75,17 @@ impl Packer {
             first: 1,
             first_unpacked: (1, 0),
             writes: JoinSet::new(),
+            sizes: BTreeMap::new(),
         }
+    }
+
+    pub(crate) fn sizes(&self) -> &BTreeMap<Path, u64> {
+        &self.sizes
+    }
+
+    /// Forgets the sizes of the packs that end before object `from`.
+    pub(crate) fn forget_before(&mut self, from: u64) {
+        self.sizes = self.sizes.split_off(&listing_offset(self.generation, from));
     }
 
     /// Adds the next committed log object. Returns the size of the pack upload that this started,
@@ -114,6 +127,7 @@ impl Packer {
         let pack = encode_object(ObjectKind::Pack, random_write_id(), &self.objects[at..]);
         let (store, at, len) =
             (self.store.clone(), pack_path(self.generation, &numbers), pack.len());
+        self.sizes.insert(at.clone(), len as u64);
         self.writes.spawn(async move {
             create(&store, &at, pack.into()).await;
         });
@@ -124,16 +138,58 @@ impl Packer {
 /// Lists the packs of `generation` that end at or after object `from`, sorted by last object
 /// number.
 async fn list(store: &RemoteStore, generation: u64, from: u64) -> Result<Vec<ObjectRange>, Error> {
+    let packs = list_with_sizes(store, generation, from).await?;
+    Ok(packs.into_iter().map(|(range, _)| range).collect())
+}
+
+async fn list_with_sizes(
+    store: &RemoteStore,
+    generation: u64,
+    from: u64,
+) -> Result<Vec<(ObjectRange, u64)>, Error> {
     let below = Path::from(format!("{PACKS}/{generation:010}"));
     let numbers = |path: &Path| {
         let (last, first) = path.filename()?.split_once('-')?;
         Some(first.parse().ok()?..=last.parse().ok()?).filter(|range| !range.is_empty())
     };
     let listed = store.list_with_offset(Some(&below), &listing_offset(generation, from));
-    let mut packs: Vec<ObjectRange> =
-        listed.try_filter_map(|object| ready(Ok(numbers(&object.location)))).try_collect().await?;
-    packs.sort_by_key(|range| *range.end());
+    let packs = listed.try_filter_map(|object| {
+        ready(Ok(numbers(&object.location).map(|range| (range, object.size))))
+    });
+    let mut packs: Vec<(ObjectRange, u64)> = packs.try_collect().await?;
+    packs.sort_by_key(|(range, _)| *range.end());
     Ok(packs)
+}
+
+/// Returns the listed packs that a restore reads, last first. They are chosen from the end, so that
+/// a large pack is preferred to the small packs that it covers.
+fn choose(listed: Vec<(ObjectRange, u64)>) -> Vec<(ObjectRange, u64)> {
+    let (mut chosen, mut below) = (Vec::new(), u64::MAX);
+    for (pack, size) in listed.into_iter().rev() {
+        if *pack.end() < below {
+            below = *pack.start();
+            chosen.push((pack, size));
+        }
+    }
+    chosen
+}
+
+/// Returns the ranges of objects, in order, that a restore from object `from` can read from packs
+/// which have the expected `sizes`.
+pub(crate) async fn intact(
+    store: &RemoteStore,
+    generation: u64,
+    from: u64,
+    sizes: &BTreeMap<Path, u64>,
+) -> Result<Vec<ObjectRange>, Error> {
+    if sizes.is_empty() {
+        return Ok(Vec::new());
+    }
+    let expected = |pack: &ObjectRange| sizes.get(&pack_path(generation, pack));
+    let mut listed = list_with_sizes(store, generation, from).await?;
+    listed.retain(|(pack, _)| expected(pack).is_some());
+    let chosen = choose(listed).into_iter().rev();
+    Ok(chosen.filter(|(pack, size)| expected(pack) == Some(size)).map(|(pack, _)| pack).collect())
 }
 
 /// Returns the first object number at or after `from` that does not exist in `generation`.
@@ -166,14 +222,8 @@ pub(crate) async fn objects(
     generation: u64,
     from: u64,
 ) -> Result<BoxStream<'static, Result<(u64, Bytes), Error>>, Error> {
-    // Choose from the end, so that a large pack is preferred to the small packs that it covers.
-    let (mut chosen, mut below) = (Vec::new(), u64::MAX);
-    for pack in list(store, generation, from).await?.into_iter().rev() {
-        if *pack.end() < below {
-            below = *pack.start();
-            chosen.push(pack);
-        }
-    }
+    let chosen = choose(list_with_sizes(store, generation, from).await?);
+    let mut chosen: Vec<ObjectRange> = chosen.into_iter().map(|(pack, _)| pack).collect();
     let (store, mut next) = (store.clone(), from);
     let reads = std::iter::repeat_with(move || {
         let numbers = chosen.pop_if(|pack| *pack.start() <= next).unwrap_or(next..=next);
@@ -292,6 +342,16 @@ mod tests {
         let short = encode_object(ObjectKind::Pack, random_write_id(), &[1, 0, 0, 0, 7]);
         store.put(&pack_path(3, &(129..=192)), short.into()).await.expect("stored");
         assert!(restored(&store, 1).await == all);
+    }
+
+    #[tokio::test]
+    async fn a_missing_or_truncated_pack_does_not_account_for_its_objects() {
+        let (store, _) = packed_log([100; 300]).await;
+        let listed = store.list(Some(&PACKS.into())).map_ok(|pack| (pack.location, pack.size));
+        let sizes = listed.try_collect().await.unwrap();
+        store.delete(&pack_path(3, &(1..=64))).await.unwrap();
+        store.put(&pack_path(3, &(129..=192)), "short".into()).await.unwrap();
+        assert_eq!(intact(&store, 3, 1, &sizes).await.unwrap(), [65..=128, 193..=256]);
     }
 
     #[tokio::test]

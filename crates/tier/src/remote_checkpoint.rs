@@ -2,9 +2,9 @@
 //!
 //! A remote checkpoint is the starting point of a restore: it lists the log's sealed files.
 //!
-//! Invariant: a checkpoint is uploaded only after every file that it references. Unreferenced
-//! objects are deleted only after a grace period, because a reader may still be using an older
-//! checkpoint.
+//! Invariant: a checkpoint is uploaded only after every file that it references, unless no copy of
+//! that file is left. Unreferenced objects are deleted only after a grace period, because a reader
+//! may still be using an older checkpoint.
 
 use crate::objects::{
     CHECKPOINTS, DATA, LOGS, ObjectKind, PACKS, RETRY_DELAY, RemoteCheckpoint, checkpoint_path,
@@ -28,6 +28,8 @@ use tokio::sync::watch;
 
 /// Segments uploaded concurrently.
 const CONCURRENT_UPLOADS: usize = 2;
+/// The `store` of an [`Error::Generic`] that comes from reading a segment, not from uploading it.
+const READ_ERROR: &str = "disk";
 /// Part size of a multipart upload.
 const PART_BYTES: usize = 8 << 20;
 /// How long an unreferenced object is kept before garbage collection deletes it.
@@ -35,8 +37,15 @@ pub(crate) const GC_GRACE_PERIOD: Duration = Duration::from_hours(1);
 
 /// Result of uploading a remote checkpoint.
 pub(crate) struct UploadedCheckpoint {
-    /// Object names of all segments that the checkpoint references.
+    /// The checkpoint's own object name and length.
+    pub at: Path,
+    pub len: u64,
+    /// Number of the first log object to replay on top of the checkpoint.
+    pub from: u64,
+    /// Object names of the stored segments that the checkpoint references.
     pub objects: BTreeSet<Path>,
+    /// Object names of the referenced segments that were offloaded and have been lost since.
+    pub lost: BTreeSet<Path>,
     /// Bytes uploaded for the checkpoint and its new segments.
     pub bytes: u64,
     /// Log sequence number of the first frame that the checkpoint's segments do not contain.
@@ -71,17 +80,25 @@ pub(crate) async fn upload_checkpoint(
     let missing =
         snapshot.files.iter().filter(|file| !uploaded.contains(&segment_path(file))).cloned();
     let missing: Vec<SnapshotSegment> = missing.collect();
-    let mut bytes = missing.iter().map(|file| file.len).sum();
-    let files = futures::stream::iter(missing).map(|file| async move {
+    let mut bytes: u64 = missing.iter().map(|file| file.len).sum();
+    let uploads = futures::stream::iter(missing).map(|file| async move {
         while let Err(error) = upload_segment(store, &file).await {
+            // Waiting for this segment would keep every later write from becoming restorable.
+            if is_irreplaceable(store, &file, &error).await {
+                return Some((segment_path(&file), file.len));
+            }
             tracing::warn!(at = %segment_path(&file), %error, "failed to upload a segment; retrying");
             tokio::time::sleep(RETRY_DELAY).await;
         }
+        None
     });
-    files.buffer_unordered(CONCURRENT_UPLOADS).collect::<()>().await;
+    let uploads = uploads.buffer_unordered(CONCURRENT_UPLOADS);
+    let lost: BTreeMap<Path, u64> = uploads.filter_map(std::future::ready).collect().await;
+    bytes -= lost.values().sum::<u64>();
+    let lost: BTreeSet<Path> = lost.into_keys().collect();
     let files =
         snapshot.files.iter().map(|file| (file.number, segment_path(file).to_string())).collect();
-    let referenced: BTreeSet<Path> = snapshot.files.iter().map(segment_path).collect();
+    let objects = snapshot.files.iter().map(segment_path).filter(|at| !lost.contains(at)).collect();
     let remote_checkpoint = RemoteCheckpoint {
         from,
         files,
@@ -103,11 +120,21 @@ pub(crate) async fn upload_checkpoint(
     let _ = journal_end.wait_for(|stored| lsn.max(*stored) >= end).await;
     let (id, at) = (random_write_id(), self::checkpoint_path(generation, next));
     let remote_checkpoint = encode_object(ObjectKind::Checkpoint, id, &remote_checkpoint.encode());
-    bytes += remote_checkpoint.len() as u64;
+    let len = remote_checkpoint.len() as u64;
     // The name is unique: it holds this generation and a number above those of its earlier
     // checkpoints.
     create_with_retry(store, &at, id, remote_checkpoint.into()).await;
-    UploadedCheckpoint { objects: referenced, bytes, lsn, files: segments }
+    UploadedCheckpoint { at, len, from, objects, lost, bytes: bytes + len, lsn, files: segments }
+}
+
+/// Returns whether an upload failed because the segment is offloaded and its object is lost.
+async fn is_irreplaceable(store: &RemoteStore, file: &SnapshotSegment, error: &Error) -> bool {
+    matches!(error, Error::Generic { store: READ_ERROR, .. })
+        && !file.path.exists()
+        && match store.head(&segment_path(file)).await {
+            Ok(found) => found.size != file.len,
+            Err(error) => matches!(error, Error::NotFound { .. }),
+        }
 }
 
 /// Returns the newest readable remote checkpoint with its generation and upload time.
@@ -118,7 +145,11 @@ pub(crate) async fn newest_checkpoint(
     let paths: BTreeSet<Path> = paths.try_collect().await?;
     for path in paths.iter().rev() {
         let Some((generation, _)) = parse_checkpoint_path(path) else { continue };
-        let object = store.get(path).await?;
+        let object = match store.get(path).await {
+            // The listing may lag behind a deletion.
+            Err(Error::NotFound { .. }) => continue,
+            object => object?,
+        };
         let (stored, bytes) = (object.meta.last_modified.into(), object.bytes().await?);
         let checkpoint = decode_object(&bytes).filter(|(kind, _)| *kind == ObjectKind::Checkpoint);
         match checkpoint.and_then(|(_, body)| RemoteCheckpoint::decode(&body)) {
@@ -165,7 +196,7 @@ pub(crate) async fn upload_segment(
             let read = tokio::task::spawn_blocking(move || file.read(begin, PART_BYTES)).await;
             let read = read.map_err(std::io::Error::other).and_then(|read| read);
             let bytes =
-                read.map_err(|error| Error::Generic { store: "disk", source: error.into() })?;
+                read.map_err(|error| Error::Generic { store: READ_ERROR, source: error.into() })?;
             parts.put_part(bytes.into()).await?;
         }
         parts.complete().await

@@ -8,30 +8,32 @@
 //! Invariant: an unfinished directory is not a log. The caller writes the marker that makes it one
 //! last.
 
+mod segments;
+
+pub(crate) use segments::{CONCURRENT_STUBS, write_stub};
+
 use crate::buffer::{ValkeyBuffer, WriteBufferError};
 use crate::committed;
-use crate::objects::{self, DownloadError, LOGS, LogObject, decode_log_object, log_object_path};
+use crate::fence_record::record_fence;
+use crate::objects::{self, LOGS, LogObject, decode_log_object, log_object_path};
 use crate::owner::{self, OwnershipError, newest_generation};
 use crate::pack;
 use crate::remote_checkpoint::newest_checkpoint;
 use crate::remote_store::RemoteStore;
-use crate::tiered_disk;
 use bytes::Bytes;
 use danube_core::Incarnation;
-use danube_store::disk::{Disk, OsDisk, ScratchDisk};
 use danube_store::{LogRebuilder, RebuildError};
 use futures::{StreamExt, TryStreamExt};
 use object_store::path::Path;
 use object_store::{Error, ObjectStoreExt};
+use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
-/// Segments downloaded concurrently when copying a log.
-const CONCURRENT_DOWNLOADS: usize = 4;
-/// Stubs of offloaded segments created concurrently. Each reads only the first and last bytes of
-/// its segment.
-pub(crate) const CONCURRENT_STUBS: usize = 64;
+/// Unusable objects in a row after which replay gives up. Replay can continue after an object only
+/// if the log does not depend on its content.
+const SKIPPED_OBJECTS: u32 = 4;
 /// An owner that uploaded within this period is assumed to be still running.
 const OWNER_ALIVE_WINDOW: Duration = Duration::from_mins(1);
 
@@ -42,13 +44,30 @@ pub enum RestoreMode {
     TakeOverIfIdle,
     /// Fence the owner and take over its log, even if it is still running.
     ForceTakeOver,
-    /// Like `ForceTakeOver`, but restore a damaged log up to the damage.
+    /// Like `ForceTakeOver`, but restore what is left of a damaged log.
     TakeOverDamaged,
     /// Fence the owner and restore into scratch files without fsync. For a successor that only
-    /// reads the result and starts over after a crash. A damaged log is restored up to the damage.
+    /// reads the result and starts over after a crash. Restores what is left of a damaged log.
     Failover,
+    /// Like `Failover`, but leave the topics in a lost segment stopped, which avoids reading all
+    /// other segments. For a successor that will not use a damaged log.
+    FailoverWithoutSalvage,
     /// Leave the owner running and download a full copy of its log.
     Copy,
+}
+
+impl RestoreMode {
+    fn is_failover(self) -> bool {
+        matches!(self, RestoreMode::Failover | RestoreMode::FailoverWithoutSalvage)
+    }
+
+    fn accepts_damage(self) -> bool {
+        self.is_failover() || self == RestoreMode::TakeOverDamaged
+    }
+
+    fn salvages(self) -> bool {
+        matches!(self, RestoreMode::Failover | RestoreMode::TakeOverDamaged)
+    }
 }
 
 /// Result of restoring a log from remote storage.
@@ -60,8 +79,10 @@ pub struct RestoredLog {
     pub last_start: Incarnation,
     /// Bytes downloaded from the object store.
     pub bytes: u64,
-    /// Why the log ends early, in the modes that accept a damaged log.
+    /// Which objects are missing or corrupt, in the modes that accept a damaged log.
     pub damage: Option<String>,
+    /// The object name of each sealed segment, by its local path.
+    pub segments: BTreeMap<PathBuf, String>,
 }
 
 /// Why a log cannot be restored from remote storage.
@@ -84,11 +105,13 @@ pub enum RestoreError {
     /// A part of the log that may hold acknowledged messages is missing or corrupt.
     #[error(
         "the log at {location} is damaged: {damage}. Put the object back, or start the broker that \
-         has the log on its disk. To restore the log up to the damage, pass --restore-accept-loss"
+         has the log on its disk. To restore what is left of it, pass --restore-accept-loss"
     )]
     Damaged { location: String, damage: String },
     #[error("cannot restore from object `{at}`: {error}")]
     Object { at: Path, error: RebuildError },
+    #[error("cannot restore the log without its damaged segments: {0}")]
+    Salvage(String),
     /// The write buffer, which holds the newest messages, cannot be read.
     #[error(
         "{0}. Make the write buffer available, give its new address with --restore-buffer \
@@ -123,7 +146,11 @@ pub async fn restore(
     // checkpoint that it uploads after the fence.
     let fenced = match mode {
         RestoreMode::Copy => None,
-        _ => Some(owner::fence_generation(store, generation).await?),
+        _ => {
+            let end = owner::fence_generation(store, generation).await?;
+            record_fence(store, generation).await;
+            Some(end)
+        }
     };
     let damaged = |damage| RestoreError::Damaged { location: location.to_owned(), damage };
     let marked = committed::read_marker(store).await?.map(|marker| marker.generation);
@@ -133,44 +160,28 @@ pub async fn restore(
         .map(|marked| format!("the checkpoint `state/{marked:010}-*` is missing or corrupt"));
     let Some((checkpoint_generation, _, remote_checkpoint)) = newest else {
         // Nothing can be restored, so only a failover can continue, with empty topics.
-        return Err(damage.filter(|_| mode != RestoreMode::Failover).map_or_else(no_log, damaged));
+        return Err(damage.filter(|_| !mode.is_failover()).map_or_else(no_log, damaged));
     };
     let end = match fenced.filter(|_| generation == checkpoint_generation) {
         Some(end) => end,
         None => committed::find_end(store, checkpoint_generation, remote_checkpoint.from).await?,
     };
     let object_error = |at: Path| move |error| RestoreError::Object { at, error };
-    let disk: &dyn Disk = if mode == RestoreMode::Failover { &ScratchDisk } else { &OsDisk };
     let rebuilder = LogRebuilder::begin(dir, &remote_checkpoint.checkpoint);
     let rebuilder =
         rebuilder.map_err(object_error(objects::checkpoint_path(checkpoint_generation, 0)))?;
-    let mut rebuilder =
-        if mode == RestoreMode::Failover { rebuilder.as_scratch() } else { rebuilder };
+    let mut rebuilder = if mode.is_failover() { rebuilder.as_scratch() } else { rebuilder };
     let mut bytes = remote_checkpoint.checkpoint.len() as u64;
-    let files = remote_checkpoint
-        .files
-        .iter()
-        .map(|(number, at)| (rebuilder.path(*number), Path::from(&**at)));
-    let files = futures::stream::iter(files.collect::<Vec<_>>());
-    match mode {
-        RestoreMode::Copy => {
-            let mut files = files
-                .map(|(path, at)| download(store, at, path))
-                .buffer_unordered(CONCURRENT_DOWNLOADS);
-            while let Some(len) = files.try_next().await? {
-                bytes += len;
-                progress(bytes);
-            }
-        }
-        _ => {
-            let files = files
-                .map(|(path, at)| write_stub(store, at, path, disk))
-                .buffer_unordered(CONCURRENT_STUBS);
-            files.try_collect::<()>().await?;
-        }
-    }
+    let files = remote_checkpoint.files.into_iter();
+    let segments = files.map(|(number, at)| (rebuilder.path(number), at)).collect();
+    let segment_damage = segments::place_all(store, &segments, mode, |len| {
+        bytes += len;
+        progress(bytes);
+    })
+    .await?;
     let mut catalog_snapshot = remote_checkpoint.catalog_snapshot;
     let mut entries = pack::objects(store, checkpoint_generation, remote_checkpoint.from).await?;
+    let mut skipped = 0;
     for number in remote_checkpoint.from.. {
         let at = log_object_path(checkpoint_generation, number);
         let found = match entries.next().await {
@@ -181,6 +192,8 @@ pub async fn restore(
             None | Some(Err(Error::NotFound { .. })) => None,
             Some(Err(error)) => return Err(error.into()),
         };
+        let mut has_gap = false;
+        let is_last = found.is_none() && number > end.committed;
         let problem = match found {
             Some(LogObject::Fence) if number > end.committed => break,
             // A copy does not fence, so it ends at the owner's latest object.
@@ -193,23 +206,36 @@ pub async fn restore(
             Some(LogObject::WalChunk(chunk)) => match rebuilder.append_chunk(&chunk) {
                 Ok(()) => None,
                 Err(error @ RebuildError::Disk(_)) => return Err(object_error(at)(error)),
-                Err(error) => Some(format!("cannot be used ({error})")),
+                Err(error) => {
+                    has_gap = matches!(error, RebuildError::Missing { .. });
+                    Some(format!("cannot be used ({error})"))
+                }
             },
         };
-        if let Some(problem) = problem {
-            damage.get_or_insert(format!("object `{at}` {problem}"));
+        progress(bytes);
+        let Some(problem) = problem else {
+            skipped = 0;
+            continue;
+        };
+        damage.get_or_insert(format!("object `{at}` {problem}"));
+        skipped += 1;
+        // The object may have been a catalog snapshot. If it held frames, the next chunk is
+        // rejected.
+        if is_last || has_gap || skipped == SKIPPED_OBJECTS || !mode.accepts_damage() {
             break;
         }
-        progress(bytes);
+        entries = pack::objects(store, checkpoint_generation, number + 1).await?;
     }
-    if !matches!(mode, RestoreMode::Failover | RestoreMode::TakeOverDamaged)
+    let (is_replayed, lacks_segments) = (damage.is_none(), segment_damage.is_some());
+    let damage = segment_damage.into_iter().chain(damage).reduce(|a, b| format!("{a}, and {b}"));
+    if !mode.accepts_damage()
         && let Some(damage) = damage
     {
         return Err(damaged(damage));
     }
     // A copy skips the write buffer, because reading it would fence the owner.
     if mode != RestoreMode::Copy
-        && damage.is_none()
+        && is_replayed
         && let Some(buffer) = buffer(&catalog_snapshot)
     {
         catalog_snapshot = buffer
@@ -220,10 +246,13 @@ pub async fn restore(
     let last_start = rebuilder
         .finish()
         .map_err(object_error(objects::generation_prefix(checkpoint_generation)))?;
-    if !matches!(mode, RestoreMode::Failover | RestoreMode::Copy) {
+    if lacks_segments && mode.salvages() {
+        segments::salvage(store, dir, mode).await?;
+    }
+    if !mode.is_failover() && mode != RestoreMode::Copy {
         owner::take_ownership(store, location, dir, generation).await?;
     }
-    Ok(RestoredLog { catalog_snapshot, last_start, bytes, damage })
+    Ok(RestoredLog { catalog_snapshot, last_start, bytes, damage, segments })
 }
 
 /// Returns the last catalog snapshot of the log in `store`, with the time of its upload. Changes
@@ -295,33 +324,4 @@ async fn seconds_since_recent_upload(store: &RemoteStore) -> Result<Option<u64>,
     let last = SystemTime::UNIX_EPOCH + Duration::from_millis(last.await?);
     let ago = SystemTime::now().duration_since(last).unwrap_or_default();
     Ok((ago < OWNER_ALIVE_WINDOW).then_some(ago.as_secs()))
-}
-
-/// Writes a local stub for the segment at `path` that points to the object `at`, instead of
-/// downloading the segment.
-pub(crate) async fn write_stub(
-    store: &RemoteStore,
-    at: Path,
-    path: PathBuf,
-    disk: &'static dyn Disk,
-) -> Result<(), RestoreError> {
-    let (stub, path) = (tiered_disk::build_stub(store, &at).await?, tiered_disk::stub_path(&path));
-    let to = path.clone();
-    let written = tokio::task::spawn_blocking(move || {
-        // A successor that crashed may have left a stub behind.
-        let _ = disk.remove(&to);
-        let file = disk.create(&to)?;
-        file.write_at(0, &mut [io::IoSlice::new(&stub)]).and_then(|()| file.sync_data())
-    });
-    written
-        .await
-        .unwrap_or_else(|error| Err(error.into()))
-        .map_err(|error| RestoreError::Disk { path, error })
-}
-
-async fn download(store: &RemoteStore, at: Path, path: PathBuf) -> Result<u64, RestoreError> {
-    objects::download(store, &at, &path).await.map_err(|error| match error {
-        DownloadError::Store(error) => RestoreError::Store(error),
-        DownloadError::Disk(error) => RestoreError::Disk { path, error },
-    })
 }

@@ -10,6 +10,7 @@
 mod cache;
 pub(crate) mod retention;
 
+use crate::objects::matches_segment_path;
 use crate::remote_store::RemoteStore;
 use bytes::Bytes;
 use cache::DiskBlockCache;
@@ -52,20 +53,27 @@ struct SegmentStub {
     end: Vec<u8>,
 }
 
-/// Builds the content of a stub file for a segment that is fully stored as `object`.
+/// Builds the content of a stub file for the segment that is stored as `object`. Returns `None` if
+/// the object's first and last bytes do not match its name, as after a truncation.
 pub(crate) async fn build_stub(
     store: &RemoteStore,
     object: &ObjectPath,
-) -> Result<Vec<u8>, object_store::Error> {
+) -> Result<Option<Vec<u8>>, object_store::Error> {
     let len = store.head(object).await?.size;
     let edge = len.min(STUB_EDGE_BYTES as u64);
+    if edge == 0 {
+        return Ok(None);
+    }
     let (begin, end) = tokio::try_join!(
         store.get_range(object, 0..edge),
         store.get_range(object, len - edge..len)
     )?;
+    if !matches_segment_path(object, &begin, &end) {
+        return Ok(None);
+    }
     let stub =
         SegmentStub { object: object.to_string(), len, begin: begin.into(), end: end.into() };
-    Ok(serde_json::to_vec(&stub).expect("a stub serializes to JSON"))
+    Ok(Some(serde_json::to_vec(&stub).expect("a stub serializes to JSON")))
 }
 
 /// A [`Disk`] whose sealed files can be offloaded to the object store and still be opened and read.
@@ -75,8 +83,8 @@ pub struct TieredDisk {
     /// Held while a file is offloaded, fetched back, renamed or removed, so that either the file or
     /// its stub always exists.
     moving: Mutex<()>,
-    /// Held while local retention is applied. Two concurrent passes would download a segment to the
-    /// same temporary file.
+    /// Held while local retention downloads segments. Two concurrent passes would write to the same
+    /// temporary file.
     applying_retention: Mutex<()>,
 }
 
@@ -286,7 +294,7 @@ impl DiskFile for OffloadedFile {
             let skip = (from % BLOCK_BYTES) as usize;
             let part = block.get(skip..).filter(|part| !part.is_empty());
             let part = part.ok_or_else(|| {
-                io::Error::other("the segment in the object store is shorter than expected")
+                io::Error::other(format!("segment `{object}` is shorter than expected"))
             })?;
             let part = &part[..part.len().min((until - from) as usize)];
             buffer[filled..filled + part.len()].copy_from_slice(part);
@@ -400,11 +408,7 @@ impl BlockReader {
             return Ok(block);
         }
         self.runtime.spawn(async move {
-            let range = key.1 * BLOCK_BYTES..((key.1 + 1) * BLOCK_BYTES).min(len);
-            let read = store
-                .get_range(&ObjectPath::from(&*key.0), range)
-                .await
-                .map_err(|error| error.to_string());
+            let read = fetch_block(&store, &key, len).await;
             complete(read.clone());
             if let (Some(cache), Ok(bytes)) = (cache, read) {
                 tokio::task::spawn_blocking(move || cache.put(key, &bytes));
@@ -412,6 +416,24 @@ impl BlockReader {
         });
         Ok(block)
     }
+}
+
+/// Reads one block of an object of `len` bytes. A truncated object is an error, so that no short
+/// block is cached.
+async fn fetch_block(store: &RemoteStore, key: &BlockKey, len: u64) -> Result<Bytes, String> {
+    let (at, begin) = (ObjectPath::from(&*key.0), key.1 * BLOCK_BYTES);
+    let end = (begin + BLOCK_BYTES).min(len);
+    let why = match store.get_range(&at, begin..end).await {
+        Ok(bytes) if bytes.len() as u64 == end - begin => return Ok(bytes),
+        Ok(_) => "the response is too short".to_owned(),
+        Err(error) => error.to_string(),
+    };
+    let problem = match store.head(&at).await {
+        Ok(found) if found.size != len => format!("has {} of its {len} bytes", found.size),
+        Err(object_store::Error::NotFound { .. }) => "is missing".to_owned(),
+        _ => return Err(why),
+    };
+    Err(format!("object `{at}` {problem}, and this broker has no other copy; put the object back"))
 }
 
 #[cfg(test)]
@@ -444,6 +466,24 @@ mod tests {
             disk.blocks.get("data/1", 0, 99).ok()
         });
         assert_eq!(again.expect("read without the store"), bytes(99));
+    }
+
+    #[test]
+    fn reading_a_lost_or_truncated_segment_names_it_and_works_once_it_is_put_back() {
+        let runtime = tokio::runtime::Runtime::new().unwrap();
+        let disk = TieredDisk::new(Arc::new(OsDisk), runtime.handle().clone());
+        let store: RemoteStore = Arc::new(InMemory::new());
+        disk.set_remote_store(store.clone());
+        let put = |len| runtime.block_on(store.put(&"data/1".into(), bytes(len).into())).unwrap();
+        for (stored, problem) in
+            [(None, "is missing"), (Some(0), "has 0 of its 99"), (Some(50), "has 50 of its 99")]
+        {
+            stored.map(put);
+            let error = disk.blocks.get("data/1", 0, 99).unwrap_err().to_string();
+            assert!(error.contains(&format!("object `data/1` {problem}")), "{error}");
+        }
+        put(99);
+        assert_eq!(disk.blocks.get("data/1", 0, 99).unwrap(), bytes(99));
     }
 
     #[tokio::test(flavor = "multi_thread")]

@@ -10,6 +10,9 @@
 use crate::adopt::RemoteCheckpoints;
 use crate::committed;
 use crate::cost::StorageCosts;
+use crate::fence_record::FenceWatch;
+use crate::location::RemoteBackend;
+use crate::monitored::RemoteStoreHealth;
 use crate::objects::{
     ObjectKind, RETRY_DELAY, create, encode_object, generation_prefix, identify_object,
     log_object_path, random_write_id,
@@ -18,6 +21,7 @@ use crate::pack::Packer;
 use crate::progress::{CatalogSnapshotFn, UploadProgress};
 use crate::remote_checkpoint::{self, UploadedCheckpoint};
 use crate::remote_store::RemoteStore;
+use crate::scrub::{ScrubStop, Scrubber};
 use crate::tiered_disk::TieredDisk;
 use crate::tiered_disk::retention::{LocalRetention, UploadedSegment};
 use danube_core::upload::{
@@ -55,6 +59,10 @@ const IDLE_CHECKPOINTS: u8 = 2;
 /// hour.
 const GC_INTERVAL: Duration = Duration::from_mins(10);
 
+/// How long to wait for a requested update of the `committed` marker. It exceeds the idle time that
+/// the marker's task waits for.
+const MARKER_WAIT: Duration = Duration::from_secs(2);
+
 /// Why the uploader has stopped.
 #[derive(Debug, thiserror::Error)]
 pub enum UploadError {
@@ -67,12 +75,17 @@ pub enum UploadError {
     Foreign(Path),
     #[error("failed to read the journal for upload: {0}")]
     Journal(#[from] MaintenanceError),
+    /// An object of this generation is lost. The caller repairs that by beginning a new generation.
+    #[error("{0}")]
+    Lost(String),
 }
 
 /// Response to an object store request, with the number of the object concerned.
 enum UploadResponse {
     Created(u64, CreateOutcome),
     Found(u64, Option<ObjectContent>),
+    /// The generation is recorded as fenced, whatever the response was.
+    Fenced,
 }
 
 /// A completed step of taking a remote checkpoint.
@@ -110,6 +123,8 @@ pub struct LogUploader {
     catalog_snapshot: CatalogSnapshotFn,
     sequencer: UploadTracker,
     packer: Packer,
+    fence_watch: Arc<FenceWatch>,
+    scrubber: Option<Scrubber>,
     queue: VecDeque<QueuedObject>,
     in_flight: BTreeMap<u64, InFlightObject>,
     /// Object store requests in flight. They run as tasks, so that they proceed while the next WAL
@@ -184,6 +199,8 @@ impl LogUploader {
         LogUploader {
             checkpoints: RemoteCheckpoints::new(store.clone(), requests),
             packer: Packer::new(store.clone(), generation),
+            fence_watch: Arc::new(FenceWatch::new(store.clone(), generation)),
+            scrubber: None,
             checkpoint_requests,
             checkpoint_waiter: None,
             last_checkpoint_number: 0,
@@ -232,6 +249,29 @@ impl LogUploader {
         LogUploader { sealed: Some(0), ..self }
     }
 
+    /// Checks periodically that the store has everything that a restore needs, and repairs losses
+    /// from the local disk. `health` [reports them](RemoteStoreHealth::damage), and counts the
+    /// copies of adopted segments. Call this before [`checkpoints`](Self::checkpoints).
+    #[must_use]
+    pub fn with_scrub(
+        mut self,
+        backend: RemoteBackend,
+        health: Arc<RemoteStoreHealth>,
+    ) -> LogUploader {
+        self.checkpoints.health = Arc::clone(&health);
+        self.scrubber = Some(Scrubber::new(self.store.clone(), self.generation, backend, health));
+        self
+    }
+
+    /// Sets the time between two passes of the [scrub](Self::with_scrub), once that is enabled.
+    #[must_use]
+    pub fn with_scrub_interval(mut self, interval: Duration) -> LogUploader {
+        if let Some(scrubber) = &mut self.scrubber {
+            scrubber.interval = interval;
+        }
+        self
+    }
+
     /// Offloads uploaded segments from `disk` according to `retention`. Offloaded segments are then
     /// read from the object store.
     #[must_use]
@@ -264,8 +304,8 @@ impl LogUploader {
     /// Uploads the journal continuously until the future is dropped or a fatal error occurs.
     ///
     /// # Errors
-    /// See [`UploadError`]. After [`Fenced`](UploadError::Fenced), writes that wait for an upload
-    /// stay pending and are handed to the next WAL reader.
+    /// See [`UploadError`]. After [`Fenced`](UploadError::Fenced) and [`Lost`](UploadError::Lost),
+    /// writes that wait for an upload stay pending and are handed to the next WAL reader.
     pub async fn run(
         mut self,
         mut wal_reader: WalReader,
@@ -334,6 +374,17 @@ impl LogUploader {
                     Ok(CheckpointStep::Taken(snapshot, catalog_snapshot.unwrap_or_default()))
                 }));
             }
+            if self.is_restorable()
+                && let Some(scrubber) = &mut self.scrubber
+            {
+                scrubber.start_if_due(self.packer.sizes());
+            }
+            let pass_done = async {
+                match &mut self.scrubber {
+                    Some(scrubber) => scrubber.finish_pass().await,
+                    None => std::future::pending().await,
+                }
+            };
             let (is_idle, may_read_chunk) =
                 (checkpoint_step.is_none(), self.queue.is_empty() && self.sequencer.has_capacity());
             let step_done = async {
@@ -350,6 +401,11 @@ impl LogUploader {
                     }
                     result => result?,
                 },
+                checked = pass_done => if let Err(stop) = checked {
+                    let error = self.end_generation(stop).await;
+                    wal_reader.hand_over();
+                    return Err(error);
+                },
                 done = step_done => {
                     checkpoint_step = self.advance_checkpoint(done?);
                     is_due |= self.is_confirming || checkpoint_step.is_some();
@@ -362,6 +418,23 @@ impl LogUploader {
                 () = tokio::time::sleep_until(last + URGENT_UPLOAD_INTERVAL), if last < busy_until && !is_due => is_due = true,
             }
         }
+    }
+
+    /// Returns the error with which the scrub ends this generation.
+    async fn end_generation(&mut self, stop: ScrubStop) -> UploadError {
+        let ScrubStop::Lost(damage) = stop else {
+            return UploadError::Fenced(generation_prefix(self.generation));
+        };
+        // No generation begins at a location that shows no trace of the previous one, since its
+        // volume may not be mounted. This store is known to be the same, so the marker is restored.
+        while !matches!(
+            committed::read_marker(&self.store).await,
+            Ok(Some(marker)) if marker.generation >= self.generation
+        ) {
+            self.committed.send_modify(|_| {});
+            tokio::time::sleep(MARKER_WAIT).await;
+        }
+        UploadError::Lost(damage)
     }
 
     /// Queues the next WAL chunk for upload, preceded by a catalog snapshot if one is due. Returns
@@ -431,10 +504,14 @@ impl LogUploader {
         }
     }
 
-    /// Publishes upload progress, but only once the log can be restored from a confirmed
-    /// checkpoint.
+    /// Returns whether the log can be restored from a confirmed checkpoint of this generation.
+    fn is_restorable(&self) -> bool {
+        self.confirmed_by.is_some_and(|number| number <= self.sequencer.stored())
+    }
+
+    /// Publishes upload progress, but only once the log is restorable.
     fn publish_progress(&self) {
-        if self.confirmed_by.is_some_and(|number| number <= self.sequencer.stored()) {
+        if self.is_restorable() {
             self.progress_tx.send_replace(self.progress);
         }
     }
@@ -457,19 +534,23 @@ impl LogUploader {
         let Some(InFlightObject { payload, .. }) = self.in_flight.get(&number) else { return };
         let (store, at, payload) =
             (self.store.clone(), log_object_path(self.generation, number), payload.clone());
+        let fence_watch = Arc::clone(&self.fence_watch);
         self.requests.spawn(async move {
             // Even a zero sleep would wait for the timer's next millisecond tick.
             if !after.is_zero() {
                 tokio::time::sleep(after).await;
             }
-            match request {
-                ObjectRequest::Create(_) => {
-                    UploadResponse::Created(number, create(&store, &at, payload).await)
+            let response = async {
+                match request {
+                    ObjectRequest::Create(_) => {
+                        UploadResponse::Created(number, create(&store, &at, payload).await)
+                    }
+                    ObjectRequest::Read(_) => {
+                        UploadResponse::Found(number, identify_object(&store, &at).await)
+                    }
                 }
-                ObjectRequest::Read(_) => {
-                    UploadResponse::Found(number, identify_object(&store, &at).await)
-                }
-            }
+            };
+            fence_watch.unless_fenced(response).await.unwrap_or(UploadResponse::Fenced)
         });
     }
 
@@ -486,6 +567,9 @@ impl LogUploader {
                 let delay = if found.is_none() { RETRY_DELAY } else { Duration::ZERO };
                 (self.sequencer.on_read(number, found), delay)
             }
+            UploadResponse::Fenced => {
+                return Err(UploadError::Fenced(generation_prefix(self.generation)));
+            }
         };
         self.spawn_request(request, delay);
         match self.sequencer.stop_reason() {
@@ -501,6 +585,9 @@ impl LogUploader {
         let uncommitted = self.in_flight.split_off(&(stored + 1));
         for (number, object) in std::mem::replace(&mut self.in_flight, uncommitted) {
             let InFlightObject { payload, end, covers_until } = object;
+            if let Some(scrubber) = &mut self.scrubber {
+                scrubber.add_log_object(number, payload.content_length() as u64);
+            }
             self.progress.objects += 1;
             self.progress.bytes +=
                 payload.content_length() as u64 + self.packer.add(number, &payload);
@@ -509,7 +596,7 @@ impl LogUploader {
         }
         wal_reader.mark_uploaded(self.progress.end);
         self.journal_end.send_replace(self.progress.end);
-        if self.confirmed_by.is_some_and(|number| number <= stored) {
+        if self.is_restorable() {
             wal_reader.mark_restorable(self.progress.end);
             self.committed.send_if_modified(|last| std::mem::replace(last, stored) != stored);
         }
@@ -521,6 +608,7 @@ impl LogUploader {
         let (bytes, at) = self.since_checkpoint;
         self.gap_end.is_some()
             || self.checkpoint_waiter.is_some()
+            || self.scrubber.as_ref().is_some_and(Scrubber::needs_checkpoint)
             || at.is_none_or(|at| {
                 let needs_checkpoint = bytes > 0 || self.idle_checkpoints < IDLE_CHECKPOINTS;
                 bytes >= self.checkpoint_interval_bytes
@@ -548,7 +636,10 @@ impl LogUploader {
                     0
                 };
                 self.since_checkpoint = (0, Some(Instant::now()));
-                let uploaded_segments = self.uploaded_segments.take();
+                let mut uploaded_segments = self.uploaded_segments.take();
+                for lost in self.scrubber.iter_mut().flat_map(Scrubber::begin_checkpoint) {
+                    uploaded_segments.as_mut().map(|uploaded| uploaded.remove(&lost));
+                }
                 self.last_checkpoint_number = next.max(self.last_checkpoint_number + 1);
                 let name = (self.generation, self.last_checkpoint_number);
                 let store = self.store.clone();
@@ -567,12 +658,13 @@ impl LogUploader {
                     Ok(CheckpointStep::Uploaded(stored))
                 }))
             }
-            CheckpointStep::Uploaded(UploadedCheckpoint {
-                objects: uploaded_segments,
-                bytes,
-                lsn,
-                files,
-            }) => {
+            CheckpointStep::Uploaded(uploaded) => {
+                if let Some(scrubber) = &mut self.scrubber {
+                    scrubber.finish_checkpoint(&uploaded);
+                }
+                self.packer.forget_before(uploaded.from);
+                let UploadedCheckpoint { objects: uploaded_segments, bytes, lsn, files, .. } =
+                    uploaded;
                 if self.last_gc.elapsed() >= GC_INTERVAL {
                     self.last_gc = Instant::now();
                     self.checkpoints.start_gc();

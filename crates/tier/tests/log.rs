@@ -1,5 +1,8 @@
 //! End-to-end tests of uploading a log, losing its machine and restoring it on another.
 
+#[path = "log/damage.rs"]
+mod damage;
+
 use async_trait::async_trait;
 use bytes::Bytes;
 use danube_core::intent::Persistence;

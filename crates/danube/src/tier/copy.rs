@@ -6,6 +6,7 @@ use danube_catalog::Catalog;
 use danube_core::Incarnation;
 use danube_store::{Store, StoreOptions};
 use danube_tier::{RestoreMode, StorageLocation, restore};
+use std::collections::BTreeMap;
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
@@ -26,6 +27,8 @@ pub(super) struct RestoredLog {
     pub dir: TempDir,
     pub catalog: Catalog,
     pub bytes: u64,
+    /// The object name of each sealed segment, by its path in `dir`.
+    pub segments: BTreeMap<PathBuf, String>,
     last_start: Incarnation,
 }
 
@@ -78,7 +81,8 @@ impl Source {
         let restored = restored.map_err(|error| refused(error.to_string()))?;
         let catalog = Catalog::decode(&restored.catalog_snapshot)
             .map_err(|fault| refused(fault.to_string()))?;
-        Ok(RestoredLog { dir, catalog, bytes: restored.bytes, last_start: restored.last_start })
+        let danube_tier::RestoredLog { bytes, segments, last_start, .. } = restored;
+        Ok(RestoredLog { dir, catalog, bytes, segments, last_start })
     }
 }
 

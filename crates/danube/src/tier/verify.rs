@@ -33,11 +33,15 @@ fn examine(copy: &RestoredLog) -> Result<(), Failure> {
     let report = doctor::examine(&disk, copy.dir.path())
         .map_err(|error| Failure::refused(error.to_string()))?;
     for problem in report.problems.iter().filter(|problem| problem.is_damage) {
-        output::line(format!("damage: {}; {}", problem.what, problem.impact))?;
+        let object = copy.segments.get(&problem.path);
+        let object = object.map(|at| format!(" in segment `{at}`")).unwrap_or_default();
+        output::line(format!("damage{object}: {}; {}", problem.what, problem.impact))?;
     }
     if !report.is_healthy() {
-        return Err(Failure::refused("the stored log can be restored only in part")
-            .help("keep the broker's own disk, and store the log in another location"));
+        return Err(Failure::refused("the stored log can be restored only in part").help(
+            "put the damaged object back. If its broker runs and has the data on its disk, delete \
+                 the object instead, and the broker uploads it again",
+        ));
     }
     let messages: u64 = report.topics.iter().map(|topic| topic.next - topic.start).sum();
     let topics = copy.catalog.topics().count();

@@ -110,8 +110,8 @@ fn help_of_start() {
                                                   keeps running, and this is a copy) [default: gone]
                   --restore-buffer <URL>          URL of the write buffer with the newest messages, if it has
                                                   moved; none skips those messages
-                  --restore-accept-loss           Restore a damaged log up to the damage, and lose the messages
-                                                  after it. Fences the broker that wrote the log
+                  --restore-accept-loss           Restore what is left of a damaged log, and lose the other
+                                                  messages. Fences the broker that wrote the log
               -h, --help                          Print help"#]],
     );
 }

@@ -1,9 +1,12 @@
 //! Local retention: decides which uploaded segments stay on the local disk.
 //!
-//! Invariant: only segments referenced by the newest remote checkpoint are offloaded.
+//! Invariant: a segment is offloaded only if the newest remote checkpoint references it and the
+//! object store has just confirmed that it is stored.
 
 use super::TieredDisk;
+use crate::objects::REQUEST_TIMEOUT;
 use danube_core::WallMs;
+use object_store::ObjectStoreExt;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -73,31 +76,60 @@ impl TieredDisk {
             if should_delay {
                 let _ = tokio::time::timeout(FETCH_BACK_DELAY, retention.changed()).await;
             }
-            let (disk, files, retention) = (
-                Arc::clone(&self),
-                files.borrow_and_update().clone(),
-                *retention.borrow_and_update(),
-            );
-            let result =
-                tokio::task::spawn_blocking(move || disk.apply_retention(files, retention)).await;
-            if let Ok(Err(error)) = result {
+            let (files, retention) =
+                (files.borrow_and_update().clone(), *retention.borrow_and_update());
+            if let Err(error) = self.apply_retention(files, retention).await {
                 tracing::warn!(%error, "failed to offload or download a segment while applying local retention");
             }
         }
     }
 
-    fn apply_retention(
-        &self,
+    async fn apply_retention(
+        self: &Arc<Self>,
         mut files: Vec<UploadedSegment>,
         retention: LocalRetention,
     ) -> io::Result<()> {
-        let Some(_guard) = self.applying_retention.try_lock() else { return Ok(()) };
+        let disk = Arc::clone(self);
         if !retention.is_limited() {
-            return files.iter().try_for_each(|file| self.fetch_back(&file.path).map(drop));
+            return tokio::task::spawn_blocking(move || disk.fetch_all_back(&files)).await?;
         }
-        files.retain(|file| self.disk.open(&file.path).is_ok());
-        let to_offload = retention.select_for_offload(files);
-        to_offload.iter().try_for_each(|file| self.offload(&file.path, &file.object).map(drop))
+        let local = tokio::task::spawn_blocking(move || {
+            files.retain(|file| disk.disk.open(&file.path).is_ok());
+            files
+        });
+        for file in retention.select_for_offload(local.await?) {
+            if self.is_stored(&file).await? {
+                let disk = Arc::clone(self);
+                tokio::task::spawn_blocking(move || disk.offload(&file.path, &file.object))
+                    .await??;
+            }
+        }
+        Ok(())
+    }
+
+    /// Downloads every offloaded segment that can be read, and returns the first error.
+    fn fetch_all_back(&self, files: &[UploadedSegment]) -> io::Result<()> {
+        let Some(_guard) = self.applying_retention.try_lock() else { return Ok(()) };
+        let mut outcome = Ok(());
+        for file in files {
+            match self.fetch_back(&file.path) {
+                Ok(_) => {}
+                // Every other segment would wait as long.
+                Err(error) if error.kind() == io::ErrorKind::TimedOut => return Err(error),
+                Err(error) => outcome = outcome.and(Err(error)),
+            }
+        }
+        outcome
+    }
+
+    /// Returns whether the object store has the whole segment. If not, the scrub uploads it again.
+    async fn is_stored(&self, file: &UploadedSegment) -> io::Result<bool> {
+        let Some(store) = self.blocks.store.lock().clone() else { return Ok(false) };
+        match tokio::time::timeout(REQUEST_TIMEOUT, store.head(&(*file.object).into())).await? {
+            Ok(found) => Ok(found.size == file.len),
+            Err(object_store::Error::NotFound { .. }) => Ok(false),
+            Err(error) => Err(io::Error::other(error)),
+        }
     }
 }
 
