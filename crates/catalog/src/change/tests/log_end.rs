@@ -34,7 +34,7 @@ fn the_end_only_grows_and_belongs_to_the_incarnation_that_opened_the_log() {
     for (node, change) in [(7, record(1, 40)), (7, record(1, 30)), (8, record(2, 9))] {
         apply_from(&mut catalog, node, change);
     }
-    apply_from(&mut catalog, 7, register("a"));
+    apply_from(&mut catalog, 7, RegisterBroker { level: LEVEL, ..register("a") });
     apply_from(&mut catalog, 7, OpenLog { incarnation: Incarnation(1) });
     assert_eq!(ends(&Catalog::decode(&catalog.encode()).unwrap()), [40, 9]);
     assert_eq!(ends(&catalog.without_storage()), [0, 0]);
