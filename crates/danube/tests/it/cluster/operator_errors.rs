@@ -173,10 +173,11 @@ fn a_lost_object_stops_the_failover_until_the_owner_returns_or_the_loss_is_accep
     cluster.avoid(owner);
     for accepts_loss in [false, true] {
         cluster.publish_jobs(4, &mut acknowledged);
+        // A running owner would replace the object.
+        cluster.nodes[owner].kill();
         let object = cluster.delete_chunk(owner, 1);
         let verified = danube(&["tier", "verify", &cluster.storage_url()]);
         assert!(verified.code != 0 && verified.stderr.contains(&object), "{verified:?}");
-        cluster.nodes[owner].kill();
         cluster.until_status_says(&format!("{object}` is missing"));
         let status = cluster.ok("cluster status");
         assert!(status.contains(&format!("cannot take over `{JOBS}`")), "{status}");
