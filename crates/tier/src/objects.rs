@@ -263,7 +263,7 @@ pub(crate) async fn identify_object(store: &RemoteStore, at: &Path) -> Option<Ob
     }
 }
 
-async fn is_empty(store: &RemoteStore, at: &Path) -> bool {
+pub(crate) async fn is_empty(store: &RemoteStore, at: &Path) -> bool {
     let head = tokio::time::timeout(REQUEST_TIMEOUT, store.head(at)).await;
     matches!(head, Ok(Ok(found)) if found.size == 0)
 }

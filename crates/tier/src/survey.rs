@@ -1,7 +1,7 @@
 //! Finds out how far a remote log reaches, without changing it or reading all of it.
 
 use crate::committed::find_end;
-use crate::objects::{HEADER_BYTES, log_object_path};
+use crate::objects::{HEADER_BYTES, is_empty, log_object_path};
 use crate::remote_checkpoint::newest_checkpoint;
 use crate::remote_store::RemoteStore;
 use danube_core::Incarnation;
@@ -51,6 +51,7 @@ async fn last_chunk(
         match store.get_range(&at, 0..HEADER_BYTES as u64).await {
             Ok(head) => Ok(WalChunk::id(&head).map(|_| at)),
             Err(Error::NotFound { .. }) => Ok(None),
+            Err(_) if is_empty(store, &at).await => Ok(None),
             Err(error) => Err(error),
         }
     });

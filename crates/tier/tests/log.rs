@@ -24,8 +24,8 @@ use object_store::{
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU32;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU32};
 use std::time::Duration;
 use tempfile::TempDir;
 use tokio::sync::{oneshot, watch};
@@ -271,19 +271,21 @@ async fn restore_from_an_empty_location_fails() {
 }
 
 /// An object store that blocks writes below a prefix while it is closed, and counts the blocked
-/// requests.
+/// requests. Listings below the prefix are empty while `listings_lag` is set.
 #[derive(Debug)]
 struct BlockingStore {
     store: InMemory,
     prefix: &'static str,
     is_open: watch::Sender<bool>,
     waiting: watch::Sender<usize>,
+    listings_lag: AtomicBool,
 }
 
 impl BlockingStore {
     fn open(prefix: &'static str) -> Arc<BlockingStore> {
         let (is_open, waiting) = (watch::Sender::new(true), watch::Sender::new(0));
-        Arc::new(BlockingStore { store: InMemory::new(), prefix, is_open, waiting })
+        let (store, listings_lag) = Default::default();
+        Arc::new(BlockingStore { store, prefix, is_open, waiting, listings_lag })
     }
 }
 
@@ -328,6 +330,10 @@ impl ObjectStore for BlockingStore {
     }
 
     fn list(&self, prefix: Option<&ObjectPath>) -> BoxStream<'static, StoreResult<ObjectMeta>> {
+        let is_below = prefix.is_some_and(|prefix| prefix.as_ref().starts_with(self.prefix));
+        if is_below && self.listings_lag.load(Relaxed) {
+            return futures::stream::empty().boxed();
+        }
         self.store.list(prefix)
     }
 

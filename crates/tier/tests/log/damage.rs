@@ -20,6 +20,7 @@ struct Owner {
 struct Running {
     task: JoinHandle<Result<(), UploadError>>,
     progress: watch::Receiver<UploadProgress>,
+    checkpoints: danube_tier::RemoteCheckpoints,
 }
 
 async fn until(mut condition: impl AsyncFnMut() -> bool) {
@@ -34,13 +35,16 @@ async fn until(mut condition: impl AsyncFnMut() -> bool) {
 impl Owner {
     /// Starts a log with several sealed segments, and 20 log objects that a restore replays.
     async fn start() -> Owner {
+        Owner::start_on(Arc::new(InMemory::new())).await
+    }
+
+    async fn start_on(store: RemoteStore) -> Owner {
         let dir = dir();
         let disk = Arc::new(TieredDisk::new(Arc::new(OsDisk), tokio::runtime::Handle::current()));
         let mut options = StoreOptions::new(dir.path(), Incarnation(1));
         (options.file_bytes_max, options.background) = (64 << 10, false);
         let log = Store::open_on(Arc::clone(&disk) as _, options, &mut |_| {}).expect("opens");
-        let (store, health, retention) =
-            (Arc::new(InMemory::new()), Arc::default(), watch::Sender::default());
+        let (health, retention) = Default::default();
         let mut owner =
             Owner { dir, disk, log, store, health, retention, running: None, published: vec![] };
         owner.publish(200, 900).await;
@@ -80,10 +84,11 @@ impl Owner {
                 .with_scrub(RemoteBackend::S3, Arc::clone(&self.health))
                 .with_scrub_interval(Duration::from_millis(500))
                 .with_offloading(Arc::clone(&self.disk), self.retention.subscribe());
+        let checkpoints = uploader.checkpoints();
         let task = tokio::spawn(uploader.run(self.log.wal_reader(), self.log.snapshotter()));
         let restorable = progress.wait_for(|progress| progress.safe_at.is_some());
         tokio::time::timeout(TIMEOUT, restorable).await.expect("in time").expect("running");
-        self.running = Some(Running { task, progress });
+        self.running = Some(Running { task, progress, checkpoints });
     }
 
     async fn ended(&mut self) -> UploadError {
@@ -282,6 +287,29 @@ async fn a_restore_goes_on_after_a_lost_catalog_snapshot_and_stops_at_an_empty_c
     assert!(restored == owner.published && damage.contains(objects[1].as_ref()), "{damage}");
 
     owner.store.put(objects.last().unwrap(), PutPayload::new()).await.unwrap();
+    assert_eq!(danube_tier::remote_log_end(&owner.store).await.unwrap().unwrap().end, 219);
     let (restored, _) = owner.restore(RestoreMode::TakeOverDamaged).await.unwrap();
     assert!(restored == owner.published[..owner.published.len() - 1]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn objects_that_a_listing_does_not_show_yet_are_not_lost() {
+    let store = BlockingStore::open("log/");
+    store.listings_lag.store(true, Relaxed);
+    let owner = Owner::start_on(store).await;
+    // The pass that finds the lost checkpoint has also checked the log objects.
+    owner.damage(&owner.objects("state").await[0], false).await;
+    until(async || !owner.objects("state").await.is_empty()).await;
+    owner.until_repaired().await;
+    assert!(!owner.running.unwrap().task.is_finished());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn copies_of_adopted_segments_are_counted() {
+    let (owner, stubs) = (Owner::start().await, dir());
+    let mut segment = owner.log.snapshotter().take().unwrap().files[0].clone();
+    segment.path = stubs.path().join("offloaded");
+    let adoption = owner.running.unwrap().checkpoints.begin_adoption().await;
+    adoption.copy_segments(&owner.store, ["", "own"], &[(segment.clone(), segment)]).await.unwrap();
+    assert_eq!(owner.health.requests().writes, 1);
 }
