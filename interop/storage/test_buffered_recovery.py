@@ -7,12 +7,16 @@ import pathlib
 import tempfile
 import unittest
 
-from cluster import ANY_PORTS, BrokerCase, ctl_json, danube, put_snapshot_back, take_snapshot, wait_until_uploaded
+from cluster import ANY_PORTS, BrokerCase, ctl_json, danube, put_snapshot_back, storage_status, take_snapshot, wait_until_uploaded
 from test_s3 import TOPIC, free_ports, wait
 from test_valkey import Server
 from test_valkey_faults import LINES, keys, url
 
 CREATE = ("topics", "create", TOPIC, "--intent", "audit_log", "--persistence")
+
+
+def wait_for_comparison(broker):
+    wait("the comparison of the disk with remote storage", lambda: storage_status(broker)["state"] in ("ended", "shipping"))
 
 
 class BufferCase(BrokerCase):
@@ -66,6 +70,23 @@ class LostCluster(BufferCase):
         self.broker.publish(LINES)
         self.lose_cluster()
         self.assert_has(self.start_broker(*self.restore_flags), ["stored", *LINES])
+
+    def test_forced_recovery_stops_if_only_the_buffer_knows_a_topic(self):
+        survivor, *lost = self.brokers
+        survivor.kill()
+        self.wait_for_status(lost[0], "has been unreachable")
+        self.shared.rename(self.away)
+        lost[0].ctl(*CREATE, "wal_buffered")
+        lost[0].publish(LINES)
+        for broker in lost:
+            broker.lose_machine()
+        self.away.rename(self.shared)
+        recovery = self.home / "recovery.yml"
+        recovery.write_text(f"seed_nodes: ['{survivor.flags[survivor.flags.index('--raft-addr') + 1]}']")
+        survivor.start(*survivor.flags, "--recovery-config", recovery)
+        self.wait_for_status(survivor, "Restore the cluster from it")
+        survivor.kill()
+        self.assert_has(self.start_broker(*self.restore_flags), LINES)
 
     def test_lost_buffer_is_refused_until_the_loss_is_accepted(self):
         self.broker.ctl(*CREATE, "wal_buffered")
@@ -151,7 +172,7 @@ class OldDisk(BufferCase):
         self.go_back_in_time(broker)
         broker.start(*broker.flags)
         self.away.rename(self.shared)
-        wait("the comparison", lambda: ctl_json(broker, "cluster", "storage", "status")["state"] in ("ended", "shipping"))
+        wait_for_comparison(broker)
         broker.kill()
         broker.start(*broker.flags)
         self.assert_has(broker, ["stored", *LINES])
@@ -164,7 +185,7 @@ class OldDisk(BufferCase):
         self.go_back_in_time(owner)
         owner.start(*owner.flags)
         self.away.rename(self.shared)
-        wait("the comparison", lambda: ctl_json(owner, "cluster", "storage", "status")["state"] in ("ended", "shipping"))
+        wait_for_comparison(owner)
         wait("every message", lambda: "line 99" in danube(
             "ctl", "--endpoint", other.addresses[0], "topics", "peek", TOPIC, "--from", "offset:100").stdout)
         self.assert_has(other, ["stored", *LINES])
