@@ -8,6 +8,7 @@
 //! lost.
 
 mod gather;
+mod hold;
 pub mod relay;
 mod unary;
 
@@ -33,8 +34,6 @@ use tokio_util::sync::CancellationToken;
 use tonic::metadata::{KeyAndValueRef, MetadataMap};
 use tonic::{Code, Extensions, Request, Response, Status};
 
-/// How long a call waits for its topic to have a reachable owner.
-const OWNER_WAIT_TIMEOUT: Duration = Duration::from_secs(15);
 /// Maximum number of calls waiting for an owner. A call counts once more for every
 /// `HELD_BYTES_PER_PERMIT` bytes of its size.
 const HELD_MAX: usize = 4_096;
@@ -95,8 +94,7 @@ impl TopicRoute {
     /// Resolves the route to the topic `name`. The gRPC method `path` selects the owner's client or
     /// admin URL.
     pub fn resolve(gateway: &Gateway, view: &Catalog, name: &TopicName, path: &str) -> TopicRoute {
-        let first = || view.partitions(name).first().and_then(|first| view.topic(first));
-        match view.topic(name).or_else(first) {
+        match routing_entry(view, name) {
             Some(topic) => TopicRoute::resolve_topic(gateway, view, topic, path),
             None => TopicRoute::Local,
         }
@@ -119,10 +117,19 @@ impl TopicRoute {
                 "the topic is served by broker {owner}, whose address is unknown"
             ));
         };
-        let is_client = path.starts_with("/danube.") && !path.starts_with("/danube.control.");
-        let url = if is_client { &broker.at.broker } else { &broker.at.admin };
+        let url = if is_client_method(path) { &broker.at.broker } else { &broker.at.admin };
         TopicRoute::Remote(owner, url.clone())
     }
+}
+
+/// Returns the catalog entry of the topic `name`, or of its first partition.
+fn routing_entry<'a>(view: &'a Catalog, name: &TopicName) -> Option<&'a Topic> {
+    view.topic(name).or_else(|| view.topic(view.partitions(name).first()?))
+}
+
+/// Returns whether the gRPC method `path` is for producers and consumers, not for administration.
+fn is_client_method(path: &str) -> bool {
+    path.starts_with("/danube.") && !path.starts_with("/danube.control.")
 }
 
 /// Builds the headers of a forwarded call: the client's credentials, trace context, Danube headers,
@@ -200,12 +207,9 @@ async fn owner_changed(gateway: &Gateway, name: &TopicName, owner: NodeId) {
     gateway
         .catalog
         .until(|view| {
-            let first = || view.partitions(name).first().and_then(|first| view.topic(first));
             let is_reachable =
                 view.broker(owner).is_some_and(|broker| broker.unreachable_since.is_none());
-            view.topic(name)
-                .or_else(first)
-                .is_some_and(|topic| !is_reachable || topic.owner != owner)
+            routing_entry(view, name).is_some_and(|topic| !is_reachable || topic.owner != owner)
         })
         .await;
 }

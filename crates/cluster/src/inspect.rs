@@ -6,8 +6,7 @@
 
 use crate::client::Peers;
 use danube_broker_node::CatalogClient;
-use danube_broker_topics::Topics;
-use danube_broker_topics::scan;
+use danube_broker_topics::{Topics, owner_down, scan};
 use danube_core::{Delivery, Fault, Offset, Position, TopicName};
 use danube_wire::peer::{InspectRequest, InspectResponse};
 use std::sync::Arc;
@@ -55,7 +54,9 @@ impl Inspector {
                     .call(owner, |mut peer| async move { peer.inspect(request).await })
                     .await;
                 response.map_err(|fault| {
-                    Fault::retry(format!("topic `{name}`: {}; try again", fault.message))
+                    owner_down(&self.catalog.view(), name).unwrap_or_else(|| {
+                        Fault::retry(format!("topic `{name}`: {}; try again", fault.message))
+                    })
                 })
             }
             None => self.inspect_local(request).await,

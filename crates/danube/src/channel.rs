@@ -5,12 +5,17 @@ use crate::security::Security;
 use danube_ops::Session;
 use danube_sdk::{Client, ClientBuilder};
 use danube_wire::connect::{Channel, Credentials};
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
 use tonic::Status;
 
 /// Default broker address. The credentials decide whether TLS is used.
 pub const DEFAULT_ADDRESS: &str = "127.0.0.1:6650";
 /// Fallback for admin operations when no address was given: the first release's admin port.
 const FALLBACK_ADMIN_ADDRESS: &str = "127.0.0.1:50051";
+
+/// Shortest interval between two warnings that a topic is unavailable.
+const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Flags that select a broker.
 #[derive(Debug, Clone, clap::Args)]
@@ -65,13 +70,25 @@ impl Target {
 
     /// Returns an SDK client builder for this broker.
     pub fn client(&self) -> ClientBuilder {
-        Client::builder(&self.address).credentials(self.credentials.clone())
+        Client::builder(&self.address)
+            .credentials(self.credentials.clone())
+            .on_unavailable(|error| warn_unavailable(&error.to_string()))
     }
 
     /// Returns a session for running admin operations against this broker.
     pub fn session(&self) -> Session {
         let session = Session::new(self.address.clone(), self.credentials.clone());
         if self.is_default { session.with_fallback(FALLBACK_ADMIN_ADDRESS) } else { session }
+    }
+}
+
+/// Prints why a command is waiting for its topic, unless that was printed recently.
+pub fn warn_unavailable(reason: &str) {
+    static LAST: Mutex<Option<Instant>> = Mutex::new(None);
+    let mut last = LAST.lock().unwrap_or_else(PoisonError::into_inner);
+    if last.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
+        *last = Some(Instant::now());
+        eprint_line!("warning: {}; retrying", danube_core::text::message(reason));
     }
 }
 

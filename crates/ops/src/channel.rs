@@ -11,9 +11,9 @@ use tonic::{Code, Response, Status};
 
 /// Client name sent to the broker, which shows it in `brokers connections`.
 const CLIENT: &str = concat!("danube-admin/", env!("CARGO_PKG_VERSION"));
-/// Timeout for a unary RPC. A broker responds well within it, even while it loads a topic. The
-/// upstream clients set no timeout.
-const CALL_TIMEOUT: Duration = Duration::from_secs(15);
+/// Timeout for a unary RPC. It exceeds the 15 s for which a broker holds a call during a failover,
+/// so that the user gets the broker's reason. The upstream clients set no timeout.
+const CALL_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Hint shown when the token is missing or invalid.
 pub const TOKEN_HELP: &str =

@@ -1,6 +1,6 @@
 //! The client and its builder: the entry point for producers, consumers and schema lookups.
 
-use crate::connection::ClientOptions;
+use crate::connection::{ClientOptions, ErrorCallback};
 use crate::consumer::ConsumerBuilder;
 use crate::error::Error;
 use crate::producer::ProducerBuilder;
@@ -258,6 +258,26 @@ impl ClientBuilder {
     /// with each consecutive failure.
     pub fn retry_pauses(mut self, first: Duration, max: Duration) -> ClientBuilder {
         (self.options.backoff_initial, self.options.backoff_max) = (first, max);
+        self
+    }
+
+    /// Sets a callback that receives the reason whenever the cluster reports that no broker serves
+    /// a topic, for example because its owner is down. Producers and consumers keep retrying, and
+    /// the callback runs on each attempt. It must not block.
+    ///
+    /// ```no_run
+    /// # fn example() -> Result<(), danube_sdk::Error> {
+    /// let client = danube_sdk::Client::builder("127.0.0.1:6650")
+    ///     .on_unavailable(|error| eprintln!("{error}"))
+    ///     .build()?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn on_unavailable(
+        mut self,
+        report: impl Fn(&Error) + Send + Sync + 'static,
+    ) -> ClientBuilder {
+        self.options.on_unavailable = Some(ErrorCallback(Arc::new(report)));
         self
     }
 

@@ -1,7 +1,10 @@
 //! Connection settings, call timeouts and retry backoff.
 
+use crate::error::Error;
 use danube_wire::connect::Connector;
+use std::fmt;
 use std::future::Future;
+use std::sync::Arc;
 use std::time::Duration;
 use tonic::{Response, Status};
 
@@ -19,6 +22,17 @@ pub(crate) struct ClientOptions {
     pub(crate) backoff_initial: Duration,
     /// Upper bound of the retry backoff.
     pub(crate) backoff_max: Duration,
+    pub(crate) on_unavailable: Option<ErrorCallback>,
+}
+
+/// An application's callback for errors that the client retries.
+#[derive(Clone)]
+pub(crate) struct ErrorCallback(pub(crate) Arc<dyn Fn(&Error) + Send + Sync>);
+
+impl fmt::Debug for ErrorCallback {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("ErrorCallback")
+    }
 }
 
 /// Default interval between keepalive pings. The client drops a connection to an unresponsive
@@ -36,6 +50,7 @@ impl Default for ClientOptions {
             call_timeout: Duration::from_secs(30),
             backoff_initial: Duration::from_millis(50),
             backoff_max: Duration::from_secs(2),
+            on_unavailable: None,
         }
     }
 }

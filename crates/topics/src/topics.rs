@@ -124,7 +124,7 @@ impl TopicRouter for Topics {
 
     fn local_topic(&self, name: &TopicName) -> Result<TopicHandle, Fault> {
         let id = self.id_of(name)?;
-        self.table.get_now(id, || self.build_actor(id)).map_err(|why| unavailable(name, why))
+        self.table.get_now(id, || self.build_actor(id)).map_err(|why| self.unavailable(name, why))
     }
 
     fn publish(&self, copies: Copies) -> BoxFuture<'_, Result<(), Fault>> {
@@ -156,24 +156,16 @@ pub fn retry_if_not_found(fault: Fault) -> Fault {
     }
 }
 
-fn served_by(name: &TopicName, node: NodeId) -> Fault {
-    Fault::retry(format!("broker {node} serves topic `{name}`; look it up again"))
+/// Returns the error for a topic whose owner has been declared dead, or `None` if it has not.
+pub fn owner_down(view: &catalog::Catalog, name: &TopicName) -> Option<Fault> {
+    let why = view.unavailability_reason(view.topic(name)?, Clock::wall())?;
+    Some(Fault::retry(format!("topic `{name}` is not served: {why}")))
 }
 
-fn unavailable(name: &TopicName, why: Unavailable<Fault>) -> Fault {
-    match why {
-        Unavailable::Failed(fault) => fault,
-        Unavailable::NotYet(_) => {
-            Fault::retry(format!("topic `{name}` is being loaded or unloaded; try again"))
-        }
-        Unavailable::Refused(LifecycleState::Draining(DrainReason::Shutdown)) => {
-            Fault::retry("the broker is stopping; connect again")
-        }
-        Unavailable::Refused(
-            LifecycleState::Draining(DrainReason::Move(node)) | LifecycleState::Elsewhere(node),
-        ) => served_by(name, node),
-        Unavailable::Refused(_) => Fault::retry(format!("topic `{name}` was deleted")),
-    }
+fn served_by(view: &catalog::Catalog, name: &TopicName, node: NodeId) -> Fault {
+    owner_down(view, name).unwrap_or_else(|| {
+        Fault::retry(format!("broker {node} serves topic `{name}`; look it up again"))
+    })
 }
 
 impl Topics {
@@ -231,13 +223,13 @@ impl Topics {
             .topic_by_id(id)
             .ok_or_else(|| Fault::not_found(format!("topic number {id} was deleted")))?;
         if topic.owner != self.deps.catalog.node() {
-            return Err(served_by(name, topic.owner));
+            return Err(served_by(&view, name, topic.owner));
         }
         if let Some(why) = self.availability.may_have_lost(topic) {
             return Err(Fault::retry(format!("topic `{name}`: {why}")));
         }
         if self.suspended.lock().contains(&id) {
-            return Err(served_by(name, topic.eventual_owner()));
+            return Err(served_by(&view, name, topic.eventual_owner()));
         }
         if self.is_uninitialized_branch(topic) {
             return Err(Fault::retry(format!("topic `{name}` is being branched; try again")));
@@ -307,7 +299,23 @@ impl Topics {
                 CALL_TIMEOUT.as_secs()
             ))
         })?;
-        found.map_err(|why| unavailable(name, why))
+        found.map_err(|why| self.unavailable(name, why))
+    }
+
+    fn unavailable(&self, name: &TopicName, why: Unavailable<Fault>) -> Fault {
+        match why {
+            Unavailable::Failed(fault) => fault,
+            Unavailable::NotYet(_) => {
+                Fault::retry(format!("topic `{name}` is being loaded or unloaded; try again"))
+            }
+            Unavailable::Refused(LifecycleState::Draining(DrainReason::Shutdown)) => {
+                Fault::retry("the broker is stopping; connect again")
+            }
+            Unavailable::Refused(
+                LifecycleState::Draining(DrainReason::Move(node)) | LifecycleState::Elsewhere(node),
+            ) => served_by(&self.deps.catalog.view(), name, node),
+            Unavailable::Refused(_) => Fault::retry(format!("topic `{name}` was deleted")),
+        }
     }
 
     /// Returns whether the topic is a branch whose log does not yet include the messages that it
@@ -546,9 +554,11 @@ impl Topics {
     /// `Precondition` if the topic is `NonReliable`; `Retry` if another broker owns it.
     pub fn log_of(&self, name: &TopicName, topic: &catalog::Topic) -> Result<TopicLog, Fault> {
         match topic.delivery {
-            Delivery::Reliable if topic.owner != self.deps.catalog.node() => Err(Fault::retry(
-                format!("broker {} serves topic `{name}`; try again", topic.owner),
-            )),
+            Delivery::Reliable if topic.owner != self.deps.catalog.node() => {
+                Err(owner_down(&self.deps.catalog.view(), name).unwrap_or_else(|| {
+                    Fault::retry(format!("broker {} serves topic `{name}`; try again", topic.owner))
+                }))
+            }
             Delivery::Reliable => Ok(self.deps.store.topic(topic.id, topic.epoch)),
             Delivery::NonReliable => Err(Fault::precondition(format!(
                 "topic `{name}` keeps no messages: it is NonReliable, so they go only to \

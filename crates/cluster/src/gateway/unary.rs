@@ -1,11 +1,12 @@
 //! Routes a unary call to the broker that owns its topic, and retries it while the owner changes.
 
 use super::{
-    Gateway, OWNER_WAIT_TIMEOUT, ResponseFuture, SavedRequest, TopicRoute, is_retryable,
-    owner_changed, wait_for_retry,
+    Gateway, ResponseFuture, SavedRequest, TopicRoute, hold, is_client_method, is_retryable,
+    owner_changed, routing_entry, wait_for_retry,
 };
 use bytes::Bytes;
 use danube_broker_access::guard::{self, AuthorizableRequest};
+use danube_broker_telemetry::Clock;
 use danube_catalog::Catalog;
 use danube_catalog::access::{Access, Resource};
 use danube_core::{NodeId, TopicName};
@@ -126,7 +127,7 @@ fn route<'a>(
 ) -> BoxFuture<'a, Result<Option<Response<Bytes>>, Status>> {
     Box::pin(async move {
         let is_forwarded = was_handed_on(call.request_parts().0);
-        let (deadline, mut len) = (Instant::now() + OWNER_WAIT_TIMEOUT, None);
+        let (arrived, mut len) = (Instant::now(), None);
         let (view, (metadata, extensions)) = (gateway.catalog.view(), call.request_parts());
         if let Some(name) = call.routing_topic(&view).filter(|name| view.topic(name).is_none())
             && guard::is_authenticated(&gateway.access, metadata, extensions)
@@ -156,6 +157,9 @@ fn route<'a>(
                 topic_route == TopicRoute::Local
                     || call.authorization_topic(&view).is_some_and(|name| is_authorized(&name))
             });
+            let stranded_for = topic.as_ref().and_then(|name| {
+                hold::stranded_for(&view, routing_entry(&view, name)?, Clock::wall())
+            });
             drop(view);
             let why = match (topic_route, topic) {
                 (TopicRoute::Local, topic) | (_, topic @ None) => {
@@ -181,9 +185,11 @@ fn route<'a>(
                     }
                     status.message().to_owned()
                 }
-                (_, Some(name)) if is_forwarded => {
-                    let mut status =
-                        Status::unavailable(format!("this broker does not serve `{name}`"));
+                (route, Some(name)) if is_forwarded => {
+                    let mut status = Status::unavailable(match route {
+                        TopicRoute::Unavailable(why) => why,
+                        _ => format!("this broker does not serve `{name}`"),
+                    });
                     not_here(status.metadata_mut());
                     return Err(status);
                 }
@@ -195,14 +201,20 @@ fn route<'a>(
                     };
                     match response {
                         Ok(response) => return Ok(Some(response)),
-                        Err(status) if is_retryable(&status) => status.message().to_owned(),
+                        Err(status) if is_retryable(&status) => format!(
+                            "cannot forward the call to broker {owner}, which owns `{name}`: {}",
+                            status.message()
+                        ),
                         Err(status) => return Err(status),
                     }
                 }
-                (TopicRoute::Unavailable(why), _) => why,
+                (TopicRoute::Unavailable(why), Some(name)) => {
+                    format!("topic `{name}` is not served: {why}")
+                }
             };
             let len = *len.get_or_insert_with(|| call.forwarded().get_ref().encoded().len());
-            wait_for_retry(gateway, (deadline, len), &why).await?;
+            let limit = hold::limit(arrived.elapsed(), stranded_for, is_client_method(access.call));
+            wait_for_retry(gateway, (arrived + limit, len), &why).await?;
         }
     })
 }

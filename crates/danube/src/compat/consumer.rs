@@ -219,7 +219,10 @@ impl Partition {
                 *self.attachment.lock().unwrap_or_else(PoisonError::into_inner) = fresh;
                 Ok(())
             }
-            Err(status) if channel::is_retryable(&status) => Ok(()),
+            Err(status) if channel::is_retryable(&status) => {
+                super::warn_if_unavailable(&status);
+                Ok(())
+            }
             Err(status) => Err(status),
         }
     }

@@ -33,6 +33,13 @@ fn backoff(failures: u32) -> Duration {
     BACKOFF_STEP.saturating_mul(failures).min(BACKOFF_MAX)
 }
 
+/// Prints the reason if a running broker has responded that the topic is unavailable.
+fn warn_if_unavailable(status: &Status) {
+    if status.code() == tonic::Code::Unavailable && std::error::Error::source(status).is_none() {
+        channel::warn_unavailable(status.message());
+    }
+}
+
 /// Runs `attempt`, retrying transient errors with backoff up to [`RETRIES_MAX`] times.
 async fn with_retries<T, F: Future<Output = Result<T, Status>>>(
     mut attempt: impl FnMut() -> F,
@@ -41,6 +48,7 @@ async fn with_retries<T, F: Future<Output = Result<T, Status>>>(
     loop {
         match attempt().await {
             Err(status) if channel::is_retryable(&status) && failures < RETRIES_MAX => {
+                warn_if_unavailable(&status);
                 failures += 1;
                 tokio::time::sleep(backoff(failures)).await;
             }

@@ -162,7 +162,7 @@ impl PartitionProducer {
     async fn reattach(&mut self) -> Result<(), Status> {
         match Self::attach(&self.cluster, &self.topic, &self.name, &self.spec).await {
             Ok(fresh) => *self = PartitionProducer { requests: self.requests, ..fresh },
-            Err(status) if channel::is_retryable(&status) => {}
+            Err(status) if channel::is_retryable(&status) => super::warn_if_unavailable(&status),
             Err(status) => return Err(status),
         }
         Ok(())

@@ -77,6 +77,11 @@ fn is_unavailable(status: &Status) -> bool {
     matches!(status.code(), Code::Unavailable | Code::DeadlineExceeded) || status.source().is_some()
 }
 
+/// Returns whether a running broker responded that it cannot serve the request at the moment.
+fn is_refused_for_now(status: &Status) -> bool {
+    status.code() == Code::Unavailable && status.source().is_none()
+}
+
 impl ClusterConnections {
     pub(crate) fn new(url: String, options: ClientOptions) -> ClusterConnections {
         let (others, standalone, channels, sessions) = Default::default();
@@ -137,7 +142,8 @@ impl ClusterConnections {
 
     /// Returns the route to the broker that serves `topic`. If the lookup names no broker, returns
     /// the route to the broker that responded to it. For a topic pattern any broker will do,
-    /// because each can find the matching topics.
+    /// because each can find the matching topics. Fails with the cluster's reason if the topic
+    /// exists and no broker serves it.
     pub(crate) async fn route(&self, topic: &str) -> Result<BrokerRoute, Error> {
         let is_in_session = |route: &BrokerRoute| {
             self.sessions.lock().get(route).is_some_and(|session| !session.is_ended())
@@ -158,6 +164,11 @@ impl ClusterConnections {
                 let proto::TopicLookupResponse { connect_url, broker_url, proxy, .. } = found;
                 (BrokerRoute { connect_url, broker_url, proxied: proxy }, is_standalone)
             }
+            (url, Err(status)) if is_refused_for_now(&status) => {
+                let error = Error::from_status(&url, "topic lookup", &status);
+                self.options.on_unavailable.iter().for_each(|report| report.0(&error));
+                return Err(error);
+            }
             (url, _) => (BrokerRoute::direct(&url), false),
         };
         *self.standalone.lock() = is_standalone.then(|| route.clone());
@@ -167,8 +178,8 @@ impl ClusterConnections {
     /// Sends a hedged discovery RPC and returns the first response with the URL of its broker.
     ///
     /// The address that the client was configured with is tried first, then each other known broker
-    /// once the previous one has failed or `HEDGE_DELAY` has passed. If all fail, returns the error
-    /// from the configured address.
+    /// once the previous one has failed or `HEDGE_DELAY` has passed. If all fail, returns the first
+    /// reason that a broker gave, or else the error from the configured address.
     async fn call_any_broker<T, F: Future<Output = Result<Response<T>, Status>>>(
         &self,
         call: impl Fn(DiscoveryClient) -> F,
@@ -189,14 +200,20 @@ impl ClusterConnections {
         };
         let mut others = self.other_brokers.lock().clone().into_iter();
         let mut pending = FuturesUnordered::from_iter([call_broker(self.url.clone())]);
-        let mut first = None;
+        let (mut first, mut refusal) = (None, None);
         loop {
             match tokio::time::timeout(HEDGE_DELAY, pending.next()).await {
                 Ok(Some((url, Ok(response)))) if !response.as_ref().is_err_and(is_unavailable) => {
                     return Ok((url, response));
                 }
+                Ok(Some((url, Ok(Err(status))))) if is_refused_for_now(&status) => {
+                    refusal.get_or_insert((url, status));
+                }
                 Ok(Some((url, failed))) if url == self.url => first = Some(failed),
                 Ok(None) => {
+                    if let Some((url, status)) = refusal {
+                        return Ok((url, Err(status)));
+                    }
                     return Ok((
                         self.url.clone(),
                         first.expect("the service address is always queried")?,

@@ -367,6 +367,11 @@ impl SendQueue {
         (self.in_flight, self.in_flight_bytes, self.backoff) = (0, 0, None);
     }
 
+    /// Records why the producer could not be opened, to include it in timeout errors.
+    pub(super) fn open_failed(&mut self, error: &Error) {
+        self.refusal = Some(error.to_string());
+    }
+
     /// Assigns new consecutive sequence numbers, starting at `sequence`, to the batches from index
     /// `from` on that have been sent before.
     fn renumber(&mut self, from: usize, mut sequence: u64) {

@@ -38,7 +38,10 @@ impl PartitionProducer {
         let mut failures = 0;
         loop {
             let failure = match self.attach(cluster).await {
-                Err(failure) => failure,
+                Err(failure) => {
+                    self.inner.lock().queue.open_failed(failure.error());
+                    failure
+                }
                 Ok(()) => {
                     if let Some(opened) = opened.take() {
                         // The open call may have been cancelled.
