@@ -75,6 +75,41 @@ tests:
               summary: "No broker of job danube is the Raft leader of the catalog"
               action: "Metadata cannot be changed without a leader. Run `danube ctl cluster status` to see which brokers are reachable, and check their logs for Raft errors."
 
+  - name: health problems alert once per cluster, and a failing log alerts without traffic
+    interval: 15s
+    input_series:
+      - {series: 'danube_health_problems{job="danube",instance="a",problem="no_quorum"}', values: "0x3 1x80"}
+      - {series: 'danube_health_problems{job="danube",instance="b",problem="no_quorum"}', values: "0x3 1x80"}
+      - {series: 'danube_health_problems{job="danube",instance="b",problem="disk_full"}', values: "0x84"}
+      - {series: 'danube_health_problems{job="danube",instance="b",problem="log_failing"}', values: "1x84"}
+      - {series: 'danube_health_problems{job="danube",instance="b",problem="recovering"}', values: "1x84"}
+      - {series: 'danube_wal_failures_total{instance="b"}', values: "1x84"}
+      - {series: 'danube_wal_failing{instance="b"}', values: "1x84"}
+    alert_rule_test:
+      - {eval_time: 1m, alertname: DanubeClusterDegraded, exp_alerts: []}
+      - {eval_time: 10m, alertname: DanubeRecoveryIsSlow, exp_alerts: []}
+      - eval_time: 3m
+        alertname: DanubeClusterDegraded
+        exp_alerts:
+          - exp_labels: {severity: page, job: danube, problem: no_quorum}
+            exp_annotations:
+              summary: "The cluster of job danube is not healthy: no_quorum"
+              action: "Run `danube ctl cluster status`, which names the broker, the cause and the remedy."
+      - eval_time: 20m
+        alertname: DanubeRecoveryIsSlow
+        exp_alerts:
+          - exp_labels: {severity: ticket, job: danube}
+            exp_annotations:
+              summary: "A broker of job danube has not finished republishing messages after a failover"
+              action: "Run `danube ctl cluster status`, which names the broker, the cause and the remedy."
+      - eval_time: 20m
+        alertname: DanubeWritesFail
+        exp_alerts:
+          - exp_labels: {severity: page, instance: b}
+            exp_annotations:
+              summary: "Broker b cannot write to its message log"
+              action: "Check whether the disk is full or failing. Publishing resumes automatically once space is available."
+
   - name: lost messages, blocked or stalled subscriptions, backlog and dead letters
     interval: 15s
     input_series:

@@ -11,6 +11,15 @@ groups:
           summary: "Broker {{ $labels.instance }} is unreachable"
           action: "Check that the process is running, and read its logs. Restart it with the same data directory, which holds the acknowledged messages."
 
+      # Fires for every health problem that has no alert of its own below.
+      - alert: DanubeClusterDegraded
+        expr: max by (job, problem) (danube_health_problems{problem!~"damaged|log_failing|upload_failing|recovering"}) > 0
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: "The cluster of job {{ $labels.job }} is not healthy: {{ $labels.problem }}"
+          action: "Run `danube ctl cluster status`, which names the broker, the cause and the remedy."
+
       - alert: DanubeTopicDamaged
         expr: danube_wal_damaged_topics > 0
         labels: {severity: page}
@@ -19,7 +28,8 @@ groups:
           action: "The broker's logs give the file, position and topic. Stop the broker and run `danube doctor DATA_DIR`."
 
       - alert: DanubeWritesFail
-        expr: increase(danube_wal_failures_total[5m]) > 0
+        # An unready broker gets no writes, so the counter alone would let the alert resolve.
+        expr: increase(danube_wal_failures_total[5m]) > 0 or danube_wal_failing > 0
         labels: {severity: page}
         annotations:
           summary: "Broker {{ $labels.instance }} cannot write to its message log"
@@ -62,6 +72,14 @@ groups:
         annotations:
           summary: "No broker of job {{ $labels.job }} is the Raft leader of the catalog"
           action: "Metadata cannot be changed without a leader. Run `danube ctl cluster status` to see which brokers are reachable, and check their logs for Raft errors."
+
+      - alert: DanubeRecoveryIsSlow
+        expr: max by (job) (danube_health_problems{problem="recovering"}) > 0
+        for: 15m
+        labels: {severity: ticket}
+        annotations:
+          summary: "A broker of job {{ $labels.job }} has not finished republishing messages after a failover"
+          action: "Run `danube ctl cluster status`, which names the broker, the cause and the remedy."
 
       - alert: DanubeOldMessages
         expr: danube_subscription_oldest_unacked_age_seconds > 900

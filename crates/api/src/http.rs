@@ -1,8 +1,11 @@
 //! HTTP endpoints for probes and Prometheus: `/healthz`, `/readyz` and `/metrics`.
 //!
 //! A broker is live if the process responds, and ready if it serves clients and can write its log.
+//! A ready broker lists the cluster's other problems in the body: failing the probe for a problem
+//! that all brokers share would make a load balancer remove them all.
+//!
 //! Probes need no token; `/metrics` can require one because it reveals topic names. No handler
-//! changes stored data or waits for a topic or the disk.
+//! waits for a topic or the disk.
 
 use crate::status::BrokerStatus;
 use axum::Router;
@@ -36,10 +39,15 @@ pub fn router(status: Arc<BrokerStatus>, access: Arc<AccessControl>) -> Router {
 }
 
 async fn ready(State(deps): State<HttpDeps>) -> impl IntoResponse {
-    match deps.status.why_not_ready() {
-        Some(why) => (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n")),
-        None => (StatusCode::OK, "ready\n".to_owned()),
+    if let Some(why) = deps.status.why_not_ready() {
+        return (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n"));
     }
+    deps.status.refresh_health().await;
+    let mut body = "ready\n".to_owned();
+    for problem in deps.status.health.problems() {
+        body += &format!("degraded: {}: {}\n", problem.kind.code(), problem.summary());
+    }
+    (StatusCode::OK, body)
 }
 
 async fn metrics(State(deps): State<HttpDeps>, request: Request) -> Response {
@@ -56,7 +64,7 @@ async fn metrics(State(deps): State<HttpDeps>, request: Request) -> Response {
             return (status, challenge, format!("{}\n", fault.message)).into_response();
         }
     }
-    // Called for its side effect: it probes a failing disk, so that recovery is detected.
-    deps.status.log_failing();
+    deps.status.health.probe_log();
+    deps.status.refresh_health().await;
     ([(header::CONTENT_TYPE, OPEN_METRICS)], deps.status.scrape()).into_response()
 }

@@ -1,28 +1,31 @@
 //! The state of the broker as a whole: its readiness and its broker-wide metrics.
 
 use danube_broker_access::connections::Connections;
+use danube_broker_cluster::HealthMonitor;
 use danube_broker_node::Availability;
 use danube_broker_node::CatalogClient;
-use danube_broker_node::storage::RemoteStorage;
 use danube_broker_telemetry::Clock;
 use danube_broker_telemetry::metrics::Metrics;
 use danube_broker_telemetry::metrics::{
-    BrokerWideStats, ProcessUsage, SAMPLE_INTERVAL, Selector, SeriesHistory,
+    BrokerWideStats, HEALTH_PROBLEM_LABELS, ProcessUsage, SAMPLE_INTERVAL, Selector, SeriesHistory,
 };
 use danube_broker_topics::Topics;
+use danube_catalog::{Problem, ProblemKind};
 use danube_core::WallMs;
-use danube_core::position::Rfc3339;
 use danube_keys::TlsServer;
-use danube_store::DiskFailure;
 use danube_store::Store;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio_util::sync::CancellationToken;
+
+/// How long a probe or a scrape waits for a diagnosis. Kubernetes allows a probe one second.
+const PROBE_WAIT: Duration = Duration::from_millis(200);
 
 /// Collects readiness and broker-wide metrics from the parts of the broker.
 pub struct BrokerStatus {
     pub catalog: CatalogClient,
     pub store: Arc<Store>,
-    pub storage: Arc<RemoteStorage>,
+    pub health: Arc<HealthMonitor>,
     pub topics: Arc<Topics>,
     pub availability: Arc<Availability>,
     pub connections: Arc<Connections>,
@@ -58,20 +61,22 @@ impl BrokerStatus {
         });
     }
 
-    /// Returns the reason if writes to the log are failing. In that case it also starts a
-    /// background probe to detect recovery.
-    pub(crate) fn log_failing(self: &Arc<Self>) -> Option<String> {
-        let DiskFailure { since, why } = self.store.disk_failure()?;
-        let status = Arc::clone(self);
-        // Do not await the probe: a failing disk can block indefinitely.
-        drop(tokio::task::spawn_blocking(move || status.store.probe()));
-        Some(format!("log writes have been failing since {}: {why}", Rfc3339(since)))
+    /// Brings the health problems up to date for a probe or a scrape. If that takes longer than
+    /// they can wait, a later request sees the result.
+    pub(crate) async fn refresh_health(&self) {
+        self.health.refresh(PROBE_WAIT).await;
     }
 
     /// Collects the current broker-wide statistics.
     fn broker_stats(&self) -> BrokerWideStats {
         let tls = self.tls.as_ref();
         let days = |expires: WallMs| (expires.0 as f64 - Clock::wall().0 as f64) / 86_400_000.0;
+        let problems = self.health.problems();
+        let count = |code| problems.iter().filter(|problem| problem.kind.code() == code).count();
+        let is_own_upload = |problem: &Problem| {
+            (problem.kind, problem.broker)
+                == (ProblemKind::UploadFailing, Some(self.catalog.node()))
+        };
         BrokerWideStats {
             node: self.catalog.node(),
             topics_owned: self.catalog.view().topics_owned(self.catalog.node()),
@@ -80,7 +85,8 @@ impl BrokerStatus {
             meta: self.catalog.meta().stats(),
             process: ProcessUsage::read(),
             log_failing: self.store.disk_failure().is_some().into(),
-            upload_failing: self.storage.problem().is_some().into(),
+            upload_failing: problems.iter().any(is_own_upload).into(),
+            health_problems: HEALTH_PROBLEM_LABELS.map(|code| count(code) as u64),
             connections: self.connections.counts(),
             handshakes_failed: self.connections.failures(),
             certificate_days: tls.map(|tls| days(tls.certificate().expires_at())),
@@ -110,7 +116,7 @@ impl BrokerStatus {
     }
 
     /// Returns why the broker is not ready, or `None` if it is.
-    pub(crate) fn why_not_ready(self: &Arc<Self>) -> Option<String> {
+    pub(crate) fn why_not_ready(&self) -> Option<String> {
         if self.stopping.is_cancelled() {
             return Some("stopping".to_owned());
         }
@@ -124,6 +130,18 @@ impl BrokerStatus {
                 .filter(|_| self.catalog.in_cluster())
                 .map(|fault| fault.message.clone())
         };
-        self.log_failing().or_else(stale).or_else(presumed_dead)
+        // An unready broker gets no traffic that would show that its disk has recovered.
+        self.health.probe_log();
+        self.health.log_failure().or_else(stale).or_else(presumed_dead)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_kind_of_problem_has_a_metric_label() {
+        assert_eq!(ProblemKind::ALL.map(ProblemKind::code), HEALTH_PROBLEM_LABELS);
     }
 }

@@ -2,6 +2,10 @@
 //! survive, and what the operator should do next. The caller supplies Raft membership and liveness.
 //! A cluster is healthy only if every broker responds, and problems are listed first.
 
+mod problem;
+
+pub use problem::{Problem, ProblemKind};
+
 use crate::{BrokerState, Catalog};
 use danube_core::ids::{NodeId, WallMs};
 use std::collections::BTreeMap;
@@ -27,6 +31,8 @@ pub struct Diagnosis {
     pub health: &'static str,
     /// The problems found, followed by informational findings.
     pub findings: Vec<Finding>,
+    /// The findings that make the cluster unhealthy, classified.
+    pub problems: Vec<Problem>,
 }
 
 /// One item of a cluster health report.
@@ -51,7 +57,15 @@ impl Diagnosis {
         self.findings.retain(|finding| finding.description != ALL_FAIL_OVER);
         problems.append(&mut self.findings);
         let health = if self.health == "healthy" { "degraded" } else { self.health };
-        Diagnosis { health, findings: problems }
+        Diagnosis { health, findings: problems, problems: self.problems }
+    }
+
+    /// Adds the problems that the brokers have reported about themselves.
+    #[must_use]
+    pub fn with_problems(mut self, problems: Vec<Problem>) -> Diagnosis {
+        let findings = problems.iter().map(|problem| problem.finding.clone()).collect();
+        self.problems.extend(problems);
+        self.with_storage_problems(findings)
     }
 }
 
@@ -80,19 +94,26 @@ impl Catalog {
         if self.brokers.is_empty() {
             let what = "This broker is standalone: while it is down, nothing is served.";
             let next = "for a cluster, start it with --mode cluster, and others with --join";
-            return Diagnosis { health: "healthy", findings: vec![finding(what, next)] };
+            let findings = vec![finding(what, next)];
+            return Diagnosis { health: "healthy", findings, problems: Vec::new() };
         }
-        let mut findings: Vec<_> =
-            members.iter().filter_map(|member| self.broker_finding(member, now)).collect();
-        findings.extend(
-            checks.iter().filter_map(|(node, check)| folder_finding(*node, check.as_ref()?)),
-        );
+        let mut problems: Vec<_> =
+            members.iter().filter_map(|member| self.broker_problem(member, now)).collect();
+        problems.extend(checks.iter().filter_map(|(node, check)| {
+            let finding = folder_finding(*node, check.as_ref()?)?;
+            Some(Problem { kind: ProblemKind::StorageNotShared, broker: Some(*node), finding })
+        }));
+        let mut findings: Vec<_> = problems.iter().map(|problem| problem.finding.clone()).collect();
         let (has_quorum, votes) = quorum_finding(members);
         let health = match (has_quorum, findings.is_empty()) {
             (false, _) => "no quorum",
             (true, false) => "degraded",
             (true, true) => "healthy",
         };
+        if !has_quorum {
+            let finding = votes.clone();
+            problems.push(Problem { kind: ProblemKind::NoQuorum, broker: None, finding });
+        }
         findings.push(votes);
         // Not a fault: during a rolling upgrade, brokers of an earlier version cannot report.
         findings.extend(checks.iter().filter(|(_, check)| check.is_none()).map(|(node, _)| {
@@ -102,7 +123,7 @@ impl Catalog {
             )
         }));
         let is_usable = checks.values().all(|check| check.as_ref().is_some_and(BTreeMap::is_empty));
-        findings.extend(self.durability_finding(is_usable));
+        findings.extend(self.durability_finding(is_usable && has_quorum));
         let idle = self.brokers().filter(|(_, broker)| {
             broker.state != BrokerState::Active && broker.unreachable_since.is_none()
         });
@@ -113,13 +134,14 @@ impl Catalog {
         if self.brokers().any(|(_, broker)| broker.level > self.level) {
             findings.push(finding("An upgrade is under way.", "danube ctl cluster upgrade-status"));
         }
-        Diagnosis { health, findings }
+        Diagnosis { health, findings, problems }
     }
 
-    /// Returns a finding if the broker is unreachable or is still recovering messages after a
+    /// Returns a problem if the broker is unreachable or is still recovering messages after a
     /// failover.
-    fn broker_finding(&self, member: &RaftMemberStatus, now: WallMs) -> Option<Finding> {
+    fn broker_problem(&self, member: &RaftMemberStatus, now: WallMs) -> Option<Problem> {
         let (node, broker) = (member.node, self.broker(member.node));
+        let problem = |kind, finding| Some(Problem { kind, broker: Some(node), finding });
         let suffixes = broker.into_iter().flat_map(|broker| broker.unreplicated_suffixes.values());
         let suffixes = suffixes.filter(|suffix| suffix.unshipped_from.is_some()).count();
         let mut what = match broker.and_then(|broker| broker.unreachable_since) {
@@ -136,7 +158,7 @@ impl Catalog {
                     "Broker {node} is republishing messages of {} that exist only on its disk.",
                     format_topic_count(suffixes)
                 );
-                return Some(finding(what, ""));
+                return problem(ProblemKind::Recovering, finding(what, ""));
             }
         };
         if suffixes > 0 {
@@ -150,11 +172,12 @@ impl Catalog {
             what += &format!(" Its disk has the only copy of {}.", format_topic_count(pinned));
             command = format!("topics force-move --accept-loss --broker-id {node}");
         }
-        Some(finding(what, format!("start it again; if its disk is lost: danube ctl {command}")))
+        let next = format!("start it again; if its disk is lost: danube ctl {command}");
+        problem(ProblemKind::BrokerDown, finding(what, next))
     }
 
     /// Returns a finding on whether topics can fail over when their broker is lost.
-    fn durability_finding(&self, is_storage_usable: bool) -> Option<Finding> {
+    fn durability_finding(&self, can_fail_over: bool) -> Option<Finding> {
         let pinned: usize = self.brokers().map(|(node, _)| self.pinned_topics(node).count()).sum();
         Some(match (pinned, self.storage()) {
             (_, None) => finding(
@@ -162,7 +185,7 @@ impl Catalog {
                  while their broker is down.",
                 "danube ctl cluster storage object-store, or shared-fs",
             ),
-            (0, Some(_)) if !is_storage_usable => return None,
+            (0, Some(_)) if !can_fail_over => return None,
             (0, Some(_)) => finding(ALL_FAIL_OVER, ""),
             (_, Some(_)) => finding(
                 format!(

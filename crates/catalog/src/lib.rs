@@ -55,7 +55,7 @@ pub use applied::{
     ObjectKey, TRAIL_LEN_MAX, TrailEntry,
 };
 pub use broker::{BROKER_TEXT_LEN_MAX, Broker, BrokerAddresses, BrokerState, UnreplicatedSuffix};
-pub use diagnosis::{Diagnosis, Finding, RaftMemberStatus};
+pub use diagnosis::{Diagnosis, Finding, Problem, ProblemKind, RaftMemberStatus};
 pub use load_manager::{LoadManager, LoadManagerRules, PROFILES, STRATEGIES};
 pub use namespace::Namespace;
 pub use overrides::{LABELS_MAX, TOPIC_LABEL_LEN_MAX, TopicOverrides};

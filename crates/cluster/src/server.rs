@@ -2,6 +2,7 @@
 
 mod tunnel;
 
+use crate::health::HealthMonitor;
 use crate::inspect::Inspector;
 use crate::load::LoadManager;
 use crate::peer_guard::PeerGuard;
@@ -13,7 +14,8 @@ use danube_core::Fault;
 use danube_wire::peer::peer_server::Peer;
 use danube_wire::peer::{
     Copies, Empty, InspectRequest, InspectResponse, LoadReport, LogPart, OffloadedSegments,
-    PartTaken, ReportRequest, StorageReport, Tunnelled, UnusableFolders,
+    PartTaken, ReportRequest, StorageProbe, StorageProbeResult, StorageReport, Tunnelled,
+    UnusableFolders,
 };
 use danube_wire::proto::danube::consumer_service_server::ConsumerService;
 use danube_wire::proto::danube::producer_service_server::ProducerService;
@@ -30,6 +32,7 @@ pub struct PeerService<S> {
     pub load: Arc<LoadManager>,
     pub inspector: Arc<Inspector>,
     pub storage_checks: Arc<StorageChecks>,
+    pub health: Arc<HealthMonitor>,
     /// Serves the client calls that arrive through a tunnel.
     pub clients: S,
     /// Cancelled at shutdown, which closes the streams of forwarded calls (tunnels).
@@ -72,7 +75,14 @@ impl<S: ProducerService + ConsumerService + Clone> Peer for PeerService<S> {
     }
 
     async fn check_storage(&self, _: Request<Empty>) -> Result<Response<StorageReport>, Status> {
-        Ok(Response::new(self.storage_checks.report().await))
+        Ok(Response::new(self.health.report().await))
+    }
+
+    async fn probe_storage(
+        &self,
+        request: Request<StorageProbe>,
+    ) -> Result<Response<StorageProbeResult>, Status> {
+        Ok(Response::new(self.storage_checks.run_probe_step(request.into_inner()).await))
     }
 
     async fn inspect(

@@ -173,6 +173,45 @@ pub(crate) fn describe_status(code: &str) -> StatusDescription {
             "Upload failing",
             "Topics that depend on shared storage reject publishes. The Cluster page has the cause.",
         ),
+        "no_quorum" => (
+            StatusLevel::Bad,
+            "No quorum",
+            "Nothing fails over, and no topic or setting can change, until a majority of the \
+             voting brokers is reachable.",
+        ),
+        "broker_down" => (
+            StatusLevel::Bad,
+            "Broker unreachable",
+            "Topics that have not failed over are unavailable, and their backlog is unknown.",
+        ),
+        "not_serving" => (
+            StatusLevel::Bad,
+            "Broker not serving",
+            "The broker is running, but rejects the clients of its topics in shared storage.",
+        ),
+        "catalog_failing" => {
+            (StatusLevel::Bad, "Catalog failing", "The broker cannot store topics or settings.")
+        }
+        "failover_stuck" => (
+            StatusLevel::Bad,
+            "Failover stuck",
+            "Topics of an unreachable broker stay unavailable.",
+        ),
+        "buffer_failing" => (
+            StatusLevel::Bad,
+            "Write buffer failing",
+            "Topics with persistence wal_buffered reject publishes, or store them less durably.",
+        ),
+        "storage_not_shared" => (
+            StatusLevel::Bad,
+            "Storage not shared",
+            "Topics cannot fail over when their broker is lost.",
+        ),
+        "recovering" => (
+            StatusLevel::Warn,
+            "Recovering",
+            "Consumers have not yet received some messages from before a failover.",
+        ),
         "disk_full" => (
             StatusLevel::Bad,
             "Disk full",

@@ -33,6 +33,8 @@ pub(crate) struct TopicStats {
     pub(crate) consumers: u64,
     pub(crate) producers: u64,
     pub(crate) messages: u64,
+    #[serde(default)]
+    pub(crate) unknown_partitions: u64,
 }
 
 #[derive(Debug, Clone, Deserialize)]
@@ -50,6 +52,7 @@ pub(crate) struct AttentionItem {
     pub(crate) subscription: Option<String>,
     pub(crate) why: String,
     pub(crate) backlog: u64,
+    pub(crate) next: Option<String>,
 }
 
 #[derive(Debug, Clone, Deserialize)]

@@ -58,7 +58,8 @@ fn check_response(address: &str, response: &str) -> Result<(), Failure> {
     let status = response.strip_prefix("HTTP/1.1 ").and_then(|rest| rest.split(' ').next());
     let body = response.rsplit("\r\n\r\n").next().unwrap_or("").trim();
     match status {
-        Some("200") => output::line("ready"),
+        // The body is `ready`, followed by the cluster's problems, if any.
+        Some("200") => output::line(body),
         Some("503") => {
             Err(Failure::refused(format!("the broker at {address} is not ready: {body}")))
         }

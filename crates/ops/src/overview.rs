@@ -74,6 +74,25 @@ struct TrafficStats {
     consumers: u64,
     producers: u64,
     messages: u64,
+    /// Number of topics and partitions that are left out because their broker did not respond.
+    /// Unless it is 0, the other values are lower bounds.
+    unknown_partitions: u64,
+}
+
+impl TrafficStats {
+    /// Formats the backlog, which is unknown or a lower bound while a broker does not respond.
+    fn backlog_text(&self) -> String {
+        match (self.unknown_partitions, self.backlog) {
+            (0, backlog) => backlog.to_string(),
+            (_, 0) => "unknown".to_owned(),
+            (_, backlog) => format!("at least {backlog}"),
+        }
+    }
+
+    /// Returns `text`, the formatted `value`, or a dash if that is 0 only for lack of a response.
+    fn cell(&self, value: f64, text: String) -> String {
+        if self.unknown_partitions > 0 && value == 0.0 { "-".to_owned() } else { text }
+    }
 }
 
 #[derive(Debug, Serialize, JsonSchema)]
@@ -89,12 +108,16 @@ struct OldestUnacked {
 struct AttentionItem {
     /// Machine-readable problem code, such as `key_blocked` or `dead_letters`.
     code: String,
-    /// The affected topic; empty if the problem is in the log and so affects every topic.
+    /// The affected topic; empty if the problem affects a whole broker or the cluster.
     topic: String,
     subscription: Option<String>,
     why: String,
     /// Number of messages held up by the problem.
     backlog: u64,
+    /// The affected broker, if the problem affects one broker as a whole.
+    broker_id: Option<String>,
+    /// The recommended action.
+    next: Option<String>,
 }
 
 #[derive(Debug, Serialize, JsonSchema)]
@@ -190,6 +213,8 @@ impl From<control::Attention> for AttentionItem {
             subscription: wire.subscription,
             why: wire.why,
             backlog: wire.backlog,
+            broker_id: wire.broker_id,
+            next: wire.next,
         }
     }
 }
@@ -207,6 +232,7 @@ impl From<control::Figures> for TrafficStats {
             consumers: wire.consumers,
             producers: wire.producers,
             messages: wire.messages,
+            unknown_partitions: wire.unknown_partitions,
         }
     }
 }
@@ -248,7 +274,7 @@ impl Output for BrokerOverview {
             total.consumers,
             total.in_per_s,
             total.out_per_s,
-            total.backlog,
+            total.backlog_text(),
             total.in_flight,
             total.waiting,
             total.blocked
@@ -269,8 +295,11 @@ impl Output for BrokerOverview {
         for line in &self.attention {
             let subscription_suffix =
                 line.subscription.as_ref().map(|name| format!(" {name}")).unwrap_or_default();
-            let topic = if line.topic.is_empty() { "the log" } else { &line.topic };
-            text += &format!("\n  {topic}{subscription_suffix}: {}", one_line(&line.why));
+            text += &match line.topic.as_str() {
+                "" => format!("\n  {}", one_line(&line.why)),
+                topic => format!("\n  {topic}{subscription_suffix}: {}", one_line(&line.why)),
+            };
+            text.extend(line.next.iter().map(|next| format!("\n    next: {}", one_line(next))));
         }
         if self.rows.is_empty() {
             return text;
@@ -288,19 +317,21 @@ impl Output for BrokerOverview {
         ]);
         for row in self.fleet.iter().chain(&self.rows) {
             let figures = &row.figures;
+            let rate = |rate: f64| figures.cell(rate, format!("{rate:.1}"));
+            let count = |count: u64| figures.cell(count as f64, count.to_string());
             table.row([
                 match row.topics {
                     0 => row.topic.clone(),
                     topics => format!("{} ({topics})", row.topic),
                 },
                 row.intent.clone().unwrap_or_else(|| "-".to_owned()),
-                format!("{:.1}", figures.in_per_s),
-                format!("{:.1}", figures.out_per_s),
-                figures.backlog.to_string(),
-                figures.in_flight.to_string(),
-                figures.blocked.to_string(),
-                figures.consumers.to_string(),
-                row.dead_letters.to_string(),
+                rate(figures.in_per_s),
+                rate(figures.out_per_s),
+                figures.backlog_text(),
+                count(figures.in_flight),
+                count(figures.blocked),
+                count(figures.consumers),
+                count(row.dead_letters),
             ]);
         }
         text + "\n\n" + &table.render()
@@ -343,7 +374,8 @@ mod tests {
             attention: vec![
                 control::Attention {
                     code: "log_failing".into(),
-                    why: "nothing can be written".into(),
+                    why: "Broker 1 cannot write its log.".into(),
+                    next: Some("repair the disk".into()),
                     ..control::Attention::default()
                 },
                 control::Attention {
@@ -352,6 +384,7 @@ mod tests {
                     subscription: Some("billing".into()),
                     why: "key `order-7` is blocked by offset 41\nfor 3.0 s".into(),
                     backlog: 5,
+                    ..control::Attention::default()
                 },
             ],
             attention_total: 4,
@@ -372,7 +405,8 @@ mod tests {
             In: 12.2/s  Out: 0.0/s  Backlog: 5  In flight: 0  Waiting: 0  Blocked: 1
 
             Needs attention:
-              the log: nothing can be written
+              Broker 1 cannot write its log.
+                next: repair the disk
               /default/orders billing: key `order-7` is blocked by offset 41\nfor 3.0 s
 
             TOPIC            INTENT     IN/S  OUT/S  BACKLOG  IN FLIGHT  BLOCKED  CONSUMERS  DEAD LETTERS

@@ -87,6 +87,13 @@ impl Caller {
             .is_none_or(|claims| control.may(view, claims, Permission::Lookup, &resource()))
     }
 
+    /// Returns whether a response may reveal what `cluster status` shows.
+    pub fn may_manage_cluster(&self, control: &AccessControl, view: &Catalog) -> bool {
+        self.claims.as_ref().is_none_or(|claims| {
+            control.may(view, claims, Permission::ManageCluster, &AuthResource::Cluster)
+        })
+    }
+
     /// Returns whether a response may reveal that `namespace` exists.
     pub fn may_see_namespace(
         &self,

@@ -3,9 +3,8 @@
 
 use super::cluster::state;
 use crate::admin::deps::AdminDeps;
-use danube_broker_telemetry::Clock;
 use danube_catalog::change::LEVEL;
-use danube_catalog::{Catalog, Diagnosis, Finding, RaftMemberStatus, Topic};
+use danube_catalog::{Catalog, Diagnosis, Finding, Topic};
 use danube_core::{Fault, NodeId, TopicName};
 use danube_meta::RaftMember;
 use danube_wire::proto::control::{self, ClusterFinding, ClusterMember, TopicMove};
@@ -17,21 +16,8 @@ pub(super) async fn call(
     deps: &AdminDeps,
     _: control::DescribeClusterRequest,
 ) -> Result<control::DescribeClusterResponse, Fault> {
-    let members = deps.catalog.meta().members().await?;
+    let (members, Diagnosis { health, findings, .. }) = deps.status.health.diagnose().await?;
     let view = deps.catalog.view();
-    let to_status = |entry: &RaftMember| RaftMemberStatus {
-        node: entry.node,
-        is_voter: entry.is_voter,
-        is_alive: entry.is_alive(),
-    };
-    let statuses: Vec<RaftMemberStatus> = members.iter().map(to_status).collect();
-    let (checks, problems) = tokio::join!(
-        deps.storage_checks.check_all_folders(&statuses),
-        deps.storage_checks.problems(&statuses)
-    );
-    let Diagnosis { health, findings } = view
-        .diagnose_with_folders(&statuses, &checks, Clock::wall())
-        .with_storage_problems(problems);
     let findings = findings
         .into_iter()
         .map(|Finding { description: what, remedy: next }| ClusterFinding { what, next });

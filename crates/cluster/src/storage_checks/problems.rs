@@ -1,20 +1,58 @@
-//! Collects each broker's problems with remote storage and with failovers, for the cluster's health
+//! Reports this broker's problems with remote storage and with failovers, for the cluster's health
 //! report.
 
 use super::StorageChecks;
+use crate::background::blocking;
 use danube_broker_node::storage::StorageRoot;
-use danube_catalog::{Catalog, Finding, RaftMemberStatus, Storage};
+use danube_catalog::Storage;
 use danube_core::{Fault, NodeId};
-use danube_wire::peer::{Empty, StorageReport};
-use futures::future::join_all;
-use std::collections::BTreeSet;
+use danube_wire::peer::StorageReport;
+use parking_lot::Mutex;
+use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 /// How long a broker waits for remote storage while it prepares its report.
 const STORAGE_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a status request waits for a broker's report.
-const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a successful read is reused, so that the number of requests to remote storage does not
+/// depend on how often health is polled.
+const READ_TTL: Duration = Duration::from_secs(5);
+
+/// The id in the cluster's claim if there is one, or why remote storage cannot be read.
+type ClaimRead = Result<Option<String>, String>;
+
+/// Reads the cluster's claim to test remote storage. An idle uploader would not notice an outage.
+#[derive(Default)]
+pub(super) struct ClaimReader {
+    /// Locked until a read ends, even after its timeout, so that a hung mount blocks one thread.
+    root: Arc<tokio::sync::Mutex<Option<(Storage, StorageRoot)>>>,
+    last: Mutex<Option<LastRead>>,
+}
+
+struct LastRead {
+    storage: Storage,
+    at: Instant,
+    claim_id: ClaimRead,
+}
+
+impl ClaimReader {
+    async fn read(&self, storage: Storage) -> ClaimRead {
+        let mut cached = Arc::clone(&self.root).lock_owned().await;
+        let read = tokio::spawn(async move {
+            let opened = match cached.take().filter(|(of, _)| *of == storage) {
+                Some(opened) => opened,
+                None => blocking(move || StorageRoot::open(&storage).map(|root| (storage, root)))
+                    .await
+                    .map_err(|fault| fault.message)?
+                    .map_err(|error| error.to_string())?,
+            };
+            let claim = opened.1.claim().await.map_err(|error| error.to_string())?;
+            *cached = Some(opened);
+            Ok(claim.map(|claim| claim.id))
+        });
+        read.await.map_err(|error| error.to_string())?
+    }
+}
 
 impl StorageChecks {
     /// Records the outcome of an attempt to take over the topics of `owner`.
@@ -26,12 +64,29 @@ impl StorageChecks {
         };
     }
 
-    /// Returns this broker's report. It reads from remote storage, because an idle uploader would
-    /// not notice an outage.
-    pub(crate) async fn report(&self) -> StorageReport {
-        let claim_id = match self.catalog.view().storage() {
-            Some(storage) => read_claim_id(storage).await.map_err(|why| storage.redact(&why)),
-            None => Ok(None),
+    /// Reads from remote storage, unless a recent read succeeded.
+    pub(crate) async fn read_claim(&self) {
+        let Some(storage) = self.catalog.view().storage().cloned() else { return };
+        let is_reusable = |last: &LastRead| {
+            last.storage == storage && last.claim_id.is_ok() && last.at.elapsed() < READ_TTL
+        };
+        if self.claim_reader.last.lock().as_ref().is_some_and(is_reusable) {
+            return;
+        }
+        let claim_id = match timeout(STORAGE_TIMEOUT, self.claim_reader.read(storage.clone())).await
+        {
+            Ok(read) => read.map_err(|why| storage.redact(&why)),
+            Err(_) => Err(format!("it did not respond within {} s", STORAGE_TIMEOUT.as_secs())),
+        };
+        *self.claim_reader.last.lock() = Some(LastRead { storage, at: Instant::now(), claim_id });
+    }
+
+    /// Returns this broker's report, with the result of the last read of the current storage.
+    pub(crate) fn report(&self) -> StorageReport {
+        let view = self.catalog.view();
+        let claim_id = match &*self.claim_reader.last.lock() {
+            Some(last) if view.storage() == Some(&last.storage) => last.claim_id.clone(),
+            _ => Ok(None),
         };
         let failovers = self.failover_problems.lock();
         StorageReport {
@@ -41,93 +96,7 @@ impl StorageChecks {
                 .iter()
                 .map(|(owner, why)| (owner.0, why.clone()))
                 .collect(),
+            ..StorageReport::default()
         }
-    }
-
-    /// Returns the problems that the live brokers report.
-    pub async fn problems(&self, members: &[RaftMemberStatus]) -> Vec<Finding> {
-        let view = self.catalog.view();
-        let live = members.iter().filter(|member| member.is_alive && view.storage().is_some());
-        let requests: Vec<_> = live.map(|member| self.request_report(member.node)).collect();
-        let reports: Vec<_> = join_all(requests).await.into_iter().flatten().collect();
-        findings(&view, &reports)
-    }
-
-    async fn request_report(&self, node: NodeId) -> Option<(NodeId, StorageReport)> {
-        if node == self.catalog.node() {
-            return Some((node, self.report().await));
-        }
-        let request =
-            self.peers.call(node, |mut peer| async move { peer.check_storage(Empty {}).await });
-        Some((node, timeout(REPORT_TIMEOUT, request).await.ok()?.ok()?))
-    }
-}
-
-async fn read_claim_id(storage: &Storage) -> Result<Option<String>, String> {
-    let root = StorageRoot::open(storage).map_err(|error| error.to_string())?;
-    let claim = timeout(STORAGE_TIMEOUT, root.claim()).await;
-    let claim =
-        claim.map_err(|_| format!("it did not respond within {} s", STORAGE_TIMEOUT.as_secs()))?;
-    Ok(claim.map_err(|error| error.to_string())?.map(|claim| claim.id))
-}
-
-fn findings(view: &Catalog, reports: &[(NodeId, StorageReport)]) -> Vec<Finding> {
-    let mut findings = Vec::new();
-    let mut add =
-        |description, remedy| findings.push(Finding { description, remedy: Some(remedy) });
-    for (node, report) in reports {
-        if let Some(why) = &report.upload_problem {
-            add(
-                format!("Broker {node} cannot upload its log to remote storage: {why}."),
-                "run danube ctl cluster storage status against that broker".to_owned(),
-            );
-        }
-        for (owner, why) in &report.failover_problems {
-            let mut waiting = view.topics().filter(|(_, topic)| {
-                topic.owner.0 == *owner
-                    && topic.failover.is_some_and(|failover| failover.successor == *node)
-            });
-            let Some((first, _)) = waiting.next() else { continue };
-            let topics = match waiting.count() {
-                0 => format!("`{first}`"),
-                others => format!("`{first}` and {others} more"),
-            };
-            add(
-                format!("Broker {node} cannot take over {topics} from broker {owner}: {why}."),
-                format!(
-                    "start broker {owner} again or repair the storage; to continue without the \
-                     missing messages: danube ctl topics force-move --accept-loss --broker-id {owner}"
-                ),
-            );
-        }
-    }
-    let claims: BTreeSet<_> =
-        reports.iter().filter_map(|(_, report)| report.claim_id.as_ref()).collect();
-    if claims.len() > 1 {
-        add(
-            "The brokers do not see the same remote storage, so topics cannot fail over."
-                .to_owned(),
-            "mount the same directory on every machine, or give all brokers the same endpoint"
-                .to_owned(),
-        );
-    }
-    findings
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn brokers_that_read_different_claims_do_not_share_their_storage() {
-        let count = |ids: [Option<&str>; 3]| {
-            let report = |id: Option<&str>| StorageReport {
-                claim_id: id.map(Into::into),
-                ..StorageReport::default()
-            };
-            findings(&Catalog::default(), &ids.map(|id| (NodeId(7), report(id)))).len()
-        };
-        assert_eq!(count([Some("a"), Some("a"), None]), 0);
-        assert_eq!(count([Some("a"), Some("a"), Some("b")]), 1);
     }
 }

@@ -23,10 +23,11 @@ pub(super) async fn show(shared: &ConsoleState) -> Result<ConsolePage, ConsoleEr
     let OpResult { data, command: line } =
         shared.admin.read::<BrokerOverview>(("", "overview"), arguments).await?;
     let total = &data.total;
+    let backlog = if total.unknown_partitions == 0 { "Backlog" } else { "Known backlog" };
     let specs = [
         ("Published", Unit::PerSecond, Some(total.in_per_s), "danube_broker_messages_in_total"),
         ("Acknowledged", Unit::PerSecond, Some(total.out_per_s), "danube_broker_acks_total"),
-        ("Backlog", Unit::Count, Some(total.backlog as f64), "danube_broker_backlog_messages"),
+        (backlog, Unit::Count, Some(total.backlog as f64), "danube_broker_backlog_messages"),
     ];
     let charts = charts::of_broker(shared, data.now, &specs).await?;
     let live = html! {
@@ -69,8 +70,9 @@ fn group_attention(attention: &[AttentionItem]) -> Vec<AttentionGroup<'_>> {
     for item in attention {
         let topic = base_topic(&item.topic);
         let existing = lines.iter_mut().find(|line| {
-            (line.topic, &line.first.code, &line.first.subscription)
-                == (topic, &item.code, &item.subscription)
+            !topic.is_empty()
+                && (line.topic, &line.first.code, &line.first.subscription)
+                    == (topic, &item.code, &item.subscription)
         });
         match existing {
             Some(line) => {
@@ -120,7 +122,7 @@ fn attention_entry(line: &AttentionGroup<'_>) -> Markup {
             };
             (topic_path(target, &["subscriptions", name]), label)
         }
-        (None, _) if item.topic.is_empty() => ("/broker".to_owned(), "View the broker"),
+        (None, _) if item.topic.is_empty() => ("/cluster".to_owned(), "View the cluster"),
         (None, _) => (topic_path(target, &[]), "View the topic"),
     };
     // Show dead letters under the name of their source topic.
@@ -142,6 +144,7 @@ fn attention_entry(line: &AttentionGroup<'_>) -> Markup {
                     @if line.partitions > 1 { "On " (line.partitions) " partitions; on the first: " }
                     (sentence(&item.why))
                 }
+                @if let Some(next) = &item.next { p.quiet { "Next: " (next) } }
                 @if line.backlog > 0 && item.code != "dead_letters" {
                     p.quiet { (count(line.backlog, "message in the backlog", "messages in the backlog")) "." }
                 }

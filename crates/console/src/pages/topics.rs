@@ -242,18 +242,24 @@ fn partition_row(row: &TopicRow) -> Markup {
 
 fn stat_cells(row: &TopicRow) -> Markup {
     let figures = &row.figures;
+    let cell = |label, is_zero, text: String| match (figures.unknown_partitions, is_zero) {
+        (0, _) => number_cell(label, &text),
+        (_, true) => number_cell(label, "unknown"),
+        (_, false) => number_cell(label, &format!("at least {text}")),
+    };
     html! {
-        (number_cell("Published", &rate(figures.in_per_s)))
-        (number_cell("Acknowledged", &rate(figures.out_per_s)))
-        (number_cell("Backlog", &number(figures.backlog)))
-        (number_cell("In flight", &number(figures.in_flight)))
-        (number_cell("Consumers", &number(figures.consumers)))
+        (cell("Published", figures.in_per_s == 0.0, rate(figures.in_per_s)))
+        (cell("Acknowledged", figures.out_per_s == 0.0, rate(figures.out_per_s)))
+        (cell("Backlog", figures.backlog == 0, number(figures.backlog)))
+        (cell("In flight", figures.in_flight == 0, number(figures.in_flight)))
+        (cell("Consumers", figures.consumers == 0, number(figures.consumers)))
     }
 }
 
 fn state(row: &TopicRow) -> Markup {
     let figures = &row.figures;
     match () {
+        () if figures.unknown_partitions > 0 => chip(StatusLevel::Bad, "Broker unreachable"),
         () if figures.blocked > 0 => {
             chip(StatusLevel::Bad, &format!("{} blocked", number(figures.blocked)))
         }

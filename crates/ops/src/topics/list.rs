@@ -39,6 +39,8 @@ struct TopicSummary {
     consumers: u64,
     /// Messages published per second.
     in_per_s: f64,
+    /// Whether the topic's broker did not respond. The statistics are then unknown, and given as 0.
+    is_unknown: bool,
 }
 
 impl Operation for List {
@@ -70,6 +72,7 @@ impl Operation for List {
                 backlog: listed.backlog,
                 consumers: listed.consumers,
                 in_per_s: listed.in_per_s,
+                is_unknown: listed.is_unknown,
             }));
             if !page.has_more {
                 return Ok(Topics(topics));
@@ -83,14 +86,22 @@ impl Output for Topics {
         let mut table =
             Table::new(&["TOPIC", "BROKER", "DELIVERY", "INTENT", "BACKLOG", "CONSUMERS", "IN/S"]);
         for topic in &self.0 {
+            let [backlog, consumers, rate] = match topic.is_unknown {
+                true => ["unknown", "-", "-"].map(str::to_owned),
+                false => [
+                    topic.backlog.to_string(),
+                    topic.consumers.to_string(),
+                    format!("{:.1}", topic.in_per_s),
+                ],
+            };
             table.row([
                 topic.topic.clone(),
                 topic.broker_id.clone(),
                 topic.delivery.clone(),
                 topic.intent.clone().unwrap_or_else(|| "-".to_owned()),
-                topic.backlog.to_string(),
-                topic.consumers.to_string(),
-                format!("{:.1}", topic.in_per_s),
+                backlog,
+                consumers,
+                rate,
             ]);
         }
         table.render()

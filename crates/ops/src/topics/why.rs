@@ -107,8 +107,13 @@ async fn reasons_for_pattern(
     for row in response.rows.into_iter().filter(has_backlog) {
         found.extend(reasons(&topic_name(&row.name)?, name, session).await?);
     }
-    let Figures { backlog, in_flight, consumers, .. } = totals.figures.unwrap_or_default();
+    let Figures { backlog, in_flight, consumers, unknown_partitions, .. } =
+        totals.figures.unwrap_or_default();
     let why = match found.len() {
+        _ if unknown_partitions > 0 => format!(
+            "the backlog of {unknown_partitions} topics is unknown because their broker does not \
+             respond; see danube ctl cluster status. {backlog} messages wait in the others"
+        ),
         0 => format!("no backlog for `{name}` in any of {} topics", totals.topics),
         shown => {
             format!(

@@ -35,6 +35,8 @@ pub struct BrokerWideStats {
     pub log_failing: u64,
     /// 1 while the log is not being uploaded to remote storage in time, otherwise 0.
     pub upload_failing: u64,
+    /// Number of health problems of each kind, in the order of [`HEALTH_PROBLEM_LABELS`].
+    pub health_problems: [u64; HEALTH_PROBLEM_LABELS.len()],
     pub meta: MetaStats,
     pub process: ProcessUsage,
     /// Open and refused connections per listener, in the order of [`LISTENER_LABELS`].
@@ -111,6 +113,11 @@ impl BrokerWideStats {
     pub(super) fn handshakes_failed(&self) -> Vec<Sample> {
         let counts = HANDSHAKE_FAILURE_LABELS.into_iter().zip(self.handshakes_failed);
         counts.map(|(reason, count)| labelled_sample("reason", reason, count)).collect()
+    }
+
+    pub(super) fn health_problems(&self) -> Vec<Sample> {
+        let counts = HEALTH_PROBLEM_LABELS.into_iter().zip(self.health_problems);
+        counts.map(|(problem, count)| labelled_sample("problem", problem, count)).collect()
     }
 
     pub(super) fn certificate_days(&self) -> Vec<Sample> {
@@ -214,6 +221,21 @@ pub const LISTENER_LABELS: [&str; 3] = ["broker", "admin", "http"];
 /// Values of the `reason` label of the metric for failed TLS handshakes.
 pub const HANDSHAKE_FAILURE_LABELS: [&str; 5] =
     ["too_many", "timeout", "closed", "refused", "protocol"];
+/// Values of the `problem` label of the health metric.
+pub const HEALTH_PROBLEM_LABELS: [&str; 12] = [
+    "no_quorum",
+    "log_failing",
+    "catalog_failing",
+    "not_serving",
+    "failover_stuck",
+    "broker_down",
+    "disk_full",
+    "damaged",
+    "upload_failing",
+    "buffer_failing",
+    "storage_not_shared",
+    "recovering",
+];
 
 #[cfg(test)]
 mod tests {

@@ -315,6 +315,7 @@ pub(super) static METRICS: &[Metric] = &[
     metric!(Counter "danube_wal_background_failures_total" [] "Failed runs of background maintenance (segments, checkpoints, retention)" Broker(BrokerWideStats::maintenance_failures)),
     metric!(Gauge "danube_wal_damaged_topics" [] "Topics that are unavailable because their log is damaged" Broker(BrokerWideStats::damaged_topics)),
     // The catalog.
+    metric!(Gauge "danube_health_problems" ["problem"] "Problems of each kind that `cluster status` reports at this broker; all 0 while the cluster is healthy" Broker(BrokerWideStats::health_problems)),
     metric!(Gauge "danube_leader_election_state" [] "1 if this broker is the catalog's Raft leader, 0 otherwise" Broker(BrokerWideStats::is_leader_sample)),
     metric!(Gauge "danube_raft_term" [] "Current Raft term of the catalog" Broker(BrokerWideStats::term)),
     metric!(Counter "danube_raft_elections_total" [] "Raft elections since this broker started, including the one at startup" Broker(BrokerWideStats::elections)),

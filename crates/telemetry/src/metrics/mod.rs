@@ -21,7 +21,9 @@ mod selector;
 #[cfg(test)]
 mod tests;
 
-pub use broker_stats::{BrokerWideStats, HANDSHAKE_FAILURE_LABELS, LISTENER_LABELS, ProcessUsage};
+pub use broker_stats::{
+    BrokerWideStats, HANDSHAKE_FAILURE_LABELS, HEALTH_PROBLEM_LABELS, LISTENER_LABELS, ProcessUsage,
+};
 pub use history::{SAMPLE_INTERVAL, SeriesHistory};
 pub use selector::Selector;
 

@@ -1,14 +1,16 @@
-//! Finds the problems that need an operator's attention: a failing log, damaged topics, blocked
-//! messages, backlogs without consumers, and pending dead letters.
+//! Finds the problems that need an operator's attention in topics: damage, blocked messages,
+//! backlogs without consumers, and pending dead letters.
 //!
 //! To bound the cost, only a limited number of topics whose gauges suggest a problem are queried.
 
 use super::PartitionSnapshot;
 use crate::admin::deps::AdminDeps;
 use danube_broker_topics::topic::{SubscriptionDescription, TopicGaugeSnapshot};
+use danube_catalog::ProblemKind;
 use danube_core::delivery::FailingMessage;
 use danube_wire::proto::control::Attention;
 use futures::future::join_all;
+use std::cmp::Reverse;
 use std::sync::Arc;
 
 /// Maximum number of attention items in a response.
@@ -16,12 +18,13 @@ const ATTENTION_ITEMS_MAX: usize = 50;
 /// Number of failed delivery attempts from which a message is reported.
 const ATTEMPTS_MIN: u32 = 3;
 
-/// Returns the most urgent attention items and the total count before truncation.
+/// Adds the problems of `parts` to `items`. Returns the most urgent items and the total count before
+/// truncation.
 pub(super) async fn collect(
     deps: &Arc<AdminDeps>,
     parts: &[PartitionSnapshot<'_>],
+    mut items: Vec<Attention>,
 ) -> (Vec<Attention>, u64) {
-    let mut items: Vec<Attention> = log_attention(deps).into_iter().collect();
     let mut suspects: Vec<&PartitionSnapshot<'_>> = Vec::new();
     for part in parts {
         if let Some(damage) = part.log.as_ref().and_then(danube_store::TopicLog::damage) {
@@ -42,9 +45,7 @@ pub(super) async fn collect(
             suspects.push(part);
         }
     }
-    suspects.sort_by_key(|part| {
-        std::cmp::Reverse((problem_score(&part.gauges), part.gauges.sums.backlog))
-    });
+    suspects.sort_by_key(|part| Reverse((problem_score(&part.gauges), part.gauges.sums.backlog)));
     let rest = suspects.split_off(suspects.len().min(ATTENTION_ITEMS_MAX));
     let certain = rest.iter().filter(|part| problem_score(&part.gauges) > 1).count();
     for found in join_all(suspects.into_iter().map(|part| inspect_subscriptions(deps, part))).await
@@ -52,26 +53,18 @@ pub(super) async fn collect(
         items.extend(found);
     }
     let total = (items.len() + certain) as u64;
-    items.sort_by(|a, b| {
-        (rank(&a.code), b.backlog, &a.topic).cmp(&(rank(&b.code), a.backlog, &b.topic))
-    });
-    items.truncate(ATTENTION_ITEMS_MAX);
+    keep_most_urgent(&mut items);
     (items, total)
 }
 
-/// Returns an attention item for a problem of the whole broker: its log is failing, its disk is
-/// full, or it cannot upload its log.
-fn log_attention(deps: &Arc<AdminDeps>) -> Option<Attention> {
-    let (code, why) = match deps.status.log_failing() {
-        Some(why) => ("log_failing", why),
-        None if deps.store.is_full() => {
-            let why =
-                "the disk is full: large messages are rejected; small ones are still accepted";
-            ("disk_full", why.to_owned())
-        }
-        None => ("upload_failing", deps.storage.problem()?),
-    };
-    Some(Attention { code: code.to_owned(), why, ..Attention::default() })
+/// Sorts the items by urgency, health problems first, and drops those that exceed a response.
+pub(super) fn keep_most_urgent(items: &mut Vec<Attention>) {
+    items.sort_by_cached_key(|item| {
+        let health = ProblemKind::from_code(&item.code).filter(|_| item.topic.is_empty());
+        let object = (item.broker_id.clone(), item.topic.clone());
+        (!item.topic.is_empty(), health, rank(&item.code), Reverse(item.backlog), object)
+    });
+    items.truncate(ATTENTION_ITEMS_MAX);
 }
 
 fn dead_letters_text(count: u64) -> String {
@@ -97,7 +90,7 @@ fn problem_score(gauges: &TopicGaugeSnapshot) -> u8 {
 /// Returns the sort rank of a reason code, lowest first, or `None` if it needs no attention.
 fn rank(code: &str) -> Option<u8> {
     Some(match code {
-        "log_failing" | "disk_full" | "upload_failing" | "damaged" => 0,
+        "damaged" => 0,
         "stalled" | "read_failing" => 1,
         "dead_letter_failing" => 2,
         "key_blocked" | "blocked" => 3,
@@ -113,9 +106,9 @@ fn attention_item(code: &str, part: &PartitionSnapshot<'_>, why: &str, backlog: 
     Attention {
         code: code.to_owned(),
         topic: part.name.to_string(),
-        subscription: None,
         why: why.to_owned(),
         backlog,
+        ..Attention::default()
     }
 }
 

@@ -38,9 +38,9 @@ pub(in crate::admin) async fn call(
             && caller.may_see_topic(&deps.access, &view, name)
     });
     let page = topics.by_ref().take(PAGE_MAX).map(|(name, topic)| {
-        let gauges =
-            is_reported(topic).then(|| PartitionSnapshot::capture(deps, &view, name, topic).gauges);
-        let gauges = gauges.unwrap_or_default();
+        // The merge replaces the row of another broker's topic with that broker's, if it responded.
+        let PartitionSnapshot { gauges, is_unknown, .. } =
+            PartitionSnapshot::capture(deps, &view, name, topic);
         ListedTopic {
             name: name.to_string(),
             broker_id: topic.owner.to_string(),
@@ -49,6 +49,7 @@ pub(in crate::admin) async fn call(
             backlog: gauges.sums.backlog,
             consumers: gauges.sums.consumers,
             in_per_s: gauges.published_rate as f64 / 1_000.0,
+            is_unknown,
         }
     });
     let page = page.collect();

@@ -3,21 +3,19 @@
 //!
 //! Invariant: the merged result is the same whichever broker the client calls.
 
-use super::{OverviewOrder, ROWS_MAX};
+use super::{OverviewOrder, ROWS_MAX, attention};
 use crate::admin::deps::AdminDeps;
 use danube_broker_access::guard::Caller;
 use danube_catalog::Topic;
 use danube_wire::proto::control::{
-    Figures, ListTopicsRequest, ListTopicsResponse, ListedTopic, OverviewRequest, OverviewResponse,
-    TopicFigures,
+    Attention, Figures, ListTopicsRequest, ListTopicsResponse, ListedTopic, OverviewRequest,
+    OverviewResponse, TopicFigures,
 };
 use std::collections::BTreeMap;
 
 /// Maximum number of overview rows requested from each broker. In a cluster, pages beyond this row
 /// are empty.
 pub(super) const ROWS_PER_BROKER_MAX: u32 = 20_000;
-/// Maximum number of attention items in a merged overview.
-const ATTENTION_MAX: usize = 50;
 
 /// Checks whether this broker reports on a topic: it owns the topic, or stands in for an owner that
 /// does not respond.
@@ -92,8 +90,15 @@ pub(in crate::admin) fn overviews(
     for response in responses {
         all.total = Some(sum(all.total.take(), response.total));
         all.topics += response.topics;
+        // A broker's own report replaces what the first broker's diagnosis said about it.
+        let is_repeated = |item: &Attention| {
+            let is_same =
+                |own: &Attention| (&own.code, &own.broker_id) == (&item.code, &item.broker_id);
+            item.broker_id.is_some() && response.attention.iter().any(is_same)
+        };
+        let repeated = all.attention.extract_if(.., |item| is_repeated(item)).count();
         all.attention.extend(response.attention);
-        all.attention_total += response.attention_total;
+        all.attention_total = all.attention_total + response.attention_total - repeated as u64;
         all.oldest = [all.oldest.take(), response.oldest]
             .into_iter()
             .flatten()
@@ -113,7 +118,7 @@ pub(in crate::admin) fn overviews(
             (one, other) => one.or(other),
         };
     }
-    all.attention.truncate(ATTENTION_MAX);
+    attention::keep_most_urgent(&mut all.attention);
     let mut rows: Vec<TopicFigures> = rows.into_values().collect();
     if let OverviewOrder::Statistic(statistic) = order {
         let sort_key = |row: &TopicFigures| row.figures.as_ref().map_or(0.0, statistic);
@@ -137,6 +142,7 @@ fn sum(one: Option<Figures>, other: Option<Figures>) -> Figures {
         consumers: one.consumers + other.consumers,
         producers: one.producers + other.producers,
         messages: one.messages + other.messages,
+        unknown_partitions: one.unknown_partitions + other.unknown_partitions,
     }
 }
 
@@ -172,6 +178,31 @@ mod tests {
         let behind = response(&[("came", "2", 9), ("stays", "2", 5)]);
         let expected = response(&[("came", "1", 3), ("stays", "2", 5), ("went", "2", 0)]);
         assert_eq!(topics(&ListTopicsRequest::default(), vec![local, behind]), expected);
+    }
+
+    #[test]
+    fn urgent_items_of_a_later_broker_are_kept_and_listed_once() {
+        let of_topic = |code: &str| Attention {
+            code: code.to_owned(),
+            topic: "/default/t".to_owned(),
+            ..Attention::default()
+        };
+        let full = Attention {
+            code: "disk_full".to_owned(),
+            broker_id: Some("2".to_owned()),
+            ..Attention::default()
+        };
+        let response = |attention: Vec<Attention>| OverviewResponse {
+            attention_total: attention.len() as u64,
+            attention,
+            ..OverviewResponse::default()
+        };
+        let first = response([vec![full.clone()], vec![of_topic("dead_letters"); 49]].concat());
+        let second = response(vec![full, of_topic("damaged"), of_topic("blocked")]);
+        let merged = overviews(&OverviewRequest::default(), vec![first, second]);
+        let codes: Vec<_> = merged.attention.iter().map(|item| &*item.code).collect();
+        assert_eq!(codes[..4], ["disk_full", "damaged", "blocked", "dead_letters"]);
+        assert_eq!((codes.len(), merged.attention_total), (50, 52));
     }
 
     #[test]

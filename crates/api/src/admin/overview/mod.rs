@@ -6,6 +6,7 @@
 //! Only the few topics that appear to need attention are queried.
 
 mod attention;
+mod health;
 pub(super) mod list;
 pub(super) mod merge;
 mod oldest;
@@ -46,6 +47,7 @@ pub(super) async fn call(
         )));
     }
     let view = deps.catalog.view();
+    let health = health::items(deps, &caller, &view).await;
     let visible = view.topics().filter(|(name, topic)| {
         merge::is_reported_here(deps, &caller, topic)
             && caller.may_see_topic(&deps.access, &view, name)
@@ -72,7 +74,7 @@ pub(super) async fn call(
     let found = rows.len() as u64;
     let page = rows.into_iter().skip(request.skip as usize).take(request.limit as usize);
     let page = page.map(OverviewRow::into_proto).collect();
-    let (attention, attention_total) = attention::collect(deps, &parts).await;
+    let (attention, attention_total) = attention::collect(deps, &parts, health).await;
     let stats = deps.store.stats();
     Ok(control::OverviewResponse {
         broker_id: deps.catalog.node().to_string(),
@@ -104,11 +106,13 @@ struct PartitionSnapshot<'a> {
     /// For a dead-letter topic, its source topic if that still exists.
     source: Option<TopicName>,
     topic: &'a catalog::Topic,
-    /// The partition's log, or `None` for a `NonReliable` topic.
+    /// The partition's log, or `None` for a `NonReliable` topic or one whose state is unknown.
     log: Option<TopicLog>,
     bounds: TopicBounds,
     gauges: TopicGaugeSnapshot,
     is_loaded: bool,
+    /// Whether another broker owns the partition, so that its state is unknown here.
+    is_unknown: bool,
 }
 
 impl<'a> PartitionSnapshot<'a> {
@@ -124,11 +128,12 @@ impl<'a> PartitionSnapshot<'a> {
         let exists =
             |name: &TopicName| view.topic(name).is_some() || view.partition_count(name).is_some();
         let source = base.source_of_dead_letters().filter(exists);
-        let log =
-            (topic.delivery == Delivery::Reliable).then(|| deps.store.topic(topic.id, topic.epoch));
+        let is_unknown = deps.catalog.in_cluster() && topic.owner != deps.catalog.node();
+        let has_log = topic.delivery == Delivery::Reliable && !is_unknown;
+        let log = has_log.then(|| deps.store.topic(topic.id, topic.epoch));
         let empty = TopicBounds { start: Offset(0), next: Offset(0) };
         let bounds = log.as_ref().map_or(empty, TopicLog::bounds);
-        let loaded = deps.topics.if_loaded(topic.id);
+        let loaded = deps.topics.if_loaded(topic.id).filter(|_| !is_unknown);
         let gauges = match (&loaded, &log) {
             (Some(handle), _) => handle.gauges().read(deps.clock.now()),
             (None, Some(log)) => {
@@ -137,7 +142,18 @@ impl<'a> PartitionSnapshot<'a> {
             (None, None) => TopicGaugeSnapshot::default(),
         };
         let is_loaded = loaded.is_some();
-        PartitionSnapshot { name, base, partitions, source, topic, log, bounds, gauges, is_loaded }
+        PartitionSnapshot {
+            name,
+            base,
+            partitions,
+            source,
+            topic,
+            log,
+            bounds,
+            gauges,
+            is_loaded,
+            is_unknown,
+        }
     }
 
     /// Returns the number of dead letters that have not been replayed.
@@ -171,7 +187,8 @@ fn unloaded_gauges(
 
 fn sum<'a, 'b: 'a>(parts: impl Iterator<Item = &'a PartitionSnapshot<'b>>) -> Figures {
     let mut figures = Figures::default();
-    for PartitionSnapshot { log, gauges, .. } in parts {
+    for PartitionSnapshot { log, gauges, is_unknown, .. } in parts {
+        figures.unknown_partitions += u64::from(*is_unknown);
         figures.in_per_s += gauges.published_rate as f64 / 1_000.0;
         figures.out_per_s += gauges.finished_rate as f64 / 1_000.0;
         figures.backlog += gauges.sums.backlog;

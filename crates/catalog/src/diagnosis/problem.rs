@@ -1,0 +1,102 @@
+//! The problems that make a cluster unhealthy. `cluster status`, the overview, `/readyz` and the
+//! metrics all report these values.
+
+use super::Finding;
+use danube_core::ids::NodeId;
+
+/// A condition under which a topic may reject writes or fail to fail over.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Problem {
+    pub kind: ProblemKind,
+    /// The affected broker, or `None` if the problem affects the cluster as a whole.
+    pub broker: Option<NodeId>,
+    /// The cause and the remedy. They may name topics, paths and endpoints.
+    pub finding: Finding,
+}
+
+impl Problem {
+    /// Describes the problem without its cause, for callers that may not manage the cluster.
+    pub fn summary(&self) -> String {
+        format!("{}.", self.kind.statement(self.broker))
+    }
+}
+
+/// The kinds of [`Problem`], most urgent first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum ProblemKind {
+    NoQuorum,
+    LogFailing,
+    CatalogFailing,
+    /// The broker runs, but its disk is stalled or outdated, it is fenced, or its cluster has been
+    /// superseded.
+    NotServing,
+    FailoverStuck,
+    BrokerDown,
+    DiskFull,
+    Damaged,
+    UploadFailing,
+    BufferFailing,
+    StorageNotShared,
+    Recovering,
+}
+
+impl ProblemKind {
+    pub const ALL: [ProblemKind; 12] = [
+        ProblemKind::NoQuorum,
+        ProblemKind::LogFailing,
+        ProblemKind::CatalogFailing,
+        ProblemKind::NotServing,
+        ProblemKind::FailoverStuck,
+        ProblemKind::BrokerDown,
+        ProblemKind::DiskFull,
+        ProblemKind::Damaged,
+        ProblemKind::UploadFailing,
+        ProblemKind::BufferFailing,
+        ProblemKind::StorageNotShared,
+        ProblemKind::Recovering,
+    ];
+
+    /// Returns the stable name that the overview, `/readyz` and the metrics use.
+    pub fn code(self) -> &'static str {
+        match self {
+            ProblemKind::NoQuorum => "no_quorum",
+            ProblemKind::LogFailing => "log_failing",
+            ProblemKind::CatalogFailing => "catalog_failing",
+            ProblemKind::NotServing => "not_serving",
+            ProblemKind::FailoverStuck => "failover_stuck",
+            ProblemKind::BrokerDown => "broker_down",
+            ProblemKind::DiskFull => "disk_full",
+            ProblemKind::Damaged => "damaged",
+            ProblemKind::UploadFailing => "upload_failing",
+            ProblemKind::BufferFailing => "buffer_failing",
+            ProblemKind::StorageNotShared => "storage_not_shared",
+            ProblemKind::Recovering => "recovering",
+        }
+    }
+
+    pub fn from_code(code: &str) -> Option<ProblemKind> {
+        ProblemKind::ALL.into_iter().find(|kind| kind.code() == code)
+    }
+
+    /// Returns a sentence, without its final period, which says that `broker` has this problem.
+    pub fn statement(self, broker: Option<NodeId>) -> String {
+        let predicate = match self {
+            ProblemKind::NoQuorum => "has no quorum",
+            ProblemKind::LogFailing => "cannot write its log",
+            ProblemKind::CatalogFailing => "cannot update its catalog",
+            ProblemKind::NotServing => "does not serve its topics in shared storage",
+            ProblemKind::FailoverStuck => "cannot take over another broker's topics",
+            ProblemKind::BrokerDown => "is unreachable",
+            ProblemKind::DiskFull => "has a full disk",
+            ProblemKind::Damaged => "has damaged topics",
+            ProblemKind::UploadFailing => "cannot upload its log to remote storage",
+            ProblemKind::BufferFailing => "cannot write to the write buffer",
+            ProblemKind::StorageNotShared => "cannot use remote storage for failovers",
+            ProblemKind::Recovering => "is republishing messages after a failover",
+        };
+        match broker {
+            Some(broker) => format!("Broker {broker} {predicate}"),
+            None => format!("The cluster {predicate}"),
+        }
+    }
+}

@@ -1,0 +1,228 @@
+//! Diagnoses the cluster's health. `cluster status`, the overview, `/readyz` and the metrics all
+//! read it here, so they cannot disagree for longer than a diagnosis is reused.
+//!
+//! A diagnosis asks every broker for a report. It runs only on demand, so a cluster that is not
+//! monitored sends nothing.
+
+mod problems;
+
+use crate::background::blocking;
+use crate::client::Peers;
+use crate::storage_checks::StorageChecks;
+use danube_broker_node::storage::RemoteStorage;
+use danube_broker_node::{Availability, CatalogClient};
+use danube_broker_telemetry::Clock;
+use danube_catalog::{Diagnosis, Problem, ProblemKind, RaftMemberStatus};
+use danube_core::position::Rfc3339;
+use danube_core::{Fault, NodeId};
+use danube_meta::RaftMember;
+use danube_store::{DiskFailure, Store};
+use danube_wire::peer::peer_client::PeerClient;
+use danube_wire::peer::{Empty, StorageReport};
+use futures::future::join_all;
+use std::error::Error;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+use tokio::sync::{Mutex, watch};
+use tokio::time::{Instant, timeout};
+use tonic::Code;
+
+/// How long a diagnosis waits for a broker's report.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long [`HealthMonitor::refresh`] reuses a diagnosis.
+const DIAGNOSIS_TTL: Duration = Duration::from_secs(5);
+
+/// Collects the health problems of this broker and of the others.
+pub struct HealthMonitor {
+    catalog: CatalogClient,
+    store: Arc<Store>,
+    storage: Arc<RemoteStorage>,
+    availability: Arc<Availability>,
+    checks: Arc<StorageChecks>,
+    peers: Arc<Peers>,
+    /// The count at the last probe. Counting visits every topic.
+    damaged_topics: AtomicU64,
+    last: watch::Sender<Option<LastDiagnosis>>,
+    /// Held by the one background diagnosis that may run.
+    refreshing: Arc<Mutex<()>>,
+}
+
+struct LastDiagnosis {
+    at: Instant,
+    problems: Vec<Problem>,
+}
+
+impl HealthMonitor {
+    pub fn new(
+        catalog: CatalogClient,
+        store: Arc<Store>,
+        storage: Arc<RemoteStorage>,
+        availability: Arc<Availability>,
+        checks: Arc<StorageChecks>,
+        peers: Arc<Peers>,
+    ) -> HealthMonitor {
+        let (damaged_topics, last, refreshing) = Default::default();
+        HealthMonitor {
+            catalog,
+            store,
+            storage,
+            availability,
+            checks,
+            peers,
+            damaged_topics,
+            last,
+            refreshing,
+        }
+    }
+
+    /// Asks the brokers for their reports, and returns the members with the diagnosis. Works
+    /// without a quorum.
+    ///
+    /// # Errors
+    /// `Retry` if the catalog is closing.
+    pub async fn diagnose(&self) -> Result<(Vec<RaftMember>, Diagnosis), Fault> {
+        let members = self.catalog.meta().members().await?;
+        let to_status = |member: &RaftMember| RaftMemberStatus {
+            node: member.node,
+            is_voter: member.is_voter,
+            is_alive: member.is_alive(),
+        };
+        let statuses: Vec<_> = members.iter().map(to_status).collect();
+        let live = statuses.iter().filter(|member| member.is_alive);
+        let requests: Vec<_> = live.map(|member| self.request_report(member.node)).collect();
+        let (folders, responses) =
+            tokio::join!(self.checks.check_all_folders(&statuses), join_all(requests));
+        let view = self.catalog.view();
+        // The diagnosis visits every topic, so keep it off the async workers.
+        let diagnosis = blocking(move || {
+            let diagnosis = view.diagnose_with_folders(&statuses, &folders, Clock::wall());
+            let (mut reports, mut silent) = (Vec::new(), Vec::new());
+            for (node, response) in responses {
+                let is_down = |problem: &Problem| {
+                    (problem.kind, problem.broker) == (ProblemKind::BrokerDown, Some(node))
+                };
+                match response {
+                    Ok(report) => reports.push((node, report)),
+                    Err(_) if diagnosis.problems.iter().any(is_down) => {}
+                    Err(why) => {
+                        silent.push(problems::with_cause(ProblemKind::BrokerDown, node, &why));
+                    }
+                }
+            }
+            diagnosis.with_problems(silent).with_problems(problems::of_cluster(&view, &reports))
+        })
+        .await?;
+        let problems = diagnosis.problems.clone();
+        self.last.send_replace(Some(LastDiagnosis { at: Instant::now(), problems }));
+        Ok((members, diagnosis))
+    }
+
+    /// Starts a diagnosis unless the last one is recent, and waits for it for at most `wait_limit`.
+    pub async fn refresh(self: &Arc<Self>, wait_limit: Duration) {
+        let mut updates = self.last.subscribe();
+        if updates.borrow().as_ref().is_some_and(|last| last.at.elapsed() < DIAGNOSIS_TTL) {
+            return;
+        }
+        if let Ok(refreshing) = Arc::clone(&self.refreshing).try_lock_owned() {
+            let monitor = Arc::clone(self);
+            tokio::spawn(async move {
+                // It fails only while the broker is stopping.
+                let _ = monitor.diagnose().await;
+                drop(refreshing);
+            });
+        }
+        let _ = timeout(wait_limit, updates.changed()).await;
+    }
+
+    /// Returns this broker's current problems and the other problems of the last diagnosis, most
+    /// urgent first.
+    pub fn problems(&self) -> Vec<Problem> {
+        let (node, mut problems) = (self.catalog.node(), self.own_problems());
+        let is_other = |problem: &&Problem| {
+            problem.broker != Some(node) || !problems::is_self_reported(problem.kind)
+        };
+        let last = self.last.borrow();
+        problems.extend(last.iter().flat_map(|last| &last.problems).filter(is_other).cloned());
+        problems.sort_by_key(|problem| (problem.kind, problem.broker));
+        problems
+    }
+
+    /// Returns the problems that this broker currently reports about itself.
+    pub fn own_problems(&self) -> Vec<Problem> {
+        problems::of_broker(&self.catalog.view(), self.catalog.node(), &self.own_report())
+    }
+
+    /// Returns the reason if writes to the log are failing.
+    pub fn log_failure(&self) -> Option<String> {
+        let DiskFailure { since, why } = self.store.disk_failure()?;
+        Some(format!("log writes have been failing since {}: {why}", Rfc3339(since)))
+    }
+
+    /// If writes to the log are failing, starts a test of whether the disk has recovered.
+    pub fn probe_log(&self) {
+        if self.store.disk_failure().is_some() {
+            let store = Arc::clone(&self.store);
+            // Do not await the probe: a failing disk can block indefinitely.
+            drop(tokio::task::spawn_blocking(move || store.probe()));
+        }
+    }
+
+    /// Probes the log and remote storage, and returns this broker's report.
+    pub(crate) async fn report(&self) -> StorageReport {
+        self.probe_log();
+        let store = Arc::clone(&self.store);
+        if let Ok(damaged) = blocking(move || store.stats().topics_damaged).await {
+            self.damaged_topics.store(damaged, Relaxed);
+        }
+        self.checks.read_claim().await;
+        self.own_report()
+    }
+
+    fn own_report(&self) -> StorageReport {
+        let is_full = self.store.is_full() && self.store.disk_failure().is_none();
+        let full = "large messages are rejected; small ones are still accepted";
+        let damaged = self.damaged_topics.load(Relaxed);
+        // The text after the semicolon is advice for clients.
+        let presumed_dead =
+            self.availability.why_presumed_dead().and_then(|why| why.split(';').next());
+        let catalog_failure = self.catalog.meta().failure().map(|fault| fault.message.clone());
+        let causes = [
+            (ProblemKind::LogFailing, self.log_failure()),
+            (ProblemKind::CatalogFailing, catalog_failure),
+            (ProblemKind::NotServing, presumed_dead.map(str::to_owned)),
+            (ProblemKind::DiskFull, is_full.then(|| full.to_owned())),
+            (ProblemKind::Damaged, (damaged > 0).then(|| format!("{damaged} cannot be served"))),
+            (ProblemKind::BufferFailing, self.storage.buffer_failing()),
+        ];
+        let problems =
+            causes.into_iter().filter_map(|(kind, why)| Some((kind.code().into(), why?)));
+        StorageReport { problems: problems.collect(), ..self.checks.report() }
+    }
+
+    /// Returns the report of `node`, or why its client port does not respond.
+    ///
+    /// A broker that has been declared dead is asked too: one with a stalled or outdated disk
+    /// declares itself dead, and only its report has the reason.
+    async fn request_report(&self, node: NodeId) -> (NodeId, Result<StorageReport, String>) {
+        if node == self.catalog.node() {
+            return (node, Ok(self.report().await));
+        }
+        let url = self.catalog.view().broker(node).map(|broker| broker.at.broker.clone());
+        // A new member has no topics before it registers its address.
+        let Some(url) = url else { return (node, Ok(StorageReport::default())) };
+        let request = async {
+            match PeerClient::new(self.peers.channel(&url).await?).check_storage(Empty {}).await {
+                Ok(report) => Ok(report.into_inner()),
+                Err(status) if status.code() == Code::Unavailable || status.source().is_some() => {
+                    Err(status.message().to_owned())
+                }
+                // Release 5f07a24 has no such RPC.
+                Err(_) => Ok(StorageReport::default()),
+            }
+        };
+        let report = timeout(REPORT_TIMEOUT, request).await;
+        let report = report.unwrap_or_else(|_| Err("the request timed out".to_owned()));
+        (node, report.map_err(|why| format!("{url} does not respond: {why}")))
+    }
+}

@@ -1,0 +1,132 @@
+//! Turns the brokers' reports about themselves into health problems.
+
+use danube_catalog::{Catalog, Finding, Problem, ProblemKind};
+use danube_core::NodeId;
+use danube_wire::peer::StorageReport;
+use std::collections::BTreeMap;
+
+/// Returns the problems in all reports, and those that only a comparison of the reports shows.
+pub(super) fn of_cluster(view: &Catalog, reports: &[(NodeId, StorageReport)]) -> Vec<Problem> {
+    let mut problems: Vec<_> =
+        reports.iter().flat_map(|(node, report)| of_broker(view, *node, report)).collect();
+    let mut by_claim: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+    for (node, report) in reports {
+        if let Some(claim_id) = &report.claim_id {
+            by_claim.entry(claim_id).or_default().push(format!("broker {node}"));
+        }
+    }
+    if by_claim.len() > 1 {
+        let kind = ProblemKind::StorageNotShared;
+        let groups: Vec<_> = by_claim.values().map(|brokers| brokers.join(" and ")).collect();
+        let description = format!(
+            "The brokers do not see the same remote storage, so topics cannot fail over. The \
+             storage of {}.",
+            groups.join(" differs from that of ")
+        );
+        let finding = Finding { description, remedy: Some(remedy(kind).into()) };
+        problems.push(Problem { kind, broker: None, finding });
+    }
+    problems.sort_by_key(|problem| problem.kind);
+    problems
+}
+
+/// Returns the problems in the report of `node`.
+pub(super) fn of_broker(view: &Catalog, node: NodeId, report: &StorageReport) -> Vec<Problem> {
+    // A later version may report codes that this one does not know.
+    let kind = |code| ProblemKind::from_code(code).unwrap_or(ProblemKind::NotServing);
+    let causes = report.problems.iter().map(|(code, why)| (kind(code), why));
+    let upload = report.upload_problem.iter().map(|why| (ProblemKind::UploadFailing, why));
+    let failovers = report.failover_problems.iter();
+    causes
+        .chain(upload)
+        .map(|(kind, why)| with_cause(kind, node, why))
+        .chain(failovers.filter_map(|(owner, why)| stuck_failover(view, node, NodeId(*owner), why)))
+        .collect()
+}
+
+/// Returns whether brokers report problems of this kind about themselves.
+pub(super) fn is_self_reported(kind: ProblemKind) -> bool {
+    use ProblemKind::{BrokerDown, NoQuorum, Recovering, StorageNotShared};
+    !matches!(kind, NoQuorum | BrokerDown | StorageNotShared | Recovering)
+}
+
+pub(super) fn with_cause(kind: ProblemKind, node: NodeId, why: &str) -> Problem {
+    let description = format!("{}: {why}.", kind.statement(Some(node)));
+    let finding = Finding { description, remedy: Some(remedy(kind).into()) };
+    Problem { kind, broker: Some(node), finding }
+}
+
+fn remedy(kind: ProblemKind) -> &'static str {
+    match kind {
+        ProblemKind::LogFailing => "repair the disk or free some space",
+        ProblemKind::CatalogFailing => "repair the disk or free some space, and restart the broker",
+        ProblemKind::DiskFull => "shorten retention, delete topics or enlarge the disk",
+        ProblemKind::Damaged => "stop the broker and run danube doctor on its data directory",
+        ProblemKind::UploadFailing => "run danube ctl cluster storage status against that broker",
+        ProblemKind::BufferFailing => {
+            "run danube ctl cluster write-buffer status against that broker"
+        }
+        ProblemKind::StorageNotShared => {
+            "mount the same directory on every machine, or give all brokers the same endpoint"
+        }
+        ProblemKind::NoQuorum
+        | ProblemKind::NotServing
+        | ProblemKind::FailoverStuck
+        | ProblemKind::BrokerDown
+        | ProblemKind::Recovering => "read that broker's log",
+    }
+}
+
+/// Returns a problem if topics of `owner` still wait for `successor` to take them over.
+fn stuck_failover(view: &Catalog, successor: NodeId, owner: NodeId, why: &str) -> Option<Problem> {
+    let mut waiting = view.topics().filter(|(_, topic)| {
+        topic.owner == owner
+            && topic.failover.is_some_and(|failover| failover.successor == successor)
+    });
+    let (first, _) = waiting.next()?;
+    let topics = match waiting.count() {
+        0 => format!("`{first}`"),
+        others => format!("`{first}` and {others} more"),
+    };
+    let finding = Finding {
+        description: format!(
+            "Broker {successor} cannot take over {topics} from broker {owner}: {why}."
+        ),
+        remedy: Some(format!(
+            "start broker {owner} again or repair the storage; to continue without the missing \
+             messages: danube ctl topics force-move --accept-loss --broker-id {owner}"
+        )),
+    };
+    Some(Problem { kind: ProblemKind::FailoverStuck, broker: Some(successor), finding })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn brokers_that_read_different_claims_do_not_share_their_storage() {
+        let problems = |ids: [Option<&str>; 3]| {
+            let report = |id: Option<&str>| StorageReport {
+                claim_id: id.map(Into::into),
+                ..StorageReport::default()
+            };
+            let reports: Vec<_> = (7..).map(NodeId).zip(ids.map(report)).collect();
+            of_cluster(&Catalog::default(), &reports)
+        };
+        assert_eq!(problems([Some("a"), Some("a"), None]), []);
+        let [problem] = &problems([Some("a"), Some("b"), Some("a")])[..] else { panic!() };
+        let groups = "The storage of broker 7 and broker 9 differs from that of broker 8.";
+        assert!(problem.finding.description.ends_with(groups), "{problem:?}");
+    }
+
+    #[test]
+    fn only_the_finding_has_the_cause() {
+        let problems = [("buffer_failing".to_owned(), "10.0.0.9 refuses".to_owned())].into();
+        let report = StorageReport { problems, ..StorageReport::default() };
+        let [problem] = &of_broker(&Catalog::default(), NodeId(7), &report)[..] else { panic!() };
+        assert_eq!(problem.summary(), "Broker 7 cannot write to the write buffer.");
+        let description = "Broker 7 cannot write to the write buffer: 10.0.0.9 refuses.";
+        assert_eq!(problem.finding.description, description);
+    }
+}
