@@ -5,6 +5,7 @@ import itertools
 import json
 import os
 import pathlib
+import shutil
 import subprocess
 import sys
 import tempfile
@@ -158,8 +159,14 @@ class Unit(Case):
 
         paths = [f"{self.data[0]} {shared}", f"{self.data[1]} {shared}", self.data[2]]
         self.data[0] = self.directory(f"{self.hosts[0]}/member")
-        self.ready(*[self.spawn_member(index, self.sandbox(f"ReadWritePaths={paths[index]}")) for index in range(3)])
-        self.danube(f"ctl cluster storage shared-fs --root {shared}")
+        brokers = [self.spawn_member(index, self.sandbox(f"ReadWritePaths={paths[index]}")) for index in range(3)]
+        self.ready(*brokers)
+        refused = self.run_danube(f"ctl cluster storage shared-fs --root {shared}")
+        self.assertRegex(refused.stderr, "Read-only file system.*ReadWritePaths")
+        # A broker that was away during the change is reported afterwards.
+        brokers[2].kill()
+        self.until(lambda: self.run_danube(f"ctl cluster storage shared-fs --root {shared}").stdout, "could not test")
+        self.ready(self.spawn_member(2, self.sandbox(f"ReadWritePaths={paths[2]}")))
         status = self.until_status("Read-only file system")
         for expected in ["degraded", "cannot use its own folder", "ReadWritePaths"]:
             self.assertIn(expected, status)
@@ -184,10 +191,34 @@ class Users(Case):
         shared = self.directory("shared")
         for directory in [shared, *self.data]:
             directory.chmod(0o777)
-        self.ready(*[self.spawn_member(index, [], **self.as_user(60001 + index)) for index in range(3)])
+
+        def start(**options):
+            brokers = [self.spawn_member(index, [], **self.as_user(60001 + index) | options) for index in range(3)]
+            self.ready(*brokers)
+            return brokers
+
+        def stop(brokers):
+            for broker in brokers:
+                broker.kill()
+                broker.wait()
+
+        def until_uploading():
+            for index in range(3):
+                self.until(lambda index=index: self.danube("ctl cluster storage status -o json", index), '"shipping"')
+
+        if self.is_root:
+            brokers = start()
+            refused = self.run_danube(f"ctl cluster storage shared-fs --root {shared}")
+            self.assertRegex(refused.stderr, "Permission denied.*the same uid")
+            stop(brokers)
+            shutil.rmtree(shared / "probe")
+        brokers = start(umask=0)
         self.danube(f"ctl cluster storage shared-fs --root {shared}")
-        for index in range(3):
-            self.until(lambda index=index: self.danube("ctl cluster storage status -o json", index), '"shipping"')
+        until_uploading()
+        # The stricter umask applies to the log generations that the next start begins.
+        stop(brokers)
+        start()
+        until_uploading()
 
         def set_modes(directories, files):
             for path in shared.rglob("*"):

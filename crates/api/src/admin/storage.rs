@@ -8,7 +8,7 @@ use danube_broker_node::storage::{StorageRoot, UploadStatus, log_location};
 use danube_catalog::change::{ConfigureStorage, ConfigureTopic};
 use danube_catalog::{Storage, StorageMode, TopicOverrides};
 use danube_core::intent::Persistence;
-use danube_core::{Delivery, Fault, TopicId, TopicName, text};
+use danube_core::{Delivery, Fault, NodeId, TopicId, TopicName, text};
 use danube_tier::{TopicStorageCost, probe};
 use danube_wire::proto::{control, danube_admin as proto};
 use std::sync::Arc;
@@ -44,7 +44,7 @@ pub(super) async fn configure(
         root: request.root,
         options: request.options.into_iter().collect(),
     });
-    let message = match &storage {
+    let mut message = match &storage {
         None => "messages are stored only on the broker's local disk".to_owned(),
         Some(storage) => {
             let location = verify(storage).await?;
@@ -54,32 +54,39 @@ pub(super) async fn configure(
             )
         }
     };
-    check_location_change(deps, storage.as_ref()).await?;
+    for broker in check_location_change(deps, storage.as_ref()).await? {
+        message += &format!(
+            "; broker {broker} could not test the storage, so check danube ctl cluster status once \
+             it is running and upgraded"
+        );
+    }
     let change = ConfigureStorage { storage, force: request.force };
     deps.access.commit_and_wait_as(change, &caller).await?;
     let active_mode = mode.map_or(LOCAL, StorageMode::as_str).to_owned();
     Ok(proto::ConfigureClusterStorageResponse { success: true, message, active_mode })
 }
 
-/// Rejects a storage location that belongs to another cluster, and a change of location while
-/// offloaded segments exist only in the current one. Call this last before the commit, because segments can be offloaded at any time.
+/// Rejects a storage location that belongs to another cluster or that the brokers do not share, and
+/// a change of location while offloaded segments exist only in the current one. Returns the brokers
+/// that could not test the location.
+///
+/// Call this last before the commit, because segments can be offloaded at any time.
 pub(super) async fn check_location_change(
     deps: &AdminDeps,
     next: Option<&Storage>,
-) -> Result<(), Fault> {
-    let view = deps.catalog.view();
+) -> Result<Vec<NodeId>, Fault> {
+    let (view, mut untested) = (deps.catalog.view(), Vec::new());
     if let Some(next) = next {
         let cluster = deps.catalog.meta().cluster_name();
         let admitted = async { StorageRoot::open(next)?.admit(cluster.as_deref(), &view).await };
         admitted.await.map_err(|error| Fault::precondition(next.redact(&error.to_string())))?;
+        untested = deps.storage_checks.check_shared(next).await?;
     }
     let location = |storage: &Storage| (storage.backend.clone(), storage.root.clone());
-    match view.storage() {
-        Some(current) if next.map(location) != Some(location(current)) => {
-            deps.storage_checks.check_no_offloaded_segments().await
-        }
-        _ => Ok(()),
+    if view.storage().is_some_and(|current| next.map(location) != Some(location(current))) {
+        deps.storage_checks.check_no_offloaded_segments().await?;
     }
+    Ok(untested)
 }
 
 /// Checks that the remote storage supports the operations that the log needs, and returns its
@@ -87,7 +94,7 @@ pub(super) async fn check_location_change(
 pub(super) async fn verify(storage: &Storage) -> Result<String, Fault> {
     let invalid = |error: danube_tier::StorageLocationError| Fault::invalid(error.to_string());
     storage.check()?;
-    let location = log_location(storage, danube_core::NodeId::STANDALONE).map_err(invalid)?;
+    let location = log_location(storage, NodeId::STANDALONE).map_err(invalid)?;
     location.check_text().map_err(invalid)?;
     let redacted = |error: danube_tier::StorageLocationError| storage.redact(&error.to_string());
     let store =
