@@ -12,6 +12,7 @@ use danube_broker_node::storage::{self, StorageRoot};
 use danube_catalog::Catalog;
 use danube_core::Incarnation;
 use danube_meta::Meta;
+use danube_protocol::startup::RemoteEnd;
 use danube_store::disk::OsDisk;
 use danube_store::started::StartMarker;
 use danube_tier::{RemoteLogEnd, RemoteStore, RestoreError, RestoreMode};
@@ -53,7 +54,7 @@ impl RemoteLog {
         let (view, cluster) = (meta.view(), meta.cluster_name());
         let has_started = view.log_opened_by(meta.node()).0 > 0;
         let Some(configured) = view.storage().filter(|_| has_started) else { return Ok(None) };
-        StorageRoot::open(configured)?.admit(cluster.as_deref(), &view).await?;
+        StorageRoot::open(configured)?.admit(cluster.as_deref(), false, &view).await?;
         let location = storage::log_location(configured, meta.node())?;
         let (store, location) = (location.open()?, location.to_string());
         // In a cluster, only this broker writes below its prefix. A standalone broker's log may
@@ -62,6 +63,9 @@ impl RemoteLog {
             return Ok(None);
         }
         let Some(mut end) = danube_tier::remote_log_end(&store).await? else { return Ok(None) };
+        if danube_tier::is_given_up(&location, dir, end.last_start) {
+            return Ok(None);
+        }
         if let Some(buffer) = view.write_buffer().map(storage::buffer) {
             let buffered = buffer.buffered_end(&location, end.generation);
             match tokio::time::timeout(BUFFER_TIMEOUT, buffered).await {
@@ -72,14 +76,8 @@ impl RemoteLog {
         Ok(Some(RemoteLog { store, location, end }))
     }
 
-    /// Returns whether the remote log includes the broker start `opened`.
-    pub(crate) fn includes(&self, opened: Incarnation) -> bool {
-        self.end.last_start >= opened
-    }
-
-    /// Returns whether the remote log has frames after `local_end`.
-    pub(crate) fn is_ahead_of(&self, local_end: u64) -> bool {
-        self.end.end > local_end
+    pub(crate) fn end(&self) -> RemoteEnd {
+        RemoteEnd { end: self.end.end, last_start: self.end.last_start }
     }
 
     /// Returns the error for a local log that was written to while it was behind this one.
@@ -94,13 +92,16 @@ impl RemoteLog {
         ))
     }
 
-    /// Replaces the closed log in `dir` with this one, and returns its start marker. The marker
-    /// makes the start skip the offsets that the lost part of the disk may have used.
+    /// Replaces the closed log in `dir` with this one, and returns the last start that it
+    /// stands for. Unless the operator `accepts_loss`, the log looks outdated until the start is
+    /// complete, so that a crash cannot pass for that consent.
     pub(crate) async fn replace_local(
         &self,
         meta: &Meta,
         dir: &Path,
-    ) -> Result<StartMarker, StartError> {
+        min_end: u64,
+        accepts_loss: bool,
+    ) -> Result<Incarnation, StartError> {
         let (view, location) = (meta.view(), &self.location);
         let refused = |why: String| {
             StartError::Options(format!(
@@ -122,6 +123,10 @@ impl RemoteLog {
             RestoreError::Buffer(error) => refused(error.to_string()),
             error => refused(error.to_string()),
         })?;
+        if restored.end < min_end {
+            let _ = remove_dir(&restoring);
+            return Err(refused("that one lacks acknowledged messages too".to_owned()));
+        }
         if Catalog::decode(&restored.catalog_snapshot)?.is_ahead_of(&view) {
             let _ = remove_dir(&restoring);
             return Err(refused(
@@ -130,19 +135,19 @@ impl RemoteLog {
                     .to_owned(),
             ));
         }
-        // Until the last step, the log looks older than the catalog.
         StartMarker { incarnation: Incarnation(0), accepted: false }.write(&OsDisk, dir)?;
         swap_files(dir, &restoring).map_err(|error| refused(error.to_string()))?;
         let incarnation = restored.last_start.max(view.log_opened_by(meta.node()));
-        let marker = StartMarker { incarnation, accepted: true };
-        marker.write(&OsDisk, dir)?;
+        if accepts_loss {
+            StartMarker { incarnation, accepted: true }.write(&OsDisk, dir)?;
+        }
         tracing::warn!(
             %location,
             replaced = %dir.join(OUTDATED_DIR).display(),
             "the local log was older than the one in remote storage and has been replaced by it; \
              messages that were never uploaded are lost, and the replaced files can be deleted"
         );
-        Ok(marker)
+        Ok(incarnation)
     }
 }
 

@@ -3,7 +3,7 @@
 use crate::log_end::LogEndRecorder;
 use crate::options::BrokerOptions;
 use crate::parts::Parts;
-use danube_broker_cluster::{Failovers, SuffixRecovery, drain, failure_detector, retired};
+use danube_broker_cluster::{Failovers, SuffixRecovery, drain, evacuation, failure_detector, retired};
 use futures::FutureExt;
 use std::sync::Arc;
 
@@ -30,6 +30,13 @@ pub(crate) fn start(options: &BrokerOptions, parts: &Parts) {
     };
     for task in [
         failure_detector::run(catalog.clone(), Arc::clone(availability)).boxed(),
+        evacuation::run(
+            catalog.clone(),
+            Arc::clone(&parts.storage),
+            Arc::clone(availability),
+            Arc::clone(&parts.storage_checks),
+        )
+        .boxed(),
         Arc::clone(lease).run().boxed(),
         Arc::new(failovers).run().boxed(),
         Arc::new(recovery).run().boxed(),

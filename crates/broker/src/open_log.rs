@@ -1,4 +1,4 @@
-//! Opens a starting broker's log, after checking it against the catalog and remote storage.
+//! Opens a starting broker's log. `danube_protocol::startup` decides whether it may be used.
 
 use crate::catch_up::RemoteLog;
 use crate::error::StartError;
@@ -8,8 +8,9 @@ use danube_broker_telemetry::Clock;
 use danube_catalog::change::{AcceptLog, Change, Outcome, StartIncarnation};
 use danube_core::{Fault, Incarnation};
 use danube_meta::Meta;
+use danube_protocol::startup::{Effect, Event, Evidence, Refusal, Startup, holds_messages};
 use danube_store::disk::OsDisk;
-use danube_store::started::{self, LogMismatch, StartMarker};
+use danube_store::started::{self, StartMarker};
 use danube_store::{RecoveryProgress, Store, StoreOptions};
 use danube_tier::{OwnershipError, TieredDisk};
 use std::path::Path;
@@ -31,59 +32,92 @@ pub(crate) async fn open(
     progress: &mut (impl FnMut(String) + Send),
 ) -> Result<OpenedLog, StartError> {
     let (dir, view) = (options.log_dir(), meta.view());
-    let opened = view.log_opened_by(meta.node());
-    let mut found = StartMarker::read(&OsDisk, &dir)?;
-    let accepts_loss = found.is_some_and(|found| found.accepted);
-    let checked = started::check(&dir, found, view.incarnation(), opened);
+    let recorded_start = view.log_opened_by(meta.node());
+    let marker = StartMarker::read(&OsDisk, &dir)?;
+    let accepts_loss = marker.is_some_and(|marker| marker.accepted);
+    let mismatch = started::check(&dir, marker, view.incarnation(), recorded_start).err();
     let remote = RemoteLog::find(meta, &dir).await;
-    let is_older = found.is_some_and(|found| found.incarnation < opened);
-    match (checked, remote.as_ref().filter(|remote| is_older && remote.includes(opened))) {
-        (Err(LogMismatch::Older { .. }), Some(remote)) => {
-            found = Some(remote.replace_local(meta, &dir).await?);
-        }
-        (Err(mismatch), _) => return Err(mismatch.into()),
-        // The operator has given up the newer disk, but remote storage may still have its messages.
-        (Ok(()), Some(remote)) => match remote.replace_local(meta, &dir).await {
-            Ok(marker) => found = Some(marker),
-            Err(error) => tracing::warn!(%error, "cannot use the log in remote storage"),
-        },
-        (Ok(()), None) => {}
-    }
+    let (mut startup, mut effect) = Startup::start(Evidence {
+        local_start: marker.map(|marker| marker.incarnation),
+        accepts_loss,
+        matches_catalog: mismatch.is_none(),
+        recorded_start,
+        recorded_end: view.log_end_of(meta.node()),
+        holds_messages: holds_messages(&view, meta.node()),
+        remote: remote.as_ref().map(RemoteLog::end),
+    });
     if accepts_loss {
         tracing::warn!(log = %dir.display(), "opening the log as it is, because the operator accepted the data loss");
     }
     let location = view.storage().and_then(|at| storage::log_location(at, meta.node()).ok());
     let location = location.map(|location| location.to_string());
     let not_written = |error: OwnershipError| StartError::Options(error.to_string());
+    // A member's prefix has its id. A standalone broker's log may have been restored elsewhere.
+    let is_sole_writer = !meta.node().is_alone() && recorded_start.0 > 0;
+    let remote_start = remote.as_ref().map_or(0, |remote| remote.end().last_start.0);
+    let remote = || remote.as_ref().expect("the decision rests on a remote log");
+    let (mut opened, mut error) = (None, mismatch.map(StartError::from));
     loop {
-        let accepted = found.filter(|found| found.accepted).map(|found| found.incarnation);
-        if let Some(last_start) = accepted {
-            meta.propose(AcceptLog { last_start, is_empty: last_start.0 == 0 }, Clock::wall())
-                .await?;
-        }
-        data_dir::create_private(&dir)
-            .map_err(|error| StartError::LogDir { path: dir.clone(), error })?;
-        let incarnation = start_incarnation(meta).await?;
-        let disk = Arc::new(TieredDisk::new(Arc::new(OsDisk), tokio::runtime::Handle::current()));
-        let store = open_store(options, &dir, incarnation, &disk, progress)?;
-        if let (Some(location), Some(_)) = (&location, accepted) {
-            let overrides_claims = accepts_loss && meta.cluster_name().is_some();
-            danube_tier::accept_local_log(location, &dir, overrides_claims).map_err(not_written)?;
-        } else if let Some(location) = &location {
-            let end = store.end_at_open();
-            let resumed_at =
-                danube_tier::record_local_end(location, &dir, end).map_err(not_written)?;
-            if let Some(remote) = remote.as_ref().filter(|remote| remote.is_ahead_of(resumed_at)) {
-                if end > resumed_at {
-                    return Err(remote.diverged(&dir));
+        let event = match effect {
+            Effect::Replace { min_end } => {
+                opened = None;
+                match remote().replace_local(meta, &dir, min_end, accepts_loss).await {
+                    Ok(last_start) => Event::Replaced { last_start },
+                    Err(cause) => {
+                        tracing::warn!(error = %cause, "cannot use the log in remote storage");
+                        error = Some(cause);
+                        Event::ReplaceFailed
+                    }
                 }
-                drop(store);
-                found = Some(remote.replace_local(meta, &dir).await?);
-                continue;
             }
-        }
-        return Ok(OpenedLog { store, disk, incarnation, accepts_loss });
+            Effect::Open { accept } => {
+                if let Some(last_start) = accept {
+                    let change = AcceptLog { last_start, is_empty: last_start.0 == 0 };
+                    meta.propose(change, Clock::wall()).await?;
+                }
+                data_dir::create_private(&dir)
+                    .map_err(|error| StartError::LogDir { path: dir.clone(), error })?;
+                let incarnation = start_incarnation(meta).await?;
+                let disk = TieredDisk::new(Arc::new(OsDisk), tokio::runtime::Handle::current());
+                let disk = Arc::new(disk);
+                let store = open_store(options, &dir, incarnation, &disk, progress)?;
+                let end = store.end_at_open();
+                opened = Some(OpenedLog { store, disk, incarnation, accepts_loss });
+                let resumed_at = location.as_ref().map_or(Ok(end), |location| {
+                    danube_tier::record_local_end(location, &dir, end, is_sole_writer)
+                });
+                Event::Opened { end, resumed_at: resumed_at.map_err(not_written)? }
+            }
+            Effect::Finish { overrides_remote } => {
+                let opened: OpenedLog = opened.expect("the log was opened first");
+                if let Some(location) = location.as_ref().filter(|_| overrides_remote) {
+                    // The catalog may have gone back in time too, and repeat earlier incarnations.
+                    let start = opened.incarnation.max(Incarnation(remote_start.saturating_add(1)));
+                    let end = opened.store.end_at_open();
+                    let overrides_claims = accepts_loss && meta.cluster_name().is_some();
+                    danube_tier::accept_local_log(location, &dir, end, start, overrides_claims)
+                        .map_err(not_written)?;
+                }
+                return Ok(opened);
+            }
+            Effect::Refuse(Refusal::Mismatch | Refusal::NotReplaced) => {
+                return Err(error.expect("the cause was recorded"));
+            }
+            Effect::Refuse(Refusal::Diverged) => return Err(remote().diverged(&dir)),
+            Effect::Refuse(Refusal::Behind) => return Err(behind_catalog(&dir)),
+        };
+        effect = startup.on(event);
     }
+}
+
+fn behind_catalog(dir: &Path) -> StartError {
+    StartError::Options(format!(
+        "the log in {dir} is older than the one that this broker last wrote, so it lacks \
+         acknowledged messages; it was probably put back from a snapshot. Start the broker on its \
+         newer disk, or, if remote storage was unreachable, once that is back. To continue without \
+         the missing messages, run `danube doctor --accept-lost-log {dir}`",
+        dir = dir.display()
+    ))
 }
 
 async fn start_incarnation(meta: &Meta) -> Result<Incarnation, StartError> {

@@ -15,7 +15,7 @@ use danube_broker_api::tasks::TaskDeps;
 use danube_broker_api::{BrokerStatus, Dispatcher};
 use danube_broker_cluster::gateway::Gateway;
 use danube_broker_cluster::{
-    Inspector, Lease, LoadManager, PeerService, Peers, StorageChecks, Transfers,
+    HealthMonitor, Inspector, Lease, LoadManager, PeerService, Peers, StorageChecks, Transfers,
 };
 use danube_broker_node::storage::{self, RemoteStorage, UploadSupervisor};
 use danube_broker_node::tuning::{self, LogTuner};
@@ -154,6 +154,7 @@ impl Parts {
         let transfers = Arc::new(Transfers::new(
             catalog.clone(),
             store.clone(),
+            storage.clone(),
             topics.clone(),
             peers.clone(),
             incarnation,
@@ -178,10 +179,24 @@ impl Parts {
             stopping.clone(),
         ));
 
+        let storage_checks = Arc::new(StorageChecks::new(
+            catalog.clone(),
+            peers.clone(),
+            storage.clone(),
+            options.log_dir(),
+        ));
+        let health = Arc::new(HealthMonitor::new(
+            catalog.clone(),
+            store.clone(),
+            storage.clone(),
+            availability.clone(),
+            storage_checks.clone(),
+            peers.clone(),
+        ));
         let status = Arc::new(BrokerStatus {
             catalog: catalog.clone(),
             store: store.clone(),
-            storage: storage.clone(),
+            health,
             topics: topics.clone(),
             availability: availability.clone(),
             connections: connections.clone(),
@@ -226,12 +241,6 @@ impl Parts {
             topics: topics.clone(),
             peers: peers.clone(),
         });
-        let storage_checks = Arc::new(StorageChecks::new(
-            catalog.clone(),
-            peers,
-            storage.clone(),
-            options.log_dir(),
-        ));
         let admin_deps = Arc::new(AdminDeps {
             catalog: catalog.clone(),
             topics: topics.clone(),
@@ -313,7 +322,12 @@ impl Parts {
         }
         let (store, buffered) = (Arc::downgrade(&self.store), Arc::downgrade(&self.store));
         let topics = Arc::downgrade(&self.topics);
+        let checks = Arc::clone(&self.storage_checks);
         let uploader = UploadSupervisor {
+            is_claimed_for_peers: Box::new(move || {
+                let checks = Arc::clone(&checks);
+                Box::pin(async move { checks.is_claimed_for_peers().await })
+            }),
             open_buffer_reader: Box::new(move |from| {
                 Some(buffered.upgrade()?.buffer_wal_reader(from))
             }),
@@ -369,6 +383,7 @@ impl Parts {
             load: self.load.clone(),
             inspector: self.inspector.clone(),
             storage_checks: self.storage_checks.clone(),
+            health: self.status.health.clone(),
             clients: self.rpc(),
             stopping: self.stopping.clone(),
         };

@@ -170,7 +170,7 @@ pub async fn restore(
         }
         // The log is that of a cluster's only broker.
         if let Some(claim) = root.claim().await?.filter(|_| mode != RestoreMode::Copy) {
-            root.take_over(Some(claim), STANDALONE_NAME).await?;
+            root.take_over(Some(claim), STANDALONE_NAME, true).await?;
         }
         let catalog = Catalog::decode(&restored.catalog_snapshot)?;
         (NodeId::STANDALONE, catalog, None, restored.last_start, restored.bytes)
@@ -239,7 +239,7 @@ async fn take_over_cluster(
     let previous = root.claim().await?;
     let name = previous.as_ref().map_or("restored", |claim| &claim.cluster);
     let name = format!("{name}+{:016x}", node.0);
-    let catalog = root.take_over(previous, &name).await?;
+    let catalog = root.take_over(previous, &name, mode == RestoreMode::TakeOverDamaged).await?;
     Ok((catalog.ok_or_else(|| RestoreError::NoLog(location.to_string()))?, name))
 }
 

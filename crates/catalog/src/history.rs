@@ -22,6 +22,16 @@ impl Catalog {
             })
     }
 
+    /// Like [`is_ahead_of`](Self::is_ahead_of), for an `other` that may have branched off earlier
+    /// and been changed since. If it has skipped ids after a lost log, it cannot show that it ever
+    /// knew a topic that it lacks.
+    pub fn may_be_ahead_of(&self, other: &Catalog) -> bool {
+        let mut stored = self.topics().filter(|(_, topic)| !topic.is_stateless());
+        self.is_ahead_of(other)
+            || (other.logs_lost > 0
+                && stored.any(|(_, topic)| other.topic_by_id(topic.id).is_none()))
+    }
+
     /// Returns the latest of several copies of a catalog, which are given in the order in which
     /// they were uploaded. That order only breaks ties, because a broker's replica may lag.
     pub fn latest(copies: impl IntoIterator<Item = Catalog>) -> Option<Catalog> {
@@ -57,6 +67,15 @@ mod tests {
         catalog.topics.insert_mut(name.clone(), topic);
         catalog.next_topic = TopicId(2);
         (catalog, name)
+    }
+
+    #[test]
+    fn skipped_ids_do_not_hide_a_topic_that_a_copy_never_had() {
+        use crate::change::{AcceptLog, Command};
+        let (stored, mut behind) = (with_topic("/default/a").0, Catalog::default());
+        let accept = AcceptLog { last_start: danube_core::Incarnation(1), is_empty: false };
+        behind.apply(&Command::new(accept.into(), WallMs(1))).unwrap();
+        assert!(stored.may_be_ahead_of(&behind) && !stored.may_be_ahead_of(&stored));
     }
 
     #[test]

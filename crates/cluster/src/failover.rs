@@ -1,12 +1,6 @@
-//! Takes over the topics of a dead broker from the log that it uploaded to remote storage.
-//!
-//! The successor fences that log, restores it into a scratch directory, copies the topics (or
-//! adopts large sealed segments without reading them), uploads the result, and then claims the
-//! topics in the catalog. The `recover` module handles messages that were never uploaded.
-//!
-//! Invariant: the log is fenced only after the catalog has recorded the failover. An owner that
-//! starts a new log generation cancels all failovers before it acknowledges a write, so a completed
-//! failover includes every write whose acknowledgement waited for remote storage.
+//! Drives `danube_protocol::takeover`: restores a dead broker's log from remote storage into a
+//! scratch directory, and copies or adopts its topics. The `recover` module handles messages that
+//! were never uploaded.
 
 use crate::background::{RETRY_DELAY, blocking};
 use crate::storage_checks::StorageChecks;
@@ -15,20 +9,22 @@ use danube_broker_node::CatalogClient;
 use danube_broker_node::data_dir;
 use danube_broker_node::storage;
 use danube_broker_node::storage::RemoteStorage;
-use danube_catalog::change::{CopiedTopic, TakeOver};
-use danube_catalog::{Catalog, Failover, Topic};
-use danube_core::Incarnation;
-use danube_core::intent::Persistence;
-use danube_core::{Fault, FaultKind, NodeId, TopicName};
+use danube_catalog::change::TakeOver;
+use danube_core::{Fault, Incarnation, NodeId, Offset};
+use danube_protocol::takeover::{
+    self, Assignment, COPIES_MAX, Effect, Event, FailoverTopic, Takeover, not_uploading,
+};
 use danube_store::disk::ScratchDisk;
 use danube_store::{ExportedFrames, Store, StoreOptions, TopicLog};
 use danube_tier::{RestoreError, RestoreMode, SegmentAdoption, StorageLocation, TieredDisk};
 use futures::StreamExt;
 use futures::future::join_all;
+use futures::stream::FuturesUnordered;
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
@@ -47,67 +43,24 @@ pub struct Failovers {
     pub stopping: CancellationToken,
 }
 
-/// Maximum number of placement groups (a topic with its partitions and dead-letter topics) copied
-/// concurrently.
-const COPIES_MAX: usize = 256;
 /// Memory budget shared by all concurrent topic copies, in bytes.
 const COPIED_BYTES_MAX: usize = 64 << 20;
 /// Maximum bytes read from one topic in a single copy step.
 const PART_BYTES_MAX: usize = 4 << 20;
-/// Sealed segments are adopted only if they hold at least 1/8 of a journal file of data for the
-/// topics being taken over. Below that, copying the messages is faster.
-const ADOPT_THRESHOLD_DIVISOR: u64 = 8;
-/// The restored journal is sealed for adoption if the successor needs at least 1/3 of it, because
-/// uploading takes about a third of the time of copying.
-const SEAL_THRESHOLD_DIVISOR: u64 = 3;
-/// The first cluster format level at which every broker can read adopted segments.
-const ADOPTION_LEVEL: u32 = 14;
 
 const NO_LOG: &str = "remote storage has no log of the failed broker";
 
-fn not_uploading() -> Fault {
-    Fault::retry(
-        "this broker's own log is not being uploaded; see danube ctl cluster storage status",
-    )
-}
+/// The new local logs of the topics of one placement group.
+type PreparedGroup = Result<Vec<TopicLog>, Fault>;
 
-/// A topic that this broker is to take over, with its catalog entry from before the old log was
-/// fenced.
-#[derive(Clone)]
-struct FailoverTopic {
-    topic: Topic,
-    failover: Failover,
-}
-
-impl FailoverTopic {
-    fn is_pending(&self, current: &Topic) -> bool {
-        (current.epoch, current.failover) == (self.topic.epoch, Some(self.failover))
-    }
-
-    fn is_pending_in(&self, view: &Catalog) -> bool {
-        view.topic_by_id(self.topic.id).is_some_and(|(_, current)| self.is_pending(current))
-    }
-}
-
-/// One dead broker's topics that await failover, by placement group. Partitions and their
-/// dead-letter topics fail over together.
-type FailoverGroups = BTreeMap<TopicName, Vec<FailoverTopic>>;
-
-/// The topics of one placement group, each paired with its new local log.
-type PreparedGroup<'a> = Result<Vec<(&'a FailoverTopic, TopicLog)>, Fault>;
-
-fn pending_failovers(view: &Catalog, successor: NodeId) -> BTreeMap<NodeId, FailoverGroups> {
-    let mut found: BTreeMap<NodeId, FailoverGroups> = BTreeMap::new();
-    if view.brokers().all(|(_, broker)| broker.unreachable_since.is_none()) {
-        return found;
-    }
-    for (name, topic) in view.topics() {
-        if let Some(failover) = topic.failover.filter(|failover| failover.successor == successor) {
-            let group = found.entry(topic.owner).or_default().entry(name.placement_group());
-            group.or_default().push(FailoverTopic { topic: topic.clone(), failover });
-        }
-    }
-    found
+/// The resources of one attempt to take over a dead broker's topics.
+struct Attempt {
+    failovers: Arc<Failovers>,
+    assignment: Arc<Assignment>,
+    dir: PathBuf,
+    restored: OnceLock<Arc<RestoredLog>>,
+    /// The groups whose segments have been adopted, until the rest of them is copied.
+    adopted: Mutex<BTreeMap<usize, PreparedGroup>>,
 }
 
 /// A dead broker's log, restored from remote storage.
@@ -122,12 +75,12 @@ struct RestoredLog {
 }
 
 impl RestoredLog {
-    /// Fences and restores the log of `owner`. Fails if the failover is cancelled or this broker
+    /// Fences and restores the dead broker's log. Fails if the failover is cancelled or this broker
     /// stops meanwhile. Blocks on disk I/O.
     fn open(
         failovers: &Failovers,
-        owner: NodeId,
-        topics: &[FailoverTopic],
+        assignment: &Assignment,
+        reads_buffer: bool,
         dir: &Path,
     ) -> Result<RestoredLog, Fault> {
         let scratch = &failovers.scratch_dir;
@@ -135,14 +88,13 @@ impl RestoredLog {
             Fault::retry(format!("cannot create {}: {error}", scratch.display()))
         })?;
         let disk = TieredDisk::new(Arc::new(ScratchDisk), Handle::current());
-        let cancelled =
-            failovers.catalog.until(|view| !topics.iter().any(|topic| topic.is_pending_in(view)));
+        let cancelled = failovers.catalog.until(|view| assignment.is_cancelled(view));
         let damage = Handle::current().block_on(async {
             tokio::select! {
                 biased;
                 () = failovers.stopping.cancelled() => Err(Fault::retry("the broker is stopping")),
                 () = cancelled => Err(Fault::retry("the failover was cancelled")),
-                found = failovers.restore(owner, topics, &disk, dir) => found,
+                found = failovers.restore(assignment, reads_buffer, &disk, dir) => found,
             }
         })?;
         let options =
@@ -151,7 +103,8 @@ impl RestoredLog {
         let log = Store::open_on(Arc::new(disk), options, &mut |progress| {
             journal_bytes = progress.bytes_total
         });
-        let part_bytes = PART_BYTES_MAX.min(COPIED_BYTES_MAX / topics.len().clamp(1, COPIES_MAX));
+        let part_bytes =
+            PART_BYTES_MAX.min(COPIED_BYTES_MAX / assignment.topics().count().clamp(1, COPIES_MAX));
         Ok(RestoredLog {
             log: log.map_err(|error| Fault::retry(error.to_string()))?,
             damage,
@@ -160,73 +113,24 @@ impl RestoredLog {
         })
     }
 
-    /// Takes over all topics in `groups`. Copying and segment adoption run concurrently, so that
-    /// small topics do not wait for large ones.
-    async fn take_all(
-        self: &Arc<Self>,
-        failovers: &Arc<Failovers>,
-        owner: NodeId,
-        groups: &FailoverGroups,
-    ) -> Result<(), Fault> {
-        let adoptable_bytes = |group: &Vec<FailoverTopic>| -> u64 {
+    fn describe(&self, failovers: &Failovers, assignment: &Assignment) -> takeover::RestoredLog {
+        let unsealed = |topic| {
+            let log = self.source_log(topic);
+            log.unsealed_bytes(failovers.transfers.first_needed(&log))
+        };
+        let adoptable = |group: &Vec<FailoverTopic>| -> u64 {
             group.iter().map(|topic| self.source_log(topic).adoptable_bytes()).sum()
         };
-        let threshold = failovers.journal_file_bytes / ADOPT_THRESHOLD_DIVISOR;
-        let should_adopt = failovers.catalog.view().level() >= ADOPTION_LEVEL;
-        let unsealed = |topic| {
-            self.source_log(topic)
-                .unsealed_bytes(failovers.transfers.first_needed(&self.source_log(topic)))
-        };
-        let unsealed: u64 = groups.values().flatten().map(unsealed).sum();
-        if should_adopt && unsealed >= threshold.max(self.journal_bytes / SEAL_THRESHOLD_DIVISOR) {
-            let this = Arc::clone(self);
-            blocking(move || this.log.seal())
-                .await?
-                .map_err(|error| Fault::retry(error.to_string()))?;
+        takeover::RestoredLog {
+            damage: self.damage.clone(),
+            journal_bytes: self.journal_bytes,
+            unsealed_bytes: assignment.topics().map(unsealed).sum(),
+            adoptable_bytes: assignment.groups.iter().map(adoptable).collect(),
         }
-        let should_adopt =
-            should_adopt && groups.values().map(adoptable_bytes).sum::<u64>() >= threshold;
-        let (to_adopt, to_copy): (Vec<_>, Vec<_>) =
-            groups.values().partition(|group| should_adopt && adoptable_bytes(group) > 0);
-        let (copied, adopted) = tokio::join!(
-            self.copy_all(failovers, &to_copy),
-            self.adopt_all(failovers, owner, &to_adopt)
-        );
-        copied.and(adopted)
     }
 
     fn source_log(&self, pending: &FailoverTopic) -> TopicLog {
         self.log.topic(pending.topic.id, pending.topic.epoch)
-    }
-
-    async fn adopt_all(
-        self: &Arc<Self>,
-        failovers: &Arc<Failovers>,
-        owner: NodeId,
-        groups: &[&Vec<FailoverTopic>],
-    ) -> Result<(), Fault> {
-        if groups.is_empty() {
-            return Ok(());
-        }
-        let adoption = failovers.storage.states().ok_or_else(not_uploading)?.begin_adoption().await;
-        let prepared: Vec<_> =
-            groups.iter().map(|group| self.prepare_group(failovers, group)).collect();
-        let logs = prepared
-            .iter()
-            .flatten()
-            .flatten()
-            .map(|(topic, to)| (self.source_log(topic), to.clone()));
-        let (logs, this, owned_failovers): (Vec<_>, _, _) =
-            (logs.collect(), Arc::clone(self), Arc::clone(failovers));
-        let adopt = move || {
-            this.adopt_segments(&owned_failovers, owner, &logs, &adoption).map(|()| adoption)
-        };
-        // Publish a remote checkpoint now, because a later failover starts from this broker's
-        // newest one.
-        if !blocking(adopt).await??.publish().await {
-            return Err(not_uploading());
-        }
-        self.finish_all(failovers, prepared).await
     }
 
     /// Adopts the dead broker's sealed segments into the local log. Blocks on disk and remote
@@ -261,84 +165,23 @@ impl RestoredLog {
         adopted.map_err(|error| Fault::retry(error.to_string()))
     }
 
-    async fn copy_all(
-        &self,
-        failovers: &Failovers,
-        groups: &[&Vec<FailoverTopic>],
-    ) -> Result<(), Fault> {
-        self.finish_all(
-            failovers,
-            groups.iter().map(|group| self.prepare_group(failovers, group)).collect(),
-        )
-        .await
-    }
-
-    /// Copies the remaining data and claims each placement group as soon as it is complete, so that
-    /// a large topic does not delay the others.
-    async fn finish_all(
-        &self,
-        failovers: &Failovers,
-        prepared: Vec<PreparedGroup<'_>>,
-    ) -> Result<(), Fault> {
-        let copies: Vec<_> =
-            prepared.into_iter().map(|group| self.copy_group(failovers, group)).collect();
-        let copies = futures::stream::iter(copies).buffer_unordered(COPIES_MAX);
-        let mut ready = copies.ready_chunks(COPIES_MAX);
-        let mut outcome = Ok(());
-        while let Some(ready) = ready.next().await {
-            let mut copied = Vec::new();
-            for result in ready {
-                outcome = result.map(|group| copied.extend(group)).and(outcome);
-            }
-            if !copied.is_empty() {
-                failovers.claim(copied).await?;
-            }
-        }
-        outcome
-    }
-
-    fn prepare_group<'a>(
-        &self,
-        failovers: &Failovers,
-        group: &'a [FailoverTopic],
-    ) -> PreparedGroup<'a> {
-        let prepare = |pending: &'a FailoverTopic| {
-            if let Some(damage) = self.damage.as_ref().filter(|_| !pending.failover.accepts_loss) {
-                return Err(Fault::precondition(damage));
-            }
-            if let Some(damage) = self.source_log(pending).damage() {
-                return Err(Fault::internal(damage.to_string()));
-            }
-            Ok((
-                pending,
-                failovers
-                    .transfers
-                    .begin_receiving(pending.topic.id, 0, |current| pending.is_pending(current))?,
-            ))
+    fn prepare_group(&self, failovers: &Failovers, group: &[FailoverTopic]) -> PreparedGroup {
+        let prepare = |pending: &FailoverTopic| match self.source_log(pending).damage() {
+            Some(damage) => Err(Fault::internal(damage.to_string())),
+            None => failovers.transfers.begin_failover(&pending.topic),
         };
         group.iter().map(prepare).collect()
     }
 
-    async fn copy_group(
-        &self,
-        failovers: &Failovers,
-        group: PreparedGroup<'_>,
-    ) -> Result<Vec<CopiedTopic>, Fault> {
-        let mut copied = Vec::new();
-        for (pending, to) in group? {
-            copied.push(self.copy(failovers, pending, to).await?);
-        }
-        Ok(copied)
-    }
-
     /// Copies a topic's subscription state and the messages that are not in adopted segments.
+    /// Returns the topic's end offset.
     async fn copy(
         &self,
         failovers: &Failovers,
         pending: &FailoverTopic,
         to: TopicLog,
-    ) -> Result<CopiedTopic, Fault> {
-        let (FailoverTopic { topic, failover }, from) = (pending, self.source_log(pending));
+    ) -> Result<Offset, Fault> {
+        let (topic, from) = (&pending.topic, self.source_log(pending));
         let (mut at, end) =
             (failovers.transfers.first_needed(&from).max(to.bounds().next), from.bounds().next);
         let mut last = Vec::new();
@@ -354,7 +197,106 @@ impl RestoredLog {
         }
         self.log.set_min_offsets([(topic.id, topic.first_offset_after(end))]);
         append_frames(&to, [last, from.export_state()].concat().into()).await?;
-        Ok(CopiedTopic { topic: topic.id, epoch: topic.epoch, attempt: failover.attempt, end })
+        Ok(end)
+    }
+}
+
+impl Attempt {
+    async fn run(&self) -> Result<(), Fault> {
+        let Failovers { catalog, storage, incarnation, journal_file_bytes, .. } = &*self.failovers;
+        let (is_uploading, view) = (storage.states().is_some(), catalog.view());
+        let (mut takeover, first) = Takeover::start(
+            &self.assignment,
+            *incarnation,
+            *journal_file_bytes,
+            is_uploading,
+            &view,
+        )?;
+        let mut running = FuturesUnordered::new();
+        running.push(self.execute(first));
+        while let Some(event) = running.next().await {
+            for effect in takeover.on(event, &catalog.view()) {
+                running.push(self.execute(effect));
+            }
+        }
+        takeover.finish()
+    }
+
+    async fn execute(&self, effect: Effect) -> Event {
+        match effect {
+            Effect::Restore { reads_buffer } => Event::Restored(self.restore(reads_buffer).await),
+            Effect::Seal => Event::Sealed(self.seal().await),
+            Effect::Adopt(groups) => {
+                let adopted = self.adopt(&groups).await;
+                Event::Adopted(groups, adopted)
+            }
+            Effect::Copy(group) => Event::Copied(group, self.copy(group).await),
+            Effect::Upload => {
+                Event::Uploaded(storage::wait_until_uploaded(&self.failovers.store).await)
+            }
+            Effect::Claim { change, is_retry } => {
+                Event::Claimed(self.claim(change, is_retry).await)
+            }
+        }
+    }
+
+    fn restored(&self) -> &Arc<RestoredLog> {
+        self.restored.get().expect("the log is restored first")
+    }
+
+    async fn restore(&self, reads_buffer: bool) -> Result<takeover::RestoredLog, Fault> {
+        let (failovers, assignment, dir) =
+            (Arc::clone(&self.failovers), Arc::clone(&self.assignment), self.dir.clone());
+        let open = move || RestoredLog::open(&failovers, &assignment, reads_buffer, &dir);
+        let restored = Arc::new(blocking(open).await??);
+        Ok(self.restored.get_or_init(|| restored).describe(&self.failovers, &self.assignment))
+    }
+
+    async fn seal(&self) -> Result<takeover::RestoredLog, Fault> {
+        let restored = Arc::clone(self.restored());
+        let sealed = blocking(move || restored.log.seal()).await?;
+        sealed.map_err(|error| Fault::retry(error.to_string()))?;
+        Ok(self.restored().describe(&self.failovers, &self.assignment))
+    }
+
+    async fn adopt(&self, groups: &[usize]) -> Result<(), Fault> {
+        let (restored, failovers) = (Arc::clone(self.restored()), Arc::clone(&self.failovers));
+        let adoption = failovers.storage.states().ok_or_else(not_uploading)?.begin_adoption().await;
+        let mut logs = Vec::new();
+        for index in groups {
+            let group = &self.assignment.groups[*index];
+            let prepared = restored.prepare_group(&failovers, group);
+            let sources = group.iter().map(|topic| restored.source_log(topic));
+            logs.extend(sources.zip(prepared.iter().flatten().cloned()));
+            self.adopted.lock().insert(*index, prepared);
+        }
+        let owner = self.assignment.owner;
+        let adopt =
+            move || restored.adopt_segments(&failovers, owner, &logs, &adoption).map(|()| adoption);
+        // Publish a remote checkpoint now, because a later failover starts from this broker's
+        // newest one.
+        if blocking(adopt).await??.publish().await { Ok(()) } else { Err(not_uploading()) }
+    }
+
+    async fn copy(&self, index: usize) -> Result<Vec<Offset>, Fault> {
+        let (restored, group) = (self.restored(), &self.assignment.groups[index]);
+        let adopted = self.adopted.lock().remove(&index);
+        let logs = adopted.unwrap_or_else(|| restored.prepare_group(&self.failovers, group))?;
+        let mut ends = Vec::new();
+        for (pending, to) in group.iter().zip(logs) {
+            ends.push(restored.copy(&self.failovers, pending, to).await?);
+        }
+        Ok(ends)
+    }
+
+    async fn claim(&self, change: TakeOver, is_retry: bool) -> Result<(), Fault> {
+        if is_retry {
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
+        let count = change.topics.len();
+        self.failovers.catalog.commit(change).await?;
+        tracing::info!(count, "took over the topics of the failed broker");
+        Ok(())
     }
 }
 
@@ -366,10 +308,11 @@ impl Failovers {
         let _ = blocking(move || std::fs::remove_dir_all(leftover_dir)).await;
         let node = self.catalog.node();
         loop {
-            self.catalog.until(|view| !pending_failovers(view, node).is_empty()).await;
-            let found = pending_failovers(&self.catalog.view(), node);
-            let taken = found.iter().map(|(owner, groups)| self.take_over(*owner, groups));
-            for (owner, outcome) in found.keys().zip(join_all(taken).await) {
+            self.catalog.until(|view| !Assignment::pending(view, node).is_empty()).await;
+            let found = Assignment::pending(&self.catalog.view(), node);
+            let owners: Vec<NodeId> = found.iter().map(|assignment| assignment.owner).collect();
+            let taken: Vec<_> = found.into_iter().map(|found| self.take_over(found)).collect();
+            for (owner, outcome) in owners.iter().zip(join_all(taken).await) {
                 let is_unreachable = self
                     .catalog
                     .view()
@@ -385,63 +328,47 @@ impl Failovers {
         }
     }
 
-    async fn take_over(
-        self: &Arc<Self>,
-        owner: NodeId,
-        groups: &FailoverGroups,
-    ) -> Result<(), Fault> {
-        let dir = self.scratch_dir.join(owner.to_string());
-        let all: Vec<FailoverTopic> = groups.values().flatten().cloned().collect();
-        let (failovers, into) = (Arc::clone(self), dir.clone());
-        let restored =
-            blocking(move || RestoredLog::open(&failovers, owner, &all, &into).map(Arc::new))
-                .await?;
-        let outcome = match &restored {
-            Ok(restored) => restored.take_all(self, owner, groups).await,
-            Err(fault) => Err(fault.clone()),
+    async fn take_over(self: &Arc<Self>, assignment: Assignment) -> Result<(), Fault> {
+        let attempt = Attempt {
+            failovers: Arc::clone(self),
+            dir: self.scratch_dir.join(assignment.owner.to_string()),
+            assignment: Arc::new(assignment),
+            restored: OnceLock::new(),
+            adopted: Mutex::default(),
         };
+        let outcome = attempt.run().await;
         let _ = blocking(move || {
-            drop(restored);
-            std::fs::remove_dir_all(dir)
+            drop(attempt.restored);
+            std::fs::remove_dir_all(attempt.dir)
         })
         .await;
         outcome
     }
 
-    /// Fences the log of `owner` in remote storage and restores it into `dir`. Returns what is
+    /// Fences the dead broker's log in remote storage and restores it into `dir`. Returns what is
     /// missing if the log is damaged or absent.
     async fn restore(
         &self,
-        owner: NodeId,
-        topics: &[FailoverTopic],
+        assignment: &Assignment,
+        reads_buffer: bool,
         disk: &TieredDisk,
         dir: &Path,
     ) -> Result<Option<String>, Fault> {
         let view = self.catalog.view();
         let Some(storage) = view.storage() else { return Ok(Some(NO_LOG.to_owned())) };
-        // Only an uploading broker has checked that the storage belongs to its cluster.
-        if self.storage.states().is_none() {
-            return Err(not_uploading());
-        }
         let to_fault = |error: danube_tier::StorageLocationError| Fault::retry(error.to_string());
-        let location = storage::prepare_log_location(storage, owner).await.map_err(to_fault)?;
+        let location =
+            storage::prepare_log_location(storage, assignment.owner).await.map_err(to_fault)?;
         let object_store = location.open().map_err(to_fault)?;
         disk.set_remote_store(Arc::clone(&object_store));
-        // Read the write buffer only if a topic's durability depends on it, so that an unreachable
-        // buffer does not block other failovers.
-        let is_buffered = topics.iter().any(|FailoverTopic { topic, failover }| {
-            topic.persistence() == Persistence::WalBuffered && !failover.accepts_loss
-        });
-        let buffer = |_: &[u8]| view.write_buffer().filter(|_| is_buffered).map(storage::buffer);
-        match danube_tier::restore(
-            &object_store,
-            &location.to_string(),
-            dir,
-            RestoreMode::Failover,
-            buffer,
-            |_| {},
-        )
-        .await
+        let buffer = |_: &[u8]| view.write_buffer().filter(|_| reads_buffer).map(storage::buffer);
+        // Salvaging what follows a lost segment reads the whole log, so it needs a reason.
+        let mode = match assignment.topics().any(|pending| pending.failover.accepts_loss) {
+            true => RestoreMode::Failover,
+            false => RestoreMode::FailoverWithoutSalvage,
+        };
+        match danube_tier::restore(&object_store, &location.to_string(), dir, mode, buffer, |_| {})
+            .await
         {
             Ok(restored) => Ok(restored
                 .damage
@@ -449,32 +376,6 @@ impl Failovers {
             Err(RestoreError::NoLog(_)) => Ok(Some(NO_LOG.to_owned())),
             Err(RestoreError::Buffer(error)) => Err(Fault::retry(error.to_string())),
             Err(error) => Err(Fault::retry(storage.redact(&error.to_string()))),
-        }
-    }
-
-    /// Commits the change of ownership of the copied topics to the catalog, retrying transient
-    /// errors.
-    async fn claim(&self, copied: Vec<CopiedTopic>) -> Result<(), Fault> {
-        if self.catalog.view().storage().is_some() {
-            // Upload the copies first: a later failover reads only this broker's log.
-            storage::wait_until_uploaded(&self.store).await?;
-        }
-        let take = TakeOver { incarnation: self.incarnation, topics: copied };
-        loop {
-            match self.catalog.commit(take.clone()).await {
-                // The commit may still take effect, so retry it instead of restarting the copies.
-                Err(fault) if fault.kind == FaultKind::Retry => {
-                    tokio::time::sleep(RETRY_DELAY).await
-                }
-                Err(fault) => return Err(fault),
-                Ok(_) => {
-                    tracing::info!(
-                        count = take.topics.len(),
-                        "took over the topics of the failed broker"
-                    );
-                    return Ok(());
-                }
-            }
         }
     }
 }

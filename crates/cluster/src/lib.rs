@@ -14,9 +14,11 @@
 mod background;
 mod client;
 pub mod drain;
+pub mod evacuation;
 mod failover;
 pub mod failure_detector;
 pub mod gateway;
+mod health;
 mod inspect;
 mod join;
 mod lease;
@@ -34,6 +36,7 @@ mod transfer;
 
 pub use client::{PeerConnections, Peers};
 pub use failover::Failovers;
+pub use health::HealthMonitor;
 pub use inspect::Inspector;
 pub use join::{ClusterJoin, JoinError, new_node_id, register};
 pub use lease::Lease;

@@ -3,6 +3,8 @@
 mod folders;
 mod offloaded;
 mod problems;
+mod uploading;
+mod shared;
 
 use crate::client::Peers;
 use danube_broker_node::CatalogClient;
@@ -20,6 +22,7 @@ pub struct StorageChecks {
     storage: Arc<RemoteStorage>,
     log_dir: PathBuf,
     folders_passed: folders::LastPass,
+    claim_reader: problems::ClaimReader,
     /// Why this broker's last attempt to take over topics failed, by their owner.
     failover_problems: Mutex<BTreeMap<NodeId, String>>,
 }
@@ -37,6 +40,7 @@ impl StorageChecks {
             storage,
             log_dir,
             folders_passed: Arc::default(),
+            claim_reader: problems::ClaimReader::default(),
             failover_problems: Mutex::default(),
         }
     }

@@ -3,10 +3,11 @@
 //! A broker that is fenced and cut off, or whose disk has stalled, may never see the catalog change
 //! that takes its topics away. It must stop serving them on its own evidence.
 
-use crate::storage::{Displacement, FENCED_AND_ISOLATED, RemoteStorage};
+use crate::storage::{FENCED_AND_ISOLATED, RemoteStorage};
 use danube_catalog::Topic;
-use danube_core::intent::Persistence;
+use danube_protocol::admission::{Displacement, PresumedDead};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::watch;
 
 /// Error text for clients while this broker's disk is stalled.
@@ -23,32 +24,37 @@ pub struct Availability {
     storage: Arc<RemoteStorage>,
     /// Whether this broker's disk has stopped responding. Always `false` on a standalone broker.
     is_stalled: watch::Sender<bool>,
+    /// Whether this broker wants its topics to fail over because it cannot upload its log.
+    is_evacuating: AtomicBool,
 }
 
 impl Availability {
     pub fn new(storage: Arc<RemoteStorage>) -> Availability {
-        Availability { storage, is_stalled: watch::Sender::new(false) }
+        Availability { storage, is_stalled: watch::Sender::new(false), is_evacuating: false.into() }
+    }
+
+    fn presumed_dead(&self) -> Option<PresumedDead> {
+        self.storage.phase().presumed_dead(self.is_stalled())
     }
 
     /// Returns why the cluster may be continuing without this broker, or `None` if it is healthy.
     pub fn why_presumed_dead(&self) -> Option<&'static str> {
-        let stalled = self.is_stalled().then_some(STALLED);
-        let displaced = self.storage.displacement().map(|displacement| match displacement {
-            Displacement::OutdatedDisk => OUTDATED_DISK,
-            Displacement::OtherCluster => OTHER_CLUSTER,
-        });
-        stalled.or(displaced).or_else(|| self.storage.is_cut_off().then_some(FENCED_AND_ISOLATED))
+        self.presumed_dead().map(describe)
     }
 
     /// Returns whether this broker must declare itself dead, so that its topics fail over.
     pub fn must_fail_over(&self) -> bool {
-        self.is_stalled() || self.storage.displacement() == Some(Displacement::OutdatedDisk)
+        self.is_evacuating.load(Ordering::Relaxed)
+            || self.presumed_dead().is_some_and(PresumedDead::must_fail_over)
     }
 
-    /// Returns why another broker may serve `topic` although the local catalog assigns it to this
-    /// one. A topic that is stored only on this disk never fails over.
+    /// Returns why this broker must not serve `topic` although the local catalog assigns it here.
     pub fn may_have_lost(&self, topic: &Topic) -> Option<&'static str> {
-        self.why_presumed_dead().filter(|_| topic.persistence() != Persistence::Wal)
+        self.presumed_dead().filter(|reason| reason.stops(topic)).map(describe)
+    }
+
+    pub fn set_evacuating(&self, is_evacuating: bool) {
+        self.is_evacuating.store(is_evacuating, Ordering::Relaxed);
     }
 
     pub fn is_stalled(&self) -> bool {
@@ -63,5 +69,14 @@ impl Availability {
     pub async fn next_stall(&self) {
         let mut rx = self.is_stalled.subscribe();
         while rx.changed().await.is_ok() && !*rx.borrow_and_update() {}
+    }
+}
+
+fn describe(reason: PresumedDead) -> &'static str {
+    match reason {
+        PresumedDead::StalledDisk => STALLED,
+        PresumedDead::Displaced(Displacement::OutdatedDisk) => OUTDATED_DISK,
+        PresumedDead::Displaced(Displacement::OtherCluster) => OTHER_CLUSTER,
+        PresumedDead::CutOff => FENCED_AND_ISOLATED,
     }
 }

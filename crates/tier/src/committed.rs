@@ -36,6 +36,9 @@ const WITNESSES_MAX: usize = 8;
 pub(crate) struct Marker {
     pub generation: u64,
     pub objects: u64,
+    /// A log sequence number that those objects had reached. It outlives their loss.
+    #[serde(default)]
+    pub end: u64,
 }
 
 /// What the object store shows of the end of a generation.
@@ -75,11 +78,17 @@ pub(crate) async fn keep_marker(
     store: RemoteStore,
     generation: u64,
     mut committed: watch::Receiver<u64>,
+    journal_end: watch::Receiver<u64>,
 ) {
     let mut is_due = committed.changed().await.is_ok();
     while is_due {
-        let marker = Marker { generation, objects: *committed.borrow_and_update() };
+        let objects = *committed.borrow_and_update();
+        let marker = Marker { generation, objects, end: *journal_end.borrow() };
         let json = serde_json::to_vec(&marker).expect("a marker serializes to JSON");
+        // An owner that was paused must not replace the marker of the generation after its own.
+        if matches!(read_marker(&store).await, Ok(Some(found)) if found.generation > generation) {
+            return;
+        }
         if let Err(error) = store.put(&Path::from(MARKER), json.into()).await {
             tracing::debug!(%error, "failed to record the last committed object; retrying");
             sleep(IDLE_DELAY).await;
@@ -111,10 +120,15 @@ pub(crate) async fn find_end(
     });
     let mut later: Vec<u64> = later.try_collect().await?;
     later.sort_unstable();
-    for number in later.into_iter().rev().take(WITNESSES_MAX) {
+    let mut witnesses = 0;
+    while witnesses < WITNESSES_MAX
+        && let Some(number) = later.pop()
+    {
+        // Fences show nothing, and earlier versions added one with each attempt to fail over.
         let found = identify_object(store, &log_object_path(generation, number)).await;
         if let Some(ObjectContent::Batch(id)) = found {
             committed = committed.max(committed_before(number, id));
+            witnesses += 1;
         }
     }
     let next = match committed < gap {
@@ -139,7 +153,7 @@ mod tests {
             store.put(&log_object_path(1, *number), object.into()).await.unwrap();
         }
         if let Some(objects) = marker {
-            let json = serde_json::to_vec(&Marker { generation: 1, objects }).unwrap();
+            let json = serde_json::to_vec(&Marker { generation: 1, objects, end: 0 }).unwrap();
             store.put(&Path::from(MARKER), json.into()).await.unwrap();
         }
         let end = find_end(&store, 1, 1).await.unwrap();
@@ -155,6 +169,18 @@ mod tests {
         assert_eq!(end_of(&[first], Some(2)).await, (2, 3), "the last object is lost");
         assert_eq!(end_of(&[first, (5, WriteId(7))], None).await, (1, 2));
         assert_eq!(end_of(&[first, (6, WriteId(7))], None).await, (2, 3));
+    }
+
+    #[tokio::test]
+    async fn fences_do_not_hide_the_chunk_that_shows_a_loss() {
+        let store: RemoteStore = Arc::new(InMemory::new());
+        let chunk = encode_object(ObjectKind::CatalogSnapshot, write_id(1), b"body");
+        store.put(&log_object_path(1, 2), chunk.into()).await.unwrap();
+        for number in 3..20 {
+            let fence = encode_object(ObjectKind::Fence, WriteId(0), &[]);
+            store.put(&log_object_path(1, number), fence.into()).await.unwrap();
+        }
+        assert_eq!(find_end(&store, 1, 1).await.unwrap().committed, 1);
     }
 
     #[test]

@@ -30,6 +30,7 @@ mod remote_store;
 mod restore;
 mod retire;
 mod scrub;
+mod stored_catalog;
 mod survey;
 mod sweep;
 mod tiered_disk;
@@ -45,17 +46,15 @@ pub use location::{RemoteBackend, StorageLocation, StorageLocationError};
 pub use monitored::{RemoteRequestCounts, RemoteStoreHealth, open_monitored};
 pub use objects::OBJECT_VERSION;
 pub use owner::{
-    OWNER_FILE, OwnershipError, accept_local_log, uncompared_end, begin_generation, fence_log, owns_log,
-    record_local_end,
+    OWNER_FILE, OwnershipError, accept_local_log, begin_generation, fence_log, is_given_up,
+    owns_log, record_local_end, uncompared_end,
 };
 pub use probe::{ProbeCheck, ProbeFinding, ProbeReport, SharedProbe, probe};
 pub use progress::{CatalogSnapshotFn, UploadProgress};
 pub use remote_store::RemoteStore;
-pub use restore::{
-    RestoreError, RestoreMode, RestoredLog, check_owner_idle, newest_catalog_snapshot, prefixes,
-    restore,
-};
+pub use restore::{RestoreError, RestoreMode, RestoredLog, check_owner_idle, prefixes, restore};
 pub use retire::{delete_retired, is_retired, retire};
+pub use stored_catalog::{StoredCatalog, newest_catalog_snapshot};
 pub use survey::{RemoteLogEnd, remote_log_end};
 pub use sweep::sweep_partial_uploads;
 pub use tiered_disk::TieredDisk;

@@ -7,6 +7,7 @@
 //! Invariant: a generation is begun only after the previous one is fenced.
 
 use crate::committed::{self, GenerationEnd};
+use crate::fence_record::record_fence;
 use crate::objects::{
     LOGS, ObjectKind, RETRY_DELAY, create, create_with_retry, decode_object, encode_object,
     identify_object, log_object_path, random_write_id,
@@ -14,6 +15,7 @@ use crate::objects::{
 use crate::remote_checkpoint::newest_checkpoint;
 use crate::remote_store::RemoteStore;
 use crate::survey::remote_log_end;
+use danube_core::Incarnation;
 use danube_core::upload::{LogFencer, ObjectContent, ObjectRequest, WriteId};
 use object_store::path::Path;
 use object_store::{Error, ObjectStoreExt};
@@ -51,7 +53,8 @@ pub enum OwnershipError {
     /// The remote log has frames that this broker's disk lacked when the broker started.
     #[error(
         "the log at {location} is newer than this broker's disk, which was probably put back from \
-         a snapshot; restart the broker while that storage is reachable"
+         a snapshot; restart the broker while that storage is reachable, and it catches up or \
+         says what to do"
     )]
     Outdated { location: String },
     #[error("failed to read the log's owner from the object store: {0}")]
@@ -77,8 +80,13 @@ struct OwnershipFile {
     /// until the local log has been compared with the remote one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     resumed_at: Option<u64>,
-    /// Whether an operator has chosen the local log over a remote one that another copy of this
-    /// broker's disk has continued.
+    /// Set while the only claim may not have been created, because a crash interrupted that.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_unconfirmed: bool,
+    /// The local log replaces a remote one that only starts before this one have written to.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    replaces_before: Option<Incarnation>,
+    /// Whether generations that another copy of this broker's disk has begun count as its own.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     overrides_claims: bool,
 }
@@ -169,8 +177,15 @@ pub(crate) async fn fence_generation(
     let from = newest.map_or(1, |(.., checkpoint)| checkpoint.from);
     // Start at the checkpoint, because garbage collection may have deleted earlier objects.
     let end = committed::find_end(store, generation, from).await?;
+    let last = end.next.saturating_sub(1);
+    if last > end.committed
+        && identify_object(store, &log_object_path(generation, last)).await
+            == Some(ObjectContent::Fence)
+    {
+        return Ok(end);
+    }
     let fence = encode_object(ObjectKind::Fence, WriteId(0), &[]);
-    let (mut fencer, mut request) = LogFencer::after(end.next.saturating_sub(1));
+    let (mut fencer, mut request) = LogFencer::after(last);
     loop {
         let next = match request {
             ObjectRequest::Create(number) => fencer.on_create(
@@ -196,10 +211,11 @@ pub(crate) async fn fence_generation(
 /// # Errors
 /// Returns the first object store error.
 pub async fn fence_log(store: &RemoteStore) -> Result<(), Error> {
-    match newest_generation(store).await? {
-        Some(generation) => fence_generation(store, generation).await.map(drop),
-        None => Ok(()),
+    if let Some(generation) = newest_generation(store).await? {
+        fence_generation(store, generation).await?;
+        record_fence(store, generation).await;
     }
+    Ok(())
 }
 
 /// Returns whether the broker whose journal is in `dir` began the newest generation at `location`.
@@ -219,33 +235,53 @@ pub async fn owns_log(
 /// [`begin_generation`] can check it later. An earlier start's record that was never checked stays.
 /// Returns the end that is on record.
 ///
+/// With `is_sole_writer`, no other broker can have written to `location`. That check then decides
+/// alone, whichever copy of the disk began the newest generation.
+///
 /// # Errors
 /// Fails if the ownership file cannot be written.
 pub fn record_local_end(
     location: &str,
     dir: &std::path::Path,
     end: u64,
+    is_sole_writer: bool,
 ) -> Result<u64, OwnershipError> {
     let mut owned = OwnershipFile::read(dir, location);
-    if owned.resumed_at.is_none() && !owned.claims.is_empty() {
-        owned.resumed_at = Some(end);
+    if owned.resumed_at.is_none() && (is_sole_writer || !owned.claims.is_empty()) {
+        (owned.resumed_at, owned.overrides_claims) = (Some(end), is_sole_writer);
         owned.write(dir)?;
     }
     Ok(owned.resumed_at.unwrap_or(end))
 }
 
-/// Lets the local log in `dir` replace the one at `location`, however far that one reaches. With
-/// `overrides_claims`, it may also replace generations that this disk did not begin.
+/// Returns the end that [`record_local_end`] recorded, while the log at `location` may still be
+/// newer than the local one in `dir` because no generation has been begun since.
+pub fn uncompared_end(location: &str, dir: &std::path::Path) -> Option<u64> {
+    OwnershipFile::read(dir, location).resumed_at
+}
+
+/// Lets the local log in `dir`, which ends at `end`, replace what the starts before `start` have
+/// written to `location`. With `overrides_claims`, it may also replace generations that this disk
+/// did not begin. Later starts are excluded, because this file may be put back from a snapshot.
 ///
 /// # Errors
 /// Fails if the ownership file cannot be written.
 pub fn accept_local_log(
     location: &str,
     dir: &std::path::Path,
+    end: u64,
+    start: Incarnation,
     overrides_claims: bool,
 ) -> Result<(), OwnershipError> {
-    let owned = OwnershipFile::read(dir, location);
-    OwnershipFile { resumed_at: Some(u64::MAX), overrides_claims, ..owned }.write(dir)
+    let mut owned = OwnershipFile::read(dir, location);
+    (owned.resumed_at, owned.replaces_before) = (Some(end), Some(start));
+    owned.overrides_claims |= overrides_claims;
+    owned.write(dir)
+}
+
+/// Returns whether [`accept_local_log`] has given up a remote log whose last writer was `last_start`.
+pub fn is_given_up(location: &str, dir: &std::path::Path, last_start: Incarnation) -> bool {
+    OwnershipFile::read(dir, location).replaces_before > Some(last_start)
 }
 
 /// Fences the previous log generation at `location`, begins a new one for the broker whose journal
@@ -262,7 +298,7 @@ pub async fn begin_generation(
 ) -> Result<u64, OwnershipError> {
     let owned = OwnershipFile::read(dir, location);
     let newest = newest_generation(store).await?;
-    if newest.is_none() && !owned.claims.is_empty() {
+    if newest.is_none() && !owned.claims.is_empty() && !owned.is_unconfirmed {
         return Err(OwnershipError::Missing {
             location: location.to_owned(),
             path: dir.join(OWNER_FILE),
@@ -277,7 +313,9 @@ pub async fn begin_generation(
         // Frames are synced to the disk before they are uploaded, so only a disk that went back in
         // time can be behind. A new generation would replace the frames that it lacks.
         if let Some(local_end) = owned.resumed_at
-            && remote_log_end(store).await?.is_some_and(|remote| remote.end > local_end)
+            && remote_log_end(store).await?.is_some_and(|remote| {
+                remote.end > local_end && owned.replaces_before <= Some(remote.last_start)
+            })
         {
             return Err(OwnershipError::Outdated { location: location.to_owned() });
         }
@@ -287,7 +325,8 @@ pub async fn begin_generation(
     // Record the claim locally first, so that after a crash between the two writes this broker owns
     // whichever generation is newest.
     before.push(GenerationClaim::new(generation, id));
-    OwnershipFile::new(location, before).write(dir)?;
+    let owned = OwnershipFile::new(location, before);
+    OwnershipFile { is_unconfirmed: newest.is_none(), ..owned.clone() }.write(dir)?;
     let owner = serde_json::to_vec(&ClaimBody { host: host(), at: now_ms })
         .expect("a claim serializes to JSON");
     match create_with_retry(
@@ -298,6 +337,7 @@ pub async fn begin_generation(
     )
     .await
     {
+        true if newest.is_none() => owned.write(dir).map(|()| generation),
         true => Ok(generation),
         false => Err(taken_error(store, location, generation).await),
     }

@@ -24,8 +24,8 @@ use bytes::Bytes;
 use danube_core::Incarnation;
 use danube_store::{LogRebuilder, RebuildError};
 use futures::{StreamExt, TryStreamExt};
+use object_store::Error;
 use object_store::path::Path;
-use object_store::{Error, ObjectStoreExt};
 use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
@@ -77,6 +77,8 @@ pub struct RestoredLog {
     pub catalog_snapshot: Bytes,
     /// The highest broker incarnation that wrote to the restored log.
     pub last_start: Incarnation,
+    /// The log sequence number after the last restored frame.
+    pub end: u64,
     /// Bytes downloaded from the object store.
     pub bytes: u64,
     /// Which objects are missing or corrupt, in the modes that accept a damaged log.
@@ -243,6 +245,7 @@ pub async fn restore(
             .await?
             .unwrap_or(catalog_snapshot);
     }
+    let end = rebuilder.next_lsn();
     let last_start = rebuilder
         .finish()
         .map_err(object_error(objects::generation_prefix(checkpoint_generation)))?;
@@ -252,40 +255,7 @@ pub async fn restore(
     if !mode.is_failover() && mode != RestoreMode::Copy {
         owner::take_ownership(store, location, dir, generation).await?;
     }
-    Ok(RestoredLog { catalog_snapshot, last_start, bytes, damage, segments })
-}
-
-/// Returns the last catalog snapshot of the log in `store`, with the time of its upload. Changes
-/// nothing in remote storage. Missing objects are skipped; a restore of the log reports them.
-///
-/// # Errors
-/// Returns the first object store error.
-pub async fn newest_catalog_snapshot(
-    store: &RemoteStore,
-) -> Result<Option<(SystemTime, Bytes)>, RestoreError> {
-    let Some((generation, mut stored, checkpoint)) = newest_checkpoint(store).await? else {
-        return Ok(None);
-    };
-    let end = committed::find_end(store, generation, checkpoint.from).await?;
-    let (mut snapshot, mut last) = (checkpoint.catalog_snapshot, None);
-    let mut entries = pack::objects(store, generation, checkpoint.from).await?;
-    for _ in checkpoint.from..end.next {
-        match entries.next().await {
-            None | Some(Err(Error::NotFound { .. })) => {}
-            Some(Err(error)) => return Err(error.into()),
-            Some(Ok((number, object))) => match decode_log_object(object) {
-                LogObject::Fence if number > end.committed => break,
-                LogObject::CatalogSnapshot(newer) => (snapshot, last) = (newer, Some(number)),
-                LogObject::Fence | LogObject::WalChunk(_) => {}
-            },
-        }
-    }
-    if let Some(number) = last
-        && let Ok(object) = store.head(&log_object_path(generation, number)).await
-    {
-        stored = object.last_modified.into();
-    }
-    Ok(Some((stored, snapshot)))
+    Ok(RestoredLog { catalog_snapshot, last_start, end, bytes, damage, segments })
 }
 
 /// Checks that the log's owner may be fenced in this `mode`.

@@ -1,6 +1,6 @@
 //! Finds out how far a remote log reaches, without changing it or reading all of it.
 
-use crate::committed::find_end;
+use crate::committed::{find_end, read_marker};
 use crate::objects::{HEADER_BYTES, is_empty, log_object_path};
 use crate::remote_checkpoint::newest_checkpoint;
 use crate::remote_store::RemoteStore;
@@ -12,7 +12,7 @@ use object_store::{Error, ObjectStoreExt};
 /// Concurrent requests while searching for the last WAL chunk.
 const CONCURRENT_READS: usize = 16;
 
-/// The end of the log that a restore would produce.
+/// The end of a remote log. A restore reaches it unless objects are lost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RemoteLogEnd {
     /// The generation that a restore would read.
@@ -23,29 +23,43 @@ pub struct RemoteLogEnd {
     pub last_start: Incarnation,
 }
 
-/// Returns the end of the log in `store`, or `None` if nothing can be restored from it.
+/// Returns the end of the log in `store`, or `None` if it never had a checkpoint.
 ///
 /// # Errors
 /// Returns the first object store error.
 pub async fn remote_log_end(store: &RemoteStore) -> Result<Option<RemoteLogEnd>, Error> {
-    let Some((generation, _, checkpoint)) = newest_checkpoint(store).await? else {
-        return Ok(None);
-    };
-    let next = find_end(store, generation, checkpoint.from).await?.next;
-    let chunk = last_chunk(store, generation, checkpoint.from..next).await?;
-    let tips = UploadedTip::of_checkpoint(&checkpoint.checkpoint).into_iter().chain(chunk);
-    let tip = tips.reduce(|a, b| UploadedTip {
+    let (marker, newest) = (read_marker(store).await?, newest_checkpoint(store).await?);
+    let mut tips = Vec::new();
+    let mut generation = newest.as_ref().map(|(generation, ..)| *generation);
+    if let Some((generation, _, checkpoint)) = &newest {
+        tips.extend(UploadedTip::of_checkpoint(&checkpoint.checkpoint));
+        tips.extend(last_chunk(store, *generation, checkpoint.from).await?);
+    }
+    // The marker also shows how far lost objects reached, and a generation whose checkpoint is lost.
+    if let Some(marker) = marker.filter(|marker| Some(marker.generation) >= generation) {
+        tips.push(UploadedTip { end: marker.end, last_start: Incarnation(0) });
+        if Some(marker.generation) > generation {
+            tips.extend(last_chunk(store, marker.generation, marker.objects.max(1)).await?);
+            generation.get_or_insert(marker.generation);
+        }
+    }
+    let tip = tips.into_iter().reduce(|a, b| UploadedTip {
         end: a.end.max(b.end),
         last_start: a.last_start.max(b.last_start),
     });
-    Ok(tip.map(|UploadedTip { end, last_start }| RemoteLogEnd { generation, end, last_start }))
+    Ok(generation.zip(tip).map(|(generation, UploadedTip { end, last_start })| RemoteLogEnd {
+        generation,
+        end,
+        last_start,
+    }))
 }
 
 async fn last_chunk(
     store: &RemoteStore,
     generation: u64,
-    numbers: std::ops::Range<u64>,
+    from: u64,
 ) -> Result<Option<UploadedTip>, Error> {
+    let numbers = from..find_end(store, generation, from).await?.next;
     let chunks = futures::stream::iter(numbers.rev()).map(|number| async move {
         let at = log_object_path(generation, number);
         match store.get_range(&at, 0..HEADER_BYTES as u64).await {

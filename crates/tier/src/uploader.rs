@@ -316,6 +316,7 @@ impl LogUploader {
             self.store.clone(),
             self.generation,
             self.committed.subscribe(),
+            self.journal_end.subscribe(),
         ));
         let mut interval = tokio::time::interval(UPLOAD_INTERVAL);
         let (snapshotter, flush_requested) =

@@ -195,11 +195,16 @@ async fn a_disk_that_went_back_in_time_cannot_begin_a_generation_until_it_is_acc
 
     // The second start has written enough to reach the remote end, but the first one counts.
     for local_end in [end - 1, end + 5] {
-        assert_eq!(danube_tier::record_local_end(&at, local, local_end).unwrap(), end - 1);
+        assert_eq!(danube_tier::record_local_end(&at, local, local_end, false).unwrap(), end - 1);
         let refused = begin_generation(&shared, &at, local, 2).await.unwrap_err();
         assert!(matches!(refused, OwnershipError::Outdated { .. }), "{refused}");
     }
-    danube_tier::accept_local_log(&at, local, false).unwrap();
+    // An acceptance that came back with a snapshot does not cover what its own start uploaded.
+    let last_start = danube_tier::remote_log_end(&shared).await.unwrap().unwrap().last_start;
+    danube_tier::accept_local_log(&at, local, end - 1, last_start, false).unwrap();
+    assert!(begin_generation(&shared, &at, local, 2).await.is_err());
+    let next_start = danube_core::Incarnation(last_start.0 + 1);
+    danube_tier::accept_local_log(&at, local, end - 1, next_start, false).unwrap();
     assert_eq!(begin_generation(&shared, &at, local, 2).await.unwrap(), generation + 1);
 }
 

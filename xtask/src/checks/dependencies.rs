@@ -54,6 +54,11 @@ const ALLOWED: &[Allowed] = &[
             "thiserror",
         ]),
     },
+    Allowed {
+        name: "danube-protocol",
+        internal: &["danube-catalog", "danube-core"],
+        external: Some(&[]),
+    },
     Allowed { name: "danube-keys", internal: &["danube-catalog", "danube-core"], external: None },
     Allowed { name: "danube-wire", internal: &["danube-core"], external: None },
     Allowed { name: "danube-store", internal: &["danube-core"], external: None },
@@ -75,6 +80,7 @@ const ALLOWED: &[Allowed] = &[
             "danube-catalog",
             "danube-core",
             "danube-meta",
+            "danube-protocol",
             "danube-store",
             "danube-tier",
         ],
@@ -135,6 +141,7 @@ const ALLOWED: &[Allowed] = &[
             "danube-core",
             "danube-keys",
             "danube-meta",
+            "danube-protocol",
             "danube-store",
             "danube-tier",
             "danube-wire",
@@ -174,6 +181,7 @@ const ALLOWED: &[Allowed] = &[
             "danube-core",
             "danube-keys",
             "danube-meta",
+            "danube-protocol",
             "danube-schema",
             "danube-store",
             "danube-tier",
@@ -210,7 +218,11 @@ const ALLOWED: &[Allowed] = &[
         ],
         external: None,
     },
-    Allowed { name: "danube-sim", internal: &["danube-core"], external: Some(&[]) },
+    Allowed {
+        name: "danube-sim",
+        internal: &["danube-catalog", "danube-core", "danube-protocol"],
+        external: Some(&[]),
+    },
     Allowed { name: "xtask", internal: &[], external: None },
 ];
 

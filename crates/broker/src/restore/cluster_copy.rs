@@ -81,8 +81,14 @@ pub(super) async fn copy(
 async fn latest_catalog(root: &StorageLocation, logs: &[NodeId]) -> Result<Catalog, RestoreFailed> {
     let mut catalogs = Vec::new();
     for node in logs {
-        let store = log_location(&storage_at(root), *node)?.open_with_unlimited_retries()?;
-        if let Some((uploaded_at, snapshot)) = danube_tier::newest_catalog_snapshot(&store).await? {
+        let location = log_location(&storage_at(root), *node)?;
+        let store = location.open_with_unlimited_retries()?;
+        let stored =
+            danube_tier::newest_catalog_snapshot(&store).await.map_err(RestoreError::from)?;
+        if let Some(why) = stored.damage {
+            return Err(RestoreFailed::NotCopied { location: location.to_string(), why });
+        }
+        if let Some((uploaded_at, snapshot)) = stored.snapshot {
             catalogs.push((uploaded_at, Catalog::decode(&snapshot)?));
         }
     }

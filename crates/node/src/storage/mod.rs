@@ -5,9 +5,9 @@ mod ownership;
 mod status;
 mod uploader;
 
+pub use danube_protocol::claim::STANDALONE_NAME;
 pub use location::{brokers, buffer, log_location, prefix, prepare_log_location};
-pub use ownership::{ClaimError, STANDALONE_NAME, StorageRoot};
-pub(crate) use status::Displacement;
+pub use ownership::{ClaimError, StorageRoot};
 pub use status::{FENCED_AND_ISOLATED, RemoteStorage, UploadStatus};
 pub use uploader::UploadSupervisor;
 

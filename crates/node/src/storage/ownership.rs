@@ -1,23 +1,17 @@
-//! Decides whether remote storage belongs to this broker's cluster, and claims it.
-//!
-//! A cluster that supersedes another, after a restore or a forced recovery, has that cluster's name
-//! with a suffix. It creates its claim, fences every log, and only then reads the stored catalogs. A
-//! broker reads the claim after it has begun a log generation and before it acknowledges anything.
-//!
-//! Invariant: a broker of a superseded cluster either sees the new claim or has its generation fenced.
+//! The root of remote storage and the cluster's claim to it. `danube_protocol::claim` decides who
+//! may use it.
 
-use super::location::{brokers, log_location};
+use super::location::{brokers, buffer, log_location};
 use danube_catalog::{Catalog, Storage};
 use danube_core::{Fault, NodeId};
+use danube_protocol::claim::{Claim, Claimant, Effect, Event, Refusal};
 use danube_tier::{
     ClusterClaim, RemoteBackend, RemoteStore, RestoreError, StorageLocation, StorageLocationError,
+    WriteBufferError,
 };
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
-
-/// The name in the claim of a standalone broker that has been restored from a cluster's storage.
-pub const STANDALONE_NAME: &str = "standalone";
 
 /// Why a broker may not use remote storage.
 #[derive(Debug, thiserror::Error)]
@@ -34,51 +28,25 @@ pub enum ClaimError {
          run `danube doctor --accept-lost-log` on its log directory"
     )]
     CatalogBehind(String),
+    #[error(
+        "the latest catalog may be lost: {0}. Put the object back, or start the broker that wrote \
+         that log. To continue with the catalog that is left, pass --restore-accept-loss to a \
+         restore; in a forced recovery, run `danube doctor --accept-lost-log` on the log directory"
+    )]
+    Damaged(String),
+    #[error(
+        "the brokers do not see the same remote storage: {0} lacks the cluster's claim, which \
+         other brokers read there; check that its volume is mounted"
+    )]
+    NotShared(String),
     #[error(transparent)]
     Location(#[from] StorageLocationError),
     #[error("cannot find out which cluster owns the remote storage: {0}")]
     Store(#[from] RestoreError),
+    #[error("cannot compare the catalog with the write buffer of the previous cluster: {0}")]
+    Buffer(#[from] WriteBufferError),
     #[error("cannot read a catalog snapshot in the remote storage: {0}")]
     Snapshot(#[from] Fault),
-}
-
-/// What a broker must do before it uses remote storage.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Step {
-    Proceed,
-    Claim,
-    Supersede,
-    Refuse,
-}
-
-/// Decides the next step for a broker of `cluster`, which is `None` if it is standalone. `logs` are
-/// the brokers that have a log in the storage.
-fn next_step(
-    cluster: Option<&str>,
-    claim: Option<&ClusterClaim>,
-    logs: &[NodeId],
-    is_member: impl Fn(NodeId) -> bool,
-) -> Step {
-    let Some(own) = cluster else {
-        // Its own generation claims protect a standalone broker's log from other standalone brokers.
-        let is_free = claim.map_or_else(
-            || logs.iter().all(NodeId::is_alone),
-            |claim| claim.cluster == STANDALONE_NAME,
-        );
-        return if is_free { Step::Proceed } else { Step::Refuse };
-    };
-    let supersedes = |name: &str| own.strip_prefix(name).is_some_and(|rest| rest.starts_with('+'));
-    match claim {
-        Some(claim) if claim.cluster == own && !claim.is_superseding => Step::Proceed,
-        Some(claim) if claim.cluster == own || supersedes(&claim.cluster) => Step::Supersede,
-        Some(claim) if claim.cluster == STANDALONE_NAME && is_member(NodeId::STANDALONE) => {
-            Step::Claim
-        }
-        Some(_) => Step::Refuse,
-        // Release 5f07a24 wrote logs without a claim.
-        None if logs.is_empty() || logs.iter().any(|node| is_member(*node)) => Step::Claim,
-        None => Step::Refuse,
-    }
 }
 
 /// The root of remote storage, which holds the cluster's claim and the logs of all its brokers.
@@ -88,9 +56,9 @@ pub struct StorageRoot {
     store: RemoteStore,
 }
 
-/// Permission to begin a log generation. [`StorageRoot::confirm`] must follow.
-#[derive(Debug)]
-pub struct Admission(Step);
+fn as_claim(claim: &ClusterClaim) -> Claim<'_> {
+    Claim { cluster: &claim.cluster, is_superseding: claim.is_superseding }
+}
 
 impl StorageRoot {
     /// # Errors
@@ -125,51 +93,28 @@ impl StorageRoot {
     pub async fn admit(
         &self,
         cluster: Option<&str>,
+        is_claimed_for_peers: bool,
         view: &Catalog,
-    ) -> Result<Admission, ClaimError> {
+    ) -> Result<Claimant, ClaimError> {
         let (logs, claim) = (self.logs().await?, self.claim().await?);
-        match next_step(cluster, claim.as_ref(), &logs, |node| view.broker(node).is_some()) {
-            Step::Refuse => Err(ClaimError::Foreign(self.location.to_string())),
-            step => Ok(Admission(step)),
-        }
+        Claimant::admit(cluster, claim.as_ref().map(as_claim), &logs, is_claimed_for_peers, view)
+            .map_err(|refusal| self.refused(refusal, None))
     }
 
-    /// Claims the storage if necessary, and checks that it belongs to `cluster`. The broker `node`
-    /// calls this after it has begun a log generation.
+    /// Claims the storage if necessary, and checks that it belongs to the claimant's cluster. The
+    /// broker `node` calls this after it has begun a log generation.
     ///
     /// # Errors
-    /// See [`ClaimError`]. With `accepts_loss`, `CatalogBehind` does not occur.
+    /// See [`ClaimError`].
     pub async fn confirm(
         &self,
-        Admission(admitted): Admission,
-        cluster: Option<&str>,
+        claimant: Claimant,
         node: NodeId,
         view: &Catalog,
-        accepts_loss: bool,
     ) -> Result<(), ClaimError> {
-        let name = cluster.unwrap_or(STANDALONE_NAME);
-        loop {
-            let claim = self.claim().await?;
-            match next_step(cluster, claim.as_ref(), &[], |node| view.broker(node).is_some()) {
-                Step::Proceed => {
-                    self.share_claims().await;
-                    return Ok(());
-                }
-                Step::Claim if admitted != Step::Supersede => {
-                    self.create_claim(claim.as_ref(), name, false).await?
-                }
-                Step::Claim | Step::Refuse => {
-                    return Err(ClaimError::Foreign(self.location.to_string()));
-                }
-                Step::Supersede => {
-                    let (claim, latest) = self.supersede(claim, name, Some(node)).await?;
-                    if !accepts_loss && latest.is_some_and(|latest| latest.is_ahead_of(view)) {
-                        return Err(ClaimError::CatalogBehind(self.location.to_string()));
-                    }
-                    self.create_claim(Some(&claim), name, false).await?;
-                }
-            }
-        }
+        self.run(claimant, Effect::Read, None, Some(node), view).await?;
+        self.share_claims().await;
+        Ok(())
     }
 
     /// Takes the storage from the cluster that has it, for a restored cluster called `name`. Returns
@@ -181,35 +126,103 @@ impl StorageRoot {
         &self,
         previous: Option<ClusterClaim>,
         name: &str,
+        accepts_loss: bool,
     ) -> Result<Option<Catalog>, ClaimError> {
-        let (claim, latest) = self.supersede(previous, name, None).await?;
-        self.create_claim(Some(&claim), name, false).await?;
-        Ok(latest)
+        let (claimant, first) = Claimant::restore(name, previous.as_ref().map(as_claim));
+        self.run(claimant.accepting_loss(accepts_loss), first, previous, None, &Catalog::default())
+            .await
     }
 
-    /// Claims the storage for `name` and fences all logs but that of `own`. Returns the claim and the
-    /// latest stored catalog.
-    async fn supersede(
+    /// Carries out the claimant's effects. Returns the latest stored catalog if it fenced the logs,
+    /// which leaves out the log of `own`.
+    async fn run(
         &self,
-        previous: Option<ClusterClaim>,
-        name: &str,
+        mut claimant: Claimant,
+        mut effect: Effect,
+        mut claim: Option<ClusterClaim>,
         own: Option<NodeId>,
-    ) -> Result<(ClusterClaim, Option<Catalog>), ClaimError> {
-        if previous.as_ref().is_none_or(|previous| previous.cluster != name) {
-            self.create_claim(previous.as_ref(), name, true).await?;
+        view: &Catalog,
+    ) -> Result<Option<Catalog>, ClaimError> {
+        let (mut latest, mut damage) = (None, None);
+        loop {
+            let event = match effect {
+                Effect::Read => {
+                    claim = self.claim().await?;
+                    Event::Read(claim.as_ref().map(as_claim))
+                }
+                Effect::Create { is_superseding } => {
+                    let name = claimant.name();
+                    let created =
+                        ClusterClaim::create(&self.store, claim.as_ref(), name, is_superseding);
+                    created.await.map_err(RestoreError::from)?;
+                    Event::Created
+                }
+                Effect::FenceLogs => {
+                    (latest, damage) = self
+                        .fence_logs(own, Some(view).filter(|_| !claimant.accepts_loss()))
+                        .await?;
+                    Event::LogsFenced { latest: latest.as_ref(), is_damaged: damage.is_some() }
+                }
+                Effect::Finish(result) => {
+                    return result
+                        .map(|()| latest)
+                        .map_err(|refusal| self.refused(refusal, damage));
+                }
+            };
+            effect = claimant.on(event, view);
         }
-        let claim = self.claim().await?.filter(|claim| claim.cluster == name);
-        let claim = claim.ok_or_else(|| ClaimError::Foreign(self.location.to_string()))?;
-        let mut catalogs = Vec::new();
+    }
+
+    /// Fences all logs but that of `own`, and returns the latest catalog in them and any damage that
+    /// may hide a later one. If `view` names a write buffer, the catalogs there count too.
+    async fn fence_logs(
+        &self,
+        own: Option<NodeId>,
+        view: Option<&Catalog>,
+    ) -> Result<(Option<Catalog>, Option<String>), ClaimError> {
+        let (mut catalogs, mut damage, mut logs) = (Vec::new(), None, Vec::new());
         for node in self.logs().await?.into_iter().filter(|node| Some(*node) != own) {
-            let log = log_location(&self.storage, node)?.open()?;
+            let location = log_location(&self.storage, node)?;
+            let log = location.open()?;
             danube_tier::fence_log(&log).await.map_err(RestoreError::from)?;
-            if let Some((at, snapshot)) = danube_tier::newest_catalog_snapshot(&log).await? {
+            let stored =
+                danube_tier::newest_catalog_snapshot(&log).await.map_err(RestoreError::from)?;
+            damage = damage.or(stored.damage.map(|why| format!("in the log at {location}, {why}")));
+            if let Some((at, snapshot)) = stored.snapshot {
                 catalogs.push((at, Catalog::decode(&snapshot)?));
             }
+            logs.push((node, location.to_string(), log));
         }
         catalogs.sort_by_key(|(at, _)| *at);
-        Ok((claim, Catalog::latest(catalogs.into_iter().map(|(_, catalog)| catalog))))
+        let mut latest = Catalog::latest(catalogs.into_iter().map(|(_, catalog)| catalog));
+        let Some(buffer) = view.and_then(Catalog::write_buffer).map(buffer) else {
+            return Ok((latest, damage));
+        };
+        // The keys of a broker that the previous cluster declared dead may have expired long ago.
+        logs.retain(|(node, ..)| {
+            let broker = latest.as_ref().and_then(|stored| stored.broker(*node));
+            broker.is_none_or(|broker| broker.unreachable_since.is_none())
+        });
+        for (_, location, log) in logs {
+            if let Some(end) =
+                danube_tier::remote_log_end(&log).await.map_err(RestoreError::from)?
+                && let Some(snapshot) = buffer
+                    .recover_catalog_snapshot(&log, &location, end.generation, end.end)
+                    .await?
+            {
+                latest = Catalog::latest(latest.into_iter().chain([Catalog::decode(&snapshot)?]));
+            }
+        }
+        Ok((latest, damage))
+    }
+
+    fn refused(&self, refusal: Refusal, damage: Option<String>) -> ClaimError {
+        match refusal {
+            Refusal::Damaged => ClaimError::Damaged(damage.unwrap_or_default()),
+            Refusal::NotShared => ClaimError::NotShared(self.location.to_string()),
+            Refusal::Foreign => ClaimError::Foreign(self.location.to_string()),
+            Refusal::CatalogBehind => ClaimError::CatalogBehind(self.location.to_string()),
+        }
     }
 
     /// Makes the claims in a shared directory readable to all users, whatever the umask. Brokers
@@ -228,61 +241,5 @@ impl StorageRoot {
             fs::set_permissions(&dir, Permissions::from_mode(mode | 0o055))
         };
         let _ = tokio::task::spawn_blocking(share).await;
-    }
-
-    async fn create_claim(
-        &self,
-        previous: Option<&ClusterClaim>,
-        name: &str,
-        is_superseding: bool,
-    ) -> Result<(), RestoreError> {
-        Ok(ClusterClaim::create(&self.store, previous, name, is_superseding).await?)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn storage_is_used_only_by_its_cluster_or_by_one_that_supersedes_it() {
-        let step = |cluster, claimed: Option<&str>, logs: &[u64], is_superseding| {
-            let claim = claimed.map(|name| ClusterClaim {
-                generation: 1,
-                cluster: name.to_owned(),
-                id: String::new(),
-                is_superseding,
-            });
-            let logs: Vec<_> = logs.iter().copied().map(NodeId).collect();
-            next_step(cluster, claim.as_ref(), &logs, |node| node.0 == 7)
-        };
-        for (cluster, claimed, logs, expected) in [
-            (Some("a"), None, &[][..], Step::Claim),
-            (Some("a"), None, &[7, 8], Step::Claim),
-            (Some("a"), None, &[8], Step::Refuse),
-            (Some("a"), None, &[1], Step::Refuse),
-            (Some("a"), Some("a"), &[], Step::Proceed),
-            (Some("a"), Some("b"), &[7], Step::Refuse),
-            (Some("ab"), Some("a"), &[7], Step::Refuse),
-            (Some("a"), Some("a+x"), &[7], Step::Refuse),
-            (Some("a+y"), Some("a+x"), &[7], Step::Refuse),
-            (Some("a+x+y"), Some("a"), &[7], Step::Supersede),
-            (Some("a"), Some(STANDALONE_NAME), &[1], Step::Refuse),
-            (None, None, &[1], Step::Proceed),
-            (None, None, &[8], Step::Refuse),
-            (None, Some("a"), &[], Step::Refuse),
-            (None, Some(STANDALONE_NAME), &[1], Step::Proceed),
-        ] {
-            assert_eq!(
-                step(cluster, claimed, logs, false),
-                expected,
-                "{cluster:?} {claimed:?} {logs:?}"
-            );
-        }
-        assert_eq!(
-            step(Some("a+x"), Some("a+x"), &[], true),
-            Step::Supersede,
-            "it was interrupted"
-        );
     }
 }

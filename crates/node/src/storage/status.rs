@@ -1,25 +1,22 @@
-//! The status of the upload to remote storage, and the admission check that depends on it.
-//!
-//! Invariant: a publish is refused when losing this machine could lose more than its topic's
-//! persistence level allows.
+//! The status of the upload to remote storage. `danube_protocol::admission` decides what follows from
+//! it.
 
+use danube_broker_telemetry::Clock;
 use danube_core::Fault;
 use danube_core::intent::Persistence;
+use danube_protocol::admission::{Admission, Displacement, Refusal, UPLOAD_LAG_MAX, UploadPhase};
 use danube_store::Store;
 use danube_tier::{
     RemoteCheckpoints, RemoteRequestCounts, RemoteStoreHealth, StorageCosts, TieredDisk,
     UploadProgress,
 };
 use parking_lot::Mutex;
-use std::sync::{Arc, OnceLock};
-use std::time::{Duration, Instant};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, LazyLock, OnceLock};
+use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio::task::AbortHandle;
 
-/// Maximum upload lag before publishes to topics that need remote storage are rejected.
-const UPLOAD_LAG_MAX: Duration = Duration::from_secs(5);
-/// Maximum upload lag for `wal_buffered` topics, whose messages are also in the write buffer.
-const BUFFERED_UPLOAD_LAG_MAX: Duration = Duration::from_mins(1);
 /// How long a stopping broker waits for the end of its log to be uploaded.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -30,14 +27,17 @@ pub const FENCED_AND_ISOLATED: &str =
 /// Error text during the initial upload of the existing log.
 const INITIAL_UPLOAD: &str = "the initial upload of the existing log has not finished";
 
+/// The time base of admission control.
+static CLOCK: LazyLock<Clock> = LazyLock::new(Clock::start);
+
 /// The shared state of this broker's upload to remote storage. It decides whether publishes can be
 /// accepted.
 #[derive(Default)]
 pub struct RemoteStorage {
     state: watch::Sender<UploadState>,
-    /// Time of the first publish that a restore would miss because the initial upload is
-    /// incomplete.
-    exposed_since: Mutex<Option<Instant>>,
+    admission: Mutex<Admission>,
+    /// Whether the local log is known to be at least as recent as the one in remote storage.
+    is_log_current: AtomicBool,
     /// The health of the write buffer, or `None` if no buffer is configured.
     pub(super) buffer: Mutex<Option<WriteBufferHealth>>,
     /// Abort handle of the upload task.
@@ -71,15 +71,6 @@ pub(super) enum UploadState {
     Displaced(Displacement, String),
 }
 
-/// Why a cluster member's copy of its topics is no longer the current one.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Displacement {
-    /// Another copy of this broker's disk has continued its log. Its topics must fail over.
-    OutdatedDisk,
-    /// Remote storage belongs to another cluster.
-    OtherCluster,
-}
-
 /// Handles for observing and controlling a running upload.
 #[derive(Clone)]
 pub(super) struct ActiveUpload {
@@ -105,22 +96,74 @@ pub struct UploadStatus {
     pub why: Option<String>,
 }
 
-impl ActiveUpload {
-    /// Returns the upload lag, or `None` during the initial upload.
-    fn behind(&self) -> Option<Duration> {
-        self.progress.borrow().safe_at.map(|at| at.elapsed())
+impl UploadState {
+    fn phase(&self) -> UploadPhase {
+        match self {
+            UploadState::Local => UploadPhase::Local,
+            UploadState::Opening(why) => UploadPhase::Opening { has_failed: why.is_some() },
+            UploadState::Beginning(health) => {
+                UploadPhase::Beginning { is_failing: health.failing().is_some() }
+            }
+            UploadState::Uploading(upload) => UploadPhase::Uploading {
+                lag: upload.progress.borrow().safe_at.map(|at| at.elapsed()),
+                is_failing: upload.health.failing().is_some(),
+            },
+            UploadState::CutOff => UploadPhase::CutOff,
+            UploadState::Ended(_) => UploadPhase::Ended,
+            UploadState::Displaced(displacement, _) => UploadPhase::Displaced(*displacement),
+        }
+    }
+
+    /// Returns what remote storage has lost of this broker's log, until that is repaired.
+    fn damage(&self) -> Option<String> {
+        match self {
+            UploadState::Beginning(health) => health.damage(),
+            UploadState::Uploading(upload) => upload.health.damage(),
+            _ => None,
+        }
+    }
+
+    /// Describes why remote storage is behind, assuming that it is.
+    fn cause(&self) -> String {
+        let failing = |health: &RemoteStoreHealth, otherwise: &str| {
+            health.failing().map_or_else(|| otherwise.to_owned(), |(_, why)| why)
+        };
+        match self {
+            UploadState::Local => "remote storage is no longer configured".to_owned(),
+            UploadState::Opening(None) => INITIAL_UPLOAD.to_owned(),
+            UploadState::Beginning(health) => failing(health, "remote storage is not responding"),
+            UploadState::Uploading(upload) if upload.progress.borrow().safe_at.is_none() => {
+                failing(&upload.health, INITIAL_UPLOAD)
+            }
+            UploadState::Uploading(upload) => {
+                failing(&upload.health, "uploads cannot keep up with publishes")
+            }
+            UploadState::CutOff => FENCED_AND_ISOLATED.to_owned(),
+            UploadState::Opening(Some(why))
+            | UploadState::Ended(why)
+            | UploadState::Displaced(_, why) => why.clone(),
+        }
     }
 }
 
 impl RemoteStorage {
     pub(super) fn set(&self, state: UploadState) {
-        let was_safe = match self.state.send_replace(state) {
-            UploadState::Uploading(upload) => upload.behind().is_some(),
-            before => matches!(before, UploadState::Local),
-        };
-        if was_safe {
-            *self.exposed_since.lock() = None;
-        }
+        let before = self.state.send_replace(state).phase();
+        self.admission.lock().on_leaving(before);
+    }
+
+    pub fn phase(&self) -> UploadPhase {
+        self.state.borrow().phase()
+    }
+
+    /// Returns whether the local log is known to be at least as recent as the one in remote storage.
+    /// That is unknown after a start during which remote storage could not be read.
+    pub fn is_log_current(&self) -> bool {
+        self.is_log_current.load(Ordering::Acquire)
+    }
+
+    pub(super) fn set_log_current(&self, is_current: bool) {
+        self.is_log_current.store(is_current, Ordering::Release);
     }
 
     /// Rejects a write if remote storage cannot currently provide the persistence `level`.
@@ -132,88 +175,51 @@ impl RemoteStorage {
         if !level.needs_object_store() {
             return Ok(());
         }
-        let lag_max = match level {
-            Persistence::WalBuffered => BUFFERED_UPLOAD_LAG_MAX,
-            _ => UPLOAD_LAG_MAX,
-        };
         let state = self.state.borrow();
         if let (UploadState::Uploading(_), Persistence::WalBuffered) = (&*state, level) {
             self.check_buffer()?;
         }
-        let exposed_for = || self.exposed_since.lock().get_or_insert_with(Instant::now).elapsed();
-        let why = match &*state {
-            UploadState::Uploading(upload) => match (upload.behind(), level) {
-                (Some(behind), _) if behind <= lag_max => return Ok(()),
-                // A `Tier` publish is acknowledged only after its upload, so it can safely wait.
-                (None, Persistence::Tier) if upload.health.failing().is_none() => return Ok(()),
-                (None, _) if exposed_for() <= lag_max => return Ok(()),
-                (behind, _) => upload.health.failing().map_or_else(
-                    || {
-                        behind
-                            .map_or(INITIAL_UPLOAD, |_| "uploads cannot keep up with publishes")
-                            .to_owned()
-                    },
-                    |(_, why)| why,
-                ),
-            },
-            UploadState::Beginning(health) => match health.failing() {
-                None if exposed_for() <= lag_max => return Ok(()),
-                failing => failing
-                    .map_or_else(|| "remote storage is not responding".to_owned(), |(_, why)| why),
-            },
-            UploadState::Opening(None) => return Ok(()),
-            UploadState::Opening(Some(why)) => why.clone(),
-            UploadState::CutOff => return Err(Fault::retry(FENCED_AND_ISOLATED)),
-            UploadState::Local => "remote storage is no longer configured".to_owned(),
-            UploadState::Ended(why) | UploadState::Displaced(_, why) => {
-                return Err(Fault::precondition(format!(
-                    "the topic's messages must be uploaded to remote storage, and this \
-                     broker cannot write there: {why}"
-                )));
-            }
-        };
-        let level = level.as_str();
-        Err(Fault::exhausted(format!(
-            "the upload lag has reached the limit of persistence {level}, {} s: {why}; \
-             publish again in a moment, or see danube ctl cluster storage status",
-            lag_max.as_secs()
-        )))
-    }
-
-    /// Returns whether a `wal_shipped` publish must wait for its upload, which it normally does
-    /// not. It waits during the initial upload, because an earlier run may have used up the allowed
-    /// lag, and as backpressure while the upload is backed up.
-    pub fn must_wait_for_upload(&self, level: Persistence, log: &Store) -> bool {
-        let keeps_up = |progress: &UploadProgress| {
-            progress.safe_at.is_some()
-                && progress.backpressure_at.is_none_or(|at| log.bytes_journaled() < at)
-        };
-        level == Persistence::WalShipped
-            && !matches!(&*self.state.borrow(), UploadState::Uploading(upload) if keeps_up(&upload.progress.borrow()))
-    }
-
-    /// Returns whether this broker is fenced and cannot reach the catalog, so its topics may have
-    /// failed over without its knowledge.
-    pub(crate) fn is_cut_off(&self) -> bool {
-        matches!(*self.state.borrow(), UploadState::CutOff)
-    }
-
-    pub(crate) fn displacement(&self) -> Option<Displacement> {
-        match *self.state.borrow() {
-            UploadState::Displaced(displacement, _) => Some(displacement),
-            _ => None,
+        let phase = state.phase();
+        // The usual case needs no lock.
+        if phase.keeps_up_with(level) {
+            return Ok(());
         }
+        self.admission.lock().check(level, phase, CLOCK.now()).map_err(|refusal| match refusal {
+            Refusal::CutOff => Fault::retry(FENCED_AND_ISOLATED),
+            Refusal::Ended => Fault::precondition(format!(
+                "the topic's messages must be uploaded to remote storage, and this broker cannot \
+                 write there: {}",
+                state.cause()
+            )),
+            Refusal::Lagging { limit } => Fault::exhausted(format!(
+                "the upload lag has reached the limit of persistence {}, {} s: {}; publish again \
+                 in a moment, or see danube ctl cluster storage status",
+                level.as_str(),
+                limit.as_secs(),
+                state.cause()
+            )),
+        })
+    }
+
+    /// Returns whether a publish must wait for its upload although its level does not require that.
+    pub fn must_wait_for_upload(&self, level: Persistence, log: &Store) -> bool {
+        if level != Persistence::WalShipped {
+            return false;
+        }
+        let state = self.state.borrow();
+        let backpressure_at = match &*state {
+            UploadState::Uploading(upload) => upload.progress.borrow().backpressure_at,
+            _ => None,
+        };
+        let is_backed_up = backpressure_at.is_some_and(|at| log.bytes_journaled() >= at);
+        state.phase().delays_shipped_publishes(is_backed_up)
     }
 
     /// Returns why the log is not being uploaded in time, or `None` if it is or there is no remote
     /// storage. Health reports, the overview and the metrics all use this.
     pub fn problem(&self) -> Option<String> {
-        let UploadStatus { phase, why, .. } = self.status();
-        match phase {
-            "shipping" => None,
-            "behind" => why.or_else(|| Some("uploads cannot keep up with publishes".to_owned())),
-            _ => why,
-        }
+        let state = self.state.borrow();
+        state.damage().or_else(|| (!state.phase().is_healthy()).then(|| state.cause()))
     }
 
     fn check_buffer(&self) -> Result<(), Fault> {
@@ -244,7 +250,7 @@ impl RemoteStorage {
                 UploadStatus { phase: "opening", why, ..UploadStatus::default() }
             }
             UploadState::Beginning(health) => {
-                let why = health.failing().map(|(_, why)| why);
+                let why = health.failing().map(|(_, why)| why).or_else(|| health.damage());
                 UploadStatus { phase: "opening", why, ..UploadStatus::default() }
             }
             UploadState::CutOff => UploadStatus {
@@ -267,7 +273,11 @@ impl RemoteStorage {
                     behind,
                     shipped,
                     requests: upload.health.requests(),
-                    why: upload.health.failing().map(|(_, why)| why),
+                    why: upload
+                        .health
+                        .failing()
+                        .map(|(_, why)| why)
+                        .or_else(|| upload.health.damage()),
                 }
             }
         }

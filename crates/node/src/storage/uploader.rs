@@ -1,34 +1,36 @@
-//! The task that uploads this broker's log to the remote storage that the catalog names, and
-//! restarts the upload after a failure, a fence or a change of configuration.
+//! The task that uploads this broker's log to the remote storage that the catalog names. It carries
+//! out the effects of `danube_protocol::session`.
 
 use super::location::{buffer, log_location};
 use super::ownership::{ClaimError, StorageRoot};
-use super::status::{ActiveUpload, Displacement, FENCED_AND_ISOLATED, RemoteStorage, UploadState};
+use super::status::{ActiveUpload, FENCED_AND_ISOLATED, RemoteStorage, UploadState};
 use crate::rejoin::mark_alive;
 use danube_broker_telemetry::Clock;
 use danube_catalog::{Catalog, OnWaitTimeout, Storage};
-use danube_core::NodeId;
+use danube_core::{Fault, NodeId};
 use danube_meta::Meta;
+use danube_protocol::admission::{Displacement, UploadPhase};
+use danube_protocol::claim::Claimant;
+use danube_protocol::session::{Effect, Failure, FailureKind, Interruption, UploadSession};
 use danube_store::{LogSnapshotter, WalReader};
 use danube_tier::{
-    CatalogSnapshotFn, LocalRetention, LogUploader, OwnershipError, RemoteStore,
-    StorageLocationError, UploadError, UploadProgress, ValkeyWriter, WriteBufferError,
-    begin_generation, open_monitored,
+    CatalogSnapshotFn, LocalRetention, LogUploader, OwnershipError, RemoteStore, RemoteStoreHealth,
+    StorageLocation, StorageLocationError, UploadError, UploadProgress, ValkeyWriter,
+    WriteBufferError, begin_generation, open_monitored,
 };
 use parking_lot::Mutex;
 use std::convert::Infallible;
 use std::path::PathBuf;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
-/// Delay before a failed upload is restarted.
-const UPLOAD_RETRY_DELAY: Duration = Duration::from_secs(5);
 /// How long to wait for the catalog leader after a fence before this broker considers itself
 /// isolated.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
-/// Delay between attempts to reach the catalog leader.
-const REJOIN_RETRY_DELAY: Duration = Duration::from_millis(250);
+/// How long the comparison with the write buffer waits for it.
+const BUFFER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Minimum interval between uploaded catalog snapshots in a cluster, for changes that do not
 /// affect this broker's topics.
 const CLUSTER_SNAPSHOT_INTERVAL: Duration = Duration::from_secs(10);
@@ -44,31 +46,44 @@ enum UploaderError {
     Claim(#[from] ClaimError),
     #[error(transparent)]
     Upload(#[from] UploadError),
+    #[error("{}", .0.message)]
+    Catalog(#[from] Fault),
 }
 
 impl UploaderError {
-    /// Returns whether the error is permanent, so that retrying cannot help.
-    fn is_permanent(&self) -> bool {
-        matches!(
-            self,
-            UploaderError::Owner(OwnershipError::Taken { .. } | OwnershipError::Outdated { .. })
-                | UploaderError::Claim(ClaimError::Foreign(_) | ClaimError::CatalogBehind(_))
-                | UploaderError::Upload(UploadError::Fenced(_) | UploadError::Foreign(_))
-        )
-    }
-
-    /// Returns why a cluster member that gets this error no longer has the current copy of its
-    /// topics.
-    fn displacement(&self) -> Option<Displacement> {
+    fn kind(&self) -> FailureKind {
         match self {
+            UploaderError::Upload(UploadError::Fenced(_)) => FailureKind::Fenced,
+            UploaderError::Upload(UploadError::Lost(_)) => FailureKind::ObjectLost,
             UploaderError::Owner(
                 OwnershipError::Taken { .. } | OwnershipError::Outdated { .. },
-            ) => Some(Displacement::OutdatedDisk),
-            UploaderError::Claim(ClaimError::Foreign(_)) => Some(Displacement::OtherCluster),
-            _ => None,
+            ) => FailureKind::Displaced(Displacement::OutdatedDisk),
+            UploaderError::Claim(ClaimError::Foreign(_)) => {
+                FailureKind::Displaced(Displacement::OtherCluster)
+            }
+            UploaderError::Claim(ClaimError::CatalogBehind(_) | ClaimError::Damaged(_))
+            | UploaderError::Upload(UploadError::Foreign(_)) => FailureKind::Permanent,
+            _ => FailureKind::Transient,
         }
     }
 }
+
+/// The readers of the local log that an upload needs.
+type LogReaders = (WalReader, LogSnapshotter);
+
+/// The resources of one attempt to upload. Dropping them fails the writes that wait for an upload.
+struct Attempt {
+    readers: LogReaders,
+    location: StorageLocation,
+    store: RemoteStore,
+    health: Arc<RemoteStoreHealth>,
+    root: StorageRoot,
+    claimant: Claimant,
+    /// The log generation, once it is begun.
+    generation: u64,
+}
+
+const NOT_OPEN: &str = "the session opens remote storage first";
 
 /// The task that uploads a broker's log to remote storage.
 pub struct UploadSupervisor {
@@ -84,6 +99,9 @@ pub struct UploadSupervisor {
     pub accepts_loss: bool,
     /// Opens a journal reader for the write buffer, starting at the given frame.
     pub open_buffer_reader: Box<dyn Fn(u64) -> Option<WalReader> + Send + Sync>,
+    /// Asks the other brokers whether they see a claim in remote storage.
+    pub is_claimed_for_peers:
+        Box<dyn Fn() -> Pin<Box<dyn Future<Output = bool> + Send>> + Send + Sync>,
     /// Stops the topics that have failed over, or may have.
     pub fence: Box<dyn Fn() + Send + Sync>,
 }
@@ -91,11 +109,12 @@ pub struct UploadSupervisor {
 impl UploadSupervisor {
     /// Uploads the log to the storage that the catalog names, restarting when that setting changes.
     /// Returns when `store` returns `None` because the log is closed.
-    pub async fn run(self, store: impl Fn() -> Option<(WalReader, LogSnapshotter)>) {
+    pub async fn run(self, store: impl Fn() -> Option<LogReaders>) {
         loop {
             let configured = self.meta.view().storage().cloned();
             let changed = self.wait_for_change(&configured, Catalog::storage);
             let Some(storage) = configured.clone() else {
+                self.shared.set_log_current(true);
                 self.shared.set(UploadState::Local);
                 changed.await;
                 continue;
@@ -103,67 +122,175 @@ impl UploadSupervisor {
             self.shared.set(UploadState::Opening(None));
             tokio::select! {
                 () = changed => {}
-                () = self.upload_with_retries(&storage, &store) => return,
+                () = self.run_session(&storage, &store) => return,
             }
         }
     }
 
-    /// Uploads to `storage`, retrying after transient failures. Returns only when the local log is
-    /// closed.
-    async fn upload_with_retries(
-        &self,
-        storage: &Storage,
-        store: &impl Fn() -> Option<(WalReader, LogSnapshotter)>,
-    ) {
-        while let Some((wal_reader, snapshotter)) = store() {
-            let Err(error) = self.upload(storage, wal_reader, snapshotter).await else { return };
-            let why = storage.redact(&error.to_string());
-            let is_in_cluster = self.meta.view().broker(self.meta.node()).is_some();
-            if is_in_cluster && matches!(error, UploaderError::Upload(UploadError::Fenced(_))) {
-                tracing::warn!(
-                    "this broker was declared dead and its log was fenced; starting a new log"
-                );
-                self.wait_for_catalog(store).await;
-                continue;
+    /// Uploads to `storage`. Returns only when the local log is closed.
+    async fn run_session(&self, storage: &Storage, readers: &impl Fn() -> Option<LogReaders>) {
+        let node = self.meta.node();
+        self.shared.set_log_current(log_location(storage, node).is_ok_and(|location| {
+            danube_tier::uncompared_end(&location.to_string(), &self.dir).is_none()
+        }));
+        let (mut session, mut effects) = UploadSession::start(node);
+        let (mut attempt, mut last_health) = (None::<Attempt>, None);
+        loop {
+            let mut result = Ok(());
+            for effect in effects {
+                match effect {
+                    Effect::Report(interruption) => self.report(interruption),
+                    Effect::FenceTopics => (self.fence)(),
+                    // The log hands such writes to its next readers, so open those and drop them.
+                    Effect::FailPendingWrites => drop((readers(), (self.open_buffer_reader)(0))),
+                    Effect::Sleep(delay) => tokio::time::sleep(delay).await,
+                    Effect::Open => {
+                        let Some(readers) = readers() else { return };
+                        let opened = self.open(storage, readers, &mut last_health).await;
+                        result = opened.map(|opened| attempt = Some(opened));
+                    }
+                    Effect::BeginGeneration => {
+                        let begun = self.begin(attempt.take().expect(NOT_OPEN)).await;
+                        result = begun.map(|begun| attempt = Some(begun));
+                    }
+                    Effect::ConfirmClaim => {
+                        let confirmed = self.confirm(attempt.take().expect(NOT_OPEN)).await;
+                        result = confirmed.map(|confirmed| attempt = Some(confirmed));
+                    }
+                    Effect::Register => result = mark_alive(&self.meta).await.map_err(Into::into),
+                    Effect::Upload => match self.upload(attempt.take().expect(NOT_OPEN)).await {
+                        Ok(()) => return,
+                        Err(error) => result = Err(error),
+                    },
+                    Effect::CatchUp => result = self.catch_up().await.map_err(Into::into),
+                    Effect::Halt => return std::future::pending().await,
+                }
             }
-            if error.is_permanent() {
+            let result = result.map_err(|error| Failure {
+                kind: error.kind(),
+                why: storage.redact(&error.to_string()),
+            });
+            effects = session.on(result, &self.meta.view());
+        }
+    }
+
+    fn report(&self, interruption: Interruption) {
+        self.shared.set(match interruption {
+            Interruption::Retrying(why) => {
+                if self.shared.problem().as_ref() != Some(&why) {
+                    tracing::warn!(why, "cannot upload the log; retrying");
+                }
+                UploadState::Opening(Some(why))
+            }
+            Interruption::CutOff => {
+                if self.shared.phase() != UploadPhase::CutOff {
+                    tracing::error!("{FENCED_AND_ISOLATED}");
+                }
+                UploadState::CutOff
+            }
+            Interruption::Ended(why) => {
                 tracing::error!(why, "log uploads have stopped");
-                let has_peers = self.meta.view().brokers().nth(1).is_some();
-                self.shared.set(match error.displacement().filter(|_| has_peers) {
-                    Some(displacement) => UploadState::Displaced(displacement, why),
-                    None => UploadState::Ended(why),
-                });
-                (self.fence)();
-                self.fail_pending_writes(store);
-                return std::future::pending().await;
+                UploadState::Ended(why)
             }
-            tracing::warn!(why, "cannot upload the log; retrying");
-            self.shared.set(UploadState::Opening(Some(why)));
-            tokio::time::sleep(UPLOAD_RETRY_DELAY).await;
-        }
+            Interruption::Displaced(displacement, why) => {
+                tracing::error!(why, "log uploads have stopped");
+                UploadState::Displaced(displacement, why)
+            }
+        });
     }
 
-    async fn upload(
+    /// Opens remote storage. `last_health` carries a report of damage over from the previous attempt.
+    async fn open(
         &self,
         storage: &Storage,
-        wal_reader: WalReader,
-        snapshotter: LogSnapshotter,
-    ) -> Result<(), UploaderError> {
+        readers: LogReaders,
+        last_health: &mut Option<Arc<RemoteStoreHealth>>,
+    ) -> Result<Attempt, UploaderError> {
         let location = log_location(storage, self.meta.node())?;
         let secrets = storage.clone();
         let (store, health) = open_monitored(&location, move |text| secrets.redact(text))?;
+        if let Some(previous) = last_health.replace(Arc::clone(&health)) {
+            health.inherit_damage(&previous);
+        }
         self.shared.set(UploadState::Beginning(Arc::clone(&health)));
-        let (root, cluster) = (StorageRoot::open(storage)?, self.meta.cluster_name());
-        let admission = root.admit(cluster.as_deref(), &self.meta.view()).await?;
+        let root = StorageRoot::open(storage)?;
+        let cluster = self.meta.cluster_name();
+        let is_claimed_for_peers = cluster.is_some()
+            && root.claim().await.map_err(ClaimError::from)?.is_none()
+            && (self.is_claimed_for_peers)().await;
+        let claimant =
+            root.admit(cluster.as_deref(), is_claimed_for_peers, &self.meta.view()).await?;
+        let claimant = claimant.accepting_loss(self.accepts_loss);
         location.create_directory().await?;
-        let run =
-            begin_generation(&store, &location.to_string(), &self.dir, Clock::wall().0).await?;
+        Ok(Attempt { readers, location, store, health, root, claimant, generation: 0 })
+    }
+
+    async fn begin(&self, attempt: Attempt) -> Result<Attempt, UploaderError> {
+        let (location, now) = (attempt.location.to_string(), Clock::wall().0);
+        self.compare_with_buffer(&attempt.store, &location).await?;
+        let generation = begin_generation(&attempt.store, &location, &self.dir, now).await?;
+        self.shared.set_log_current(true);
+        Ok(Attempt { generation, ..attempt })
+    }
+
+    /// Fails if the write buffer has frames that the local log lacked at its start. The next
+    /// generation would delete them.
+    async fn compare_with_buffer(
+        &self,
+        store: &RemoteStore,
+        location: &str,
+    ) -> Result<(), OwnershipError> {
+        let configured = self.meta.view().write_buffer().map(buffer);
+        let Some((buffer, local_end)) =
+            configured.zip(danube_tier::uncompared_end(location, &self.dir))
+        else {
+            return Ok(());
+        };
+        let Some(remote) = danube_tier::remote_log_end(store).await? else { return Ok(()) };
+        if danube_tier::is_given_up(location, &self.dir, remote.last_start) {
+            return Ok(());
+        }
+        let buffered = buffer.buffered_end(location, remote.generation);
+        match tokio::time::timeout(BUFFER_TIMEOUT, buffered).await {
+            Ok(Ok(end)) if end > Some(local_end) => {
+                return Err(OwnershipError::Outdated { location: location.to_owned() });
+            }
+            Ok(Ok(_)) => {}
+            // Waiting would stop every topic in remote storage while the buffer is down.
+            _ => tracing::warn!("cannot compare the local log with the write buffer"),
+        }
+        Ok(())
+    }
+
+    async fn confirm(&self, attempt: Attempt) -> Result<Attempt, UploaderError> {
         let (node, view) = (self.meta.node(), self.meta.view());
-        root.confirm(admission, cluster.as_deref(), node, &view, self.accepts_loss).await?;
-        self.rejoin().await;
+        attempt.root.confirm(attempt.claimant.clone(), node, &view).await?;
+        Ok(attempt)
+    }
+
+    async fn catch_up(&self) -> Result<(), Fault> {
+        if self.shared.phase() != UploadPhase::CutOff {
+            tracing::warn!(
+                "this broker was declared dead and its log was fenced; starting a new log"
+            );
+        }
+        let caught_up = tokio::time::timeout(LEADER_TIMEOUT, self.meta.catch_up()).await;
+        caught_up.unwrap_or_else(|_| Err(Fault::retry("the catalog leader does not respond")))
+    }
+
+    async fn upload(&self, attempt: Attempt) -> Result<(), UploaderError> {
+        let Attempt {
+            readers: (wal_reader, snapshotter),
+            location,
+            store,
+            health,
+            generation: run,
+            ..
+        } = attempt;
         let (tx, rx) = watch::channel(UploadProgress::default());
         let mut uploader =
-            LogUploader::new(store.clone(), run, catalog_snapshot_source(self.meta.clone()), tx);
+            LogUploader::new(store.clone(), run, catalog_snapshot_source(self.meta.clone()), tx)
+                .with_scrub(location.backend(), Arc::clone(&health));
         if self.has_successors {
             uploader = uploader.with_checkpoint_per_file();
         }
@@ -187,42 +314,6 @@ impl UploadSupervisor {
             never = buffering => match never {},
             never = danube_tier::sweep_partial_uploads(&location) => match never {},
         }
-    }
-
-    /// Waits until the catalog leader is reachable after a fence. An unreachable leader alone may
-    /// be a lost quorum, which stops no topic. Together with a fence it means that the cluster
-    /// continues without this broker, so clients are told to reconnect elsewhere.
-    async fn wait_for_catalog(&self, store: &impl Fn() -> Option<(WalReader, LogSnapshotter)>) {
-        while !matches!(
-            tokio::time::timeout(LEADER_TIMEOUT, self.meta.catch_up()).await,
-            Ok(Ok(()))
-        ) {
-            if !self.shared.is_cut_off() {
-                tracing::error!("{FENCED_AND_ISOLATED}");
-                self.shared.set(UploadState::CutOff);
-            }
-            (self.fence)();
-            self.fail_pending_writes(store);
-            tokio::time::sleep(REJOIN_RETRY_DELAY).await;
-        }
-    }
-
-    /// Fails the writes that were waiting for upload when the log was fenced. The log hands such
-    /// writes to its next journal readers, so this opens those readers and drops them.
-    fn fail_pending_writes(&self, store: &impl Fn() -> Option<(WalReader, LogSnapshotter)>) {
-        drop((store(), (self.open_buffer_reader)(0)));
-    }
-
-    /// Registers this broker as alive, then stops the topics that have failed over. Call this after
-    /// starting a log generation and before its first acknowledgement: a successor that fenced the
-    /// previous generation does not know the new one, so its failover must be cancelled or already
-    /// complete.
-    async fn rejoin(&self) {
-        while let Err(fault) = mark_alive(&self.meta).await {
-            self.shared.set(UploadState::Opening(Some(fault.message)));
-            tokio::time::sleep(REJOIN_RETRY_DELAY).await;
-        }
-        (self.fence)();
     }
 
     /// Waits until the catalog value that `read` selects differs from `current`.
@@ -292,9 +383,10 @@ fn catalog_snapshot_source(meta: Meta) -> CatalogSnapshotFn {
         let mut last = last.lock();
         let is_fresh = last.as_ref().is_some_and(|(last, at)| {
             let is_replicated = view.brokers().nth(1).is_some();
-            Arc::ptr_eq(last, &view)
+            view.is_unchanged_since(last)
                 || (is_replicated
                     && at.elapsed() < CLUSTER_SNAPSHOT_INTERVAL
+                    && last.write_buffer() == view.write_buffer()
                     && !affects_topics_of(meta.node(), last, &view))
         });
         if is_fresh && !force {

@@ -1,0 +1,51 @@
+//! Drives `danube_protocol::evacuation`, which takes topics off a broker that cannot upload its log.
+
+use crate::drain::MOVES_MAX;
+use crate::storage_checks::StorageChecks;
+use danube_broker_node::storage::RemoteStorage;
+use danube_broker_node::{Availability, CatalogClient};
+use danube_catalog::change::Change;
+use danube_protocol::evacuation::{CHECK_INTERVAL, Evacuation, Observation};
+use futures::StreamExt;
+use std::sync::Arc;
+
+/// Watches this broker's uploads. Never returns.
+pub async fn run(
+    catalog: CatalogClient,
+    storage: Arc<RemoteStorage>,
+    availability: Arc<Availability>,
+    checks: Arc<StorageChecks>,
+) {
+    let mut evacuation = Evacuation::new(catalog.node());
+    loop {
+        tokio::time::sleep(CHECK_INTERVAL).await;
+        let observation = if storage.phase().is_broken() {
+            match checks.has_uploading_peer().await {
+                true => Observation::FailingAlone,
+                false => Observation::Undecided,
+            }
+        } else if storage.phase().is_healthy() {
+            Observation::Working
+        } else {
+            Observation::Undecided
+        };
+        let changes = evacuation.on(observation, &catalog.view());
+        availability.set_evacuating(evacuation.must_fail_over());
+        let commits = futures::stream::iter(changes);
+        commits.for_each_concurrent(MOVES_MAX, |change| commit(&catalog, change)).await;
+    }
+}
+
+async fn commit(catalog: &CatalogClient, change: Change) {
+    if let Change::SetBrokerState(change) = &change {
+        let state = change.state.as_str();
+        tracing::warn!(
+            state,
+            reason = change.reason,
+            "this broker changes its state because of its uploads"
+        );
+    }
+    if let Err(fault) = catalog.commit(change).await {
+        tracing::debug!(%fault, "cannot commit a change for the evacuation of this broker");
+    }
+}

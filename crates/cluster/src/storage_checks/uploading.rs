@@ -1,0 +1,39 @@
+//! Compares this broker's access to remote storage with that of the others.
+
+use super::StorageChecks;
+use danube_catalog::Broker;
+use danube_wire::peer::{Empty, StorageReport};
+use futures::future::join_all;
+use std::time::Duration;
+use tokio::time::timeout;
+
+/// How long another broker may take to report.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
+
+impl StorageChecks {
+    /// Returns whether another broker that accepts topics reports working uploads.
+    pub(crate) async fn has_uploading_peer(&self) -> bool {
+        let reports = self.peer_reports(Broker::accepts_topics).await;
+        reports.iter().any(|report| report.upload_problem.is_none())
+    }
+
+    /// Returns whether another broker sees a cluster's claim in remote storage.
+    pub async fn is_claimed_for_peers(&self) -> bool {
+        let reports = self.peer_reports(|broker| broker.unreachable_since.is_none()).await;
+        reports.iter().any(|report| report.claim_id.is_some())
+    }
+
+    async fn peer_reports(&self, is_asked: fn(&Broker) -> bool) -> Vec<StorageReport> {
+        let view = self.catalog.view();
+        let others = view
+            .brokers()
+            .filter(|(node, broker)| *node != self.catalog.node() && is_asked(broker));
+        let request = |node| {
+            let call =
+                self.peers.call(node, |mut peer| async move { peer.check_storage(Empty {}).await });
+            timeout(REPORT_TIMEOUT, call)
+        };
+        let requests: Vec<_> = others.map(|(node, _)| request(node)).collect();
+        join_all(requests).await.into_iter().flatten().flatten().collect()
+    }
+}

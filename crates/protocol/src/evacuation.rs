@@ -1,0 +1,117 @@
+//! Takes the topics that need remote storage off a broker that cannot upload while others can, for
+//! example because it has lost its mount.
+//!
+//! The broker stops accepting topics and first moves them, which keeps their order. A move cannot
+//! finish while writes wait for an upload or segments are offloaded, so the broker then declares
+//! itself dead until the rest have failed over. It accepts topics again once its uploads work.
+
+use danube_catalog::change::{AssignTopic, Change, SetBrokerState};
+use danube_catalog::{BrokerState, Catalog, is_audit_topic};
+use danube_core::NodeId;
+use std::collections::BTreeSet;
+use std::ops::Range;
+use std::time::Duration;
+
+/// Interval between observations. The other durations count observations, so that time during which
+/// the process was frozen does not count.
+pub const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Checks for which uploads must fail, or work again, before the broker acts.
+const CHECKS_BEFORE_ACTING: u32 = 10;
+/// The checks of a round during which the remaining topics fail over. The broker's other topics are
+/// unavailable meanwhile, so a failover that is stuck must not last.
+const FAILOVER_CHECKS: Range<u32> = 5..35;
+const CHECKS_PER_ROUND: u32 = 120;
+/// The reason recorded with the broker's state.
+const REASON: &str = "it cannot upload its log to remote storage";
+
+/// What a broker observes of its own uploads and of the others'.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Observation {
+    Working,
+    /// Uploads fail here and work on another broker that accepts topics.
+    FailingAlone,
+    /// Uploads fail everywhere, or have only just begun.
+    Undecided,
+}
+
+/// One broker's reaction to failing uploads.
+#[derive(Debug)]
+pub struct Evacuation {
+    node: NodeId,
+    last: Observation,
+    /// Consecutive checks with the observation `last`.
+    checks: u32,
+    must_fail_over: bool,
+}
+
+impl Evacuation {
+    pub fn new(node: NodeId) -> Evacuation {
+        Evacuation { node, last: Observation::Undecided, checks: 0, must_fail_over: false }
+    }
+
+    /// Returns whether the broker must declare itself dead.
+    pub fn must_fail_over(&self) -> bool {
+        self.must_fail_over
+    }
+
+    /// Handles an observation, and returns the catalog changes to propose.
+    pub fn on(&mut self, observation: Observation, view: &Catalog) -> Vec<Change> {
+        self.checks = if observation == self.last { self.checks.saturating_add(1) } else { 1 };
+        (self.last, self.must_fail_over) = (observation, false);
+        let (Some(me), Some(checks)) =
+            (view.broker(self.node), self.checks.checked_sub(CHECKS_BEFORE_ACTING))
+        else {
+            return Vec::new();
+        };
+        let set_state = |state, reason: &str| {
+            Change::from(SetBrokerState { broker: self.node, state, reason: reason.to_owned() })
+        };
+        let mut changes = Vec::new();
+        match observation {
+            Observation::Working if me.state != BrokerState::Active && me.reason == REASON => {
+                changes.push(set_state(BrokerState::Active, ""));
+            }
+            Observation::FailingAlone => {
+                if me.state == BrokerState::Active {
+                    changes.push(set_state(BrokerState::Draining, REASON));
+                }
+                let check = checks % CHECKS_PER_ROUND;
+                if check == 0 {
+                    changes.extend(self.moves(view).into_iter().map(Change::from));
+                }
+                self.must_fail_over = FAILOVER_CHECKS.contains(&check) && self.can_fail_over(view);
+            }
+            Observation::Working | Observation::Undecided => {}
+        }
+        changes
+    }
+
+    fn can_fail_over(&self, view: &Catalog) -> bool {
+        view.topics().any(|(name, topic)| {
+            topic.owner == self.node
+                && topic.persistence().needs_object_store()
+                && !is_audit_topic(name)
+        })
+    }
+
+    fn moves(&self, view: &Catalog) -> Vec<AssignTopic> {
+        let owned = || {
+            view.topics().filter(|(name, topic)| topic.owner == self.node && !is_audit_topic(name))
+        };
+        let groups: BTreeSet<_> = owned()
+            .filter(|(_, topic)| topic.persistence().needs_object_store())
+            .map(|(name, _)| name.placement_group())
+            .collect();
+        let selected = || owned().filter(|(name, _)| groups.contains(&name.placement_group()));
+        let targets = view.choose_successors(self.node, selected().map(|(name, _)| name));
+        selected()
+            .zip(targets.unwrap_or_default())
+            .map(|((_, topic), to)| AssignTopic {
+                topic: topic.id,
+                epoch: topic.epoch,
+                to,
+                is_free: false,
+            })
+            .collect()
+    }
+}

@@ -1,0 +1,199 @@
+//! Decides whether a starting broker may use its log, by comparing it with the catalog and with
+//! the log in remote storage.
+//!
+//! Invariant: a log that is known to lack acknowledged frames is opened only if an operator has
+//! accepted the loss.
+
+use danube_catalog::{Catalog, is_audit_topic};
+use danube_core::{Incarnation, NodeId};
+
+/// Returns whether `node` may have the only copy of a message outside its audit log: it owns or is
+/// receiving a topic, or has an unreplicated suffix to republish.
+pub fn holds_messages(view: &Catalog, node: NodeId) -> bool {
+    view.broker(node).is_none_or(|broker| !broker.unreplicated_suffixes.is_empty())
+        || view.topics().any(|(name, topic)| {
+            (topic.owner == node || topic.moving_to == Some(node))
+                && !topic.is_stateless()
+                && !is_audit_topic(name)
+        })
+}
+
+/// What a starting broker has found out about its log before opening it.
+#[derive(Debug, Clone, Copy)]
+pub struct Evidence {
+    /// The broker start that last opened the local log, if it has a start marker.
+    pub local_start: Option<Incarnation>,
+    /// Whether an operator has accepted the loss of data that the local log lacks.
+    pub accepts_loss: bool,
+    /// Whether the start marker is one that the catalog allows.
+    pub matches_catalog: bool,
+    /// The last start that the catalog records as having opened the log.
+    pub recorded_start: Incarnation,
+    /// The end of the log that the catalog records, as a log sequence number.
+    pub recorded_end: u64,
+    /// Whether the catalog expects messages of this broker: see [`holds_messages`].
+    pub holds_messages: bool,
+    /// The log in remote storage, if there is one that can be read and was not given up.
+    pub remote: Option<RemoteEnd>,
+}
+
+/// How far a broker's log in remote storage reaches.
+#[derive(Debug, Clone, Copy)]
+pub struct RemoteEnd {
+    pub end: u64,
+    pub last_start: Incarnation,
+}
+
+/// What the driver must do next.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Effect {
+    /// Close the local log if it is open, and replace it with the one in remote storage. That fails
+    /// if less than `min_end` can be restored: objects behind a fence show an end that is lost.
+    Replace {
+        min_end: u64,
+    },
+    /// Open the log. With `accept`, first commit `AcceptLog` for that start, which skips offsets.
+    Open {
+        accept: Option<Incarnation>,
+    },
+    /// Start serving. With `overrides_remote`, the local log replaces what earlier starts have
+    /// uploaded, however far that reaches.
+    Finish {
+        overrides_remote: bool,
+    },
+    Refuse(Refusal),
+}
+
+/// The result of an [`Effect`].
+#[derive(Debug, Clone, Copy)]
+pub enum Event {
+    Replaced {
+        last_start: Incarnation,
+    },
+    ReplaceFailed,
+    /// The log ends at `end`. It ended at `resumed_at` when it was first opened without having been
+    /// compared with remote storage.
+    Opened {
+        end: u64,
+        resumed_at: u64,
+    },
+}
+
+/// Why a broker does not start.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Refusal {
+    /// The start marker does not match the catalog.
+    Mismatch,
+    /// The remote log is newer, and restoring it failed.
+    NotReplaced,
+    /// The local and the remote log each have frames that the other lacks.
+    Diverged,
+    /// Neither log reaches the end that the catalog records.
+    Behind,
+}
+
+/// One start of a broker, up to the moment when its log is usable.
+#[derive(Debug)]
+pub struct Startup {
+    evidence: Evidence,
+    has_tried_replacing: bool,
+    is_replaced: bool,
+}
+
+impl Startup {
+    /// Returns the state machine and its first effect.
+    pub fn start(evidence: Evidence) -> (Startup, Effect) {
+        let mut startup = Startup { evidence, has_tried_replacing: false, is_replaced: false };
+        let Evidence { local_start, recorded_start, recorded_end, remote, .. } = evidence;
+        let older = local_start.filter(|start| *start < recorded_start);
+        let first = match older.zip(remote) {
+            // The operator has given up the newer disk, but remote storage may have part of it.
+            Some((start, remote)) if evidence.accepts_loss && remote.last_start > start => {
+                startup.replace()
+            }
+            _ if evidence.matches_catalog => startup.open(),
+            Some((_, remote))
+                if remote.last_start >= recorded_start && remote.end >= recorded_end =>
+            {
+                startup.replace()
+            }
+            _ => Effect::Refuse(Refusal::Mismatch),
+        };
+        (startup, first)
+    }
+
+    /// Handles the result of the last effect.
+    pub fn on(&mut self, event: Event) -> Effect {
+        let Evidence { accepts_loss, recorded_end, remote, .. } = self.evidence;
+        match event {
+            Event::Replaced { last_start } => {
+                self.is_replaced = true;
+                Effect::Open { accept: Some(last_start) }
+            }
+            Event::ReplaceFailed if accepts_loss => self.open(),
+            Event::ReplaceFailed => Effect::Refuse(Refusal::NotReplaced),
+            Event::Opened { .. } if self.is_replaced => Effect::Finish { overrides_remote: true },
+            Event::Opened { end, resumed_at } => {
+                let ahead = remote.filter(|remote| remote.end > resumed_at);
+                // Without topics, what a broker writes is only bookkeeping.
+                let has_diverged = end > resumed_at && self.evidence.holds_messages;
+                match ahead {
+                    Some(_) if accepts_loss && !has_diverged && !self.has_tried_replacing => {
+                        self.replace()
+                    }
+                    _ if accepts_loss => Effect::Finish { overrides_remote: true },
+                    Some(_) if has_diverged => Effect::Refuse(Refusal::Diverged),
+                    Some(remote) if remote.end >= recorded_end || end > resumed_at => {
+                        self.replace()
+                    }
+                    _ if end < recorded_end => Effect::Refuse(Refusal::Behind),
+                    _ => Effect::Finish { overrides_remote: false },
+                }
+            }
+        }
+    }
+
+    fn open(&self) -> Effect {
+        Effect::Open { accept: self.evidence.local_start.filter(|_| self.evidence.accepts_loss) }
+    }
+
+    fn replace(&mut self) -> Effect {
+        self.has_tried_replacing = true;
+        let Evidence { accepts_loss, holds_messages, recorded_end, .. } = self.evidence;
+        Effect::Replace { min_end: if holds_messages && !accepts_loss { recorded_end } else { 0 } }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the decision about a log of the recorded start that ends at 10.
+    fn decide(recorded_end: u64, remote_end: Option<u64>, accepts_loss: bool) -> Effect {
+        let start = Incarnation(3);
+        let (mut startup, _) = Startup::start(Evidence {
+            local_start: Some(start),
+            accepts_loss,
+            matches_catalog: true,
+            recorded_start: start,
+            recorded_end,
+            holds_messages: true,
+            remote: remote_end.map(|end| RemoteEnd { end, last_start: start }),
+        });
+        startup.on(Event::Opened { end: 10, resumed_at: 10 })
+    }
+
+    #[test]
+    fn a_log_that_ends_before_the_record_is_replaced_or_refused() {
+        assert_eq!(decide(10, Some(9), false), Effect::Finish { overrides_remote: false });
+        assert_eq!(decide(20, Some(20), false), Effect::Replace { min_end: 20 });
+        assert_eq!(decide(20, Some(15), false), Effect::Refuse(Refusal::Behind));
+        assert_eq!(decide(20, None, false), Effect::Refuse(Refusal::Behind));
+    }
+
+    #[test]
+    fn accepting_a_loss_still_recovers_what_remote_storage_has() {
+        assert_eq!(decide(20, Some(15), true), Effect::Replace { min_end: 0 });
+        assert_eq!(decide(20, None, true), Effect::Finish { overrides_remote: true });
+    }
+}

@@ -1,0 +1,271 @@
+//! Takes over the topics of a dead broker from the log that it uploaded to remote storage.
+//!
+//! The successor fences and restores that log, copies the topics (or adopts large sealed segments
+//! without reading them), uploads the result, and then claims the topics in the catalog. Placement
+//! groups are copied concurrently and claimed as they complete, so that a large topic does not delay
+//! the others.
+//!
+//! Invariant: the log is fenced only after the catalog has recorded the failover. An owner that
+//! starts a new log generation cancels all failovers before it acknowledges a write, so a completed
+//! failover includes every write whose acknowledgement waited for remote storage.
+
+use danube_catalog::change::{CopiedTopic, TakeOver};
+use danube_catalog::{Catalog, Failover, Topic};
+use danube_core::intent::Persistence;
+use danube_core::{Fault, FaultKind, Incarnation, NodeId, Offset, TopicName};
+use std::collections::{BTreeMap, VecDeque};
+
+/// Maximum number of placement groups (a topic with its partitions and dead-letter topics) copied
+/// concurrently.
+pub const COPIES_MAX: usize = 256;
+/// Sealed segments are adopted only if they hold at least 1/8 of a journal file of data for the
+/// topics being taken over. Below that, copying the messages is faster.
+const ADOPT_THRESHOLD_DIVISOR: u64 = 8;
+/// The restored journal is sealed for adoption if the successor needs at least 1/3 of it, because
+/// uploading takes about a third of the time of copying.
+const SEAL_THRESHOLD_DIVISOR: u64 = 3;
+/// The first cluster format level at which every broker can read adopted segments.
+const ADOPTION_LEVEL: u32 = 14;
+
+/// A topic to take over, with its catalog entry from before the old log was fenced.
+#[derive(Debug, Clone)]
+pub struct FailoverTopic {
+    pub topic: Topic,
+    pub failover: Failover,
+}
+
+/// The topics that a successor is to take over from one dead broker.
+#[derive(Debug, Clone)]
+pub struct Assignment {
+    pub owner: NodeId,
+    /// The topics by placement group. Effects and events name a group by its index.
+    pub groups: Vec<Vec<FailoverTopic>>,
+}
+
+impl Assignment {
+    /// Returns the failovers that the catalog assigns to `successor`.
+    pub fn pending(view: &Catalog, successor: NodeId) -> Vec<Assignment> {
+        if view.brokers().all(|(_, broker)| broker.unreachable_since.is_none()) {
+            return Vec::new();
+        }
+        let mut found: BTreeMap<NodeId, BTreeMap<TopicName, Vec<FailoverTopic>>> = BTreeMap::new();
+        for (name, topic) in view.topics() {
+            if let Some(failover) =
+                topic.failover.filter(|failover| failover.successor == successor)
+            {
+                let group = found.entry(topic.owner).or_default().entry(name.placement_group());
+                group.or_default().push(FailoverTopic { topic: topic.clone(), failover });
+            }
+        }
+        found
+            .into_iter()
+            .map(|(owner, groups)| Assignment { owner, groups: groups.into_values().collect() })
+            .collect()
+    }
+
+    pub fn topics(&self) -> impl Iterator<Item = &FailoverTopic> {
+        self.groups.iter().flatten()
+    }
+
+    /// Returns whether none of these failovers is pending any more.
+    pub fn is_cancelled(&self, view: &Catalog) -> bool {
+        !self.topics().any(|FailoverTopic { topic, .. }| {
+            view.topic_by_id(topic.id)
+                .is_some_and(|(_, now)| (now.epoch, now.failover) == (topic.epoch, topic.failover))
+        })
+    }
+}
+
+/// What the restored log of a dead broker holds.
+#[derive(Debug, Clone, Default)]
+pub struct RestoredLog {
+    /// What remote storage lacks of the log, if it may lack acknowledged messages.
+    pub damage: Option<String>,
+    /// Size of the journal across all topics, excluding sealed segments.
+    pub journal_bytes: u64,
+    /// Bytes of that journal that the successor needs.
+    pub unsealed_bytes: u64,
+    /// For each group, its bytes in sealed segments.
+    pub adoptable_bytes: Vec<u64>,
+}
+
+/// What the driver must do. Effects run concurrently, and each one produces an event.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Effect {
+    /// Fence the dead broker's log and restore it. The write buffer is read only if a topic's
+    /// durability depends on it, so that an unreachable buffer does not block other failovers.
+    Restore { reads_buffer: bool },
+    /// Seal the restored journal, so that it can be adopted.
+    Seal,
+    /// Adopt the sealed segments of these groups, and upload a checkpoint that lists them.
+    Adopt(Vec<usize>),
+    /// Copy the group's state, and its messages that were not adopted.
+    Copy(usize),
+    /// Wait until this broker's log is uploaded. A later failover reads only that log.
+    Upload,
+    /// Commit the change of ownership, after a delay if `is_retry`.
+    Claim { change: TakeOver, is_retry: bool },
+}
+
+/// The result of an [`Effect`].
+#[derive(Debug, Clone)]
+pub enum Event {
+    Restored(Result<RestoredLog, Fault>),
+    Sealed(Result<RestoredLog, Fault>),
+    Adopted(Vec<usize>, Result<(), Fault>),
+    /// A group was copied, with the end offset of each of its topics.
+    Copied(usize, Result<Vec<Offset>, Fault>),
+    Uploaded(Result<(), Fault>),
+    Claimed(Result<(), Fault>),
+}
+
+/// One attempt to take over the topics of an [`Assignment`]. It ends when no effect is running.
+#[derive(Debug)]
+pub struct Takeover<'a> {
+    assignment: &'a Assignment,
+    incarnation: Incarnation,
+    journal_file_bytes: u64,
+    to_copy: VecDeque<usize>,
+    copies_running: usize,
+    /// Topics that were copied while the previous batch was being claimed.
+    copied: Vec<CopiedTopic>,
+    /// The batch that is being uploaded or claimed.
+    claiming: Vec<CopiedTopic>,
+    failure: Option<Fault>,
+}
+
+impl<'a> Takeover<'a> {
+    /// Returns the state machine and its first effect.
+    ///
+    /// # Errors
+    /// `Retry` unless this broker `is_uploading`: only then has it checked that the storage belongs
+    /// to its cluster.
+    pub fn start(
+        assignment: &'a Assignment,
+        incarnation: Incarnation,
+        journal_file_bytes: u64,
+        is_uploading: bool,
+        view: &Catalog,
+    ) -> Result<(Takeover<'a>, Effect), Fault> {
+        if view.storage().is_some() && !is_uploading {
+            return Err(not_uploading());
+        }
+        let reads_buffer = assignment.topics().any(|FailoverTopic { topic, failover }| {
+            topic.persistence() == Persistence::WalBuffered && !failover.accepts_loss
+        });
+        let takeover = Takeover {
+            assignment,
+            incarnation,
+            journal_file_bytes,
+            to_copy: VecDeque::new(),
+            copies_running: 0,
+            copied: Vec::new(),
+            claiming: Vec::new(),
+            failure: None,
+        };
+        Ok((takeover, Effect::Restore { reads_buffer }))
+    }
+
+    /// Handles the result of an effect, and returns the effects to start.
+    pub fn on(&mut self, event: Event, view: &Catalog) -> Vec<Effect> {
+        let mut effects = Vec::new();
+        match event {
+            Event::Restored(Ok(log)) if self.should_seal(&log, view) => effects.push(Effect::Seal),
+            Event::Restored(Ok(log)) | Event::Sealed(Ok(log)) => {
+                effects.extend(self.plan(&log, view))
+            }
+            Event::Adopted(groups, Ok(())) => self.to_copy.extend(groups),
+            Event::Copied(group, ends) => self.on_copied(group, ends),
+            Event::Uploaded(Ok(())) => effects.push(self.claim(false)),
+            // The commit may still take effect, so retry it instead of restarting the copies.
+            Event::Claimed(Err(fault)) if fault.kind == FaultKind::Retry => {
+                effects.push(self.claim(true));
+            }
+            Event::Claimed(Ok(())) => self.claiming.clear(),
+            // `claiming` stays set, so that no further batch is claimed.
+            Event::Uploaded(Err(fault)) | Event::Claimed(Err(fault)) => {
+                self.to_copy.clear();
+                self.failure = Some(fault);
+            }
+            Event::Restored(Err(fault))
+            | Event::Sealed(Err(fault))
+            | Event::Adopted(_, Err(fault)) => {
+                self.failure = Some(fault);
+            }
+        }
+        while self.copies_running < COPIES_MAX
+            && let Some(group) = self.to_copy.pop_front()
+        {
+            self.copies_running += 1;
+            effects.push(Effect::Copy(group));
+        }
+        if self.claiming.is_empty() && !self.copied.is_empty() {
+            self.claiming = std::mem::take(&mut self.copied);
+            effects.push(view.storage().map_or_else(|| self.claim(false), |_| Effect::Upload));
+        }
+        effects
+    }
+
+    /// Returns the result of the attempt, once no effect is running.
+    ///
+    /// # Errors
+    /// Returns the last failure if a group was not taken over.
+    pub fn finish(self) -> Result<(), Fault> {
+        self.failure.map_or(Ok(()), Err)
+    }
+
+    fn adopt_threshold(&self, view: &Catalog) -> Option<u64> {
+        (view.level() >= ADOPTION_LEVEL)
+            .then_some(self.journal_file_bytes / ADOPT_THRESHOLD_DIVISOR)
+    }
+
+    fn should_seal(&self, log: &RestoredLog, view: &Catalog) -> bool {
+        self.adopt_threshold(view).is_some_and(|threshold| {
+            log.unsealed_bytes >= threshold.max(log.journal_bytes / SEAL_THRESHOLD_DIVISOR)
+        })
+    }
+
+    /// Queues the groups to copy, and returns the adoption of the others.
+    fn plan(&mut self, log: &RestoredLog, view: &Catalog) -> Option<Effect> {
+        let adoptable: u64 = log.adoptable_bytes.iter().sum();
+        let adopts = self.adopt_threshold(view).is_some_and(|threshold| adoptable >= threshold);
+        let mut to_adopt = Vec::new();
+        for (index, group) in self.assignment.groups.iter().enumerate() {
+            let accepts_loss = group.iter().all(|pending| pending.failover.accepts_loss);
+            if let Some(damage) = log.damage.as_ref().filter(|_| !accepts_loss) {
+                self.failure = Some(Fault::precondition(damage));
+            } else if adopts && log.adoptable_bytes.get(index).is_some_and(|bytes| *bytes > 0) {
+                to_adopt.push(index);
+            } else {
+                self.to_copy.push_back(index);
+            }
+        }
+        (!to_adopt.is_empty()).then_some(Effect::Adopt(to_adopt))
+    }
+
+    fn on_copied(&mut self, group: usize, ends: Result<Vec<Offset>, Fault>) {
+        self.copies_running -= 1;
+        let topics = self.assignment.groups[group].iter();
+        match ends {
+            Ok(ends) => self.copied.extend(topics.zip(ends).map(|(pending, end)| CopiedTopic {
+                topic: pending.topic.id,
+                epoch: pending.topic.epoch,
+                attempt: pending.failover.attempt,
+                end,
+            })),
+            Err(fault) => self.failure = Some(fault),
+        }
+    }
+
+    fn claim(&self, is_retry: bool) -> Effect {
+        let change = TakeOver { incarnation: self.incarnation, topics: self.claiming.clone() };
+        Effect::Claim { change, is_retry }
+    }
+}
+
+/// Returns the error of a successor whose own log is not being uploaded.
+pub fn not_uploading() -> Fault {
+    Fault::retry(
+        "this broker's own log is not being uploaded; see danube ctl cluster storage status",
+    )
+}

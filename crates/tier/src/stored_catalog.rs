@@ -1,0 +1,61 @@
+//! Reads the last catalog snapshot of a remote log, without changing anything.
+
+use crate::committed;
+use crate::objects::{LogObject, decode_log_object, log_object_path};
+use crate::pack;
+use crate::remote_checkpoint::newest_checkpoint;
+use crate::remote_store::RemoteStore;
+use bytes::Bytes;
+use futures::StreamExt;
+use object_store::{Error, ObjectStoreExt};
+use std::time::SystemTime;
+
+/// The last catalog snapshot that a log still has.
+#[derive(Debug, Clone, Default)]
+pub struct StoredCatalog {
+    /// The time of its upload, and the snapshot.
+    pub snapshot: Option<(SystemTime, Bytes)>,
+    /// Names a lost object that may have held a later snapshot.
+    pub damage: Option<String>,
+}
+
+/// Returns the last catalog snapshot of the log in `store`.
+///
+/// # Errors
+/// Returns the first object store error.
+pub async fn newest_catalog_snapshot(store: &RemoteStore) -> Result<StoredCatalog, Error> {
+    let marked = committed::read_marker(store).await?.map(|marker| marker.generation);
+    let newest = newest_checkpoint(store).await?;
+    let lost_checkpoint = marked
+        .filter(|marked| newest.as_ref().is_none_or(|(found, ..)| found < marked))
+        .map(|marked| format!("the checkpoint `state/{marked:010}-*` is missing or corrupt"));
+    let Some((generation, mut stored, checkpoint)) = newest else {
+        return Ok(StoredCatalog { snapshot: None, damage: lost_checkpoint });
+    };
+    let end = committed::find_end(store, generation, checkpoint.from).await?;
+    let (mut snapshot, mut last, mut lost) = (checkpoint.catalog_snapshot, None, None);
+    let mut entries = pack::objects(store, generation, checkpoint.from).await?;
+    for number in checkpoint.from..end.next {
+        let object = match entries.next().await {
+            None | Some(Err(Error::NotFound { .. })) => None,
+            Some(Err(error)) => return Err(error),
+            Some(Ok((_, object))) => Some(decode_log_object(object)),
+        };
+        match object {
+            Some(LogObject::Fence) if number > end.committed => break,
+            None | Some(LogObject::Fence) => lost = Some(number),
+            Some(LogObject::CatalogSnapshot(newer)) => {
+                (snapshot, last, lost) = (newer, Some(number), None)
+            }
+            Some(LogObject::WalChunk(_)) => {}
+        }
+    }
+    if let Some(number) = last
+        && let Ok(object) = store.head(&log_object_path(generation, number)).await
+    {
+        stored = object.last_modified.into();
+    }
+    let lost =
+        lost.map(|number| format!("object `{}` is missing", log_object_path(generation, number)));
+    Ok(StoredCatalog { snapshot: Some((stored, snapshot)), damage: lost_checkpoint.or(lost) })
+}
