@@ -3,10 +3,12 @@
 //!
 //! [`run`] executes one history and checks the [`invariants`] at every step. A [`Failure`] names
 //! the seed, the step and the violated invariant. A [`Mutant`] injects a bug to show that the
-//! checks detect it. The real log and the network are not involved.
+//! checks detect it. The real log and the network are not involved. The module [`cluster`]
+//! simulates brokers, remote storage and an operator in the same way.
 //!
 //! Invariant: the same seed produces the same history, step for step.
 
+pub mod cluster;
 pub mod invariants;
 mod model;
 mod mutant;

@@ -111,6 +111,12 @@ pub const SOAK: Suite = Suite {
             .needs(BINARY),
         Step::new(Test, "power-loss", "the log on a simulated failing disk", soak::power_loss),
         Step::new(Test, "engine", "simulation of the subscription engine", soak::engine),
+        Step::new(
+            Test,
+            "protocol",
+            "simulation of a cluster and its operator",
+            soak::cluster_simulation,
+        ),
         Step::new(Test, "fuzz", "each fuzz target for a minute", fuzz::long),
         Step::new(Test, "release", "tour and package with the optimised build", soak::release)
             .setup(package::setup),

@@ -17,6 +17,7 @@ const PROPERTY_PASSES: u64 = 5;
 const HOSTILE_STRINGS: &str = "20";
 const POWER_LOSS_HISTORIES: &str = "20000";
 const ENGINE_HISTORIES: &str = "10000";
+const CLUSTER_HISTORIES: &str = "100000";
 
 pub fn cluster(workspace: &Workspace) -> Result<()> {
     let shell = workspace.shell()?;
@@ -69,6 +70,14 @@ pub fn engine(workspace: &Workspace) -> Result<()> {
     let (shell, seed) = (workspace.shell()?, seed()?.to_string());
     cmd!(shell, "cargo run --release --locked -p danube-sim --example subscriptions --")
         .args([&seed, ENGINE_HISTORIES])
+        .run()?;
+    Ok(())
+}
+
+pub fn cluster_simulation(workspace: &Workspace) -> Result<()> {
+    let (shell, seed) = (workspace.shell()?, seed()?.to_string());
+    cmd!(shell, "cargo run --release --locked -p danube-sim --example cluster --")
+        .args([&seed, CLUSTER_HISTORIES])
         .run()?;
     Ok(())
 }

@@ -1,0 +1,63 @@
+//! Faults aimed at the few moments at which the protocols race. Random faults rarely hit them.
+
+use super::Broker;
+use crate::cluster::consensus::commit;
+use danube_catalog::change::{AssignTopic, Change, LoseBroker, ReleaseTopic};
+use danube_core::NodeId;
+use std::rc::Rc;
+
+impl Broker {
+    fn is_ambushed(&self) -> bool {
+        let is_due = self.world.now() < self.world.ambushes_until.get() && self.world.one_in(3);
+        if is_due {
+            self.world.note("ambush", format_args!("on {}", self.name()));
+            self.world
+                .disturbances
+                .borrow_mut()
+                .extend([self.world.now(), self.world.now() + 8_000]);
+        }
+        is_due
+    }
+
+    /// Commits a change on behalf of the leader, if there is one.
+    fn interfere(&self, change: impl Into<Change>) {
+        let leader = self.world.clusters.borrow()[self.cluster].leader;
+        leader.map(|leader| commit(&self.world, self.cluster, leader, change.into()));
+    }
+
+    /// May cut this broker off and declare it dead just before it begins a log generation.
+    pub(super) async fn ambush_rejoin(&self) {
+        if self.is_ambushed() {
+            self.machine.isolated_until.set(self.world.now() + self.world.below(8_000));
+            self.interfere(LoseBroker { broker: self.node });
+            self.world.sleep(self.world.below(1_500)).await;
+        }
+    }
+
+    /// May delay a successor's claim, and declare the owner dead again in case it has returned.
+    pub(super) async fn ambush_claim(&self, owner: NodeId) {
+        if self.is_ambushed() {
+            self.world.sleep(self.world.below(6_000)).await;
+            self.interfere(LoseBroker { broker: owner });
+            let _ = self.catch_up().await;
+        }
+    }
+
+    /// May make a release time out and land late, after its move was cancelled and scheduled again.
+    /// Returns whether it did.
+    pub(super) fn ambush_release(self: &Rc<Self>, release: ReleaseTopic) -> bool {
+        let Some(target) = release.to.filter(|_| self.is_ambushed()) else { return false };
+        let broker = self.clone();
+        self.world.spawn(async move {
+            let (world, ReleaseTopic { topic, epoch, .. }) = (&broker.world, release);
+            let steps = if world.one_in(2) { &[broker.node, target][..] } else { &[] };
+            for to in steps {
+                world.sleep(world.below(2_000)).await;
+                broker.interfere(AssignTopic { topic, epoch, to: *to, is_free: false });
+            }
+            let delay = world.below(400);
+            broker.commit_late(release.into(), delay).await;
+        });
+        true
+    }
+}

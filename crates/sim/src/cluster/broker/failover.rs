@@ -1,0 +1,163 @@
+//! Drives `danube_protocol::takeover`, and republishes what a failover left on this broker's disk.
+
+use super::{Broker, CALL_TIMEOUT_MS};
+use crate::cluster::Bug;
+use crate::cluster::disk::{Frame, MessageId, end_of, has_message, messages};
+use crate::cluster::ledger;
+use crate::cluster::remote::RemoteLog;
+use danube_catalog::change::{ForgetTails, TakeOver};
+use danube_core::{Fault, Offset, TopicId};
+use danube_protocol::admission::UploadPhase;
+use danube_protocol::takeover::{Assignment, Effect, Event, FailoverTopic, RestoredLog, Takeover};
+use std::rc::Rc;
+
+const RETRY_DELAY_MS: u64 = 1_000;
+const JOURNAL_FILE_BYTES: u64 = 64 << 20;
+
+impl Broker {
+    pub(super) async fn take_over_topics(self: Rc<Self>) {
+        loop {
+            self.world.sleep(self.world.below(400)).await;
+            for assignment in Assignment::pending(&self.view(), self.node) {
+                if let Err(fault) = self.take_over(&assignment).await {
+                    let (name, owner) = (self.name(), assignment.owner);
+                    self.world
+                        .note("failover refused", format_args!("{name} from {owner}: {fault}"));
+                    self.world.sleep(RETRY_DELAY_MS).await;
+                }
+            }
+        }
+    }
+
+    async fn take_over(self: &Rc<Self>, assignment: &Assignment) -> Result<(), Fault> {
+        let is_uploading = matches!(self.phase(), UploadPhase::Uploading { .. });
+        let (mut takeover, first) = Takeover::start(
+            assignment,
+            self.incarnation(),
+            JOURNAL_FILE_BYTES,
+            is_uploading,
+            &self.view(),
+        )?;
+        let (mut running, mut frames) = (vec![first], Vec::new());
+        while !running.is_empty() {
+            // Concurrent effects complete in any order.
+            let effect = running.swap_remove(self.world.below(running.len() as u64) as usize);
+            let event = match effect {
+                Effect::Restore { .. } => {
+                    Event::Restored(self.restore(assignment, &mut frames).await)
+                }
+                Effect::Seal | Effect::Adopt(_) => {
+                    unreachable!("the simulated log has no segments")
+                }
+                Effect::Copy(group) => {
+                    Event::Copied(group, self.copy(&assignment.groups[group], &frames).await)
+                }
+                Effect::Upload => {
+                    let is_uploaded = self.world.has(Bug::ClaimsBeforeUpload)
+                        || self.wait_for_upload(CALL_TIMEOUT_MS, || false).await;
+                    Event::Uploaded(
+                        is_uploaded.then_some(()).ok_or_else(|| Fault::retry("not uploaded")),
+                    )
+                }
+                Effect::Claim { change, is_retry } => {
+                    self.world.sleep(u64::from(is_retry) * RETRY_DELAY_MS).await;
+                    self.ambush_claim(assignment.owner).await;
+                    Event::Claimed(self.claim(change).await)
+                }
+            };
+            running.extend(takeover.on(event, &self.view()));
+        }
+        takeover.finish()
+    }
+
+    async fn restore(
+        &self,
+        assignment: &Assignment,
+        frames: &mut Vec<Frame>,
+    ) -> Result<RestoredLog, Fault> {
+        let failed = |_| Fault::retry("cannot read remote storage");
+        if !self.world.has(Bug::SkipsFence) {
+            self.store.fence_log(assignment.owner).await.map_err(failed)?;
+        }
+        let restored =
+            self.store.read(assignment.owner, RemoteLog::restore).await.map_err(failed)?;
+        let is_damaged = restored.is_damaged && !self.world.has(Bug::IgnoresDamage);
+        let view = self.view();
+        for FailoverTopic { topic, failover } in assignment.topics() {
+            // The store may have lost more since the operator's consent.
+            if restored.is_damaged && failover.accepts_loss {
+                ledger::excuse(&self.world, |id, message| {
+                    view.topic(&message.topic).is_some_and(|of| of.id == topic.id)
+                        && !has_message(&restored.frames, topic.id, id)
+                });
+            }
+        }
+        *frames = restored.frames;
+        Ok(RestoredLog {
+            damage: is_damaged.then(|| "an object is missing".into()),
+            ..RestoredLog::default()
+        })
+    }
+
+    async fn copy(&self, group: &[FailoverTopic], frames: &[Frame]) -> Result<Vec<Offset>, Fault> {
+        let mut ends = Vec::new();
+        for FailoverTopic { topic, .. } in group {
+            let empty_log = |epoch| self.empty_log(topic.id, epoch);
+            let log = self.incoming.borrow_mut().begin_failover(topic, &self.view(), empty_log)?;
+            self.world.latency().await;
+            self.wait_for_disk().await;
+            let copied = messages(frames, topic.id);
+            self.append(log, &copied).ok_or_else(|| Fault::retry("the log was deleted"))?;
+            ends.push(end_of(&copied));
+        }
+        Ok(ends)
+    }
+
+    async fn claim(self: &Rc<Self>, mut change: TakeOver) -> Result<(), Fault> {
+        let view = self.view();
+        for copied in change.topics.iter_mut().filter(|_| self.world.has(Bug::ClaimsAnyAttempt)) {
+            let pending = view.topic_by_id(copied.topic).and_then(|(_, topic)| topic.failover);
+            copied.attempt = pending.map_or(copied.attempt, |failover| failover.attempt);
+        }
+        self.commit(change).await?;
+        self.world.note("failed over", format_args!("to {}", self.name()));
+        Ok(())
+    }
+
+    pub(super) async fn recover_suffixes(self: Rc<Self>) {
+        loop {
+            self.world.sleep(self.world.below(RETRY_DELAY_MS)).await;
+            let view = self.view();
+            for (id, suffix) in
+                view.broker(self.node).iter().flat_map(|me| &me.unreplicated_suffixes)
+            {
+                self.fence_topics();
+                let from = suffix.unshipped_from.filter(|_| !self.world.has(Bug::DropsSuffix));
+                let _ = self.recover(*id, from).await;
+            }
+        }
+    }
+
+    async fn recover(self: &Rc<Self>, id: TopicId, from: Option<Offset>) -> Result<(), Fault> {
+        self.stop_topic(id).await;
+        let suffix = self
+            .messages(id)
+            .into_iter()
+            .filter(|(offset, _)| from.is_some_and(|from| *offset >= from));
+        for (_, message) in suffix {
+            let owner = self.view().topic_by_id(id).map_or(self.node, |(_, topic)| topic.owner);
+            self.call(owner, move |owner| owner.republish(id, message)).await?;
+            self.world.note("republished", format_args!("message {message} by {}", self.name()));
+        }
+        self.commit(ForgetTails { topics: vec![id] }).await?;
+        self.clone().forget_if_foreign(id).await;
+        Ok(())
+    }
+
+    async fn republish(self: Rc<Self>, id: TopicId, message: MessageId) -> Result<(), Fault> {
+        let (view, refused) = (self.view(), || Fault::retry("the topic does not accept writes"));
+        let (_, topic) =
+            view.topic_by_id(id).filter(|(_, topic)| self.accepts(topic)).ok_or_else(refused)?;
+        self.publish(topic, message).await.map(drop).ok_or_else(refused)
+    }
+}

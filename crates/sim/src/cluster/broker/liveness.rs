@@ -1,0 +1,88 @@
+//! Drives `danube_protocol::detector` and `danube_protocol::evacuation`, and records the log's end.
+
+use super::Broker;
+use crate::cluster::Bug;
+use danube_catalog::change::{LoseBroker, Outcome, RecordLogEnd};
+use danube_core::Fault;
+use danube_protocol::admission::PresumedDead;
+use danube_protocol::detector::{self, Effect, Event, FailureDetector, Liveness};
+use danube_protocol::evacuation::{self, Evacuation, Observation};
+use std::rc::Rc;
+
+const RECORD_INTERVAL_MS: u64 = 2_000;
+
+impl Broker {
+    pub(super) async fn detect_failures(self: Rc<Self>) {
+        let mut detector = FailureDetector::new(self.node);
+        while !self.world.has(Bug::NeverDetects) {
+            self.world.sleep(detector::CHECK_INTERVAL.as_millis() as u64).await;
+            let _ = self.check_liveness(&mut detector).await;
+        }
+    }
+
+    async fn check_liveness(self: &Rc<Self>, detector: &mut FailureDetector) -> Result<(), Fault> {
+        let must_fail_over = self.is_evacuating.get()
+            || self.presumed_dead().is_some_and(PresumedDead::must_fail_over);
+        let mut effect = detector.on(Event::Check { must_fail_over }, &self.view());
+        loop {
+            let members;
+            let event = match effect {
+                Effect::Wait => return Ok(()),
+                Effect::ReadLiveness { confirm } => {
+                    if confirm {
+                        self.catch_up().await?;
+                    }
+                    members = self.liveness_if_leader();
+                    Event::Liveness(&members)
+                }
+                Effect::DeclareDead(broker) => match self.commit(LoseBroker { broker }).await? {
+                    Outcome::BrokerChanged { moved } => Event::DeclaredDead { moved },
+                    _ => Event::DeclaredDead { moved: 0 },
+                },
+                Effect::MarkAlive => self.register().await.map(|()| Event::MarkedAlive)?,
+            };
+            effect = detector.on(event, &self.view());
+        }
+    }
+
+    fn liveness_if_leader(&self) -> Vec<Liveness> {
+        let cluster = &self.world.clusters.borrow()[self.cluster];
+        let leads = cluster.leader == Some(self.node) && self.has_address();
+        if leads { cluster.liveness(self.world.now()) } else { Vec::new() }
+    }
+
+    pub(super) async fn evacuate(self: Rc<Self>) {
+        let mut evacuation = Evacuation::new(self.node);
+        while !self.world.has(Bug::NeverEvacuates) {
+            self.world.sleep(evacuation::CHECK_INTERVAL.as_millis() as u64).await;
+            let view = self.view();
+            let has_uploading_peer = || {
+                let mut others = view
+                    .brokers()
+                    .filter(|(node, broker)| *node != self.node && broker.accepts_topics());
+                others.any(|(node, _)| self.peer(node).is_some_and(|peer| !peer.reports_problem()))
+            };
+            let observation = match self.phase().is_broken() {
+                true if has_uploading_peer() => Observation::FailingAlone,
+                false if self.phase().is_healthy() => Observation::Working,
+                _ => Observation::Undecided,
+            };
+            let changes = evacuation.on(observation, &view);
+            self.is_evacuating.set(evacuation.must_fail_over());
+            for change in changes {
+                self.world.note("evacuation step", format_args!("{}", self.name()));
+                let _ = self.commit(change).await;
+            }
+        }
+    }
+
+    pub(super) async fn record_log_end(self: Rc<Self>) {
+        loop {
+            self.world.sleep(RECORD_INTERVAL_MS).await;
+            let end = self.log_end() as u64;
+            if end > self.view().log_end_of(self.node) {
+                let _ = self.commit(RecordLogEnd { incarnation: self.incarnation(), end }).await;
+            }
+        }
+    }
+}

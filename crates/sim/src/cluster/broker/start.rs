@@ -1,0 +1,166 @@
+//! Starts a simulated broker: drives `danube_protocol::startup`, then starts the background tasks.
+
+use super::Broker;
+use crate::cluster::Bug;
+use crate::cluster::disk::Ownership;
+use crate::cluster::remote::RemoteLog;
+use crate::cluster::world::{Machine, World};
+use danube_catalog::change::{AcceptLog, OpenLog, Outcome, StartIncarnation};
+use danube_core::Incarnation;
+use danube_protocol::startup::{Effect, Event, Evidence, RemoteEnd, Startup, holds_messages};
+use std::rc::Rc;
+
+/// How long a service manager waits before it restarts a broker that did not start.
+const RESTART_DELAY_MS: u64 = 2_000;
+
+/// Starts the machine's broker whenever none runs and the machine is up.
+pub(in crate::cluster) async fn supervise(world: Rc<World>, machine: Rc<Machine>) {
+    while machine.down_until.get() < u64::MAX {
+        if machine.lifeline.borrow().is_none() && machine.down_until.get() <= world.now() {
+            let broker = Rc::new(Broker::new(&world, &machine));
+            if !broker.has_address() {
+                return;
+            }
+            machine.lifeline.replace(Some(broker.lifeline.clone()));
+            let members = &mut world.clusters.borrow_mut()[broker.cluster].members;
+            members.entry(broker.node).or_default().broker = Some(broker.clone());
+            broker.spawn(broker.clone().run());
+        }
+        world.sleep(100 + world.below(400)).await;
+    }
+}
+
+impl Broker {
+    async fn run(self: Rc<Self>) {
+        while self.catch_up().await.is_err() {}
+        if self.start().await.is_none() {
+            let restart_at = self.world.now() + RESTART_DELAY_MS;
+            self.machine.down_until.set(self.machine.down_until.get().max(restart_at));
+            return self.machine.kill();
+        }
+        self.world.note("started", format_args!("{} with {} frames", self.name(), self.log_end()));
+        self.machine.refusal.set(None);
+        self.spawn(self.clone().upload_session());
+        self.spawn(self.clone().detect_failures());
+        self.spawn(self.clone().evacuate());
+        self.spawn(self.clone().record_log_end());
+        self.spawn(self.clone().take_over_topics());
+        self.spawn(self.clone().recover_suffixes());
+        self.reconcile().await;
+    }
+
+    async fn start(self: &Rc<Self>) -> Option<()> {
+        let incarnation = self.open_log().await?;
+        self.register().await.ok()?;
+        {
+            let mut disk = self.machine.disk.borrow_mut();
+            (disk.started, disk.accepts_loss) = (Some(incarnation), false);
+        }
+        self.commit(OpenLog { incarnation }).await.ok()?;
+        self.incarnation.set(Some(incarnation));
+        Some(())
+    }
+
+    async fn gather_evidence(&self) -> Evidence {
+        let (view, disk) = (self.view(), self.machine.disk.borrow().clone());
+        let recorded_start = view.log_opened_by(self.node);
+        let allowed = recorded_start..=view.incarnation();
+        let is_allowed =
+            disk.started.map_or(recorded_start.0 == 0, |start| allowed.contains(&start));
+        let uses_record =
+            !self.world.has(Bug::IgnoresRecordedEnd) && !self.world.has(Bug::TrustsDisk);
+        Evidence {
+            local_start: disk.started,
+            accepts_loss: disk.accepts_loss,
+            matches_catalog: disk.accepts_loss || is_allowed,
+            recorded_start,
+            recorded_end: if uses_record { view.log_end_of(self.node) } else { 0 },
+            holds_messages: holds_messages(&view, self.node),
+            remote: if recorded_start.0 > 0 { self.survey().await } else { None },
+        }
+    }
+
+    async fn survey(&self) -> Option<RemoteEnd> {
+        self.admit(false).await.ok()?;
+        let end = self.store.read(self.node, RemoteLog::end).await.ok()?;
+        let replaces_before = self.machine.disk.borrow().ownership.replaces_before;
+        end.filter(|end| {
+            replaces_before <= Some(end.last_start) && !self.world.has(Bug::TrustsDisk)
+        })
+    }
+
+    async fn open_log(self: &Rc<Self>) -> Option<Incarnation> {
+        let evidence = self.gather_evidence().await;
+        self.accepts_loss.set(evidence.accepts_loss);
+        let (mut startup, mut effect) = Startup::start(evidence);
+        let mut opened = None;
+        loop {
+            let event = match effect {
+                Effect::Replace { min_end } => match self.replace_log(evidence, min_end).await {
+                    Some(last_start) => Event::Replaced { last_start },
+                    None => Event::ReplaceFailed,
+                },
+                Effect::Open { accept } => {
+                    if let Some(last_start) = accept {
+                        let is_empty = last_start.0 == 0;
+                        self.commit(AcceptLog { last_start, is_empty }).await.ok()?;
+                    }
+                    let started = self.commit(StartIncarnation {}).await;
+                    let Ok(Outcome::IncarnationStarted { incarnation }) = started else {
+                        return None;
+                    };
+                    opened = Some(incarnation);
+                    let end = self.log_end() as u64;
+                    let ownership = &mut self.machine.disk.borrow_mut().ownership;
+                    if evidence.recorded_start.0 > 0 && !self.world.has(Bug::TrustsDisk) {
+                        ownership.overrides_claims = true;
+                        ownership.resumed_at.get_or_insert(end);
+                    }
+                    Event::Opened { end, resumed_at: ownership.resumed_at.unwrap_or(end) }
+                }
+                Effect::Finish { overrides_remote } => {
+                    if overrides_remote {
+                        let end = self.log_end() as u64;
+                        let after_remote =
+                            evidence.remote.map(|remote| Incarnation(remote.last_start.0 + 1));
+                        let ownership = &mut self.machine.disk.borrow_mut().ownership;
+                        (ownership.resumed_at, ownership.replaces_before) =
+                            (Some(end), opened.max(after_remote));
+                        ownership.overrides_claims |= evidence.accepts_loss;
+                    }
+                    return opened;
+                }
+                Effect::Refuse(refusal) => {
+                    let name = self.name();
+                    self.world
+                        .note("start refused", format_args!("{name} {refusal:?} {evidence:?}"));
+                    self.machine.refusal.set(Some(refusal));
+                    return None;
+                }
+            };
+            effect = startup.on(event);
+        }
+    }
+
+    /// Replaces the local log with the one in remote storage.
+    async fn replace_log(&self, evidence: Evidence, min_end: u64) -> Option<Incarnation> {
+        let generation = self.store.fence_log(self.node).await.ok()??;
+        let read = |log: &RemoteLog| {
+            Some((log.restore(), log.objects.get(&(generation, 0))?.id, log.end()?))
+        };
+        let (restored, claim, end) = self.store.read(self.node, read).await.ok()??;
+        if restored.is_damaged
+            || (restored.frames.len() as u64) < min_end
+            || restored.catalog?.catalog.is_ahead_of(&self.view())
+        {
+            return None;
+        }
+        self.world.note("log replaced", format_args!("{} up to {}", self.name(), end.end));
+        let last_start = end.last_start.max(evidence.recorded_start);
+        let mut disk = self.machine.disk.borrow_mut();
+        disk.frames = restored.frames;
+        disk.ownership = Ownership { claims: vec![(generation, claim)], ..Ownership::default() };
+        disk.started = Some(if disk.accepts_loss { last_start } else { Incarnation(0) });
+        Some(last_start)
+    }
+}

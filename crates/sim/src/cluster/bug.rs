@@ -1,0 +1,74 @@
+//! Bugs that can be planted in the simulated brokers, to show that the invariants detect them.
+
+/// A deviation from what the state machines ask for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Bug {
+    /// The owner registers as alive before it begins its next log generation.
+    RegistersBeforeBeginning,
+    /// The owner begins a log generation without registering as alive.
+    NeverRegisters,
+    /// Writes that wait for an upload are acknowledged although their topic has failed over.
+    KeepsLostTopics,
+    /// The successor reads the owner's log without fencing it.
+    SkipsFence,
+    /// The successor claims whichever failover is pending, not the one that it copied for.
+    ClaimsAnyAttempt,
+    /// The successor claims topics before it has uploaded them.
+    ClaimsBeforeUpload,
+    /// The successor takes a lost object for the end of the log.
+    IgnoresDamage,
+    /// A release does not say which move and which broker start it belongs to.
+    ReleasesAnyMove,
+    /// The owner serves a topic again when its release gets no response.
+    GivesUpRelease,
+    /// The owner keeps serving a topic while it sends the last part.
+    MovesWhileServing,
+    /// The target of a move confirms parts before it has uploaded them.
+    ConfirmsPartsBeforeUpload,
+    /// A starting broker does not compare its disk with remote storage.
+    TrustsDisk,
+    /// A starting broker ignores the end of its log that the catalog records.
+    IgnoresRecordedEnd,
+    /// A broker does not check which cluster owns remote storage.
+    IgnoresClaim,
+    /// A restored cluster does not fence the logs of the one that it supersedes.
+    RestoresWithoutFence,
+    /// A restore takes the newest catalog that is left in a damaged log.
+    RestoresOlderCatalog,
+    /// Publishes are accepted whatever the upload lag.
+    AdmitsAnyLag,
+    /// The health report leaves out the state of uploads.
+    HidesFailingUploads,
+    /// A returning broker does not republish what its successor lacks.
+    DropsSuffix,
+    /// No broker is ever declared dead.
+    NeverDetects,
+    /// A broker that cannot upload keeps its topics.
+    NeverEvacuates,
+}
+
+impl Bug {
+    pub const ALL: [Bug; 21] = [
+        Bug::RegistersBeforeBeginning,
+        Bug::NeverRegisters,
+        Bug::KeepsLostTopics,
+        Bug::SkipsFence,
+        Bug::ClaimsAnyAttempt,
+        Bug::ClaimsBeforeUpload,
+        Bug::IgnoresDamage,
+        Bug::ReleasesAnyMove,
+        Bug::GivesUpRelease,
+        Bug::MovesWhileServing,
+        Bug::ConfirmsPartsBeforeUpload,
+        Bug::TrustsDisk,
+        Bug::IgnoresRecordedEnd,
+        Bug::IgnoresClaim,
+        Bug::RestoresWithoutFence,
+        Bug::RestoresOlderCatalog,
+        Bug::AdmitsAnyLag,
+        Bug::HidesFailingUploads,
+        Bug::DropsSuffix,
+        Bug::NeverDetects,
+        Bug::NeverEvacuates,
+    ];
+}

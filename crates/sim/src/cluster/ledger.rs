@@ -1,0 +1,108 @@
+//! The record of published messages, and the rules that excuse the loss of one.
+//!
+//! A `tier` message may be lost only with an operator's consent. Others may also be lost with the
+//! only disk that has them.
+
+use super::consensus::current_catalog;
+use super::disk::{Frame, MessageId, has_message};
+use super::world::{SHARED_STORE, World};
+use danube_catalog::Catalog;
+use danube_core::intent::Persistence;
+use danube_core::{Offset, TopicName};
+use std::collections::BTreeMap;
+
+#[derive(Debug, Clone)]
+pub(super) struct Message {
+    pub topic: TopicName,
+    pub level: Persistence,
+    /// When the message was acknowledged, and with which offset.
+    pub acknowledged: Option<(u64, Offset)>,
+    pub is_excused: bool,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Ledger {
+    pub messages: Vec<Message>,
+}
+
+impl Ledger {
+    /// Returns the acknowledged messages that must not be lost.
+    pub fn owed(&self) -> impl Iterator<Item = (MessageId, &Message)> {
+        let all = self.messages.iter().enumerate();
+        all.filter(|(_, message)| message.acknowledged.is_some() && !message.is_excused)
+    }
+
+    /// Returns a `tier` message of `topic` that was acknowledged before `time` and that a log lacks.
+    pub fn missing_tier_message(
+        &self,
+        topic: &TopicName,
+        time: u64,
+        held: &[(Offset, MessageId)],
+    ) -> Option<MessageId> {
+        let mut due = self.owed().filter(|(_, message)| {
+            message.level == Persistence::Tier
+                && message.acknowledged.is_some_and(|(at, _)| at < time)
+                && message.topic == *topic
+        });
+        due.find(|(id, _)| !held.iter().any(|(_, found)| found == id)).map(|(id, _)| id)
+    }
+
+    /// Returns two messages that were acknowledged with the same offset.
+    pub fn reused_offset(&self) -> Option<(MessageId, MessageId)> {
+        let mut seen = BTreeMap::new();
+        self.owed().find_map(|(id, message)| {
+            let offset = message.acknowledged.map(|(_, offset)| offset);
+            seen.insert((&message.topic, offset), id).map(|earlier| (earlier, id))
+        })
+    }
+}
+
+/// Excuses the selected messages, also those whose acknowledgement is still to come.
+pub(super) fn excuse(world: &World, is_selected: impl Fn(MessageId, &Message) -> bool) {
+    let mut ledger = world.ledger.borrow_mut();
+    for (id, message) in ledger.messages.iter_mut().enumerate() {
+        if !message.is_excused && is_selected(id, message) {
+            world.note("excused", format_args!("message {id}"));
+            message.is_excused = true;
+        }
+    }
+}
+
+/// Excuses what the destruction of `frames` may lose.
+pub(super) fn excuse_destroyed(world: &World, frames: &[Frame]) {
+    let catalog = current_catalog(world);
+    excuse(world, |id, message| {
+        let is_this =
+            |frame: &Frame| matches!(frame, Frame::Message { id: held, .. } if *held == id);
+        frames.iter().any(is_this) && !is_off_disk(world, &catalog, id, message)
+    });
+}
+
+/// Returns whether the message is promised to survive the loss of its owner's disk.
+pub(super) fn is_off_disk(
+    world: &World,
+    catalog: &Catalog,
+    id: MessageId,
+    message: &Message,
+) -> bool {
+    match message.level {
+        Persistence::Tier => !world.has_split_storage.get(),
+        Persistence::WalShipped => is_restorable(world, catalog, id, message),
+        _ => false,
+    }
+}
+
+/// Returns whether a restore of its owner's log would bring the message back.
+pub(super) fn is_restorable(
+    world: &World,
+    catalog: &Catalog,
+    id: MessageId,
+    message: &Message,
+) -> bool {
+    let stores = world.stores.borrow();
+    !world.has_split_storage.get()
+        && catalog.topic(&message.topic).is_some_and(|topic| {
+            let log = stores[SHARED_STORE].logs.get(&topic.owner);
+            log.is_some_and(|log| has_message(&log.restore().frames, topic.id, id))
+        })
+}

@@ -1,0 +1,111 @@
+//! Producers, and the checks that are made at each acknowledgement.
+
+use super::broker::{Broker, Published};
+use super::consensus::{commit, current_catalog};
+use super::disk::MessageId;
+use super::ledger::Message;
+use super::world::{SHARED_STORE, World};
+use danube_catalog::TopicOverrides;
+use danube_catalog::change::{ConfigureTopic, CreateTopic};
+use danube_core::intent::Persistence;
+use danube_core::{Delivery, NodeId, TopicName};
+use danube_protocol::admission::UPLOAD_LAG_MAX;
+use std::rc::Rc;
+
+/// Creates a topic in `cluster` with a random persistence level.
+pub(super) fn create_topic(world: &World, cluster: usize) {
+    let name = TopicName::parse(&format!("/default/t{}", world.new_id())).expect("a valid name");
+    let levels = [Persistence::Tier, Persistence::Tier, Persistence::WalShipped, Persistence::Wal];
+    let create = CreateTopic {
+        name: name.clone(),
+        partitions: world.one_in(5).then_some(2),
+        intent: None,
+        delivery: Delivery::Reliable,
+        schema_subject: None,
+        dead_letter_topic: None,
+        implicit: false,
+    };
+    let set = TopicOverrides { persistence: world.pick(&levels), ..TopicOverrides::default() };
+    let configure = ConfigureTopic { topic: name, set, clear: Vec::new() };
+    for change in [create.into(), configure.into()] {
+        commit(world, cluster, NodeId::STANDALONE, change).expect("the topic is new");
+    }
+}
+
+/// Publishes until the time `end`, to every broker that believes it owns a topic.
+pub(super) async fn produce(world: Rc<World>, end: u64) {
+    while world.now() < end {
+        let brokers = super::broker::all(&world);
+        if let Some(broker) = world.pick(&brokers) {
+            let view = broker.view();
+            let owned = view.topics().filter(|(_, topic)| topic.owner == broker.node);
+            let owned: Vec<_> = owned.map(|(name, _)| name).collect();
+            if let Some(name) = world.pick(&owned) {
+                broker.spawn(publish(broker.clone(), name.clone()));
+            }
+        }
+        let longest = if world.one_in(30) { 4_000 } else { 300 };
+        world.sleep(world.below(longest)).await;
+    }
+}
+
+/// Publishes one message, and records it if it is acknowledged.
+pub(super) async fn publish(broker: Rc<Broker>, name: TopicName) {
+    let (world, view) = (&broker.world, broker.view());
+    let Some(topic) = view.topic(&name).filter(|topic| broker.accepts(topic)) else { return };
+    let (id, level, sent_at) =
+        (world.ledger.borrow().messages.len(), topic.persistence(), world.now());
+    let message = Message { topic: name.clone(), level, acknowledged: None, is_excused: false };
+    world.ledger.borrow_mut().messages.push(message);
+    let Some(Published { offset, exposed_ms }) = broker.publish(topic, id).await else { return };
+    let at = broker.name();
+    world.note(
+        "acknowledged",
+        format_args!("message {id} of {name} #{} ({level:?}) at {offset} by {at}", topic.id),
+    );
+    if level == Persistence::WalShipped && u128::from(exposed_ms) > UPLOAD_LAG_MAX.as_millis() {
+        world.fail("the upload lag is bounded", format!("{at} is {exposed_ms} ms behind"));
+    }
+    record_acknowledgement(&broker, id, offset);
+    if level == Persistence::Tier && broker.is_current() {
+        let held = broker.messages(topic.id);
+        if let Some(missing) = world.ledger.borrow().missing_tier_message(&name, sent_at, &held) {
+            world.fail(LOSES_NOTHING, format!("{at} serves {name} without message {missing}"));
+        }
+    }
+}
+
+pub(super) const LOSES_NOTHING: &str = "no message is lost silently";
+
+fn record_acknowledgement(broker: &Broker, id: MessageId, offset: danube_core::Offset) {
+    let world = &broker.world;
+    let is_foreign = world.clusters.borrow()[broker.cluster].is_foreign;
+    let is_shared = broker.machine.store(world.now()) == SHARED_STORE;
+    let mut ledger = world.ledger.borrow_mut();
+    let message = &mut ledger.messages[id];
+    if is_foreign && message.level == Persistence::Tier {
+        world.fail("storage has one cluster", format!("{} uploaded to it", broker.name()));
+    }
+    // A broker that the operator has replaced cannot know that, unless it uploads first. A topic
+    // that only a superseded cluster knows must still be refused there.
+    let is_replaced = !broker.is_current() && message.level != Persistence::Tier;
+    message.is_excused |= is_foreign || is_replaced || !is_shared;
+    message.acknowledged = Some((world.now(), offset));
+}
+
+/// Checks that the topics' owners hold every message that is owed.
+pub(super) fn check_nothing_is_lost(world: &World) {
+    let (catalog, ledger) = (current_catalog(world), world.ledger.borrow());
+    for (id, message) in ledger.owed() {
+        let is_held = catalog.topic(&message.topic).is_some_and(|topic| {
+            let owner = super::broker::serving(world, world.current.get(), topic.owner);
+            owner.is_some_and(|owner| owner.messages(topic.id).iter().any(|(_, held)| *held == id))
+        });
+        if !is_held {
+            return world.fail(LOSES_NOTHING, format!("message {id} is gone: {message:?}"));
+        }
+    }
+    if let Some((first, second)) = ledger.reused_offset() {
+        world.fail("no offset is used twice", format!("messages {first} and {second} share one"));
+    }
+}

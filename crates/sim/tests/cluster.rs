@@ -1,0 +1,53 @@
+//! Runs the cluster simulation with fixed seeds, and with each planted bug.
+//!
+//! A failure prints its trace and its seed, which `examples/cluster.rs` can replay.
+
+use danube_sim::cluster::{Bug, Report, run};
+
+const SEEDS: u64 = 1_000;
+
+#[test]
+fn fixed_seeds_keep_every_invariant_and_reach_every_path() {
+    let mut total = Report::new();
+    for seed in 0..SEEDS {
+        let report = run(seed, None).unwrap_or_else(|failure| panic!("{failure}"));
+        report.into_iter().for_each(|(event, count)| *total.entry(event).or_default() += count);
+    }
+    for event in [
+        "acknowledged",
+        "cluster superseded",
+        "evacuation step",
+        "failed over",
+        "failover refused",
+        "healthy",
+        "log replaced",
+        "loss accepted",
+        "moved",
+        "object deleted",
+        "republished",
+        "start refused",
+    ] {
+        assert!(total.get(event).is_some_and(|count| *count >= 20), "{event}: {total:?}");
+    }
+    assert!(total["excused"] < total["acknowledged"] / 5, "too little is checked: {total:?}");
+}
+
+#[test]
+fn the_same_seed_reproduces_the_same_history() {
+    assert_eq!(run(7, None).unwrap(), run(7, None).unwrap());
+}
+
+#[test]
+fn every_planted_bug_is_detected() {
+    for bug in Bug::ALL {
+        let expected = match bug {
+            Bug::AdmitsAnyLag => "the upload lag is bounded",
+            Bug::HidesFailingUploads => "healthy is true",
+            Bug::NeverDetects => "the cluster recovers",
+            Bug::NeverEvacuates => "topics leave a failed broker",
+            _ => "no message is lost silently",
+        };
+        let detects = |seed| run(seed, Some(bug)).is_err_and(|found| found.invariant == expected);
+        assert!((0..10 * SEEDS).any(detects), "{bug:?} does not violate `{expected}`");
+    }
+}
