@@ -19,6 +19,9 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 /// Maximum number of topic moves requested concurrently.
 pub const MOVES_MAX: usize = 64;
+/// Maximum number of moves that a broker requests concurrently when it must give up all its topics.
+/// It exceeds what `transfer` runs at once, so that the next moves are already in the catalog.
+const URGENT_MOVES_MAX: usize = 1_024;
 /// How long a broker that is shutting down waits for its topics to move.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a draining broker waits for the catalog to record its new state.
@@ -65,9 +68,18 @@ pub async fn run(
     parallel: usize,
     wait_limit: Duration,
 ) -> Vec<TopicName> {
+    move_all(catalog, moves, parallel.clamp(1, MOVES_MAX), wait_limit).await
+}
+
+async fn move_all(
+    catalog: &CatalogClient,
+    moves: Vec<AssignTopic>,
+    parallel: usize,
+    wait_limit: Duration,
+) -> Vec<TopicName> {
     let deadline = Instant::now() + wait_limit;
     let moving = futures::stream::iter(moves).map(|assign| move_one(catalog, assign, deadline));
-    let unmoved: Vec<_> = moving.buffer_unordered(parallel.clamp(1, MOVES_MAX)).collect().await;
+    let unmoved: Vec<_> = moving.buffer_unordered(parallel).collect().await;
     unmoved.into_iter().flatten().collect()
 }
 
@@ -117,7 +129,9 @@ async fn drain_self(catalog: &CatalogClient, reason: &str) {
             committed.await.map_err(|_| Fault::retry("the catalog does not respond"))??;
         }
         let moves = plan(&catalog.view(), broker, |name| !is_audit_topic(name))?;
-        Ok::<_, Fault>((moves.len(), run(catalog, moves, MOVES_MAX, STOP_TIMEOUT).await.len()))
+        let topics = moves.len();
+        let stayed = move_all(catalog, moves, URGENT_MOVES_MAX, STOP_TIMEOUT).await;
+        Ok::<_, Fault>((topics, stayed.len()))
     };
     tokio::select! {
         biased;

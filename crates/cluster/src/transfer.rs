@@ -4,6 +4,8 @@
 //! This module does the I/O. `danube_protocol::outgoing` and `danube_protocol::incoming` make the
 //! decisions.
 
+mod shared_read;
+
 use crate::background::blocking;
 use crate::client::Peers;
 use bytes::Bytes;
@@ -23,6 +25,7 @@ use danube_wire::peer::{LogPart, PartTaken};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
+use shared_read::SharedRead;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -30,8 +33,14 @@ use tokio::sync::{Semaphore, oneshot};
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 
-/// Maximum number of topics that this broker sends concurrently.
-const MOVES_MAX: usize = 16;
+/// Maximum number of topics that this broker sends concurrently. Concurrent moves share their
+/// fsyncs, Raft entries and uploads, and each upload at the target includes the whole catalog.
+const MOVES_MAX: usize = 512;
+/// Maximum number of those moves that go on beyond their first, small part while the topic is
+/// served. It bounds the memory of parts in flight.
+const LARGE_MOVES_MAX: usize = 16;
+/// Maximum number of received parts that are written at once. Each blocks a thread until its fsync.
+const IMPORTS_MAX: usize = 64;
 
 /// Sends topics to other brokers and receives topics from them.
 pub struct Transfers {
@@ -50,6 +59,9 @@ pub struct Transfers {
     /// current catalog, so that a newer copy is never discarded by mistake.
     incoming: Arc<Mutex<IncomingTopics<TopicLog>>>,
     move_permits: Semaphore,
+    large_move_permits: Semaphore,
+    import_permits: Arc<Semaphore>,
+    catch_up: SharedRead,
     attempts: AtomicU32,
 }
 
@@ -108,6 +120,9 @@ impl Transfers {
             stopping,
             outgoing: Mutex::default(),
             move_permits: Semaphore::new(MOVES_MAX),
+            large_move_permits: Semaphore::new(LARGE_MOVES_MAX),
+            import_permits: Arc::new(Semaphore::new(IMPORTS_MAX)),
+            catch_up: SharedRead::default(),
             attempts: AtomicU32::new(1),
         }
     }
@@ -157,12 +172,17 @@ impl Transfers {
     async fn run_attempt(&self, attempt: &mut OutgoingMove) -> Result<(), Fault> {
         let id = attempt.topic.id;
         let log = self.store.topic(id, attempt.topic.epoch);
-        let mut suspended = None;
+        let (mut suspended, mut large_permit, mut has_sent) = (None, None, false);
         let mut effect = attempt.start(self.storage.is_log_current(), &self.catalog.view());
         loop {
             let event = match effect {
                 Effect::Begin => self.begin_sending(attempt).await,
                 Effect::SendMessages { from, bytes } => {
+                    // A stopped topic must not wait for other moves.
+                    if has_sent && suspended.is_none() && large_permit.is_none() {
+                        large_permit = self.large_move_permits.acquire().await.ok();
+                    }
+                    has_sent = true;
                     self.send_messages(attempt, &log, from, bytes).await
                 }
                 Effect::StopTopic => {
@@ -251,18 +271,20 @@ impl Transfers {
         let attempt = Attempt { topic: id, epoch: Epoch(part.epoch), number: part.attempt };
         let taken = |log: &TopicLog| PartTaken { next: log.bounds().next.0 };
         if part.is_first {
-            self.catalog.meta().catch_up().await?;
+            self.catch_up.run(self.catalog.meta().catch_up()).await?;
             let mut incoming = self.incoming.lock();
             let empty_log = |epoch| self.empty_log(id, epoch);
             return incoming
                 .begin_move(attempt, &self.catalog.view(), empty_log)
                 .map(|log| taken(&log));
         }
+        let permit = Arc::clone(&self.import_permits).acquire_owned().await;
         let write = self.incoming.lock().begin_write(attempt, &self.catalog.view())?;
         let (log, incoming) = (write.log, Arc::clone(&self.incoming));
         // The closure ends the write, because it continues even if the RPC is cancelled.
         let import = move || {
             let written = log.import_frames(&part.frames);
+            drop(permit);
             incoming.lock().end_write(attempt, written.is_ok() && !part.is_last);
             written.map(|()| taken(&log))
         };
