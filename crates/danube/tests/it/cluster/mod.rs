@@ -1,18 +1,25 @@
 //! Three brokers as child processes, with a directory as their shared storage.
 
 mod attacks;
+mod damage;
 mod failover;
 #[cfg(target_os = "linux")]
 mod faults;
+#[cfg(target_os = "linux")]
+mod health;
 #[cfg(target_os = "linux")]
 mod history;
 #[cfg(target_os = "linux")]
 mod lab;
 #[cfg(target_os = "linux")]
 mod lossy;
+mod membership;
+mod mounts;
 mod operating;
 mod operator_errors;
 mod publish_consume;
+mod restore;
+mod runbook;
 mod tasks;
 mod upgrade;
 

@@ -6,5 +6,5 @@
 mod hostile;
 mod interfaces;
 mod message_fields;
-mod mocks;
+pub(crate) mod mocks;
 mod secrets;
