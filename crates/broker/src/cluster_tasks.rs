@@ -3,7 +3,9 @@
 use crate::log_end::LogEndRecorder;
 use crate::options::BrokerOptions;
 use crate::parts::Parts;
-use danube_broker_cluster::{Failovers, SuffixRecovery, drain, evacuation, failure_detector, retired};
+use danube_broker_cluster::{
+    Failovers, SuffixRecovery, drain, evacuation, failure_detector, retired,
+};
 use futures::FutureExt;
 use std::sync::Arc;
 

@@ -5,12 +5,15 @@
 use crate::background::{RETRY_DELAY, blocking};
 use crate::storage_checks::StorageChecks;
 use crate::transfer::{Transfers, append_frames, read_frames};
+use bytes::Bytes;
 use danube_broker_node::CatalogClient;
 use danube_broker_node::data_dir;
 use danube_broker_node::storage;
 use danube_broker_node::storage::RemoteStorage;
+use danube_catalog::Catalog;
 use danube_catalog::change::TakeOver;
 use danube_core::{Fault, Incarnation, NodeId, Offset};
+use danube_protocol::claim::recoveries;
 use danube_protocol::takeover::{
     self, Assignment, COPIES_MAX, Effect, Event, FailoverTopic, Takeover, not_uploading,
 };
@@ -68,6 +71,7 @@ struct RestoredLog {
     log: Store,
     /// What remote storage lacks of the dead broker's log, if it may lack acknowledged messages.
     damage: Option<String>,
+    catalog: Option<Catalog>,
     /// Bytes read from one topic in a single copy step.
     part_bytes: usize,
     /// Size of the restored journal across all topics, excluding sealed segments.
@@ -89,7 +93,7 @@ impl RestoredLog {
         })?;
         let disk = TieredDisk::new(Arc::new(ScratchDisk), Handle::current());
         let cancelled = failovers.catalog.until(|view| assignment.is_cancelled(view));
-        let damage = Handle::current().block_on(async {
+        let (damage, snapshot) = Handle::current().block_on(async {
             tokio::select! {
                 biased;
                 () = failovers.stopping.cancelled() => Err(Fault::retry("the broker is stopping")),
@@ -97,6 +101,9 @@ impl RestoredLog {
                 found = failovers.restore(assignment, reads_buffer, &disk, dir) => found,
             }
         })?;
+        let cluster = failovers.catalog.meta().cluster_name().unwrap_or_default();
+        let snapshot = snapshot.filter(|_| recoveries(&cluster) > 0);
+        let catalog = snapshot.map(|snapshot| Catalog::decode(&snapshot)).transpose()?;
         let options =
             StoreOptions { background: false, ..StoreOptions::new(dir, failovers.incarnation) };
         let mut journal_bytes = 0;
@@ -108,6 +115,7 @@ impl RestoredLog {
         Ok(RestoredLog {
             log: log.map_err(|error| Fault::retry(error.to_string()))?,
             damage,
+            catalog,
             part_bytes,
             journal_bytes,
         })
@@ -123,6 +131,7 @@ impl RestoredLog {
         };
         takeover::RestoredLog {
             damage: self.damage.clone(),
+            catalog: self.catalog.clone(),
             journal_bytes: self.journal_bytes,
             unsealed_bytes: assignment.topics().map(unsealed).sum(),
             adoptable_bytes: assignment.groups.iter().map(adoptable).collect(),
@@ -346,16 +355,16 @@ impl Failovers {
     }
 
     /// Fences the dead broker's log in remote storage and restores it into `dir`. Returns what is
-    /// missing if the log is damaged or absent.
+    /// missing if the log is damaged or absent, and its catalog snapshot.
     async fn restore(
         &self,
         assignment: &Assignment,
         reads_buffer: bool,
         disk: &TieredDisk,
         dir: &Path,
-    ) -> Result<Option<String>, Fault> {
+    ) -> Result<(Option<String>, Option<Bytes>), Fault> {
         let view = self.catalog.view();
-        let Some(storage) = view.storage() else { return Ok(Some(NO_LOG.to_owned())) };
+        let Some(storage) = view.storage() else { return Ok((Some(NO_LOG.to_owned()), None)) };
         let to_fault = |error: danube_tier::StorageLocationError| Fault::retry(error.to_string());
         let location =
             storage::prepare_log_location(storage, assignment.owner).await.map_err(to_fault)?;
@@ -370,10 +379,12 @@ impl Failovers {
         match danube_tier::restore(&object_store, &location.to_string(), dir, mode, buffer, |_| {})
             .await
         {
-            Ok(restored) => Ok(restored
-                .damage
-                .map(|damage| format!("its log at {location} is damaged: {damage}"))),
-            Err(RestoreError::NoLog(_)) => Ok(Some(NO_LOG.to_owned())),
+            Ok(restored) => {
+                let damage =
+                    restored.damage.map(|why| format!("its log at {location} is damaged: {why}"));
+                Ok((damage, Some(restored.catalog_snapshot)))
+            }
+            Err(RestoreError::NoLog(_)) => Ok((Some(NO_LOG.to_owned()), None)),
             Err(RestoreError::Buffer(error)) => Err(Fault::retry(error.to_string())),
             Err(error) => Err(Fault::retry(storage.redact(&error.to_string()))),
         }

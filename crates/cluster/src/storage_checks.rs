@@ -3,8 +3,8 @@
 mod folders;
 mod offloaded;
 mod problems;
-mod uploading;
 mod shared;
+mod uploading;
 
 use crate::client::Peers;
 use danube_broker_node::CatalogClient;

@@ -96,6 +96,19 @@ fn next_step(
     }
 }
 
+/// Returns how many restores and forced recoveries have led to the cluster called `name`.
+pub fn recoveries(name: &str) -> usize {
+    name.matches('+').count()
+}
+
+/// Keeps only the logs that the newest cluster wrote, whose catalogs are the ones that count. A
+/// superseded cluster can go on changing its catalog, and a checkpoint can land after its fence.
+/// `recoveries` returns that number for a log's cluster, or `None` if the log never had a catalog.
+pub fn retain_newest_cluster<T>(logs: &mut Vec<T>, recoveries: impl Fn(&T) -> Option<usize>) {
+    let newest = logs.iter().filter_map(&recoveries).max();
+    logs.retain(|log| recoveries(log) == newest);
+}
+
 /// Claims remote storage for a cluster, or confirms an existing claim.
 #[derive(Debug, Clone)]
 pub struct Claimant {
@@ -211,6 +224,13 @@ impl Claimant {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_the_catalogs_of_the_newest_cluster_count() {
+        let mut logs = vec![Some("a"), Some("a+x"), None, Some("a+x")];
+        retain_newest_cluster(&mut logs, |name| name.map(recoveries));
+        assert_eq!(logs, [Some("a+x"); 2]);
+    }
 
     #[test]
     fn storage_is_used_only_by_its_cluster_or_by_one_that_supersedes_it() {

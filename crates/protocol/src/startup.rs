@@ -109,13 +109,13 @@ impl Startup {
         let first = match older.zip(remote) {
             // The operator has given up the newer disk, but remote storage may have part of it.
             Some((start, remote)) if evidence.accepts_loss && remote.last_start > start => {
-                startup.replace()
+                startup.replace(0)
             }
             _ if evidence.matches_catalog => startup.open(),
             Some((_, remote))
                 if remote.last_start >= recorded_start && remote.end >= recorded_end =>
             {
-                startup.replace()
+                startup.replace(0)
             }
             _ => Effect::Refuse(Refusal::Mismatch),
         };
@@ -139,12 +139,12 @@ impl Startup {
                 let has_diverged = end > resumed_at && self.evidence.holds_messages;
                 match ahead {
                     Some(_) if accepts_loss && !has_diverged && !self.has_tried_replacing => {
-                        self.replace()
+                        self.replace(resumed_at)
                     }
                     _ if accepts_loss => Effect::Finish { overrides_remote: true },
                     Some(_) if has_diverged => Effect::Refuse(Refusal::Diverged),
                     Some(remote) if remote.end >= recorded_end || end > resumed_at => {
-                        self.replace()
+                        self.replace(resumed_at)
                     }
                     _ if end < recorded_end => Effect::Refuse(Refusal::Behind),
                     _ => Effect::Finish { overrides_remote: false },
@@ -157,10 +157,13 @@ impl Startup {
         Effect::Open { accept: self.evidence.local_start.filter(|_| self.evidence.accepts_loss) }
     }
 
-    fn replace(&mut self) -> Effect {
+    /// `local_end` is the end of the frames that the replacement must not lose, as far as it is known.
+    /// A remote log of a later start has them all.
+    fn replace(&mut self, local_end: u64) -> Effect {
         self.has_tried_replacing = true;
         let Evidence { accepts_loss, holds_messages, recorded_end, .. } = self.evidence;
-        Effect::Replace { min_end: if holds_messages && !accepts_loss { recorded_end } else { 0 } }
+        let owed_end = if holds_messages && !accepts_loss { recorded_end } else { 0 };
+        Effect::Replace { min_end: owed_end.max(local_end) }
     }
 }
 
@@ -187,13 +190,14 @@ mod tests {
     fn a_log_that_ends_before_the_record_is_replaced_or_refused() {
         assert_eq!(decide(10, Some(9), false), Effect::Finish { overrides_remote: false });
         assert_eq!(decide(20, Some(20), false), Effect::Replace { min_end: 20 });
+        assert_eq!(decide(0, Some(15), false), Effect::Replace { min_end: 10 });
         assert_eq!(decide(20, Some(15), false), Effect::Refuse(Refusal::Behind));
         assert_eq!(decide(20, None, false), Effect::Refuse(Refusal::Behind));
     }
 
     #[test]
     fn accepting_a_loss_still_recovers_what_remote_storage_has() {
-        assert_eq!(decide(20, Some(15), true), Effect::Replace { min_end: 0 });
+        assert_eq!(decide(20, Some(15), true), Effect::Replace { min_end: 10 });
         assert_eq!(decide(20, None, true), Effect::Finish { overrides_remote: true });
     }
 }

@@ -81,6 +81,8 @@ impl Assignment {
 pub struct RestoredLog {
     /// What remote storage lacks of the log, if it may lack acknowledged messages.
     pub damage: Option<String>,
+    /// The catalog that was stored with the log. Needed only in a restored or recovered cluster.
+    pub catalog: Option<Catalog>,
     /// Size of the journal across all topics, excluding sealed segments.
     pub journal_bytes: u64,
     /// Bytes of that journal that the successor needs.
@@ -232,7 +234,8 @@ impl<'a> Takeover<'a> {
         let mut to_adopt = Vec::new();
         for (index, group) in self.assignment.groups.iter().enumerate() {
             let accepts_loss = group.iter().all(|pending| pending.failover.accepts_loss);
-            if let Some(damage) = log.damage.as_ref().filter(|_| !accepts_loss) {
+            let damage = log.damage.clone().or_else(|| handed_on(group, log.catalog.as_ref()?));
+            if let Some(damage) = damage.filter(|_| !accepts_loss) {
                 self.failure = Some(Fault::precondition(damage));
             } else if adopts && log.adoptable_bytes.get(index).is_some_and(|bytes| *bytes > 0) {
                 to_adopt.push(index);
@@ -261,6 +264,20 @@ impl<'a> Takeover<'a> {
         let change = TakeOver { incarnation: self.incarnation, topics: self.claiming.clone() };
         Effect::Claim { change, is_retry }
     }
+}
+
+/// Describes a topic of `group` that the log's own catalog gives to a later owner. That happens if a
+/// superseded broker's checkpoint lands after the fence, and the log may then lack the topic.
+fn handed_on(group: &[FailoverTopic], stored: &Catalog) -> Option<String> {
+    group.iter().find_map(|FailoverTopic { topic, .. }| {
+        let (name, later) =
+            stored.topic_by_id(topic.id).filter(|(_, later)| later.epoch > topic.epoch)?;
+        Some(format!(
+            "the previous cluster moved `{name}` to broker {} after this cluster's catalog was \
+             stored, so its messages are in that broker's log; `danube tier cat` can read them",
+            later.owner
+        ))
+    })
 }
 
 /// Returns the error of a successor whose own log is not being uploaded.

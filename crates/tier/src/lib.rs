@@ -54,7 +54,7 @@ pub use progress::{CatalogSnapshotFn, UploadProgress};
 pub use remote_store::RemoteStore;
 pub use restore::{RestoreError, RestoreMode, RestoredLog, check_owner_idle, prefixes, restore};
 pub use retire::{delete_retired, is_retired, retire};
-pub use stored_catalog::{StoredCatalog, newest_catalog_snapshot};
+pub use stored_catalog::{StoredCatalog, newest_catalog_snapshot, record_recoveries};
 pub use survey::{RemoteLogEnd, remote_log_end};
 pub use sweep::sweep_partial_uploads;
 pub use tiered_disk::TieredDisk;

@@ -1,4 +1,4 @@
-//! Reads the last catalog snapshot of a remote log, without changing anything.
+//! Reads the last catalog snapshot of a remote log, and records which cluster's snapshots these are.
 
 use crate::committed;
 use crate::objects::{LogObject, decode_log_object, log_object_path};
@@ -7,8 +7,11 @@ use crate::remote_checkpoint::newest_checkpoint;
 use crate::remote_store::RemoteStore;
 use bytes::Bytes;
 use futures::StreamExt;
+use object_store::path::Path;
 use object_store::{Error, ObjectStoreExt};
 use std::time::SystemTime;
+
+const RECOVERIES: &str = "recoveries";
 
 /// The last catalog snapshot that a log still has.
 #[derive(Debug, Clone, Default)]
@@ -17,6 +20,24 @@ pub struct StoredCatalog {
     pub snapshot: Option<(SystemTime, Bytes)>,
     /// Names a lost object that may have held a later snapshot.
     pub damage: Option<String>,
+    /// What [`record_recoveries`] recorded, or 0. `None` if the log never had a snapshot.
+    pub recoveries: Option<usize>,
+}
+
+/// Records how many restores and forced recoveries have led to the cluster that writes this log.
+///
+/// # Errors
+/// Returns the object store's error.
+pub async fn record_recoveries(store: &RemoteStore, count: usize) -> Result<(), Error> {
+    store.put(&Path::from(RECOVERIES), count.to_string().into()).await.map(drop)
+}
+
+async fn read_recoveries(store: &RemoteStore) -> Result<usize, Error> {
+    match store.get(&Path::from(RECOVERIES)).await {
+        Ok(object) => Ok(serde_json::from_slice(&object.bytes().await?).unwrap_or(0)),
+        Err(Error::NotFound { .. }) => Ok(0),
+        Err(error) => Err(error),
+    }
 }
 
 /// Returns the last catalog snapshot of the log in `store`.
@@ -26,11 +47,13 @@ pub struct StoredCatalog {
 pub async fn newest_catalog_snapshot(store: &RemoteStore) -> Result<StoredCatalog, Error> {
     let marked = committed::read_marker(store).await?.map(|marker| marker.generation);
     let newest = newest_checkpoint(store).await?;
+    let recoveries =
+        Some(read_recoveries(store).await?).filter(|_| marked.is_some() || newest.is_some());
     let lost_checkpoint = marked
         .filter(|marked| newest.as_ref().is_none_or(|(found, ..)| found < marked))
         .map(|marked| format!("the checkpoint `state/{marked:010}-*` is missing or corrupt"));
     let Some((generation, mut stored, checkpoint)) = newest else {
-        return Ok(StoredCatalog { snapshot: None, damage: lost_checkpoint });
+        return Ok(StoredCatalog { snapshot: None, damage: lost_checkpoint, recoveries });
     };
     let end = committed::find_end(store, generation, checkpoint.from).await?;
     let (mut snapshot, mut last, mut lost) = (checkpoint.catalog_snapshot, None, None);
@@ -57,5 +80,9 @@ pub async fn newest_catalog_snapshot(store: &RemoteStore) -> Result<StoredCatalo
     }
     let lost =
         lost.map(|number| format!("object `{}` is missing", log_object_path(generation, number)));
-    Ok(StoredCatalog { snapshot: Some((stored, snapshot)), damage: lost_checkpoint.or(lost) })
+    Ok(StoredCatalog {
+        snapshot: Some((stored, snapshot)),
+        damage: lost_checkpoint.or(lost),
+        recoveries,
+    })
 }

@@ -181,6 +181,42 @@ async fn log_is_restored_elsewhere_and_its_old_owner_is_fenced() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_end_of_a_log_is_known_after_the_loss_of_its_checkpoint_and_its_chunks() {
+    let (local, remote) = (dir(), dir());
+    let ((at, shared), store) = (open_remote(remote.path()), open(local.path(), 1));
+    let generation = begin_generation(&shared, &at, local.path(), 1).await.unwrap();
+    let (uploader, mut progress) = start_uploader(&store, &shared, generation, u64::MAX);
+    publish(&store.topic(TopicId(1), Epoch(1)), "lost".to_owned()).await;
+    let end = store.sync().unwrap();
+    wait_for_upload(&mut progress, end).await;
+    let is_marked = || {
+        let marker = std::fs::read_to_string(remote.path().join("committed"));
+        marker.is_ok_and(|marker| marker.contains(&format!("\"end\":{end}")))
+    };
+    let marked = async {
+        while !is_marked() {
+            tokio::time::sleep(std::time::Duration::from_millis(50)).await;
+        }
+    };
+    tokio::time::timeout(std::time::Duration::from_secs(60), marked).await.unwrap();
+    uploader.abort();
+    for lost in ["state", "log"] {
+        std::fs::remove_dir_all(remote.path().join(lost)).unwrap();
+        assert_eq!(danube_tier::remote_log_end(&shared).await.unwrap().unwrap().end, end, "{lost}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_sole_writer_continues_a_generation_that_its_disk_does_not_remember() {
+    let (first, copy, remote) = (dir(), dir(), dir());
+    let (at, shared) = open_remote(remote.path());
+    let generation = begin_generation(&shared, &at, first.path(), 1).await.unwrap();
+    assert!(begin_generation(&shared, &at, copy.path(), 2).await.is_err());
+    danube_tier::record_local_end(&at, copy.path(), 0, true).unwrap();
+    assert_eq!(begin_generation(&shared, &at, copy.path(), 2).await.unwrap(), generation + 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_disk_that_went_back_in_time_cannot_begin_a_generation_until_it_is_accepted() {
     let (local_dir, shared) = (dir(), dir());
     let ((at, shared), local) = (open_remote(shared.path()), local_dir.path());

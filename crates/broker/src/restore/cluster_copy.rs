@@ -79,21 +79,17 @@ pub(super) async fn copy(
 }
 
 async fn latest_catalog(root: &StorageLocation, logs: &[NodeId]) -> Result<Catalog, RestoreFailed> {
-    let mut catalogs = Vec::new();
+    let mut stored = Vec::new();
     for node in logs {
         let location = log_location(&storage_at(root), *node)?;
         let store = location.open_with_unlimited_retries()?;
-        let stored =
-            danube_tier::newest_catalog_snapshot(&store).await.map_err(RestoreError::from)?;
-        if let Some(why) = stored.damage {
-            return Err(RestoreFailed::NotCopied { location: location.to_string(), why });
-        }
-        if let Some((uploaded_at, snapshot)) = stored.snapshot {
-            catalogs.push((uploaded_at, Catalog::decode(&snapshot)?));
-        }
+        let catalog = danube_tier::newest_catalog_snapshot(&store).await;
+        stored.push((location.to_string(), catalog.map_err(RestoreError::from)?));
     }
-    catalogs.sort_by_key(|(uploaded_at, _)| *uploaded_at);
-    let latest = Catalog::latest(catalogs.into_iter().map(|(_, catalog)| catalog));
+    let (latest, damage) = danube_broker_node::storage::latest_catalog(stored)?;
+    if let Some((location, why)) = damage {
+        return Err(RestoreFailed::NotCopied { location, why });
+    }
     Ok(latest.ok_or_else(|| RestoreError::NoLog(root.to_string()))?)
 }
 

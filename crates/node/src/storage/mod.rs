@@ -7,7 +7,7 @@ mod uploader;
 
 pub use danube_protocol::claim::STANDALONE_NAME;
 pub use location::{brokers, buffer, log_location, prefix, prepare_log_location};
-pub use ownership::{ClaimError, StorageRoot};
+pub use ownership::{ClaimError, StorageRoot, latest_catalog};
 pub use status::{FENCED_AND_ISOLATED, RemoteStorage, UploadStatus};
 pub use uploader::UploadSupervisor;
 

@@ -4,10 +4,12 @@
 use super::location::{brokers, buffer, log_location};
 use danube_catalog::{Catalog, Storage};
 use danube_core::{Fault, NodeId};
-use danube_protocol::claim::{Claim, Claimant, Effect, Event, Refusal};
+use danube_protocol::claim::{
+    Claim, Claimant, Effect, Event, Refusal, recoveries, retain_newest_cluster,
+};
 use danube_tier::{
     ClusterClaim, RemoteBackend, RemoteStore, RestoreError, StorageLocation, StorageLocationError,
-    WriteBufferError,
+    StoredCatalog, WriteBufferError,
 };
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
@@ -58,6 +60,27 @@ pub struct StorageRoot {
 
 fn as_claim(claim: &ClusterClaim) -> Claim<'_> {
     Claim { cluster: &claim.cluster, is_superseding: claim.is_superseding }
+}
+
+/// The location of a log, and what it has lost.
+type LogDamage = (String, String);
+
+/// Returns the latest of the catalogs stored in the logs at the given locations, and any damage that
+/// may hide a later one.
+///
+/// # Errors
+/// Fails if a snapshot cannot be decoded.
+pub fn latest_catalog(
+    mut logs: Vec<(String, StoredCatalog)>,
+) -> Result<(Option<Catalog>, Option<LogDamage>), Fault> {
+    retain_newest_cluster(&mut logs, |(_, stored)| stored.recoveries);
+    let damage =
+        logs.iter().find_map(|(location, stored)| Some((location.clone(), stored.damage.clone()?)));
+    let mut snapshots: Vec<_> =
+        logs.into_iter().filter_map(|(_, stored)| stored.snapshot).collect();
+    snapshots.sort_by_key(|(uploaded_at, _)| *uploaded_at);
+    let catalogs = snapshots.iter().map(|(_, snapshot)| Catalog::decode(snapshot));
+    Ok((Catalog::latest(catalogs.collect::<Result<Vec<_>, _>>()?), damage))
 }
 
 impl StorageRoot {
@@ -112,7 +135,12 @@ impl StorageRoot {
         node: NodeId,
         view: &Catalog,
     ) -> Result<(), ClaimError> {
+        let recoveries = recoveries(claimant.name());
         self.run(claimant, Effect::Read, None, Some(node), view).await?;
+        if recoveries > 0 {
+            let log = log_location(&self.storage, node)?.open()?;
+            danube_tier::record_recoveries(&log, recoveries).await.map_err(RestoreError::from)?;
+        }
         self.share_claims().await;
         Ok(())
     }
@@ -180,21 +208,17 @@ impl StorageRoot {
         own: Option<NodeId>,
         view: Option<&Catalog>,
     ) -> Result<(Option<Catalog>, Option<String>), ClaimError> {
-        let (mut catalogs, mut damage, mut logs) = (Vec::new(), None, Vec::new());
+        let (mut stored, mut logs) = (Vec::new(), Vec::new());
         for node in self.logs().await?.into_iter().filter(|node| Some(*node) != own) {
             let location = log_location(&self.storage, node)?;
-            let log = location.open()?;
+            let (log, location) = (location.open()?, location.to_string());
             danube_tier::fence_log(&log).await.map_err(RestoreError::from)?;
-            let stored =
-                danube_tier::newest_catalog_snapshot(&log).await.map_err(RestoreError::from)?;
-            damage = damage.or(stored.damage.map(|why| format!("in the log at {location}, {why}")));
-            if let Some((at, snapshot)) = stored.snapshot {
-                catalogs.push((at, Catalog::decode(&snapshot)?));
-            }
-            logs.push((node, location.to_string(), log));
+            let catalog = danube_tier::newest_catalog_snapshot(&log).await;
+            stored.push((location.clone(), catalog.map_err(RestoreError::from)?));
+            logs.push((node, location, log));
         }
-        catalogs.sort_by_key(|(at, _)| *at);
-        let mut latest = Catalog::latest(catalogs.into_iter().map(|(_, catalog)| catalog));
+        let (mut latest, damage) = latest_catalog(stored)?;
+        let damage = damage.map(|(location, why)| format!("in the log at {location}, {why}"));
         let Some(buffer) = view.and_then(Catalog::write_buffer).map(buffer) else {
             return Ok((latest, damage));
         };

@@ -122,7 +122,12 @@ async fn intervene(world: &Rc<World>) {
                 return machines::restore_cluster(world).await;
             }
             // It began its log in a directory that was not the shared one.
-            (Some(UploadPhase::Uploading { is_failing: true, .. }), _) => machine.kill(),
+            (
+                Some(
+                    UploadPhase::Beginning { .. } | UploadPhase::Uploading { is_failing: true, .. },
+                ),
+                _,
+            ) => machine.kill(),
             (Some(UploadPhase::Opening { has_failed: true }), _) => {
                 machine.disk.borrow_mut().ownership.claims.clear();
             }

@@ -39,6 +39,8 @@ pub(super) struct RemoteLog {
     /// By generation.
     pub checkpoints: BTreeMap<u64, Checkpoint>,
     pub marker: Option<Marker>,
+    /// How many restores and forced recoveries have led to the cluster that writes this log.
+    pub recoveries: usize,
 }
 
 /// Records that a generation's objects up to `objects`, with the frames before `end`, were committed.
@@ -132,8 +134,12 @@ impl RemoteLog {
     /// Returns the objects after the newest checkpoint, with `None` for each lost one.
     fn tail(&self) -> Option<(&Checkpoint, impl Iterator<Item = Option<&Body>>)> {
         let (&generation, checkpoint) = self.checkpoints.last_key_value()?;
-        let bodies = (1..self.find_end(generation).1)
-            .map(move |number| self.objects.get(&(generation, number)).map(|object| &object.body));
+        let (committed, next) = self.find_end(generation);
+        let bodies = (1..next).map(move |number| {
+            let body = self.objects.get(&(generation, number)).map(|object| &object.body);
+            // A fence in the place of a committed object does not end the log.
+            body.filter(|body| number > committed || !matches!(body, Body::Fence))
+        });
         Some((checkpoint, bodies.take_while(|body| !matches!(body, Some(Body::Fence)))))
     }
 

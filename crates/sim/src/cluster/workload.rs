@@ -55,7 +55,8 @@ pub(super) async fn publish(broker: Rc<Broker>, name: TopicName) {
     let Some(topic) = view.topic(&name).filter(|topic| broker.accepts(topic)) else { return };
     let (id, level, sent_at) =
         (world.ledger.borrow().messages.len(), topic.persistence(), world.now());
-    let message = Message { topic: name.clone(), level, acknowledged: None, is_excused: false };
+    let is_excused = broker.machine.store(sent_at) != SHARED_STORE;
+    let message = Message { topic: name.clone(), level, acknowledged: None, is_excused };
     world.ledger.borrow_mut().messages.push(message);
     let Some(Published { offset, exposed_ms }) = broker.publish(topic, id).await else { return };
     let at = broker.name();
@@ -86,9 +87,9 @@ fn record_acknowledgement(broker: &Broker, id: MessageId, offset: danube_core::O
     if is_foreign && message.level == Persistence::Tier {
         world.fail("storage has one cluster", format!("{} uploaded to it", broker.name()));
     }
-    // A broker that the operator has replaced cannot know that, unless it uploads first. A topic
-    // that only a superseded cluster knows must still be refused there.
-    let is_replaced = !broker.is_current() && message.level != Persistence::Tier;
+    // A broker that the operator has replaced cannot know that, unless it uploads first.
+    let is_fenced = message.level == Persistence::Tier && !world.has_split_storage.get();
+    let is_replaced = !broker.is_current() && !is_fenced;
     message.is_excused |= is_foreign || is_replaced || !is_shared;
     message.acknowledged = Some((world.now(), offset));
 }

@@ -5,6 +5,7 @@ use crate::cluster::Bug;
 use crate::cluster::disk::{Frame, MessageId, end_of, has_message, messages};
 use crate::cluster::ledger;
 use crate::cluster::remote::RemoteLog;
+use danube_catalog::Catalog;
 use danube_catalog::change::{ForgetTails, TakeOver};
 use danube_core::{Fault, Offset, TopicId};
 use danube_protocol::admission::UploadPhase;
@@ -76,16 +77,19 @@ impl Broker {
         frames: &mut Vec<Frame>,
     ) -> Result<RestoredLog, Fault> {
         let failed = |_| Fault::retry("cannot read remote storage");
+        let store = self.store.open();
         if !self.world.has(Bug::SkipsFence) {
-            self.store.fence_log(assignment.owner).await.map_err(failed)?;
+            store.fence_log(assignment.owner).await.map_err(failed)?;
         }
-        let restored =
-            self.store.read(assignment.owner, RemoteLog::restore).await.map_err(failed)?;
+        let restored = store.read(assignment.owner, RemoteLog::restore).await.map_err(failed)?;
+        let catalog = restored.catalog.as_ref().map(|stored| Catalog::clone(&stored.catalog));
         let is_damaged = restored.is_damaged && !self.world.has(Bug::IgnoresDamage);
         let view = self.view();
         for FailoverTopic { topic, failover } in assignment.topics() {
+            let stored = catalog.as_ref().and_then(|catalog| catalog.topic_by_id(topic.id));
+            let is_handed_on = stored.is_some_and(|(_, later)| later.epoch > topic.epoch);
             // The store may have lost more since the operator's consent.
-            if restored.is_damaged && failover.accepts_loss {
+            if failover.accepts_loss && (restored.is_damaged || is_handed_on) {
                 ledger::excuse(&self.world, |id, message| {
                     view.topic(&message.topic).is_some_and(|of| of.id == topic.id)
                         && !has_message(&restored.frames, topic.id, id)
@@ -95,6 +99,7 @@ impl Broker {
         *frames = restored.frames;
         Ok(RestoredLog {
             damage: is_damaged.then(|| "an object is missing".into()),
+            catalog,
             ..RestoredLog::default()
         })
     }

@@ -6,7 +6,7 @@ use crate::cluster::world::{Machine, World};
 use danube_catalog::Catalog;
 use danube_core::NodeId;
 use danube_core::upload::{CreateOutcome, LogFencer, ObjectContent, ObjectRequest};
-use danube_protocol::claim::{Claimant, Effect, Event, Refusal};
+use danube_protocol::claim::{Claimant, Effect, Event, Refusal, retain_newest_cluster};
 use std::cell::Cell;
 use std::rc::Rc;
 
@@ -22,13 +22,26 @@ pub(in crate::cluster) struct StoreError;
 pub(in crate::cluster) struct StoreClient {
     world: Rc<World>,
     machine: Rc<Machine>,
+    /// The store that this client has opened, if it refuses to continue in another one.
+    opened: Option<usize>,
     /// Whether the last request failed.
     pub(super) is_failing: Cell<bool>,
 }
 
 impl StoreClient {
     pub fn new(world: &Rc<World>, machine: &Rc<Machine>) -> StoreClient {
-        StoreClient { world: world.clone(), machine: machine.clone(), is_failing: Cell::new(false) }
+        StoreClient {
+            world: world.clone(),
+            machine: machine.clone(),
+            opened: None,
+            is_failing: Cell::new(false),
+        }
+    }
+
+    /// Returns a client for one operation, which fails if the mount changes meanwhile.
+    pub fn open(&self) -> StoreClient {
+        let opened = Some(self.machine.store(self.world.now()));
+        StoreClient { opened, ..StoreClient::new(&self.world, &self.machine) }
     }
 
     pub fn is_down(&self) -> bool {
@@ -41,7 +54,8 @@ impl StoreClient {
         world.latency().await;
         let store = self.machine.store(world.now());
         let result =
-            (!self.is_down() && !fails()).then(|| request(&mut world.stores.borrow_mut()[store]));
+            (!self.is_down() && self.opened.is_none_or(|opened| opened == store) && !fails())
+                .then(|| request(&mut world.stores.borrow_mut()[store]));
         world.latency().await;
         let result = result.filter(|_| !fails()).ok_or(StoreError);
         self.is_failing.set(result.is_err());
@@ -176,15 +190,20 @@ impl StoreClient {
     }
 
     async fn fence_logs(&self, own: Option<NodeId>) -> Result<(Option<Catalog>, bool), StoreError> {
-        let (mut catalogs, mut is_damaged) = (Vec::new(), false);
+        let mut logs = Vec::new();
         for node in self.logs().await?.into_iter().filter(|node| Some(*node) != own) {
             if !self.world.has(Bug::RestoresWithoutFence) {
                 self.fence_log(node).await?;
             }
-            let (catalog, may_lack_later) = self.read(node, RemoteLog::newest_catalog).await?;
-            catalogs.extend(catalog);
-            is_damaged |= may_lack_later && !self.world.has(Bug::RestoresOlderCatalog);
+            logs.push(self.read(node, |log| (log.recoveries, log.newest_catalog())).await?);
         }
+        retain_newest_cluster(&mut logs, |(recoveries, (catalog, is_damaged))| {
+            (catalog.is_some() || *is_damaged).then_some(*recoveries)
+        });
+        let is_damaged = logs.iter().any(|(_, (_, is_damaged))| *is_damaged)
+            && !self.world.has(Bug::RestoresOlderCatalog);
+        let mut catalogs: Vec<_> =
+            logs.into_iter().filter_map(|(_, (catalog, _))| catalog).collect();
         catalogs.sort_by_key(|stored| stored.at);
         let catalogs = catalogs.iter().map(|stored| Catalog::clone(&stored.catalog));
         Ok((Catalog::latest(catalogs), is_damaged))

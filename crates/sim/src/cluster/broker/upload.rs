@@ -5,7 +5,7 @@ use super::storage::StoreError;
 use crate::cluster::Bug;
 use crate::cluster::disk::Ownership;
 use crate::cluster::remote::{
-    Body, Checkpoint, Marker, Object, RemoteLog, StoredCatalog, StoredClaim,
+    Body, Checkpoint, Marker, Object, RemoteLog, Store, StoredCatalog, StoredClaim,
 };
 use danube_catalog::Catalog;
 use danube_core::upload::{ObjectRequest, UploadStop, UploadTracker, WriteId};
@@ -193,12 +193,20 @@ impl Broker {
 
     async fn confirm(&self, claimant: Option<Claimant>) -> Result<(), FailureKind> {
         let Some(claimant) = claimant else { return Ok(()) };
+        let recoveries = claim::recoveries(claimant.name());
         let (start, view) = ((claimant, claim::Effect::Read), self.view());
         self.store
+            .open()
             .run_claimant(start, None, Some(self.node), &view)
             .await?
-            .map(drop)
-            .map_err(refused)
+            .map_err(refused)?;
+        let record = |store: &mut Store| {
+            store.logs.get_mut(&self.node).map(|log| log.recoveries = recoveries)
+        };
+        if recoveries > 0 {
+            self.store.request(record).await?;
+        }
+        Ok(())
     }
 
     async fn begin_generation(&self) -> Result<u64, FailureKind> {
