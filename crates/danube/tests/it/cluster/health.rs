@@ -214,13 +214,9 @@ states! {
         start: || Scene::new(Cluster::start(), "tier"),
         cause: |scene| {
             assert_eq!([scene.publish(), scene.publish()], [None, None]);
-            let lost = scene.cluster.delete_chunk(VICTIM, 1).parse::<u64>().ok();
-            let folder = format!("shared/broker-{}", scene.cluster.ids[VICTIM]);
-            let marker = scene.cluster.home.path().join(folder).join("committed");
-            scene.cluster.until("the store records that the object was committed", |_| {
-                let marker = std::fs::read(&marker).unwrap_or_default();
-                serde_json::from_slice::<Value>(&marker).is_ok_and(|at| at["objects"].as_u64() >= lost)
-            });
+            // A running owner would repair the loss.
+            scene.cluster.nodes[VICTIM].signal(rustix::process::Signal::STOP);
+            scene.cluster.delete_chunk(VICTIM, 1);
             scene.cluster.nodes[VICTIM].kill();
         },
         code: "failover_stuck",
