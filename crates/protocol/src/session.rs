@@ -78,6 +78,19 @@ enum Step {
     CatchUp,
 }
 
+/// Returns whether the changes from `before` to `after` affect a topic whose frames `node` may
+/// write. It must then upload the catalog before further frames. A topic that it is receiving
+/// counts, since it may own that topic, hand it on and delete it before the next check.
+pub fn affects_topics_of(node: NodeId, before: &Catalog, after: &Catalog) -> bool {
+    let concerns = |view: &Catalog, id| {
+        view.topic_by_id(id).is_some_and(|(_, topic)| {
+            let successor = topic.failover.map(|failover| failover.successor);
+            [Some(topic.owner), topic.moving_to, successor].contains(&Some(node))
+        })
+    };
+    after.affected_since(before).into_iter().any(|id| concerns(before, id) || concerns(after, id))
+}
+
 /// One broker's upload to one storage location.
 #[derive(Debug)]
 pub struct UploadSession {

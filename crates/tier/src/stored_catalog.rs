@@ -1,7 +1,7 @@
 //! Reads the last catalog snapshot of a remote log, and records which cluster's snapshots these are.
 
 use crate::committed;
-use crate::objects::{LogObject, decode_log_object, log_object_path};
+use crate::objects::{LogObject, decode_log_object, generation_prefix, log_object_path};
 use crate::pack;
 use crate::remote_checkpoint::newest_checkpoint;
 use crate::remote_store::RemoteStore;
@@ -11,8 +11,6 @@ use object_store::path::Path;
 use object_store::{Error, ObjectStoreExt};
 use std::time::SystemTime;
 
-const RECOVERIES: &str = "recoveries";
-
 /// The last catalog snapshot that a log still has.
 #[derive(Debug, Clone, Default)]
 pub struct StoredCatalog {
@@ -20,20 +18,29 @@ pub struct StoredCatalog {
     pub snapshot: Option<(SystemTime, Bytes)>,
     /// Names a lost object that may have held a later snapshot.
     pub damage: Option<String>,
-    /// What [`record_recoveries`] recorded, or 0. `None` if the log never had a snapshot.
+    /// What [`record_recoveries`] recorded for the snapshot's generation, or 0.
+    /// `None` if the log never had a snapshot.
     pub recoveries: Option<usize>,
 }
 
-/// Records how many restores and forced recoveries have led to the cluster that writes this log.
+/// Records how many restores and forced recoveries have led to the cluster that writes `generation`.
 ///
 /// # Errors
 /// Returns the object store's error.
-pub async fn record_recoveries(store: &RemoteStore, count: usize) -> Result<(), Error> {
-    store.put(&Path::from(RECOVERIES), count.to_string().into()).await.map(drop)
+pub async fn record_recoveries(
+    store: &RemoteStore,
+    generation: u64,
+    count: usize,
+) -> Result<(), Error> {
+    store.put(&recoveries_path(generation), count.to_string().into()).await.map(drop)
 }
 
-async fn read_recoveries(store: &RemoteStore) -> Result<usize, Error> {
-    match store.get(&Path::from(RECOVERIES)).await {
+fn recoveries_path(generation: u64) -> Path {
+    generation_prefix(generation).join("recoveries")
+}
+
+async fn read_recoveries(store: &RemoteStore, generation: u64) -> Result<usize, Error> {
+    match store.get(&recoveries_path(generation)).await {
         Ok(object) => Ok(serde_json::from_slice(&object.bytes().await?).unwrap_or(0)),
         Err(Error::NotFound { .. }) => Ok(0),
         Err(error) => Err(error),
@@ -47,8 +54,10 @@ async fn read_recoveries(store: &RemoteStore) -> Result<usize, Error> {
 pub async fn newest_catalog_snapshot(store: &RemoteStore) -> Result<StoredCatalog, Error> {
     let marked = committed::read_marker(store).await?.map(|marker| marker.generation);
     let newest = newest_checkpoint(store).await?;
-    let recoveries =
-        Some(read_recoveries(store).await?).filter(|_| marked.is_some() || newest.is_some());
+    let recoveries = match marked.max(newest.as_ref().map(|(generation, ..)| *generation)) {
+        Some(generation) => Some(read_recoveries(store, generation).await?),
+        None => None,
+    };
     let lost_checkpoint = marked
         .filter(|marked| newest.as_ref().is_none_or(|(found, ..)| found < marked))
         .map(|marked| format!("the checkpoint `state/{marked:010}-*` is missing or corrupt"));

@@ -125,7 +125,7 @@ impl StorageRoot {
     }
 
     /// Claims the storage if necessary, and checks that it belongs to the claimant's cluster. The
-    /// broker `node` calls this after it has begun a log generation.
+    /// broker `node` calls this after it has begun `generation`.
     ///
     /// # Errors
     /// See [`ClaimError`].
@@ -133,13 +133,16 @@ impl StorageRoot {
         &self,
         claimant: Claimant,
         node: NodeId,
+        generation: u64,
         view: &Catalog,
     ) -> Result<(), ClaimError> {
         let recoveries = recoveries(claimant.name());
         self.run(claimant, Effect::Read, None, Some(node), view).await?;
         if recoveries > 0 {
             let log = log_location(&self.storage, node)?.open()?;
-            danube_tier::record_recoveries(&log, recoveries).await.map_err(RestoreError::from)?;
+            danube_tier::record_recoveries(&log, generation, recoveries)
+                .await
+                .map_err(RestoreError::from)?;
         }
         self.share_claims().await;
         Ok(())

@@ -7,11 +7,13 @@ use super::status::{ActiveUpload, FENCED_AND_ISOLATED, RemoteStorage, UploadStat
 use crate::rejoin::mark_alive;
 use danube_broker_telemetry::Clock;
 use danube_catalog::{Catalog, OnWaitTimeout, Storage};
-use danube_core::{Fault, NodeId};
+use danube_core::Fault;
 use danube_meta::Meta;
 use danube_protocol::admission::{Displacement, UploadPhase};
 use danube_protocol::claim::Claimant;
-use danube_protocol::session::{Effect, Failure, FailureKind, Interruption, UploadSession};
+use danube_protocol::session::{
+    Effect, Failure, FailureKind, Interruption, UploadSession, affects_topics_of,
+};
 use danube_store::{LogSnapshotter, WalReader};
 use danube_tier::{
     CatalogSnapshotFn, LocalRetention, LogUploader, OwnershipError, RemoteStore, RemoteStoreHealth,
@@ -264,7 +266,7 @@ impl UploadSupervisor {
 
     async fn confirm(&self, attempt: Attempt) -> Result<Attempt, UploaderError> {
         let (node, view) = (self.meta.node(), self.meta.view());
-        attempt.root.confirm(attempt.claimant.clone(), node, &view).await?;
+        attempt.root.confirm(attempt.claimant.clone(), node, attempt.generation, &view).await?;
         Ok(attempt)
     }
 
@@ -396,11 +398,4 @@ fn catalog_snapshot_source(meta: Meta) -> CatalogSnapshotFn {
         *last = Some((view, Instant::now()));
         Some(bytes)
     })
-}
-
-/// Returns whether the changes from `before` to `after` affect a topic that `node` owns in either.
-fn affects_topics_of(node: NodeId, before: &Catalog, after: &Catalog) -> bool {
-    let owns =
-        |view: &Catalog, id| view.topic_by_id(id).is_some_and(|(_, topic)| topic.owner == node);
-    after.affected_since(before).into_iter().any(|id| owns(before, id) || owns(after, id))
 }

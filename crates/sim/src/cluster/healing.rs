@@ -11,7 +11,6 @@ use danube_catalog::BrokerState;
 use danube_catalog::change::{RemoveBroker, SetBrokerState};
 use danube_core::NodeId;
 use danube_protocol::admission::{Displacement, UploadPhase};
-use danube_protocol::startup::Refusal;
 use std::rc::Rc;
 
 /// How long the operator waits for the cluster to recover before each intervention.
@@ -116,7 +115,7 @@ async fn intervene(world: &Rc<World>) {
             machine.refusal.get(),
         ) {
             (None, Some(_)) if world.one_in(2) => machines::replace_disk(world, &machine),
-            (None, Some(refusal)) => accept_lost_log(world, &machine, refusal),
+            (None, Some(_)) => accept_lost_log(world, &machine),
             (Some(UploadPhase::Displaced(Displacement::OutdatedDisk)), _) => machine.kill(),
             (Some(UploadPhase::Ended | UploadPhase::Displaced(_)), _) => {
                 return machines::restore_cluster(world).await;
@@ -152,16 +151,20 @@ async fn intervene(world: &Rc<World>) {
 }
 
 /// Runs `doctor --accept-lost-log`. What remote storage has must still be recovered, unless the
-/// error said that the disk and the storage exclude each other.
-fn accept_lost_log(world: &World, machine: &Machine, refusal: Refusal) {
+/// disk has frames that it lacks.
+fn accept_lost_log(world: &World, machine: &Machine) {
     world.note("loss accepted", format_args!("on {}", machine.node()));
     machine.kill();
     let (catalog, node) = (current_catalog(world), machine.node());
-    let is_intact = world.stores.borrow()[SHARED_STORE]
-        .logs
-        .get(&node)
-        .is_some_and(|log| !log.has_lost_object());
-    let recovers_remote = is_intact && matches!(refusal, Refusal::Behind | Refusal::Mismatch);
+    let remote = world.stores.borrow()[SHARED_STORE].logs.get(&node).map(|log| log.restore());
+    let recovers_remote = {
+        let disk = machine.disk.borrow();
+        let is_unwritten =
+            disk.ownership.resumed_at.is_none_or(|end| end == disk.frames.len() as u64);
+        is_unwritten
+            && remote
+                .is_some_and(|remote| !remote.is_damaged && remote.frames.starts_with(&disk.frames))
+    };
     ledger::excuse_destroyed(world, &machine.destroyed.take());
     let mut disk = machine.disk.borrow_mut();
     ledger::excuse(world, |id, message| {

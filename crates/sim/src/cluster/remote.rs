@@ -39,8 +39,8 @@ pub(super) struct RemoteLog {
     /// By generation.
     pub checkpoints: BTreeMap<u64, Checkpoint>,
     pub marker: Option<Marker>,
-    /// How many restores and forced recoveries have led to the cluster that writes this log.
-    pub recoveries: usize,
+    /// How many restores and forced recoveries have led to the cluster that writes each generation.
+    pub recoveries: BTreeMap<u64, usize>,
 }
 
 /// Records that a generation's objects up to `objects`, with the frames before `end`, were committed.
@@ -200,6 +200,13 @@ impl RemoteLog {
             end: found.end.max(marked.end),
             last_start: found.last_start.max(marked.last_start),
         })
+    }
+
+    /// Returns the recoveries of the generation with the newest checkpoint, if there was one.
+    pub fn newest_recoveries(&self) -> Option<usize> {
+        let marked = self.marker.map(|marker| marker.generation);
+        let generation = marked.max(self.checkpoints.keys().next_back().copied())?;
+        Some(self.recoveries.get(&generation).copied().unwrap_or(0))
     }
 
     /// Returns the last catalog snapshot that still exists, and whether a later one may be lost.

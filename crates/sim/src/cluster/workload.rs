@@ -68,7 +68,10 @@ pub(super) async fn publish(broker: Rc<Broker>, name: TopicName) {
         world.fail("the upload lag is bounded", format!("{at} is {exposed_ms} ms behind"));
     }
     record_acknowledgement(&broker, id, offset);
-    if level == Persistence::Tier && broker.is_current() {
+    if level == Persistence::Tier
+        && broker.is_current()
+        && !world.ledger.borrow().messages[id].is_excused
+    {
         let held = broker.messages(topic.id);
         if let Some(missing) = world.ledger.borrow().missing_tier_message(&name, sent_at, &held) {
             world.fail(LOSES_NOTHING, format!("{at} serves {name} without message {missing}"));

@@ -195,11 +195,11 @@ impl StoreClient {
             if !self.world.has(Bug::RestoresWithoutFence) {
                 self.fence_log(node).await?;
             }
-            logs.push(self.read(node, |log| (log.recoveries, log.newest_catalog())).await?);
+            logs.push(
+                self.read(node, |log| (log.newest_recoveries(), log.newest_catalog())).await?,
+            );
         }
-        retain_newest_cluster(&mut logs, |(recoveries, (catalog, is_damaged))| {
-            (catalog.is_some() || *is_damaged).then_some(*recoveries)
-        });
+        retain_newest_cluster(&mut logs, |(recoveries, _)| *recoveries);
         let is_damaged = logs.iter().any(|(_, (_, is_damaged))| *is_damaged)
             && !self.world.has(Bug::RestoresOlderCatalog);
         let mut catalogs: Vec<_> =

@@ -11,7 +11,9 @@ use danube_catalog::Catalog;
 use danube_core::upload::{ObjectRequest, UploadStop, UploadTracker, WriteId};
 use danube_protocol::admission::{Displacement, UploadPhase};
 use danube_protocol::claim::{self, Claimant};
-use danube_protocol::session::{Effect, Failure, FailureKind, Interruption, UploadSession};
+use danube_protocol::session::{
+    Effect, Failure, FailureKind, Interruption, UploadSession, affects_topics_of,
+};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -137,7 +139,9 @@ impl Broker {
                         self.ambush_rejoin().await;
                         result = self.begin_generation().await.map(|number| generation = number);
                     }
-                    Effect::ConfirmClaim => result = self.confirm(claimant.take()).await,
+                    Effect::ConfirmClaim => {
+                        result = self.confirm(claimant.take(), generation).await
+                    }
                     Effect::Register if skips_register => {}
                     Effect::Register => {
                         result = self.register().await.or(Err(FailureKind::Transient))
@@ -191,7 +195,11 @@ impl Broker {
         Ok(Some(claimant.accepting_loss(self.accepts_loss.get())))
     }
 
-    async fn confirm(&self, claimant: Option<Claimant>) -> Result<(), FailureKind> {
+    async fn confirm(
+        &self,
+        claimant: Option<Claimant>,
+        generation: u64,
+    ) -> Result<(), FailureKind> {
         let Some(claimant) = claimant else { return Ok(()) };
         let recoveries = claim::recoveries(claimant.name());
         let (start, view) = ((claimant, claim::Effect::Read), self.view());
@@ -201,7 +209,7 @@ impl Broker {
             .await?
             .map_err(refused)?;
         let record = |store: &mut Store| {
-            store.logs.get_mut(&self.node).map(|log| log.recoveries = recoveries)
+            store.logs.get_mut(&self.node).map(|log| log.recoveries.insert(generation, recoveries))
         };
         if recoveries > 0 {
             self.store.request(record).await?;
@@ -294,14 +302,7 @@ impl Broker {
     }
 
     fn affects_own_topics(&self, before: &Catalog, after: &Catalog) -> bool {
-        let owns = |view: &Catalog, id| {
-            view.topic_by_id(id).is_some_and(|(_, topic)| topic.owner == self.node)
-        };
-        !after.is_unchanged_since(before)
-            && after
-                .affected_since(before)
-                .into_iter()
-                .any(|id| owns(before, id) || owns(after, id))
+        !after.is_unchanged_since(before) && affects_topics_of(self.node, before, after)
     }
 
     fn send_frames(self: &Rc<Self>, generation: &Rc<Generation>, sent_end: &mut usize) {
