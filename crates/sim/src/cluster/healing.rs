@@ -84,6 +84,11 @@ async fn wait_until(world: &World, timeout_ms: u64, is_done: impl Fn() -> bool) 
     is_done()
 }
 
+fn has_intact_log(world: &World, machine: &Machine) -> bool {
+    let stores = world.stores.borrow();
+    stores[SHARED_STORE].logs.get(&machine.node()).is_some_and(|log| !log.restore().is_damaged)
+}
+
 fn is_settled(world: &World) -> bool {
     let catalog = current_catalog(world);
     let is_served = |topic| {
@@ -91,12 +96,8 @@ fn is_settled(world: &World) -> bool {
         let owner = broker::serving(world, world.current.get(), owner);
         moving_to.is_none() && owner.is_some()
     };
-    let is_intact = |machine: &Rc<Machine>| {
-        let stores = world.stores.borrow();
-        stores[SHARED_STORE].logs.get(&machine.node()).is_some_and(|log| !log.restore().is_damaged)
-    };
     health::is_healthy(world)
-        && members(world).iter().all(is_intact)
+        && members(world).iter().all(|machine| has_intact_log(world, machine))
         && catalog.topics().all(|(_, topic)| is_served(topic.clone()))
         && catalog.brokers().all(|(_, broker)| broker.unreplicated_suffixes.is_empty())
 }
@@ -129,6 +130,11 @@ async fn intervene(world: &Rc<World>) {
             ) => machine.kill(),
             (Some(UploadPhase::Opening { has_failed: true }), _) => {
                 machine.disk.borrow_mut().ownership.claims.clear();
+            }
+            (Some(_), _)
+                if world.ledger.borrow().has_split_storage && !has_intact_log(world, &machine) =>
+            {
+                machine.kill()
             }
             _ => {}
         }

@@ -23,13 +23,18 @@ pub(super) struct Message {
 #[derive(Debug, Default)]
 pub(super) struct Ledger {
     pub messages: Vec<Message>,
+    /// Whether a broker has begun its log in a directory that the others do not see. Status shows
+    /// that, but no message is safe from then on.
+    pub has_split_storage: bool,
 }
 
 impl Ledger {
     /// Returns the acknowledged messages that must not be lost.
     pub fn owed(&self) -> impl Iterator<Item = (MessageId, &Message)> {
         let all = self.messages.iter().enumerate();
-        all.filter(|(_, message)| message.acknowledged.is_some() && !message.is_excused)
+        all.filter(|(_, message)| {
+            message.acknowledged.is_some() && !message.is_excused && !self.has_split_storage
+        })
     }
 
     /// Returns a `tier` message of `topic` that was acknowledged before `time` and that a log lacks.
@@ -86,7 +91,7 @@ pub(super) fn is_off_disk(
     message: &Message,
 ) -> bool {
     match message.level {
-        Persistence::Tier => !world.has_split_storage.get(),
+        Persistence::Tier => true,
         Persistence::WalShipped => is_restorable(world, catalog, id, message),
         _ => false,
     }
@@ -100,9 +105,8 @@ pub(super) fn is_restorable(
     message: &Message,
 ) -> bool {
     let stores = world.stores.borrow();
-    !world.has_split_storage.get()
-        && catalog.topic(&message.topic).is_some_and(|topic| {
-            let log = stores[SHARED_STORE].logs.get(&topic.owner);
-            log.is_some_and(|log| has_message(&log.restore().frames, topic.id, id))
-        })
+    catalog.topic(&message.topic).is_some_and(|topic| {
+        let log = stores[SHARED_STORE].logs.get(&topic.owner);
+        log.is_some_and(|log| has_message(&log.restore().frames, topic.id, id))
+    })
 }

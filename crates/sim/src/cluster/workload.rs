@@ -4,7 +4,7 @@ use super::broker::{Broker, Published};
 use super::consensus::{commit, current_catalog};
 use super::disk::MessageId;
 use super::ledger::Message;
-use super::world::{SHARED_STORE, World};
+use super::world::World;
 use danube_catalog::TopicOverrides;
 use danube_catalog::change::{ConfigureTopic, CreateTopic};
 use danube_core::intent::Persistence;
@@ -55,8 +55,7 @@ pub(super) async fn publish(broker: Rc<Broker>, name: TopicName) {
     let Some(topic) = view.topic(&name).filter(|topic| broker.accepts(topic)) else { return };
     let (id, level, sent_at) =
         (world.ledger.borrow().messages.len(), topic.persistence(), world.now());
-    let is_excused = broker.machine.store(sent_at) != SHARED_STORE;
-    let message = Message { topic: name.clone(), level, acknowledged: None, is_excused };
+    let message = Message { topic: name.clone(), level, acknowledged: None, is_excused: false };
     world.ledger.borrow_mut().messages.push(message);
     let Some(Published { offset, exposed_ms }) = broker.publish(topic, id).await else { return };
     let at = broker.name();
@@ -68,10 +67,7 @@ pub(super) async fn publish(broker: Rc<Broker>, name: TopicName) {
         world.fail("the upload lag is bounded", format!("{at} is {exposed_ms} ms behind"));
     }
     record_acknowledgement(&broker, id, offset);
-    if level == Persistence::Tier
-        && broker.is_current()
-        && !world.ledger.borrow().messages[id].is_excused
-    {
+    if level == Persistence::Tier && broker.is_current() {
         let held = broker.messages(topic.id);
         if let Some(missing) = world.ledger.borrow().missing_tier_message(&name, sent_at, &held) {
             world.fail(LOSES_NOTHING, format!("{at} serves {name} without message {missing}"));
@@ -84,16 +80,14 @@ pub(super) const LOSES_NOTHING: &str = "no message is lost silently";
 fn record_acknowledgement(broker: &Broker, id: MessageId, offset: danube_core::Offset) {
     let world = &broker.world;
     let is_foreign = world.clusters.borrow()[broker.cluster].is_foreign;
-    let is_shared = broker.machine.store(world.now()) == SHARED_STORE;
     let mut ledger = world.ledger.borrow_mut();
     let message = &mut ledger.messages[id];
     if is_foreign && message.level == Persistence::Tier {
         world.fail("storage has one cluster", format!("{} uploaded to it", broker.name()));
     }
     // A broker that the operator has replaced cannot know that, unless it uploads first.
-    let is_fenced = message.level == Persistence::Tier && !world.has_split_storage.get();
-    let is_replaced = !broker.is_current() && !is_fenced;
-    message.is_excused |= is_foreign || is_replaced || !is_shared;
+    let is_replaced = !broker.is_current() && message.level != Persistence::Tier;
+    message.is_excused |= is_foreign || is_replaced;
     message.acknowledged = Some((world.now(), offset));
 }
 

@@ -80,8 +80,6 @@ pub(super) struct World {
     pub disturbances: RefCell<Vec<u64>>,
     /// Whether data has been destroyed, which entitles the cluster to refuse.
     pub has_destroyed_data: Cell<bool>,
-    /// Whether a broker has begun its log in a directory that the others do not see.
-    pub has_split_storage: Cell<bool>,
     seed: u64,
     rng: RefCell<Rng>,
     bug: Option<Bug>,
@@ -104,7 +102,6 @@ impl World {
             ambushes_until: Cell::new(0),
             disturbances: RefCell::default(),
             has_destroyed_data: Cell::new(false),
-            has_split_storage: Cell::new(false),
             seed,
             rng: RefCell::new(Rng::new(seed)),
             bug,
@@ -152,7 +149,7 @@ impl World {
     pub fn note_use_of(&self, store: usize) {
         if store != SHARED_STORE {
             self.note("storage split", format_args!(""));
-            self.has_split_storage.set(true);
+            self.ledger.borrow_mut().has_split_storage = true;
             self.has_destroyed_data.set(true);
         }
     }

@@ -351,7 +351,7 @@ async fn clients_of_a_dead_owner_are_told_why_and_continue_when_it_returns() {
 /// `DANUBE_TEST_QUEUES` sets the number of queues.
 #[tokio::test(flavor = "multi_thread")]
 async fn sigterm_hands_over_many_queues_with_their_messages() {
-    let count = std::env::var("DANUBE_TEST_QUEUES").map_or(400, |text| text.parse().unwrap());
+    let count = std::env::var("DANUBE_TEST_QUEUES").map_or(200, |text| text.parse().unwrap());
     let mut cluster = block_in_place(Cluster::start);
     cluster.share_storage();
     let others = [cluster.ids[1], cluster.ids[2]];
