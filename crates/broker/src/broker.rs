@@ -13,6 +13,7 @@ use crate::error::STOP_TIMEOUT;
 use crate::error::{StartError, StopError};
 use crate::inside::{self, Inside};
 use crate::listeners::Listeners;
+use crate::log_end::LogEndRecorder;
 use crate::open_log::{self, OpenedLog};
 use crate::options::BrokerOptions;
 use crate::parts::{Opened, Parts};
@@ -80,9 +81,9 @@ impl Broker {
         make_dir(&options.data_dir)?;
         let (meta, membership) = match (&options.cluster, listeners.raft.take()) {
             (Some(cluster), Some(listener)) => {
-                let public = [&listeners.broker, &listeners.http];
+                let public = listeners.public();
                 let (meta, membership) =
-                    cluster::join(&options, cluster, listener, public, &mut progress).await?;
+                    cluster::join(&options, cluster, listener, &public, &mut progress).await?;
                 (meta, Some(membership))
             }
             _ => (Meta::open(MetaOptions::new(options.data_dir.join("raft"))).await?, None),
@@ -164,7 +165,8 @@ impl Broker {
         if tokio::time::timeout(DRAIN_TIMEOUT, self.parts.topics.stop_all()).await.is_err() {
             tracing::warn!("the log has not confirmed the last writes of some topics");
         }
-        tokio::time::sleep(STREAM_REOPEN_GRACE).await;
+        let recorded = LogEndRecorder::new(&self.parts).record_before_stop();
+        tokio::join!(tokio::time::sleep(STREAM_REOPEN_GRACE), recorded);
         self.stop.cancel();
         let drained = async { while self.servers.join_next().await.is_some() {} };
         if tokio::time::timeout(DRAIN_TIMEOUT, drained).await.is_err() {

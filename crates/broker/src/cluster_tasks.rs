@@ -1,8 +1,11 @@
 //! Starts the background tasks of a cluster member.
 
+use crate::log_end::LogEndRecorder;
 use crate::options::BrokerOptions;
 use crate::parts::Parts;
-use danube_broker_cluster::{Failovers, SuffixRecovery, drain, failure_detector, retired};
+use danube_broker_cluster::{
+    Failovers, SuffixRecovery, drain, evacuation, failure_detector, retired,
+};
 use futures::FutureExt;
 use std::sync::Arc;
 
@@ -29,10 +32,18 @@ pub(crate) fn start(options: &BrokerOptions, parts: &Parts) {
     };
     for task in [
         failure_detector::run(catalog.clone(), Arc::clone(availability)).boxed(),
+        evacuation::run(
+            catalog.clone(),
+            Arc::clone(&parts.storage),
+            Arc::clone(availability),
+            Arc::clone(&parts.storage_checks),
+        )
+        .boxed(),
         Arc::clone(lease).run().boxed(),
         Arc::new(failovers).run().boxed(),
         Arc::new(recovery).run().boxed(),
         Arc::clone(&parts.load).run().boxed(),
+        LogEndRecorder::new(parts).run().boxed(),
         retired::run(catalog.clone()).boxed(),
         drain::when_failing(catalog.clone(), Arc::clone(store)).boxed(),
         drain::when_stalled(

@@ -1,6 +1,8 @@
-//! Compares two copies of a catalog, to find out whether one of them went back in time.
+//! Compares stored copies of a catalog, to find out which of them is the latest or went back in
+//! time, and detaches a copy from its cluster.
 
-use crate::Catalog;
+use crate::{Catalog, Map};
+use danube_core::{NodeId, TopicName};
 
 impl Catalog {
     /// Returns whether this catalog records something that stored data may depend on and that
@@ -20,6 +22,16 @@ impl Catalog {
             })
     }
 
+    /// Like [`is_ahead_of`](Self::is_ahead_of), for an `other` that may have branched off earlier
+    /// and been changed since. If it has skipped ids after a lost log, it cannot show that it ever
+    /// knew a topic that it lacks.
+    pub fn may_be_ahead_of(&self, other: &Catalog) -> bool {
+        let mut stored = self.topics().filter(|(_, topic)| !topic.is_stateless());
+        self.is_ahead_of(other)
+            || (other.logs_lost > 0
+                && stored.any(|(_, topic)| other.topic_by_id(topic.id).is_none()))
+    }
+
     /// Returns the latest of several copies of a catalog, which are given in the order in which
     /// they were uploaded. That order only breaks ties, because a broker's replica may lag.
     pub fn latest(copies: impl IntoIterator<Item = Catalog>) -> Option<Catalog> {
@@ -28,13 +40,25 @@ impl Catalog {
             if is_stale { earlier } else { later }
         })
     }
+
+    /// Returns the catalog of a standalone broker that owns all topics of this one, and knows no
+    /// other broker.
+    #[must_use]
+    pub fn into_standalone(mut self) -> Catalog {
+        let names: Vec<TopicName> = self.topics().map(|(name, _)| name.clone()).collect();
+        for name in names {
+            self.transfer_ownership(&name, NodeId::STANDALONE);
+        }
+        self.brokers = Map::new_sync();
+        self
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::Topic;
-    use danube_core::{Delivery, NodeId, TopicId, TopicName, WallMs};
+    use danube_core::{Delivery, TopicId, WallMs};
 
     fn with_topic(name: &str) -> (Catalog, TopicName) {
         let (mut catalog, name) = (Catalog::default(), TopicName::parse(name).unwrap());
@@ -43,6 +67,15 @@ mod tests {
         catalog.topics.insert_mut(name.clone(), topic);
         catalog.next_topic = TopicId(2);
         (catalog, name)
+    }
+
+    #[test]
+    fn skipped_ids_do_not_hide_a_topic_that_a_copy_never_had() {
+        use crate::change::{AcceptLog, Command};
+        let (stored, mut behind) = (with_topic("/default/a").0, Catalog::default());
+        let accept = AcceptLog { last_start: danube_core::Incarnation(1), is_empty: false };
+        behind.apply(&Command::new(accept.into(), WallMs(1))).unwrap();
+        assert!(stored.may_be_ahead_of(&behind) && !stored.may_be_ahead_of(&stored));
     }
 
     #[test]

@@ -1,5 +1,8 @@
 //! End-to-end tests of uploading a log, losing its machine and restoring it on another.
 
+#[path = "log/damage.rs"]
+mod damage;
+
 use async_trait::async_trait;
 use bytes::Bytes;
 use danube_core::intent::Persistence;
@@ -21,8 +24,8 @@ use object_store::{
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU32;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU32};
 use std::time::Duration;
 use tempfile::TempDir;
 use tokio::sync::{oneshot, watch};
@@ -178,6 +181,42 @@ async fn log_is_restored_elsewhere_and_its_old_owner_is_fenced() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_end_of_a_log_is_known_after_the_loss_of_its_checkpoint_and_its_chunks() {
+    let (local, remote) = (dir(), dir());
+    let ((at, shared), store) = (open_remote(remote.path()), open(local.path(), 1));
+    let generation = begin_generation(&shared, &at, local.path(), 1).await.unwrap();
+    let (uploader, mut progress) = start_uploader(&store, &shared, generation, u64::MAX);
+    publish(&store.topic(TopicId(1), Epoch(1)), "lost".to_owned()).await;
+    let end = store.sync().unwrap();
+    wait_for_upload(&mut progress, end).await;
+    let is_marked = || {
+        let marker = std::fs::read_to_string(remote.path().join("committed"));
+        marker.is_ok_and(|marker| marker.contains(&format!("\"end\":{end}")))
+    };
+    let marked = async {
+        while !is_marked() {
+            tokio::time::sleep(std::time::Duration::from_millis(50)).await;
+        }
+    };
+    tokio::time::timeout(std::time::Duration::from_secs(60), marked).await.unwrap();
+    uploader.abort();
+    for lost in ["state", "log"] {
+        std::fs::remove_dir_all(remote.path().join(lost)).unwrap();
+        assert_eq!(danube_tier::remote_log_end(&shared).await.unwrap().unwrap().end, end, "{lost}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_sole_writer_continues_a_generation_that_its_disk_does_not_remember() {
+    let (first, copy, remote) = (dir(), dir(), dir());
+    let (at, shared) = open_remote(remote.path());
+    let generation = begin_generation(&shared, &at, first.path(), 1).await.unwrap();
+    assert!(begin_generation(&shared, &at, copy.path(), 2).await.is_err());
+    danube_tier::record_local_end(&at, copy.path(), 0, true).unwrap();
+    assert_eq!(begin_generation(&shared, &at, copy.path(), 2).await.unwrap(), generation + 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_disk_that_went_back_in_time_cannot_begin_a_generation_until_it_is_accepted() {
     let (local_dir, shared) = (dir(), dir());
     let ((at, shared), local) = (open_remote(shared.path()), local_dir.path());
@@ -192,11 +231,16 @@ async fn a_disk_that_went_back_in_time_cannot_begin_a_generation_until_it_is_acc
 
     // The second start has written enough to reach the remote end, but the first one counts.
     for local_end in [end - 1, end + 5] {
-        assert_eq!(danube_tier::record_local_end(&at, local, local_end).unwrap(), end - 1);
+        assert_eq!(danube_tier::record_local_end(&at, local, local_end, false).unwrap(), end - 1);
         let refused = begin_generation(&shared, &at, local, 2).await.unwrap_err();
         assert!(matches!(refused, OwnershipError::Outdated { .. }), "{refused}");
     }
-    danube_tier::accept_local_log(&at, local, false).unwrap();
+    // An acceptance that came back with a snapshot does not cover what its own start uploaded.
+    let last_start = danube_tier::remote_log_end(&shared).await.unwrap().unwrap().last_start;
+    danube_tier::accept_local_log(&at, local, end - 1, last_start, false).unwrap();
+    assert!(begin_generation(&shared, &at, local, 2).await.is_err());
+    let next_start = danube_core::Incarnation(last_start.0 + 1);
+    danube_tier::accept_local_log(&at, local, end - 1, next_start, false).unwrap();
     assert_eq!(begin_generation(&shared, &at, local, 2).await.unwrap(), generation + 1);
 }
 
@@ -268,19 +312,21 @@ async fn restore_from_an_empty_location_fails() {
 }
 
 /// An object store that blocks writes below a prefix while it is closed, and counts the blocked
-/// requests.
+/// requests. Listings below the prefix are empty while `listings_lag` is set.
 #[derive(Debug)]
 struct BlockingStore {
     store: InMemory,
     prefix: &'static str,
     is_open: watch::Sender<bool>,
     waiting: watch::Sender<usize>,
+    listings_lag: AtomicBool,
 }
 
 impl BlockingStore {
     fn open(prefix: &'static str) -> Arc<BlockingStore> {
         let (is_open, waiting) = (watch::Sender::new(true), watch::Sender::new(0));
-        Arc::new(BlockingStore { store: InMemory::new(), prefix, is_open, waiting })
+        let (store, listings_lag) = Default::default();
+        Arc::new(BlockingStore { store, prefix, is_open, waiting, listings_lag })
     }
 }
 
@@ -325,6 +371,10 @@ impl ObjectStore for BlockingStore {
     }
 
     fn list(&self, prefix: Option<&ObjectPath>) -> BoxStream<'static, StoreResult<ObjectMeta>> {
+        let is_below = prefix.is_some_and(|prefix| prefix.as_ref().starts_with(self.prefix));
+        if is_below && self.listings_lag.load(Relaxed) {
+            return futures::stream::empty().boxed();
+        }
         self.store.list(prefix)
     }
 
