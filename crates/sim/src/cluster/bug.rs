@@ -33,8 +33,6 @@ pub enum Bug {
     IgnoresClaim,
     /// A restored cluster does not fence the logs of the one that it supersedes.
     RestoresWithoutFence,
-    /// A restore takes the newest catalog that is left in a damaged log.
-    RestoresOlderCatalog,
     /// Publishes are accepted whatever the upload lag.
     AdmitsAnyLag,
     /// The health report leaves out the state of uploads.
@@ -48,7 +46,7 @@ pub enum Bug {
 }
 
 impl Bug {
-    pub const ALL: [Bug; 21] = [
+    pub const ALL: [Bug; 20] = [
         Bug::RegistersBeforeBeginning,
         Bug::NeverRegisters,
         Bug::KeepsLostTopics,
@@ -64,7 +62,6 @@ impl Bug {
         Bug::IgnoresRecordedEnd,
         Bug::IgnoresClaim,
         Bug::RestoresWithoutFence,
-        Bug::RestoresOlderCatalog,
         Bug::AdmitsAnyLag,
         Bug::HidesFailingUploads,
         Bug::DropsSuffix,

@@ -200,8 +200,7 @@ impl StoreClient {
             );
         }
         retain_newest_cluster(&mut logs, |(recoveries, _)| *recoveries);
-        let is_damaged = logs.iter().any(|(_, (_, is_damaged))| *is_damaged)
-            && !self.world.has(Bug::RestoresOlderCatalog);
+        let is_damaged = logs.iter().any(|(_, (_, is_damaged))| *is_damaged);
         let mut catalogs: Vec<_> =
             logs.into_iter().filter_map(|(_, (catalog, _))| catalog).collect();
         catalogs.sort_by_key(|stored| stored.at);
