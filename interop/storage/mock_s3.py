@@ -33,6 +33,8 @@ class MockS3(http.server.ThreadingHTTPServer):
         self.objects, self.parts, self.last_write = {}, collections.defaultdict(dict), {}
         # The headers of each request, and the number of keys in each delete request.
         self.requests, self.deletes = [], []
+        # The first part of each request's path.
+        self.buckets = set()
         # Only requests that are signed with this key succeed.
         self.access_key = "any"
         # Answers 429 to a write within a second of the previous one to that name, as GCS and R2 do.
@@ -84,6 +86,7 @@ class Handler(http.server.BaseHTTPRequestHandler):
         self.query = dict(urllib.parse.parse_qsl(url.query, keep_blank_values=True))
         self.body, self.seconds = self.read_body(), 0
         self.server.requests.append(self.headers)
+        self.server.buckets.add(url.path.split("/")[1])
         if f"Credential={self.server.access_key}/" not in self.headers.get("Authorization", ""):
             return self.respond(403, xml("Error", xml("Code", "InvalidAccessKeyId")))
         if "delete" in self.query or self.command == "DELETE":

@@ -231,6 +231,16 @@ class Bucket(FaultCase):
         self.assertFalse(any("x-amz-security-token" in headers for headers in self.store.requests))
         self.assert_has(self.restored("stays"), ["first", "second", "third"])
 
+    def test_plain_endpoint_from_the_environment_works_with_virtual_host_style(self):
+        broker = self.start_broker(environment={"AWS_ENDPOINT": self.store.endpoint, "AWS_ALLOW_HTTP": "true"})
+        options = [word for option in ("region=us-east-1", "virtual_host_style=true", *KEYS) for word in ("--option", option)]
+        broker.ctl("cluster", "storage", "object-store", "--backend", "s3", "--root", "logs/danube", *options)
+        broker.ctl(*CREATE)
+        broker.publish(LINES)
+        broker.kill()
+        self.assertEqual(self.store.buckets, {"logs"})
+        self.assert_has(self.restored(), LINES)
+
     def test_status_counts_the_bytes_of_segments(self):
         broker = self.with_topic(self.start_cluster())
         broker.publish(large_lines(40))

@@ -15,3 +15,6 @@ pub mod outgoing;
 pub mod session;
 pub mod startup;
 pub mod takeover;
+
+#[cfg(test)]
+mod regressions;

@@ -208,34 +208,3 @@ impl Backoff {
         self.last
     }
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use danube_catalog::change::{Change, Command, CreateTopic};
-    use danube_core::WallMs;
-
-    #[test]
-    fn a_move_to_a_broker_that_is_gone_is_cancelled() {
-        let (mut catalog, id, owner) = (Catalog::default(), TopicId(1), NodeId::STANDALONE);
-        let apply = |catalog: &mut Catalog, change: Change| {
-            catalog.apply(&Command::new(change, WallMs(1))).unwrap();
-        };
-        let create = CreateTopic {
-            name: TopicName::parse("/default/a").unwrap(),
-            partitions: None,
-            intent: None,
-            delivery: Delivery::Reliable,
-            schema_subject: None,
-            dead_letter_topic: None,
-            implicit: false,
-        };
-        apply(&mut catalog, create.into());
-        let assign = AssignTopic { topic: id, epoch: Epoch(1), to: NodeId(7), is_free: false };
-        apply(&mut catalog, assign.into());
-        let attempt = OutgoingMove::scheduled(&catalog, owner, id, Incarnation(1), 1).unwrap();
-        let Effect::Cancel(cancel) = attempt.start(true, &catalog) else { panic!("it goes on") };
-        apply(&mut catalog, cancel.into());
-        assert!(OutgoingMove::scheduled(&catalog, owner, id, Incarnation(1), 2).is_none());
-    }
-}

@@ -142,6 +142,7 @@ pub(crate) async fn find_end(
 mod tests {
     use super::*;
     use crate::objects::{ObjectKind, encode_object};
+    use crate::stored_catalog::{newest_catalog_snapshot, record_recoveries};
     use object_store::memory::InMemory;
     use std::sync::Arc;
 
@@ -187,6 +188,32 @@ mod tests {
     fn a_write_id_names_the_committed_object_across_a_wrap_of_its_bits() {
         for committed in [0, 65_534, 65_535, 65_536, 1 << 40] {
             assert_eq!(committed_before(committed + 3, write_id(committed)), committed);
+        }
+    }
+
+    async fn mark(store: &RemoteStore, generation: u64) {
+        let (tx, committed) = watch::channel(0);
+        tx.send_replace(5);
+        drop(tx);
+        keep_marker(store.clone(), generation, committed, watch::channel(9).1).await;
+    }
+
+    #[tokio::test]
+    async fn a_paused_owner_does_not_replace_the_marker_of_a_later_generation() {
+        let store: RemoteStore = Arc::new(InMemory::new());
+        for (generation, expected) in [(1, 1), (2, 2), (1, 2)] {
+            mark(&store, generation).await;
+            assert_eq!(read_marker(&store).await.unwrap().unwrap().generation, expected);
+        }
+    }
+
+    #[tokio::test]
+    async fn recoveries_count_only_for_the_generation_that_has_a_checkpoint() {
+        let store: RemoteStore = Arc::new(InMemory::new());
+        record_recoveries(&store, 2, 1).await.unwrap();
+        for (generation, expected) in [(1, 0), (2, 1)] {
+            mark(&store, generation).await;
+            assert_eq!(newest_catalog_snapshot(&store).await.unwrap().recoveries, Some(expected));
         }
     }
 }
