@@ -15,7 +15,7 @@ use danube_meta::Meta;
 use danube_protocol::startup::RemoteEnd;
 use danube_store::disk::OsDisk;
 use danube_store::started::StartMarker;
-use danube_tier::{RemoteLogEnd, RemoteStore, RestoreError, RestoreMode};
+use danube_tier::{LogOwner, RemoteLogEnd, RemoteStore, RestoreError, RestoreMode};
 use std::path::Path;
 use std::time::Duration;
 use std::{fs, io};
@@ -36,6 +36,8 @@ pub(crate) struct RemoteLog {
     store: RemoteStore,
     location: String,
     end: RemoteLogEnd,
+    /// Whether a later start of this standalone broker wrote the log.
+    pub(crate) is_of_later_start: bool,
 }
 
 impl RemoteLog {
@@ -59,7 +61,11 @@ impl RemoteLog {
         let (store, location) = (location.open()?, location.to_string());
         // In a cluster, only this broker writes below its prefix. A standalone broker's log may
         // have been restored on another machine.
-        if cluster.is_none() && !danube_tier::owns_log(&store, &location, dir).await? {
+        let owner = match cluster {
+            Some(_) => LogOwner::ThisDisk,
+            None => danube_tier::log_owner(&store, &location, dir).await?,
+        };
+        if owner == LogOwner::Other {
             return Ok(None);
         }
         let Some(mut end) = danube_tier::remote_log_end(&store).await? else { return Ok(None) };
@@ -73,11 +79,28 @@ impl RemoteLog {
                 _ => tracing::warn!("cannot compare the local log with the write buffer"),
             }
         }
-        Ok(Some(RemoteLog { store, location, end }))
+        Ok(Some(RemoteLog {
+            store,
+            location,
+            end,
+            is_of_later_start: owner == LogOwner::LaterStart,
+        }))
     }
 
     pub(crate) fn end(&self) -> RemoteEnd {
         RemoteEnd { end: self.end.end, last_start: self.end.last_start }
+    }
+
+    /// Returns the error for a standalone broker's disk from before the start that wrote this log.
+    pub(crate) fn superseded(&self, dir: &Path) -> StartError {
+        StartError::Options(format!(
+            "the log in {dir} is an older copy: a later start of this broker has continued the log \
+             at {at}. Start the broker on its newer disk, or restore into an empty data directory \
+             with --restore-from {at}. To start this copy without the newer messages and without \
+             uploads, run `danube doctor --accept-lost-log {dir}`",
+            at = self.location,
+            dir = dir.display()
+        ))
     }
 
     /// Returns the error for a local log that was written to while it was behind this one.

@@ -45,6 +45,7 @@ pub(crate) async fn open(
         recorded_end: view.log_end_of(meta.node()),
         holds_messages: holds_messages(&view, meta.node()),
         remote: remote.as_ref().map(RemoteLog::end),
+        is_superseded: remote.as_ref().is_some_and(|remote| remote.is_of_later_start),
     });
     if accepts_loss {
         tracing::warn!(log = %dir.display(), "opening the log as it is, because the operator accepted the data loss");
@@ -104,6 +105,7 @@ pub(crate) async fn open(
                 return Err(error.expect("the cause was recorded"));
             }
             Effect::Refuse(Refusal::Diverged) => return Err(remote().diverged(&dir)),
+            Effect::Refuse(Refusal::Superseded) => return Err(remote().superseded(&dir)),
             Effect::Refuse(Refusal::Behind) => return Err(behind_catalog(&dir)),
         };
         effect = startup.on(event);

@@ -27,7 +27,7 @@ use danube_store::OpenError;
 use danube_store::disk::OsDisk;
 use danube_store::started::StartMarker;
 use danube_tier::{
-    RemoteBackend, RestoreError, RestoreMode, StorageLocation, StorageLocationError,
+    RESTORED_FILE, RemoteBackend, RestoreError, RestoreMode, StorageLocation, StorageLocationError,
 };
 use std::io;
 use std::path::{Path, PathBuf};
@@ -35,10 +35,6 @@ use std::path::{Path, PathBuf};
 /// Start marker that identifies an incomplete restore. No catalog ever reaches its incarnation
 /// number, so startup rejects the log.
 const UNFINISHED: StartMarker = StartMarker { incarnation: Incarnation(u32::MAX), accepted: false };
-
-/// Name of an empty marker file that stays in a restored log's directory until its first remote
-/// checkpoint is uploaded.
-const RESTORED_FILE: &str = "restored";
 
 /// Value given instead of a write buffer URL to discard the data in the write buffer.
 const NO_BUFFER: &str = "none";

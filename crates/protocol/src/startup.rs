@@ -35,6 +35,9 @@ pub struct Evidence {
     pub holds_messages: bool,
     /// The log in remote storage, if there is one that can be read and was not given up.
     pub remote: Option<RemoteEnd>,
+    /// Whether a later start of a standalone broker wrote that log. That start may still be running,
+    /// so its log is never fenced from here.
+    pub is_superseded: bool,
 }
 
 /// How far a broker's log in remote storage reaches.
@@ -90,6 +93,8 @@ pub enum Refusal {
     Diverged,
     /// Neither log reaches the end that the catalog records.
     Behind,
+    /// See [`Evidence::is_superseded`].
+    Superseded,
 }
 
 /// One start of a broker, up to the moment when its log is usable.
@@ -103,10 +108,15 @@ pub struct Startup {
 impl Startup {
     /// Returns the state machine and its first effect.
     pub fn start(evidence: Evidence) -> (Startup, Effect) {
+        let evidence =
+            Evidence { remote: evidence.remote.filter(|_| !evidence.is_superseded), ..evidence };
         let mut startup = Startup { evidence, has_tried_replacing: false, is_replaced: false };
         let Evidence { local_start, recorded_start, recorded_end, remote, .. } = evidence;
         let older = local_start.filter(|start| *start < recorded_start);
         let first = match older.zip(remote) {
+            _ if evidence.is_superseded && !evidence.accepts_loss => {
+                Effect::Refuse(Refusal::Superseded)
+            }
             // The operator has given up the newer disk, but remote storage may have part of it.
             Some((start, remote)) if evidence.accepts_loss && remote.last_start > start => {
                 startup.replace(0)
@@ -181,6 +191,7 @@ mod tests {
             recorded_start: start,
             recorded_end,
             holds_messages: true,
+            is_superseded: false,
             remote: remote_end.map(|end| RemoteEnd { end, last_start: start }),
         });
         startup.on(Event::Opened { end: 10, resumed_at: 10 })

@@ -46,8 +46,8 @@ pub use location::{RemoteBackend, StorageLocation, StorageLocationError};
 pub use monitored::{RemoteRequestCounts, RemoteStoreHealth, open_monitored};
 pub use objects::OBJECT_VERSION;
 pub use owner::{
-    OWNER_FILE, OwnershipError, accept_local_log, begin_generation, fence_log, is_given_up,
-    owns_log, record_local_end, uncompared_end,
+    LogOwner, OWNER_FILE, OwnershipError, RESTORED_FILE, accept_local_log, begin_generation,
+    fence_log, is_given_up, log_owner, record_local_end, uncompared_end,
 };
 pub use probe::{ProbeCheck, ProbeFinding, ProbeReport, SharedProbe, probe};
 pub use progress::{CatalogSnapshotFn, UploadProgress};

@@ -26,6 +26,9 @@ use std::{fs, io};
 /// Name of the file in the journal directory that records which remote log generations this broker
 /// owns.
 pub const OWNER_FILE: &str = "shipped-to";
+/// Name of an empty file that stays in a restored log's directory until its first remote checkpoint
+/// is uploaded.
+pub const RESTORED_FILE: &str = "restored";
 
 /// Why a broker cannot begin a log generation at a storage location.
 #[derive(Debug, thiserror::Error)]
@@ -96,11 +99,18 @@ struct OwnershipFile {
 pub(crate) struct ClaimBody {
     pub host: String,
     pub at: u64,
+    /// No restore has taken the log to another disk after this generation began.
+    pub same_disk_since: Option<u64>,
 }
 
 impl ClaimBody {
     pub(crate) fn read(body: &[u8]) -> Option<ClaimBody> {
         serde_json::from_slice(body).ok()
+    }
+
+    async fn fetch(store: &RemoteStore, generation: u64) -> Option<ClaimBody> {
+        let object = store.get(&log_object_path(generation, 0)).await.ok()?;
+        ClaimBody::read(&decode_object(&object.bytes().await.ok()?)?.1)
     }
 }
 
@@ -218,17 +228,37 @@ pub async fn fence_log(store: &RemoteStore) -> Result<(), Error> {
     Ok(())
 }
 
-/// Returns whether the broker whose journal is in `dir` began the newest generation at `location`.
+/// Which disk began the newest generation of a remote log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LogOwner {
+    ThisDisk,
+    /// A later start of this broker, so this disk is an older copy.
+    LaterStart,
+    /// Another broker, or there is no log.
+    Other,
+}
+
+/// Returns who began the newest generation at `location`, as seen from the journal in `dir`.
 ///
 /// # Errors
 /// Returns the first object store error.
-pub async fn owns_log(
+pub async fn log_owner(
     store: &RemoteStore,
     location: &str,
     dir: &std::path::Path,
-) -> Result<bool, Error> {
-    let Some(generation) = newest_generation(store).await? else { return Ok(false) };
-    Ok(OwnershipFile::read(dir, location).own_claim(store, generation).await.is_some())
+) -> Result<LogOwner, Error> {
+    let Some(generation) = newest_generation(store).await? else { return Ok(LogOwner::Other) };
+    let owned = OwnershipFile::read(dir, location);
+    if owned.own_claim(store, generation).await.is_some() {
+        return Ok(LogOwner::ThisDisk);
+    }
+    let since = ClaimBody::fetch(store, generation).await.and_then(|claim| claim.same_disk_since);
+    for claim in owned.claims.iter().filter(|claim| since.is_some_and(|since| claim.log >= since)) {
+        if owned.own_claim(store, claim.log).await.is_some() {
+            return Ok(LogOwner::LaterStart);
+        }
+    }
+    Ok(LogOwner::Other)
 }
 
 /// Records `end` as the end of the local log in `dir` before this start's first write, so that
@@ -327,7 +357,14 @@ pub async fn begin_generation(
     before.push(GenerationClaim::new(generation, id));
     let owned = OwnershipFile::new(location, before);
     OwnershipFile { is_unconfirmed: newest.is_none(), ..owned.clone() }.write(dir)?;
-    let owner = serde_json::to_vec(&ClaimBody { host: host(), at: now_ms })
+    let same_disk_since = Some(match newest.filter(|_| !dir.join(RESTORED_FILE).exists()) {
+        Some(previous) => {
+            let claim = ClaimBody::fetch(store, previous).await;
+            claim.and_then(|claim| claim.same_disk_since).unwrap_or(previous)
+        }
+        None => generation,
+    });
+    let owner = serde_json::to_vec(&ClaimBody { host: host(), at: now_ms, same_disk_since })
         .expect("a claim serializes to JSON");
     match create_with_retry(
         store,
@@ -359,9 +396,7 @@ pub(crate) async fn take_ownership(
 }
 
 async fn taken_error(store: &RemoteStore, location: &str, generation: u64) -> OwnershipError {
-    let read =
-        async { store.get(&log_object_path(generation, 0)).await.ok()?.bytes().await.ok() }.await;
-    let owner = read.and_then(|bytes| ClaimBody::read(&decode_object(&bytes)?.1));
+    let owner = ClaimBody::fetch(store, generation).await;
     let owner = owner.map_or("an unknown broker".to_owned(), |owner| {
         let at = danube_core::position::Rfc3339(danube_core::WallMs(owner.at));
         format!("a broker on {} (started at {at})", owner.host)
@@ -374,5 +409,22 @@ fn host() -> String {
     match name.trim() {
         "" => "an unknown machine".to_owned(),
         name => name.to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use object_store::memory::InMemory;
+    use std::sync::Arc;
+
+    #[tokio::test]
+    async fn a_crash_before_the_first_claim_is_not_taken_for_a_missing_volume() {
+        let (dir, empty) = (tempfile::tempdir().unwrap(), || Arc::new(InMemory::new()) as _);
+        let interrupted = OwnershipFile::new("at", vec![GenerationClaim::new(1, WriteId(7))]);
+        OwnershipFile { is_unconfirmed: true, ..interrupted }.write(dir.path()).unwrap();
+        assert_eq!(begin_generation(&empty(), "at", dir.path(), 1).await.unwrap(), 1);
+        let unmounted = begin_generation(&empty(), "at", dir.path(), 2).await;
+        assert!(matches!(unmounted, Err(OwnershipError::Missing { .. })), "{unmounted:?}");
     }
 }

@@ -164,6 +164,16 @@ fn a_standalone_broker_catches_up_unless_its_catalog_went_back_too() {
     let listen = ["start", "--broker-addr", "127.0.0.1:0", "--http-addr", "127.0.0.1:0"];
     let refused = danube(&[&listen[..], &["--data-dir", second.to_str().unwrap()]].concat());
     assert!(refused.stderr.contains("the catalog went back in time too"), "{refused:?}");
+
+    // A copy from an earlier start is refused, and does not disturb the running broker.
+    node.restart();
+    let refused = danube(&[&listen[..], &["--data-dir", first.to_str().unwrap()]].concat());
+    assert!(refused.stderr.contains("a later start of this broker"), "{refused:?}");
+    let log = first.join("wal");
+    assert_eq!(danube(&["doctor", "--accept-lost-log", log.to_str().unwrap()]).code, 0);
+    assert_has(&Node::start_in(&first, &[], &[]), &["a".to_owned()]);
+    ok(&node, &format!("topics publish {JOBS} -m e"));
+    assert_has(&node, &["a", "b", "c", "e"].map(String::from));
 }
 
 #[test]

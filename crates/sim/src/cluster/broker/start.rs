@@ -74,6 +74,7 @@ impl Broker {
             accepts_loss: disk.accepts_loss,
             matches_catalog: disk.accepts_loss || is_allowed,
             recorded_start,
+            is_superseded: false,
             recorded_end: if uses_record { view.log_end_of(self.node) } else { 0 },
             holds_messages: holds_messages(&view, self.node),
             remote: if recorded_start.0 > 0 { self.survey().await } else { None },
