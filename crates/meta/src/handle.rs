@@ -235,6 +235,11 @@ impl Meta {
         self.cluster_name.as_deref().map(str::to_owned)
     }
 
+    /// Returns the Raft address of a member. After a move, the catalog has it only later.
+    pub fn raft_address(&self, node: NodeId) -> Option<String> {
+        self.published.raft_address(node)
+    }
+
     /// Returns current Raft statistics.
     pub fn stats(&self) -> MetaStats {
         self.published.stats()

@@ -2,8 +2,8 @@
 //! in sync by Raft.
 //!
 //! [`Meta`] replicates, persists and applies catalog changes; `danube-catalog` defines what each
-//! change does. Messages and their delivery state never pass through Raft. The crate is built on
-//! openraft and redb, and exposes neither in its API.
+//! change does. Messages and their delivery state never pass through this Raft group. The crate is
+//! built on openraft and redb. Only [`raft_proto`] exposes openraft's types.
 //!
 //! A broker runs standalone or in a cluster. In a cluster, the caller supplies the transport for
 //! peer RPCs ([`PeerTransport`]).
@@ -29,6 +29,7 @@ mod node;
 mod options;
 mod peers;
 mod published;
+pub mod raft_proto;
 mod recovery;
 mod restore;
 mod seed_promotion;

@@ -12,11 +12,11 @@ pub(crate) mod protobuf;
 #[cfg(test)]
 mod tests;
 
-use crate::types::{CommandBatch, Types, Vote};
+pub(crate) use crate::raft_proto::{SnapshotChunk, SnapshotResult};
+use crate::types::{CommandBatch, Types};
 use danube_catalog::change::Outcome;
 use danube_core::{Fault, NodeId};
 use danube_wire::peer::{ConsensusRequest, ConsensusResponse};
-use openraft::error::InstallSnapshotError;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest, VoteResponse};
 use serde::{Deserialize, Serialize};
 use std::future::Future;
@@ -100,19 +100,6 @@ impl PeerRpc {
     }
 }
 
-/// A part of a catalog snapshot, sent in an InstallSnapshot RPC.
-#[derive(Debug, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct SnapshotChunk {
-    pub vote: Vote,
-    pub meta: crate::types::SnapshotMeta,
-    pub offset: u64,
-    pub done: bool,
-    /// In the JSON form, these bytes follow the document.
-    #[serde(skip)]
-    pub data: Vec<u8>,
-}
-
 /// A broker's node id, cluster and seed list, returned by the `Identify` RPC.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -190,9 +177,6 @@ pub struct RaftMember {
     #[serde(rename = "behind")]
     pub lag: Option<u64>,
 }
-
-/// The receiver's vote, or an error if the chunk does not continue the snapshot being received.
-pub(crate) type SnapshotResult = Result<Vote, InstallSnapshotError>;
 
 /// Defines [`PeerReply`], with conversions from and to the content of each variant.
 macro_rules! peer_replies {

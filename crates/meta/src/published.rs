@@ -141,6 +141,11 @@ impl PublishedState {
         self.commit_index.store(index, Relaxed);
     }
 
+    pub(crate) fn raft_address(&self, node: NodeId) -> Option<String> {
+        let metrics = self.raft.get()?.metrics.borrow();
+        Some(metrics.membership_config.membership().get_node(&node.0)?.addr.clone())
+    }
+
     pub(crate) fn stats(&self) -> MetaStats {
         let snapshot_bytes = self.snapshot_bytes.load(Relaxed);
         let Some(raft) = self.raft.get() else {

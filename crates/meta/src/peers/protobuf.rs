@@ -1,11 +1,10 @@
 //! Converts peer RPCs to and from the messages of `peer.proto`.
 
-mod raft;
-
 use super::{
     CommittedBatch, MembershipChange, NodeInfo, PeerReply, PeerRpc, RaftMember, RpcEnvelope,
     RpcRejection, RpcResult,
 };
+use crate::raft_proto::{self as raft, Decoded, EntryData, required};
 use danube_catalog::change::Outcome;
 use danube_core::{Fault, FaultKind, NodeId};
 use danube_wire::peer as proto;
@@ -13,9 +12,6 @@ use proto::Empty;
 use proto::command_result::Result as CommandResult;
 use proto::consensus_request::Rpc;
 use proto::consensus_response::Reply;
-
-/// A decoded value, or why the message is malformed.
-type Decoded<T> = Result<T, String>;
 
 const FAULT_KINDS: [(FaultKind, proto::fault::Kind); 10] = {
     use proto::fault::Kind;
@@ -39,7 +35,7 @@ pub(crate) fn encode_request(envelope: &RpcEnvelope) -> proto::ConsensusRequest 
         PeerRpc::Vote(request) => Rpc::Vote(raft::encode_request_vote(request)),
         PeerRpc::Append(request) => Rpc::Append(raft::encode_append(request)),
         PeerRpc::Snapshot(chunk) => Rpc::Snapshot(raft::encode_chunk(chunk)),
-        PeerRpc::Propose(batch) => Rpc::Propose(raft::encode_commands(batch)),
+        PeerRpc::Propose(batch) => Rpc::Propose(batch.encode()),
         PeerRpc::ReadIndex => Rpc::ReadIndex(Empty {}),
         PeerRpc::Lease => Rpc::Lease(Empty {}),
         PeerRpc::Members => Rpc::Members(Empty {}),
@@ -61,7 +57,7 @@ pub(crate) fn decode_request(request: proto::ConsensusRequest) -> Decoded<RpcEnv
         Rpc::Vote(request) => PeerRpc::Vote(raft::decode_request_vote(request)?),
         Rpc::Append(request) => PeerRpc::Append(Box::new(raft::decode_append(request)?)),
         Rpc::Snapshot(chunk) => PeerRpc::Snapshot(Box::new(raft::decode_chunk(chunk)?)),
-        Rpc::Propose(batch) => PeerRpc::Propose(raft::decode_commands(&batch)?),
+        Rpc::Propose(batch) => PeerRpc::Propose(EntryData::decode(&batch)?),
         Rpc::ReadIndex(_) => PeerRpc::ReadIndex,
         Rpc::Lease(_) => PeerRpc::Lease,
         Rpc::Members(_) => PeerRpc::Members,
@@ -127,10 +123,6 @@ pub(crate) fn decode_response(response: proto::ConsensusResponse) -> Decoded<Rpc
         Reply::Done(_) => PeerReply::Done(()),
     };
     Ok(Ok(reply))
-}
-
-fn required<T>(field: Option<T>, name: &str) -> Decoded<T> {
-    field.ok_or_else(|| format!("the field `{name}` is missing or of an unknown kind"))
 }
 
 fn encode_fault(Fault { kind, message }: Fault) -> proto::Fault {

@@ -1,30 +1,71 @@
-//! Converts openraft's requests, responses and log entries to and from protobuf messages.
+//! Converts openraft's requests, responses and log entries to and from protobuf messages. The
+//! catalog's Raft group and those of `danube-replica` share this encoding.
 
-use super::{Decoded, required};
-use crate::peers::{SnapshotChunk, SnapshotResult};
-use crate::types::{CommandBatch, Entry, LogId, Members, Membership, SnapshotMeta, Types, Vote};
+use crate::types::{CommandBatch, LogId, Members, Membership, SnapshotMeta, Vote};
 use danube_wire::peer as proto;
 use openraft::error::{InstallSnapshotError, SnapshotMismatch};
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest, VoteResponse};
-use openraft::{BasicNode, CommittedLeaderId, EntryPayload, SnapshotSegmentId};
+use openraft::{
+    BasicNode, CommittedLeaderId, Entry, EntryPayload, RaftTypeConfig, SnapshotSegmentId,
+};
 use proto::Empty;
 use proto::append_result::Result as AppendResult;
 use proto::log_entry::Payload;
 use proto::snapshot_result::Result as ChunkResult;
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-pub(super) fn encode_request_vote(request: &VoteRequest<u64>) -> proto::RequestVote {
+/// A decoded value, or why the message is malformed.
+pub type Decoded<T> = Result<T, String>;
+/// The receiver's vote, or why it rejects a part of a snapshot.
+pub type SnapshotResult = Result<Vote, InstallSnapshotError>;
+
+/// The content of a Raft group's log entries.
+pub trait EntryData: Sized {
+    fn encode(&self) -> proto::Commands;
+    fn decode(encoded: &proto::Commands) -> Decoded<Self>;
+}
+
+/// The type configuration of a Raft group whose messages this module can convert.
+pub trait GroupTypes:
+    RaftTypeConfig<NodeId = u64, Node = BasicNode, Entry = Entry<Self>, D: EntryData>
+{
+}
+
+impl<C: RaftTypeConfig<NodeId = u64, Node = BasicNode, Entry = Entry<C>, D: EntryData>> GroupTypes
+    for C
+{
+}
+
+/// A part of a snapshot, sent in an InstallSnapshot RPC.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct SnapshotChunk {
+    pub vote: Vote,
+    pub meta: SnapshotMeta,
+    pub offset: u64,
+    pub done: bool,
+    /// In the JSON form, these bytes follow the document.
+    #[serde(skip)]
+    pub data: Vec<u8>,
+}
+
+pub(crate) fn required<T>(field: Option<T>, name: &str) -> Decoded<T> {
+    field.ok_or_else(|| format!("the field `{name}` is missing or of an unknown kind"))
+}
+
+pub fn encode_request_vote(request: &VoteRequest<u64>) -> proto::RequestVote {
     proto::RequestVote {
         vote: Some(encode_vote(request.vote)),
         last_log_id: request.last_log_id.map(encode_log_id),
     }
 }
 
-pub(super) fn decode_request_vote(request: proto::RequestVote) -> Decoded<VoteRequest<u64>> {
+pub fn decode_request_vote(request: proto::RequestVote) -> Decoded<VoteRequest<u64>> {
     Ok(VoteRequest::new(decode_vote(request.vote)?, request.last_log_id.map(decode_log_id)))
 }
 
-pub(super) fn encode_vote_result(response: &VoteResponse<u64>) -> proto::VoteResult {
+pub fn encode_vote_result(response: &VoteResponse<u64>) -> proto::VoteResult {
     proto::VoteResult {
         vote: Some(encode_vote(response.vote)),
         is_granted: response.vote_granted,
@@ -32,7 +73,7 @@ pub(super) fn encode_vote_result(response: &VoteResponse<u64>) -> proto::VoteRes
     }
 }
 
-pub(super) fn decode_vote_result(result: proto::VoteResult) -> Decoded<VoteResponse<u64>> {
+pub fn decode_vote_result(result: proto::VoteResult) -> Decoded<VoteResponse<u64>> {
     Ok(VoteResponse {
         vote: decode_vote(result.vote)?,
         vote_granted: result.is_granted,
@@ -40,7 +81,7 @@ pub(super) fn decode_vote_result(result: proto::VoteResult) -> Decoded<VoteRespo
     })
 }
 
-pub(super) fn encode_append(request: &AppendEntriesRequest<Types>) -> proto::AppendEntries {
+pub fn encode_append<C: GroupTypes>(request: &AppendEntriesRequest<C>) -> proto::AppendEntries {
     proto::AppendEntries {
         vote: Some(encode_vote(request.vote)),
         previous: request.prev_log_id.map(encode_log_id),
@@ -49,7 +90,9 @@ pub(super) fn encode_append(request: &AppendEntriesRequest<Types>) -> proto::App
     }
 }
 
-pub(super) fn decode_append(request: proto::AppendEntries) -> Decoded<AppendEntriesRequest<Types>> {
+pub fn decode_append<C: GroupTypes>(
+    request: proto::AppendEntries,
+) -> Decoded<AppendEntriesRequest<C>> {
     Ok(AppendEntriesRequest {
         vote: decode_vote(request.vote)?,
         prev_log_id: request.previous.map(decode_log_id),
@@ -58,7 +101,7 @@ pub(super) fn decode_append(request: proto::AppendEntries) -> Decoded<AppendEntr
     })
 }
 
-pub(super) fn encode_append_result(response: AppendEntriesResponse<u64>) -> proto::AppendResult {
+pub fn encode_append_result(response: AppendEntriesResponse<u64>) -> proto::AppendResult {
     let result = match response {
         AppendEntriesResponse::Success => AppendResult::Success(Empty {}),
         AppendEntriesResponse::PartialSuccess(matching) => {
@@ -70,9 +113,7 @@ pub(super) fn encode_append_result(response: AppendEntriesResponse<u64>) -> prot
     proto::AppendResult { result: Some(result) }
 }
 
-pub(super) fn decode_append_result(
-    result: proto::AppendResult,
-) -> Decoded<AppendEntriesResponse<u64>> {
+pub fn decode_append_result(result: proto::AppendResult) -> Decoded<AppendEntriesResponse<u64>> {
     Ok(match required(result.result, "result")? {
         AppendResult::Success(_) => AppendEntriesResponse::Success,
         AppendResult::Partial(partial) => {
@@ -85,7 +126,7 @@ pub(super) fn decode_append_result(
     })
 }
 
-pub(super) fn encode_chunk(chunk: &SnapshotChunk) -> proto::SnapshotChunk {
+pub fn encode_chunk(chunk: &SnapshotChunk) -> proto::SnapshotChunk {
     let SnapshotMeta { last_log_id, last_membership, snapshot_id } = &chunk.meta;
     proto::SnapshotChunk {
         vote: Some(encode_vote(chunk.vote)),
@@ -99,7 +140,7 @@ pub(super) fn encode_chunk(chunk: &SnapshotChunk) -> proto::SnapshotChunk {
     }
 }
 
-pub(super) fn decode_chunk(chunk: proto::SnapshotChunk) -> Decoded<SnapshotChunk> {
+pub fn decode_chunk(chunk: proto::SnapshotChunk) -> Decoded<SnapshotChunk> {
     let members = decode_members(required(chunk.membership, "membership")?);
     Ok(SnapshotChunk {
         vote: decode_vote(chunk.vote)?,
@@ -114,7 +155,7 @@ pub(super) fn decode_chunk(chunk: proto::SnapshotChunk) -> Decoded<SnapshotChunk
     })
 }
 
-pub(super) fn encode_snapshot_result(result: SnapshotResult) -> proto::SnapshotResult {
+pub fn encode_snapshot_result(result: SnapshotResult) -> proto::SnapshotResult {
     let result = match result {
         Ok(vote) => ChunkResult::Vote(encode_vote(vote)),
         Err(InstallSnapshotError::SnapshotMismatch(SnapshotMismatch { expect, got })) => {
@@ -129,7 +170,7 @@ pub(super) fn encode_snapshot_result(result: SnapshotResult) -> proto::SnapshotR
     proto::SnapshotResult { result: Some(result) }
 }
 
-pub(super) fn decode_snapshot_result(result: proto::SnapshotResult) -> Decoded<SnapshotResult> {
+pub fn decode_snapshot_result(result: proto::SnapshotResult) -> Decoded<SnapshotResult> {
     Ok(match required(result.result, "result")? {
         ChunkResult::Vote(vote) => Ok(decode_vote(Some(vote))?),
         ChunkResult::Mismatch(mismatch) => {
@@ -147,36 +188,38 @@ pub(super) fn decode_snapshot_result(result: proto::SnapshotResult) -> Decoded<S
     })
 }
 
-pub(super) fn encode_commands(batch: &CommandBatch) -> proto::Commands {
-    let commands = batch.commands.iter().map(|command| command.to_string().into());
-    proto::Commands { commands: commands.collect() }
+impl EntryData for CommandBatch {
+    fn encode(&self) -> proto::Commands {
+        let commands = self.commands.iter().map(|command| command.to_string().into());
+        proto::Commands { commands: commands.collect() }
+    }
+
+    fn decode(batch: &proto::Commands) -> Decoded<CommandBatch> {
+        let commands = batch.commands.iter().map(|command| serde_json::from_slice(command));
+        let commands = commands.collect::<Result<_, _>>().map_err(|error| error.to_string())?;
+        Ok(CommandBatch { commands })
+    }
 }
 
-pub(super) fn decode_commands(batch: &proto::Commands) -> Decoded<CommandBatch> {
-    let commands = batch.commands.iter().map(|command| serde_json::from_slice(command));
-    let commands = commands.collect::<Result<_, _>>().map_err(|error| error.to_string())?;
-    Ok(CommandBatch { commands })
-}
-
-fn encode_entry(entry: &Entry) -> proto::LogEntry {
+pub fn encode_entry<C: GroupTypes>(entry: &Entry<C>) -> proto::LogEntry {
     let payload = match &entry.payload {
         EntryPayload::Blank => Payload::Blank(Empty {}),
-        EntryPayload::Normal(batch) => Payload::Commands(encode_commands(batch)),
+        EntryPayload::Normal(batch) => Payload::Commands(batch.encode()),
         EntryPayload::Membership(members) => Payload::Membership(encode_members(members)),
     };
     proto::LogEntry { id: Some(encode_log_id(entry.log_id)), payload: Some(payload) }
 }
 
-fn decode_entry(entry: proto::LogEntry) -> Decoded<Entry> {
+pub fn decode_entry<C: GroupTypes>(entry: proto::LogEntry) -> Decoded<Entry<C>> {
     let payload = match required(entry.payload, "payload")? {
         Payload::Blank(_) => EntryPayload::Blank,
-        Payload::Commands(batch) => EntryPayload::Normal(decode_commands(&batch)?),
+        Payload::Commands(batch) => EntryPayload::Normal(C::D::decode(&batch)?),
         Payload::Membership(members) => EntryPayload::Membership(decode_members(members)),
     };
     Ok(Entry { log_id: decode_log_id(required(entry.id, "id")?), payload })
 }
 
-fn encode_members(members: &Members) -> proto::Membership {
+pub fn encode_members(members: &Members) -> proto::Membership {
     let configs = members.get_joint_config().iter();
     proto::Membership {
         configs: configs
@@ -186,26 +229,26 @@ fn encode_members(members: &Members) -> proto::Membership {
     }
 }
 
-fn decode_members(members: proto::Membership) -> Members {
+pub fn decode_members(members: proto::Membership) -> Members {
     let configs = members.configs.into_iter().map(|voters| voters.nodes.into_iter().collect());
     let nodes = members.nodes.into_iter().map(|(node, addr)| (node, BasicNode { addr }));
     Members::new(configs.collect(), nodes.collect::<BTreeMap<_, _>>())
 }
 
-fn encode_vote(vote: Vote) -> proto::Vote {
+pub fn encode_vote(vote: Vote) -> proto::Vote {
     let leader = vote.leader_id;
     proto::Vote { term: leader.term, node: leader.node_id, is_committed: vote.committed }
 }
 
-fn decode_vote(vote: Option<proto::Vote>) -> Decoded<Vote> {
+pub fn decode_vote(vote: Option<proto::Vote>) -> Decoded<Vote> {
     let proto::Vote { term, node, is_committed } = required(vote, "vote")?;
     Ok(if is_committed { Vote::new_committed(term, node) } else { Vote::new(term, node) })
 }
 
-fn encode_log_id(LogId { leader_id, index }: LogId) -> proto::LogId {
+pub fn encode_log_id(LogId { leader_id, index }: LogId) -> proto::LogId {
     proto::LogId { term: leader_id.term, node: leader_id.node_id, index }
 }
 
-fn decode_log_id(proto::LogId { term, node, index }: proto::LogId) -> LogId {
+pub fn decode_log_id(proto::LogId { term, node, index }: proto::LogId) -> LogId {
     LogId::new(CommittedLeaderId::new(term, node), index)
 }
