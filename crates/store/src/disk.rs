@@ -75,6 +75,14 @@ pub trait Disk: Send + Sync + 'static {
     /// Returns the underlying I/O error.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
 
+    /// Creates the hard link `to` for the file `from`.
+    ///
+    /// # Errors
+    /// Returns `Unsupported` by default, or the underlying I/O error.
+    fn link(&self, _from: &Path, _to: &Path) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
     /// Fsyncs the directory `dir`, making its entries durable.
     ///
     /// # Errors
@@ -230,6 +238,10 @@ pub(crate) fn write_atomically(
 pub struct OsDisk;
 
 impl Disk for OsDisk {
+    fn link(&self, from: &Path, to: &Path) -> io::Result<()> {
+        fs::hard_link(from, to)
+    }
+
     fn create(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
         // Owner only, also in a directory whose mode the broker cannot change.
         let mut options = File::options();

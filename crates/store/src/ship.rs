@@ -69,6 +69,8 @@ pub struct WalReader {
     /// The remote storage that this reader's chunks are uploaded to.
     destination: WalDestination,
     generation: u64,
+    /// Whether the last read failed on a corrupt or missing frame.
+    is_at_damage: bool,
 }
 
 /// The remote destination that a [`WalReader`] reads for.
@@ -114,7 +116,7 @@ impl WalReader {
         let generation = shared.wal_reader_counts[destination as usize].fetch_add(1, AcqRel) + 1;
         drop(journal_files);
         let tip = JournalTip { lsn, ..JournalTip::default() };
-        WalReader { shared, files, tip, at, destination, generation }
+        WalReader { shared, files, tip, at, destination, generation, is_at_damage: false }
     }
 
     /// Creates a reader for uploads to the remote write buffer, starting at log sequence number
@@ -131,6 +133,7 @@ impl WalReader {
             at,
             destination,
             generation,
+            is_at_damage: false,
         }
     }
 
@@ -176,6 +179,16 @@ impl WalReader {
         self.shared.counters.bytes.load(std::sync::atomic::Ordering::Relaxed)
     }
 
+    /// Returns whether the last error of [`next_chunk`](Self::next_chunk) was damage in the journal.
+    pub fn is_at_damage(&self) -> bool {
+        self.is_at_damage
+    }
+
+    /// Returns how many reads of messages have found damage since the log was opened.
+    pub fn damaged_reads(&self) -> u64 {
+        self.shared.health.damaged_reads.load(Acquire)
+    }
+
     /// Returns the size in bytes at which a journal file is full.
     pub fn file_bytes_max(&self) -> u64 {
         self.shared.tuned.file_bytes_max()
@@ -212,9 +225,14 @@ impl WalReader {
         id: u128,
         bytes_max: usize,
     ) -> Result<Option<WalChunk>, MaintenanceError> {
+        self.is_at_damage = false;
+        let written = self.shared.written_lsn.load(Acquire);
         let end = match self.destination {
-            WalDestination::ObjectStore => flush(&self.shared)?,
-            WalDestination::WriteBuffer => self.shared.written_lsn.load(Acquire),
+            // A request to the writer would wait for the next group's fsync.
+            WalDestination::ObjectStore if self.shared.durable_lsn.load(Acquire) < written => {
+                flush(&self.shared)?
+            }
+            WalDestination::ObjectStore | WalDestination::WriteBuffer => written,
         };
         loop {
             // Skip frames whose files have been sealed and have left the journal.
@@ -223,14 +241,17 @@ impl WalReader {
                 return Ok(None);
             }
             let start = (self.tip, self.at);
+            let rewrites = self.shared.rewrites.load(Acquire);
             let error = match self.read_chunk((number, id), bytes_max, end) {
                 Ok(chunk) => return Ok(Some(chunk)),
-                Err(error) => MaintenanceError::io(
-                    "read a WAL chunk from",
-                    &self.shared.path(self.at.0),
-                    &error,
-                ),
+                Err(error) => error,
             };
+            // After a failed sync, frames are unreadable only until they have been rewritten.
+            self.is_at_damage = error.kind() == io::ErrorKind::InvalidData
+                && !self.shared.has_failed_sync(self.at.0)
+                && rewrites == self.shared.rewrites.load(Acquire);
+            let error =
+                MaintenanceError::io("read a WAL chunk from", &self.shared.path(self.at.0), &error);
             (self.tip, self.at) = start;
             // Retry only if the file was sealed during the read because it could not be held any
             // longer.
@@ -312,7 +333,9 @@ impl WalReader {
         number: u64,
         bytes: &mut Vec<u8>,
     ) -> io::Result<()> {
-        let missing = |what: &str, lsn: u64| io::Error::other(format!("frame {lsn} {what}"));
+        let missing = |what: &str, lsn: u64| {
+            io::Error::new(io::ErrorKind::InvalidData, format!("frame {lsn} {what}"))
+        };
         let expected = self.tip.lsn;
         match scan.read_frame(self.at.1)? {
             ScanResult::Frame(mut header, payload) => {

@@ -10,6 +10,7 @@ use crate::format::directory::{RecordedProgress, TopicSnapshot};
 use crate::format::extent::{BatchLocation, Extent, ExtentBuilder, IndexEntry};
 use crate::format::lineage::{Lineage, TopicAncestry};
 use crate::topic::read_batch::{ReadBatch, ReadLimit};
+use crate::topic::unreplicated::Unreplicated;
 use danube_core::delivery::progress::{Progress, ProgressRecord, ProgressStep};
 use danube_core::intent::Persistence;
 use danube_core::sequence::ProducerSequences;
@@ -22,6 +23,7 @@ mod branch;
 pub(crate) mod cache;
 pub(crate) mod export;
 pub(crate) mod read_batch;
+pub(crate) mod unreplicated;
 
 /// Maximum number of acknowledged but unsynced messages across all topics; the writer syncs before
 /// exceeding it. After a power loss, a topic that skips this many offsets therefore cannot reuse an
@@ -89,6 +91,8 @@ pub(crate) struct TopicState {
     pub sequences: ProducerSequences,
     /// Where a write must be stored before it is acknowledged.
     pub persistence: Persistence,
+    /// Set while consumers must see only the messages that are in remote storage.
+    pub unreplicated: Option<Box<Unreplicated>>,
     /// The retention policy. Nothing is deleted until it is set.
     pub retention: Option<Retention>,
     /// The current subscriptions and their start offsets. Nothing is deleted until they are set.

@@ -3,10 +3,13 @@
 //!
 //! A snapshot keeps its files open, so they stay readable even if compaction deletes them.
 
+mod verify;
+
 use super::Compactor;
 use super::checkpoint::encode;
 use crate::disk::{DiskFile, read_new_available};
 use crate::error::MaintenanceError;
+use crate::format::directory::TopicDirectory;
 use crate::format::header::is_adopted;
 use crate::shared::SharedLog;
 use danube_core::WallMs;
@@ -27,6 +30,7 @@ pub struct LogSnapshotter(pub(crate) Arc<Mutex<Compactor>>);
 /// A checkpoint together with open handles to the sealed segments that it lists.
 pub struct LogSnapshot {
     shared: Arc<SharedLog>,
+    topics: TopicDirectory,
     /// The encoded checkpoint.
     pub checkpoint: Vec<u8>,
     /// Log sequence number of the first journal frame that is not in the snapshot's segments. A
@@ -93,7 +97,15 @@ impl LogSnapshotter {
             let latest = newest.entry(extent.file).or_insert(WallMs(0));
             *latest = WallMs(extent.last_time).max(*latest);
         }
-        Ok(LogSnapshot { shared, checkpoint: encode(&checkpoint), lsn, end, files, newest })
+        Ok(LogSnapshot {
+            shared,
+            checkpoint: encode(&checkpoint),
+            topics: checkpoint.topics,
+            lsn,
+            end,
+            files,
+            newest,
+        })
     }
 }
 

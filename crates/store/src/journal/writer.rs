@@ -20,6 +20,7 @@ use crate::journal::{FramePayload, UnsyncedFrame};
 use crate::shared::deferred::DeferredAckQueue;
 use crate::shared::{LogCallback, SharedLog, WritePayload, WriterCommand, complete};
 use crate::topic::cache::TailCache;
+use crate::topic::unreplicated::PendingBatch;
 use crate::topic::{CachedBatch, Topic, UNSYNCED_MESSAGES_MAX};
 use danube_core::{Epoch, Offset, WalSyncMode};
 use std::sync::Arc;
@@ -202,6 +203,7 @@ impl Writer {
             self.shared.wake.notify();
         }
         self.record_flush_time(started);
+        self.shared.durable_lsn.store(self.journal.durable_lsn(), Release);
         self.shared.written_lsn.store(self.tip.lsn, Release);
         self.publish_all(after_sync, true);
     }
@@ -251,6 +253,10 @@ impl Writer {
                 (state.time, state.synced_mode) = (batch.time, header.synced_mode);
                 state.tail_lost = false;
                 state.index.push_back(batch);
+                if let Some(unreplicated) = &mut state.unreplicated {
+                    let stored_below = self.shared.deferred_acks.object_store.stored_below();
+                    unreplicated.push(PendingBatch { lsn, first: batch.first }, stored_below);
+                }
                 if let Some(origin) = encoded.origin() {
                     state.sequences.mark_stored(origin, batch.count, Offset(batch.first));
                 }

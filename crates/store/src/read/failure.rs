@@ -73,6 +73,7 @@ pub(crate) fn classify_failure(
             state.damage.get_or_insert(damage.clone());
             // Do not hold the topic lock while logging.
             drop(state);
+            shared.health.damaged_reads.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
             tracing::error!(%damage, "damage found in the log");
             return Some(ReadError::Damaged(damage));
         }

@@ -75,6 +75,11 @@ impl DeferredAckQueue {
             _ if lsn < state.stored_below => Ok(()),
             Some(outcome) => outcome.clone(),
             None if state.pending.len() >= DEFERRED_ACKS_MAX => Err(AppendError::Full),
+            // The uploader already knows that it must store this frame.
+            None if state.pending.back().is_some_and(|(last, _)| *last >= lsn) => {
+                let at = state.pending.partition_point(|(earlier, _)| *earlier <= lsn);
+                return state.pending.insert(at, (lsn, callback));
+            }
             None => {
                 state.pending.push_back((lsn, callback));
                 if let Some(notifier) = &state.notifier {
@@ -85,6 +90,11 @@ impl DeferredAckQueue {
         };
         drop(state);
         callback(outcome);
+    }
+
+    /// Returns the log sequence number below which all frames are stored remotely.
+    pub(crate) fn stored_below(&self) -> u64 {
+        self.0.lock().stored_below
     }
 
     /// Sets or clears the callback that runs whenever an acknowledgement starts waiting. It runs at

@@ -24,6 +24,8 @@ pub(crate) struct DiskHealth {
     pub out_of_space_count: AtomicU64,
     /// Held while a disk probe runs, so that only one runs at a time.
     pub probing: Mutex<()>,
+    /// Number of reads that have found damage.
+    pub damaged_reads: AtomicU64,
 }
 
 impl SharedLog {

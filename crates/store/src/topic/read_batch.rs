@@ -34,6 +34,14 @@ impl ReadBatch {
         ReadBatch { records: Vec::new(), start: Offset(from), next: Offset(from), bytes: 0 }
     }
 
+    /// Returns the part of this result that is below offset `end`.
+    pub(crate) fn below(mut self, end: Offset) -> ReadBatch {
+        while let Some((_, record)) = self.records.pop_if(|(offset, _)| *offset >= end) {
+            self.bytes -= record.len();
+        }
+        ReadBatch { start: self.start.min(end), next: self.next.min(end), ..self }
+    }
+
     /// Adds the records of `batch`, whose first record has offset `first`, to the read result.
     /// Skips those below the read position and stops at `limit`. Returns whether the result can
     /// take more.
