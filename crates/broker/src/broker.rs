@@ -91,8 +91,10 @@ impl Broker {
         let addresses = listeners.addresses;
         let broker_url = broker_url(&options, addresses.broker);
         let log_dir = options.log_dir();
+        let replicas = membership.as_ref().map(|membership| &membership.replicas);
+        let is_new_member = membership.is_some() && meta.view().broker(meta.node()).is_none();
         let OpenedLog { store, disk, incarnation, accepts_loss } =
-            open_log::open(&options, &meta, &mut progress).await?;
+            open_log::open(&options, &meta, replicas, &mut progress).await?;
         // Registering cancels the failovers of this broker's topics, so the log must be usable first.
         if let (Some(cluster), Some(membership)) = (&options.cluster, &membership) {
             let raft = membership.raft_address.clone();
@@ -123,6 +125,9 @@ impl Broker {
         crate::restore::wait_for_first_upload(&log_dir, &parts.catalog, &parts.storage, progress)
             .await;
         crate::cluster_tasks::start(&options, &parts);
+        if is_new_member {
+            cluster::wait_until_formed(&parts.catalog, &parts.storage).await;
+        }
 
         let (mut servers, stop) = (JoinSet::new(), CancellationToken::new());
         let topics = Arc::clone(&parts.topics);
@@ -176,6 +181,9 @@ impl Broker {
         self.parts.finish_uploading().await;
         let store = Arc::clone(&self.parts.store);
         let closed = tokio::task::spawn_blocking(move || store.close()).await;
+        if let Some(replicas) = self.parts.storage.replicas() {
+            replicas.stop().await;
+        }
         self.parts.catalog.meta().close().await;
         closed.map_err(|error| StopError::Panic(error.to_string()))?.map_err(StopError::Log)
     }

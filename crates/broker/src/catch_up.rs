@@ -8,11 +8,12 @@
 //! start.
 
 use crate::error::StartError;
-use danube_broker_node::storage::{self, StorageRoot};
+use danube_broker_node::storage::{self, Destination, StorageRoot};
 use danube_catalog::Catalog;
 use danube_core::Incarnation;
 use danube_meta::Meta;
 use danube_protocol::startup::RemoteEnd;
+use danube_replica::Replicas;
 use danube_store::disk::OsDisk;
 use danube_store::started::StartMarker;
 use danube_tier::{LogOwner, RemoteLogEnd, RemoteStore, RestoreError, RestoreMode};
@@ -43,22 +44,36 @@ pub(crate) struct RemoteLog {
 impl RemoteLog {
     /// Finds this broker's log in remote storage. Returns `None` if there is none, if it belongs to
     /// another broker or cluster, or if it cannot be read now.
-    pub(crate) async fn find(meta: &Meta, dir: &Path) -> Option<RemoteLog> {
-        let found = tokio::time::timeout(SURVEY_TIMEOUT, RemoteLog::survey(meta, dir)).await;
+    pub(crate) async fn find(
+        meta: &Meta,
+        replicas: Option<&Replicas>,
+        dir: &Path,
+    ) -> Option<RemoteLog> {
+        let found =
+            tokio::time::timeout(SURVEY_TIMEOUT, RemoteLog::survey(meta, replicas, dir)).await;
         found.unwrap_or_else(|elapsed| Err(elapsed.into())).unwrap_or_else(|error| {
-            let why = meta.view().storage().map(|storage| storage.redact(&error.to_string()));
+            let why =
+                Destination::of(&meta.view(), meta.node()).map(|at| at.redact(&error.to_string()));
             tracing::warn!(why, "cannot compare the local log with remote storage yet");
             None
         })
     }
 
-    async fn survey(meta: &Meta, dir: &Path) -> Result<Option<RemoteLog>, BoxError> {
+    async fn survey(
+        meta: &Meta,
+        replicas: Option<&Replicas>,
+        dir: &Path,
+    ) -> Result<Option<RemoteLog>, BoxError> {
         let (view, cluster) = (meta.view(), meta.cluster_name());
         let has_started = view.log_opened_by(meta.node()).0 > 0;
-        let Some(configured) = view.storage().filter(|_| has_started) else { return Ok(None) };
-        StorageRoot::open(configured)?.admit(cluster.as_deref(), false, &view).await?;
-        let location = storage::log_location(configured, meta.node())?;
-        let (store, location) = (location.open()?, location.to_string());
+        let Some(destination) = Destination::of(&view, meta.node()).filter(|_| has_started) else {
+            return Ok(None);
+        };
+        if let Destination::Storage(storage) = &destination {
+            StorageRoot::open(storage)?.admit(cluster.as_deref(), false, &view).await?;
+        }
+        let (store, location) =
+            (destination.open(meta.node(), replicas)?, destination.url(meta.node())?);
         // In a cluster, only this broker writes below its prefix. A standalone broker's log may
         // have been restored on another machine.
         let owner = match cluster {
@@ -85,6 +100,22 @@ impl RemoteLog {
             end,
             is_of_later_start: owner == LogOwner::LaterStart,
         }))
+    }
+
+    /// Describes damage in the local log that this one can repair.
+    pub(crate) async fn find_local_damage(
+        &self,
+        meta: &Meta,
+        log: &danube_store::Store,
+        dir: &Path,
+    ) -> Option<String> {
+        danube_tier::find_local_damage(
+            log,
+            dir,
+            &self.store,
+            storage::protected_topics(meta.clone()),
+        )
+        .await
     }
 
     pub(crate) fn end(&self) -> RemoteEnd {
@@ -128,8 +159,8 @@ impl RemoteLog {
         let (view, location) = (meta.view(), &self.location);
         let refused = |why: String| {
             StartError::Options(format!(
-                "the log in {dir} is older than the one at {location} and cannot be brought up to \
-                 date: {why}. To continue without the newer messages, run `danube doctor \
+                "the log in {dir} is damaged or older than the one at {location} and cannot be \
+                 brought up to date: {why}. To continue without the newer messages, run `danube doctor \
                  --accept-lost-log {dir}`",
                 dir = dir.display()
             ))
@@ -167,7 +198,7 @@ impl RemoteLog {
         tracing::warn!(
             %location,
             replaced = %dir.join(OUTDATED_DIR).display(),
-            "the local log was older than the one in remote storage and has been replaced by it; \
+            "the local log was damaged or older than its remote copy and has been replaced by it; \
              messages that were never uploaded are lost, and the replaced files can be deleted"
         );
         Ok(incarnation)

@@ -2,12 +2,20 @@
 
 use crate::error::StartError;
 use crate::options::BrokerOptions;
+use danube_broker_cluster::replication::ReplicationRuntime;
 use danube_broker_cluster::{ClusterJoin, ClusterOptions, JoinError, PeerConnections, PeerGuard};
-use danube_broker_node::Addresses;
+use danube_broker_node::storage::RemoteStorage;
+use danube_broker_node::{Addresses, CatalogClient, data_dir};
 use danube_catalog::BrokerAddresses;
 use danube_meta::Meta;
+use danube_replica::Replicas;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::net::TcpListener;
+
+/// How long a broker's first start waits for the other founders, and for its log to be replicated.
+const FORMATION_TIMEOUT: Duration = Duration::from_secs(10);
+const FORMATION_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A broker's connections to the other members of its cluster.
 pub(crate) struct Membership {
@@ -15,6 +23,8 @@ pub(crate) struct Membership {
     pub(crate) guard: PeerGuard,
     /// The address at which other brokers reach this broker's Raft port.
     pub(crate) raft_address: String,
+    pub(crate) replicas: Replicas,
+    _replication: ReplicationRuntime,
 }
 
 /// Opens the catalog as a cluster member. Until it is open, requests to the `public` listeners get
@@ -34,7 +44,11 @@ pub(crate) async fn join(
     let links =
         Arc::new(PeerConnections::new(&options.security, host).map_err(StartError::Options)?);
     let guard = PeerGuard::new(Arc::clone(links.auth()));
+    let replication = ReplicationRuntime::new().map_err(|error| {
+        StartError::Options(format!("cannot start the replication threads: {error}"))
+    })?;
     let join_request = ClusterJoin {
+        replication: &replication,
         cluster,
         security: &options.security,
         catalog_dir: options.data_dir.join("raft"),
@@ -49,7 +63,30 @@ pub(crate) async fn join(
         JoinError::Catalog(error) => StartError::Catalog(error),
         JoinError::Listener(error) => StartError::Options(error.to_string()),
     })?;
-    Ok((meta, Membership { links, guard, raft_address }))
+    let dir = options.data_dir.join("replicas");
+    data_dir::create_private(&dir)
+        .map_err(|error| StartError::DataDir { path: dir.clone(), error })?;
+    let replicas = replication.start(&meta, &links, dir, options.storage.journal_file_bytes);
+    Ok((meta, Membership { links, guard, raft_address, replicas, _replication: replication }))
+}
+
+/// Waits briefly, at a broker's first start, until the other voters have registered and its log is
+/// replicated. A queue that is created as soon as the broker is ready would otherwise get one copy.
+pub(crate) async fn wait_until_formed(catalog: &CatalogClient, storage: &RemoteStorage) {
+    let formed = async {
+        let members = catalog.meta().members().await.unwrap_or_default();
+        let voters = || members.iter().filter(|member| member.is_voter);
+        catalog.until(|view| voters().all(|voter| view.broker(voter.node).is_some())).await;
+        while let Some(health) = storage.replicas().and_then(Replicas::health) {
+            let view = catalog.view();
+            let live = view.brokers().filter(|(node, _)| !view.is_declared_dead(*node)).count();
+            if storage.problem().is_none() && health.in_sync() >= health.wanted.min(live) {
+                return;
+            }
+            tokio::time::sleep(FORMATION_POLL_INTERVAL).await;
+        }
+    };
+    let _ = tokio::time::timeout(FORMATION_TIMEOUT, formed).await;
 }
 
 /// Returns the addresses under which the other brokers and their clients reach this broker.

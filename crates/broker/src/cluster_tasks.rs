@@ -4,7 +4,7 @@ use crate::log_end::LogEndRecorder;
 use crate::options::BrokerOptions;
 use crate::parts::Parts;
 use danube_broker_cluster::{
-    Failovers, SuffixRecovery, drain, evacuation, failure_detector, retired,
+    Failovers, SuffixRecovery, drain, evacuation, failure_detector, replication, retired,
 };
 use futures::FutureExt;
 use std::sync::Arc;
@@ -12,7 +12,14 @@ use std::sync::Arc;
 /// Starts the background tasks of a cluster member. They end when the broker begins to stop.
 pub(crate) fn start(options: &BrokerOptions, parts: &Parts) {
     let Parts { catalog, store, topics, transfers, availability, stopping, .. } = parts;
-    let Some(lease) = &parts.lease else { return };
+    let (Some(lease), Some(cluster)) = (&parts.lease, &options.cluster) else { return };
+    if cluster.recovery.seeds_are_survivors {
+        tokio::spawn(
+            stopping
+                .clone()
+                .run_until_cancelled_owned(replication::give_up_lost_brokers(catalog.clone())),
+        );
+    }
     let failovers = Failovers {
         catalog: catalog.clone(),
         store: Arc::clone(store),
@@ -44,6 +51,7 @@ pub(crate) fn start(options: &BrokerOptions, parts: &Parts) {
         Arc::new(recovery).run().boxed(),
         Arc::clone(&parts.load).run().boxed(),
         LogEndRecorder::new(parts).run().boxed(),
+        replication::record_zone(catalog.clone(), cluster.zone.clone()).boxed(),
         retired::run(catalog.clone()).boxed(),
         drain::when_failing(catalog.clone(), Arc::clone(store)).boxed(),
         drain::when_stalled(

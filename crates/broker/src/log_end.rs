@@ -5,8 +5,10 @@
 
 use crate::parts::Parts;
 use danube_broker_node::CatalogClient;
+use danube_broker_node::storage::RemoteStorage;
 use danube_catalog::change::{LOG_END_LEVEL, RecordLogEnd};
 use danube_core::Incarnation;
+use danube_protocol::admission::{Displacement, UploadPhase};
 use danube_store::Store;
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,13 +22,19 @@ const STOP_RECORD_TIMEOUT: Duration = Duration::from_millis(500);
 pub(crate) struct LogEndRecorder {
     catalog: CatalogClient,
     store: Arc<Store>,
+    storage: Arc<RemoteStorage>,
     incarnation: Incarnation,
 }
 
 impl LogEndRecorder {
     pub(crate) fn new(parts: &Parts) -> LogEndRecorder {
         let (catalog, store) = (parts.catalog.clone(), Arc::clone(&parts.store));
-        LogEndRecorder { catalog, store, incarnation: parts.incarnation }
+        LogEndRecorder {
+            catalog,
+            store,
+            storage: Arc::clone(&parts.storage),
+            incarnation: parts.incarnation,
+        }
     }
 
     /// Records the end periodically. It causes no fsync of the log, and no proposal while the log
@@ -56,6 +64,14 @@ impl LogEndRecorder {
 
     async fn record(&self, end: u64) {
         let (view, node) = (self.catalog.view(), self.catalog.node());
+        // Replicas can replace a damaged log only if they reach the recorded end.
+        let end = match self.storage.phase() {
+            UploadPhase::Displaced(Displacement::DamagedDisk) => return,
+            phase if phase.is_healthy() && view.replicates() => {
+                end.min(self.storage.status().shipped.end)
+            }
+            _ => end,
+        };
         // Every copy of the disk that has this incarnation's start marker reaches `end_at_open`.
         let has_grown = end > view.log_end_of(node).max(self.store.end_at_open());
         let is_current =

@@ -3,15 +3,17 @@
 use crate::catch_up::RemoteLog;
 use crate::error::StartError;
 use crate::options::BrokerOptions;
-use danube_broker_node::{data_dir, storage};
+use danube_broker_node::data_dir;
+use danube_broker_node::storage::Destination;
 use danube_broker_telemetry::Clock;
 use danube_catalog::change::{AcceptLog, Change, Outcome, StartIncarnation};
 use danube_core::{Fault, Incarnation};
 use danube_meta::Meta;
 use danube_protocol::startup::{Effect, Event, Evidence, Refusal, Startup, holds_messages};
+use danube_replica::Replicas;
 use danube_store::disk::OsDisk;
 use danube_store::started::{self, StartMarker};
-use danube_store::{RecoveryProgress, Store, StoreOptions};
+use danube_store::{OpenError, RecoveryProgress, Store, StoreOptions};
 use danube_tier::{OwnershipError, TieredDisk};
 use std::path::Path;
 use std::sync::Arc;
@@ -29,14 +31,24 @@ pub(crate) struct OpenedLog {
 pub(crate) async fn open(
     options: &BrokerOptions,
     meta: &Meta,
+    replicas: Option<&Replicas>,
     progress: &mut (impl FnMut(String) + Send),
 ) -> Result<OpenedLog, StartError> {
     let (dir, view) = (options.log_dir(), meta.view());
     let recorded_start = view.log_opened_by(meta.node());
-    let marker = StartMarker::read(&OsDisk, &dir)?;
+    let remote = RemoteLog::find(meta, replicas, &dir).await;
+    // Only replicas are known to be intact when the local log is not.
+    let is_complete = view.replicates() && !view.recorded_replica_set(meta.node()).is_incomplete;
+    let mut intact_copy = remote.as_ref().filter(|_| is_complete);
+    let marker = match StartMarker::read(&OsDisk, &dir) {
+        Err(_) if intact_copy.is_some() => {
+            Some(StartMarker { incarnation: Incarnation(0), accepted: false })
+        }
+        marker => marker?,
+    };
     let accepts_loss = marker.is_some_and(|marker| marker.accepted);
     let mismatch = started::check(&dir, marker, view.incarnation(), recorded_start).err();
-    let remote = RemoteLog::find(meta, &dir).await;
+
     let (mut startup, mut effect) = Startup::start(Evidence {
         local_start: marker.map(|marker| marker.incarnation),
         accepts_loss,
@@ -50,8 +62,7 @@ pub(crate) async fn open(
     if accepts_loss {
         tracing::warn!(log = %dir.display(), "opening the log as it is, because the operator accepted the data loss");
     }
-    let location = view.storage().and_then(|at| storage::log_location(at, meta.node()).ok());
-    let location = location.map(|location| location.to_string());
+    let location = Destination::of(&view, meta.node()).and_then(|at| at.url(meta.node()).ok());
     let not_written = |error: OwnershipError| StartError::Options(error.to_string());
     // A member's prefix has its id. A standalone broker's log may have been restored elsewhere.
     let is_sole_writer = !meta.node().is_alone() && recorded_start.0 > 0;
@@ -61,7 +72,7 @@ pub(crate) async fn open(
     loop {
         let event = match effect {
             Effect::Replace { min_end } => {
-                opened = None;
+                (opened, intact_copy) = (None, None);
                 match remote().replace_local(meta, &dir, min_end, accepts_loss).await {
                     Ok(last_start) => Event::Replaced { last_start },
                     Err(cause) => {
@@ -81,7 +92,21 @@ pub(crate) async fn open(
                 let incarnation = start_incarnation(meta).await?;
                 let disk = TieredDisk::new(Arc::new(OsDisk), tokio::runtime::Handle::current());
                 let disk = Arc::new(disk);
-                let store = open_store(options, &dir, incarnation, &disk, progress)?;
+                let store = open_store(options, &dir, incarnation, &disk, progress);
+                let damage = match (&store, intact_copy) {
+                    (Ok(store), Some(copy)) => copy.find_local_damage(meta, store, &dir).await,
+                    (
+                        Err(error @ (OpenError::Checkpoint { .. } | OpenError::Misnamed { .. })),
+                        Some(_),
+                    ) => Some(error.to_string()),
+                    _ => None,
+                };
+                if let Some(damage) = damage {
+                    tracing::error!(damage, "the log is damaged; rebuilding it from its replicas");
+                    effect = startup.on(Event::Damaged);
+                    continue;
+                }
+                let store = store?;
                 let end = store.end_at_open();
                 opened = Some(OpenedLog { store, disk, incarnation, accepts_loss });
                 let resumed_at = location.as_ref().map_or(Ok(end), |location| {
@@ -98,6 +123,9 @@ pub(crate) async fn open(
                     let overrides_claims = accepts_loss && meta.cluster_name().is_some();
                     danube_tier::accept_local_log(location, &dir, end, start, overrides_claims)
                         .map_err(not_written)?;
+                }
+                if accepts_loss {
+                    let _ = std::fs::remove_file(dir.join(danube_tier::DAMAGED_FILE));
                 }
                 return Ok(opened);
             }
@@ -138,7 +166,7 @@ fn open_store(
     incarnation: Incarnation,
     disk: &Arc<TieredDisk>,
     progress: &mut (impl FnMut(String) + Send),
-) -> Result<Store, StartError> {
+) -> Result<Store, OpenError> {
     let mut store = StoreOptions::new(dir, incarnation);
     store.file_bytes_max = options.storage.journal_file_bytes;
     store.flush_interval_ms = options.storage.flush_interval_ms;
@@ -155,7 +183,7 @@ fn open_store(
             at.bytes_total >> 20
         ));
     };
-    Ok(Store::open_on(Arc::clone(disk) as _, store, &mut report_progress)?)
+    Store::open_on(Arc::clone(disk) as _, store, &mut report_progress)
 }
 
 fn bytes(count: u64) -> usize {

@@ -17,7 +17,7 @@ use danube_broker_cluster::gateway::Gateway;
 use danube_broker_cluster::{
     HealthMonitor, Inspector, Lease, LoadManager, PeerService, Peers, StorageChecks, Transfers,
 };
-use danube_broker_node::storage::{self, RemoteStorage, UploadSupervisor};
+use danube_broker_node::storage::{Destination, RemoteStorage, UploadSupervisor};
 use danube_broker_node::tuning::{self, LogTuner};
 use danube_broker_node::{Addresses, Availability, CatalogClient};
 use danube_broker_registry::Schemas;
@@ -102,7 +102,8 @@ impl Parts {
         let traces = Traces::new(options.tracer.clone());
 
         let catalog = CatalogClient::new(meta, membership.is_some(), options.defaults());
-        let (store, storage) = (Arc::new(store), Arc::<RemoteStorage>::default());
+        let replicas = membership.as_ref().map(|membership| membership.replicas.clone());
+        let (store, storage) = (Arc::new(store), Arc::new(RemoteStorage::new(replicas)));
         let availability = Arc::new(Availability::new(storage.clone()));
         let tuner = Arc::new(LogTuner {
             catalog: catalog.clone(),
@@ -313,10 +314,9 @@ impl Parts {
         if let Some(disk) = disk {
             // Older messages may exist only in remote storage, and a consumer may read them at
             // once.
-            let view = self.catalog.view();
-            let remote = view.storage().and_then(|storage| {
-                storage::log_location(storage, self.catalog.node()).ok()?.open().ok()
-            });
+            let node = self.catalog.node();
+            let remote = Destination::of(&self.catalog.view(), node)
+                .and_then(|destination| destination.open(node, self.storage.replicas()).ok());
             remote.into_iter().for_each(|remote| disk.set_remote_store(remote));
             self.storage.set_disk(disk);
         }

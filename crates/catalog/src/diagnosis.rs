@@ -6,7 +6,7 @@ mod problem;
 
 pub use problem::{Problem, ProblemKind};
 
-use crate::{BrokerState, Catalog};
+use crate::{BrokerState, COPIES, Catalog};
 use danube_core::ids::{NodeId, WallMs};
 use std::collections::BTreeMap;
 
@@ -178,16 +178,35 @@ impl Catalog {
 
     /// Returns a finding on whether topics can fail over when their broker is lost.
     fn durability_finding(&self, can_fail_over: bool) -> Option<Finding> {
+        let brokers = self.brokers().filter(|(node, _)| !self.is_lost(*node)).count();
         let pinned: usize = self.brokers().map(|(node, _)| self.pinned_topics(node).count()).sum();
-        Some(match (pinned, self.storage()) {
-            (_, None) => finding(
-                "There is no shared storage: topics that store messages are unavailable \
-                 while their broker is down.",
+        Some(match (pinned, self.has_remote_logs()) {
+            (_, false) => finding(
+                format!(
+                    "There is no shared storage: topics that store messages are unavailable \
+                     while their broker is down. Nothing is replicated: {}.",
+                    self.why_not_replicating().unwrap_or_default()
+                ),
                 "danube ctl cluster storage object-store, or shared-fs",
             ),
-            (0, Some(_)) if !can_fail_over => return None,
-            (0, Some(_)) => finding(ALL_FAIL_OVER, ""),
-            (_, Some(_)) => finding(
+            _ if self.replicates() && brokers < COPIES => finding(
+                format!(
+                    "Only {brokers} of the {COPIES} brokers that replication needs are left: \
+                     topics are unavailable while any broker is down."
+                ),
+                "start another broker with --join",
+            ),
+            (0, true) if !can_fail_over => return None,
+            (0, true) => finding(ALL_FAIL_OVER, ""),
+            (_, true) if self.replicates() => finding(
+                format!(
+                    "Replication is not enabled for {}: such a topic is unavailable while its \
+                     broker is down.",
+                    format_topic_count(pinned)
+                ),
+                "danube ctl topics configure TOPIC --persistence tier",
+            ),
+            (_, true) => finding(
                 format!(
                     "Shared storage is not enabled for {}: such a topic is unavailable while \
                      its broker is down.",

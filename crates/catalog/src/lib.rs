@@ -36,6 +36,7 @@ mod namespace;
 mod object_fields;
 mod overrides;
 mod recent_changes;
+mod replication;
 mod retained_limits;
 mod schedule;
 mod snapshot;
@@ -59,6 +60,7 @@ pub use diagnosis::{Diagnosis, Finding, Problem, ProblemKind, RaftMemberStatus};
 pub use load_manager::{LoadManager, LoadManagerRules, PROFILES, STRATEGIES};
 pub use namespace::Namespace;
 pub use overrides::{LABELS_MAX, TOPIC_LABEL_LEN_MAX, TopicOverrides};
+pub use replication::{COPIES, REPLICATION_LEVEL, ReplicaSet};
 pub use schedule::Schedule;
 pub use storage::{Storage, StorageMode};
 pub use subject::{
@@ -82,6 +84,7 @@ use danube_core::pattern::TopicPattern;
 use danube_core::schema::SubjectName;
 use log_end::ContentToken;
 use recent_changes::RecentTopicChanges;
+use replication::Replication;
 use retained_limits::RetainedLimits;
 use security::Security;
 use std::collections::BTreeSet;
@@ -153,6 +156,7 @@ pub struct Catalog {
     storage: Option<Storage>,
     write_buffer: Option<WriteBuffer>,
     brokers: Map<NodeId, Broker>,
+    replication: Arc<Replication>,
     load_manager: Arc<LoadManager>,
     wal: Wal,
     retained_limits: RetainedLimits,
@@ -193,6 +197,7 @@ impl Default for Catalog {
             storage: None,
             write_buffer: None,
             brokers: Map::new_sync(),
+            replication: Arc::default(),
             load_manager: Arc::default(),
             wal: Wal::default(),
             retained_limits: Map::new_sync(),
@@ -487,12 +492,10 @@ impl Catalog {
         })?);
         self.count_owned(owner, 1);
         let mut topic = Topic { owner, ..make(id) };
-        if let Some(storage) = &self.storage
-            && let Some(settings) = &mut topic.settings
-        {
+        if let Some(settings) = &mut topic.settings {
             // Only topics with an intent default to remote storage. Other reliable topics keep
             // local persistence.
-            settings.upgrade_persistence(storage.default_persistence());
+            settings.upgrade_persistence(self.default_persistence(settings.intent));
         }
         self.subject_uses.set_topic(name, None, topic.schema_subject.as_deref());
         self.topics.insert_mut(name.clone(), topic);

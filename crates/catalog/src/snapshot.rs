@@ -9,6 +9,7 @@ use super::applied::Applied;
 use super::log_end::ContentToken;
 use super::namespace::limits_before_level_4;
 use super::recent_changes::RecentTopicChanges;
+use super::replication::Replication;
 use super::retained_limits::RetainedLimits;
 use super::subject_uses::SubjectUses;
 use super::{
@@ -83,6 +84,9 @@ struct Snapshot {
     // Format level 16:
     #[serde(default, skip_serializing_if = "Map::is_empty")]
     retained_limits: RetainedLimits,
+    // Format level 17:
+    #[serde(default, skip_serializing_if = "Replication::is_default")]
+    replication: Replication,
 }
 
 /// Returns a copy of `namespaces` in which every namespace's limits are replaced by `policies`.
@@ -166,6 +170,7 @@ impl Catalog {
             brokers: self.brokers.clone(),
             load_manager: self.load_manager().clone(),
             wal: self.wal,
+            replication: Replication::clone(&self.replication),
             retained_limits: self.retained_limits.clone(),
         };
         if self.level >= PACKED_LEVEL && self.topics.size() >= PACKED_TOPICS {
@@ -256,6 +261,7 @@ impl Catalog {
             brokers: read.brokers,
             load_manager: read.load_manager.into(),
             wal: read.wal,
+            replication: read.replication.into(),
             retained_limits: read.retained_limits,
             owned: owned.into_iter().collect(),
         })

@@ -162,7 +162,7 @@ impl Catalog {
                      messages",
                 ));
             }
-            () if level.needs_object_store() && self.storage().is_none() => level.as_str(),
+            () if level.needs_object_store() && !self.has_remote_logs() => level.as_str(),
             () if level == Persistence::WalBuffered && self.write_buffer().is_none() => {
                 return Err(Fault::precondition(
                     "persistence wal_buffered needs a write buffer, but none is configured; \
@@ -173,7 +173,9 @@ impl Catalog {
         };
         Err(Fault::precondition(format!(
             "persistence {level} needs shared storage, but none is configured; set it up \
-             with danube ctl cluster storage object-store, or shared-fs"
+             with danube ctl cluster storage object-store, or shared-fs. The brokers can also \
+             replicate the topic, but {}",
+            self.why_not_replicating().unwrap_or_default()
         )))
     }
 }

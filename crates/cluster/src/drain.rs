@@ -178,8 +178,8 @@ pub async fn when_stalled(
 ) {
     loop {
         tokio::time::sleep(Duration::from_secs(1)).await;
-        // Failover requires remote storage.
-        catalog.until(|view| view.storage().is_some()).await;
+        // Failover requires remote storage or replication.
+        catalog.until(Catalog::has_remote_logs).await;
         let (tx, mut rx) = oneshot::channel::<()>();
         store.when_synced(move || drop(tx));
         // Count one-second waits, so that time during which the process was frozen is not blamed on

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use danube_broker_node::CatalogClient;
 use danube_broker_node::data_dir;
 use danube_broker_node::storage;
-use danube_broker_node::storage::RemoteStorage;
+use danube_broker_node::storage::{Destination, RemoteStorage};
 use danube_catalog::Catalog;
 use danube_catalog::change::TakeOver;
 use danube_core::{Fault, Incarnation, NodeId, Offset};
@@ -19,7 +19,7 @@ use danube_protocol::takeover::{
 };
 use danube_store::disk::ScratchDisk;
 use danube_store::{ExportedFrames, Store, StoreOptions, TopicLog};
-use danube_tier::{RestoreError, RestoreMode, SegmentAdoption, StorageLocation, TieredDisk};
+use danube_tier::{RestoreError, RestoreMode, SegmentAdoption, TieredDisk};
 use futures::StreamExt;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
@@ -52,6 +52,8 @@ const COPIED_BYTES_MAX: usize = 64 << 20;
 const PART_BYTES_MAX: usize = 4 << 20;
 
 const NO_LOG: &str = "remote storage has no log of the failed broker";
+const NO_REPLICA: &str = "no reachable broker has a replica of its log";
+const INCOMPLETE: &str = "most replicas of its log were lost, and the rest may lack messages";
 
 /// The new local logs of the topics of one placement group.
 type PreparedGroup = Result<Vec<TopicLog>, Fault>;
@@ -92,7 +94,10 @@ impl RestoredLog {
             Fault::retry(format!("cannot create {}: {error}", scratch.display()))
         })?;
         let disk = TieredDisk::new(Arc::new(ScratchDisk), Handle::current());
-        let cancelled = failovers.catalog.until(|view| assignment.is_cancelled(view));
+        let source = Destination::of(&failovers.catalog.view(), assignment.owner);
+        let cancelled = failovers.catalog.until(|view| {
+            assignment.is_cancelled(view) || Destination::of(view, assignment.owner) != source
+        });
         let (damage, snapshot) = Handle::current().block_on(async {
             tokio::select! {
                 biased;
@@ -152,20 +157,21 @@ impl RestoredLog {
         adoption: &SegmentAdoption,
     ) -> Result<(), Fault> {
         let view = failovers.catalog.view();
-        let storage =
-            view.storage().ok_or_else(|| Fault::retry("remote storage is no longer configured"))?;
-        let root = storage.backend.parse().and_then(|backend| {
-            StorageLocation::new(backend, &storage.root, storage.options.clone())?.open()
-        });
-        let root = root.map_err(|error| Fault::retry(error.to_string()))?;
+        let root = view
+            .storage()
+            .map(|storage| storage::log_location(storage, NodeId::STANDALONE)?.open());
+        let root = root.transpose().map_err(|error| Fault::retry(error.to_string()))?;
         let [former, own] = [owner, failovers.catalog.node()].map(storage::prefix);
         let adopted = failovers.store.adopt_segments(&self.log, logs, |files| {
             tracing::info!(broker = %owner, files = files.len(), "adopted sealed segments of the failed broker");
-            let copied = failovers.stopping.run_until_cancelled(adoption.copy_segments(
-                &root,
-                [&former, &own],
-                files,
-            ));
+            let copied = failovers.stopping.run_until_cancelled(async {
+                if let Some(root) = &root {
+                    return adoption.copy_segments(root, [&former, &own], files).await;
+                }
+                let replicas = failovers.storage.replicas().expect("this is a cluster member");
+                let copy = async |from: &_, to: &_| replicas.copy_from(owner, from, to).await;
+                adoption.copy_segments_with(copy, files).await
+            });
             Handle::current()
                 .block_on(copied)
                 .ok_or(io::ErrorKind::Interrupted)?
@@ -364,11 +370,20 @@ impl Failovers {
         dir: &Path,
     ) -> Result<(Option<String>, Option<Bytes>), Fault> {
         let view = self.catalog.view();
-        let Some(storage) = view.storage() else { return Ok((Some(NO_LOG.to_owned()), None)) };
+        let (owner, replicas) = (assignment.owner, view.recorded_replica_set(assignment.owner));
+        let Some(destination) = Destination::of(&view, owner) else {
+            return Ok((Some(NO_LOG.to_owned()), None));
+        };
+        if view.replicates() && replicas.members.iter().all(|member| view.is_declared_dead(*member))
+        {
+            return Ok((Some(NO_REPLICA.to_owned()), None));
+        }
         let to_fault = |error: danube_tier::StorageLocationError| Fault::retry(error.to_string());
-        let location =
-            storage::prepare_log_location(storage, assignment.owner).await.map_err(to_fault)?;
-        let object_store = location.open().map_err(to_fault)?;
+        if let Destination::Storage(storage) = &destination {
+            storage::prepare_log_location(storage, owner).await.map_err(to_fault)?;
+        }
+        let location = destination.url(owner).map_err(to_fault)?;
+        let object_store = destination.open(owner, self.storage.replicas()).map_err(to_fault)?;
         disk.set_remote_store(Arc::clone(&object_store));
         let buffer = |_: &[u8]| view.write_buffer().filter(|_| reads_buffer).map(storage::buffer);
         // Salvaging what follows a lost segment reads the whole log, so it needs a reason.
@@ -376,17 +391,17 @@ impl Failovers {
             true => RestoreMode::Failover,
             false => RestoreMode::FailoverWithoutSalvage,
         };
-        match danube_tier::restore(&object_store, &location.to_string(), dir, mode, buffer, |_| {})
-            .await
-        {
+        match danube_tier::restore(&object_store, &location, dir, mode, buffer, |_| {}).await {
             Ok(restored) => {
                 let damage =
                     restored.damage.map(|why| format!("its log at {location} is damaged: {why}"));
+                let damage =
+                    damage.or_else(|| replicas.is_incomplete.then(|| INCOMPLETE.to_owned()));
                 Ok((damage, Some(restored.catalog_snapshot)))
             }
             Err(RestoreError::NoLog(_)) => Ok((Some(NO_LOG.to_owned()), None)),
             Err(RestoreError::Buffer(error)) => Err(Fault::retry(error.to_string())),
-            Err(error) => Err(Fault::retry(storage.redact(&error.to_string()))),
+            Err(error) => Err(Fault::retry(destination.redact(&error.to_string()))),
         }
     }
 }

@@ -194,6 +194,10 @@ impl HealthMonitor {
             (ProblemKind::DiskFull, is_full.then(|| full.to_owned())),
             (ProblemKind::Damaged, (damaged > 0).then(|| format!("{damaged} cannot be served"))),
             (ProblemKind::BufferFailing, self.storage.buffer_failing()),
+            (
+                ProblemKind::UnderReplicated,
+                self.storage.replicas().and_then(|replicas| replicas.health()?.problem()),
+            ),
         ];
         let problems =
             causes.into_iter().filter_map(|(kind, why)| Some((kind.code().into(), why?)));

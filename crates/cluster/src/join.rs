@@ -1,24 +1,22 @@
 //! Opens the catalog as a member of a cluster, and registers this broker in it.
 
 use crate::client::PeerConnections;
+use crate::ids::{new_node_id, random};
 use crate::options::ClusterOptions;
 use crate::peer_guard::PeerGuard;
+use crate::replication::ReplicationRuntime;
 use crate::{drain, raft_transport, startup_endpoint};
 use danube_broker_access::SecurityOptions;
 use danube_broker_telemetry::Clock;
 use danube_catalog::BrokerAddresses;
 use danube_catalog::change::{LEVEL, RegisterBroker};
-use danube_core::{Fault, NodeId};
+use danube_core::Fault;
 use danube_meta::MetaError;
 use danube_meta::{Meta, MetaOptions, StartupWait};
-use std::hash::{BuildHasher, RandomState};
 use std::path::PathBuf;
 use std::sync::Arc;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
-
-/// Broker ids have 53 bits, so that clients that store numbers as doubles represent them exactly.
-const NODE_BITS: u32 = 53;
 
 /// The settings and listeners needed to open the catalog as a cluster member.
 pub struct ClusterJoin<'a> {
@@ -31,6 +29,7 @@ pub struct ClusterJoin<'a> {
     pub cluster: &'a ClusterOptions,
     pub links: Arc<PeerConnections>,
     pub guard: PeerGuard,
+    pub replication: &'a ReplicationRuntime,
     /// The listener for Raft connections from other brokers.
     pub listener: TcpListener,
     /// The listeners that report startup progress until the catalog is open.
@@ -58,11 +57,12 @@ impl ClusterJoin<'_> {
             public_urls,
             links,
             guard,
+            replication,
             listener,
             client_listeners,
         } = self;
         let (status_tx, mut status_rx) = watch::channel(None::<StartupWait>);
-        let serve = raft_transport::serve(listener, security.tls.clone(), guard)?;
+        let serve = raft_transport::serve(listener, security.tls.clone(), guard, replication)?;
         let joining = danube_meta::ClusterOptions {
             new_node: new_node_id(),
             new_cluster: format!("{:016x}{:016x}", random(), random()),
@@ -110,15 +110,4 @@ pub async fn register(
     let register = RegisterBroker { at, level: LEVEL, drained: cluster.join };
     meta.propose(register, Clock::wall()).await?;
     drain::resume(meta).await
-}
-
-/// Generates a random id for a new broker. It never equals the id of a standalone broker.
-pub fn new_node_id() -> NodeId {
-    NodeId(random() >> (u64::BITS - NODE_BITS) | 2)
-}
-
-/// Returns a random number for use in ids.
-fn random() -> u64 {
-    // The standard library seeds `RandomState` from the operating system's random source.
-    RandomState::new().hash_one(Clock::wall().0)
 }

@@ -11,6 +11,8 @@ pub struct ClusterOptions {
     pub seeds: Vec<String>,
     /// Whether this broker waits to be added to an existing cluster instead of forming one.
     pub join: bool,
+    /// The failure zone of this broker. The copies of a log are placed in different zones.
+    pub zone: Option<String>,
     /// Overrides read from the recovery file.
     pub recovery: Recovery,
 }

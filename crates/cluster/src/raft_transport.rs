@@ -1,12 +1,14 @@
 //! gRPC transport for Raft and catalog RPCs, on a dedicated port.
 //!
-//! It runs on the consensus thread, so that message traffic cannot delay it.
+//! The port is served by the replication threads, which never block. Catalog RPCs are sent and
+//! handled on the consensus thread.
 //!
 //! Invariant: when authentication is enabled, only callers that have the cluster's secret can send
 //! these RPCs.
 
 use crate::client::PeerConnections;
 use crate::peer_guard::PeerGuard;
+use crate::replication::{ReplicaHandler, ReplicationRuntime};
 use danube_broker_access::BrowserGuard;
 use danube_broker_access::connections::{ConnectionSlots, LimitedListener};
 use danube_broker_access::server;
@@ -16,9 +18,14 @@ use danube_wire::connect::peer::is_connection_refused;
 use danube_wire::connect::{Cause, ConnectError};
 use danube_wire::peer::peer_client::PeerClient;
 use danube_wire::peer::peer_server::Peer;
-use danube_wire::peer::{ConsensusRequest, ConsensusResponse, JsonBody, PEER_MESSAGE_LEN_MAX};
+use danube_wire::peer::{
+    ConsensusRequest, ConsensusResponse, JsonBody, PEER_MESSAGE_LEN_MAX, ReplicaRequest,
+    ReplicaResponse,
+};
 use std::sync::Arc;
 use tokio::net::TcpListener;
+use tokio::runtime::Handle;
+use tokio_util::task::AbortOnDropHandle;
 use tonic::service::Routes;
 use tonic::{Code, Status};
 
@@ -89,23 +96,35 @@ fn untrusted_peer(address: &str, why: &str) -> PeerTransportError {
     PeerTransportError { is_refused: false, why }
 }
 
-/// Returns a function that starts the server for incoming Raft RPCs on the runtime that calls it.
+/// Returns a function that runs the server of the Raft port. Catalog RPCs are handled on the runtime
+/// that polls its future.
 pub(crate) fn serve(
     listener: TcpListener,
     tls: Option<TlsServer>,
     guard: PeerGuard,
+    replication: &ReplicationRuntime,
 ) -> std::io::Result<Box<dyn FnOnce(PeerRpcHandler) -> BoxedFuture<()> + Send>> {
     let listener = listener.into_std()?;
-    Ok(Box::new(move |handler| Box::pin(run(listener, tls, guard, handler))))
+    let (runtime, replicas) = (replication.handle.clone(), replication.handler.clone());
+    Ok(Box::new(move |handler| {
+        Box::pin(async move {
+            let service = RaftService {
+                catalog: Arc::new(handler),
+                consensus_thread: Handle::current(),
+                replicas,
+            };
+            let _ = AbortOnDropHandle::new(runtime.spawn(run(listener, tls, guard, service))).await;
+        })
+    }))
 }
 
 async fn run(
     listener: std::net::TcpListener,
     tls: Option<TlsServer>,
     guard: PeerGuard,
-    handler: PeerRpcHandler,
+    service: RaftService,
 ) {
-    // Register the listener with the consensus thread's runtime.
+    // Register the listener with this runtime.
     let bound = listener.local_addr().and_then(|at| Ok((TcpListener::from_std(listener)?, at)));
     let (listener, address) = match bound {
         Ok(bound) => bound,
@@ -113,7 +132,7 @@ async fn run(
             return tracing::error!(%error, "cannot accept connections from other brokers");
         }
     };
-    let router = guard.protect(RaftService(handler));
+    let router = guard.protect(service);
     let router = BrowserGuard::new(address).protect_grpc(router);
     let acceptor = LimitedListener::new(
         listener,
@@ -126,8 +145,22 @@ async fn run(
     }
 }
 
-/// The peer service on the Raft port. It implements only the Raft and catalog RPCs.
-struct RaftService(PeerRpcHandler);
+/// The peer service on the Raft port. It implements only the RPCs of the Raft groups.
+struct RaftService {
+    catalog: Arc<PeerRpcHandler>,
+    consensus_thread: Handle,
+    replicas: ReplicaHandler,
+}
+
+impl RaftService {
+    async fn on_consensus_thread<T: Send + 'static>(
+        &self,
+        work: impl Future<Output = T> + Send + 'static,
+    ) -> Result<tonic::Response<T>, Status> {
+        let response = AbortOnDropHandle::new(self.consensus_thread.spawn(work)).await;
+        response.map(tonic::Response::new).map_err(|_| Status::unavailable("the catalog is closed"))
+    }
+}
 
 #[tonic::async_trait]
 impl Peer for RaftService {
@@ -135,14 +168,25 @@ impl Peer for RaftService {
         &self,
         request: tonic::Request<ConsensusRequest>,
     ) -> Result<tonic::Response<ConsensusResponse>, Status> {
-        Ok(tonic::Response::new(self.0.handle(request.into_inner()).await))
+        let catalog = Arc::clone(&self.catalog);
+        self.on_consensus_thread(async move { catalog.handle(request.into_inner()).await }).await
     }
 
     async fn ask(
         &self,
         request: tonic::Request<JsonBody>,
     ) -> Result<tonic::Response<JsonBody>, Status> {
-        let response = self.0.handle_json(&request.get_ref().body).await;
-        Ok(tonic::Response::new(JsonBody { body: response.into() }))
+        let (catalog, body) = (Arc::clone(&self.catalog), request.into_inner().body);
+        self.on_consensus_thread(async move {
+            JsonBody { body: catalog.handle_json(&body).await.into() }
+        })
+        .await
+    }
+
+    async fn replicate(
+        &self,
+        request: tonic::Request<ReplicaRequest>,
+    ) -> Result<tonic::Response<ReplicaResponse>, Status> {
+        Ok(tonic::Response::new(self.replicas.handle(request.into_inner()).await))
     }
 }

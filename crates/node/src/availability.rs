@@ -15,6 +15,8 @@ pub const STALLED: &str = "this broker's disk is not responding; connect to anot
 
 const OUTDATED_DISK: &str =
     "this broker's disk is older than its log in remote storage; connect to another broker";
+const DAMAGED_DISK: &str = "this broker's log is damaged, and a restart rebuilds it from its \
+                            replicas; connect to another broker";
 const OTHER_CLUSTER: &str =
     "this broker's remote storage belongs to another cluster; see danube ctl cluster status";
 
@@ -76,6 +78,7 @@ fn describe(reason: PresumedDead) -> &'static str {
     match reason {
         PresumedDead::StalledDisk => STALLED,
         PresumedDead::Displaced(Displacement::OutdatedDisk) => OUTDATED_DISK,
+        PresumedDead::Displaced(Displacement::DamagedDisk) => DAMAGED_DISK,
         PresumedDead::Displaced(Displacement::OtherCluster) => OTHER_CLUSTER,
         PresumedDead::CutOff => FENCED_AND_ISOLATED,
     }

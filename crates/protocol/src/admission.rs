@@ -39,6 +39,8 @@ pub enum UploadPhase {
 pub enum Displacement {
     /// Another copy of this broker's disk has continued its log.
     OutdatedDisk,
+    /// This broker's log is damaged, and its replicas are not.
+    DamagedDisk,
     /// Remote storage belongs to another cluster.
     OtherCluster,
 }
@@ -117,15 +119,19 @@ impl PresumedDead {
     pub fn must_fail_over(self) -> bool {
         matches!(
             self,
-            PresumedDead::StalledDisk | PresumedDead::Displaced(Displacement::OutdatedDisk)
+            PresumedDead::StalledDisk
+                | PresumedDead::Displaced(Displacement::OutdatedDisk | Displacement::DamagedDisk)
         )
     }
 
     /// Returns whether the broker must stop serving `topic`. A topic that is stored only on this
-    /// disk never fails over, so it stays in service unless the disk is known to be outdated.
+    /// disk never fails over, so it stays in service unless the log is going to be replaced.
     pub fn stops(self, topic: &Topic) -> bool {
         topic.persistence() != Persistence::Wal
-            || self == PresumedDead::Displaced(Displacement::OutdatedDisk)
+            || matches!(
+                self,
+                PresumedDead::Displaced(Displacement::OutdatedDisk | Displacement::DamagedDisk)
+            )
     }
 }
 

@@ -12,6 +12,7 @@ pub mod detector;
 pub mod evacuation;
 pub mod incoming;
 pub mod outgoing;
+pub mod replica_group;
 pub mod session;
 pub mod startup;
 pub mod takeover;

@@ -74,6 +74,8 @@ pub enum Event {
         last_start: Incarnation,
     },
     ReplaceFailed,
+    /// The local log is damaged, and the remote one is complete. Sent only before any replacement.
+    Damaged,
     /// The log ends at `end`. It ended at `resumed_at` when it was first opened without having been
     /// compared with remote storage.
     Opened {
@@ -140,6 +142,7 @@ impl Startup {
                 self.is_replaced = true;
                 Effect::Open { accept: Some(last_start) }
             }
+            Event::Damaged => self.replace(0),
             Event::ReplaceFailed if accepts_loss => self.open(),
             Event::ReplaceFailed => Effect::Refuse(Refusal::NotReplaced),
             Event::Opened { .. } if self.is_replaced => Effect::Finish { overrides_remote: true },

@@ -149,7 +149,7 @@ impl<'a> Takeover<'a> {
         is_uploading: bool,
         view: &Catalog,
     ) -> Result<(Takeover<'a>, Effect), Fault> {
-        if view.storage().is_some() && !is_uploading {
+        if view.has_remote_logs() && !is_uploading {
             return Err(not_uploading());
         }
         let reads_buffer = assignment.topics().any(|FailoverTopic { topic, failover }| {
@@ -203,7 +203,7 @@ impl<'a> Takeover<'a> {
         }
         if self.claiming.is_empty() && !self.copied.is_empty() {
             self.claiming = std::mem::take(&mut self.copied);
-            effects.push(view.storage().map_or_else(|| self.claim(false), |_| Effect::Upload));
+            effects.push(if view.has_remote_logs() { Effect::Upload } else { self.claim(false) });
         }
         effects
     }

@@ -10,7 +10,7 @@
 
 use crate::monitored::RemoteStoreHealth;
 use crate::objects::segment_path;
-use crate::remote_checkpoint::{run_gc, upload_segment};
+use crate::remote_checkpoint::{GC_GRACE_PERIOD, run_gc, upload_segment};
 use crate::remote_store::RemoteStore;
 use crate::restore::{CONCURRENT_STUBS, RestoreError, write_stub};
 use danube_store::SnapshotSegment;
@@ -21,6 +21,7 @@ use object_store::path::Path;
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::Poll;
+use std::time::Duration;
 use tokio::sync::{OwnedRwLockReadGuard, RwLock, Semaphore, mpsc, oneshot, watch};
 
 /// Locally built segments uploaded concurrently during adoption.
@@ -33,6 +34,8 @@ pub struct RemoteCheckpoints {
     /// Checkpoint requests. Each sender is notified when the checkpoint has been uploaded.
     requests: mpsc::Sender<oneshot::Sender<()>>,
     gc_lock: Arc<GcLock>,
+    /// How long garbage collection keeps an object that is no longer needed.
+    pub(crate) gc_grace: Duration,
     /// Counts the copies of adopted segments, which do not go through `store`.
     pub(crate) health: Arc<RemoteStoreHealth>,
 }
@@ -58,7 +61,13 @@ impl RemoteCheckpoints {
         store: RemoteStore,
         requests: mpsc::Sender<oneshot::Sender<()>>,
     ) -> RemoteCheckpoints {
-        RemoteCheckpoints { store, requests, gc_lock: Arc::default(), health: Arc::default() }
+        RemoteCheckpoints {
+            store,
+            requests,
+            gc_lock: Arc::default(),
+            gc_grace: GC_GRACE_PERIOD,
+            health: Arc::default(),
+        }
     }
 
     /// Starts garbage collection in a task of its own, unless one is running or segments are being
@@ -67,9 +76,9 @@ impl RemoteCheckpoints {
         // Subscribe first, so that an adoption that finds the lock taken always reaches this run.
         let interrupt = self.gc_lock.interrupt.subscribe();
         let Ok(running) = Arc::clone(&self.gc_lock.lock).try_write_owned() else { return };
-        let store = self.store.clone();
+        let (store, grace) = (self.store.clone(), self.gc_grace);
         tokio::spawn(async move {
-            run_gc(&store, interrupt).await;
+            run_gc(&store, grace, interrupt).await;
             drop(running);
         });
     }
@@ -110,7 +119,25 @@ impl SegmentAdoption {
         [former, own]: [&str; 2],
         files: &[(SnapshotSegment, SnapshotSegment)],
     ) -> Result<(), RestoreError> {
-        let below = |prefix: &str, file| Path::from(format!("{prefix}/{}", segment_path(file)));
+        let below = |prefix: &str, name: &Path| Path::from(format!("{prefix}/{name}"));
+        self.copy_segments_with(
+            async |from, to| root.copy(&below(former, from), &below(own, to)).await,
+            files,
+        )
+        .await
+    }
+
+    /// Like [`copy_segments`](Self::copy_segments), with a function that copies an object from the
+    /// former owner's log to this broker's.
+    ///
+    /// # Errors
+    /// Returns the first object store or disk error.
+    pub async fn copy_segments_with(
+        &self,
+        copy: impl AsyncFn(&Path, &Path) -> object_store::Result<()>,
+        files: &[(SnapshotSegment, SnapshotSegment)],
+    ) -> Result<(), RestoreError> {
+        let copy = &copy;
         let uploads = &Semaphore::new(CONCURRENT_UPLOADS);
         let copies = futures::stream::iter(files).map(|(source, target)| async move {
             if source.path.exists() {
@@ -118,7 +145,7 @@ impl SegmentAdoption {
                 upload_segment(&self.checkpoints.store, target).await?;
             } else {
                 self.checkpoints.health.count_copy();
-                root.copy(&below(former, source), &below(own, target)).await?;
+                copy(&segment_path(source), &segment_path(target)).await?;
             }
             write_stub(&self.checkpoints.store, segment_path(target), target.path.clone(), &OsDisk)
                 .await

@@ -17,6 +17,7 @@ mod cost;
 mod fence_record;
 mod folder_access;
 mod inventory;
+mod local_damage;
 mod location;
 mod monitored;
 mod objects;
@@ -42,12 +43,13 @@ pub use cluster_claim::ClusterClaim;
 pub use cost::{StorageCosts, TopicStorageCost};
 pub use folder_access::{FolderError, check_folder};
 pub use inventory::{GenerationSummary, ObjectTotals, StorageInventory, take_inventory};
+pub use local_damage::{DAMAGED_FILE, ProtectedTopics, find_local_damage};
 pub use location::{RemoteBackend, StorageLocation, StorageLocationError};
-pub use monitored::{RemoteRequestCounts, RemoteStoreHealth, open_monitored};
+pub use monitored::{RemoteRequestCounts, RemoteStoreHealth, monitor, open_monitored};
 pub use objects::OBJECT_VERSION;
 pub use owner::{
     LogOwner, OWNER_FILE, OwnershipError, RESTORED_FILE, accept_local_log, begin_generation,
-    fence_log, is_given_up, log_owner, record_local_end, uncompared_end,
+    fence_log, forget_claims, is_given_up, log_owner, record_local_end, uncompared_end,
 };
 pub use probe::{ProbeCheck, ProbeFinding, ProbeReport, SharedProbe, probe};
 pub use progress::{CatalogSnapshotFn, UploadProgress};

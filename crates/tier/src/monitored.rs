@@ -167,9 +167,13 @@ pub fn open_monitored(
     location: &StorageLocation,
     redact: impl Fn(&str) -> String + Send + Sync + 'static,
 ) -> Result<(RemoteStore, Arc<RemoteStoreHealth>), StorageLocationError> {
-    let store = Arc::new(RedactingStore::new(location.open()?, redact));
+    Ok(monitor(Arc::new(RedactingStore::new(location.open()?, redact))))
+}
+
+/// Adds health tracking to a store whose errors contain no secrets.
+pub fn monitor(store: RemoteStore) -> (RemoteStore, Arc<RemoteStoreHealth>) {
     let health = Arc::new(RemoteStoreHealth::default());
-    Ok((Arc::new(MonitoredStore { store, health: Arc::clone(&health) }), health))
+    (Arc::new(MonitoredStore { store, health: Arc::clone(&health) }), health)
 }
 
 #[derive(Debug)]

@@ -309,6 +309,20 @@ pub fn accept_local_log(
     owned.write(dir)
 }
 
+/// Lets the broker whose journal is in `dir` continue at a `location` that only it writes to, and
+/// that is known to have lost some or all of its generations.
+///
+/// # Errors
+/// Fails if the ownership file cannot be written.
+pub fn forget_claims(location: &str, dir: &std::path::Path) -> Result<(), OwnershipError> {
+    OwnershipFile {
+        claims: Vec::new(),
+        overrides_claims: true,
+        ..OwnershipFile::read(dir, location)
+    }
+    .write(dir)
+}
+
 /// Returns whether [`accept_local_log`] has given up a remote log whose last writer was `last_start`.
 pub fn is_given_up(location: &str, dir: &std::path::Path, last_start: Incarnation) -> bool {
     OwnershipFile::read(dir, location).replaces_before > Some(last_start)

@@ -62,6 +62,8 @@ pub(crate) struct Packer {
     /// Number and byte offset in `objects` of the first log object that is not in any pack.
     first_unpacked: (u64, usize),
     writes: JoinSet<()>,
+    /// Larger log objects are not packed.
+    pub(crate) object_bytes_max: usize,
     /// The size of each pack that a restore may read, whether or not its upload succeeded.
     sizes: BTreeMap<Path, u64>,
 }
@@ -75,6 +77,7 @@ impl Packer {
             first: 1,
             first_unpacked: (1, 0),
             writes: JoinSet::new(),
+            object_bytes_max: OBJECT_BYTES_MAX,
             sizes: BTreeMap::new(),
         }
     }
@@ -92,7 +95,7 @@ impl Packer {
     /// or 0.
     pub(crate) fn add(&mut self, number: u64, object: &PutPayload) -> u64 {
         let len = object.content_length();
-        if len > OBJECT_BYTES_MAX {
+        if len > self.object_bytes_max {
             return self.close(number - 1, number + 1);
         }
         self.objects.extend((len as u32).to_le_bytes());

@@ -210,8 +210,8 @@ pub(crate) async fn upload_segment(
 
 /// Runs garbage collection on the object store and logs the result. Stops early when `interrupt`
 /// changes or closes. What is left after a failure or an interruption is deleted by the next run.
-pub(crate) async fn run_gc(store: &RemoteStore, interrupt: watch::Receiver<()>) {
-    match collect_garbage(store, GC_GRACE_PERIOD, interrupt).await {
+pub(crate) async fn run_gc(store: &RemoteStore, grace: Duration, interrupt: watch::Receiver<()>) {
+    match collect_garbage(store, grace, interrupt).await {
         Ok(0) => {}
         Ok(deleted) => tracing::debug!(deleted, "deleted unreferenced objects"),
         Err(error) => {

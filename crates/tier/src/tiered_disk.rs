@@ -8,6 +8,7 @@
 //! reported as an I/O error, never as corruption.
 
 mod cache;
+mod repair;
 pub(crate) mod retention;
 
 use crate::objects::matches_segment_path;

@@ -11,6 +11,7 @@ use crate::adopt::RemoteCheckpoints;
 use crate::committed;
 use crate::cost::StorageCosts;
 use crate::fence_record::FenceWatch;
+use crate::local_damage::{ProtectedTopics, check_snapshot};
 use crate::location::RemoteBackend;
 use crate::monitored::RemoteStoreHealth;
 use crate::objects::{
@@ -40,6 +41,10 @@ use tokio::time::Instant;
 
 /// Size limit of one uploaded WAL chunk.
 const CHUNK_BYTES: usize = 4 << 20;
+/// Size limit of a WAL chunk for replicas, so that it normally fits into one Raft entry.
+const REPLICA_CHUNK_BYTES: usize = 768 << 10;
+/// Size limit of the objects that are packed for replicas.
+const REPLICA_PACKED_BYTES_MAX: usize = 4 << 10;
 /// How often new journal data is uploaded when no producer waits for it.
 const UPLOAD_INTERVAL: Duration = Duration::from_secs(1);
 /// Shorter upload interval, used under heavy load and when a producer waits while other uploads are
@@ -78,6 +83,9 @@ pub enum UploadError {
     /// An object of this generation is lost. The caller repairs that by beginning a new generation.
     #[error("{0}")]
     Lost(String),
+    /// Uploading more would replace an intact copy with a damaged one.
+    #[error("this broker's log is damaged: {0}")]
+    LocalDamage(String),
 }
 
 /// Response to an object store request, with the number of the object concerned.
@@ -161,6 +169,10 @@ pub struct LogUploader {
     /// Bytes uploaded since the last remote checkpoint, and the time of that checkpoint.
     since_checkpoint: (u64, Option<Instant>),
     checkpoint_interval_bytes: u64,
+    upload_interval: Duration,
+    chunk_bytes: usize,
+    /// Set for replicas: the topics whose damage ends the upload.
+    protected: Option<ProtectedTopics>,
     /// Count of sealed journal files at the last checkpoint. `None` unless each sealed file
     /// triggers a checkpoint.
     sealed: Option<u64>,
@@ -224,6 +236,9 @@ impl LogUploader {
             gap_end: None,
             since_checkpoint: (0, None),
             checkpoint_interval_bytes: CHECKPOINT_INTERVAL_BYTES,
+            upload_interval: UPLOAD_INTERVAL,
+            chunk_bytes: CHUNK_BYTES,
+            protected: None,
             sealed: None,
             files: watch::Sender::default(),
             journal_end: watch::Sender::new(0),
@@ -263,6 +278,19 @@ impl LogUploader {
         self
     }
 
+    /// Adapts the upload to replicas on other brokers, where requests are cheap and space is not.
+    /// Objects are deleted as soon as a checkpoint supersedes them, and only tiny ones are packed. Call
+    /// this before [`with_offloading`](Self::with_offloading).
+    #[must_use]
+    pub fn for_replicas(mut self, protected: ProtectedTopics) -> LogUploader {
+        self.protected = Some(protected);
+        self.checkpoints.gc_grace = Duration::ZERO;
+        self.packer.object_bytes_max = REPLICA_PACKED_BYTES_MAX;
+        self.upload_interval = URGENT_UPLOAD_INTERVAL;
+        self.chunk_bytes = REPLICA_CHUNK_BYTES;
+        self
+    }
+
     /// Sets the time between two passes of the [scrub](Self::with_scrub), once that is enabled.
     #[must_use]
     pub fn with_scrub_interval(mut self, interval: Duration) -> LogUploader {
@@ -281,7 +309,10 @@ impl LogUploader {
         retention: watch::Receiver<LocalRetention>,
     ) -> LogUploader {
         disk.set_remote_store(self.store.clone());
-        // The task ends when the uploader is dropped.
+        // The tasks end when the uploader is dropped.
+        if self.protected.is_some() {
+            tokio::spawn(Arc::clone(&disk).run_repair(self.store.clone(), self.files.subscribe()));
+        }
         tokio::spawn(disk.run_retention(self.files.subscribe(), retention));
         self
     }
@@ -318,13 +349,13 @@ impl LogUploader {
             self.committed.subscribe(),
             self.journal_end.subscribe(),
         ));
-        let mut interval = tokio::time::interval(UPLOAD_INTERVAL);
+        let mut interval = tokio::time::interval(self.upload_interval);
         let (snapshotter, flush_requested) =
             (Arc::new(snapshotter), Arc::clone(&self.flush_requested));
         let notifier = Arc::clone(&flush_requested);
         wal_reader.on_waiter(move || notifier.notify_one());
         let (mut is_due, mut is_flush_requested, mut last) = (true, false, Instant::now());
-        let mut busy_until = last;
+        let (mut busy_until, mut damaged_reads) = (last, 0);
         self.bytes_chunked = wal_reader.bytes_journaled();
         let mut checkpoint_step: Option<BoxFuture<'static, Result<CheckpointStep, UploadError>>> =
             None;
@@ -338,10 +369,10 @@ impl LogUploader {
                 (is_flush_requested, last) = (false, Instant::now());
                 let len;
                 (wal_reader, len) = self.queue_next_chunk(wal_reader).await?;
-                is_due = len >= CHUNK_BYTES;
+                is_due = len >= self.chunk_bytes;
                 // Under heavy load keep the short interval: uploading once a second would cause
                 // bursts, and their transfer time adds to the lag.
-                if follows_recent_upload && len >= CHUNK_BYTES / 2 {
+                if follows_recent_upload && len >= self.chunk_bytes / 2 {
                     busy_until = Instant::now() + UPLOAD_INTERVAL;
                 }
             }
@@ -359,21 +390,13 @@ impl LogUploader {
                 self.publish_progress();
             }
             let sealed = self.sealed.map(|_| wal_reader.files_sealed());
-            if checkpoint_step.is_none() && (self.is_checkpoint_due() || sealed != self.sealed) {
-                self.sealed = sealed;
-                let (snapshotter, catalog_snapshot) =
-                    (Arc::clone(&snapshotter), Arc::clone(&self.catalog_snapshot));
-                checkpoint_step = Some(Box::pin(async move {
-                    // Snapshot the catalog second, so that it covers every topic in the checkpoint.
-                    let take = move || {
-                        snapshotter.take().map(|snapshot| (snapshot, catalog_snapshot(true)))
-                    };
-                    let taken = tokio::task::spawn_blocking(take).await;
-                    // A panic in the task is a bug, so propagate it.
-                    let (snapshot, catalog_snapshot) =
-                        taken.expect("the checkpoint task does not panic")?;
-                    Ok(CheckpointStep::Taken(snapshot, catalog_snapshot.unwrap_or_default()))
-                }));
+            let has_new_damage =
+                self.protected.is_some() && wal_reader.damaged_reads() != damaged_reads;
+            if checkpoint_step.is_none()
+                && (self.is_checkpoint_due() || sealed != self.sealed || has_new_damage)
+            {
+                (self.sealed, damaged_reads) = (sealed, wal_reader.damaged_reads());
+                checkpoint_step = Some(self.take_checkpoint(Arc::clone(&snapshotter)));
             }
             if self.is_restorable()
                 && let Some(scrubber) = &mut self.scrubber
@@ -448,8 +471,9 @@ impl LogUploader {
             (self.sequencer.next(), committed::write_id(self.sequencer.stored()), Instant::now());
         let (confirms, catalog_snapshot) = (self.is_confirming, Arc::clone(&self.catalog_snapshot));
         let (before, journaled) = (self.bytes_chunked, wal_reader.bytes_journaled());
+        let chunk_bytes = self.chunk_bytes;
         let chunk = tokio::task::spawn_blocking(move || {
-            let chunk = wal_reader.next_chunk(number, id.0, CHUNK_BYTES);
+            let chunk = wal_reader.next_chunk(number, id.0, chunk_bytes);
             // Take the catalog snapshot after reading the chunk and store it before the chunk, so
             // that it covers every topic in the chunk.
             (wal_reader, chunk, catalog_snapshot(confirms))
@@ -457,7 +481,14 @@ impl LogUploader {
         // The blocking task is never cancelled.
         let (wal_reader, chunk, catalog_snapshot) =
             chunk.await.expect("the WAL reader task does not panic");
-        let chunk = chunk?;
+        let chunk = chunk.map_err(|error| match error {
+            MaintenanceError::Io { path, error, .. }
+                if self.protected.is_some() && wal_reader.is_at_damage() =>
+            {
+                UploadError::LocalDamage(format!("{error} in {}", path.display()))
+            }
+            error => error.into(),
+        })?;
         if let Some(catalog_snapshot) = catalog_snapshot {
             self.queue_catalog_snapshot(&catalog_snapshot);
         }
@@ -474,11 +505,11 @@ impl LogUploader {
         self.chunk_end = Some(end);
         self.costs.add(&shares);
         let len = bytes.len();
-        let covers_until = (len < CHUNK_BYTES).then_some(now);
+        let covers_until = (len < self.chunk_bytes).then_some(now);
         // Chunks may include frames from before this process started, which `journaled` does not
         // count.
         self.bytes_chunked =
-            if len < CHUNK_BYTES { journaled } else { journaled.min(before + len as u64) };
+            if len < self.chunk_bytes { journaled } else { journaled.min(before + len as u64) };
         let frames = Some((begin, end, before));
         self.queue.push_back(QueuedObject { id, payload: bytes.into(), frames, covers_until });
         Ok((wal_reader, len))
@@ -605,6 +636,30 @@ impl LogUploader {
         Ok(())
     }
 
+    /// Returns the first step of a remote checkpoint.
+    fn take_checkpoint(
+        &self,
+        snapshotter: Arc<LogSnapshotter>,
+    ) -> BoxFuture<'static, Result<CheckpointStep, UploadError>> {
+        let (store, protected) = (self.store.clone(), self.protected.clone());
+        let catalog_snapshot = Arc::clone(&self.catalog_snapshot);
+        Box::pin(async move {
+            // Snapshot the catalog second, so that it covers every topic in the checkpoint.
+            let take =
+                move || snapshotter.take().map(|snapshot| (snapshot, catalog_snapshot(true)));
+            let taken = tokio::task::spawn_blocking(take).await;
+            // A panic in the task is a bug, so propagate it.
+            let (mut snapshot, catalog_snapshot) =
+                taken.expect("the checkpoint task does not panic")?;
+            if let Some(protected) = protected {
+                snapshot = check_snapshot(&store, snapshot, protected)
+                    .await?
+                    .map_err(UploadError::LocalDamage)?;
+            }
+            Ok(CheckpointStep::Taken(snapshot, catalog_snapshot.unwrap_or_default()))
+        })
+    }
+
     fn is_checkpoint_due(&self) -> bool {
         let (bytes, at) = self.since_checkpoint;
         self.gap_end.is_some()
@@ -666,7 +721,7 @@ impl LogUploader {
                 self.packer.forget_before(uploaded.from);
                 let UploadedCheckpoint { objects: uploaded_segments, bytes, lsn, files, .. } =
                     uploaded;
-                if self.last_gc.elapsed() >= GC_INTERVAL {
+                if self.last_gc.elapsed() >= GC_INTERVAL.min(self.checkpoints.gc_grace) {
                     self.last_gc = Instant::now();
                     self.checkpoints.start_gc();
                 }

@@ -69,6 +69,18 @@ const ALLOWED: &[Allowed] = &[
         external: None,
     },
     Allowed {
+        name: "danube-replica",
+        internal: &[
+            "danube-catalog",
+            "danube-core",
+            "danube-meta",
+            "danube-protocol",
+            "danube-store",
+            "danube-wire",
+        ],
+        external: None,
+    },
+    Allowed {
         name: "danube-broker-telemetry",
         internal: &["danube-core", "danube-meta", "danube-store", "danube-wire"],
         external: None,
@@ -81,6 +93,7 @@ const ALLOWED: &[Allowed] = &[
             "danube-core",
             "danube-meta",
             "danube-protocol",
+            "danube-replica",
             "danube-store",
             "danube-tier",
         ],
@@ -142,6 +155,7 @@ const ALLOWED: &[Allowed] = &[
             "danube-keys",
             "danube-meta",
             "danube-protocol",
+            "danube-replica",
             "danube-store",
             "danube-tier",
             "danube-wire",
@@ -182,6 +196,7 @@ const ALLOWED: &[Allowed] = &[
             "danube-keys",
             "danube-meta",
             "danube-protocol",
+            "danube-replica",
             "danube-schema",
             "danube-store",
             "danube-tier",
@@ -226,8 +241,9 @@ const ALLOWED: &[Allowed] = &[
     Allowed { name: "xtask", internal: &[], external: None },
 ];
 
-/// Third-party crates that only `danube-meta` may depend on, so that they stay replaceable.
-const META_ONLY: [&str; 2] = ["openraft", "redb"];
+/// Third-party crates that only the listed crates may depend on, so that they stay replaceable.
+const CONFINED: &[(&str, &[&str])] =
+    &[("openraft", &["danube-meta", "danube-replica"]), ("redb", &["danube-meta"])];
 
 /// Third-party crates that a workspace crate must not depend on, even in tests. The core and the
 /// log work without an async runtime, and gRPC status codes belong to the API layer.
@@ -235,6 +251,7 @@ const FORBIDDEN: &[(&str, &[&str])] = &[
     ("danube-core", &["tokio", "tonic"]),
     ("danube-store", &["tokio", "tonic"]),
     ("danube-meta", &["tonic"]),
+    ("danube-replica", &["tonic"]),
 ];
 
 const ADD_CRATE: &str = "add it to xtask/src/checks/dependencies.rs and to ARCHITECTURE.md";
@@ -267,10 +284,10 @@ pub fn check(repo: &Repository) -> Vec<Finding> {
     found
 }
 
-/// Applies [`META_ONLY`] and [`FORBIDDEN`]. A name such as `tokio` also covers `tokio-util`.
+/// Applies [`CONFINED`] and [`FORBIDDEN`]. A name such as `tokio` also covers `tokio-util`.
 fn is_forbidden(package: &Allowed, dependency: &str) -> bool {
     let family = dependency.split('-').next().unwrap_or(dependency);
-    (META_ONLY.contains(&family) && package.name != "danube-meta")
+    CONFINED.iter().any(|(name, users)| *name == family && !users.contains(&package.name))
         || FORBIDDEN.iter().any(|(name, banned)| *name == package.name && banned.contains(&family))
 }
 

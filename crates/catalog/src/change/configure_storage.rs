@@ -4,7 +4,7 @@ use super::{Outcome, Stamp};
 use crate::{Catalog, Storage};
 use danube_core::fault::Fault;
 use danube_core::intent::Persistence;
-use danube_core::name::TopicName;
+
 use serde::{Deserialize, Serialize};
 
 /// Labels for the possible outcomes of this change. Tests check that each one is reached.
@@ -58,15 +58,7 @@ impl ConfigureStorage {
             (Some(_), None) => true,
             (None, _) => false,
         };
-        let shipped = |topic: &crate::Topic| topic.persistence().needs_object_store();
-        let names: Vec<TopicName> = match is_location_changed {
-            true => catalog
-                .topics()
-                .filter(|(_, topic)| shipped(topic))
-                .map(|(name, _)| name.clone())
-                .collect(),
-            false => Vec::new(),
-        };
+        let names = if is_location_changed { catalog.topics_in_remote_logs() } else { Vec::new() };
         if let Some(first) = names.first()
             && !self.force
         {
@@ -82,6 +74,10 @@ impl ConfigureStorage {
                 let topic = catalog.topic_mut(&name).expect("the catalog listed it");
                 topic.set_persistence(Persistence::Wal);
             }
+        }
+        if self.storage.is_some() && catalog.replicates() {
+            catalog.check_replicas_unneeded()?;
+            catalog.replication_mut().dissolve();
         }
         catalog.storage.clone_from(&self.storage);
         // A write buffer requires remote storage.

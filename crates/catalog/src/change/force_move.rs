@@ -50,6 +50,9 @@ impl ForceMove {
                 None => !is_audit_topic(name),
             })
         });
+        if self.topic.is_none() {
+            catalog.declare_lost(broker);
+        }
         Ok(Outcome::BrokerChanged { moved: catalog.start_failovers(broker, &plan) })
     }
 }

@@ -58,6 +58,7 @@ mod start_incarnation;
 mod take_over;
 #[cfg(test)]
 mod tests;
+mod update_replication;
 mod use_tasks;
 
 pub use accept_log::AcceptLog;
@@ -109,6 +110,7 @@ pub use set_template::SetTemplate;
 pub use set_validation_policy::SetValidationPolicy;
 pub use start_incarnation::StartIncarnation;
 pub use take_over::{CopiedTopic, TakeOver};
+pub use update_replication::UpdateReplication;
 pub use use_tasks::{TASKS_LEVEL, UseTasks};
 
 pub use crate::level::LEVEL;
@@ -278,6 +280,7 @@ pub enum Change {
     UseTasks(UseTasks),
     ConfigureWal(ConfigureWal),
     RecordLogEnd(RecordLogEnd),
+    UpdateReplication(UpdateReplication),
 }
 
 impl Change {
@@ -381,6 +384,7 @@ impl Change {
             Change::SetBrokerBusy(_) | Change::ConfigureLoadManager(_) => 12,
             Change::ConfigureWal(_) => 14,
             Change::RecordLogEnd(_) => LOG_END_LEVEL,
+            Change::UpdateReplication(_) => crate::REPLICATION_LEVEL,
             Change::CancelTree(change) if change.keeps_expired => 14,
             Change::UseTasks(_) | Change::CancelTree(_) => TASKS_LEVEL,
         }
@@ -413,6 +417,7 @@ impl Change {
             Change::OpenLog(_) => open_log::OUTCOMES,
             Change::AcceptLog(_) => accept_log::OUTCOMES,
             Change::RecordLogEnd(_) => record_log_end::OUTCOMES,
+            Change::UpdateReplication(_) => update_replication::OUTCOMES,
             Change::AssignTopic(_) => assign_topic::OUTCOMES,
             Change::ReleaseTopic(_) => release_topic::OUTCOMES,
             Change::SetTemplate(_) => set_template::OUTCOMES,
@@ -490,6 +495,7 @@ impl Change {
             | Change::OpenLog(_)
             | Change::AcceptLog(_)
             | Change::RecordLogEnd(_)
+            | Change::UpdateReplication(_)
             | Change::AssignTopic(_)
             | Change::ReleaseTopic(_)
             | Change::ExpireTopics(_)
@@ -546,6 +552,7 @@ impl Change {
             Change::OpenLog(change) => change.apply(catalog, stamp),
             Change::AcceptLog(change) => change.apply(catalog, stamp),
             Change::RecordLogEnd(change) => change.apply(catalog, stamp),
+            Change::UpdateReplication(change) => change.apply(catalog, stamp),
             Change::AssignTopic(change) => change.apply(catalog, stamp),
             Change::ReleaseTopic(change) => change.apply(catalog, stamp),
             Change::SetTemplate(change) => change.apply(catalog, stamp),
@@ -640,6 +647,7 @@ change_from!(
     SetBrokerBusy,
     CancelTree,
     UseTasks,
+    UpdateReplication,
     ConfigureWal,
     RemoveBroker
 );

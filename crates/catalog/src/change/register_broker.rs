@@ -56,6 +56,7 @@ impl RegisterBroker {
             catalog.level = level;
         }
         catalog.cancel_failovers(stamp.node);
+        catalog.replication_mut().lost.remove(&stamp.node);
         let existing = catalog.brokers.get(&stamp.node).cloned();
         let broker = match existing {
             Some(existing) => Broker { at, level, unreachable_since: None, ..existing },

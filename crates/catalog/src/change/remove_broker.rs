@@ -46,6 +46,8 @@ impl RemoveBroker {
                  the only copy of them; {advice} --broker-id {broker}"
             )));
         }
+        catalog.replication_mut().is_active = catalog.replicates();
+        catalog.replication_mut().remove_broker(broker);
         catalog.brokers.remove_mut(&broker);
         catalog.owned.remove_mut(&broker);
         Ok(Outcome::BrokerChanged { moved: 0 })

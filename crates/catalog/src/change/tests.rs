@@ -7,6 +7,7 @@ mod failover;
 mod histories;
 mod log_end;
 mod operations;
+mod replication;
 mod security;
 mod storage;
 mod tasks;
@@ -731,6 +732,7 @@ fn rows() -> Vec<Row> {
         tasks::rows(),
         brokers::rows(),
         log_end::rows(),
+        replication::rows(),
     ]
     .concat()
 }
@@ -839,6 +841,7 @@ fn samples() -> Vec<Change> {
     .chain(tasks::samples())
     .chain([release(7).into()])
     .chain([RecordLogEnd { incarnation: Incarnation(3), end: 4_096 }.into()])
+    .chain(replication::samples())
     .collect()
 }
 

@@ -37,11 +37,13 @@ pub enum ProblemKind {
     UploadFailing,
     BufferFailing,
     StorageNotShared,
+    /// A broker's log has fewer up-to-date copies than it should.
+    UnderReplicated,
     Recovering,
 }
 
 impl ProblemKind {
-    pub const ALL: [ProblemKind; 12] = [
+    pub const ALL: [ProblemKind; 13] = [
         ProblemKind::NoQuorum,
         ProblemKind::LogFailing,
         ProblemKind::CatalogFailing,
@@ -53,6 +55,7 @@ impl ProblemKind {
         ProblemKind::UploadFailing,
         ProblemKind::BufferFailing,
         ProblemKind::StorageNotShared,
+        ProblemKind::UnderReplicated,
         ProblemKind::Recovering,
     ];
 
@@ -70,6 +73,7 @@ impl ProblemKind {
             ProblemKind::UploadFailing => "upload_failing",
             ProblemKind::BufferFailing => "buffer_failing",
             ProblemKind::StorageNotShared => "storage_not_shared",
+            ProblemKind::UnderReplicated => "under_replicated",
             ProblemKind::Recovering => "recovering",
         }
     }
@@ -92,6 +96,7 @@ impl ProblemKind {
             ProblemKind::UploadFailing => "cannot upload its log to remote storage",
             ProblemKind::BufferFailing => "cannot write to the write buffer",
             ProblemKind::StorageNotShared => "cannot use remote storage for failovers",
+            ProblemKind::UnderReplicated => "has too few up-to-date copies of its log",
             ProblemKind::Recovering => "is republishing messages after a failover",
         };
         match broker {

@@ -93,16 +93,29 @@ impl PeerConnections {
         &self.auth
     }
 
-    /// Returns the channel to `address`, connecting if necessary. The channel runs on the tokio
-    /// runtime of the first caller.
-    pub(crate) async fn channel_to(&self, address: &str) -> Result<Channel, PeerConnectError> {
+    /// Returns an empty pool with the same settings.
+    pub(crate) fn separate_pool(&self) -> PeerConnections {
+        let (connector, tls, auth) =
+            (self.connector.clone(), self.tls.clone(), Arc::clone(&self.auth));
+        PeerConnections { connector, tls, auth, channels: Mutex::default() }
+    }
+
+    /// Returns the channel to `address`, if there is one with the current certificate.
+    pub(crate) fn cached(&self, address: &str) -> Option<Channel> {
         let certificate = self.tls.as_ref().map(TlsServer::certificate);
         let is_current = |cached: &&CachedChannel| {
             cached.certificate.as_ref().map(Arc::as_ptr) == certificate.as_ref().map(Arc::as_ptr)
         };
-        if let Some(cached) = self.channels.lock().get(address).filter(is_current) {
-            return Ok(cached.channel.clone());
+        self.channels.lock().get(address).filter(is_current).map(|cached| cached.channel.clone())
+    }
+
+    /// Returns the channel to `address`, connecting if necessary. The channel runs on the tokio
+    /// runtime of the first caller.
+    pub(crate) async fn channel_to(&self, address: &str) -> Result<Channel, PeerConnectError> {
+        if let Some(channel) = self.cached(address) {
+            return Ok(channel);
         }
+        let certificate = self.tls.as_ref().map(TlsServer::certificate);
         let mut connector = self.connector.clone();
         connector.credentials.identity = certificate.as_deref().map(Certificate::identity);
         let channel = connector.connect_to_peer(address).await?;

@@ -66,6 +66,9 @@ fn remedy(kind: ProblemKind) -> &'static str {
         ProblemKind::BufferFailing => {
             "run danube ctl cluster write-buffer status against that broker"
         }
+        ProblemKind::UnderReplicated => {
+            "start the missing brokers or add another one; copies are rebuilt automatically"
+        }
         ProblemKind::StorageNotShared => {
             "mount the same directory on every machine, or give all brokers the same endpoint"
         }

@@ -63,6 +63,12 @@ pub const KEYS: &[Key] = &[
         Kind::Bool,
         "Whether a new broker waits until `danube ctl cluster add-node` adds it to a cluster.",
     ),
+    key(
+        "zone",
+        Kind::Text,
+        "The failure zone of a cluster member, such as its availability zone or rack. The copies \
+         of a replicated log are placed in different zones where possible.",
+    ),
     key("data_dir", Kind::Text, "Directory for all broker data."),
     key("wal_dir", Kind::Text, "Directory for the log; by default `wal` in the data directory."),
     key(

@@ -25,6 +25,8 @@ pub struct Layer {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub join: Option<bool>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    pub zone: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub data_dir: Option<PathBuf>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub wal_dir: Option<PathBuf>,
@@ -198,6 +200,7 @@ impl Source {
             raft_addr: None,
             seed_nodes: None,
             join: None,
+            zone: None,
             data_dir: Some(options.data_dir.clone()),
             wal_dir: options.wal_dir.clone(),
             broker_addr: Some(options.broker_addr.to_string()),

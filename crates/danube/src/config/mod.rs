@@ -50,6 +50,9 @@ pub struct Flags {
     /// Wait until this broker is added to a cluster: danube ctl cluster add-node
     #[arg(long, conflicts_with = "seed_nodes")]
     pub join: bool,
+    /// Failure zone of this broker; the copies of a log are kept in different zones
+    #[arg(long, value_name = "NAME")]
+    pub zone: Option<String>,
     /// Directory for all broker data [default: ./danube-data]
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
@@ -193,6 +196,7 @@ impl Flags {
                 Source::single("--seed-nodes", |layer| layer.seed_nodes = Some(nodes))
             }),
             self.join.then(|| Source::single("--join", |layer| layer.join = Some(true))),
+            text("--zone", &self.zone, |layer, value| layer.zone = Some(value)),
             path("--data-dir", &self.data_dir, |layer, value| layer.data_dir = Some(value)),
             path("--wal-dir", &self.wal_dir, |layer, value| layer.wal_dir = Some(value)),
             text("--broker-addr", &self.broker_addr, |layer, value| {

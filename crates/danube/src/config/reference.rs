@@ -94,6 +94,7 @@ mod tests {
             layer.raft_addr = Some("h:1".into());
             layer.seed_nodes = Some(Vec::new());
             layer.join = Some(true);
+            layer.zone = Some("a".into());
             layer.log_level = Some("info".into());
             layer.otlp_endpoint = Some("http://h:1".into());
             layer.cluster_secret = Some(String::new().into());

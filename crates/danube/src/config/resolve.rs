@@ -53,6 +53,7 @@ pub fn resolve(figment: &Figment) -> Result<Settings, Failure> {
         layer.mode.as_deref(),
         broker_addr,
         (layer.raft_addr, layer.seed_nodes, layer.join == Some(true)),
+        layer.zone,
     )?;
     let http_addr = check.address("http_addr", &defaulted(layer.http_addr))?;
     let admin_addr =
@@ -187,6 +188,7 @@ impl ConfigValidator<'_> {
         mode: Option<&str>,
         broker: SocketAddr,
         (raft, seeds, join): (Option<String>, Option<Vec<String>>, bool),
+        zone: Option<String>,
     ) -> Result<Option<ClusterOptions>, Failure> {
         let cluster_key =
             ["seed_nodes", "join", "raft_addr"].into_iter().find(|key| self.is_given(key));
@@ -221,7 +223,19 @@ impl ConfigValidator<'_> {
         let seeds =
             seeds.iter().map(|seed| self.host_and_port("seed_nodes", seed, "broker-1:7650"));
         let seeds = seeds.collect::<Result<_, _>>()?;
-        Ok(Some(ClusterOptions { raft_addr, seeds, join, recovery: Default::default() }))
+        // An empty value is what an unset variable in a deployment template becomes.
+        let zone = zone.map(|zone| zone.trim().to_owned()).filter(|zone| !zone.is_empty());
+        if let Some(zone) = &zone
+            && (zone.len() > danube_catalog::BROKER_TEXT_LEN_MAX
+                || zone.chars().any(char::is_control))
+        {
+            let rule = format!(
+                "must have at most {} bytes and no control characters",
+                danube_catalog::BROKER_TEXT_LEN_MAX
+            );
+            return Err(self.refuse("zone", zone.escape_debug(), &rule));
+        }
+        Ok(Some(ClusterOptions { raft_addr, seeds, join, zone, recovery: Default::default() }))
     }
 
     fn intent(&self, name: &str) -> Result<Intent, Failure> {

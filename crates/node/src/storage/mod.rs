@@ -1,11 +1,13 @@
 //! Remote storage of this broker's log: where it is, the upload task, and its status.
 
+mod destination;
 mod location;
 mod ownership;
 mod status;
 mod uploader;
 
 pub use danube_protocol::claim::STANDALONE_NAME;
+pub use destination::{Destination, protected_topics};
 pub use location::{brokers, buffer, log_location, prefix, prepare_log_location};
 pub use ownership::{ClaimError, StorageRoot, latest_catalog};
 pub use status::{FENCED_AND_ISOLATED, RemoteStorage, UploadStatus};

@@ -5,6 +5,7 @@ use danube_broker_telemetry::Clock;
 use danube_core::Fault;
 use danube_core::intent::Persistence;
 use danube_protocol::admission::{Admission, Displacement, Refusal, UPLOAD_LAG_MAX, UploadPhase};
+use danube_replica::Replicas;
 use danube_store::Store;
 use danube_tier::{
     RemoteCheckpoints, RemoteRequestCounts, RemoteStoreHealth, StorageCosts, TieredDisk,
@@ -36,6 +37,8 @@ static CLOCK: LazyLock<Clock> = LazyLock::new(Clock::start);
 pub struct RemoteStorage {
     state: watch::Sender<UploadState>,
     admission: Mutex<Admission>,
+    /// `None` on a standalone broker.
+    replicas: Option<Replicas>,
     /// Whether the local log is known to be at least as recent as the one in remote storage.
     is_log_current: AtomicBool,
     /// The health of the write buffer, or `None` if no buffer is configured.
@@ -147,6 +150,19 @@ impl UploadState {
 }
 
 impl RemoteStorage {
+    pub fn new(replicas: Option<Replicas>) -> RemoteStorage {
+        RemoteStorage { replicas, ..RemoteStorage::default() }
+    }
+
+    /// Returns this broker's access to replicated logs, or `None` on a standalone broker.
+    pub fn replicas(&self) -> Option<&Replicas> {
+        self.replicas.as_ref()
+    }
+
+    fn why_no_majority(&self) -> Option<String> {
+        self.replicas()?.why_no_majority()
+    }
+
     pub(super) fn set(&self, state: UploadState) {
         let before = self.state.send_replace(state).phase();
         self.admission.lock().on_leaving(before);
@@ -180,6 +196,11 @@ impl RemoteStorage {
             self.check_buffer()?;
         }
         let phase = state.phase();
+        if let Some(why) = self.why_no_majority() {
+            return Err(Fault::exhausted(format!(
+                "{why}; publish again in a moment, or see danube ctl cluster status"
+            )));
+        }
         // The usual case needs no lock.
         if phase.keeps_up_with(level) {
             return Ok(());
@@ -219,7 +240,10 @@ impl RemoteStorage {
     /// storage. Health reports, the overview and the metrics all use this.
     pub fn problem(&self) -> Option<String> {
         let state = self.state.borrow();
-        state.damage().or_else(|| (!state.phase().is_healthy()).then(|| state.cause()))
+        state
+            .damage()
+            .or_else(|| self.why_no_majority())
+            .or_else(|| (!state.phase().is_healthy()).then(|| state.cause()))
     }
 
     fn check_buffer(&self) -> Result<(), Fault> {

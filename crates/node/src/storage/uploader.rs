@@ -1,12 +1,14 @@
 //! The task that uploads this broker's log to the remote storage that the catalog names. It carries
 //! out the effects of `danube_protocol::session`.
 
+use super::destination::{Destination, protected_topics};
 use super::location::{buffer, log_location};
 use super::ownership::{ClaimError, StorageRoot};
 use super::status::{ActiveUpload, FENCED_AND_ISOLATED, RemoteStorage, UploadState};
 use crate::rejoin::mark_alive;
 use danube_broker_telemetry::Clock;
-use danube_catalog::{Catalog, OnWaitTimeout, Storage};
+use danube_catalog::change::UpdateReplication;
+use danube_catalog::{Catalog, OnWaitTimeout, ReplicaSet, Storage};
 use danube_core::Fault;
 use danube_meta::Meta;
 use danube_protocol::admission::{Displacement, UploadPhase};
@@ -16,9 +18,9 @@ use danube_protocol::session::{
 };
 use danube_store::{LogSnapshotter, WalReader};
 use danube_tier::{
-    CatalogSnapshotFn, LocalRetention, LogUploader, OwnershipError, RemoteStore, RemoteStoreHealth,
-    StorageLocation, StorageLocationError, UploadError, UploadProgress, ValkeyWriter,
-    WriteBufferError, begin_generation, open_monitored,
+    CatalogSnapshotFn, LocalRetention, LogUploader, OwnershipError, RemoteBackend, RemoteStore,
+    RemoteStoreHealth, StorageLocation, StorageLocationError, UploadError, UploadProgress,
+    ValkeyWriter, WriteBufferError, begin_generation, monitor, open_monitored,
 };
 use parking_lot::Mutex;
 use std::convert::Infallible;
@@ -50,6 +52,8 @@ enum UploaderError {
     Upload(#[from] UploadError),
     #[error("{}", .0.message)]
     Catalog(#[from] Fault),
+    #[error("{0}; its topics fail over. Check its disk, and restart it to rebuild the log")]
+    Repairable(UploadError),
 }
 
 impl UploaderError {
@@ -60,6 +64,7 @@ impl UploaderError {
             UploaderError::Owner(
                 OwnershipError::Taken { .. } | OwnershipError::Outdated { .. },
             ) => FailureKind::Displaced(Displacement::OutdatedDisk),
+            UploaderError::Repairable(_) => FailureKind::Displaced(Displacement::DamagedDisk),
             UploaderError::Claim(ClaimError::Foreign(_)) => {
                 FailureKind::Displaced(Displacement::OtherCluster)
             }
@@ -76,13 +81,20 @@ type LogReaders = (WalReader, LogSnapshotter);
 /// The resources of one attempt to upload. Dropping them fails the writes that wait for an upload.
 struct Attempt {
     readers: LogReaders,
-    location: StorageLocation,
+    url: String,
     store: RemoteStore,
     health: Arc<RemoteStoreHealth>,
-    root: StorageRoot,
-    claimant: Claimant,
+    /// `None` for replicas, which accept requests only from their own cluster.
+    claim: Option<StorageClaim>,
     /// The log generation, once it is begun.
     generation: u64,
+}
+
+/// Remote storage that this broker's cluster may use, once its claim is confirmed.
+struct StorageClaim {
+    location: StorageLocation,
+    root: StorageRoot,
+    claimant: Claimant,
 }
 
 const NOT_OPEN: &str = "the session opens remote storage first";
@@ -113,9 +125,10 @@ impl UploadSupervisor {
     /// Returns when `store` returns `None` because the log is closed.
     pub async fn run(self, store: impl Fn() -> Option<LogReaders>) {
         loop {
-            let configured = self.meta.view().storage().cloned();
-            let changed = self.wait_for_change(&configured, Catalog::storage);
-            let Some(storage) = configured.clone() else {
+            let read = |view: &Catalog| Destination::of(view, self.meta.node());
+            let configured = read(&self.meta.view());
+            let changed = self.wait_for_change(&configured, read);
+            let Some(destination) = configured.clone() else {
                 self.shared.set_log_current(true);
                 self.shared.set(UploadState::Local);
                 changed.await;
@@ -124,17 +137,26 @@ impl UploadSupervisor {
             self.shared.set(UploadState::Opening(None));
             tokio::select! {
                 () = changed => {}
-                () = self.run_session(&storage, &store) => return,
+                () = self.run_session(&destination, &store) => return,
             }
         }
     }
 
-    /// Uploads to `storage`. Returns only when the local log is closed.
-    async fn run_session(&self, storage: &Storage, readers: &impl Fn() -> Option<LogReaders>) {
+    /// Uploads to `destination`. Returns only when the local log is closed.
+    async fn run_session(
+        &self,
+        destination: &Destination,
+        readers: &impl Fn() -> Option<LogReaders>,
+    ) {
         let node = self.meta.node();
-        self.shared.set_log_current(log_location(storage, node).is_ok_and(|location| {
-            danube_tier::uncompared_end(&location.to_string(), &self.dir).is_none()
-        }));
+        self.shared.set_log_current(
+            destination
+                .url(node)
+                .is_ok_and(|url| danube_tier::uncompared_end(&url, &self.dir).is_none()),
+        );
+        if *destination == Destination::Replicas(None) {
+            return std::future::pending().await;
+        }
         let (mut session, mut effects) = UploadSession::start(node);
         let (mut attempt, mut last_health) = (None::<Attempt>, None);
         loop {
@@ -148,7 +170,7 @@ impl UploadSupervisor {
                     Effect::Sleep(delay) => tokio::time::sleep(delay).await,
                     Effect::Open => {
                         let Some(readers) = readers() else { return };
-                        let opened = self.open(storage, readers, &mut last_health).await;
+                        let opened = self.open(destination, readers, &mut last_health).await;
                         result = opened.map(|opened| attempt = Some(opened));
                     }
                     Effect::BeginGeneration => {
@@ -160,17 +182,19 @@ impl UploadSupervisor {
                         result = confirmed.map(|confirmed| attempt = Some(confirmed));
                     }
                     Effect::Register => result = mark_alive(&self.meta).await.map_err(Into::into),
-                    Effect::Upload => match self.upload(attempt.take().expect(NOT_OPEN)).await {
-                        Ok(()) => return,
-                        Err(error) => result = Err(error),
-                    },
+                    Effect::Upload => {
+                        match self.upload(destination, attempt.take().expect(NOT_OPEN)).await {
+                            Ok(()) => return,
+                            Err(error) => result = Err(error),
+                        }
+                    }
                     Effect::CatchUp => result = self.catch_up().await.map_err(Into::into),
                     Effect::Halt => return std::future::pending().await,
                 }
             }
             let result = result.map_err(|error| Failure {
                 kind: error.kind(),
-                why: storage.redact(&error.to_string()),
+                why: destination.redact(&error.to_string()),
             });
             effects = session.on(result, &self.meta.view());
         }
@@ -204,17 +228,34 @@ impl UploadSupervisor {
     /// Opens remote storage. `last_health` carries a report of damage over from the previous attempt.
     async fn open(
         &self,
-        storage: &Storage,
+        destination: &Destination,
         readers: LogReaders,
         last_health: &mut Option<Arc<RemoteStoreHealth>>,
     ) -> Result<Attempt, UploaderError> {
-        let location = log_location(storage, self.meta.node())?;
-        let secrets = storage.clone();
-        let (store, health) = open_monitored(&location, move |text| secrets.redact(text))?;
+        let node = self.meta.node();
+        let (store, health) = match destination.clone() {
+            Destination::Storage(storage) => {
+                open_monitored(&log_location(&storage, node)?, move |text| storage.redact(text))?
+            }
+            Destination::Replicas(_) => monitor(destination.open(node, self.shared.replicas())?),
+        };
         if let Some(previous) = last_health.replace(Arc::clone(&health)) {
             health.inherit_damage(&previous);
         }
         self.shared.set(UploadState::Beginning(Arc::clone(&health)));
+        let url = destination.url(node)?;
+        let claim = match destination {
+            Destination::Storage(storage) => Some(self.admit(storage).await?),
+            Destination::Replicas(_) => None,
+        };
+        if claim.is_none() && self.meta.view().recorded_replica_set(node).is_incomplete {
+            danube_tier::forget_claims(&url, &self.dir)?;
+        }
+        Ok(Attempt { readers, url, store, health, claim, generation: 0 })
+    }
+
+    async fn admit(&self, storage: &Storage) -> Result<StorageClaim, UploaderError> {
+        let location = log_location(storage, self.meta.node())?;
         let root = StorageRoot::open(storage)?;
         let cluster = self.meta.cluster_name();
         let is_claimed_for_peers = cluster.is_some()
@@ -224,11 +265,11 @@ impl UploadSupervisor {
             root.admit(cluster.as_deref(), is_claimed_for_peers, &self.meta.view()).await?;
         let claimant = claimant.accepting_loss(self.accepts_loss);
         location.create_directory().await?;
-        Ok(Attempt { readers, location, store, health, root, claimant, generation: 0 })
+        Ok(StorageClaim { location, root, claimant })
     }
 
     async fn begin(&self, attempt: Attempt) -> Result<Attempt, UploaderError> {
-        let (location, now) = (attempt.location.to_string(), Clock::wall().0);
+        let (location, now) = (attempt.url.clone(), Clock::wall().0);
         self.compare_with_buffer(&attempt.store, &location).await?;
         let generation = begin_generation(&attempt.store, &location, &self.dir, now).await?;
         self.shared.set_log_current(true);
@@ -266,7 +307,9 @@ impl UploadSupervisor {
 
     async fn confirm(&self, attempt: Attempt) -> Result<Attempt, UploaderError> {
         let (node, view) = (self.meta.node(), self.meta.view());
-        attempt.root.confirm(attempt.claimant.clone(), node, attempt.generation, &view).await?;
+        if let Some(StorageClaim { root, claimant, .. }) = &attempt.claim {
+            root.confirm(claimant.clone(), node, attempt.generation, &view).await?;
+        }
         Ok(attempt)
     }
 
@@ -280,19 +323,32 @@ impl UploadSupervisor {
         caught_up.unwrap_or_else(|_| Err(Fault::retry("the catalog leader does not respond")))
     }
 
-    async fn upload(&self, attempt: Attempt) -> Result<(), UploaderError> {
+    async fn upload(
+        &self,
+        destination: &Destination,
+        attempt: Attempt,
+    ) -> Result<(), UploaderError> {
         let Attempt {
             readers: (wal_reader, snapshotter),
-            location,
+            url,
             store,
             health,
+            claim,
             generation: run,
-            ..
         } = attempt;
+        let location = claim.map(|claim| claim.location);
+        // Requests to replicas cost as little as those to a directory.
+        let backend = location.as_ref().map_or(RemoteBackend::Filesystem, StorageLocation::backend);
         let (tx, rx) = watch::channel(UploadProgress::default());
-        let mut uploader =
-            LogUploader::new(store.clone(), run, catalog_snapshot_source(self.meta.clone()), tx)
-                .with_scrub(location.backend(), Arc::clone(&health));
+        let snapshots = match location {
+            Some(_) => catalog_snapshot_source(self.meta.clone()),
+            None => checkpoint_snapshot_source(self.meta.clone()),
+        };
+        let mut uploader = LogUploader::new(store.clone(), run, snapshots, tx)
+            .with_scrub(backend, Arc::clone(&health));
+        if location.is_none() {
+            uploader = uploader.for_replicas(protected_topics(self.meta.clone()));
+        }
         if self.has_successors {
             uploader = uploader.with_checkpoint_per_file();
         }
@@ -302,7 +358,14 @@ impl UploadSupervisor {
         };
         let (flush_requested, costs, states) =
             (uploader.flush_notifier(), uploader.costs(), uploader.checkpoints());
-        let buffering = self.run_write_buffer(store, location.to_string(), run, rx.clone());
+        let buffering = self.run_write_buffer(store.clone(), url.clone(), run, rx.clone());
+        let progress = rx.clone();
+        let upkeep = async {
+            match &location {
+                Some(location) => danube_tier::sweep_partial_uploads(location).await,
+                None => self.mark_complete(destination, progress).await,
+            }
+        };
         self.shared.set(UploadState::Uploading(ActiveUpload {
             progress: rx,
             health,
@@ -310,22 +373,63 @@ impl UploadSupervisor {
             costs,
             states,
         }));
-        tracing::info!(%location, run, "log uploads are working");
+        tracing::info!(location = %url, run, "log uploads are working");
         tokio::select! {
-            done = uploader.run(wal_reader, snapshotter) => Ok(done?),
+            done = uploader.run(wal_reader, snapshotter) => match done {
+                Err(damage @ UploadError::LocalDamage(_)) => Err(self.on_damage(&store, damage).await),
+                done => Ok(done?),
+            },
             never = buffering => match never {},
-            never = danube_tier::sweep_partial_uploads(&location) => match never {},
+            never = upkeep => match never {},
         }
+    }
+
+    /// Gives up a damaged log if the replicas have a complete copy. Otherwise the upload is retried.
+    async fn on_damage(&self, store: &RemoteStore, damage: UploadError) -> UploaderError {
+        let is_incomplete = self.meta.view().recorded_replica_set(self.meta.node()).is_incomplete;
+        if is_incomplete || !matches!(danube_tier::remote_log_end(store).await, Ok(Some(_))) {
+            return damage.into();
+        }
+        // If this fails, the next start has to find the damage by itself.
+        let marker = self.dir.join(danube_tier::DAMAGED_FILE);
+        let _ = tokio::task::spawn_blocking(|| std::fs::write(marker, [])).await;
+        UploaderError::Repairable(damage)
+    }
+
+    /// Records in the catalog when a replica group that was formed again has the whole log.
+    async fn mark_complete(
+        &self,
+        destination: &Destination,
+        mut progress: watch::Receiver<UploadProgress>,
+    ) -> Infallible {
+        let owner = self.meta.node();
+        let is_uploaded = progress.wait_for(|progress| progress.safe_at.is_some()).await.is_ok();
+        while let before = self.meta.view().recorded_replica_set(owner)
+            && is_uploaded
+            && before.is_incomplete
+            && *destination == Destination::Replicas(Some(before.epoch))
+        {
+            let after = ReplicaSet { is_incomplete: false, ..before.clone() };
+            if self
+                .meta
+                .propose(UpdateReplication::Replicas { owner, before, after }, Clock::wall())
+                .await
+                .is_err()
+            {
+                tokio::time::sleep(LEADER_TIMEOUT).await;
+            }
+        }
+        std::future::pending().await
     }
 
     /// Waits until the catalog value that `read` selects differs from `current`.
     async fn wait_for_change<T: PartialEq>(
         &self,
         current: &Option<T>,
-        read: impl Fn(&Catalog) -> Option<&T>,
+        read: impl Fn(&Catalog) -> Option<T>,
     ) {
         let mut revisions = self.meta.watch();
-        while read(&self.meta.view()) == current.as_ref() {
+        while read(&self.meta.view()) == *current {
             if revisions.changed().await.is_err() {
                 std::future::pending::<()>().await;
             }
@@ -343,7 +447,7 @@ impl UploadSupervisor {
     ) -> Infallible {
         loop {
             let configured = self.meta.view().write_buffer().cloned();
-            let changed = self.wait_for_change(&configured, Catalog::write_buffer);
+            let changed = self.wait_for_change(&configured, |view| view.write_buffer().cloned());
             let Some(config) = &configured else {
                 *self.shared.buffer.lock() = None;
                 changed.await;
@@ -373,6 +477,12 @@ impl UploadSupervisor {
             }
         }
     }
+}
+
+/// Returns a callback that encodes the catalog only for checkpoints. No cluster is restored from
+/// replicas, so a publish need not wait for the catalog to be uploaded to them.
+fn checkpoint_snapshot_source(meta: Meta) -> CatalogSnapshotFn {
+    Arc::new(move |force| force.then(|| meta.view().without_storage().encode()))
 }
 
 /// Returns the callback that encodes catalog snapshots to upload with the log, for use in a

@@ -222,7 +222,7 @@ pub const LISTENER_LABELS: [&str; 3] = ["broker", "admin", "http"];
 pub const HANDSHAKE_FAILURE_LABELS: [&str; 5] =
     ["too_many", "timeout", "closed", "refused", "protocol"];
 /// Values of the `problem` label of the health metric.
-pub const HEALTH_PROBLEM_LABELS: [&str; 12] = [
+pub const HEALTH_PROBLEM_LABELS: [&str; 13] = [
     "no_quorum",
     "log_failing",
     "catalog_failing",
@@ -234,6 +234,7 @@ pub const HEALTH_PROBLEM_LABELS: [&str; 12] = [
     "upload_failing",
     "buffer_failing",
     "storage_not_shared",
+    "under_replicated",
     "recovering",
 ];
 

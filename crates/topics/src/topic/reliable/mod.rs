@@ -29,6 +29,7 @@ use danube_broker_telemetry::metrics::TopicMetrics;
 use danube_catalog as catalog;
 use danube_catalog::settings::Limit;
 use danube_core::delivery::{EngineEvent, ProgressRecord, ProgressStep};
+use danube_core::intent::Persistence;
 use danube_core::prefetch::CacheLines;
 use danube_core::{
     ConsumerId, Fault, Offset, ProducerId, SubscriptionId, SubscriptionName, SubscriptionType, Tick,
@@ -149,6 +150,8 @@ impl ReliableTopic {
             dispatch_rate: 0,
             dead_letters: Vec::new(),
         };
+        // Before the subscriptions load, because they begin to read at once.
+        loaded.sync_log_persistence();
         let now = deps.clock.now();
         for mark in FeatureMark::ALL.into_iter().filter(|mark| loaded.marks[*mark as usize]) {
             signals.mark(mark);
@@ -189,7 +192,14 @@ impl ReliableTopic {
         let is_subscribed = !self.subscriptions.all().is_empty();
         let has_trees = is_subscribed && self.signals.has(FeatureMark::Trees);
         self.log.set_retention(settings.retention(is_subscribed).with_trees(has_trees));
+        self.sync_log_persistence();
+    }
+
+    fn sync_log_persistence(&self) {
+        let settings = self.topic.settings.load();
         self.log.set_persistence(settings.persistence.value);
+        let waits_for_upload = settings.persistence.value == Persistence::Tier;
+        self.log.set_hides_unreplicated(waits_for_upload && self.deps.catalog.view().replicates());
     }
 
     /// Reattaches the consumers recorded in the catalog, so that their key filters apply from the

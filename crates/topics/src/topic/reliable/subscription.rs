@@ -695,14 +695,13 @@ impl ReliableSubscription {
     }
 
     fn fetch(&mut self, turn: &Turn<'_>, from: Offset, max: u32) {
-        self.cached = turn.log.read_cached(from, limit(max)).and_then(Result::ok);
+        self.cached = turn.log.read_deliverable_cached(from, limit(max));
         if self.cached.is_some() {
             return;
         }
         let (completions, subscription) = (turn.completions.clone(), self.id);
-        turn.log.read(from, limit(max), move |result| {
-            completions.send(Completion::Fetched { subscription, result });
-        });
+        let done = move |result| completions.send(Completion::Fetched { subscription, result });
+        turn.log.read_deliverable(from, limit(max), Box::new(done));
     }
 
     fn refetch(&self, turn: &Turn<'_>, from: Offset, max: u32) {

@@ -1,0 +1,297 @@
+//! Decides who leads and who belongs to the Raft group that replicates one broker's log.
+//!
+//! Each member polls the others and takes at most one action per poll. Elections and membership
+//! changes are Raft's own, so an action that rests on an outdated poll cannot lose a write. The one
+//! exception is forming a group again after it has lost its majority.
+//!
+//! Invariant: a group that was formed again is marked incomplete in the catalog. A failover uses it
+//! only after the owner has uploaded its log again, or an operator has accepted the loss.
+
+mod health;
+mod membership;
+#[cfg(test)]
+mod tests;
+
+pub use health::{CopyHealth, CopyState, GroupHealth, HealthTracker};
+
+use danube_catalog::change::UpdateReplication;
+use danube_catalog::{Catalog, ReplicaSet};
+use danube_core::{NodeId, WallMs};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A Raft term and its candidate, in openraft's order.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Ballot {
+    pub term: u64,
+    pub replica: u64,
+}
+
+/// The id of a Raft log entry. A log with a higher last position is more up to date.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Position {
+    pub ballot: Ballot,
+    pub index: u64,
+}
+
+/// A replica's response to a poll.
+#[derive(Debug, Clone, Default)]
+pub struct Report {
+    /// Its Raft node id, which changes when it loses its files.
+    pub replica: u64,
+    pub ballot: Ballot,
+    pub is_leader: bool,
+    pub last: Option<Position>,
+    pub applied: Option<Position>,
+    /// One set of voters, two during joint consensus, or none if its log is empty.
+    pub voters: Vec<BTreeSet<u64>>,
+    /// The broker of each voter and learner.
+    pub nodes: BTreeMap<u64, NodeId>,
+    /// The entry that holds this membership.
+    pub membership_at: Option<Position>,
+    /// Whether it has just started, so that its files may be an older copy.
+    pub may_be_outdated: bool,
+    /// Size of the blobs that it still has to fetch.
+    pub missing_bytes: u64,
+    pub disk_bytes: u64,
+}
+
+impl Report {
+    fn has_voter(&self, replica: u64) -> bool {
+        self.voters.iter().any(|voters| voters.contains(&replica))
+    }
+
+    fn has_quorum(&self, counts: impl Fn(u64) -> bool) -> bool {
+        !self.voters.is_empty()
+            && self.voters.iter().all(|voters| is_majority(voters, |voter| counts(*voter)))
+    }
+}
+
+/// Returns whether more than half of `all` meet the condition.
+pub fn is_majority<T>(all: impl IntoIterator<Item = T>, condition: impl Fn(T) -> bool) -> bool {
+    all.into_iter().map(|item| if condition(item) { 1 } else { -1 }).sum::<i64>() > 0
+}
+
+/// What a member does with its stored replica when it opens it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Start {
+    Resume,
+    /// Discard it, and wait to be added to the group as a new replica.
+    Join {
+        epoch: u64,
+    },
+    /// Commit the change and, only if that call succeeds, become the sole voter. No epoch is then
+    /// founded twice, even from an older copy of the disk.
+    Found {
+        epoch: u64,
+        change: UpdateReplication,
+    },
+}
+
+/// Decides what `node` does with a replica of the log of `owner` from `stored_epoch`.
+pub fn start(view: &Catalog, node: NodeId, owner: NodeId, stored_epoch: u64, now: WallMs) -> Start {
+    let before = view.recorded_replica_set(owner);
+    let is_new = before.members.is_empty() && node == owner;
+    if !is_new && stored_epoch == before.epoch {
+        return Start::Resume;
+    }
+    if !is_new && before.founder != Some(node) {
+        return Start::Join { epoch: before.epoch };
+    }
+    let epoch = before.epoch.max(stored_epoch) + 1;
+    let members = view.wanted_replicas(owner, now).into_iter().chain([node]).collect();
+    let after = ReplicaSet { epoch, members, founder: Some(node), is_incomplete: epoch > 1 };
+    Start::Found { epoch, change: UpdateReplication::Replicas { owner, before, after } }
+}
+
+/// What a member must do after a poll.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Action {
+    Campaign,
+    AddLearners(BTreeMap<u64, NodeId>),
+    RemoveLearners(BTreeSet<u64>),
+    SetVoters(BTreeSet<u64>),
+    /// Commit this change to the catalog.
+    Record(UpdateReplication),
+    /// Commit this change, which makes one replica found the group again.
+    Restart(UpdateReplication),
+}
+
+/// One member's view of its group.
+#[derive(Debug)]
+pub struct Poll<'a> {
+    view: &'a Catalog,
+    node: NodeId,
+    owner: NodeId,
+    set: &'a ReplicaSet,
+    /// The brokers that should hold the log.
+    wanted: BTreeSet<NodeId>,
+    own: Report,
+    /// Each member's report, or why there is none.
+    responses: BTreeMap<NodeId, Result<Report, String>>,
+}
+
+impl<'a> Poll<'a> {
+    /// Returns `None` if the group has left `epoch` or the replica on `node` has no report.
+    pub fn new(
+        view: &'a Catalog,
+        node: NodeId,
+        owner: NodeId,
+        epoch: u64,
+        responses: BTreeMap<NodeId, Result<Report, String>>,
+        now: WallMs,
+    ) -> Option<Poll<'a>> {
+        let set = view.replica_set(owner).filter(|set| set.epoch == epoch)?;
+        let own = responses.get(&node)?.clone().ok()?;
+        Some(Poll {
+            view,
+            node,
+            owner,
+            set,
+            wanted: view.wanted_replicas(owner, now),
+            own,
+            responses,
+        })
+    }
+
+    fn report(&self, broker: NodeId) -> Option<&Report> {
+        self.responses.get(&broker)?.as_ref().ok()
+    }
+
+    fn reports(&self) -> impl Iterator<Item = (NodeId, &Report)> {
+        self.responses.keys().filter_map(|broker| Some((*broker, self.report(*broker)?)))
+    }
+
+    fn responds(&self, replica: u64) -> bool {
+        self.reports().any(|(_, report)| report.replica == replica)
+    }
+
+    /// Returns the member with the most up-to-date log, preferring voters and then the owner.
+    fn best(&self) -> (NodeId, &Report) {
+        let best = self.reports().max_by_key(|(broker, report)| {
+            (report.has_voter(report.replica), report.last, *broker == self.owner)
+        });
+        best.unwrap_or((self.node, &self.own))
+    }
+
+    /// Returns the member that leads, unless one of its followers has seen a later election.
+    pub fn leader(&self) -> Option<NodeId> {
+        let (broker, leader) = self
+            .reports()
+            .filter(|(_, report)| report.is_leader)
+            .max_by_key(|(_, report)| report.ballot)?;
+        let deposes = |report: &Report| {
+            report.ballot > leader.ballot && leader.nodes.contains_key(&report.replica)
+        };
+        (!self.reports().any(|(_, report)| deposes(report))).then_some(broker)
+    }
+
+    pub fn is_voter(&self) -> bool {
+        self.own.has_voter(self.own.replica)
+    }
+
+    /// Returns whether this replica has the entry at a [committed](Self::committed) position.
+    pub fn has_caught_up_to(&self, position: Option<Position>) -> bool {
+        position.is_some() && self.own.last >= position
+    }
+
+    /// Returns the last entry that the leader has applied, once that is one of its own term. Every
+    /// write that was acknowledged before this poll is at or below it.
+    pub fn committed(&self) -> Option<Position> {
+        let leader = self.report(self.leader()?)?;
+        leader.applied.filter(|applied| applied.ballot == leader.ballot)
+    }
+
+    /// Returns a ballot that this replica must store: one that it may have forgotten, or one that its
+    /// next campaign must exceed.
+    pub fn ballot_to_adopt(&self, has_caught_up: bool) -> Option<Ballot> {
+        let highest = self.reports().map(|(_, report)| report.ballot).max();
+        highest.filter(|highest| {
+            *highest > self.own.ballot && (!has_caught_up || self.leader().is_none())
+        })
+    }
+
+    /// Returns this member's next action, if there is one.
+    pub fn decide(&self) -> Option<Action> {
+        if self.must_restart() {
+            let founder = Some(self.best().0);
+            let after = ReplicaSet {
+                epoch: self.set.epoch + 1,
+                founder,
+                is_incomplete: true,
+                ..self.set.clone()
+            };
+            return Some(Action::Restart(self.change_to(after)));
+        }
+        match self.leader() {
+            Some(leader) if leader == self.node => self.change_membership(),
+            leader => self.should_campaign(leader.is_some()).then_some(Action::Campaign),
+        }
+    }
+
+    fn change_to(&self, after: ReplicaSet) -> UpdateReplication {
+        UpdateReplication::Replicas { owner: self.owner, before: self.set.clone(), after }
+    }
+
+    /// Returns whether a member that does not respond may have committed entries that the others
+    /// have forgotten.
+    fn must_wait_for_all(&self) -> bool {
+        let is_silent =
+            |member: &NodeId| self.report(*member).is_none() && !self.view.is_lost(*member);
+        // A copy from the time of founding takes itself for the only voter.
+        let is_alone = self.own.voters.iter().all(|voters| voters.len() == 1);
+        self.set.founder.is_none()
+            && self.set.members.iter().any(is_silent)
+            && ((is_alone && !self.set.is_incomplete)
+                || self.reports().any(|(_, report)| report.may_be_outdated))
+    }
+
+    fn should_campaign(&self, has_leader: bool) -> bool {
+        let is_owner_dead = self.view.is_declared_dead(self.owner);
+        let is_needed = match has_leader {
+            // The owner's writes are fastest when it leads.
+            true => self.node == self.owner && !is_owner_dead,
+            // A member that merely cannot reach the owner must not depose it.
+            false => is_owner_dead || self.report(self.owner).is_some(),
+        };
+        is_needed
+            && self.is_voter()
+            && self.best().0 == self.node
+            && self.own.has_quorum(|replica| self.responds(replica))
+            && !self.must_wait_for_all()
+    }
+
+    /// Returns whether the group has lost its majority for good, and may continue without it: because
+    /// the owner still has the log, or an operator has accepted the loss.
+    fn must_restart(&self) -> bool {
+        let (best_broker, best) = self.best();
+        if best.has_quorum(|replica| self.responds(replica)) {
+            return false;
+        }
+        let is_owner = self.node == self.owner;
+        if !(is_owner || (best_broker == self.node && self.accepts_loss())) {
+            return false;
+        }
+        // An owner that leads has every write, so it need not wait for a dead broker if it can form
+        // a majority without it.
+        let can_replace_dead = !is_owner
+            || (self.own.is_leader
+                && is_majority(&self.wanted, |broker| self.report(*broker).is_some()));
+        let may_return = |broker: &NodeId| {
+            self.report(*broker).is_none()
+                && (!self.view.is_declared_dead(*broker)
+                    || (self.wanted.contains(broker) && !can_replace_dead))
+        };
+        match best.voters.is_empty() {
+            true => !self.set.members.iter().any(may_return),
+            false => !best.has_quorum(|replica| {
+                self.responds(replica) || best.nodes.get(&replica).is_some_and(may_return)
+            }),
+        }
+    }
+
+    fn accepts_loss(&self) -> bool {
+        let mut owned = self.view.topics().filter(|(_, topic)| topic.owner == self.owner);
+        self.view.is_declared_dead(self.owner)
+            && owned.any(|(_, topic)| topic.failover.is_some_and(|failover| failover.accepts_loss))
+    }
+}

@@ -1,0 +1,130 @@
+//! Tests of single decisions. The broker `n` has the replica `100 + n`, and broker 2 is the owner.
+
+use super::*;
+use danube_catalog::BrokerAddresses;
+use danube_catalog::change::{Change, Command, LEVEL, LoseBroker, RegisterBroker, RemoveBroker};
+
+const OWNER: NodeId = NodeId(2);
+
+struct Scene {
+    view: Catalog,
+    reports: BTreeMap<u64, Report>,
+}
+
+fn at(index: u64) -> Option<Position> {
+    Some(Position { ballot: Ballot { term: 1, replica: 102 }, index })
+}
+
+impl Scene {
+    /// Returns a settled group on the brokers 2, 3 and 4.
+    fn new() -> Scene {
+        let mut scene = Scene { view: Catalog::default(), reports: BTreeMap::new() };
+        for node in 2..5 {
+            let [broker, admin, http, raft] = [(); 4].map(|()| node.to_string());
+            let addresses = BrokerAddresses { broker, admin, http, raft, proxy: None };
+            scene.apply(node, RegisterBroker { at: addresses, level: LEVEL, drained: false });
+            let report = Report {
+                replica: 100 + node,
+                ballot: Ballot { term: 1, replica: 102 },
+                is_leader: node == 2,
+                last: at(9),
+                applied: at(9),
+                voters: vec![[102, 103, 104].into()],
+                nodes: (2..5).map(|node| (100 + node, NodeId(node))).collect(),
+                membership_at: at(3),
+                ..Report::default()
+            };
+            scene.reports.insert(node, report);
+        }
+        let after =
+            ReplicaSet { epoch: 1, members: (2..5).map(NodeId).collect(), ..ReplicaSet::default() };
+        scene.apply(
+            2,
+            UpdateReplication::Replicas { owner: OWNER, before: ReplicaSet::default(), after },
+        );
+        scene
+    }
+
+    fn apply(&mut self, node: u64, change: impl Into<Change>) {
+        self.view.apply(&Command::new(change.into(), WallMs(1)).from_node(NodeId(node))).unwrap();
+    }
+
+    fn kill(&mut self, node: u64) {
+        self.reports.remove(&node);
+        self.apply(node, LoseBroker { broker: NodeId(node) });
+    }
+
+    fn report(&mut self, node: u64) -> &mut Report {
+        self.reports.get_mut(&node).unwrap()
+    }
+
+    fn actions(&self) -> Vec<(u64, Action)> {
+        let responses = || {
+            self.reports.iter().map(|(node, report)| (NodeId(*node), Ok(report.clone()))).collect()
+        };
+        let decide =
+            |node| Poll::new(&self.view, NodeId(node), OWNER, 1, responses(), WallMs(1))?.decide();
+        self.reports.keys().filter_map(|node| Some((*node, decide(*node)?))).collect()
+    }
+}
+
+#[test]
+fn the_longest_log_campaigns_once_the_owner_is_declared_dead() {
+    let mut scene = Scene::new();
+    assert_eq!(scene.actions(), []);
+    scene.reports.remove(&2);
+    scene.report(3).last = at(10);
+    assert_eq!(scene.actions(), []);
+    scene.kill(2);
+    assert_eq!(scene.actions(), [(3, Action::Campaign)]);
+    scene.report(4).may_be_outdated = true;
+    assert_eq!(scene.actions(), [], "the owner may have what broker 4 has forgotten");
+}
+
+#[test]
+fn a_copy_from_the_time_of_founding_does_not_elect_itself() {
+    let mut scene = Scene::new();
+    *scene.report(2) =
+        Report { replica: 102, last: at(1), voters: vec![[102].into()], ..Report::default() };
+    assert_eq!(scene.actions(), [(4, Action::Campaign)]);
+    scene.kill(3);
+    scene.kill(4);
+    assert_eq!(scene.actions(), []);
+}
+
+#[test]
+fn a_rebuilt_replica_votes_only_after_it_has_copied_the_log_and_the_blobs() {
+    let mut scene = Scene::new();
+    *scene.report(4) = Report { replica: 204, ..Report::default() };
+    assert_eq!(scene.actions(), [(2, Action::AddLearners([(204, NodeId(4))].into()))]);
+    scene.report(2).nodes.insert(204, NodeId(4));
+    assert_eq!(scene.actions(), []);
+    (scene.report(4).applied, scene.report(4).missing_bytes) = (at(9), 1);
+    assert_eq!(scene.actions(), []);
+    scene.report(4).missing_bytes = 0;
+    assert_eq!(scene.actions(), [(2, Action::SetVoters([102, 103, 204].into()))]);
+}
+
+#[test]
+fn only_the_owner_restarts_a_group_and_only_if_its_majority_cannot_return() {
+    let mut scene = Scene::new();
+    scene.kill(2);
+    *scene.report(4) = Report { replica: 204, ..Report::default() };
+    assert_eq!(scene.actions(), []);
+
+    let mut scene = Scene::new();
+    for node in [3, 4] {
+        scene.kill(node);
+    }
+    for node in [3, 4] {
+        assert_eq!(scene.actions(), []);
+        scene.apply(2, RemoveBroker { broker: NodeId(node) });
+    }
+    let [(2, Action::Restart(change))] = &scene.actions()[..] else { panic!("no restart") };
+    scene.apply(2, change.clone());
+    assert!(scene.view.replica_set(OWNER).unwrap().is_incomplete);
+    assert!(matches!(
+        start(&scene.view, OWNER, OWNER, 1, WallMs(1)),
+        Start::Found { epoch: 3, .. }
+    ));
+}

@@ -1,0 +1,280 @@
+//! Reads and writes the objects of one group, from any broker.
+//!
+//! A request is repeated until a leader responds. As with a bucket, a create that is repeated can
+//! therefore find its own object.
+
+use crate::group::Groups;
+use crate::network::{GroupLink, unexpected_reply, within};
+use crate::replica::retry;
+use crate::storage::blocking;
+use crate::types::{Proposal, broker_at};
+use bytes::Bytes;
+use danube_catalog::ReplicaSet;
+use danube_core::{Fault, NodeId};
+use danube_meta::raft_proto::EntryData;
+use danube_protocol::replica_group::is_majority;
+use danube_wire::peer::object_command::Command;
+use danube_wire::peer::replica_request::Rpc;
+use danube_wire::peer::replica_response::Reply;
+use danube_wire::peer::{
+    Blob, CommandApplied, DeleteObjects, Empty, GetObject, ListObjects, Membership, ObjectCommand,
+    ObjectListing, ReadBlob, StoreBlob, StoredObject,
+};
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use parking_lot::Mutex;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, sleep};
+
+/// How long a request looks for a leader, and how long it waits for one broker.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
+/// How long a request waits for a broker that has been declared dead.
+const DEAD_BROKER_TIMEOUT: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_millis(20);
+/// How long the owner waits to become the leader before it writes through another one. It can win
+/// an election only while the log does not grow.
+const LEADERSHIP_WAIT: Duration = Duration::from_secs(1);
+const BLOB_TIMEOUT: Duration = Duration::from_secs(30);
+/// Maximum number of blobs in flight to one broker. A slower one fetches the others later.
+const BLOBS_IN_FLIGHT_MAX: usize = 4;
+
+pub(crate) struct GroupClient {
+    pub groups: Arc<Groups>,
+    pub owner: NodeId,
+    /// If set, requests fail once the group is in another epoch, which may lack earlier writes.
+    epoch: Option<u64>,
+    leader: Mutex<Option<NodeId>>,
+    blob_permits: Mutex<BTreeMap<NodeId, Arc<Semaphore>>>,
+}
+
+fn describe(what: &str, causes: BTreeMap<NodeId, Fault>) -> Fault {
+    let causes =
+        causes.iter().map(|(broker, fault)| format!("; broker {broker}: {}", fault.message));
+    Fault::retry(format!("{what}{}", causes.collect::<String>()))
+}
+
+impl GroupClient {
+    pub(crate) fn new(groups: Arc<Groups>, owner: NodeId, epoch: Option<u64>) -> GroupClient {
+        GroupClient {
+            groups,
+            owner,
+            epoch,
+            leader: Mutex::default(),
+            blob_permits: Mutex::default(),
+        }
+    }
+
+    fn group(&self) -> Result<(GroupLink, ReplicaSet), Fault> {
+        let set = self.groups.options.cluster.view().replica_set(self.owner).cloned();
+        let set = set.filter(|set| self.epoch.is_none_or(|epoch| epoch == set.epoch));
+        let set = set.ok_or_else(|| {
+            Fault::retry(format!(
+                "the replicas of broker {} have been replaced or removed",
+                self.owner
+            ))
+        })?;
+        Ok((self.groups.link(self.owner, set.epoch), set))
+    }
+
+    fn is_dead(&self, broker: NodeId) -> bool {
+        broker != self.groups.options.node
+            && self.groups.options.cluster.view().is_declared_dead(broker)
+    }
+
+    /// Returns the members in the order in which to ask them.
+    fn by_preference(&self, set: &ReplicaSet) -> Vec<NodeId> {
+        let (mut members, leader) =
+            (Vec::from_iter(set.members.iter().copied()), *self.leader.lock());
+        members.sort_by_key(|member| {
+            (*member != self.groups.options.node, self.is_dead(*member), Some(*member) != leader)
+        });
+        members
+    }
+
+    async fn call_leader(&self, rpc: Rpc) -> Result<Reply, Fault> {
+        let (begun, node, mut causes) = (Instant::now(), self.groups.options.node, BTreeMap::new());
+        while begun.elapsed() < REQUEST_TIMEOUT {
+            let (link, set) = self.group()?;
+            let waits_to_lead = node == self.owner
+                && matches!(rpc, Rpc::Propose(_))
+                && begun.elapsed() < LEADERSHIP_WAIT
+                && self.groups.health.read().as_ref().is_some_and(|health| health.owner_may_lead);
+            let may_ask =
+                |member: &NodeId| set.founder.is_none() && (*member == node || !waits_to_lead);
+            let live = self.by_preference(&set).into_iter().filter(|member| !self.is_dead(*member));
+            let (mut candidates, mut asked) = (VecDeque::from_iter(live), BTreeSet::new());
+            while let Some(member) = candidates.pop_front() {
+                if !may_ask(&member) || !asked.insert(member) {
+                    continue;
+                }
+                let limit =
+                    if self.is_dead(member) { DEAD_BROKER_TIMEOUT } else { REQUEST_TIMEOUT };
+                match within(limit, self.groups.call(&link, member, rpc.clone())).await {
+                    Ok(Reply::NotLeader(hint)) => {
+                        causes.remove(&member);
+                        hint.leader.inspect(|leader| candidates.push_front(NodeId(*leader)));
+                    }
+                    Ok(reply) => {
+                        *self.leader.lock() = Some(member);
+                        return Ok(reply);
+                    }
+                    Err(fault) => _ = causes.insert(member, fault),
+                }
+            }
+            for member in set.members.iter().filter(|member| self.is_dead(**member)) {
+                causes.insert(*member, Fault::retry("it is unreachable"));
+            }
+            sleep(RETRY_DELAY).await;
+        }
+        Err(describe(
+            &format!("no majority of the replicas of broker {} is available", self.owner),
+            causes,
+        ))
+    }
+
+    pub(crate) async fn propose(
+        &self,
+        command: Command,
+        data: Bytes,
+    ) -> Result<CommandApplied, Fault> {
+        let at_us = self.groups.options.cluster.now().0.saturating_mul(1_000);
+        let proposal = Proposal { command: ObjectCommand { at_us, command: Some(command) }, data };
+        match self.call_leader(Rpc::Propose(proposal.encode())).await? {
+            Reply::Applied(applied) => Ok(applied),
+            _ => Err(unexpected_reply()),
+        }
+    }
+
+    /// Returns an object. The read is linearizable, except that an immutable object may still be
+    /// found after it was deleted.
+    pub(crate) async fn get(&self, request: GetObject) -> Result<Option<StoredObject>, Fault> {
+        if let Ok(replica) = self.groups.replica(self.owner)
+            && replica.link.epoch == self.group()?.0.epoch
+            && let Ok(Some(object)) = replica.get(&request).await
+            && object.is_immutable
+            && object.blobs.iter().all(|blob| replica.blobs.has(blob))
+        {
+            return Ok(Some(object));
+        }
+        match self.call_leader(Rpc::Get(request)).await? {
+            Reply::Object(object) => Ok(Some(object)),
+            Reply::NotFound(_) => Ok(None),
+            _ => Err(unexpected_reply()),
+        }
+    }
+
+    pub(crate) async fn list(&self, mut request: ListObjects) -> Result<ObjectListing, Fault> {
+        let mut all = ObjectListing::default();
+        loop {
+            let Reply::Listing(page) = self.call_leader(Rpc::List(request.clone())).await? else {
+                return Err(unexpected_reply());
+            };
+            all.objects.extend(page.objects);
+            all.folders.extend(page.folders);
+            let Some(after) = page.continues_after else { return Ok(all) };
+            request.after = after;
+        }
+    }
+
+    /// Reads a range of a blob from the first replica that has it intact.
+    pub(crate) async fn read_blob(&self, blob: Blob, range: Range<u32>) -> Result<Bytes, Fault> {
+        let ((link, set), mut causes) = (self.group()?, BTreeMap::new());
+        for member in self.by_preference(&set) {
+            let rpc =
+                Rpc::ReadBlob(ReadBlob { blob: Some(blob), start: range.start, end: range.end });
+            let limit = if self.is_dead(member) { REQUEST_TIMEOUT } else { BLOB_TIMEOUT };
+            match within(limit, self.groups.call(&link, member, rpc)).await {
+                Ok(Reply::Data(data)) if data.len() == range.len() => return Ok(data),
+                reply => _ = causes.insert(member, reply.err().unwrap_or_else(unexpected_reply)),
+            }
+        }
+        Err(describe("no reachable replica has an intact copy", causes))
+    }
+
+    /// Stores `data` on a majority, as a blob that one object can then refer to.
+    pub(crate) async fn write_blob(&self, data: Bytes) -> Result<Blob, Fault> {
+        let content = data.clone();
+        let checksum = blocking(move || Ok(crc32c::crc32c(&content))).await.map_err(retry)?;
+        let blob = Blob { len: data.len() as u32, checksum, ..Blob::default() };
+        self.store_blob(blob, StoreBlob { data, ..StoreBlob::default() }).await
+    }
+
+    /// Copies a blob of another group, by hard links if a majority has it.
+    pub(crate) async fn copy_blob(&self, from: &GroupClient, source: Blob) -> Result<Blob, Fault> {
+        let link =
+            StoreBlob { source: Some(source), source_owner: from.owner.0, ..StoreBlob::default() };
+        match within(REQUEST_TIMEOUT, self.store_blob(source, link)).await {
+            Ok(blob) => Ok(blob),
+            Err(_) => self.write_blob(from.read_blob(source, 0..source.len).await?).await,
+        }
+    }
+
+    /// Gives up blobs that no object will refer to. If that fails, their reservations expire.
+    pub(crate) async fn release(&self, blobs: impl Iterator<Item = &Blob>) {
+        let release = DeleteObjects {
+            names: Vec::new(),
+            reservations: blobs.map(|blob| blob.index).collect(),
+        };
+        let _ = self.propose(Command::Delete(release), Bytes::new()).await;
+    }
+
+    /// Reserves an id for a blob with the length and checksum of `content`, and sends `request`.
+    async fn store_blob(&self, content: Blob, request: StoreBlob) -> Result<Blob, Fault> {
+        let (link, _) = self.group()?;
+        let reserved = self.propose(Command::Reserve(Empty {}), Bytes::new()).await?;
+        let blob = Blob { epoch: link.epoch, index: reserved.index, ..content };
+        let request = StoreBlob { blob: Some(blob), ..request };
+        let stored =
+            self.send_to_majority(&link, reserved.membership.unwrap_or_default(), request).await;
+        if stored.is_err() {
+            self.release([blob].iter()).await;
+        }
+        stored.map(|()| blob)
+    }
+
+    async fn send_to_majority(
+        &self,
+        link: &GroupLink,
+        members: Membership,
+        request: StoreBlob,
+    ) -> Result<(), Fault> {
+        let brokers: BTreeSet<_> =
+            members.nodes.values().map(|address| broker_at(address)).collect();
+        let mut sends = FuturesUnordered::new();
+        for broker in brokers {
+            let new_permits = || Arc::new(Semaphore::new(BLOBS_IN_FLIGHT_MAX));
+            let permits =
+                Arc::clone(self.blob_permits.lock().entry(broker).or_insert_with(new_permits));
+            let (groups, link, rpc) =
+                (Arc::clone(&self.groups), link.clone(), Rpc::StoreBlob(request.clone()));
+            sends.push(async move {
+                let permit = permits.acquire_owned().await;
+                // A task, so that the transfer continues once a majority has the blob.
+                let sent = self.groups.runtime.spawn(async move {
+                    let _permit = permit;
+                    within(BLOB_TIMEOUT, groups.call(&link, broker, rpc)).await
+                });
+                (broker, sent.await.map_err(retry).flatten())
+            });
+        }
+        let (mut stored, mut causes) = (BTreeSet::new(), BTreeMap::new());
+        while let Some((broker, reply)) = sends.next().await {
+            match reply {
+                Ok(Reply::StoredBy(replica)) => _ = stored.insert(replica),
+                reply => _ = causes.insert(broker, reply.err().unwrap_or_else(unexpected_reply)),
+            }
+            if members
+                .configs
+                .iter()
+                .all(|voters| is_majority(&voters.nodes, |voter| stored.contains(voter)))
+            {
+                return Ok(());
+            }
+        }
+        Err(describe("no majority of the replicas has stored the object", causes))
+    }
+}

@@ -1,0 +1,40 @@
+//! What replication needs from its broker.
+
+use danube_catalog::Catalog;
+use danube_catalog::change::UpdateReplication;
+use danube_core::{Fault, NodeId, WallMs};
+use danube_store::disk::Disk;
+use danube_wire::peer::{ReplicaRequest, ReplicaResponse};
+use futures::future::BoxFuture;
+use std::path::PathBuf;
+use std::sync::Arc;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+/// The catalog, the other brokers, the wall clock and randomness.
+pub trait Cluster: Send + Sync + 'static {
+    /// Returns this broker's copy of the catalog, which has caught up with the leader at least once
+    /// since the process started.
+    fn view(&self) -> Arc<Catalog>;
+    /// Returns a channel that changes with the view.
+    fn watch(&self) -> watch::Receiver<u64>;
+    /// Commits a change to the catalog. On success, the view includes it.
+    fn commit(&self, change: UpdateReplication) -> BoxFuture<'_, Result<(), Fault>>;
+    /// Delivers a request to the broker that it names. The caller sets the timeout.
+    fn call(&self, request: ReplicaRequest) -> BoxFuture<'_, Result<ReplicaResponse, Fault>>;
+    fn now(&self) -> WallMs;
+    fn random(&self) -> u64;
+}
+
+/// Settings of the replicas on one broker.
+pub struct ReplicaOptions {
+    pub node: NodeId,
+    pub cluster: Arc<dyn Cluster>,
+    pub disk: Arc<dyn Disk>,
+    /// The directory that has a subdirectory for each replica.
+    pub dir: PathBuf,
+    /// Size at which a replica starts a new Raft log file.
+    pub file_bytes: u64,
+    /// When the broker began to wait for the other brokers.
+    pub started: Instant,
+}

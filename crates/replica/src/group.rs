@@ -1,0 +1,97 @@
+//! The state that the replicas of one broker share, and the delivery of requests to them.
+
+use crate::environment::ReplicaOptions;
+use crate::network::GroupLink;
+use crate::replica::{Replica, retry};
+use crate::storage::ReplicaDir;
+use danube_core::{Fault, NodeId};
+use danube_protocol::replica_group::GroupHealth;
+use danube_wire::peer::replica_request::Rpc;
+use danube_wire::peer::replica_response::Reply;
+use danube_wire::peer::{ReplicaRequest, StoreBlob};
+use parking_lot::{Mutex, RwLock};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use tokio::runtime::Handle;
+
+/// Counts of what the replicas on one broker have done since it started.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct ReplicaCounters {
+    /// Bytes whose checksums the scrub has verified.
+    pub scrubbed_bytes: u64,
+    /// Damaged blobs that were fetched again, and damaged Raft logs that were discarded to be rebuilt.
+    pub repairs: u64,
+}
+
+/// The disk space of one replica on this broker.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ReplicaUsage {
+    /// The broker whose log it holds.
+    pub owner: NodeId,
+    pub disk_bytes: u64,
+}
+
+/// The groups that this broker is a member of.
+pub(crate) struct Groups {
+    pub options: ReplicaOptions,
+    pub runtime: Handle,
+    /// Each replica, or why it is not running, by the owner of its log.
+    pub replicas: RwLock<BTreeMap<NodeId, Result<Arc<Replica>, String>>>,
+    /// The result of the last poll of this broker's own group.
+    pub health: RwLock<Option<GroupHealth>>,
+    pub counters: Mutex<ReplicaCounters>,
+}
+
+impl Groups {
+    pub(crate) fn dir(&self, owner: NodeId) -> ReplicaDir {
+        ReplicaDir {
+            disk: Arc::clone(&self.options.disk),
+            path: self.options.dir.join(owner.to_string()),
+        }
+    }
+
+    pub(crate) fn link(&self, owner: NodeId, epoch: u64) -> GroupLink {
+        GroupLink { cluster: Arc::clone(&self.options.cluster), owner, epoch }
+    }
+
+    pub(crate) fn replica(&self, owner: NodeId) -> Result<Arc<Replica>, Fault> {
+        let found = self.replicas.read().get(&owner).cloned();
+        found.unwrap_or_else(|| Err("it has no replica of this log yet".to_owned())).map_err(retry)
+    }
+
+    /// Sends a request to the replica on the broker `to`, which may be this one.
+    pub(crate) async fn call(
+        &self,
+        link: &GroupLink,
+        to: NodeId,
+        rpc: Rpc,
+    ) -> Result<Reply, Fault> {
+        let request = link.request(to, rpc);
+        if to == self.options.node { self.handle(request).await } else { link.send(request).await }
+    }
+
+    pub(crate) async fn handle(&self, request: ReplicaRequest) -> Result<Reply, Fault> {
+        if request.to != self.options.node.0 {
+            return Err(Fault::retry("another broker responds at its address"));
+        }
+        let replica = self.replica(NodeId(request.owner))?;
+        if request.epoch != replica.link.epoch
+            || request.replica.is_some_and(|id| id != replica.storage.id())
+        {
+            return Err(Fault::retry("its replica is being replaced"));
+        }
+        match request.rpc.ok_or_else(|| Fault::invalid("unknown request to a replica"))? {
+            Rpc::StoreBlob(StoreBlob {
+                blob: Some(blob),
+                source: Some(source),
+                source_owner,
+                ..
+            }) => {
+                let other = self.replica(NodeId(source_owner))?;
+                replica.blobs.link(blob, &other.blobs, &source).await.map_err(retry)?;
+                Ok(Reply::StoredBy(replica.storage.id()))
+            }
+            rpc => replica.handle(rpc).await,
+        }
+    }
+}

@@ -1,0 +1,157 @@
+//! Runs the replicas that the catalog places on this broker.
+
+use crate::client::GroupClient;
+use crate::environment::ReplicaOptions;
+use crate::group::{Groups, ReplicaCounters, ReplicaUsage};
+use crate::object_store::ReplicatedStore;
+use crate::storage::blocking;
+use crate::supervisor::Supervisor;
+use danube_core::NodeId;
+use danube_protocol::replica_group::GroupHealth;
+use danube_wire::peer::replica_response::Reply;
+use danube_wire::peer::{ReplicaRequest, ReplicaResponse};
+use object_store::ObjectStore;
+use object_store::path::Path;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use tokio::runtime::Handle;
+use tokio::sync::Semaphore;
+use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+/// Maximum number of objects that are copied between groups at once. It bounds the memory of blobs
+/// that cannot be linked.
+const COPIES_MAX: usize = 8;
+
+/// This broker's replicas, and its access to the replicated log of any broker. Cheap to clone.
+#[derive(Clone)]
+pub struct Replicas {
+    groups: Arc<Groups>,
+    copy_permits: Arc<Semaphore>,
+    stopping: CancellationToken,
+    tasks: TaskTracker,
+}
+
+impl Replicas {
+    /// Starts following the catalog on `runtime`.
+    pub fn start(options: ReplicaOptions, runtime: Handle) -> Replicas {
+        let (replicas, health, counters) = Default::default();
+        let groups = Arc::new(Groups { options, runtime, replicas, health, counters });
+        let (stopping, tasks) = (CancellationToken::new(), TaskTracker::new());
+        tasks.spawn_on(follow_catalog(Arc::clone(&groups), stopping.clone()), &groups.runtime);
+        tasks.close();
+        Replicas { groups, copy_permits: Arc::new(Semaphore::new(COPIES_MAX)), stopping, tasks }
+    }
+
+    /// Stops the replicas and waits for their last writes.
+    pub async fn stop(&self) {
+        self.stopping.cancel();
+        self.tasks.wait().await;
+    }
+
+    /// Responds to a request from another broker of this cluster.
+    pub async fn handle(&self, request: ReplicaRequest) -> ReplicaResponse {
+        let reply = self.groups.handle(request).await;
+        ReplicaResponse { reply: Some(reply.unwrap_or_else(|fault| Reply::Error(fault.message))) }
+    }
+
+    /// Returns the object store for the log of `owner`. Its requests fail once the group has left
+    /// `epoch`, because a later epoch may lack earlier writes.
+    pub fn store(&self, owner: NodeId, epoch: u64) -> Arc<dyn ObjectStore> {
+        Arc::new(self.client(owner, Some(epoch)))
+    }
+
+    fn client(&self, owner: NodeId, epoch: Option<u64>) -> ReplicatedStore {
+        ReplicatedStore(Arc::new(GroupClient::new(Arc::clone(&self.groups), owner, epoch)))
+    }
+
+    /// Copies an object from the log of `owner` to this broker's log. Brokers that are in both groups
+    /// make hard links.
+    ///
+    /// # Errors
+    /// Fails if the object does not exist, or either group has no majority.
+    pub async fn copy_from(
+        &self,
+        owner: NodeId,
+        from: &Path,
+        to: &Path,
+    ) -> object_store::Result<()> {
+        let _permit = self.copy_permits.acquire().await;
+        self.client(self.groups.options.node, None)
+            .copy_from(&self.client(owner, None), from, to, false)
+            .await
+    }
+
+    /// Returns the state of the copies of this broker's log, or `None` if it is not replicated.
+    pub fn health(&self) -> Option<GroupHealth> {
+        let options = &self.groups.options;
+        let starting = || GroupHealth::unknown(options.node, "its replica is starting");
+        options
+            .cluster
+            .view()
+            .replicates()
+            .then(|| self.groups.health.read().clone().unwrap_or_else(starting))
+    }
+
+    /// Returns why writes to this broker's log cannot reach a majority, if that is known.
+    pub fn why_no_majority(&self) -> Option<String> {
+        self.groups.health.read().as_ref()?.why_no_majority.clone()
+    }
+
+    /// Returns the disk space of each running replica on this broker.
+    pub fn usage(&self) -> Vec<ReplicaUsage> {
+        let replicas = self.groups.replicas.read();
+        replicas
+            .values()
+            .flatten()
+            .map(|replica| ReplicaUsage {
+                owner: replica.link.owner,
+                disk_bytes: replica.disk_bytes(),
+            })
+            .collect()
+    }
+
+    pub fn counters(&self) -> ReplicaCounters {
+        *self.groups.counters.lock()
+    }
+}
+
+async fn follow_catalog(groups: Arc<Groups>, stopping: CancellationToken) {
+    let options = &groups.options;
+    let (disk, dir, mut revisions) =
+        (Arc::clone(&options.disk), options.dir.clone(), options.cluster.watch());
+    // A directory that is no longer needed gets a supervisor too, which deletes it.
+    let found = blocking(move || disk.list(&dir)).await.unwrap_or_default();
+    let mut wanted: Vec<_> = found
+        .iter()
+        .filter_map(|path| path.file_name()?.to_str()?.parse().ok())
+        .map(NodeId)
+        .collect();
+    let (mut running, mut supervisors) = (BTreeSet::new(), JoinSet::new());
+    loop {
+        let view = options.cluster.view();
+        wanted.extend(
+            view.brokers()
+                .map(|(owner, _)| owner)
+                .filter(|owner| view.hosts_replica(options.node, *owner)),
+        );
+        for owner in wanted.drain(..).filter(|owner| running.insert(*owner)) {
+            let supervisor =
+                Supervisor { groups: Arc::clone(&groups), owner, stopping: stopping.clone() };
+            supervisors.spawn(async move {
+                supervisor.run().await;
+                owner
+            });
+        }
+        tokio::select! {
+            biased;
+            () = stopping.cancelled() => break,
+            Some(Ok(owner)) = supervisors.join_next() => {
+                running.remove(&owner);
+            }
+            Ok(()) = revisions.changed() => {}
+        }
+    }
+    while supervisors.join_next().await.is_some() {}
+}

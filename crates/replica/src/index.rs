@@ -1,0 +1,178 @@
+//! The replicated state: the name, size and location of every object. No I/O happens here.
+
+use crate::types::{Entry, LogId, Membership, Proposal};
+use bytes::Bytes;
+use danube_meta::raft_proto::{decode_log_id, decode_members, encode_log_id, encode_members};
+use danube_wire::peer::object_command::Command;
+use danube_wire::peer::{Blob, IndexSnapshot, ListObjects, ObjectListing, PutObject, StoredObject};
+use openraft::{EntryPayload, LogIdOptionExt};
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
+
+/// Objects up to this size are kept in the index. That includes the fences and claims, which are
+/// never deleted and would otherwise keep the Raft log from being purged.
+const INLINE_BYTES_MAX: usize = 256;
+/// How long a blob stays reserved if no object comes to refer to it, in microseconds.
+const RESERVATION_US: u64 = 3_600_000_000;
+/// Maximum number of objects in one response to a listing.
+const PAGE_OBJECTS: usize = 10_000;
+
+/// The objects of one broker's log, as of the Raft entry `applied`.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub(crate) struct ObjectIndex {
+    pub applied: Option<LogId>,
+    pub membership: Membership,
+    objects: BTreeMap<String, StoredObject>,
+    /// The time at which each blob of an unfinished upload was reserved, by blob index.
+    reserved: BTreeMap<u64, u64>,
+    /// The time of the last command. It strictly increases, whatever the proposers' clocks do.
+    clock_us: u64,
+    /// The Raft entries that hold the content of an object. Derived from `objects`.
+    live_entries: BTreeSet<u64>,
+    /// The blobs of all objects, by blob index. Derived from `objects`.
+    blobs: BTreeMap<u64, Blob>,
+}
+
+impl ObjectIndex {
+    /// Applies the next committed entry, and returns whether its condition held.
+    pub(crate) fn apply(&mut self, entry: Entry) -> bool {
+        self.applied = Some(entry.log_id);
+        match entry.payload {
+            EntryPayload::Blank => {}
+            EntryPayload::Membership(members) => {
+                self.membership = Membership::new(self.applied, members)
+            }
+            EntryPayload::Normal(Proposal { command, data }) => {
+                self.clock_us = command.at_us.max(self.clock_us.saturating_add(1));
+                match command.command {
+                    Some(Command::Put(put)) => return self.put(put, &data, entry.log_id.index),
+                    Some(Command::Reserve(_)) => {
+                        _ = self.reserved.insert(entry.log_id.index, self.clock_us)
+                    }
+                    Some(Command::Delete(delete)) => {
+                        delete.names.iter().for_each(|name| self.remove(name));
+                        self.reserved.retain(|index, at| {
+                            !delete.reservations.contains(index)
+                                && self.clock_us.saturating_sub(*at) < RESERVATION_US
+                        });
+                    }
+                    None => return false,
+                }
+            }
+        }
+        true
+    }
+
+    fn put(
+        &mut self,
+        PutObject { name, is_create, blobs }: PutObject,
+        data: &[u8],
+        index: u64,
+    ) -> bool {
+        let reserved = blobs.iter().filter_map(|blob| self.reserved.remove(&blob.index)).count();
+        let is_taken =
+            self.objects.get(&name).is_some_and(|object| is_create || object.is_immutable);
+        if is_taken || reserved < blobs.len() {
+            return false;
+        }
+        let is_inline = data.len() <= INLINE_BYTES_MAX;
+        let object = StoredObject {
+            size: data.len() as u64 + blobs.iter().map(|blob| u64::from(blob.len)).sum::<u64>(),
+            modified_us: self.clock_us,
+            is_immutable: is_create,
+            // Copied, because `data` may be a slice of a large network buffer.
+            data: Bytes::copy_from_slice(if is_inline { data } else { &[] }),
+            entry: (!is_inline).then_some(index),
+            blobs,
+        };
+        self.remove(&name);
+        self.insert(name, object);
+        true
+    }
+
+    fn insert(&mut self, name: String, object: StoredObject) {
+        self.live_entries.extend(object.entry);
+        self.blobs.extend(object.blobs.iter().map(|blob| (blob.index, *blob)));
+        self.objects.insert(name, object);
+    }
+
+    fn remove(&mut self, name: &str) {
+        let Some(object) = self.objects.remove(name) else { return };
+        object.entry.inspect(|entry| _ = self.live_entries.remove(entry));
+        object.blobs.iter().for_each(|blob| _ = self.blobs.remove(&blob.index));
+    }
+
+    pub(crate) fn get(&self, name: &str) -> Option<&StoredObject> {
+        self.objects.get(name)
+    }
+
+    /// Returns one page of a listing, without the objects' content.
+    pub(crate) fn list(&self, request: &ListObjects) -> ObjectListing {
+        let (prefix, mut listing) = (&request.prefix, ObjectListing::default());
+        let mut after = prefix.max(&request.after).clone();
+        while let Some((name, object)) =
+            self.objects.range::<str, _>((Bound::Excluded(&*after), Bound::Unbounded)).next()
+            && let Some(rest) = name.strip_prefix(prefix)
+        {
+            if listing.objects.len() == PAGE_OBJECTS {
+                listing.continues_after = Some(after);
+                break;
+            }
+            if let Some((folder, _)) = rest.split_once('/').filter(|_| request.groups_folders) {
+                listing.folders.push(format!("{prefix}{folder}"));
+                after = format!("{prefix}{folder}/{}", char::MAX).max(name.clone());
+            } else {
+                let StoredObject { size, modified_us, .. } = *object;
+                listing.objects.insert(
+                    name.clone(),
+                    StoredObject { size, modified_us, ..StoredObject::default() },
+                );
+                after.clone_from(name);
+            }
+        }
+        listing
+    }
+
+    /// Returns the first Raft entry that must stay in the log, because it holds an object's content
+    /// or has not been applied.
+    pub(crate) fn first_needed_entry(&self) -> u64 {
+        self.live_entries.first().copied().unwrap_or(self.applied.next_index())
+    }
+
+    /// Returns the blobs that the objects consist of.
+    pub(crate) fn blobs(&self) -> impl Iterator<Item = &Blob> {
+        self.blobs.values()
+    }
+
+    /// Returns whether no object refers to `blob` or ever will. An entry of the current `epoch` must
+    /// have been applied.
+    pub(crate) fn is_garbage(&self, blob: &Blob, epoch: u64) -> bool {
+        let may_be_pending =
+            blob.index >= self.applied.next_index() || self.reserved.contains_key(&blob.index);
+        self.blobs.get(&blob.index) != Some(blob) && !(blob.epoch == epoch && may_be_pending)
+    }
+
+    pub(crate) fn into_snapshot(self) -> IndexSnapshot {
+        IndexSnapshot {
+            applied: self.applied.map(encode_log_id),
+            membership: Some(encode_members(self.membership.membership())),
+            membership_log_id: self.membership.log_id().map(encode_log_id),
+            objects: self.objects,
+            reserved: self.reserved,
+            clock_us: self.clock_us,
+        }
+    }
+
+    pub(crate) fn from_snapshot(snapshot: IndexSnapshot) -> ObjectIndex {
+        let members = snapshot.membership.map(decode_members).unwrap_or_default();
+        let mut index = ObjectIndex {
+            applied: snapshot.applied.map(decode_log_id),
+            membership: Membership::new(snapshot.membership_log_id.map(decode_log_id), members),
+            reserved: snapshot.reserved,
+            clock_us: snapshot.clock_us,
+            ..ObjectIndex::default()
+        };
+        snapshot.objects.into_iter().for_each(|(name, object)| index.insert(name, object));
+        index
+    }
+}

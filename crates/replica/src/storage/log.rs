@@ -1,0 +1,231 @@
+//! The append-only files of a Raft log. All methods except the accessors block on the disk, and the
+//! caller runs at most one of those that write at a time.
+//!
+//! A torn write and a corrupt entry look the same. The file `synced` tells them apart: it is updated
+//! after each fsync, so an unreadable entry below the index in it is damage.
+
+use super::record::{self, damaged, unless_missing};
+use crate::types::Entry;
+use danube_meta::raft_proto::{decode_entry, encode_entry};
+use danube_store::disk::{Disk, DiskFile};
+use danube_wire::peer::LogEntry;
+use parking_lot::Mutex;
+use std::collections::VecDeque;
+use std::io::{self, IoSlice};
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+const SYNCED_FILE: &str = "synced";
+/// Written after a small append that extends its file. The next appends then change no file
+/// metadata, which makes their fsyncs cheaper.
+static ZEROS: [u8; 256 << 10] = [0; 256 << 10];
+
+pub(super) struct LogFiles {
+    disk: Arc<dyn Disk>,
+    dir: PathBuf,
+    file_bytes: u64,
+    synced: Arc<dyn DiskFile>,
+    /// Never locked during I/O.
+    files: Mutex<VecDeque<LogFile>>,
+}
+
+struct LogFile {
+    /// Index of the file's first entry.
+    first: u64,
+    handle: Arc<dyn DiskFile>,
+    /// The byte offset after each entry.
+    ends: Vec<u64>,
+    /// Length of the file, including trailing zeros.
+    len: u64,
+}
+
+impl LogFile {
+    fn end(&self) -> u64 {
+        self.first + self.ends.len() as u64
+    }
+
+    /// Returns the byte offset of entry `index`, clamped to the file's entries.
+    fn offset(&self, index: u64) -> u64 {
+        let before = (index.clamp(self.first, self.end()) - self.first) as usize;
+        self.ends[..before].last().copied().unwrap_or(0)
+    }
+}
+
+/// Iterates over the consecutive intact entries from index `first`, with the offset after each.
+fn parse(bytes: &[u8], first: u64) -> impl Iterator<Item = (Entry, u64)> {
+    let mut at = 0;
+    (first..u64::MAX).map_while(move |index| {
+        let (entry, len) = record::decode::<LogEntry>(&bytes[at..])?;
+        let entry: Entry = decode_entry(entry).ok()?;
+        at += len;
+        (entry.log_id.index == index).then_some((entry, at as u64))
+    })
+}
+
+impl LogFiles {
+    pub(super) fn create(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
+        record::replace_file(disk, &dir.join(SYNCED_FILE), &record::encode(&0_u64))
+    }
+
+    /// Opens a log that must have no gap from entry `start` on, and removes a torn write at its end.
+    pub(super) fn open(
+        disk: Arc<dyn Disk>,
+        dir: &Path,
+        start: u64,
+        file_bytes: u64,
+    ) -> io::Result<LogFiles> {
+        let synced_end: u64 = record::read_file(&*disk, &dir.join(SYNCED_FILE))?;
+        let first_of =
+            |path: &PathBuf| path.file_name()?.to_str()?.strip_suffix(".log")?.parse().ok();
+        let mut firsts: Vec<u64> = disk.list(dir)?.iter().filter_map(first_of).collect();
+        firsts.sort_unstable();
+        let synced = disk.open(&dir.join(SYNCED_FILE))?;
+        let log =
+            LogFiles { disk, dir: dir.to_owned(), file_bytes, synced, files: Mutex::default() };
+        let (mut end, mut bytes, mut files) = (start, Vec::new(), VecDeque::new());
+        for first in firsts {
+            if first.max(start) != end {
+                return Err(damaged(dir));
+            }
+            let handle = log.disk.open(&log.path(first))?;
+            bytes = record::read_all(&*handle)?;
+            let ends = parse(&bytes, first).map(|(_, end)| end).collect();
+            let file = LogFile { first, handle, ends, len: bytes.len() as u64 };
+            end = end.max(file.end());
+            files.push_back(file);
+        }
+        if end < synced_end {
+            return Err(damaged(dir));
+        }
+        if let Some(last) = files.back_mut() {
+            // After a failed fsync, the page cache can have entries that it will never write back.
+            let from = last.offset(synced_end);
+            last.len = last.offset(end);
+            if from < last.len {
+                last.handle.write_at(
+                    from,
+                    &mut [IoSlice::new(&bytes[from as usize..last.len as usize])],
+                )?;
+            }
+            last.handle.set_len(last.len)?;
+            last.handle.sync_data()?;
+        }
+        log.disk.sync_dir(dir)?;
+        *log.files.lock() = files;
+        log.mark_synced(end)?;
+        log.purge(start)?;
+        Ok(log)
+    }
+
+    fn path(&self, first: u64) -> PathBuf {
+        self.dir.join(format!("{first:020}.log"))
+    }
+
+    fn mark_synced(&self, end: u64) -> io::Result<()> {
+        self.synced.write_at(0, &mut [IoSlice::new(&record::encode(&end))])
+    }
+
+    /// Returns the entries of each file.
+    pub(super) fn ranges(&self) -> Vec<Range<u64>> {
+        self.files.lock().iter().map(|file| file.first..file.end()).collect()
+    }
+
+    pub(super) fn bytes(&self) -> u64 {
+        self.files.lock().iter().map(|file| file.len).sum()
+    }
+
+    /// Writes and fsyncs the entries that follow the last one.
+    pub(super) fn append(&self, entries: &[Entry]) -> io::Result<()> {
+        let Some(first) = entries.first().map(|entry| entry.log_id.index) else { return Ok(()) };
+        let last = self
+            .files
+            .lock()
+            .back()
+            .map(|file| (Arc::clone(&file.handle), file.offset(first), file.len));
+        let (handle, at, len) = match last.filter(|(_, at, _)| *at < self.file_bytes) {
+            Some(last) => last,
+            None => (self.start_file(first)?, 0, 0),
+        };
+        let (mut bytes, mut ends) = (Vec::new(), Vec::new());
+        for entry in entries {
+            record::append(&encode_entry(entry), &mut bytes);
+            ends.push(at + bytes.len() as u64);
+        }
+        let end = at + bytes.len() as u64;
+        if end > len && bytes.len() < ZEROS.len() / 8 {
+            bytes.extend_from_slice(
+                &ZEROS[..ZEROS.len().min(self.file_bytes.saturating_sub(end) as usize)],
+            );
+        }
+        handle.write_at(at, &mut [IoSlice::new(&bytes)])?;
+        handle.sync_data()?;
+        if let Some(last) = self.files.lock().back_mut() {
+            last.ends.append(&mut ends);
+            last.len = len.max(at + bytes.len() as u64);
+        }
+        self.mark_synced(first + entries.len() as u64)
+    }
+
+    fn start_file(&self, first: u64) -> io::Result<Arc<dyn DiskFile>> {
+        let handle = self.disk.create(&self.path(first))?;
+        self.disk.sync_dir(&self.dir)?;
+        self.files.lock().push_back(LogFile {
+            first,
+            handle: Arc::clone(&handle),
+            ends: Vec::new(),
+            len: 0,
+        });
+        Ok(handle)
+    }
+
+    /// Reads the first entries of `range` from one file: about `bytes_max` of them, and none if the
+    /// log lacks the first. It opens the file by name, so that it notices a deleted one.
+    pub(super) fn read(&self, range: Range<u64>, bytes_max: usize) -> io::Result<Vec<Entry>> {
+        let files = self.files.lock();
+        let Some(file) = files.iter().find(|file| (file.first..file.end()).contains(&range.start))
+        else {
+            return Ok(Vec::new());
+        };
+        let (path, from) = (self.path(file.first), file.offset(range.start));
+        let within = file.ends.partition_point(|end| *end <= from.saturating_add(bytes_max as u64));
+        let end = (file.first + within as u64).min(range.end).max(range.start + 1);
+        let len = (file.offset(end) - from) as usize;
+        drop(files);
+        let handle = unless_missing(self.disk.open(&path))?.ok_or_else(|| damaged(&path))?;
+        let entries: Vec<_> =
+            parse(&handle.read_new(from, len)?, range.start).map(|(entry, _)| entry).collect();
+        if range.start + entries.len() as u64 == end { Ok(entries) } else { Err(damaged(&path)) }
+    }
+
+    /// Durably removes the entries from index `from` on.
+    pub(super) fn truncate(&self, from: u64) -> io::Result<()> {
+        self.mark_synced(from)?;
+        self.synced.sync_data()?;
+        // One file at a time from the end, so that a power loss leaves no gap.
+        let pop = || self.files.lock().pop_back_if(|file| file.first >= from);
+        while let Some(file) = pop() {
+            self.disk.remove(&self.path(file.first))?;
+            self.disk.sync_dir(&self.dir)?;
+        }
+        let last = self.files.lock().back_mut().map(|file| {
+            file.ends.truncate((from - file.first) as usize);
+            file.len = file.offset(from);
+            (Arc::clone(&file.handle), file.len)
+        });
+        last.map_or(Ok(()), |(handle, len)| handle.set_len(len).and_then(|()| handle.sync_data()))
+    }
+
+    /// Deletes the files that have only entries below index `end`.
+    pub(super) fn purge(&self, end: u64) -> io::Result<()> {
+        let pop = || self.files.lock().pop_front_if(|file| file.end() <= end);
+        while let Some(file) = pop() {
+            unless_missing(self.disk.remove(&self.path(file.first)))?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn verify_marker(&self) -> io::Result<()> {
+        record::read_file::<u64>(&*self.disk, &self.dir.join(SYNCED_FILE)).map(drop)
+    }
+}

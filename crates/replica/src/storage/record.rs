@@ -1,0 +1,94 @@
+//! Checksummed records, and files that consist of one. See `docs/formats/replica.md`.
+//!
+//! Errors of kind `InvalidData` mean that stored data is damaged.
+
+use danube_store::disk::{Disk, DiskFile};
+use prost::Message;
+use std::io::{self, IoSlice};
+use std::path::Path;
+
+/// Length of a record's header: the checksum, then the length of the body.
+const HEADER_BYTES: usize = 8;
+
+pub(crate) fn damaged(path: &Path) -> io::Error {
+    io::Error::new(
+        io::ErrorKind::InvalidData,
+        format!("{} is missing, truncated or corrupt", path.display()),
+    )
+}
+
+pub(crate) fn is_damage(error: &io::Error) -> bool {
+    error.kind() == io::ErrorKind::InvalidData
+}
+
+/// Appends `message` to `out` as a record.
+pub(crate) fn append(message: &impl Message, out: &mut Vec<u8>) {
+    let (begin, len) = (out.len(), message.encoded_len());
+    out.reserve(HEADER_BYTES + len);
+    out.extend([0; 4]);
+    out.extend((len as u32).to_le_bytes());
+    message.encode(out).expect("a vector grows as needed");
+    let checksum = crc32c::crc32c(&out[begin + 4..]);
+    out[begin..begin + 4].copy_from_slice(&checksum.to_le_bytes());
+}
+
+pub(crate) fn encode(message: &impl Message) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    append(message, &mut bytes);
+    bytes
+}
+
+/// Returns the record at the start of `bytes` and its length, unless it is incomplete or corrupt.
+pub(crate) fn decode<M: Message + Default>(bytes: &[u8]) -> Option<(M, usize)> {
+    let (checksum, rest) = bytes.split_first_chunk()?;
+    let len = u32::from_le_bytes(*rest.first_chunk()?) as usize;
+    let checked = rest
+        .get(..4 + len)
+        .filter(|checked| crc32c::crc32c(checked) == u32::from_le_bytes(*checksum))?;
+    Some((M::decode(&checked[4..]).ok()?, HEADER_BYTES + len))
+}
+
+pub(crate) fn read_all(file: &dyn DiskFile) -> io::Result<Vec<u8>> {
+    file.read_new(0, usize::try_from(file.len()?).map_err(io::Error::other)?)
+}
+
+/// Reads a file of one record. A missing file is damage.
+pub(crate) fn read_file<M: Message + Default>(disk: &dyn Disk, path: &Path) -> io::Result<M> {
+    let file = unless_missing(disk.open(path))?.ok_or_else(|| damaged(path))?;
+    decode(&read_all(&*file)?).map(|(message, _)| message).ok_or_else(|| damaged(path))
+}
+
+/// Replaces a file atomically and durably.
+pub(crate) fn replace_file(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> io::Result<()> {
+    write_through(disk, &path.with_extension("new"), path, &mut [IoSlice::new(bytes)])
+}
+
+/// Like [`replace_file`], with a temporary file that the caller names.
+pub(crate) fn write_through(
+    disk: &dyn Disk,
+    temporary: &Path,
+    path: &Path,
+    content: &mut [IoSlice<'_>],
+) -> io::Result<()> {
+    unless_missing(disk.remove(temporary))?;
+    let file = disk.create(temporary)?;
+    file.write_at(0, content)
+        .and_then(|()| file.sync_data())
+        .inspect_err(|_| _ = disk.remove(temporary))?;
+    disk.rename(temporary, path)?;
+    disk.sync_dir(path.parent().unwrap_or(path))
+}
+
+pub(crate) fn unless_missing<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+/// Deletes a directory that contains only files.
+pub(crate) fn remove_dir(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
+    let Some(paths) = unless_missing(disk.list(dir))? else { return Ok(()) };
+    paths.iter().try_for_each(|path| disk.remove(path))?;
+    disk.remove_dir(dir)
+}

@@ -1,0 +1,172 @@
+//! The life of one replica: opening or founding it, rebuilding it after damage, and deleting it once
+//! this broker has left the group.
+
+mod poll;
+
+use crate::blobs::Blobs;
+use crate::group::Groups;
+use crate::index::ObjectIndex;
+use crate::maintenance;
+use crate::replica::Replica;
+use crate::storage::record::is_damage;
+use crate::storage::{Storage, blocking};
+use crate::types::{Entry, LogId, Vote};
+use danube_catalog::Catalog;
+use danube_core::NodeId;
+use danube_protocol::replica_group::{GroupHealth, Start, start};
+use openraft::{BasicNode, EntryPayload, LogIdOptionExt};
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio_util::sync::CancellationToken;
+
+/// Delay before a replica that has failed is opened again.
+const REOPEN_DELAY: Duration = Duration::from_secs(1);
+
+/// Runs this broker's replica of the log of `owner`.
+pub(crate) struct Supervisor {
+    pub groups: Arc<Groups>,
+    pub owner: NodeId,
+    pub stopping: CancellationToken,
+}
+
+impl Supervisor {
+    /// Returns when the broker stops, or once it has deleted a replica that is no longer needed.
+    pub(crate) async fn run(self) {
+        let (options, owner) = (&self.groups.options, self.owner);
+        let mut last_error = None;
+        while options.cluster.view().hosts_replica(options.node, owner) {
+            let result = self.run_once().await;
+            if self.stopping.is_cancelled() {
+                return;
+            }
+            let Err(error) = result else { continue };
+            let why = format!("its replica has failed: {error}");
+            if last_error.replace(why.clone()).as_ref() != Some(&why) {
+                tracing::warn!(%owner, %error, "the replica of a broker's log has failed; opening it again");
+            }
+            self.withdraw(why);
+            if self.stopping.run_until_cancelled(tokio::time::sleep(REOPEN_DELAY)).await.is_none() {
+                return;
+            }
+        }
+        self.groups.replicas.write().remove(&owner);
+        let dir = self.groups.dir(owner);
+        match blocking(move || dir.delete()).await {
+            Ok(()) => tracing::info!(%owner, "deleted a replica that this broker no longer needs"),
+            Err(error) => {
+                tracing::warn!(%owner, %error, "cannot delete a replica that this broker no longer needs")
+            }
+        }
+    }
+
+    fn withdraw(&self, why: String) {
+        if self.owner == self.groups.options.node {
+            *self.groups.health.write() = Some(GroupHealth::unknown(self.owner, &why));
+        }
+        self.groups.replicas.write().insert(self.owner, Err(why));
+    }
+
+    /// Runs the replica until it fails, the group's epoch changes or this broker leaves the group.
+    async fn run_once(&self) -> io::Result<()> {
+        let replica = Arc::new(self.open().await?);
+        self.groups.replicas.write().insert(self.owner, Ok(Arc::clone(&replica)));
+        let node = self.groups.options.node;
+        let is_over = |view: &Catalog| {
+            view.replica_set(self.owner)
+                .is_none_or(|set| set.epoch != replica.link.epoch || !set.members.contains(&node))
+        };
+        let result = tokio::select! {
+            biased;
+            () = self.stopping.cancelled() => Ok(()),
+            () = self.until(is_over) => Ok(()),
+            Err(error) = self.poll(&replica) => Err(error),
+            error = maintenance::run(&self.groups, &replica) => Err(error),
+        };
+        self.withdraw("its replica is restarting".to_owned());
+        replica.storage.close().await;
+        let _ = replica.raft.shutdown().await;
+        result
+    }
+
+    async fn until(&self, condition: impl Fn(&Catalog) -> bool) {
+        let cluster = &self.groups.options.cluster;
+        let mut revisions = cluster.watch();
+        while !condition(&cluster.view()) {
+            if revisions.changed().await.is_err() {
+                return std::future::pending().await;
+            }
+        }
+    }
+
+    async fn open(&self) -> io::Result<Replica> {
+        let (options, owner) = (&self.groups.options, self.owner);
+        let (mut storage, mut index) = match self.open_files(false).await {
+            Err(error) if is_damage(&error) => {
+                let dir = self.groups.dir(owner);
+                if blocking(move || dir.has_log()).await? {
+                    tracing::error!(%owner, %error, "the replica of a broker's log is damaged; rebuilding it from the other replicas");
+                    self.groups.counters.lock().repairs += 1;
+                }
+                self.open_files(true).await?
+            }
+            opened => opened?,
+        };
+        match start(
+            &options.cluster.view(),
+            options.node,
+            owner,
+            storage.epoch(),
+            options.cluster.now(),
+        ) {
+            Start::Resume => {}
+            Start::Join { epoch } => {
+                if storage.epoch() > 0 {
+                    (storage, index) = self.open_files(true).await?;
+                }
+                storage.save_state(epoch, Vote::default()).await?;
+            }
+            Start::Found { epoch, change } => {
+                let committed =
+                    self.stopping.run_until_cancelled(options.cluster.commit(change)).await;
+                committed.ok_or(io::ErrorKind::Interrupted)?.map_err(io::Error::other)?;
+                self.become_sole_voter(&storage, epoch).await?;
+            }
+        }
+        let dir = self.groups.dir(owner);
+        let blobs = blocking(move || Blobs::open(dir)).await?;
+        Replica::start(
+            self.groups.link(owner, storage.epoch()),
+            storage,
+            index,
+            blobs,
+            options.started,
+        )
+        .await
+    }
+
+    async fn open_files(&self, resets: bool) -> io::Result<(Arc<Storage>, ObjectIndex)> {
+        let (dir, file_bytes) = (self.groups.dir(self.owner), self.groups.options.file_bytes);
+        let new_id = resets.then(|| self.groups.options.cluster.random());
+        blocking(move || {
+            new_id.map(|id| dir.reset(id)).transpose()?;
+            Storage::open(dir, file_bytes)
+        })
+        .await
+    }
+
+    /// Appends the entry that makes this replica the only member of a new epoch.
+    async fn become_sole_voter(&self, storage: &Arc<Storage>, epoch: u64) -> io::Result<()> {
+        let vote = Vote::new(storage.vote().leader_id.term + 1, storage.id());
+        let nodes = BTreeMap::from([(storage.id(), BasicNode::new(self.groups.options.node))]);
+        let members = openraft::Membership::new(vec![BTreeSet::from([storage.id()])], nodes);
+        // The epoch is stored last, so that a crash repeats the whole step.
+        storage.save_state(storage.epoch(), vote).await?;
+        let log_id = storage.last().map_or_else(LogId::default, |last| {
+            LogId::new(vote.leader_id, Some(last).next_index())
+        });
+        storage.append([Entry { log_id, payload: EntryPayload::Membership(members) }]);
+        storage.save_state(epoch, vote).await
+    }
+}

@@ -1,0 +1,184 @@
+//! Polls the other replicas of a group, and carries out what `danube_protocol::replica_group`
+//! decides from their reports.
+
+use super::Supervisor;
+use crate::network::{unexpected_reply, within};
+use crate::replica::{Replica, retry};
+use crate::storage::blocking;
+use crate::types::{Vote, broker_at};
+use danube_catalog::Catalog;
+use danube_core::{Fault, NodeId};
+use danube_protocol::replica_group::{Action, Ballot, HealthTracker, Poll, Position, Report};
+use danube_wire::peer::replica_request::Rpc;
+use danube_wire::peer::replica_response::Reply;
+use danube_wire::peer::{Empty, LogId, ReplicaStatus};
+use futures::future::join_all;
+use openraft::raft::VoteRequest;
+use openraft::{BasicNode, ChangeMembers};
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::io;
+use std::time::Duration;
+use tokio::time::{Instant, timeout};
+
+/// Interval between polls after a change. It doubles up to [`POLL_INTERVAL_MAX`].
+const POLL_INTERVAL_MIN: Duration = Duration::from_millis(10);
+const POLL_INTERVAL_MAX: Duration = Duration::from_millis(500);
+const POLL_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a poll waits for a broker that has been declared dead.
+const DEAD_BROKER_TIMEOUT: Duration = Duration::from_millis(200);
+const ACTION_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a first election may take. Each further one in a row gets this much more, so that slow
+/// disks can finish one.
+const ELECTION_WAIT: Duration = Duration::from_millis(100);
+
+fn report(status: ReplicaStatus) -> Report {
+    let position = |id: LogId| Position {
+        ballot: Ballot { term: id.term, replica: id.node },
+        index: id.index,
+    };
+    let (vote, members) = (status.vote.unwrap_or_default(), status.membership.unwrap_or_default());
+    Report {
+        replica: status.replica,
+        ballot: Ballot { term: vote.term, replica: vote.node },
+        is_leader: status.is_leader,
+        last: status.last.map(position),
+        applied: status.applied.map(position),
+        voters: members
+            .configs
+            .into_iter()
+            .map(|voters| voters.nodes.into_iter().collect())
+            .collect(),
+        nodes: members
+            .nodes
+            .iter()
+            .map(|(replica, address)| (*replica, broker_at(address)))
+            .collect(),
+        membership_at: status.membership_log_id.map(position),
+        may_be_outdated: status.may_be_outdated,
+        missing_bytes: status.missing_bytes,
+        disk_bytes: status.disk_bytes,
+    }
+}
+
+impl Supervisor {
+    /// Polls and acts until the replica fails.
+    pub(super) async fn poll(&self, replica: &Replica) -> io::Result<Infallible> {
+        let (options, owner) = (&self.groups.options, self.owner);
+        let (mut interval, mut elections, mut may_have_discarded) = (POLL_INTERVAL_MIN, 0, true);
+        // The first committed position that a poll has shown since this replica started.
+        let mut committed = None;
+        let (mut health, begun) = (HealthTracker::default(), Instant::now());
+        loop {
+            replica.storage.check()?;
+            replica.raft.metrics().borrow().running_state.clone().map_err(io::Error::other)?;
+            let view = options.cluster.view();
+            let placement =
+                |view: &Catalog| (view.is_declared_dead(owner), view.replica_set(owner).cloned());
+            let has_changed = |now: &Catalog| placement(now) != placement(&view);
+            let reports = tokio::select! {
+                biased;
+                () = self.until(has_changed) => continue,
+                reports = self.collect(replica, &view) => reports,
+            };
+            if let Some(poll) = Poll::new(
+                &view,
+                options.node,
+                owner,
+                replica.link.epoch,
+                reports,
+                options.cluster.now(),
+            ) {
+                committed = committed.or(poll.committed());
+                self.learn(replica, &poll, committed).await?;
+                if owner == options.node {
+                    *self.groups.health.write() = Some(health.on_poll(&poll, begun.elapsed()));
+                }
+                if may_have_discarded && poll.is_voter() && poll.has_caught_up_to(committed) {
+                    let dir = self.groups.dir(owner);
+                    may_have_discarded = blocking(move || dir.delete_discarded()).await.is_err();
+                }
+                let action = poll.decide();
+                elections = if action == Some(Action::Campaign) { elections + 1 } else { 0 };
+
+                if let Some(action) = action {
+                    tracing::debug!(%owner, ?action, "changing a replica group");
+                    match within(ACTION_TIMEOUT, self.act(replica, action, elections)).await {
+                        Ok(()) => interval = POLL_INTERVAL_MIN,
+                        Err(fault) => {
+                            tracing::debug!(%owner, %fault, "cannot change a replica group yet")
+                        }
+                    }
+                }
+            }
+            interval = match timeout(interval, self.until(has_changed)).await {
+                Ok(()) => POLL_INTERVAL_MIN,
+                Err(_) => POLL_INTERVAL_MAX.min(2 * interval),
+            };
+        }
+    }
+
+    async fn collect(
+        &self,
+        replica: &Replica,
+        view: &Catalog,
+    ) -> BTreeMap<NodeId, Result<Report, String>> {
+        let members =
+            view.replica_set(self.owner).map(|set| set.members.clone()).unwrap_or_default();
+        let requests = members.into_iter().map(|member| async move {
+            let limit =
+                if view.is_declared_dead(member) { DEAD_BROKER_TIMEOUT } else { POLL_TIMEOUT };
+            match within(limit, self.groups.call(&replica.link, member, Rpc::Status(Empty {})))
+                .await
+            {
+                Ok(Reply::Status(status)) => (member, Ok(report(status))),
+                reply => (member, Err(reply.err().unwrap_or_else(unexpected_reply).message)),
+            }
+        });
+        join_all(requests).await.into_iter().collect()
+    }
+
+    /// Adopts the highest vote in the group, which this replica may have forgotten or missed.
+    async fn learn(
+        &self,
+        replica: &Replica,
+        poll: &Poll<'_>,
+        committed: Option<Position>,
+    ) -> io::Result<()> {
+        let has_caught_up = replica.polled.lock().has_caught_up;
+        if let Some(Ballot { term, replica: candidate }) = poll.ballot_to_adopt(has_caught_up) {
+            let request = VoteRequest::new(Vote::new(term, candidate), replica.storage.last());
+            replica.raft.vote(request).await.map_err(io::Error::other)?;
+        }
+        let mut polled = replica.polled.lock();
+        (polled.has_adopted_vote, polled.leader) = (true, poll.leader());
+        polled.has_caught_up |= poll.has_caught_up_to(committed);
+        Ok(())
+    }
+
+    async fn act(&self, replica: &Replica, action: Action, elections: u32) -> Result<(), Fault> {
+        let change = match action {
+            Action::Campaign => {
+                replica.raft.trigger().elect().await.map_err(retry)?;
+                let mut metrics = replica.raft.metrics();
+                let _ = timeout(
+                    ELECTION_WAIT * elections,
+                    metrics.wait_for(|metrics| metrics.state.is_leader()),
+                )
+                .await;
+                return Ok(());
+            }
+            Action::Record(change) => return self.groups.options.cluster.commit(change).await,
+            Action::Restart(change) => {
+                tracing::warn!(owner = %self.owner, "a majority of a log's replicas is lost; forming a new group from the best remaining one");
+                return self.groups.options.cluster.commit(change).await;
+            }
+            Action::AddLearners(learners) => ChangeMembers::AddNodes(
+                learners.into_iter().map(|(id, broker)| (id, BasicNode::new(broker))).collect(),
+            ),
+            Action::RemoveLearners(learners) => ChangeMembers::RemoveNodes(learners),
+            Action::SetVoters(voters) => ChangeMembers::ReplaceAllVoters(voters),
+        };
+        replica.raft.change_membership(change, false).await.map(drop).map_err(retry)
+    }
+}

@@ -1,0 +1,374 @@
+//! Random histories of faults, while every broker races to create the objects of one log.
+//!
+//! `DANUBE_TEST_SEED` is the first seed, and `DANUBE_TEST_HISTORIES` their number.
+
+use super::world::{FILE_BYTES, World, wait_ms};
+use bytes::Bytes;
+use danube_catalog::change::RemoveBroker;
+use danube_core::NodeId;
+use futures::{StreamExt, stream};
+use object_store::path::Path;
+use object_store::{Error, ObjectStore, ObjectStoreExt, PutMode};
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use tokio::task::JoinSet;
+
+const OWNER: NodeId = NodeId(2);
+const ROUNDS: usize = 4;
+/// The number of objects that a deletion leaves.
+const KEPT: u64 = 30;
+
+/// What the clients have been told.
+#[derive(Default)]
+struct Ledger {
+    /// The content of each object whose write was acknowledged or that was read, by its number.
+    objects: BTreeMap<u64, Bytes>,
+    next: u64,
+    /// Objects below this number may have been deleted.
+    deleted_below: u64,
+    violation: Option<String>,
+}
+
+impl Ledger {
+    fn observe(&mut self, number: u64, content: Bytes) {
+        if number >= self.deleted_below
+            && *self.objects.entry(number).or_insert(content.clone()) != content
+        {
+            self.violation.get_or_insert(format!("object {number} was lost and created again"));
+        }
+        self.next = self.next.max(number + 1);
+    }
+}
+
+struct History {
+    world: Arc<World>,
+    ledger: Mutex<Ledger>,
+}
+
+fn name(number: u64) -> Path {
+    format!("log/{number:06}").into()
+}
+
+impl History {
+    fn store(&self, node: NodeId) -> Arc<dyn ObjectStore> {
+        self.world
+            .machine(node)
+            .replicas
+            .store(OWNER, self.world.view().recorded_replica_set(OWNER).epoch)
+    }
+
+    fn any_node(&self) -> NodeId {
+        let nodes = self.world.nodes();
+        nodes[self.world.random.below(nodes.len())]
+    }
+
+    fn any_member(&self) -> NodeId {
+        let members = Vec::from_iter(self.world.view().recorded_replica_set(OWNER).members);
+        members[self.world.random.below(members.len())]
+    }
+
+    async fn write(&self, node: NodeId) -> Result<(), Error> {
+        let (store, number, random) =
+            (self.store(node), self.ledger.lock().next, &self.world.random);
+        // Every eighth object consists of blobs, and has the same content whoever writes it.
+        let content = match number % 8 {
+            0 => Bytes::from(number.to_le_bytes().repeat(9_000)),
+            _ => Bytes::from(random.below(usize::MAX).to_le_bytes().repeat(1 + random.below(200))),
+        };
+        if number % 8 == 0 {
+            let mut upload = store.put_multipart(&name(number)).await?;
+            upload.put_part(content.slice(..100).into()).await?;
+            upload.put_part(content.slice(100..).into()).await?;
+            upload.complete().await?;
+        } else if let Err(error) =
+            store.put_opts(&name(number), content.clone().into(), PutMode::Create.into()).await
+        {
+            return if matches!(error, Error::AlreadyExists { .. }) {
+                self.read(node, number).await
+            } else {
+                Err(error)
+            };
+        }
+        self.ledger.lock().observe(number, content);
+        Ok(())
+    }
+
+    async fn read(&self, node: NodeId, number: u64) -> Result<(), Error> {
+        let (must_exist, disk) =
+            (self.ledger.lock().objects.contains_key(&number), self.world.machine(node).disk);
+        let found = async { self.store(node).get(&name(number)).await?.bytes().await }.await;
+        let mut ledger = self.ledger.lock();
+        match found {
+            Ok(content) => ledger.observe(number, content),
+            Err(Error::NotFound { .. })
+                if must_exist && number >= ledger.deleted_below && disk.is_alive() =>
+            {
+                ledger.violation.get_or_insert(format!("object {number} was lost"));
+            }
+            Err(error) => return Err(error),
+        }
+        Ok(())
+    }
+
+    async fn delete_below(&self, end: u64) {
+        self.ledger.lock().deleted_below = end;
+        let store = self.store(OWNER);
+        let listed: Vec<_> = store.list(Some(&"log".into())).collect().await;
+        let old = listed
+            .into_iter()
+            .flatten()
+            .map(|object| object.location)
+            .filter(move |at| *at < name(end));
+        store.delete_stream(stream::iter(old.map(Ok)).boxed()).count().await;
+    }
+
+    async fn run_client(self: Arc<Self>, is_owner: bool) {
+        loop {
+            wait_ms(self.world.random.below(if is_owner { 100 } else { 400 })).await;
+            let (node, next) =
+                (if is_owner { OWNER } else { self.any_node() }, self.ledger.lock().next);
+            let _ = match self.world.random.below(30) {
+                0 if is_owner => {
+                    self.delete_below(next.saturating_sub(KEPT)).await;
+                    continue;
+                }
+                0..8 => {
+                    self.read(node, next.saturating_sub(self.world.random.below(4) as u64)).await
+                }
+                _ => self.write(node).await,
+            };
+        }
+    }
+
+    fn isolate(&self, node: NodeId) {
+        let others = self.world.nodes().into_iter().filter(|other| *other != node);
+        self.world.cut.lock().extend(others.flat_map(|other| [(node, other), (other, node)]));
+    }
+
+    fn add_broker(&self) {
+        let next =
+            NodeId(self.world.machines.lock().keys().last().map_or(OWNER.0, |last| last.0 + 1));
+        self.world.start(next);
+    }
+
+    /// Injects a fault that destroys no synced data, or ends one.
+    async fn disturb(&self) {
+        let (world, node, kind) = (&self.world, self.any_member(), self.world.random.below(10));
+        println!("fault {kind} on broker {node}");
+        match kind {
+            0 => world.kill(node),
+            1 => {
+                world.machine(node).disk.device.lock().calls_left = Some(world.random.below(40));
+                wait_ms(300).await;
+                world.lose_power(node);
+            }
+            2 => {
+                world.nodes().into_iter().for_each(|node| world.lose_power(node));
+                world
+                    .nodes()
+                    .into_iter()
+                    .filter(|other| *other != node)
+                    .for_each(|other| world.start(other));
+            }
+            3 => world.paused.send_modify(|paused| _ = paused.insert(node)),
+            4 => self.isolate(node),
+            5 => _ = world.cut.lock().insert((node, self.any_member())),
+            6 => world.machine(node).disk.device.lock().is_full = true,
+            7 => world.start(node),
+            _ => self.end_faults(),
+        }
+    }
+
+    /// Destroys data on one broker, or changes the members.
+    async fn destroy(&self, kind: usize) {
+        let (world, node) = (&self.world, self.any_member());
+        let device = world.machine(node).disk.device;
+        println!("loss {kind} on broker {node}");
+        match kind {
+            0..4 => {
+                let part = ["/2/raft/0", "/2/blobs/", "/2/raft/s", "/2/"][kind];
+                (0..=world.random.below(3))
+                    .for_each(|_| device.lock().content.damage(part, &world.random));
+                if world.random.below(2) == 0 {
+                    world.kill(node);
+                }
+            }
+            4 => {
+                world.kill(node);
+                device.lock().content = Default::default();
+            }
+            5 if node != OWNER => {
+                self.add_broker();
+                world.apply(OWNER, RemoveBroker { broker: node }).unwrap();
+                return;
+            }
+            6 if world.nodes().len() < 5 => self.add_broker(),
+            7 => {
+                // The other copy of the last writes is unreachable for less than the grace period.
+                self.end_faults();
+                let older = device.lock().content.clone();
+                self.isolate(self.any_member());
+                wait_ms(2_000).await;
+                world.nodes().into_iter().for_each(|node| world.kill(node));
+                device.lock().content = older;
+                self.end_faults();
+                self.isolate(self.any_member());
+                wait_ms(5_000).await;
+                self.end_faults();
+                wait_ms(10_000).await;
+            }
+            8 => {
+                // Long enough for its copies to be rebuilt elsewhere.
+                self.end_faults();
+                self.isolate(node);
+                wait_ms(30_000 + world.random.below(3_000)).await;
+            }
+            _ => {}
+        }
+        world.start(node);
+    }
+
+    fn end_faults(&self) {
+        self.world.cut.lock().clear();
+        self.world.paused.send_replace(Default::default());
+        for node in self.world.nodes() {
+            let device = self.world.machine(node).disk.device;
+            device.lock().is_full = false;
+            device.lock().calls_left = None;
+            self.world.start(node);
+        }
+    }
+
+    async fn until(&self, what: &str, condition: impl AsyncFn() -> bool) -> Result<(), String> {
+        for _ in 0..120 {
+            let holds = condition().await;
+            if let Some(violation) = self.ledger.lock().violation.clone() {
+                return Err(violation);
+            } else if holds {
+                return Ok(());
+            }
+            wait_ms(500).await;
+        }
+        let state = |node| {
+            (
+                node,
+                self.world.view().recorded_replica_set(node),
+                self.world.machine(node).replicas.health(),
+            )
+        };
+        Err(format!(
+            "timed out until {what}: {:#?}",
+            self.world.nodes().into_iter().map(state).collect::<Vec<_>>()
+        ))
+    }
+
+    async fn until_healthy(&self) -> Result<(), String> {
+        let is_healthy = |node| {
+            self.world
+                .machine(node)
+                .replicas
+                .health()
+                .is_some_and(|health| (health.in_sync(), health.copies.len()) == (3, 3))
+        };
+        self.until("every log has three copies", async || {
+            self.world.nodes().into_iter().all(is_healthy)
+        })
+        .await
+    }
+
+    async fn check_objects(&self, node: NodeId) -> Result<(), String> {
+        let (first, end) = {
+            let ledger = self.ledger.lock();
+            (ledger.deleted_below, ledger.next)
+        };
+        for number in (first..end).rev() {
+            self.until("an object is read", async || self.read(node, number).await.is_ok()).await?;
+        }
+        self.until("an object is written", async || self.write(node).await.is_ok()).await
+    }
+
+    async fn run(self: &Arc<Self>, ignores_log_syncs: bool) -> Result<(), String> {
+        let world = &self.world;
+        (0..3 + world.random.below(2)).for_each(|_| self.add_broker());
+        world
+            .machines
+            .lock()
+            .values()
+            .for_each(|machine| machine.disk.device.lock().ignores_log_syncs = ignores_log_syncs);
+        tokio::spawn(Arc::clone(world).detect_failures());
+        self.until_healthy().await?;
+        for _ in 0..ROUNDS {
+            let clients = JoinSet::from_iter(
+                [true, false, false].map(|is_owner| Arc::clone(self).run_client(is_owner)),
+            );
+            let (loss, loss_step) = (world.random.below(12), world.random.below(5));
+            for step in 0..5 {
+                if step == loss_step {
+                    self.destroy(loss).await
+                } else {
+                    self.disturb().await
+                }
+                let wait_max = [100, 2_000, 2_000, 14_000][world.random.below(4)];
+                wait_ms(world.random.below(wait_max)).await;
+            }
+            self.end_faults();
+            drop(clients);
+            // The scrub needs time to find damage, and the health report to show it.
+            wait_ms(if loss < 4 { 30_000 } else { 6_000 }).await;
+            self.until_healthy().await?;
+            self.check_objects(self.any_node()).await?;
+        }
+        // A healthy log survives the loss of its owner, and its disk space is freed.
+        world.kill(OWNER);
+        self.check_objects(world.nodes()[1]).await?;
+        world.start(OWNER);
+        let end = self.ledger.lock().next + 1;
+        let is_freed = |node| {
+            world.machine(node).disk.device.lock().content.bytes_below("/replicas/2/raft")
+                < 24 * FILE_BYTES as usize
+        };
+        self.until("the log files are deleted", async || {
+            self.delete_below(end).await;
+            world.nodes().into_iter().all(is_freed)
+        })
+        .await
+    }
+}
+
+/// Runs one history on a thread of its own, so that it does not depend on the earlier ones.
+fn run(seed: u64, ignores_log_syncs: bool) -> Result<u64, String> {
+    println!("DANUBE_TEST_SEED={seed}");
+    let play = move || async move {
+        let history = Arc::new(History { world: World::new(seed), ledger: Mutex::default() });
+        let result = history.run(ignores_log_syncs).await;
+        history.world.nodes().into_iter().for_each(|node| history.world.kill(node));
+        // The machines refer to the world.
+        history.world.machines.lock().clear();
+        result.map(|()| history.ledger.lock().next)
+    };
+    let runtime = || {
+        tokio::runtime::Builder::new_current_thread()
+            .enable_time()
+            .start_paused(true)
+            .build()
+            .unwrap()
+    };
+    std::thread::spawn(move || runtime().block_on(play())).join().unwrap()
+}
+
+#[test]
+fn no_acknowledged_object_is_lost_and_every_group_heals() {
+    let setting = |name, default| std::env::var(name).map_or(default, |text| text.parse().unwrap());
+    let (first, count): (u64, u64) =
+        (setting("DANUBE_TEST_SEED", 0), setting("DANUBE_TEST_HISTORIES", 12));
+    let written = |seed| run(seed, false).unwrap_or_else(|why| panic!("seed {seed}: {why}"));
+    let objects: u64 = (first..first + count).map(written).sum();
+    println!("{objects} objects in {count} histories");
+    assert!(objects > count * ROUNDS as u64, "the clients made progress");
+}
+
+#[test]
+fn the_histories_notice_writes_that_are_acknowledged_without_an_fsync() {
+    assert!((0..20).any(|seed| run(seed, true).is_err_and(|why| why.contains("was lost"))));
+}

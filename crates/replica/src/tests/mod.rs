@@ -1,0 +1,22 @@
+//! Tests of the stored format, and a simulation of whole groups.
+
+mod disk;
+mod format;
+mod histories;
+mod world;
+
+use proptest::prelude::Rng;
+use proptest::test_runner::{RngAlgorithm, TestRng};
+
+/// Seeded random numbers that tasks can share.
+struct Random(parking_lot::Mutex<TestRng>);
+
+impl Random {
+    fn new(seed: u64) -> Random {
+        Random(TestRng::from_seed(RngAlgorithm::ChaCha, &seed.to_le_bytes().repeat(4)).into())
+    }
+
+    fn below(&self, end: usize) -> usize {
+        self.0.lock().next_u64() as usize % end
+    }
+}

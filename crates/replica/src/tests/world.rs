@@ -1,0 +1,240 @@
+//! Simulated machines that run the real replicas, with openraft, on tokio's paused clock.
+//!
+//! The catalog is the real one, but its own Raft group is modelled: each machine's copy lags, and
+//! stops while the machine is paused or isolated.
+
+use super::Random;
+use super::disk::MemoryDisk;
+use crate::{Cluster, ReplicaOptions, Replicas};
+use danube_catalog::change::{
+    Change, Command, LEVEL, LoseBroker, RegisterBroker, UpdateReplication,
+};
+use danube_catalog::{BrokerAddresses, Catalog};
+use danube_core::{Fault, NodeId, WallMs};
+use danube_wire::peer::{ReplicaRequest, ReplicaResponse};
+use futures::future::BoxFuture;
+use parking_lot::Mutex;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+
+pub(super) const FILE_BYTES: u64 = 16 << 10;
+
+pub(super) async fn wait_ms(ms: usize) {
+    sleep(Duration::from_millis(ms as u64)).await;
+}
+
+pub(super) struct World {
+    pub random: Random,
+    begun: Instant,
+    pub catalog: Mutex<Arc<Catalog>>,
+    pub machines: Mutex<BTreeMap<NodeId, Machine>>,
+    /// Messages from the first broker to the second are lost.
+    pub cut: Mutex<BTreeSet<(NodeId, NodeId)>>,
+    /// Messages from and to these brokers are held.
+    pub paused: watch::Sender<BTreeSet<NodeId>>,
+}
+
+#[derive(Clone)]
+pub(super) struct Machine {
+    pub disk: MemoryDisk,
+    pub replicas: Replicas,
+}
+
+impl World {
+    pub(super) fn new(seed: u64) -> Arc<World> {
+        let (catalog, machines, cut, paused) = Default::default();
+        Arc::new(World {
+            random: Random::new(seed),
+            begun: Instant::now(),
+            catalog,
+            machines,
+            cut,
+            paused,
+        })
+    }
+
+    fn now(&self) -> WallMs {
+        WallMs(self.begun.elapsed().as_millis() as u64)
+    }
+
+    pub(super) fn view(&self) -> Arc<Catalog> {
+        Arc::clone(&self.catalog.lock())
+    }
+
+    pub(super) fn apply(&self, node: NodeId, change: impl Into<Change>) -> Result<(), Fault> {
+        let command = Command::new(change.into(), self.now()).from_node(node);
+        Arc::make_mut(&mut self.catalog.lock()).apply(&command).map(drop)
+    }
+
+    pub(super) fn machine(&self, node: NodeId) -> Machine {
+        self.machines.lock()[&node].clone()
+    }
+
+    pub(super) fn nodes(&self) -> Vec<NodeId> {
+        self.view().brokers().map(|(node, _)| node).collect()
+    }
+
+    pub(super) fn kill(&self, node: NodeId) {
+        self.machine(node).disk.device.lock().process += 1;
+    }
+
+    pub(super) fn lose_power(&self, node: NodeId) {
+        self.kill(node);
+        self.machine(node).disk.device.lock().content.lose_power(&self.random);
+    }
+
+    fn register(&self, node: NodeId) {
+        let [broker, admin, http, raft] = [(); 4].map(|()| node.to_string());
+        let at = BrokerAddresses { broker, admin, http, raft, proxy: None };
+        self.apply(node, RegisterBroker { at, level: LEVEL, drained: false }).unwrap();
+    }
+
+    /// Starts a new broker, or one that is not running.
+    pub(super) fn start(self: &Arc<Self>, node: NodeId) {
+        let previous = self.machines.lock().get(&node).map(|machine| machine.disk.clone());
+        match &previous {
+            Some(disk) if disk.is_alive() => return,
+            Some(_) => {}
+            None => self.register(node),
+        }
+        let device = previous.unwrap_or_default().device;
+        let process = device.lock().process;
+        let (disk, view) = (MemoryDisk { device, process }, Mutex::new(self.view()));
+        let process = Arc::new(Process {
+            world: Arc::clone(self),
+            node,
+            disk: disk.clone(),
+            view,
+            revisions: watch::Sender::new(0),
+        });
+        let options = ReplicaOptions {
+            node,
+            cluster: process.clone(),
+            disk: Arc::new(disk.clone()),
+            dir: "/replicas".into(),
+            file_bytes: FILE_BYTES,
+            started: Instant::now(),
+        };
+        let replicas = Replicas::start(options, tokio::runtime::Handle::current());
+        self.machines.lock().insert(node, Machine { disk, replicas: replicas.clone() });
+        tokio::spawn(async move {
+            while process.disk.is_alive() {
+                process.catch_up();
+                wait_ms(process.world.random.below(300)).await;
+            }
+            replicas.stop().await;
+        });
+    }
+
+    fn is_connected(&self, node: NodeId) -> bool {
+        let cut = self.cut.lock().iter().filter(|(from, to)| *from == node || *to == node).count();
+        cut < self.nodes().len() && !self.paused.borrow().contains(&node)
+    }
+
+    /// Records in the catalog which brokers are alive. Never returns.
+    pub(super) async fn detect_failures(self: Arc<Self>) {
+        loop {
+            wait_ms(self.random.below(2_000)).await;
+            for node in self.nodes() {
+                match (
+                    self.machine(node).disk.is_alive() && self.is_connected(node),
+                    self.view().is_declared_dead(node),
+                ) {
+                    (true, true) => self.register(node),
+                    (false, false) => self.apply(node, LoseBroker { broker: node }).unwrap(),
+                    _ => {}
+                }
+            }
+        }
+    }
+
+    async fn transmit(&self, from: NodeId, to: NodeId) -> Result<(), Fault> {
+        let delay_max = if self.random.below(200) == 0 { 800 } else { 3 };
+        wait_ms(self.random.below(delay_max)).await;
+        let _ = self
+            .paused
+            .subscribe()
+            .wait_for(|paused| !paused.contains(&from) && !paused.contains(&to))
+            .await;
+        if self.cut.lock().contains(&(from, to)) {
+            wait_ms(5_000).await;
+            return Err(Fault::retry("the connection timed out"));
+        }
+        Ok(())
+    }
+}
+
+struct Process {
+    world: Arc<World>,
+    node: NodeId,
+    disk: MemoryDisk,
+    view: Mutex<Arc<Catalog>>,
+    revisions: watch::Sender<u64>,
+}
+
+impl Process {
+    fn catch_up(&self) {
+        let latest = self.world.view();
+        if !Arc::ptr_eq(&self.view(), &latest) && self.world.is_connected(self.node) {
+            *self.view.lock() = latest;
+            self.revisions.send_modify(|revision| *revision += 1);
+        }
+    }
+}
+
+fn check(is_up: bool) -> Result<(), Fault> {
+    if is_up { Ok(()) } else { Err(Fault::retry("it is unreachable")) }
+}
+
+impl Cluster for Process {
+    fn view(&self) -> Arc<Catalog> {
+        Arc::clone(&self.view.lock())
+    }
+
+    fn watch(&self) -> watch::Receiver<u64> {
+        self.revisions.subscribe()
+    }
+
+    fn commit(&self, change: UpdateReplication) -> BoxFuture<'_, Result<(), Fault>> {
+        Box::pin(async move {
+            wait_ms(self.world.random.below(20)).await;
+            check(self.disk.is_alive() && self.world.is_connected(self.node))?;
+            let applied = self.world.apply(self.node, change);
+            // The response can be lost.
+            check(self.world.random.below(20) > 0)?;
+            self.catch_up();
+            applied
+        })
+    }
+
+    fn call(&self, request: ReplicaRequest) -> BoxFuture<'_, Result<ReplicaResponse, Fault>> {
+        let (world, from, to, is_sent) =
+            (Arc::clone(&self.world), self.node, NodeId(request.to), self.disk.is_alive());
+        // A task, because a request can arrive after its sender has given up.
+        let delivery = tokio::spawn(async move {
+            world.transmit(from, to).await?;
+            let machine = world.machine(to);
+            check(is_sent && machine.disk.is_alive())?;
+            let response = machine.replicas.handle(request).await;
+            check(machine.disk.is_alive())?;
+            world.transmit(to, from).await.map(|()| response)
+        });
+        Box::pin(async move {
+            delivery
+                .await
+                .unwrap()
+                .and_then(|response| check(self.disk.is_alive()).map(|()| response))
+        })
+    }
+
+    fn now(&self) -> WallMs {
+        self.world.now()
+    }
+
+    fn random(&self) -> u64 {
+        self.world.random.below(usize::MAX) as u64
+    }
+}

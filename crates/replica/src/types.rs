@@ -1,0 +1,70 @@
+//! openraft type configuration and aliases.
+//!
+//! A Raft node id identifies one replica's files, not its broker. A replica that loses its files
+//! gets a new id, so it can never vote in place of what it has forgotten. The node's address is the
+//! id of its broker.
+
+use bytes::Bytes;
+use danube_core::NodeId;
+use danube_meta::raft_proto::EntryData;
+use danube_wire::peer::{Commands, ObjectCommand};
+use openraft::{AnyError, BasicNode, EntryPayload, StorageIOError};
+use prost::Message;
+use std::io::{self, Cursor};
+
+openraft::declare_raft_types!(
+    /// The response to a command is whether its condition held.
+    pub(crate) Types: D = Proposal, R = bool, NodeId = u64, Node = BasicNode,
+);
+
+pub(crate) type Entry = openraft::Entry<Types>;
+pub(crate) type LogId = openraft::LogId<u64>;
+pub(crate) type Vote = openraft::Vote<u64>;
+pub(crate) type Membership = openraft::StoredMembership<u64, BasicNode>;
+pub(crate) type Raft = openraft::Raft<Types>;
+pub(crate) type StorageError = openraft::StorageError<u64>;
+
+/// Size limit of an object that is stored in one Raft entry.
+pub(crate) const ENTRY_BYTES_MAX: usize = 1 << 20;
+
+/// A command, and the content of the object that it stores. It is always encoded as protobuf; the
+/// serde implementations only satisfy openraft's trait bounds.
+#[derive(Debug, Clone, Default, PartialEq, serde::Serialize, serde::Deserialize)]
+pub(crate) struct Proposal {
+    #[serde(skip)]
+    pub command: ObjectCommand,
+    #[serde(skip)]
+    pub data: Bytes,
+}
+
+impl EntryData for Proposal {
+    fn encode(&self) -> Commands {
+        Commands { commands: vec![self.command.encode_to_vec().into(), self.data.clone()] }
+    }
+
+    fn decode(encoded: &Commands) -> Result<Proposal, String> {
+        let [command, data] = &encoded.commands[..] else {
+            return Err("expected a command and its data".to_owned());
+        };
+        let command = ObjectCommand::decode(&**command).map_err(|error| error.to_string())?;
+        Ok(Proposal { command, data: data.clone() })
+    }
+}
+
+/// Returns the approximate size of an entry in bytes.
+pub(crate) fn entry_bytes(entry: &Entry) -> usize {
+    size_of::<Entry>()
+        + match &entry.payload {
+            EntryPayload::Normal(proposal) => proposal.command.encoded_len() + proposal.data.len(),
+            EntryPayload::Blank | EntryPayload::Membership(_) => 0,
+        }
+}
+
+/// Returns the broker that hosts a Raft node, or an id that no broker has if the address is invalid.
+pub(crate) fn broker_at(address: &str) -> NodeId {
+    NodeId(address.parse().unwrap_or(0))
+}
+
+pub(crate) fn storage_error(error: io::Error) -> StorageError {
+    StorageIOError::write(AnyError::new(&error)).into()
+}

@@ -1,0 +1,72 @@
+//! Finds damage in the local log, so that it never reaches the replicas.
+//!
+//! Invariant: a checkpoint of a replicated log is uploaded only if its protected topics are intact,
+//! because it makes garbage collection delete the WAL chunks that have their only good copy.
+
+use crate::objects::{DATA, segment_path};
+use crate::remote_store::RemoteStore;
+use danube_core::TopicId;
+use danube_store::{LogSnapshot, MaintenanceError, SnapshotSegment, Store};
+use futures::TryStreamExt;
+use object_store::path::Path;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// Name of an empty file in the log's directory which records that the log is damaged, until it is
+/// replaced.
+pub const DAMAGED_FILE: &str = "damaged";
+const READ_BYTES: usize = 1 << 20;
+
+/// Returns whether a topic's durability depends on the remote log.
+pub type ProtectedTopics = Arc<dyn Fn(TopicId) -> bool + Send + Sync>;
+
+/// Checks what an upload of `snapshot` would add to `store`, and returns the snapshot or its damage.
+pub(crate) async fn check_snapshot(
+    store: &RemoteStore,
+    snapshot: LogSnapshot,
+    is_protected: ProtectedTopics,
+) -> Result<Result<LogSnapshot, String>, MaintenanceError> {
+    let listed =
+        store.list(Some(&Path::from(DATA))).map_ok(|object| (object.location, object.size));
+    // Without a listing, every segment is checked.
+    let stored: BTreeSet<_> = listed.try_collect().await.unwrap_or_default();
+    let check = move || {
+        let is_new = |file: &&SnapshotSegment| {
+            !stored.contains(&(segment_path(file), file.len)) && file.path.exists()
+        };
+        match snapshot.find_damage(snapshot.files.iter().filter(is_new), &*is_protected) {
+            Ok(damage) => Ok(damage.map_or(Ok(snapshot), Err)),
+            Err(error) => {
+                let dir = snapshot.files.first().and_then(|file| file.path.parent());
+                let path = dir.map(Into::into).unwrap_or_default();
+                Err(MaintenanceError::Io {
+                    action: "check the segments in",
+                    path,
+                    error: error.to_string(),
+                })
+            }
+        }
+    };
+    tokio::task::spawn_blocking(check).await.expect("the check does not panic")
+}
+
+/// Describes damage that would keep the log in `dir`, which has just been opened, from being
+/// uploaded to `store`. Blocks on the disk. Other errors are left for the upload to report.
+pub async fn find_local_damage(
+    log: &Store,
+    dir: &std::path::Path,
+    store: &RemoteStore,
+    is_protected: ProtectedTopics,
+) -> Option<String> {
+    if dir.join(DAMAGED_FILE).exists() {
+        return Some("the previous start of this broker found damage".to_owned());
+    }
+    let mut journal = log.wal_reader();
+    let error = std::iter::from_fn(|| journal.next_chunk(0, 0, READ_BYTES).transpose())
+        .find_map(Result::err);
+    if let Some(MaintenanceError::Io { path, error, .. }) = error.filter(|_| journal.is_at_damage())
+    {
+        return Some(format!("{error} in {}", path.display()));
+    }
+    check_snapshot(store, log.snapshotter().take().ok()?, is_protected).await.ok()?.err()
+}
