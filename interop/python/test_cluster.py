@@ -147,6 +147,13 @@ class Owners(ClusterTestCase):
         os.mkdir(shared)
         await self.cluster.ctl("cluster", "storage", "shared-fs", "--root", shared)
         await self.cluster.ctl("topics", "create", self.topic, "--intent", "task_queue", "--persistence", "tier")
+        await self.kill_owners_in_turn()
+
+    async def test_owners_of_a_replicated_queue_are_killed_and_no_call_fails(self):
+        await self.cluster.ctl("topics", "create", self.topic, "--intent", "task_queue")
+        await self.kill_owners_in_turn()
+
+    async def kill_owners_in_turn(self):
         # With the client's own patience, and no more.
         producer = self.client.new_producer().with_topic(self.topic).with_name("p").build()
         await within("the producer", producer.create())

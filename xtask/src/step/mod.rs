@@ -103,6 +103,9 @@ pub const SOAK: Suite = Suite {
     steps: &[
         Step::new(Build, "binary", "debug build with all tests", build::debug).uses(DebugBuild),
         Step::new(Test, "cluster", "random faults in a cluster", soak::cluster).needs(BINARY),
+        Step::new(Test, "disasters", "power loss and damage with replication", soak::disasters)
+            .needs(BINARY),
+        Step::new(Test, "replicas", "simulation of replica groups", soak::replica_simulation),
         Step::new(Test, "crashes", "killed brokers and lost disks", soak::crashes).needs(BINARY),
         Step::new(Test, "storage", "random S3, Valkey and broker failures", soak::storage)
             .setup(interop::setup_storage)

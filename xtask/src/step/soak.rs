@@ -7,8 +7,10 @@ use crate::workspace::Workspace;
 use anyhow::Result;
 use xshell::cmd;
 
-/// Rounds in each of the two cluster fault tests: every fault three times.
+/// Rounds in each of the cluster fault tests: every fault three times.
 const CLUSTER_ROUNDS: u32 = 54;
+const DISASTER_ROUNDS: u32 = 1_000;
+const REPLICA_HISTORIES: &str = "1000";
 const LOST_MACHINE_ROUNDS: u32 = 100;
 const STORAGE_ROUNDS: u32 = 80;
 /// How often the library tests are repeated, each time with another seed.
@@ -23,6 +25,18 @@ pub fn cluster(workspace: &Workspace) -> Result<()> {
     let shell = workspace.shell()?;
     interop::set_default_rounds(&shell, CLUSTER_ROUNDS);
     build::matching_tests(&shell, "cluster::lab::")
+}
+
+pub fn disasters(workspace: &Workspace) -> Result<()> {
+    let shell = workspace.shell()?;
+    interop::set_default_rounds(&shell, DISASTER_ROUNDS);
+    build::matching_tests(&shell, "cluster::disasters::")
+}
+
+pub fn replica_simulation(workspace: &Workspace) -> Result<()> {
+    let shell = workspace.shell()?;
+    shell.set_var("DANUBE_TEST_HISTORIES", REPLICA_HISTORIES);
+    Ok(cmd!(shell, "cargo test --quiet --locked -p danube-replica").run()?)
 }
 
 pub fn crashes(workspace: &Workspace) -> Result<()> {

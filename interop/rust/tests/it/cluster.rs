@@ -13,10 +13,19 @@ async fn broker_id(broker: &Broker) -> String {
     line.and_then(|line| line.split(' ').next()).expect("the broker is listed").to_owned()
 }
 
-/// Kills the topic's owner four times. Set `KILLS=50` for a longer run.
 #[tokio::test]
 async fn no_call_fails_while_owners_are_killed_in_turn() {
-    let seeds = [7650, 7651, 7652].map(|port| format!("{}:{port}", own_loopback_address()));
+    kill_owners_in_turn([7650, 7651, 7652], true).await;
+}
+
+#[tokio::test]
+async fn no_call_fails_while_owners_of_a_replicated_queue_are_killed() {
+    kill_owners_in_turn([7653, 7654, 7655], false).await;
+}
+
+/// Kills the topic's owner four times. Set `KILLS=50` for a longer run.
+async fn kill_owners_in_turn(raft_ports: [u16; 3], has_shared_storage: bool) {
+    let seeds = raft_ports.map(|port| format!("{}:{port}", own_loopback_address()));
     let start = async |at: usize| {
         Broker::start_with(&["--raft-addr", &seeds[at], "--seed-nodes", &seeds.join(",")]).await
     };
@@ -25,7 +34,9 @@ async fn no_call_fails_while_owners_are_killed_in_turn() {
     std::fs::create_dir(&shared).expect("created");
     let shared = shared.canonicalize().expect("the directory exists");
     gateway.ctl(&format!("brokers unload --broker-id {}", broker_id(&gateway).await)).await;
-    gateway.ctl(&format!("cluster storage shared-fs --root {}", shared.display())).await;
+    if has_shared_storage {
+        gateway.ctl(&format!("cluster storage shared-fs --root {}", shared.display())).await;
+    }
     gateway.ctl(&format!("topics create {TOPIC} --intent task_queue --persistence tier")).await;
 
     // The producer uses the upstream client's default retry settings.

@@ -6,12 +6,17 @@
 #include <errno.h>
 #include <fcntl.h>
 #include <netinet/in.h>
+#include <pthread.h>
+#include <stdarg.h>
 #include <stdint.h>
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/mman.h>
 #include <sys/prctl.h>
+#include <sys/sendfile.h>
 #include <sys/socket.h>
+#include <sys/stat.h>
 #include <sys/uio.h>
 #include <time.h>
 #include <unistd.h>
@@ -34,11 +39,46 @@ int clock_gettime(clockid_t clock, struct timespec *now) {
     return result;
 }
 
+// If SYNCED names a directory, keeps a copy of the file there as it is at this sync. Inode numbers
+// are reused, so the copy's name includes the file's birth time.
+static void keep_synced_copy(int file) {
+    static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
+    char *dir = getenv("SYNCED"), source[64], temporary[4096], copy[4096];
+    struct statx about = {0};
+    if (!dir || statx(file, "", AT_EMPTY_PATH, STATX_BASIC_STATS | STATX_BTIME, &about) || !S_ISREG(about.stx_mode)) return;
+    snprintf(source, sizeof source, "/proc/self/fd/%d", file);
+    snprintf(temporary, sizeof temporary, "%s/new", dir);
+    snprintf(copy, sizeof copy, "%s/%llu-%lld-%u", dir, about.stx_ino, about.stx_btime.tv_sec, about.stx_btime.tv_nsec);
+    pthread_mutex_lock(&lock);
+    int from = open(source, O_RDONLY), to = open(temporary, O_WRONLY | O_CREAT | O_TRUNC, 0600);
+    ssize_t sent;
+    while ((sent = sendfile(to, from, NULL, 1 << 30)) > 0) {}
+    if (sent || close(from) || close(to) || rename(temporary, copy)) abort();
+    pthread_mutex_unlock(&lock);
+}
+
+// If BOOT_ID names a file, it replaces the kernel's boot id, by which the log detects a power loss.
+int open64(const char *path, int flags, ...) {
+    REAL(open64);
+    va_list rest;
+    va_start(rest, flags);
+    mode_t mode = va_arg(rest, mode_t);
+    va_end(rest);
+    return real(strcmp(path, "/proc/sys/kernel/random/boot_id") ? path : getenv("BOOT_ID") ?: path, flags, mode);
+}
+
+int fsync(int file) {
+    REAL(fsync);
+    keep_synced_copy(file);
+    return real(file);
+}
+
 int fdatasync(int file) {
     REAL(fdatasync);
     char thread[16] = "";
     if (faults->stalled) prctl(PR_GET_NAME, thread);
     while (faults->stalled == ALL_DISKS || (faults->stalled == LOG_DISK && strstr(thread, "journal"))) usleep(10000);
+    keep_synced_copy(file);
     return real(file);
 }
 

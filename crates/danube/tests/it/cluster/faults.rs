@@ -32,6 +32,14 @@ pub(super) struct Faults(TempDir);
 
 impl Faults {
     pub(super) fn start(is_secured: bool) -> (Cluster, Faults) {
+        Faults::start_with_variables(is_secured, &|_| Vec::new())
+    }
+
+    /// Like [`start`](Self::start), with further `NAME=value` variables for each broker.
+    pub(super) fn start_with_variables(
+        is_secured: bool,
+        variables: &(impl Fn(usize) -> Vec<String> + Sync),
+    ) -> (Cluster, Faults) {
         let dir = tempfile::tempdir().expect("a directory");
         let (source, library) = (dir.path().join("faults.c"), dir.path().join("faults.so"));
         std::fs::write(&source, include_str!("faults.c")).expect("written");
@@ -46,7 +54,10 @@ impl Faults {
             std::fs::write(&file, [0; 64]).expect("written");
             let (preload, file) =
                 (format!("LD_PRELOAD={}", library.display()), format!("FAULTS={}", file.display()));
-            Node::start_under(&["env", &preload, &file], flags)
+            let variables = variables(at);
+            let wrapper =
+                ["env", &preload, &file].into_iter().chain(variables.iter().map(String::as_str));
+            Node::start_under(&Vec::from_iter(wrapper), flags)
         });
         (cluster, Faults(dir))
     }
@@ -67,8 +78,15 @@ impl Faults {
         let ports = ports.map(|port| port.parse::<SocketAddrV4>().expect("an address"));
         let ports =
             ports.map(|socket| i64::from(socket.ip().to_bits()) << 16 | i64::from(socket.port()));
-        let mut bytes: Vec<u8> =
-            numbers.into_iter().chain(ports).flat_map(i64::to_ne_bytes).collect();
+        self.write(at, numbers.into_iter().chain(ports).flat_map(i64::to_ne_bytes).collect());
+    }
+
+    /// Ends the faults of all brokers.
+    pub(super) fn clear(&self) {
+        (0..3).for_each(|at| self.write(at, Vec::new()));
+    }
+
+    fn write(&self, at: usize, mut bytes: Vec<u8>) {
         bytes.resize(64, 0);
         // Overwrite in place: truncating a mapped file would crash the broker with SIGBUS.
         let file = std::fs::File::options().write(true).open(self.0.path().join(at.to_string()));

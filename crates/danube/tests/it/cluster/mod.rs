@@ -2,6 +2,8 @@
 
 mod attacks;
 mod damage;
+#[cfg(target_os = "linux")]
+mod disasters;
 mod failover;
 #[cfg(target_os = "linux")]
 mod faults;
@@ -17,10 +19,15 @@ mod membership;
 mod mounts;
 mod operating;
 mod operator_errors;
+#[cfg(target_os = "linux")]
+mod power;
 mod publish_consume;
+mod replication;
 mod restore;
 mod runbook;
 mod tasks;
+#[cfg(target_os = "linux")]
+mod traffic;
 mod upgrade;
 
 use crate::harness::{Node, Run, danube};

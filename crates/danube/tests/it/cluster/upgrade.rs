@@ -126,3 +126,32 @@ async fn brokers_can_be_upgraded_and_rolled_back_until_the_upgrade_is_finalized(
     let stderr = String::from_utf8_lossy(&downgraded.stderr);
     assert!(!downgraded.status.success() && stderr.contains("level"), "{stderr}");
 }
+
+#[test]
+fn an_upgraded_cluster_keeps_its_settings_and_replicates_a_topic_with_its_history() {
+    let home = tempfile::tempdir().expect("a directory");
+    let link = home.path().join("danube");
+    std::os::unix::fs::symlink(previous_binary(), &link).expect("linked");
+    let wrapper = ["sh", "-c", r#"shift; exec "$0" "$@""#, link.to_str().expect("text")];
+    let mut cluster =
+        Cluster::start_with_launcher(false, &|_, flags| Node::start_under(&wrapper, flags));
+    let mut acknowledged = Vec::new();
+    cluster.ok(&format!("topics create {JOBS} --intent audit_log"));
+    cluster.publish_jobs(3, &mut acknowledged);
+    std::fs::remove_file(&link).expect("removed");
+    std::os::unix::fs::symlink(DANUBE, &link).expect("linked");
+    for at in 0..3 {
+        cluster.nodes[at].kill();
+        cluster.nodes[at].restart();
+        cluster.until_healthy();
+    }
+    let replicate = format!("topics configure {JOBS} --persistence tier");
+    cluster.refused(&replicate, "finalize-upgrade");
+    cluster.ok("cluster finalize-upgrade --yes");
+    cluster.until_status_says("Replication is not enabled for");
+    cluster.ok(&replicate);
+    cluster.publish_jobs(1, &mut acknowledged);
+    cluster.until_healthy();
+    cluster.lose_disk(cluster.owner(JOBS));
+    assert_eq!(cluster.payloads(JOBS), acknowledged);
+}

@@ -1,0 +1,191 @@
+//! Faults that destroy data, in a replicated cluster under traffic: power loss, corrupt and truncated
+//! files, lost disks, and membership changes during a partition. Nothing acknowledged may be lost.
+//!
+//! `DANUBE_TEST_ROUNDS` sets the number of rounds. `DANUBE_TEST_SEED` repeats the faults.
+
+use super::Cluster;
+use super::faults::{Fault, Faults};
+use super::power::Power;
+use super::replication::{damage_file, files_below};
+use super::traffic::Traffic;
+use crate::crash::Random;
+use rustix::process::Signal;
+use std::time::{Duration, Instant};
+
+const TOPICS: [(&str, &str, &str); 3] = [
+    ("/default/lab/jobs", "task_queue", "tier"),
+    ("/default/lab/ledger", "audit_log", "tier"),
+    ("/default/lab/mails", "task_queue", "tier"),
+];
+/// Rounds after which a new cluster is started, so that the history stays small.
+const ROUNDS_PER_CLUSTER: usize = 40;
+
+#[derive(Debug, Clone, Copy)]
+enum Disaster {
+    AllLosePower,
+    DataFilesDamaged { truncates: bool },
+    SnapshotsDamaged { truncates: bool },
+    PowerLossWithPauses,
+    DiskLost,
+    ReplacedDuringPartition,
+}
+
+const DISASTERS: [Disaster; 8] = [
+    Disaster::AllLosePower,
+    Disaster::DataFilesDamaged { truncates: false },
+    Disaster::DataFilesDamaged { truncates: true },
+    Disaster::SnapshotsDamaged { truncates: false },
+    Disaster::SnapshotsDamaged { truncates: true },
+    Disaster::PowerLossWithPauses,
+    Disaster::DiskLost,
+    Disaster::ReplacedDuringPartition,
+];
+
+struct Scene<'a> {
+    traffic: Traffic,
+    cluster: Cluster,
+    faults: Faults,
+    power: Power,
+    random: &'a mut Random,
+}
+
+#[test]
+fn no_disaster_loses_an_acknowledged_message() {
+    let (mut random, seed) = Random::seeded();
+    println!("faults from DANUBE_TEST_SEED={seed}");
+    let rounds = std::env::var("DANUBE_TEST_ROUNDS")
+        .map_or(DISASTERS.len(), |text| text.parse().expect("a number"));
+    let mut remaining = Vec::new();
+    for rounds in Vec::from_iter(1..=rounds).chunks(ROUNDS_PER_CLUSTER) {
+        let (cluster, faults, power) = Power::start();
+        // Small files, so that segments and snapshots appear within a few rounds.
+        std::fs::write(
+            cluster.home.path().join("danube.yml"),
+            "storage: {journal_file_bytes: 65536}",
+        )
+        .unwrap();
+        let mut scene = Scene {
+            traffic: Traffic::start(&cluster, &TOPICS),
+            cluster,
+            faults,
+            power,
+            random: &mut random,
+        };
+        for round in rounds {
+            if remaining.is_empty() {
+                remaining.extend(DISASTERS);
+            }
+            let (disaster, begun) =
+                (remaining.swap_remove(scene.pick(remaining.len())), Instant::now());
+            let topic = TOPICS[scene.pick(TOPICS.len())].0;
+            let victim = scene.cluster.owner(topic);
+            println!("round {round}: {disaster:?} at broker {victim}");
+            scene.cluster.avoid(victim);
+            scene.strike(disaster, victim);
+            scene.recover();
+            println!("recovered after {:?}", begun.elapsed());
+        }
+        scene.traffic.check(&scene.cluster);
+    }
+}
+
+#[expect(clippy::disallowed_methods, reason = "the duration is part of the fault")]
+fn last_for(ms: u64) {
+    std::thread::sleep(Duration::from_millis(ms));
+}
+
+impl Scene<'_> {
+    fn pick(&mut self, count: usize) -> usize {
+        self.random.below(count as u64) as usize
+    }
+
+    fn strike(&mut self, disaster: Disaster, victim: usize) {
+        let other = (victim + 1 + self.pick(2)) % 3;
+        let third = 3 - victim - other;
+        match disaster {
+            Disaster::AllLosePower => {
+                self.cluster.kill_all();
+                (0..3).for_each(|at| self.power.lose(&self.cluster, at));
+                self.cluster.restart_all();
+            }
+            Disaster::DataFilesDamaged { truncates } => {
+                self.damage(victim, &[".log", "blobs/"], truncates)
+            }
+            Disaster::SnapshotsDamaged { truncates } => {
+                self.damage(victim, &["checkpoint", "snapshot", "state", "started"], truncates)
+            }
+            Disaster::PowerLossWithPauses => {
+                // One follower misses the last writes. The other loses its power while the owner is
+                // paused, so only what it has synced can reach the next leader.
+                self.cluster.nodes[third].signal(Signal::STOP);
+                last_for(200 + self.random.below(1_000));
+                self.cluster.nodes[victim].signal(Signal::STOP);
+                self.cluster.nodes[other].kill();
+                self.power.lose(&self.cluster, other);
+                self.cluster.nodes[third].signal(Signal::CONT);
+                self.cluster.nodes[other].restart();
+                self.cluster.until_declared_dead(victim);
+                self.cluster.until_moves_finish();
+                self.cluster.nodes[victim].signal(Signal::CONT);
+            }
+            Disaster::DiskLost => {
+                self.cluster.lose_disk(victim);
+                self.traffic.await_progress(&self.cluster, TOPICS.len());
+                self.cluster.nodes[victim].restart();
+                self.cluster.remove_predecessor(victim);
+            }
+            Disaster::ReplacedDuringPartition => {
+                self.cluster.lose_disk(victim);
+                let (one, two) = if self.pick(2) == 0 { (victim, other) } else { (other, third) };
+                self.faults.set(&self.cluster, one, Fault::PartitionedFrom(&[two]));
+                self.faults.set(&self.cluster, two, Fault::PartitionedFrom(&[one]));
+                let duration_ms = self.random.below(6_000);
+                std::thread::scope(|scope| {
+                    scope.spawn(|| self.cluster.nodes[victim].restart());
+                    last_for(duration_ms);
+                    self.faults.clear();
+                });
+                self.cluster.remove_predecessor(victim);
+            }
+        }
+    }
+
+    /// Damages about half of the matching files of the victim's own log and of its replicas. Killing
+    /// all brokers keeps the victim's topics from failing over first.
+    fn damage(&mut self, victim: usize, names: &[&str], truncates: bool) {
+        let kills_all = self.pick(2) == 0;
+        if kills_all {
+            self.cluster.kill_all()
+        } else {
+            _ = self.cluster.nodes[victim].kill()
+        }
+        let data = self.cluster.nodes[victim].data_dir().to_owned();
+        for path in [files_below(&data.join("wal")), files_below(&data.join("replicas"))].concat() {
+            let name = path.strip_prefix(&data).expect("it is below").to_string_lossy();
+            if names.iter().any(|part| name.contains(part)) && self.pick(2) == 0 {
+                damage_file(&path, self.random.below(1 << 32) as usize, truncates);
+            }
+        }
+        if kills_all { self.cluster.restart_all() } else { self.cluster.nodes[victim].restart() }
+    }
+
+    /// Waits until the cluster is healthy, and restarts a broker if the status asks for that.
+    fn recover(&mut self) {
+        let asking = |cluster: &Cluster, status: &str| {
+            (0..3).find(|at| {
+                status.contains(&format!("Broker {} cannot upload", cluster.ids[*at]))
+                    && status.contains("restart it to rebuild")
+            })
+        };
+        self.traffic.await_progress(&self.cluster, TOPICS.len());
+        self.cluster.until("the cluster is healthy or asks for a restart", |cluster| {
+            let status = cluster.json("cluster status");
+            status["health"] == "healthy" || asking(cluster, &status.to_string()).is_some()
+        });
+        if let Some(at) = asking(&self.cluster, &self.cluster.json("cluster status").to_string()) {
+            self.cluster.nodes[at].kill();
+            self.cluster.nodes[at].restart();
+            self.recover();
+        }
+    }
+}

@@ -1,0 +1,279 @@
+//! Three brokers without shared storage, which replicate their logs to each other.
+
+use super::operator_errors::{JOBS, assert_has, put_back};
+use super::{Cluster, TIMEOUT};
+use crate::harness::Node;
+use crate::wire::within;
+use danube_sdk::Position;
+use rustix::process::Signal;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+/// Size of a message that fills a journal file of these tests quickly.
+const LARGE_BYTES: usize = 100_000;
+
+pub(super) fn files_below(dir: &Path) -> Vec<PathBuf> {
+    let entries = std::fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
+    let mut files: Vec<_> = entries
+        .flat_map(|path| if path.is_dir() { files_below(&path) } else { vec![path] })
+        .collect();
+    files.sort();
+    files
+}
+
+/// Flips a bit of a file or truncates it, at `position` modulo its length without trailing zeros.
+pub(super) fn damage_file(path: &Path, position: usize, truncates: bool) {
+    use std::os::unix::fs::FileExt;
+    let bytes = std::fs::read(path).expect("readable");
+    let Some(last) = bytes.iter().rposition(|byte| *byte != 0) else { return };
+    let (at, file) =
+        (position % (last + 1), std::fs::File::options().write(true).open(path).expect("writable"));
+    let damaged = if truncates {
+        file.set_len(at as u64)
+    } else {
+        file.write_all_at(&[bytes[at] ^ 4], at as u64)
+    };
+    damaged.expect("written");
+}
+
+fn large(number: usize) -> String {
+    format!("{number:09} ").repeat(LARGE_BYTES / 10)
+}
+
+impl Cluster {
+    /// Starts a cluster with the topic [`JOBS`], and returns that topic's owner too.
+    fn replicated(intent: &str) -> (Cluster, usize) {
+        let mut cluster = Cluster::start();
+        cluster.ok(&format!("topics create {JOBS} --intent {intent}"));
+        let owner = cluster.owner(JOBS);
+        cluster.avoid(owner);
+        (cluster, owner)
+    }
+
+    pub(super) fn lose_disk(&mut self, at: usize) {
+        self.nodes[at].kill();
+        std::fs::remove_dir_all(self.nodes[at].data_dir()).expect("removed");
+        self.avoid(at);
+    }
+
+    /// Removes the broker whose machine has started again with an empty disk.
+    pub(super) fn remove_predecessor(&mut self, at: usize) {
+        let remove = format!("cluster remove-node --node-id {} --yes", self.ids[at]);
+        self.until(&remove, |cluster| {
+            cluster.ctl(&remove).code == 0 || cluster.member(at).is_null()
+        });
+        self.ids[at] = self.id_of(at);
+    }
+
+    fn replica_dir(&self, at: usize, owner: usize) -> PathBuf {
+        self.nodes[at].data_dir().join(format!("replicas/{}", self.ids[owner]))
+    }
+
+    async fn publish_large(&self, numbers: std::ops::Range<usize>) {
+        let producer = self
+            .client(self.ctl_target)
+            .producer(JOBS)
+            .timeout(TIMEOUT)
+            .open()
+            .await
+            .expect("opens");
+        for number in numbers {
+            producer.send(large(number), None).await.expect("published");
+        }
+    }
+
+    async fn consume_large(&self, subscription: &str, numbers: std::ops::Range<usize>) {
+        let consumer =
+            self.client(self.ctl_target).consumer(JOBS, subscription).start(Position::Earliest);
+        let consumer = consumer.subscribe().await.expect("subscribes");
+        for number in numbers {
+            let message = within("a message", consumer.next()).await.expect("received");
+            assert!(message.payload() == large(number), "message {number}");
+            consumer.ack(&message).await.expect("acknowledged");
+        }
+        consumer.close().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn messages_and_acks_survive_the_loss_of_every_disk_in_turn() {
+    let (mut cluster, owner) = Cluster::replicated("audit_log");
+    for round in 0..3 {
+        cluster.publish_large(round * 30..round * 30 + 30).await;
+        cluster.consume_large("workers", round * 10..round * 10 + 10).await;
+        let victim = (owner + round) % 3;
+        cluster.lose_disk(victim);
+        cluster.until_status_says("2 of 3 copies are in sync");
+        cluster.nodes[victim].restart();
+        cluster.remove_predecessor(victim);
+        cluster.until_healthy();
+    }
+    cluster.consume_large("workers", 30..90).await;
+    cluster.consume_large("history", 0..90).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn without_a_majority_nothing_is_acknowledged_or_delivered() {
+    let (mut cluster, owner) = Cluster::replicated("task_queue");
+    let (client, followers) = (cluster.client(owner), [1, 2].map(|step| (owner + step) % 3));
+    let producer = client.producer(JOBS).timeout(TIMEOUT).open().await.unwrap();
+    let consumer = client.consumer(JOBS, "workers").subscribe().await.unwrap();
+    cluster.ctl_target = owner;
+    cluster.nodes[followers[0]].signal(Signal::STOP);
+    producer.send("two copies", None).await.unwrap();
+    let first = within("a message", consumer.next()).await.unwrap();
+
+    cluster.nodes[followers[1]].signal(Signal::STOP);
+    let pending = tokio::spawn(async move { producer.send("one copy", None).await });
+    cluster.until_status_says("no majority of the replicas");
+    cluster.refused(&format!("topics publish {JOBS} -m refused"), "no majority of the replicas");
+    // The ack makes the subscription look at the end of the log again.
+    let ack = consumer.ack(&first);
+    assert!(tokio::time::timeout(Duration::from_millis(500), consumer.next()).await.is_err());
+    assert!(!pending.is_finished());
+
+    followers.iter().for_each(|at| cluster.nodes[*at].signal(Signal::CONT));
+    pending.await.unwrap().unwrap();
+    ack.await.unwrap();
+    assert!(within("a message", consumer.next()).await.unwrap().payload() == "one copy");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_scrub_repairs_segments_blobs_and_raft_logs_of_running_brokers() {
+    let (mut cluster, owner) = Cluster::replicated("audit_log");
+    cluster.publish_large(0..45).await;
+    let [one, two] = [1, 2].map(|step| cluster.replica_dir((owner + step) % 3, owner));
+    let matching = |dir: &Path, part| {
+        Vec::from_iter(
+            files_below(dir).into_iter().filter(|path| path.to_str().unwrap().contains(part)),
+        )
+    };
+    cluster.until("the segments are replicated", |_| matching(&one, "blobs/1-").len() >= 4);
+    let files = [
+        matching(&cluster.nodes[owner].data_dir().join("wal"), ".log").remove(0),
+        matching(&one, "blobs/1-").remove(0),
+    ];
+    let intact = files.clone().map(|path| std::fs::read(path).unwrap());
+    files.iter().for_each(|path| damage_file(path, 500_000, false));
+    damage_file(&matching(&two, ".log").pop().unwrap(), 20, false);
+    cluster.until("the files are repaired", |cluster| {
+        let is_rebuilt = cluster.nodes[(owner + 2) % 3]
+            .stderr()
+            .contains("rebuilding it from the other replicas");
+        cluster.json("cluster status")["health"] == "healthy"
+            && is_rebuilt
+            && !two.join("discarded").exists()
+            && files.iter().zip(&intact).all(|(path, bytes)| std::fs::read(path).unwrap() == *bytes)
+    });
+    cluster.lose_disk(owner);
+    cluster.consume_large("history", 0..45).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn damage_in_the_owners_journal_does_not_reach_the_replicas() {
+    let (mut cluster, owner) = Cluster::replicated("audit_log");
+    cluster.publish_large(0..5).await;
+    let files = files_below(&cluster.nodes[owner].data_dir().join("wal"));
+    damage_file(
+        files.iter().find(|path| path.extension().is_some_and(|end| end == "log")).unwrap(),
+        50_000,
+        false,
+    );
+    cluster.publish_large(5..30).await;
+    cluster.until_status_says("restart it to rebuild");
+    cluster.until("the topic has failed over", |cluster| cluster.owner(JOBS) != owner);
+    cluster.consume_large("history", 0..30).await;
+    cluster.nodes[owner].kill();
+    cluster.nodes[owner].restart();
+    cluster.until_healthy();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn replicas_free_the_space_of_finished_tasks() {
+    let (cluster, owner) = Cluster::replicated("task_queue");
+    tokio::join!(cluster.publish_large(0..400), cluster.consume_large("workers", 0..400));
+    let bytes = |at| {
+        files_below(&cluster.replica_dir(at, owner))
+            .iter()
+            .flat_map(|path| path.metadata())
+            .map(|file| file.len())
+            .sum::<u64>()
+    };
+    cluster.until("each replica is smaller than the last journal files", |cluster| {
+        cluster.json("cluster status")["health"] == "healthy"
+            && (0..3).all(|at| bytes(at) < 8 << 20)
+    });
+}
+
+#[test]
+fn an_owner_that_is_put_back_to_a_snapshot_catches_up_from_the_replicas() {
+    let ((mut cluster, owner), mut acknowledged) = (Cluster::replicated("audit_log"), Vec::new());
+    cluster.publish_jobs(3, &mut acknowledged);
+    let snapshot = cluster.snapshot(owner);
+    for _ in 0..2 {
+        cluster.publish_jobs(3, &mut acknowledged);
+        cluster.kill_all();
+        put_back(&cluster.nodes[owner], &snapshot);
+        cluster.restart_all();
+        cluster.until_healthy();
+        assert_has(&cluster.nodes[owner], &acknowledged);
+    }
+}
+
+#[test]
+fn the_last_replica_is_used_only_once_an_operator_accepts_a_loss() {
+    let ((mut cluster, owner), mut acknowledged) = (Cluster::replicated("audit_log"), Vec::new());
+    let (survivor, third) = ((owner + 1) % 3, (owner + 2) % 3);
+    cluster.lose_disk(third);
+    cluster.publish_jobs(3, &mut acknowledged);
+    cluster.lose_disk(owner);
+    let recovery = cluster.home.path().join("recovery.yml");
+    std::fs::write(&recovery, format!("seed_nodes: ['{}']", cluster.raft[survivor])).unwrap();
+    cluster.nodes[survivor].kill();
+    cluster.nodes[survivor].add_flags(&["--recovery-config", recovery.to_str().unwrap()]);
+    cluster.nodes[survivor].restart();
+    cluster.until_status_says(&format!(
+        "no majority of the replicas of broker {}",
+        cluster.ids[owner]
+    ));
+    cluster.ok(&format!("topics force-move --accept-loss --broker-id {}", cluster.ids[owner]));
+    cluster.until_moves_finish();
+    cluster.publish_jobs(1, &mut acknowledged);
+    assert_eq!(cluster.payloads(JOBS), acknowledged);
+    cluster.until_status_says("Only 1 of the 3 brokers");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_fourth_broker_takes_a_share_of_the_copies_and_zones_keep_them_apart() {
+    let zones = ["a", "b", "c"];
+    let mut cluster = Cluster::start_with_launcher(false, &|at, flags| {
+        Node::start_with(&[flags, &["--zone", zones[at]]].concat())
+    });
+    cluster.ok(&format!("topics create {JOBS} --intent audit_log"));
+    cluster.publish_large(0..30).await;
+    let (owner, raft) = (cluster.owner(JOBS), super::raft_address());
+    let fourth = std::thread::scope(|scope| {
+        let starting = scope
+            .spawn(|| Node::start_with(&["--raft-addr", &raft, "--join", "--zone", zones[owner]]));
+        cluster.until("it is added", |cluster| {
+            cluster.ctl(&format!("cluster add-node --node-addr {raft}")).code == 0
+        });
+        starting.join().unwrap()
+    });
+    cluster.nodes.push(fourth);
+    let id = cluster.id_of(3);
+    cluster.ids.push(id);
+    cluster.until("each log has one copy in each zone", |cluster| {
+        let has = |at, log| cluster.replica_dir(at, log).exists();
+        cluster.json("cluster status")["health"] == "healthy"
+            && (0..4).all(|log| has(owner, log) != has(3, log))
+    });
+    // The topic then fails over to the one broker that has no copy of it.
+    cluster.ok(&format!("brokers activate --broker-id {id}"));
+    for other in [1, 2].map(|step| cluster.ids[(owner + step) % 3]) {
+        cluster.ok(&format!("brokers unload --broker-id {other}"));
+    }
+    cluster.lose_disk(owner);
+    cluster.consume_large("history", 0..30).await;
+    assert_eq!(cluster.owner(JOBS), 3);
+}
