@@ -3,7 +3,7 @@
 //! A broker that is fenced and cut off, or whose disk has stalled, may never see the catalog change
 //! that takes its topics away. It must stop serving them on its own evidence.
 
-use crate::storage::{FENCED_AND_ISOLATED, RemoteStorage};
+use crate::storage::RemoteStorage;
 use danube_catalog::Topic;
 use danube_protocol::admission::{Displacement, PresumedDead};
 use std::sync::Arc;
@@ -41,7 +41,7 @@ impl Availability {
 
     /// Returns why the cluster may be continuing without this broker, or `None` if it is healthy.
     pub fn why_presumed_dead(&self) -> Option<&'static str> {
-        self.presumed_dead().map(describe)
+        self.presumed_dead().map(|reason| self.describe(reason))
     }
 
     /// Returns whether this broker must declare itself dead, so that its topics fail over.
@@ -52,7 +52,9 @@ impl Availability {
 
     /// Returns why this broker must not serve `topic` although the local catalog assigns it here.
     pub fn may_have_lost(&self, topic: &Topic) -> Option<&'static str> {
-        self.presumed_dead().filter(|reason| reason.stops(topic)).map(describe)
+        self.presumed_dead()
+            .filter(|reason| reason.stops(topic))
+            .map(|reason| self.describe(reason))
     }
 
     pub fn set_evacuating(&self, is_evacuating: bool) {
@@ -72,14 +74,14 @@ impl Availability {
         let mut rx = self.is_stalled.subscribe();
         while rx.changed().await.is_ok() && !*rx.borrow_and_update() {}
     }
-}
 
-fn describe(reason: PresumedDead) -> &'static str {
-    match reason {
-        PresumedDead::StalledDisk => STALLED,
-        PresumedDead::Displaced(Displacement::OutdatedDisk) => OUTDATED_DISK,
-        PresumedDead::Displaced(Displacement::DamagedDisk) => DAMAGED_DISK,
-        PresumedDead::Displaced(Displacement::OtherCluster) => OTHER_CLUSTER,
-        PresumedDead::CutOff => FENCED_AND_ISOLATED,
+    fn describe(&self, reason: PresumedDead) -> &'static str {
+        match reason {
+            PresumedDead::StalledDisk => STALLED,
+            PresumedDead::Displaced(Displacement::OutdatedDisk) => OUTDATED_DISK,
+            PresumedDead::Displaced(Displacement::DamagedDisk) => DAMAGED_DISK,
+            PresumedDead::Displaced(Displacement::OtherCluster) => OTHER_CLUSTER,
+            PresumedDead::CutOff => self.storage.cut_off_text(),
+        }
     }
 }

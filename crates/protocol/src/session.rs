@@ -104,6 +104,15 @@ impl UploadSession {
         (UploadSession { node, step: Step::Open }, vec![Effect::Open])
     }
 
+    /// Returns a session that replaces one whose broker reaches neither its replicas nor the catalog
+    /// leader. It cannot see a fence then, so it must assume one.
+    pub fn cut_off(node: NodeId, view: &Catalog) -> (UploadSession, Vec<Effect>) {
+        let mut session = UploadSession { node, step: Step::CatchUp };
+        let effects =
+            session.on(Err(Failure { kind: FailureKind::Transient, why: String::new() }), view);
+        (session, effects)
+    }
+
     /// Handles the result of the last effect.
     pub fn on(&mut self, result: Result<(), Failure>, view: &Catalog) -> Vec<Effect> {
         let (step, effects) = match result {

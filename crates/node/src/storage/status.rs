@@ -25,6 +25,9 @@ const FINISH_TIMEOUT: Duration = Duration::from_secs(2);
 pub const FENCED_AND_ISOLATED: &str =
     "this broker was declared dead and cannot reach the other brokers; connect to another broker";
 
+/// Error text while this broker reaches neither its replicas nor the catalog leader.
+const WITHOUT_MAJORITY: &str = "no majority of the replicas is available, and this broker cannot \
+                                reach the cluster's leader; connect to another broker";
 /// Error text during the initial upload of the existing log.
 const INITIAL_UPLOAD: &str = "the initial upload of the existing log has not finished";
 
@@ -64,8 +67,8 @@ pub(super) enum UploadState {
     Beginning(Arc<RemoteStoreHealth>),
     /// The log is being uploaded.
     Uploading(ActiveUpload),
-    /// Another broker has fenced this broker's log, and this broker cannot reach the catalog leader
-    /// to learn which of its topics failed over.
+    /// This broker's log was fenced or has no majority, and this broker cannot reach the catalog
+    /// leader to learn which of its topics failed over.
     CutOff,
     /// Uploading has stopped permanently, for the given reason.
     Ended(String),
@@ -159,7 +162,12 @@ impl RemoteStorage {
         self.replicas.as_ref()
     }
 
-    fn why_no_majority(&self) -> Option<String> {
+    /// Returns the error text while this broker is cut off from its cluster.
+    pub(crate) fn cut_off_text(&self) -> &'static str {
+        self.why_no_majority().map_or(FENCED_AND_ISOLATED, |_| WITHOUT_MAJORITY)
+    }
+
+    pub(super) fn why_no_majority(&self) -> Option<String> {
         self.replicas()?.why_no_majority()
     }
 
@@ -279,7 +287,7 @@ impl RemoteStorage {
             }
             UploadState::CutOff => UploadStatus {
                 phase: "opening",
-                why: Some(FENCED_AND_ISOLATED.into()),
+                why: Some(self.cut_off_text().into()),
                 ..UploadStatus::default()
             },
             UploadState::Ended(why) | UploadState::Displaced(_, why) => {

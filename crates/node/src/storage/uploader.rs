@@ -1,14 +1,15 @@
 //! The task that uploads this broker's log to the remote storage that the catalog names. It carries
 //! out the effects of `danube_protocol::session`.
 
+mod replicas;
+
 use super::destination::{Destination, protected_topics};
 use super::location::{buffer, log_location};
 use super::ownership::{ClaimError, StorageRoot};
-use super::status::{ActiveUpload, FENCED_AND_ISOLATED, RemoteStorage, UploadState};
+use super::status::{ActiveUpload, RemoteStorage, UploadState};
 use crate::rejoin::mark_alive;
 use danube_broker_telemetry::Clock;
-use danube_catalog::change::UpdateReplication;
-use danube_catalog::{Catalog, OnWaitTimeout, ReplicaSet, Storage};
+use danube_catalog::{Catalog, OnWaitTimeout, Storage};
 use danube_core::Fault;
 use danube_meta::Meta;
 use danube_protocol::admission::{Displacement, UploadPhase};
@@ -158,6 +159,23 @@ impl UploadSupervisor {
             return std::future::pending().await;
         }
         let (mut session, mut effects) = UploadSession::start(node);
+        loop {
+            tokio::select! {
+                () = self.drive(session, effects, destination, readers) => return,
+                () = self.until_isolated(), if matches!(destination, Destination::Replicas(_)) => {}
+            }
+            (session, effects) = UploadSession::cut_off(node, &self.meta.view());
+        }
+    }
+
+    /// Carries out a session's effects. Returns only when the local log is closed.
+    async fn drive(
+        &self,
+        mut session: UploadSession,
+        mut effects: Vec<Effect>,
+        destination: &Destination,
+        readers: &impl Fn() -> Option<LogReaders>,
+    ) {
         let (mut attempt, mut last_health) = (None::<Attempt>, None);
         loop {
             let mut result = Ok(());
@@ -210,7 +228,7 @@ impl UploadSupervisor {
             }
             Interruption::CutOff => {
                 if self.shared.phase() != UploadPhase::CutOff {
-                    tracing::error!("{FENCED_AND_ISOLATED}");
+                    tracing::error!("{}", self.shared.cut_off_text());
                 }
                 UploadState::CutOff
             }
@@ -342,7 +360,7 @@ impl UploadSupervisor {
         let (tx, rx) = watch::channel(UploadProgress::default());
         let snapshots = match location {
             Some(_) => catalog_snapshot_source(self.meta.clone()),
-            None => checkpoint_snapshot_source(self.meta.clone()),
+            None => replicas::checkpoint_snapshot_source(self.meta.clone()),
         };
         let mut uploader = LogUploader::new(store.clone(), run, snapshots, tx)
             .with_scrub(backend, Arc::clone(&health));
@@ -382,44 +400,6 @@ impl UploadSupervisor {
             never = buffering => match never {},
             never = upkeep => match never {},
         }
-    }
-
-    /// Gives up a damaged log if the replicas have a complete copy. Otherwise the upload is retried.
-    async fn on_damage(&self, store: &RemoteStore, damage: UploadError) -> UploaderError {
-        let is_incomplete = self.meta.view().recorded_replica_set(self.meta.node()).is_incomplete;
-        if is_incomplete || !matches!(danube_tier::remote_log_end(store).await, Ok(Some(_))) {
-            return damage.into();
-        }
-        // If this fails, the next start has to find the damage by itself.
-        let marker = self.dir.join(danube_tier::DAMAGED_FILE);
-        let _ = tokio::task::spawn_blocking(|| std::fs::write(marker, [])).await;
-        UploaderError::Repairable(damage)
-    }
-
-    /// Records in the catalog when a replica group that was formed again has the whole log.
-    async fn mark_complete(
-        &self,
-        destination: &Destination,
-        mut progress: watch::Receiver<UploadProgress>,
-    ) -> Infallible {
-        let owner = self.meta.node();
-        let is_uploaded = progress.wait_for(|progress| progress.safe_at.is_some()).await.is_ok();
-        while let before = self.meta.view().recorded_replica_set(owner)
-            && is_uploaded
-            && before.is_incomplete
-            && *destination == Destination::Replicas(Some(before.epoch))
-        {
-            let after = ReplicaSet { is_incomplete: false, ..before.clone() };
-            if self
-                .meta
-                .propose(UpdateReplication::Replicas { owner, before, after }, Clock::wall())
-                .await
-                .is_err()
-            {
-                tokio::time::sleep(LEADER_TIMEOUT).await;
-            }
-        }
-        std::future::pending().await
     }
 
     /// Waits until the catalog value that `read` selects differs from `current`.
@@ -477,12 +457,6 @@ impl UploadSupervisor {
             }
         }
     }
-}
-
-/// Returns a callback that encodes the catalog only for checkpoints. No cluster is restored from
-/// replicas, so a publish need not wait for the catalog to be uploaded to them.
-fn checkpoint_snapshot_source(meta: Meta) -> CatalogSnapshotFn {
-    Arc::new(move |force| force.then(|| meta.view().without_storage().encode()))
 }
 
 /// Returns the callback that encodes catalog snapshots to upload with the log, for use in a

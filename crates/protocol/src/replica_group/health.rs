@@ -95,8 +95,9 @@ pub struct HealthTracker {
     /// The last state in which each copy was up to date, and the time of that poll.
     up_to_date: BTreeMap<NodeId, (CopyHealth, Duration)>,
     committed: Option<Position>,
-    /// The time of the first poll in a row that showed neither a majority nor progress.
-    no_majority_since: Option<Duration>,
+    /// The time of the last poll that showed a majority or progress, and the polls since.
+    majority_at: Duration,
+    failed_polls: u32,
 }
 
 impl HealthTracker {
@@ -119,8 +120,10 @@ impl HealthTracker {
         let has_majority = poll.committed() > self.committed
             || poll.best().1.has_quorum(|replica| poll.responds(replica));
         self.committed = self.committed.max(poll.committed());
-        self.no_majority_since = (!has_majority).then(|| self.no_majority_since.unwrap_or(now));
-        if self.no_majority_since.is_some_and(|since| now - since >= SILENCE_MAX) {
+        self.failed_polls = if has_majority { 0 } else { self.failed_polls.saturating_add(1) };
+        self.majority_at = if has_majority { now } else { self.majority_at };
+        // A single failed poll may only mean that this broker was paused.
+        if self.failed_polls > 1 && now - self.majority_at >= SILENCE_MAX {
             health.why_no_majority = health
                 .problem()
                 .map(|problem| format!("no majority of the replicas is available: {problem}"));

@@ -43,19 +43,21 @@ impl TopicLog {
     }
 
     /// Like [`read`](Self::read), but ends before the first hidden message. If that is the one at
-    /// `from`, the read waits for its upload.
-    pub fn read_deliverable(&self, from: Offset, limit: ReadLimit, done: ReadCallback) {
-        match self.high_water_mark(from) {
+    /// `from`, the read waits for its upload, and this returns true.
+    pub fn read_deliverable(&self, from: Offset, limit: ReadLimit, done: ReadCallback) -> bool {
+        let mark = self.high_water_mark(from);
+        match mark {
             Ok(end) => self.read(from, limit, move |read| done(read.map(|batch| batch.below(end)))),
             Err(lsn) => {
                 let log = self.clone();
                 let retry = move |stored| match stored {
-                    Ok(()) => log.read_deliverable(from, limit, done),
+                    Ok(()) => _ = log.read_deliverable(from, limit, done),
                     Err(_) => done(Err(ReadError::Busy)),
                 };
                 self.shared.deferred_acks.object_store.push(lsn, Box::new(retry));
             }
         }
+        mark.is_err()
     }
 
     /// Serves [`read_deliverable`](Self::read_deliverable) from memory, if that succeeds at once.

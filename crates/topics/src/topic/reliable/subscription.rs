@@ -28,7 +28,7 @@ use danube_broker_telemetry::traces::DeliverySpans;
 use danube_catalog::Tombstones;
 use danube_core::delivery::{
     DeliveryEngine, DeliveryNotice, DeliveryStats, EngineConfig, EngineEffect, EngineEvent,
-    EventOutcome, FetchedMessage, ProgressRecord, ProgressStep,
+    EventOutcome, FetchedMessage, ProgressRecord, ProgressStep, WaitReason,
 };
 use danube_core::prefetch::CacheLines;
 use danube_core::small_map::SmallMap;
@@ -100,6 +100,8 @@ pub(super) struct ReliableSubscription {
     filled: Few<ConsumerId>,
     generation: u64,
     stall_detector: StallDetector,
+    /// Whether the pending fetch waits for its first message to be replicated.
+    awaits_replication: bool,
     metrics: SubscriptionMetrics,
     /// Offset of the oldest unfinished message, once its publish time is known or is being read.
     oldest: Option<Offset>,
@@ -155,6 +157,7 @@ impl ReliableSubscription {
             filled: Few::new(),
             generation: 0,
             stall_detector: StallDetector::default(),
+            awaits_replication: false,
             metrics: deps.metrics.subscription(&topic.name, name),
             oldest: None,
             traced: deps.traces.deliveries(),
@@ -338,6 +341,7 @@ impl ReliableSubscription {
     }
 
     pub(super) fn fetched(&mut self, turn: &mut Turn<'_>, result: Result<ReadBatch, ReadError>) {
+        self.awaits_replication = false;
         let event = match self.load_batch(turn, result) {
             Some((items, next)) => EngineEvent::Fetched { items, next },
             None => EngineEvent::FetchFailed,
@@ -505,6 +509,9 @@ impl ReliableSubscription {
         let Some(alarm) = self.stall_detector.observe(turn.now, self.engine.stall(turn.now)) else {
             return;
         };
+        if self.awaits_replication {
+            return;
+        }
         let stats = self.engine.stats(turn.now);
         self.metrics.stalled();
         tracing::error!(topic = %turn.topic.name, subscription = %self.name, ?stats, for_ms = alarm.for_ms, "{alarm}");
@@ -565,7 +572,13 @@ impl ReliableSubscription {
 
     pub(super) fn describe(&self, now: Tick) -> SubscriptionDescription {
         let stats = self.engine.stats(now);
-        let why = self.engine.wait_reason(now);
+        let (why, why_code) = match self.engine.wait_reason(now) {
+            WaitReason::Fetching | WaitReason::Overdue { .. } if self.awaits_replication => {
+                let why = "the next message is waiting for a majority of its replicas";
+                (why.to_owned(), WaitReason::Fetching.code())
+            }
+            why => (why.to_string(), why.code()),
+        };
         SubscriptionDescription {
             name: self.name.clone(),
             kind: self.kind,
@@ -578,8 +591,8 @@ impl ReliableSubscription {
             window_max: self.window_max,
             unmatched: self.metrics.unmatched_total(),
             dropped: self.metrics.dropped_total(),
-            why: why.to_string(),
-            why_code: why.code(),
+            why,
+            why_code,
             failing: self.engine.failing(now, FAILING_LEN_MAX),
         }
     }
@@ -701,7 +714,7 @@ impl ReliableSubscription {
         }
         let (completions, subscription) = (turn.completions.clone(), self.id);
         let done = move |result| completions.send(Completion::Fetched { subscription, result });
-        turn.log.read_deliverable(from, limit(max), Box::new(done));
+        self.awaits_replication = turn.log.read_deliverable(from, limit(max), Box::new(done));
     }
 
     fn refetch(&self, turn: &Turn<'_>, from: Offset, max: u32) {
