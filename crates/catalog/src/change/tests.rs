@@ -7,6 +7,7 @@ mod failover;
 mod histories;
 mod log_end;
 mod operations;
+mod redundancy;
 mod replication;
 mod security;
 mod storage;
