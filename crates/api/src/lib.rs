@@ -9,6 +9,7 @@
 pub mod admin;
 mod dispatch;
 pub mod http;
+mod replication_report;
 pub mod rpc;
 pub mod schemas;
 mod services;

@@ -1,5 +1,6 @@
 //! The state of the broker as a whole: its readiness and its broker-wide metrics.
 
+use crate::replication_report;
 use danube_broker_access::connections::Connections;
 use danube_broker_cluster::HealthMonitor;
 use danube_broker_node::Availability;
@@ -77,6 +78,9 @@ impl BrokerStatus {
             (problem.kind, problem.broker)
                 == (ProblemKind::UploadFailing, Some(self.catalog.node()))
         };
+        let replication = self.health.own_replication().map(|report| {
+            replication_report::stats(&self.catalog.view(), self.catalog.node(), &report)
+        });
         BrokerWideStats {
             node: self.catalog.node(),
             topics_owned: self.catalog.view().topics_owned(self.catalog.node()),
@@ -87,6 +91,7 @@ impl BrokerStatus {
             log_failing: self.store.disk_failure().is_some().into(),
             upload_failing: problems.iter().any(is_own_upload).into(),
             health_problems: HEALTH_PROBLEM_LABELS.map(|code| count(code) as u64),
+            replication: replication.unwrap_or_default(),
             connections: self.connections.counts(),
             handshakes_failed: self.connections.failures(),
             certificate_days: tls.map(|tls| days(tls.certificate().expires_at())),

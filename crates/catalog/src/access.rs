@@ -286,6 +286,8 @@ pub const CALLS: &[Access] = &[
     row("/danube.control.v1.Control/DescribeCluster", ManageCluster, Cluster, Read),
     row("/danube.control.v1.Control/ForceMove", ManageCluster, Cluster, Destructive),
     row("/danube.control.v1.Control/FinalizeUpgrade", ManageCluster, Cluster, Destructive),
+    row("/danube.control.v1.Control/ConfigureReplication", ManageCluster, Cluster, Destructive),
+    row("/danube.control.v1.Control/DescribeTopicReplication", ManageTopic, Topic, Read),
     row("/danube.control.v1.Control/WhoAmI", Lookup, Caller, Read),
     row("/danube.control.v1.Control/CheckAccess", ManageCluster, Cluster, Read),
     // This opens the session. Within it, each producer needs `Produce` and each subscribed topic

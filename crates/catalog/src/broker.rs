@@ -258,8 +258,9 @@ impl Catalog {
         let why = match (topic.failover, topic.persistence()) {
             (Some(failover), _) => {
                 format!(
-                    "broker {} is taking the topic over from shared storage",
-                    failover.successor
+                    "broker {} is taking the topic over from {}",
+                    failover.successor,
+                    if self.replicates() { "the replicas" } else { "shared storage" }
                 )
             }
             (None, Persistence::Wal) => "its disk has the only copy".to_owned(),

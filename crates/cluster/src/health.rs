@@ -4,7 +4,11 @@
 //! A diagnosis asks every broker for a report. It runs only on demand, so a cluster that is not
 //! monitored sends nothing.
 
+mod copies;
 mod problems;
+mod uploaded;
+
+pub use copies::ReplicationReports;
 
 use crate::background::blocking;
 use crate::client::Peers;
@@ -76,12 +80,14 @@ impl HealthMonitor {
         }
     }
 
-    /// Asks the brokers for their reports, and returns the members with the diagnosis. Works
-    /// without a quorum.
+    /// Asks the brokers for their reports, and returns the members, the diagnosis and the state of
+    /// replication. Works without a quorum.
     ///
     /// # Errors
     /// `Retry` if the catalog is closing.
-    pub async fn diagnose(&self) -> Result<(Vec<RaftMember>, Diagnosis), Fault> {
+    pub async fn diagnose(
+        &self,
+    ) -> Result<(Vec<RaftMember>, Diagnosis, ReplicationReports), Fault> {
         let members = self.catalog.meta().members().await?;
         let to_status = |member: &RaftMember| RaftMemberStatus {
             node: member.node,
@@ -94,6 +100,7 @@ impl HealthMonitor {
         let (folders, responses) =
             tokio::join!(self.checks.check_all_folders(&statuses), join_all(requests));
         let view = self.catalog.view();
+        let replication = copies::of_responses(&view, &responses);
         // The diagnosis visits every topic, so keep it off the async workers.
         let diagnosis = blocking(move || {
             let diagnosis = view.diagnose_with_folders(&statuses, &folders, Clock::wall());
@@ -115,7 +122,7 @@ impl HealthMonitor {
         .await?;
         let problems = diagnosis.problems.clone();
         self.last.send_replace(Some(LastDiagnosis { at: Instant::now(), problems }));
-        Ok((members, diagnosis))
+        Ok((members, diagnosis, replication))
     }
 
     /// Starts a diagnosis unless the last one is recent, and waits for it for at most `wait_limit`.
@@ -176,7 +183,7 @@ impl HealthMonitor {
             self.damaged_topics.store(damaged, Relaxed);
         }
         self.checks.read_claim().await;
-        self.own_report()
+        StorageReport { replication: self.own_replication(), ..self.own_report() }
     }
 
     fn own_report(&self) -> StorageReport {

@@ -38,7 +38,7 @@ mod transfer;
 
 pub use client::{PeerConnections, Peers};
 pub use failover::Failovers;
-pub use health::HealthMonitor;
+pub use health::{HealthMonitor, ReplicationReports};
 pub use ids::new_node_id;
 pub use inspect::Inspector;
 pub use join::{ClusterJoin, JoinError, register};

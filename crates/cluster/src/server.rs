@@ -15,7 +15,7 @@ use danube_wire::peer::peer_server::Peer;
 use danube_wire::peer::{
     Copies, Empty, InspectRequest, InspectResponse, LoadReport, LogPart, OffloadedSegments,
     PartTaken, ReportRequest, StorageProbe, StorageProbeResult, StorageReport, Tunnelled,
-    UnusableFolders,
+    UnusableFolders, WaitForUploadRequest,
 };
 use danube_wire::proto::danube::consumer_service_server::ConsumerService;
 use danube_wire::proto::danube::producer_service_server::ProducerService;
@@ -76,6 +76,13 @@ impl<S: ProducerService + ConsumerService + Clone> Peer for PeerService<S> {
 
     async fn check_storage(&self, _: Request<Empty>) -> Result<Response<StorageReport>, Status> {
         Ok(Response::new(self.health.report().await))
+    }
+
+    async fn wait_for_upload(
+        &self,
+        request: Request<WaitForUploadRequest>,
+    ) -> Result<Response<Empty>, Status> {
+        respond(self.health.wait_for_own_upload(request.into_inner()).await.map(|()| Empty {}))
     }
 
     async fn probe_storage(

@@ -171,7 +171,8 @@ pub(crate) fn describe_status(code: &str) -> StatusDescription {
         "upload_failing" => (
             StatusLevel::Bad,
             "Upload failing",
-            "Topics that depend on shared storage reject publishes. The Cluster page has the cause.",
+            "Topics that depend on replication or shared storage reject publishes. The Cluster page \
+             has the cause.",
         ),
         "no_quorum" => (
             StatusLevel::Bad,
@@ -187,7 +188,7 @@ pub(crate) fn describe_status(code: &str) -> StatusDescription {
         "not_serving" => (
             StatusLevel::Bad,
             "Broker not serving",
-            "The broker is running, but rejects the clients of its topics in shared storage.",
+            "The broker is running, but rejects the clients of its topics that can fail over.",
         ),
         "catalog_failing" => {
             (StatusLevel::Bad, "Catalog failing", "The broker cannot store topics or settings.")
@@ -206,6 +207,12 @@ pub(crate) fn describe_status(code: &str) -> StatusDescription {
             StatusLevel::Bad,
             "Storage not shared",
             "Topics cannot fail over when their broker is lost.",
+        ),
+        "under_replicated" => (
+            StatusLevel::Warn,
+            "Too few copies",
+            "Another failure may stop publishes to replicated topics. The Cluster page lists the \
+             copies.",
         ),
         "recovering" => (
             StatusLevel::Warn,

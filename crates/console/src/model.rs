@@ -86,6 +86,7 @@ pub(crate) struct Topic {
     pub(crate) schema_version: Option<u32>,
     pub(crate) schema_type: Option<String>,
     pub(crate) validation_policy: Option<String>,
+    pub(crate) replication: Option<TopicReplication>,
     pub(crate) partitions: Vec<Partition>,
     pub(crate) subscriptions: Vec<Subscription>,
 }
@@ -325,6 +326,50 @@ pub(crate) struct Cluster {
     pub(crate) members: Vec<MemberStatusRow>,
     pub(crate) mode: String,
     pub(crate) brokers: Vec<BrokerAddresses>,
+    pub(crate) replication: Option<ClusterReplication>,
+}
+
+#[derive(Debug, Clone, Deserialize)]
+pub(crate) struct ClusterReplication {
+    pub(crate) why_inactive: Option<String>,
+    pub(crate) logs: Vec<ReplicatedLog>,
+    pub(crate) hosts: Vec<ReplicaHost>,
+}
+
+#[derive(Debug, Clone, Deserialize)]
+pub(crate) struct TopicReplication {
+    pub(crate) survives: String,
+    pub(crate) warning: Option<String>,
+    pub(crate) logs: Vec<ReplicatedLog>,
+}
+
+#[derive(Debug, Clone, Deserialize)]
+pub(crate) struct ReplicatedLog {
+    pub(crate) owner: u64,
+    pub(crate) lag_ms: Option<u64>,
+    pub(crate) survives: String,
+    pub(crate) copies: Vec<LogCopy>,
+}
+
+#[derive(Debug, Clone, Deserialize)]
+pub(crate) struct LogCopy {
+    pub(crate) broker_id: u64,
+    pub(crate) zone: Option<String>,
+    pub(crate) state: String,
+    pub(crate) why: Option<String>,
+    pub(crate) lag_entries: u64,
+    pub(crate) missing_bytes: u64,
+    pub(crate) disk_bytes: Option<u64>,
+}
+
+#[derive(Debug, Clone, Deserialize)]
+pub(crate) struct ReplicaHost {
+    pub(crate) broker_id: u64,
+    pub(crate) zone: Option<String>,
+    pub(crate) replicas: u64,
+    pub(crate) disk_bytes: u64,
+    pub(crate) scrubbed_bytes: u64,
+    pub(crate) repairs: u64,
 }
 
 #[derive(Debug, Clone, Deserialize)]

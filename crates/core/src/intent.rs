@@ -116,13 +116,14 @@ pub enum Persistence {
     /// `wal_sync_mode`.
     #[default]
     Wal,
-    /// A publish is acknowledged once it is in the local journal, and is uploaded to the object
-    /// store in the background. The upload lag is bounded.
+    /// A publish is acknowledged once it is in the local journal, and is uploaded to the replicas
+    /// or the object store in the background. The upload lag is bounded.
     WalShipped,
     /// A publish is acknowledged once it is in the local journal and in the external write buffer
     /// (such as Valkey), which keeps it until it is uploaded to the object store.
     WalBuffered,
-    /// A publish is acknowledged once it is in the object store.
+    /// A publish is acknowledged once a majority of the replicas has synced it, or once it is in the
+    /// object store if one is configured.
     Tier,
 }
 
@@ -142,12 +143,15 @@ impl Persistence {
     }
 
     /// Parses a selectable persistence level, ignoring case and treating `-` as `_`. `none` is not
-    /// accepted, because it follows from the topic's delivery mode.
+    /// accepted, because it follows from the topic's delivery mode. `replicated` means `tier`.
     ///
     /// # Errors
     /// Returns [`Invalid`](crate::FaultKind::Invalid), listing the valid levels.
     pub fn parse(text: &str) -> Result<Persistence, Fault> {
         let normalized = text.to_ascii_lowercase().replace('-', "_");
+        if normalized == "replicated" {
+            return Ok(Persistence::Tier);
+        }
         Persistence::SELECTABLE.into_iter().find(|level| level.as_str() == normalized).ok_or_else(
             || {
                 Fault::invalid(format!(
@@ -174,7 +178,7 @@ impl Persistence {
         }
     }
 
-    /// Returns whether this persistence level requires an object store.
+    /// Returns whether this persistence level requires replication or an object store.
     pub fn needs_object_store(self) -> bool {
         self >= Persistence::WalShipped
     }
@@ -196,8 +200,8 @@ impl Persistence {
                     .to_owned()
             }
             Persistence::Tier => {
-                "the loss of the broker's machine: it is acknowledged once it is in the \
-                 object store"
+                "the loss of the broker's machine: it is acknowledged once a majority of the \
+                 replicas has synced it, or once it is in the object store if one is configured"
                     .to_owned()
             }
         }
@@ -340,7 +344,7 @@ pub struct StreamSettings {
 
 impl StreamSettings {
     /// Raises the persistence level to `level` if it is the local-only default, `wal`. Used when
-    /// the broker has an object store.
+    /// the broker has replicas or an object store.
     pub fn upgrade_persistence(&mut self, level: Persistence) {
         if self.persistence == Persistence::Wal {
             self.persistence = level;

@@ -102,12 +102,17 @@ impl CatalogClient {
     pub async fn commit_command_and_wait(&self, command: Command) -> Result<Outcome, Fault> {
         let outcome = self.commit_command(command).await?;
         let revision = *self.watch().borrow();
-        let mut reconciled = self.0.reconciled.subscribe();
-        let reached = reconciled.wait_for(|reconciled| *reconciled >= revision);
+        let reached = self.until_reconciled(revision);
         if tokio::time::timeout(CALL_TIMEOUT, reached).await.is_err() {
             tracing::warn!(revision, "timed out waiting for catalog revision to be applied");
         }
         Ok(outcome)
+    }
+
+    /// Waits until this broker's topics reflect the catalog up to `revision`.
+    pub async fn until_reconciled(&self, revision: u64) {
+        // Cannot fail: `self` owns the sender.
+        let _ = self.0.reconciled.subscribe().wait_for(|reconciled| *reconciled >= revision).await;
     }
 
     /// Records that this broker's topics reflect the catalog up to `revision`.

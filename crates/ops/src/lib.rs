@@ -23,6 +23,7 @@ pub mod namespaces;
 mod operation;
 mod overview;
 mod reference;
+mod replication_status;
 pub mod schemas;
 pub mod secret;
 pub mod security;

@@ -90,6 +90,7 @@ const TOOL_NAMES: &[ToolName] = &[
     (("cluster", "promote-node"), "promote_node", &[]),
     (("cluster", "remove-node"), "remove_node", &[]),
     (("cluster", "load-manager"), "configure_load_manager", &[]),
+    (("cluster", "replication"), "configure_replication", &[]),
     (("cluster", "wal"), "cluster_configure_wal", &[]),
     (("cluster", "export-config"), "cluster_export_config", &[]),
     (("cluster", "upgrade-status"), "get_upgrade_status", &[]),
@@ -150,7 +151,7 @@ const EARLIER_TOOLS: &[(&str, &str)] = &[
 const EARLIER_ARGUMENTS: &[(&str, &str, &str)] = &[("replay_dlq", "limit", "max_messages")];
 
 /// Arguments that make an otherwise harmless operation delete data.
-const DESTRUCTIVE_ARGUMENTS: &[&str] = &["prune", "prune_allow", "replace", "force"];
+const DESTRUCTIVE_ARGUMENTS: &[&str] = &["prune", "prune_allow", "replace", "force", "disable"];
 
 /// The name of the confirmation argument, followed by its short alias.
 const CONFIRM: [&str; 2] = ["confirm_destructive", "confirm"];
@@ -193,7 +194,8 @@ impl Op {
         let line = cli_arguments(&command, arguments);
         let is_given = |flag: &str| line.iter().any(|(long, _)| *long == Some(flag));
         let removes = self.spec.effect == Effect::Destructive
-            || (self.spec.effect != Effect::Read && (is_given("prune") || is_given("replace")));
+            || (self.spec.effect != Effect::Read
+                && ["prune", "replace", "disable"].into_iter().any(is_given));
         removes && !is_given("dry-run")
     }
 
@@ -224,8 +226,10 @@ impl Op {
         let command = self.command();
         let mut arguments = command.get_arguments();
         self.spec.effect == Effect::Destructive
-            || arguments
-                .any(|argument| argument.get_id() == "prune" && self.spec.effect != Effect::Read)
+            || arguments.any(|argument| {
+                ["prune", "disable"].contains(&argument.get_id().as_str())
+                    && self.spec.effect != Effect::Read
+            })
     }
 }
 
@@ -470,6 +474,19 @@ mod tests {
         }
         let dry = json!({"manifest": "topics: []", "prune": true, "dry_run": true});
         assert!(apply.call(ToolAccess::Destructive, arguments(dry)).is_ok());
+    }
+
+    #[test]
+    fn turning_replication_off_is_destructive() {
+        let is_allowed = |level, arguments: Value| {
+            let arguments = arguments.as_object().cloned().expect("an object");
+            tool(level, "configure_replication").expect("a tool").call(level, arguments).is_ok()
+        };
+        assert!(is_allowed(ToolAccess::Default, json!({})));
+        assert!(is_allowed(ToolAccess::Default, json!({"enable": true})));
+        assert!(!is_allowed(ToolAccess::Default, json!({"disable": true, "confirm": true})));
+        assert!(!is_allowed(ToolAccess::Destructive, json!({"disable": true})));
+        assert!(is_allowed(ToolAccess::Destructive, json!({"disable": true, "confirm": true})));
     }
 
     /// These arguments follow the upstream Danube project's documentation.

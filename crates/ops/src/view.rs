@@ -84,6 +84,11 @@ impl Table {
         self.rows.push(cells.into_iter().map(|cell| text::excerpt(&cell, CELL_LEN_MAX)).collect());
     }
 
+    /// Renders the table with each line indented by two spaces.
+    pub(crate) fn render_indented(&self) -> String {
+        format!("  {}", self.render().replace('\n', "\n  "))
+    }
+
     /// Renders the table, without a trailing newline.
     pub fn render(&self) -> String {
         let columns = self.rows[0].len();

@@ -355,6 +355,7 @@ resources! {
 
     control::CreateTopicRequest: |req, _| topic(&req.name);
     control::DescribeTopicRequest: |req, _| topic(&req.name);
+    control::DescribeTopicReplicationRequest: |req, _| topic(&req.name);
     control::PeekMessagesRequest: |req, _| topic(&req.name);
     control::SeekSubscriptionRequest: |req, _| topic(&req.name);
     control::PurgeTopicRequest: |req, _| topic(&req.name);
@@ -400,6 +401,7 @@ cluster! {
     control::DescribeStorageRequest, control::DeleteTemplateRequest,
     control::WhoAmIRequest, control::CheckAccessRequest, control::DescribeClusterRequest,
     control::ForceMoveRequest, control::FinalizeUpgradeRequest,
+    control::ConfigureReplicationRequest,
 }
 
 /// Validates the optional namespace of a list request. The handler limits the response to topics

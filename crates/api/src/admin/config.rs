@@ -40,7 +40,7 @@ pub(super) async fn wal(
         deps.access.commit_and_wait_as(ConfigureWal { set }, &caller).await?;
     }
     let mut summary = json!(set);
-    if view.storage().is_none() && set.retention_time_minutes.or(set.retention_size_mb).is_some() {
+    if !view.has_remote_logs() && set.retention_time_minutes.or(set.retention_size_mb).is_some() {
         summary["note"] = json!(
             "local retention removes only data that is in remote storage, and none is configured; \
              set message retention per topic: danube ctl topics configure TOPIC --retention-time \

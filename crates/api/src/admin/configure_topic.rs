@@ -1,5 +1,6 @@
 //! Sets a topic's overrides of its intent's defaults: durability, retention, limits and labels.
 
+use super::topic_replication::ReplicationWait;
 use crate::admin::deps::AdminDeps;
 use danube_broker_access::guard::Caller;
 use danube_catalog::TopicOverrides;
@@ -33,6 +34,7 @@ pub(super) async fn call(
         queue: request.queue.into_iter().collect(),
         ..TopicOverrides::default()
     };
+    let replication = ReplicationWait::begin(deps, &topic, set.persistence).await?;
     let change = ConfigureTopic { topic: topic.clone(), set, clear: request.clear };
     let outcome = deps.access.commit_and_wait_as(change, &caller).await?;
     let topics = match &outcome {
@@ -42,5 +44,6 @@ pub(super) async fn call(
         _ => Vec::new(),
     };
     tracing::info!(%topic, "topic configured");
-    Ok(control::ConfigureTopicResponse { topics })
+    let replication_pending = replication.finish(deps, &topic).await;
+    Ok(control::ConfigureTopicResponse { topics, replication_pending })
 }

@@ -1,5 +1,6 @@
 //! Creates a topic, plain or partitioned, with or without an intent.
 
+use super::topic_replication;
 use crate::admin::deps::AdminDeps;
 use danube_broker_access::guard::Caller;
 use danube_catalog::TopicOverrides;
@@ -111,10 +112,11 @@ pub(super) async fn with_intent(
     let topics = create(deps, &caller, change).await?;
     if level.is_some() {
         let set = TopicOverrides { persistence: level, ..TopicOverrides::default() };
-        let change = ConfigureTopic { topic: name, set, clear: Vec::new() };
+        let change = ConfigureTopic { topic: name.clone(), set, clear: Vec::new() };
         deps.access.commit_and_wait_as(change, &caller).await?;
     }
-    Ok(control::CreateTopicResponse { topics })
+    let replication_warning = topic_replication::warning(&deps.catalog.view(), &name);
+    Ok(control::CreateTopicResponse { topics, replication_warning })
 }
 
 /// Commits the topic to the catalog and returns the names of all topics created, including

@@ -3,6 +3,7 @@
 
 use super::cluster::state;
 use crate::admin::deps::AdminDeps;
+use crate::replication_report;
 use danube_catalog::change::LEVEL;
 use danube_catalog::{Catalog, Diagnosis, Finding, Topic};
 use danube_core::{Fault, NodeId, TopicName};
@@ -16,7 +17,8 @@ pub(super) async fn call(
     deps: &AdminDeps,
     _: control::DescribeClusterRequest,
 ) -> Result<control::DescribeClusterResponse, Fault> {
-    let (members, Diagnosis { health, findings, .. }) = deps.status.health.diagnose().await?;
+    let (members, Diagnosis { health, findings, .. }, reports) =
+        deps.status.health.diagnose().await?;
     let view = deps.catalog.view();
     let findings = findings
         .into_iter()
@@ -31,6 +33,7 @@ pub(super) async fn call(
         moves,
         // A standalone broker always uses the newest format level that it supports.
         level: if deps.catalog.in_cluster() { view.level() } else { LEVEL },
+        replication: Some(replication_report::cluster(&view, &reports)),
     })
 }
 
@@ -63,6 +66,9 @@ fn moving(view: &Catalog, name: &TopicName, topic: &Topic) -> Option<TopicMove> 
     let is_unreachable =
         |node: NodeId| view.broker(node).is_some_and(|entry| entry.unreachable_since.is_some());
     let (to, waits_for) = match (topic.failover, topic.moving_to) {
+        (Some(failover), _) if view.replicates() => {
+            (failover.successor, "a restore from the replicas")
+        }
         (Some(failover), _) => (failover.successor, "a restore from remote storage"),
         (None, Some(to)) if is_unreachable(topic.owner) => (to, "its unreachable owner"),
         (None, to) => (to?, "a transfer from its owner"),

@@ -16,6 +16,10 @@ pub(super) async fn call(
     let (first, topic) =
         first.ok_or_else(|| Fault::not_found(format!("topic `{name}` was deleted")))?;
     let explanation = explain(&view, first, topic, deps.catalog.defaults());
+    // A cluster that has shrunk cannot give the guarantee that the settings describe.
+    let warning =
+        view.replication_warning(first, topic).filter(|_| view.is_replicated(first, topic));
+    let caveat = warning.map(|warning| format!("; but the topic is {warning}")).unwrap_or_default();
     Ok(control::ExplainTopicResponse {
         name: first.to_string(),
         partitions: if *first == name {
@@ -24,8 +28,8 @@ pub(super) async fn call(
             u32::try_from(partitions.len()).unwrap_or(u32::MAX)
         },
         settings: explanation.settings.into_iter().map(setting).collect(),
-        publish: explanation.publish,
-        ack: explanation.ack,
+        publish: explanation.publish + &caveat,
+        ack: explanation.ack + &caveat,
         unheard: UnsubscribedOutcome::of(&view, first, topic)
             .map(|outcome| outcome.describe(&name)),
         awaited: topic.pending_policies.iter().map(|(name, _)| name.to_string()).collect(),

@@ -31,12 +31,14 @@ mod overview;
 mod peek_messages;
 mod purge_topic;
 mod replay_dead_letters;
+mod replication;
 mod sample;
 mod security;
 mod seek_subscription;
 mod storage;
 mod subscriptions;
 mod templates;
+mod topic_replication;
 mod unload_topic;
 mod write_buffer;
 
@@ -179,6 +181,8 @@ impl Control for Admin {
     unary!("Control", describe_cluster, describe_cluster::call, control::DescribeClusterRequest => control::DescribeClusterResponse);
     unary_with_caller!("Control", force_move, cluster::force_move, control::ForceMoveRequest => control::ForceMoveResponse);
     unary!("Control", finalize_upgrade, cluster::finalize_upgrade, control::FinalizeUpgradeRequest => control::FinalizeUpgradeResponse);
+    unary_with_caller!("Control", configure_replication, replication::configure, control::ConfigureReplicationRequest => control::ConfigureReplicationResponse);
+    unary_with_caller!("Control", describe_topic_replication, topic_replication::describe, control::DescribeTopicReplicationRequest => control::TopicReplication);
     unary!("Control", list_drift, manifests::drift, control::ListDriftRequest => control::ListDriftResponse);
     unary!("Control", list_schema_history, schemas: schema::control::history, control::ListSchemaHistoryRequest => control::ListSchemaHistoryResponse);
 }

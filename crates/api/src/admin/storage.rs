@@ -2,6 +2,8 @@
 //!
 //! Invariant: remote storage is probed before it is committed to the catalog.
 
+use super::replication;
+use super::topic_replication::ReplicationWait;
 use crate::admin::deps::AdminDeps;
 use danube_broker_access::guard::Caller;
 use danube_broker_node::storage::{StorageRoot, UploadStatus, log_location};
@@ -44,7 +46,13 @@ pub(super) async fn configure(
         root: request.root,
         options: request.options.into_iter().collect(),
     });
+    let view = deps.catalog.view();
     let mut message = match &storage {
+        None if view.why_not_replicating().is_none() => {
+            "the brokers replicate their logs to each other; to make a topic with persistence wal \
+             fail over, run danube ctl topics configure TOPIC --persistence tier"
+                .to_owned()
+        }
         None => "messages are stored only on the broker's local disk".to_owned(),
         Some(storage) => {
             let location = verify(storage).await?;
@@ -54,6 +62,10 @@ pub(super) async fn configure(
             )
         }
     };
+    if storage.is_some() && view.replicates() {
+        message += "; this replaces replication: the replicas are deleted, and topics cannot fail \
+                    over until the first upload is complete";
+    }
     for broker in check_location_change(deps, storage.as_ref()).await? {
         message += &format!(
             "; broker {broker} could not test the storage, so check danube ctl cluster status once \
@@ -67,8 +79,8 @@ pub(super) async fn configure(
 }
 
 /// Rejects a storage location that belongs to another cluster or that the brokers do not share, and
-/// a change of location while offloaded segments exist only in the current one. Returns the brokers
-/// that could not test the location.
+/// a change of location while offloaded segments exist only in the current one or in the replicas.
+/// Returns the brokers that could not test the location.
 ///
 /// Call this last before the commit, because segments can be offloaded at any time.
 pub(super) async fn check_location_change(
@@ -84,7 +96,11 @@ pub(super) async fn check_location_change(
         untested = deps.storage_checks.check_shared(next).await?;
     }
     let location = |storage: &Storage| (storage.backend.clone(), storage.root.clone());
-    if view.storage().is_some_and(|current| next.map(location) != Some(location(current))) {
+    let leaves_location = match view.storage() {
+        Some(current) => next.map(location) != Some(location(current)),
+        None => next.is_some() && view.replicates(),
+    };
+    if leaves_location {
         deps.storage_checks.check_no_offloaded_segments().await?;
     }
     Ok(untested)
@@ -153,6 +169,7 @@ pub(super) async fn describe(
     deps: &AdminDeps,
     request: control::DescribeStorageRequest,
 ) -> Result<control::DescribeStorageResponse, Fault> {
+    let replication = Some(replication::describe(deps).await);
     let view = deps.catalog.view();
     let UploadStatus { phase, behind, shipped, requests, why } = deps.storage.status();
     let place = view.storage().and_then(|storage| log_location(storage, deps.catalog.node()).ok());
@@ -189,6 +206,7 @@ pub(super) async fn describe(
         bytes: requests.bytes_written,
         writes: requests.writes,
         reads: requests.reads,
+        replication,
     })
 }
 
@@ -213,6 +231,7 @@ pub(super) async fn topic_mode(
             request.storage_mode
         )));
     }
+    ReplicationWait::begin(deps, &topic, Some(level)).await?;
     let set = TopicOverrides { persistence: Some(level), ..TopicOverrides::default() };
     let change = ConfigureTopic { topic, set, clear: Vec::new() };
     deps.access.commit_and_wait_as(change, &caller).await?;

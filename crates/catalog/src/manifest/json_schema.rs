@@ -195,8 +195,8 @@ fn topic(policies: &Value) -> Value {
                 "description": "Number of partitions, which can be increased but not reduced. Omit it for a topic without partitions"},
             "wal_sync": {"enum": ["async", "os_cache_flush", "fsync_batch"],
                 "description": "How far a publish is flushed before it is acknowledged; overrides the intent's default"},
-            "persistence": {"enum": ["wal", "wal_shipped", "wal_buffered", "tier"],
-                "description": "Whether messages are stored only on the broker's disk or also in remote storage, and which copy a publish waits for"},
+            "persistence": {"enum": ["wal", "wal_shipped", "wal_buffered", "tier", "replicated"],
+                "description": "Whether messages are stored only on the broker's disk or also on other brokers or in remote storage, and which copy a publish waits for; replicated is another name for tier"},
             "retention": object("", json!({
                 "time": {"type": "string", "description": "7d, 12h, 30m, 45s, 500ms or forever"},
                 "bytes": {"type": ["string", "integer"], "description": "10GiB, 500MB, bytes, or unlimited"},

@@ -21,6 +21,10 @@ impl StorageChecks {
     }
 
     async fn check(&self, node: NodeId) -> Result<(), Fault> {
+        let location = match self.catalog.view().replicates() {
+            true => "the replicas",
+            false => "the current object store",
+        };
         let count = match node == self.catalog.node() {
             true => self.offloaded_segments()?,
             false => {
@@ -29,8 +33,8 @@ impl StorageChecks {
                     .call(node, |mut peer| async move { peer.away(reports::REQUEST).await });
                 reports::decode_offloaded(&response.await.map_err(|fault| {
                     Fault::precondition(format!(
-                        "{}, and may have older messages that exist only in the current object \
-                         store; restart it, or remove it from the cluster",
+                        "{}, and may have older messages that exist only in {location}; \
+                         restart it, or remove it from the cluster",
                         fault.message
                     ))
                 })?)?
@@ -39,8 +43,8 @@ impl StorageChecks {
         match count {
             0 => Ok(()),
             count => Err(Fault::precondition(format!(
-                "{count} offloaded segments of broker {node} exist only in the current \
-                 object store; to restore them to local disk (space permitting), run danube \
+                "{count} offloaded segments of broker {node} exist only in {location}; \
+                 to restore them to local disk (space permitting), run danube \
                  ctl cluster wal --clear-retention and set storage.local_bytes_max to 0"
             ))),
         }

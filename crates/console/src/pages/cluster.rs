@@ -1,5 +1,6 @@
-//! The Cluster page: health, the load of each broker, and topic moves in progress.
+//! The Cluster page: health, the load of each broker, topic moves in progress, and replication.
 
+use super::replication;
 use crate::admin::{OpResult, expect_op};
 use crate::display::{StatusLevel, chip, number};
 use crate::form::{self, button};
@@ -31,10 +32,12 @@ pub(super) async fn show(shared: &ConsoleState) -> Result<ConsolePage, ConsoleEr
             (brokers(shared, &cluster.data.members, &distribution.data))
             (moving(&moves.data))
         }
+        @if let Some(state) = &cluster.data.replication { (replication::of_cluster(state)) }
     };
     let body = html! { @if !is_standalone { div.actions {
         (form::link(expect_op(("brokers", "rebalance")), &[], HERE, "Rebalance topics"))
         (form::link(expect_op(("cluster", "load-manager")), &[], HERE, "Set up the load manager"))
+        (form::link(expect_op(("cluster", "replication")), &[], HERE, "Set up replication"))
         (form::link(expect_op(("cluster", "add-node")), &[], HERE, "Add a broker"))
     } } };
     Ok(ConsolePage {

@@ -14,6 +14,7 @@ mod namespaces;
 mod operations;
 mod outcome;
 mod overview;
+mod replication;
 mod schemas;
 mod seek;
 mod subscription;

@@ -1,7 +1,7 @@
 //! The pages of one topic: its status (intent, rates, subscriptions, blocked messages, partitions)
 //! and its settings.
 
-use super::{TopicTabs, breadcrumbs_above, charts, topics};
+use super::{TopicTabs, breadcrumbs_above, charts, replication, topics};
 use crate::admin::{OpResult, expect_op};
 use crate::display::{
     StatusLevel, chip, describe_status, describe_subscription_type, durability, intent_description,
@@ -38,6 +38,7 @@ pub(super) async fn show(shared: &ConsoleState, name: &str) -> Result<ConsolePag
         (subscriptions(&data))
         (failing(&data))
         @if !parts.is_empty() { (partitions(&data, &parts)) }
+        @if let Some(state) = &data.replication { (replication::of_topic(state)) }
     };
     Ok(ConsolePage {
         title: data.topic.clone(),

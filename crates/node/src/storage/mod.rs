@@ -26,7 +26,7 @@ pub async fn wait_until_uploaded(store: &Store) -> Result<(), Fault> {
     let (tx, rx) = oneshot::channel();
     store.when_uploaded(move |outcome| drop(tx.send(outcome)));
     let Ok(Ok(outcome)) = tokio::time::timeout(CALL_TIMEOUT, rx).await else {
-        let why = "cannot upload the log to remote storage; see danube ctl cluster storage status";
+        let why = "cannot upload the log in time; see danube ctl cluster storage status";
         return Err(Fault::retry(why));
     };
     Ok(outcome?)

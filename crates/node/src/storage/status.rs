@@ -132,9 +132,11 @@ impl UploadState {
             health.failing().map_or_else(|| otherwise.to_owned(), |(_, why)| why)
         };
         match self {
-            UploadState::Local => "remote storage is no longer configured".to_owned(),
+            UploadState::Local => "neither replication nor remote storage is in use".to_owned(),
             UploadState::Opening(None) => INITIAL_UPLOAD.to_owned(),
-            UploadState::Beginning(health) => failing(health, "remote storage is not responding"),
+            UploadState::Beginning(health) => {
+                failing(health, "the upload destination is not responding")
+            }
             UploadState::Uploading(upload) if upload.progress.borrow().safe_at.is_none() => {
                 failing(&upload.health, INITIAL_UPLOAD)
             }
@@ -208,8 +210,8 @@ impl RemoteStorage {
         self.admission.lock().check(level, phase, CLOCK.now()).map_err(|refusal| match refusal {
             Refusal::CutOff => Fault::retry(FENCED_AND_ISOLATED),
             Refusal::Ended => Fault::precondition(format!(
-                "the topic's messages must be uploaded to remote storage, and this broker cannot \
-                 write there: {}",
+                "the topic's messages must be uploaded to replicas or remote storage, and this \
+                 broker cannot write there: {}",
                 state.cause()
             )),
             Refusal::Lagging { limit } => Fault::exhausted(format!(
@@ -379,7 +381,7 @@ impl RemoteStorage {
         upload.flush_requested.notify_one();
         let uploaded = upload.progress.wait_for(|progress| progress.end >= end);
         if !matches!(tokio::time::timeout(FINISH_TIMEOUT, uploaded).await, Ok(Ok(_))) {
-            tracing::warn!("the most recent log writes were not uploaded to remote storage");
+            tracing::warn!("the most recent log writes were not uploaded");
         }
     }
 }

@@ -3,6 +3,7 @@
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
+use crate::replication_status::DISK_SPACE_NOTE;
 use crate::session::Session;
 use danube_catalog::access::{self, Effect};
 use danube_wire::proto::control::FinalizeUpgradeRequest;
@@ -10,7 +11,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 /// Raise the cluster's format level once all brokers run the new version; no broker can be
-/// downgraded afterwards
+/// downgraded afterwards, and three or more brokers without remote storage start replicating
 #[derive(Debug, clap::Args)]
 pub struct FinalizeUpgrade {}
 
@@ -19,6 +20,8 @@ pub struct FinalizeUpgrade {}
 pub struct Finalized {
     /// The version of the data and protocol formats that the cluster now uses.
     level: u32,
+    /// Whether this made the brokers start replicating their logs.
+    started_replication: bool,
 }
 
 impl Operation for FinalizeUpgrade {
@@ -31,7 +34,10 @@ impl Operation for FinalizeUpgrade {
     };
 
     fn warning(&self) -> Option<String> {
-        Some("brokers can no longer be downgraded to the previous version after this".to_owned())
+        Some(format!(
+            "brokers can no longer be downgraded to the previous version after this; three or more \
+             brokers without remote storage start replicating, for which {DISK_SPACE_NOTE}"
+        ))
     }
 
     async fn run(self, session: &Session) -> Result<Finalized, OpError> {
@@ -39,12 +45,20 @@ impl Operation for FinalizeUpgrade {
         let response = call(session.control().await?.finalize_upgrade(request)).await;
         let response =
             response.map_err(|status| channel::error("failed to finalize the upgrade", &status))?;
-        Ok(Finalized { level: response.level })
+        Ok(Finalized { level: response.level, started_replication: response.started_replication })
     }
 }
 
 impl Output for Finalized {
     fn text(&self) -> String {
-        format!("the cluster is at format level {}", self.level)
+        let mut text = format!("the cluster is at format level {}", self.level);
+        if self.started_replication {
+            text += &format!(
+                "\nreplication has started: {DISK_SPACE_NOTE}\nexisting topics keep their \
+                 persistence; to make one fail over: danube ctl topics configure TOPIC \
+                 --persistence tier"
+            );
+        }
+        text
     }
 }

@@ -5,6 +5,7 @@ use crate::channel::{self, call};
 use crate::describe_cluster::describe;
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
+use crate::replication_status::ClusterReplication;
 use crate::session::Session;
 use crate::view::Table;
 use danube_catalog::access::{self, Effect};
@@ -33,6 +34,8 @@ pub struct ClusterStatusReport {
     consensus: Option<Consensus>,
     /// The addresses of each broker.
     brokers: Vec<Broker>,
+    /// Replication between brokers, with the copies of each log.
+    replication: Option<ClusterReplication>,
 }
 
 #[derive(Debug, Serialize, JsonSchema)]
@@ -114,6 +117,7 @@ impl Operation for Status {
             members: description.members.into_iter().map(member).collect(),
             consensus,
             brokers: brokers?,
+            replication: description.replication.map(Into::into),
         })
     }
 }
@@ -138,7 +142,9 @@ impl Output for ClusterStatusReport {
             let [id, topics] = [broker_id, topics].map(u64::to_string);
             table.row([id, state.clone(), address.clone(), role.clone(), topics]);
         }
-        text += &format!("\n\n{}\n\nHealth: {}", table.render(), self.health);
+        text += &format!("\n\n{}", table.render());
+        text.extend(self.replication.iter().map(|state| format!("\n\n{}", state.text())));
+        text += &format!("\n\nHealth: {}", self.health);
         for HealthFinding { what, next } in &self.findings {
             text += &format!("\n{what}");
             text.extend(next.iter().map(|next| format!("\n  next: {next}")));

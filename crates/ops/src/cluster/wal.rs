@@ -13,7 +13,7 @@ use danube_wire::proto::danube_admin::ConfigureWalRetentionRequest;
 #[derive(Debug, clap::Args)]
 pub struct Wal {
     /// Remove an uploaded segment from local disk once its newest message is this old; its messages
-    /// stay readable from remote storage
+    /// stay readable from the replicas or remote storage
     #[arg(long, value_name = "MINUTES")]
     retention_time_minutes: Option<u64>,
     /// Remove the oldest uploaded segments from local disk until this much is left

@@ -61,7 +61,11 @@ impl Operation for Cost {
 }
 
 impl DailyStorageCost {
-    fn new(response: DescribeStorageResponse) -> DailyStorageCost {
+    fn new(mut response: DescribeStorageResponse) -> DailyStorageCost {
+        // Uploads to replicas are not requests to remote storage.
+        if response.mode == "local" {
+            response = DescribeStorageResponse::default();
+        }
         let rate = DAY_MS / response.measured_ms.unwrap_or(1).max(1) as f64;
         let daily = |count: u64| (count as f64 * rate).round() as u64;
         let topics = response.costs.into_iter().map(|cost| TopicStorageCost {

@@ -28,8 +28,9 @@ struct TopicSettingChanges {
     /// crash, or a power loss
     #[arg(long, value_name = "MODE", value_parser = choices::wal_sync_mode())]
     wal_sync_mode: Option<String>,
-    /// Where a publish is stored before it is acknowledged: on the broker's disk, on disk with an
-    /// upload shortly after, or in remote storage
+    /// Where a publish is stored before it is acknowledged: on the broker's disk (wal), also copied
+    /// shortly after (wal_shipped), or on a majority of the replicas or in remote storage (tier, also
+    /// spelled replicated)
     #[arg(long, value_name = "LEVEL", value_parser = choices::persistence())]
     persistence: Option<String>,
     /// Delete messages older than this: 7d, 12h, 30m, 45s, 500ms, or forever
@@ -61,6 +62,9 @@ struct TopicSettingChanges {
 pub struct TopicConfigured {
     /// The name of the topic, or the names of its partitions.
     configured: Vec<String>,
+    /// Present if the topic's existing messages were not replicated in time.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    replication_pending: Option<String>,
 }
 
 impl Operation for Configure {
@@ -92,7 +96,10 @@ impl Operation for Configure {
         let response = response.map_err(|status| {
             channel::error(&format!("topic `{topic}` cannot be configured"), &status)
         })?;
-        Ok(TopicConfigured { configured: response.topics })
+        Ok(TopicConfigured {
+            configured: response.topics,
+            replication_pending: response.replication_pending,
+        })
     }
 }
 
@@ -100,5 +107,9 @@ impl Output for TopicConfigured {
     fn text(&self) -> String {
         let lines = self.configured.iter().map(|topic| format!("configured topic {topic}"));
         lines.collect::<Vec<_>>().join("\n")
+    }
+
+    fn partial(&self) -> Option<String> {
+        self.replication_pending.clone()
     }
 }

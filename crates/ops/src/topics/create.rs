@@ -26,8 +26,9 @@ pub struct Create {
     /// Delivery mode; not needed with --intent, which sets it [default: non_reliable]
     #[arg(long, value_enum, value_name = "STRATEGY")]
     dispatch_strategy: Option<DispatchStrategy>,
-    /// Where a publish is stored before it is acknowledged: on the broker's disk, on disk with an
-    /// upload shortly after, or in remote storage
+    /// Where a publish is stored before it is acknowledged: on the broker's disk (wal), also copied
+    /// shortly after (wal_shipped), or on a majority of the replicas or in remote storage (tier, also
+    /// spelled replicated)
     #[arg(long, value_name = "LEVEL", value_parser = choices::persistence())]
     persistence: Option<String>,
     /// Schema subject that the topic's messages must match
@@ -63,6 +64,9 @@ pub struct Created {
     /// The new topic or its partitions, followed by its dead-letter topic. Empty if the topic
     /// already existed.
     created: Vec<String>,
+    /// Why the topic is not replicated, or not fully, although it stores messages.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    replication_warning: Option<String>,
     #[serde(skip)]
     topic: String,
 }
@@ -91,8 +95,12 @@ impl Operation for Create {
         let response = call(control.create_topic(session.request(request))).await;
         let context = format!("topic `{topic}` cannot be created");
         let outcome = channel::created_unless_exists(&context, self.if_not_exists, response)?;
-        let created = outcome.map(|response| response.topics).unwrap_or_default();
-        Ok(Created { created, topic: topic.to_string() })
+        let response = outcome.unwrap_or_default();
+        Ok(Created {
+            created: response.topics,
+            replication_warning: response.replication_warning,
+            topic: topic.to_string(),
+        })
     }
 }
 
@@ -103,5 +111,9 @@ impl Output for Created {
         }
         let lines = self.created.iter().map(|topic| format!("created topic {topic}"));
         lines.collect::<Vec<_>>().join("\n")
+    }
+
+    fn notes(&self) -> Vec<String> {
+        self.replication_warning.iter().map(|warning| format!("the topic is {warning}")).collect()
     }
 }

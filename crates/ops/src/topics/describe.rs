@@ -5,6 +5,7 @@ use super::describe_topic;
 use crate::args::TopicArg;
 use crate::error::OpError;
 use crate::operation::{self, Operation, Spec};
+use crate::replication_status::TopicReplication;
 use crate::session::Session;
 use crate::view::Table;
 use danube_catalog::access::{self, Effect};
@@ -30,7 +31,10 @@ impl Operation for Describe {
     };
 
     async fn run(self, session: &Session) -> Result<DescribedTopic, OpError> {
-        Ok(describe_topic(&self.topic.name()?, session).await?.into())
+        let name = self.topic.name()?;
+        let described = describe_topic(&name, session).await?;
+        let replication = TopicReplication::fetch(&name, session).await?;
+        Ok(DescribedTopic { replication, ..described.into() })
     }
 }
 
@@ -59,6 +63,8 @@ pub struct DescribedTopic {
     /// What happens to published messages while the topic has no subscription; absent if it has
     /// one.
     unheard: Option<String>,
+    /// Where the topic's copies are, and which failures it survives now.
+    replication: Option<TopicReplication>,
     partitions: Vec<DescribedPartition>,
     subscriptions: Vec<DescribedSubscription>,
 }
@@ -175,6 +181,7 @@ impl From<control::DescribeTopicResponse> for DescribedTopic {
             template: wire.template,
             branch_of: wire.branch_of,
             unheard: wire.unheard,
+            replication: None,
         }
     }
 }
@@ -298,13 +305,14 @@ fn text(topic: &DescribedTopic) -> String {
     lines.extend(topic.branch_of.iter().map(|source| format!("Branch of: {source}")));
     lines.extend(schema(topic));
     lines.push(format!("Partitions: {}", topic.partitions.len()));
-    lines.push(indented(&partitions(&topic.partitions)));
+    lines.push(partitions(&topic.partitions).render_indented());
+    lines.extend(topic.replication.iter().flat_map(TopicReplication::lines));
     if topic.subscriptions.is_empty() {
         lines.push("Subscriptions: None".into());
         lines.extend(topic.unheard.iter().map(|unheard| format!("  {unheard}")));
     } else {
         lines.push(format!("Subscriptions: {}", topic.subscriptions.len()));
-        lines.push(indented(&subscriptions(&topic.subscriptions)));
+        lines.push(subscriptions(&topic.subscriptions).render_indented());
         lines.extend(topic.subscriptions.iter().flat_map(remarks));
     }
     lines.join("\n")
@@ -325,10 +333,6 @@ fn schema(topic: &DescribedTopic) -> Vec<String> {
         lines.push(format!("Validation: {policy}, payload validation {payload}"));
     }
     lines
-}
-
-fn indented(table: &Table) -> String {
-    format!("  {}", table.render().replace('\n', "\n  "))
 }
 
 fn partitions(partitions: &[DescribedPartition]) -> Table {

@@ -11,6 +11,7 @@ use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
 use crate::session::Session;
 use danube_catalog::access::{self, Effect};
+use danube_core::intent::Persistence;
 use danube_core::quantity::duration_ms;
 use danube_core::task::attribute::DELIVER_AT;
 use danube_core::{SubjectName, TopicName};
@@ -129,12 +130,13 @@ impl Operation for Publish {
         };
         let sent = call(producers.send_message(session.request(message))).await;
         sent.map_err(|status| channel::error(&context, &status))?;
+        let level = Persistence::parse(&described.persistence).unwrap_or(Persistence::Wal);
         let survives = match described.delivery.as_str() {
             "Reliable" => danube_core::WalSyncMode::parse(&described.wal_sync_mode)
-                .map_or("", danube_core::WalSyncMode::survives),
-            _ => "nothing: the topic is NonReliable",
+                .map_or_else(|_| String::new(), |mode| level.survives(mode)),
+            _ => "nothing: the topic is NonReliable".to_owned(),
         };
-        Ok(Published { topic: partition.to_string(), bytes, survives: survives.to_owned() })
+        Ok(Published { topic: partition.to_string(), bytes, survives })
     }
 }
 

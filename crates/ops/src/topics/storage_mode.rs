@@ -12,8 +12,8 @@ use danube_wire::proto::danube_admin::UpdateTopicStorageModeRequest;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// Set whether a topic's messages are uploaded to remote storage; `topics configure --persistence`
-/// offers more levels
+/// Set whether a topic's messages are replicated or uploaded to remote storage;
+/// `topics configure --persistence` offers more levels
 #[derive(Debug, clap::Args)]
 pub struct StorageMode {
     #[command(flatten)]

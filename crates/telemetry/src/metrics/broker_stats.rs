@@ -23,7 +23,7 @@ pub(super) enum SampleValue {
 }
 
 /// Broker-wide statistics, collected for one metrics scrape.
-#[derive(Debug, Clone, Copy, Default)]
+#[derive(Debug, Clone, Default)]
 pub struct BrokerWideStats {
     pub node: NodeId,
     pub topics_owned: u64,
@@ -37,6 +37,7 @@ pub struct BrokerWideStats {
     pub upload_failing: u64,
     /// Number of health problems of each kind, in the order of [`HEALTH_PROBLEM_LABELS`].
     pub health_problems: [u64; HEALTH_PROBLEM_LABELS.len()],
+    pub replication: ReplicationStats,
     pub meta: MetaStats,
     pub process: ProcessUsage,
     /// Open and refused connections per listener, in the order of [`LISTENER_LABELS`].
@@ -46,6 +47,30 @@ pub struct BrokerWideStats {
     /// Days until the server's TLS certificate expires; `None` without TLS.
     pub certificate_days: Option<f64>,
     pub certificates_refused: u64,
+}
+
+/// The copies of this broker's log and the replicas on this broker. Empty without replication.
+#[derive(Debug, Clone, Default)]
+pub struct ReplicationStats {
+    pub copies: Vec<CopyStats>,
+    /// 1 while the log has fewer than three complete copies in sync, otherwise 0.
+    pub under_replicated: u64,
+    /// `None` until the existing log has been copied.
+    pub lag_ms: Option<u64>,
+    pub disk_bytes: u64,
+    pub scrubbed_bytes: u64,
+    pub repairs: u64,
+}
+
+/// One copy of this broker's log.
+#[derive(Debug, Clone, Default)]
+pub struct CopyStats {
+    pub broker: NodeId,
+    /// Empty if the broker has no zone.
+    pub zone: String,
+    /// One of [`COPY_STATE_LABELS`].
+    pub state: &'static str,
+    pub lag_entries: u64,
 }
 
 fn integer_sample(value: u64) -> Vec<Sample> {
@@ -79,6 +104,10 @@ impl BrokerWideStats {
         failures: store.failures;
         log_failing: log_failing;
         upload_failing: upload_failing;
+        under_replicated: replication.under_replicated;
+        replica_disk_bytes: replication.disk_bytes;
+        replica_scrubbed_bytes: replication.scrubbed_bytes;
+        replica_repairs: replication.repairs;
         refused: store.refused;
         queued_bytes: store.queued_bytes;
         files: store.files;
@@ -118,6 +147,29 @@ impl BrokerWideStats {
     pub(super) fn health_problems(&self) -> Vec<Sample> {
         let counts = HEALTH_PROBLEM_LABELS.into_iter().zip(self.health_problems);
         counts.map(|(problem, count)| labelled_sample("problem", problem, count)).collect()
+    }
+
+    pub(super) fn copies(&self) -> Vec<Sample> {
+        let count =
+            |state| self.replication.copies.iter().filter(|copy| copy.state == state).count();
+        COPY_STATE_LABELS.map(|state| labelled_sample("state", state, count(state) as u64)).into()
+    }
+
+    pub(super) fn copy_lag(&self) -> Vec<Sample> {
+        let sample = |copy: &CopyStats| Sample {
+            labels: vec![
+                ("broker_id", copy.broker.to_string()),
+                ("zone", copy.zone.clone()),
+                ("state", copy.state.to_owned()),
+            ],
+            value: SampleValue::Integer(copy.lag_entries),
+        };
+        self.replication.copies.iter().map(sample).collect()
+    }
+
+    pub(super) fn replication_lag(&self) -> Vec<Sample> {
+        let lag_ms = self.replication.lag_ms.or(self.replication.copies.is_empty().then_some(0));
+        lag_ms.map_or_else(Vec::new, |ms| float_sample(ms as f64 / 1_000.0))
     }
 
     pub(super) fn certificate_days(&self) -> Vec<Sample> {
@@ -221,6 +273,8 @@ pub const LISTENER_LABELS: [&str; 3] = ["broker", "admin", "http"];
 /// Values of the `reason` label of the metric for failed TLS handshakes.
 pub const HANDSHAKE_FAILURE_LABELS: [&str; 5] =
     ["too_many", "timeout", "closed", "refused", "protocol"];
+/// Values of the `state` label of the replication metrics.
+pub const COPY_STATE_LABELS: [&str; 3] = ["in_sync", "catching_up", "unavailable"];
 /// Values of the `problem` label of the health metric.
 pub const HEALTH_PROBLEM_LABELS: [&str; 13] = [
     "no_quorum",

@@ -302,7 +302,7 @@ pub(super) static METRICS: &[Metric] = &[
     metric!(Counter "danube_wal_frames_total" [] "Frames written to the journal" Broker(BrokerWideStats::frames)),
     metric!(Counter "danube_wal_failures_total" [] "Group commits that failed" Broker(BrokerWideStats::failures)),
     metric!(Gauge "danube_wal_failing" [] "1 while writes to the log are failing, 0 otherwise" Broker(BrokerWideStats::log_failing)),
-    metric!(Gauge "danube_upload_failing" [] "1 while the log is not being uploaded to remote storage in time, 0 otherwise" Broker(BrokerWideStats::upload_failing)),
+    metric!(Gauge "danube_upload_failing" [] "1 while the log is not being uploaded to remote storage or its replicas in time, 0 otherwise" Broker(BrokerWideStats::upload_failing)),
     metric!(Counter "danube_wal_refused_total" [] "Appends rejected because the write queue was full" Broker(BrokerWideStats::refused)),
     metric!(Gauge "danube_wal_queued_bytes" [] "Bytes queued for writing to the log" Broker(BrokerWideStats::queued_bytes)),
     metric!(Counter "danube_wal_file_rotate_total" ["reason"] "Journal file rotations because the previous file was full" Broker(BrokerWideStats::rotations)),
@@ -314,6 +314,14 @@ pub(super) static METRICS: &[Metric] = &[
     metric!(Gauge "danube_wal_cache_bytes" [] "Bytes of recent messages cached in memory" Broker(BrokerWideStats::cache_bytes)),
     metric!(Counter "danube_wal_background_failures_total" [] "Failed runs of background maintenance (segments, checkpoints, retention)" Broker(BrokerWideStats::maintenance_failures)),
     metric!(Gauge "danube_wal_damaged_topics" [] "Topics that are unavailable because their log is damaged" Broker(BrokerWideStats::damaged_topics)),
+    // Replication.
+    metric!(Gauge "danube_under_replicated" [] "1 while this broker's log is replicated and has fewer than three complete copies in sync, 0 otherwise" Broker(BrokerWideStats::under_replicated)),
+    metric!(Gauge "danube_replication_copies" ["state"] "Copies of this broker's log that are in_sync, catching_up or unavailable; all 0 without replication" Broker(BrokerWideStats::copies)),
+    metric!(Gauge "danube_replication_copy_lag_entries" ["broker_id", "zone", "state"] "Committed Raft entries that each copy of this broker's log lacks; 0 for an unavailable copy, and absent without replication" Broker(BrokerWideStats::copy_lag)),
+    metric!(Gauge "danube_replication_lag_seconds" [] "Upper bound on the age of the oldest write that a majority of the copies lacks; absent until the existing log is copied, and 0 without replication" Broker(BrokerWideStats::replication_lag)),
+    metric!(Gauge "danube_replica_disk_bytes" [] "Disk space of the replicas on this broker, in bytes" Broker(BrokerWideStats::replica_disk_bytes)),
+    metric!(Counter "danube_replica_scrubbed_bytes_total" [] "Bytes of the replicas on this broker whose checksums the scrub has verified" Broker(BrokerWideStats::replica_scrubbed_bytes)),
+    metric!(Counter "danube_replica_repairs_total" [] "Damaged replica files on this broker that were fetched again or discarded to be rebuilt" Broker(BrokerWideStats::replica_repairs)),
     // The catalog.
     metric!(Gauge "danube_health_problems" ["problem"] "Problems of each kind that `cluster status` reports at this broker; all 0 while the cluster is healthy" Broker(BrokerWideStats::health_problems)),
     metric!(Gauge "danube_leader_election_state" [] "1 if this broker is the catalog's Raft leader, 0 otherwise" Broker(BrokerWideStats::is_leader_sample)),

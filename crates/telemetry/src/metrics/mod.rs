@@ -22,7 +22,8 @@ mod selector;
 mod tests;
 
 pub use broker_stats::{
-    BrokerWideStats, HANDSHAKE_FAILURE_LABELS, HEALTH_PROBLEM_LABELS, LISTENER_LABELS, ProcessUsage,
+    BrokerWideStats, COPY_STATE_LABELS, CopyStats, HANDSHAKE_FAILURE_LABELS, HEALTH_PROBLEM_LABELS,
+    LISTENER_LABELS, ProcessUsage, ReplicationStats,
 };
 pub use history::{SAMPLE_INTERVAL, SeriesHistory};
 pub use selector::Selector;

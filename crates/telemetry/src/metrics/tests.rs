@@ -21,6 +21,16 @@ fn render(metrics: &Metrics) -> String {
     let stats = BrokerWideStats {
         node: danube_core::NodeId::STANDALONE,
         certificate_days: Some(90.5),
+        replication: ReplicationStats {
+            copies: vec![CopyStats {
+                broker: danube_core::NodeId(7),
+                zone: "a\"b\\".to_owned(),
+                state: "catching_up",
+                lag_entries: 4,
+            }],
+            lag_ms: Some(250),
+            ..ReplicationStats::default()
+        },
         ..BrokerWideStats::default()
     };
     metrics.render(stats, Duration::ZERO, WallMs(10_000))
@@ -75,6 +85,15 @@ fn scrape_matches_the_metric_definitions() {
     }
     let listed: BTreeSet<_> = list::METRICS.iter().map(|metric| metric.name).collect();
     assert_eq!(exported, listed, "every defined metric is exported");
+}
+
+#[test]
+fn each_copy_has_a_series_in_which_its_zone_is_escaped() {
+    let text = render(&Metrics::new(&MetricsOptions::default()));
+    let labels = r#"{broker_id="7",zone="a\"b\\",state="catching_up"}"#;
+    assert_eq!(value(&text, &format!("danube_replication_copy_lag_entries{labels}")), 4.0);
+    assert_eq!(value(&text, r#"danube_replication_copies{state="catching_up"}"#), 1.0);
+    assert_eq!(value(&text, "danube_replication_lag_seconds{}"), 0.25);
 }
 
 #[test]

@@ -18,6 +18,7 @@ mod mounts;
 mod operating;
 mod operator_errors;
 mod publish_consume;
+mod replication_reports;
 mod restore;
 mod runbook;
 mod tasks;

@@ -129,7 +129,8 @@ fn a_path_that_names_separate_directories_is_refused_and_a_later_broker_is_repor
     let joiner = cluster.id_of(3);
     cluster.ctl_target = 0;
     cluster.until_status_says(&format!(
-        "Broker {joiner} cannot upload its log to remote storage: the brokers do not see the same"
+        "Broker {joiner} cannot upload its log to remote storage or replicas: \
+         the brokers do not see the same"
     ));
     assert_eq!(files_below(&shared[3]), [] as [PathBuf; 0], "it has not claimed its directory");
     assert_eq!(cluster.json("cluster status")["health"], "degraded");

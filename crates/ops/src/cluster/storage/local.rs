@@ -7,7 +7,8 @@ use crate::session::Session;
 use danube_catalog::access::{self, Effect};
 use danube_wire::proto::danube_admin::ConfigureClusterStorageRequest;
 
-/// Keep messages only on the brokers' local disks; data already in remote storage is left there
+/// Keep messages only on the brokers' disks, replicated if there are three or more brokers;
+/// data already in remote storage is left there
 #[derive(Debug, clap::Args)]
 pub struct Local {
     /// Proceed even if topics require remote persistence; they lose that guarantee

@@ -3,6 +3,7 @@
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
+use crate::replication_status::ClusterReplication;
 use crate::session::Session;
 use danube_catalog::access::{self, Effect};
 use danube_wire::proto::control::{DescribeStorageRequest, DescribeStorageResponse};
@@ -16,11 +17,12 @@ pub struct Status {}
 /// The status of the broker's remote storage.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct RemoteStorageStatus {
-    /// Storage mode: `local`, `shared_fs` or `object_store`.
+    /// Storage mode: `local`, `shared_fs` or `object_store`. It is `local` while the brokers
+    /// replicate, and the other fields then describe the upload to this broker's replicas.
     mode: String,
     /// Location of the remote storage, such as `s3://bucket/prefix`.
     place: Option<String>,
-    /// Upload state: `local` (no remote storage), `opening`, `filling` (initial upload), `shipping`
+    /// Upload state: `local` (no other copy), `opening`, `filling` (initial upload), `shipping`
     /// (up to date), `behind` or `ended` (uploads stopped).
     state: String,
     /// Upper bound on the age of the oldest write that has not been uploaded, in milliseconds.
@@ -36,6 +38,8 @@ pub struct RemoteStorageStatus {
     writes: u64,
     /// Read requests since the broker opened the remote storage.
     reads: u64,
+    /// Replication between brokers, with the copies of each log.
+    replication: Option<ClusterReplication>,
 }
 
 impl Operation for Status {
@@ -54,7 +58,19 @@ impl Operation for Status {
             .map_err(|status| channel::error("storage of the cluster cannot be read", &status))?;
         let DescribeStorageResponse { mode, place, state, behind_ms, why, topics, .. } = response;
         let DescribeStorageResponse { bytes, writes, reads, .. } = response;
-        Ok(RemoteStorageStatus { mode, place, state, behind_ms, why, topics, bytes, writes, reads })
+        let replication = response.replication.map(Into::into);
+        Ok(RemoteStorageStatus {
+            mode,
+            place,
+            state,
+            behind_ms,
+            why,
+            topics,
+            bytes,
+            writes,
+            reads,
+            replication,
+        })
     }
 }
 
@@ -68,12 +84,18 @@ impl RemoteStorageStatus {
                  lost"
                     .to_owned()
             }
+            "opening" if self.replication.as_ref().is_some_and(|state| state.active) => {
+                "the replicas are being set up; nothing is being replicated yet".to_owned()
+            }
             "opening" => "remote storage is being opened; nothing is being uploaded yet".to_owned(),
             "filling" => "the existing log is being uploaded; until that finishes, a restore has \
                  nothing newer than the broker's last start"
                 .to_owned(),
             "shipping" => {
-                format!("losing the machine would lose at most the last {behind} s of writes")
+                format!(
+                    "losing the machine would lose at most the last {behind} s of writes, \
+                     and no acknowledged write of a topic with persistence tier"
+                )
             }
             "behind" => format!(
                 "losing the machine would lose the last {behind} s of writes; topics with a \
@@ -98,6 +120,8 @@ impl Output for RemoteStorageStatus {
                 self.writes,
                 self.reads
             ));
+        } else {
+            lines.extend(self.replication.iter().map(Output::text));
         }
         lines.join("\n")
     }
