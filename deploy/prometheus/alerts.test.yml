@@ -65,8 +65,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: page, instance: b}
             exp_annotations:
-              summary: "Broker b cannot upload its log to shared storage"
-              action: "Run `danube ctl cluster status` for the cause. Topics that depend on shared storage reject publishes until it is fixed."
+              summary: "Broker b cannot upload its log to its replicas or shared storage"
+              action: "Run `danube ctl cluster status` for the cause. Topics that depend on replication or shared storage reject publishes until it is fixed."
       - eval_time: 3m
         alertname: DanubeCatalogWithoutLeader
         exp_alerts:
@@ -207,3 +207,27 @@ tests:
             exp_annotations:
               summary: "Log maintenance (segments, checkpoints or retention) keeps failing on b"
               action: "The broker's logs name the affected file. Disk usage grows until the problem is fixed."
+
+  - name: a missing copy and a damaged one
+    interval: 15s
+    input_series:
+      - {series: 'danube_under_replicated{instance="b"}', values: "1+0x60"}
+      - {series: 'danube_health_problems{job="danube",problem="under_replicated"}', values: "1+0x60"}
+      - {series: 'danube_replica_repairs_total{instance="b"}', values: "0+0x10 1+0x50"}
+    alert_rule_test:
+      - {eval_time: 5m, alertname: DanubeUnderReplicated, exp_alerts: []}
+      - {eval_time: 5m, alertname: DanubeClusterDegraded, exp_alerts: []}
+      - eval_time: 12m
+        alertname: DanubeUnderReplicated
+        exp_alerts:
+          - exp_labels: {severity: page, instance: b}
+            exp_annotations:
+              summary: "The log of broker b has fewer than three copies in sync"
+              action: "Run `danube ctl cluster status`, which lists each copy and why it is not in sync. Start the missing broker or add another one."
+      - eval_time: 5m
+        alertname: DanubeReplicaDamaged
+        exp_alerts:
+          - exp_labels: {severity: ticket, instance: b}
+            exp_annotations:
+              summary: "Broker b found damage in a replica"
+              action: "The damaged data is fetched again from another copy. Check that broker's disk, and replace it if this repeats."

@@ -13,7 +13,7 @@ groups:
 
       # Fires for every health problem that has no alert of its own below.
       - alert: DanubeClusterDegraded
-        expr: max by (job, problem) (danube_health_problems{problem!~"damaged|log_failing|upload_failing|recovering"}) > 0
+        expr: max by (job, problem) (danube_health_problems{problem!~"damaged|log_failing|upload_failing|under_replicated|recovering"}) > 0
         for: 1m
         labels: {severity: page}
         annotations:
@@ -40,8 +40,8 @@ groups:
         for: 1m
         labels: {severity: page}
         annotations:
-          summary: "Broker {{ $labels.instance }} cannot upload its log to shared storage"
-          action: "Run `danube ctl cluster status` for the cause. Topics that depend on shared storage reject publishes until it is fixed."
+          summary: "Broker {{ $labels.instance }} cannot upload its log to its replicas or shared storage"
+          action: "Run `danube ctl cluster status` for the cause. Topics that depend on replication or shared storage reject publishes until it is fixed."
 
       - alert: DanubeMessagesLost
         expr: increase(danube_subscription_gap_messages_total[10m]) > 0
@@ -72,6 +72,22 @@ groups:
         annotations:
           summary: "No broker of job {{ $labels.job }} is the Raft leader of the catalog"
           action: "Metadata cannot be changed without a leader. Run `danube ctl cluster status` to see which brokers are reachable, and check their logs for Raft errors."
+
+      # A restarted broker needs time to catch up. A lost majority fires DanubeUploadsFail.
+      - alert: DanubeUnderReplicated
+        expr: danube_under_replicated > 0
+        for: 10m
+        labels: {severity: page}
+        annotations:
+          summary: "The log of broker {{ $labels.instance }} has fewer than three copies in sync"
+          action: "Run `danube ctl cluster status`, which lists each copy and why it is not in sync. Start the missing broker or add another one."
+
+      - alert: DanubeReplicaDamaged
+        expr: increase(danube_replica_repairs_total[1h]) > 0
+        labels: {severity: ticket}
+        annotations:
+          summary: "Broker {{ $labels.instance }} found damage in a replica"
+          action: "The damaged data is fetched again from another copy. Check that broker's disk, and replace it if this repeats."
 
       - alert: DanubeRecoveryIsSlow
         expr: max by (job) (danube_health_problems{problem="recovering"}) > 0

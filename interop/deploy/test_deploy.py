@@ -78,8 +78,40 @@ class Chart(unittest.TestCase):
         grave = [message for message in report["messages"] if message["severity"] > 1]
         self.assertEqual((grave, report["errors"]), ([], []))
 
-    def test_what_it_makes_by_default(self):
+    def test_the_default_is_three_brokers_on_different_nodes(self):
         documents = render()
+        self.assertEqual(documents, render({"brokers": 3}))
+        self.assertEqual(documents["PodDisruptionBudget", "shop-danube"]["spec"]["maxUnavailable"], 1)
+        spec = documents["StatefulSet", "shop-danube"]["spec"]
+        term = {"topologyKey": "kubernetes.io/hostname", "labelSelector": spec["selector"]}
+        for values, rule in [
+            ({}, {"preferredDuringSchedulingIgnoredDuringExecution": [{"weight": 100, "podAffinityTerm": term}]}),
+            ({"antiAffinity": "required"}, {"requiredDuringSchedulingIgnoredDuringExecution": [term]}),
+            ({"affinity": {"podAntiAffinity": {}}}, {}),
+        ]:
+            pod = render(values)["StatefulSet", "shop-danube"]["spec"]["template"]["spec"]
+            self.assertEqual(pod["affinity"], {"podAntiAffinity": rule})
+
+    def test_a_secured_release_is_a_cluster_by_default_only_with_a_cluster_secret(self):
+        for variables, brokers in [([], 1), ([{"name": "DANUBE_CLUSTER_SECRET", "value": "s"}], 3)]:
+            documents = render({"config": {"auth": {"mode": "auto-tls"}}, "extraEnv": variables})
+            self.assertEqual(documents["StatefulSet", "shop-danube"]["spec"]["replicas"], brokers)
+
+    def test_an_upgrade_keeps_the_number_of_brokers(self):
+        for brokers, running in [(1, 1), (1, 0), (3, 3), (3, 0), (5, 5)]:
+            installed = render({"brokers": brokers})
+            installed["StatefulSet", "shop-danube"]["spec"]["replicas"] = running
+            self.assertEqual(render(installed=installed), render({"brokers": brokers}))
+
+    def test_the_zone_comes_from_a_label(self):
+        label = "topology.kubernetes.io/zone"
+        pod = render({"zoneLabel": label})["StatefulSet", "shop-danube"]["spec"]["template"]["spec"]
+        source = {"fieldRef": {"fieldPath": f"metadata.labels['{label}']"}}
+        self.assertIn({"name": "DANUBE_ZONE", "valueFrom": source}, pod["containers"][0]["env"])
+        self.assertEqual([rule["topologyKey"] for rule in pod["topologySpreadConstraints"]], ["kubernetes.io/hostname", label])
+
+    def test_what_it_makes_for_one_broker(self):
+        documents = render({"brokers": 1})
         self.assertEqual(
             sorted(documents),
             [
@@ -142,15 +174,16 @@ class Chart(unittest.TestCase):
         self.assertIn({"name": "tmp", "mountPath": "/tmp"}, pod["containers"][0]["volumeMounts"])
 
     def test_upgrades_that_would_never_finish_are_refused_with_the_steps(self):
-        for before, after in [({}, {"brokers": 3}), ({}, {"brokers": 3, "clusterMode": True}), ({"brokers": 3}, {})]:
+        one = {"brokers": 1}
+        for before, after in [(one, {"brokers": 3}), (one, {"brokers": 3, "clusterMode": True}), ({"brokers": 3}, one)]:
             with self.assertRaisesRegex(helm_python.HelmError, "--set brokers=1,clusterMode=true", msg=after):
                 render(after, installed=render(before))
-        for before, after in [({}, {}), ({"brokers": 3}, {"brokers": 5}), ({"brokers": 3}, {"clusterMode": True})]:
+        for before, after in [({}, {}), (one, one), ({"brokers": 3}, {"brokers": 5}), ({"brokers": 3}, {"clusterMode": True})]:
             with self.subTest(before=before, after=after):
                 self.assertEqual(render(after, installed=render(before)), render(after))
 
     def test_an_upgrade_of_one_broker_keeps_the_immutable_pod_policy(self):
-        installed = render()
+        installed = render({"brokers": 1})
         self.assertEqual(installed["StatefulSet", "shop-danube"]["spec"]["podManagementPolicy"], "Parallel")
         installed["StatefulSet", "shop-danube"]["spec"]["podManagementPolicy"] = "OrderedReady"
         upgraded = render(installed=installed)["StatefulSet", "shop-danube"]
@@ -179,7 +212,7 @@ class Chart(unittest.TestCase):
 
     def test_the_broker_takes_the_configuration(self):
         """The rendered file and variables start the binary, but for where it keeps things."""
-        documents = render({"config": {"log_format": "json", "policies": {"max_message_size": 1000}}})
+        documents = render({"brokers": 1, "config": {"log_format": "json", "policies": {"max_message_size": 1000}}})
         text = documents["ConfigMap", "shop-danube"]["data"]["danube.yml"]
         container = documents["StatefulSet", "shop-danube"]["spec"]["template"]["spec"]["containers"][0]
         with tempfile.TemporaryDirectory() as home:
@@ -254,6 +287,7 @@ class Cluster(unittest.TestCase):
         status = json.loads(self.danube(f"ctl cluster status -o json --endpoint http://{max(pods)}:50051"))
         self.assertEqual([len(status["consensus"][role]) for role in ("voters", "learners")], [3, 1])
         self.assertEqual([member["state"] for member in status["members"]], 4 * ["active"])
+        self.assertTrue(status["replication"]["active"])
 
     def test_a_single_broker_grows_to_three_voters_in_the_order_of_a_rolling_update(self):
         home = tempfile.TemporaryDirectory()
@@ -283,7 +317,7 @@ class Cluster(unittest.TestCase):
                 self.assertTrue(running[at].stdout.readline().startswith("danube ready "))
 
         endpoint = f"--endpoint http://{hosts[0]}:50051"
-        standalone = render()
+        standalone = render({"brokers": 1})
         replace(standalone, 0)
         self.danube(f"ctl topics create /default/jobs --intent task_queue {endpoint}")
         self.danube(f"ctl topics publish /default/jobs -m from-the-start {endpoint}")
@@ -300,9 +334,23 @@ class Cluster(unittest.TestCase):
         while expected not in (output := self.danube(line)):
             self.assertLess(time.monotonic(), deadline, output)
 
+    def test_the_compose_file_makes_one_that_replicates(self):
+        services = yaml.safe_load((ROOT / "deploy" / "compose.yml").read_text())["services"]
+        for name, service in services.items():
+            self.assertEqual(service["volumes"], [f"{name}:/var/lib/danube"])
+        image = dict(re.findall(r"(DANUBE_\w+_ADDR)=(\S+)", Image.dockerfile))
+        published = {f"localhost:{service['ports'][0].split(':')[1]}": name for name, service in services.items()}
+        self.start({name: {**image, **service["environment"]} for name, service in services.items()}, published)
+        self.danube("ctl topics create /default/jobs --intent task_queue --endpoint http://localhost:6651")
+        self.until("ctl topics describe /default/jobs --endpoint http://localhost:6651", "the loss of any one broker")
+        self.danube("produce -t /default/jobs -m job -s http://localhost:6651")
+        self.until("ctl cluster status --endpoint http://localhost:6651", "Every topic fails over")
+
     def test_the_compose_file_makes_one_whose_topics_fail_over(self):
         services = yaml.safe_load((ROOT / "deploy" / "compose.yml").read_text())["services"]
-        once = services.pop("storage")
+        overlay = yaml.safe_load((ROOT / "deploy" / "compose.shared-storage.yml").read_text())["services"]
+        once = overlay.pop("storage")
+        self.assertEqual(overlay, {name: {"volumes": ["shared:/var/lib/danube-shared"]} for name in services})
         image = dict(re.findall(r"(DANUBE_\w+_ADDR)=(\S+)", Image.dockerfile))
         published = {f"localhost:{it['ports'][0].split(':')[1]}": name for name, it in services.items()}
         self.start({name: {**image, **it["environment"]} for name, it in services.items()}, published)

@@ -242,7 +242,7 @@ class Scrape(unittest.TestCase):
         unhealthy = [rule for rule in rules.values() if rule["health"] == "err"]
         self.assertEqual(unhealthy, [])
         self.wait_for("an alert", 'ALERTS{alertname="DanubeDeadLetters",alertstate="firing"}')
-        down = self.ask('ALERTS{alertname=~"DanubeDown|DanubeTopicDamaged|DanubeMessagesLost"}')
+        down = self.ask('ALERTS{alertname=~"DanubeDown|DanubeTopicDamaged|DanubeMessagesLost|DanubeUnderReplicated"}')
         self.assertEqual(down, [])
 
     def look_at_the_scrape(self):

@@ -2,7 +2,20 @@
 # brokers are Raft voters. Before you lower it, unload and remove the highest-numbered brokers as
 # described in docs/cluster.md. With `auth`, all brokers need the same DANUBE_CLUSTER_SECRET in
 # `extraEnv`.
-brokers: 1
+#
+# If it is not set, an installed release keeps its size, and a new release gets three brokers that
+# replicate their logs. It gets one with `clusterMode`, or with `auth` but no cluster secret. Always
+# set it for tools that only render the chart, such as Argo CD: they cannot see what is installed.
+brokers: null
+
+# Whether brokers should (`preferred`) or must (`required`) run on different nodes. A
+# `podAntiAffinity` in `affinity` replaces this rule.
+antiAffinity: preferred
+
+# The label that names a failure zone, such as topology.kubernetes.io/zone. The pods are spread over
+# the nodes by this label, and each broker takes its zone from the same label on its pod. Kubernetes
+# or an admission webhook must copy it there from the node; without it the broker has no zone.
+zoneLabel: ""
 
 # Runs a single broker in cluster mode, so that more brokers can join. To scale up from a standalone
 # broker, first upgrade with this set, then raise `brokers` in a second upgrade. It is also required
@@ -50,6 +63,7 @@ service:
     port: 50051
 
 persistence:
+  # In a replicated cluster, each volume holds the broker's own log and three replicas.
   size: 10Gi
   # Defaults to the Kubernetes cluster's default storage class.
   storageClass: ""

@@ -39,16 +39,57 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version }}
 {{- printf "%s-headless.%s.svc" (include "danube.fullname" .) .Release.Namespace -}}
 {{- end -}}
 
+{{/* The number of brokers. values.yaml describes the default. */}}
+{{- define "danube.brokers" -}}
+{{- $installed := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "danube.fullname" .) -}}
+{{- if .Values.brokers -}}
+{{- .Values.brokers -}}
+{{- else if .Values.clusterMode -}}
+1
+{{- else if $installed -}}
+{{- /* The seed nodes give the size of a cluster that has been scaled to zero. */ -}}
+{{- $count := 1 -}}
+{{- range $installed.spec.template.spec.containers -}}
+{{- range .env -}}
+{{- if eq .name "DANUBE_SEED_NODES" }}{{ $count = max $installed.spec.replicas (len (splitList "," .value)) }}{{ end -}}
+{{- end -}}
+{{- end -}}
+{{- $count -}}
+{{- else -}}
+{{- $isSecured := ne (dig "auth" "mode" "none" .Values.config) "none" -}}
+{{- $hasSecret := hasKey .Values.config "cluster_secret" -}}
+{{- range .Values.extraEnv -}}
+{{- if eq .name "DANUBE_CLUSTER_SECRET" }}{{ $hasSecret = true }}{{ end -}}
+{{- end -}}
+{{- if and $isSecured (not $hasSecret) }}1{{ else }}3{{ end -}}
+{{- end -}}
+{{- end -}}
+
+{{/* The pods' affinity: the `affinity` value, and a rule that keeps brokers on different nodes. */}}
+{{- define "danube.affinity" -}}
+{{- $affinity := deepCopy (default (dict) .Values.affinity) -}}
+{{- if and (include "danube.isCluster" .) (not (hasKey $affinity "podAntiAffinity")) -}}
+{{- $selector := dict "matchLabels" (include "danube.selector" . | fromYaml) -}}
+{{- $term := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" $selector -}}
+{{- $rule := dict "preferredDuringSchedulingIgnoredDuringExecution" (list (dict "weight" 100 "podAffinityTerm" $term)) -}}
+{{- if eq (default "" .Values.antiAffinity) "required" -}}
+{{- $rule = dict "requiredDuringSchedulingIgnoredDuringExecution" (list $term) -}}
+{{- end -}}
+{{- $_ := set $affinity "podAntiAffinity" $rule -}}
+{{- end -}}
+{{- with $affinity }}{{ toYaml . }}{{ end -}}
+{{- end -}}
+
 {{/* The seed nodes: at most the first three brokers, so that adding more restarts no pod. */}}
 {{- define "danube.seeds" -}}
-{{- range $at := until (int (min 3 .Values.brokers)) -}}
+{{- range $at := until (int (min 3 (include "danube.brokers" .))) -}}
 {{- if $at }},{{ end }}{{ include "danube.fullname" $ }}-{{ $at }}.{{ include "danube.domain" $ }}:7650
 {{- end -}}
 {{- end -}}
 
 {{/* Not empty if the brokers run in cluster mode. */}}
 {{- define "danube.isCluster" -}}
-{{- if or .Values.clusterMode (gt (int .Values.brokers) 1) }}true{{ end -}}
+{{- if or .Values.clusterMode (gt (int (include "danube.brokers" .)) 1) }}true{{ end -}}
 {{- end -}}
 
 {{/*
@@ -65,8 +106,8 @@ standalone: a cluster member cannot start in standalone mode.
 {{- if eq .name "DANUBE_SEED_NODES" }}{{ $wasCluster = true }}{{ end -}}
 {{- end -}}
 {{- end -}}
-{{- if and (not $wasCluster) (eq (int .spec.replicas) 1) (gt (int $.Values.brokers) 1) -}}
-{{- fail (printf "%s runs one standalone broker, which other brokers cannot join. Upgrade in two steps: first with `--set brokers=1,clusterMode=true --wait`, then with `--set brokers=%d`. With auth mode auto-tls, all brokers need DANUBE_CLUSTER_SECRET in extraEnv; if it is not set yet, use the content of /var/lib/danube/tls/cluster_ca.secret in pod %s-0." $name (int $.Values.brokers) $name) -}}
+{{- if and (not $wasCluster) (eq (int .spec.replicas) 1) (gt (int (include "danube.brokers" $)) 1) -}}
+{{- fail (printf "%s runs one standalone broker, which other brokers cannot join. Upgrade in two steps: first with `--set brokers=1,clusterMode=true --wait`, then with `--set brokers=%d`. With auth mode auto-tls, all brokers need DANUBE_CLUSTER_SECRET in extraEnv; if it is not set yet, use the content of /var/lib/danube/tls/cluster_ca.secret in pod %s-0." $name (int (include "danube.brokers" $)) $name) -}}
 {{- end -}}
 {{- if and $wasCluster (not (include "danube.isCluster" $)) -}}
 {{- fail (printf "%s runs in cluster mode, and its brokers cannot start standalone. To scale down to one broker, unload and remove the others as described in docs/cluster.md, then upgrade with `--set brokers=1,clusterMode=true`." $name) -}}

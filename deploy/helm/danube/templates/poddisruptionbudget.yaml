@@ -1,4 +1,4 @@
-{{- if gt (int .Values.brokers) 1 }}
+{{- if gt (int (include "danube.brokers" .)) 1 }}
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:

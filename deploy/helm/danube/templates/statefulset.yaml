@@ -7,10 +7,10 @@ metadata:
   labels:
     {{- include "danube.labels" . | nindent 4 }}
 spec:
-  replicas: {{ .Values.brokers }}
+  replicas: {{ include "danube.brokers" . }}
   # Pods must start in parallel, because no broker is ready until the cluster has a quorum.
   {{- $policy := "Parallel" }}
-  {{- if eq (int .Values.brokers) 1 }}
+  {{- if eq (int (include "danube.brokers" .)) 1 }}
   {{- /* Kubernetes refuses to change this field, and the first chart left it at OrderedReady. */}}
   {{- $installed := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "danube.fullname" .) }}
   {{- $policy = dig "spec" "podManagementPolicy" $policy $installed }}
@@ -78,6 +78,10 @@ spec:
               value: "0.0.0.0:7650"
             - name: DANUBE_SEED_NODES
               value: {{ include "danube.seeds" . | quote }}
+            {{- with .Values.zoneLabel }}
+            - name: DANUBE_ZONE
+              valueFrom: {fieldRef: {fieldPath: "metadata.labels['{{ . }}']"}}
+            {{- end }}
             {{- if eq (dig "auth" "mode" "" .Values.config) "auto-tls" }}
             # Clients first connect through the Service, so certificates must include its name.
             - name: DANUBE_AUTH__NAMES
@@ -144,20 +148,22 @@ spec:
         {{- end }}
       {{- if $isCluster }}
       topologySpreadConstraints:
+        {{- range list "kubernetes.io/hostname" .Values.zoneLabel | compact | uniq }}
         - maxSkew: 1
-          topologyKey: kubernetes.io/hostname
+          topologyKey: {{ . }}
           whenUnsatisfiable: ScheduleAnyway
           labelSelector:
             matchLabels:
-              {{- include "danube.selector" . | nindent 14 }}
+              {{- include "danube.selector" $ | nindent 14 }}
+        {{- end }}
       {{- end }}
       {{- with .Values.nodeSelector }}
       nodeSelector:
         {{- toYaml . | nindent 8 }}
       {{- end }}
-      {{- with .Values.affinity }}
+      {{- with include "danube.affinity" . }}
       affinity:
-        {{- toYaml . | nindent 8 }}
+        {{- . | nindent 8 }}
       {{- end }}
       {{- with .Values.tolerations }}
       tolerations:
