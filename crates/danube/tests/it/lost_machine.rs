@@ -296,7 +296,7 @@ async fn a_branch_is_restored_and_topics_inherit_the_default_persistence() {
         ctl_ok(&node, &to);
         ctl_ok(&node, &["topics", "create", "/default/jobs", "--intent", "task_queue"]);
         let described = ctl_ok(&node, &["topics", "describe", "/default/jobs"]);
-        assert!(described.contains("tier"), "{described}");
+        assert!(described.contains("Persistence: tier"), "{described}");
         wait_until_shipped(&node);
     });
     for job in ["one", "two", "three"] {
