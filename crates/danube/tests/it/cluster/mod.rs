@@ -23,6 +23,7 @@ mod operator_errors;
 mod power;
 mod publish_consume;
 mod replication;
+mod replication_reports;
 mod restore;
 mod runbook;
 mod tasks;
