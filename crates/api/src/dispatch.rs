@@ -87,9 +87,10 @@ macro_rules! unary_with_caller {
 pub(crate) use unary_with_caller;
 
 /// Like [`unary_with_caller`], for an RPC that covers all topics. `$widen` adjusts the request,
-/// each broker responds for the topics that it owns, and `$merge` combines the responses.
+/// each broker responds for the topics that it owns, and `$merge` combines the responses. A
+/// request that `$is_local` accepts is handled by this broker alone.
 macro_rules! scatter_gather {
-    ($service:literal, $method:ident, $call:path, $request:ty => $reply:ty, $widen:expr, $merge:expr) => {
+    ($service:literal, $method:ident, $call:path, $request:ty => $reply:ty, $widen:expr, $merge:expr $(, unless $is_local:path)?) => {
         crate::dispatch::method!($method, $request => $reply, |this, request| Box::pin(async move {
             const ACCESS: danube_catalog::access::Access =
                 danube_catalog::access::of_method($service, stringify!($method));
@@ -99,6 +100,9 @@ macro_rules! scatter_gather {
                     $call(&this.deps, caller, request.into_inner())
                 })
             };
+            $(if $is_local(request.get_ref()) {
+                return handle_locally(request).await;
+            })?
             let fan_out = (&ACCESS, $widen, $merge);
             danube_broker_cluster::gateway::gather(&this.dispatcher.gateway, fan_out, request, handle_locally).await
         }));

@@ -15,7 +15,8 @@ use danube_broker_api::tasks::TaskDeps;
 use danube_broker_api::{BrokerStatus, Dispatcher};
 use danube_broker_cluster::gateway::Gateway;
 use danube_broker_cluster::{
-    HealthMonitor, Inspector, Lease, LoadManager, PeerService, Peers, StorageChecks, Transfers,
+    HealthMonitor, Inspector, Lease, LoadManager, Partitions, PeerService, Peers, StorageChecks,
+    Transfers,
 };
 use danube_broker_node::storage::{self, RemoteStorage, UploadSupervisor};
 use danube_broker_node::tuning::{self, LogTuner};
@@ -205,7 +206,13 @@ impl Parts {
             clock,
             stopping: stopping.clone(),
         });
+        let partitions = Arc::new(Partitions {
+            catalog: catalog.clone(),
+            topics: topics.clone(),
+            gateway: gateway.clone(),
+        });
         let task_deps = Arc::new(TaskDeps {
+            partitions: partitions.clone(),
             catalog: catalog.clone(),
             topics: topics.clone(),
             access: access.clone(),
@@ -250,6 +257,7 @@ impl Parts {
             storage: storage.clone(),
             connections: connections.clone(),
             inspector: inspector.clone(),
+            partitions,
             load: load.clone(),
             storage_checks: storage_checks.clone(),
             status: status.clone(),
@@ -382,6 +390,7 @@ impl Parts {
             transfers: self.transfers.clone(),
             load: self.load.clone(),
             inspector: self.inspector.clone(),
+            partitions: self.admin_deps.partitions.clone(),
             storage_checks: self.storage_checks.clone(),
             health: self.status.health.clone(),
             clients: self.rpc(),

@@ -16,6 +16,7 @@ pub use balancer::Balancer;
 
 use crate::change::{AssignTopic, SetBrokerBusy};
 use crate::failover::PlacementGroup;
+use crate::placement::PartitionCounts;
 use crate::{Catalog, Topic, is_audit_topic};
 use danube_core::ids::{NodeId, TopicId};
 use danube_core::name::TopicName;
@@ -74,7 +75,7 @@ pub struct LoadScore {
     pub topics: u64,
 }
 
-/// A planned move of a topic, with its partitions and dead-letter topics, to another broker.
+/// A planned move of a placement group to another broker.
 #[derive(Debug, Clone, PartialEq)]
 pub struct PlannedMove {
     /// Each topic or partition to move, with the catalog change that reassigns it.
@@ -143,16 +144,15 @@ fn factors(catalog: &Catalog, reports: &BTreeMap<NodeId, BrokerLoadReport>) -> [
 }
 
 /// Returns the index of the placement group whose move best evens out a load `difference` between
-/// two brokers. `movable` must be sorted by weight; groups of more than `topics_max` topics are
-/// skipped.
+/// two brokers. `movable` must be sorted by weight; groups that `may_move` rejects are skipped.
 fn best_fit(
     movable: &[(f64, PlacementGroup<'_>)],
     difference: f64,
-    topics_max: usize,
+    mut may_move: impl FnMut(&PlacementGroup<'_>) -> bool,
 ) -> Option<usize> {
     let up_to = |part: f64| movable.partition_point(|(weight, _)| *weight <= part * difference);
-    let is_allowed = |at: &usize| movable[*at].1.len() <= topics_max;
-    let lighter = (0..up_to(0.5)).rfind(is_allowed);
+    let mut is_allowed = |at: &usize| may_move(&movable[*at].1);
+    let lighter = (0..up_to(0.5)).rfind(&mut is_allowed);
     let heavier = (up_to(0.5)..up_to(CARRIED_MAX)).find(is_allowed);
     let left = |at: &usize| (difference - 2.0 * movable[*at].0).abs();
     lighter.into_iter().chain(heavier).min_by(|a, b| left(a).total_cmp(&left(b)))
@@ -228,6 +228,7 @@ impl<'a> LoadModel<'a> {
         may_move: impl Fn(&Topic) -> bool,
     ) -> Vec<PlannedMove> {
         let (mut movable, mut moves) = (self.movable(may_move), Vec::new());
+        let mut counts = PartitionCounts::new(self.catalog);
         loop {
             let mut ranked: Vec<_> =
                 self.loads.iter().map(|(node, load)| (*node, load.score)).collect();
@@ -237,11 +238,23 @@ impl<'a> LoadModel<'a> {
                 ranked.into_iter().filter(|(_, most)| most - least > BALANCE_TOLERANCE * most);
             let found = heavier.find_map(|(from, most)| {
                 let candidates = movable.get_mut(&from)?;
-                let at = best_fit(candidates, most - least, topics_max)?;
+                let fits = |group: &PlacementGroup<'_>| group.len() <= topics_max;
+                // Prefer a move that does not gather the partitions of a topic on one broker.
+                let keeps_spread = |group: &PlacementGroup<'_>| {
+                    fits(group)
+                        && group
+                            .iter()
+                            .all(|(name, _)| counts.on(name, to) < counts.on(name, from).max(1))
+                };
+                let at = best_fit(candidates, most - least, keeps_spread)
+                    .or_else(|| best_fit(candidates, most - least, fits))?;
                 Some((from, most, candidates.remove(at)))
             });
             let Some((from, most, (weight, group))) = found else { return moves };
             topics_max -= group.len();
+            if let Some((member, _)) = group.first() {
+                counts.record_move(member, from, to);
+            }
             self.add(from, -weight, -(group.len() as i64));
             self.add(to, weight, group.len() as i64);
             let topics = group.into_iter().map(|(name, topic)| {

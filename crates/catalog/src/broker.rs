@@ -1,18 +1,13 @@
-//! The registered brokers of a cluster (addresses, state and topic counts), and the placement of
-//! topics on them. The leader detects unreachable brokers and records that here; voting membership
-//! is kept by Raft.
-//!
-//! Invariant: a topic's partitions and dead-letter topics are placed on one broker, so that a dead
-//! letter and its original message are in the same log.
+//! The registered brokers of a cluster: their addresses, state and topic counts. The leader detects
+//! unreachable brokers and records that here; voting membership is kept by Raft.
 
-use crate::{Catalog, Map, Topic, is_audit_topic};
+use crate::{Catalog, Map, Topic};
 use danube_core::fault::Fault;
 use danube_core::ids::{Incarnation, NodeId, Offset, TopicId, WallMs};
 use danube_core::intent::Persistence;
 use danube_core::name::TopicName;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
 
 /// Maximum length of a broker's address or state reason, in bytes.
 pub const BROKER_TEXT_LEN_MAX: usize = 512;
@@ -169,51 +164,11 @@ impl Catalog {
         }
     }
 
-    /// Chooses the owner of a new topic: the owner of a related partition or dead-letter topic,
-    /// else the least loaded broker, else `proposer`.
-    pub(crate) fn choose_owner(&self, name: &TopicName, proposer: NodeId) -> NodeId {
-        if self.brokers.is_empty() || is_audit_topic(name) {
-            return proposer;
-        }
-        let base = name.base();
-        let source = base.source_of_dead_letters();
-        let dead_letters = format!("{base}-dlq");
-        let dead_letters = TopicName::parse(&dead_letters).ok();
-        let related = [Some(base), source, dead_letters].into_iter().flatten();
-        let related = related.flat_map(|name| self.partitions(&name).into_iter().take(1));
-        let mut owners = related.filter_map(|name| self.topic(&name)).map(Topic::eventual_owner);
-        owners.next().or_else(|| self.least_loaded(None)).unwrap_or(proposer)
-    }
-
     /// Returns the brokers other than `from` that accept topics, each with its topic count.
     pub(crate) fn eligible_brokers(&self, from: NodeId) -> BTreeMap<NodeId, u64> {
         let eligible =
             self.brokers().filter(|(node, broker)| broker.accepts_topics() && *node != from);
         eligible.map(|(node, _)| (node, self.topics_owned(node))).collect()
-    }
-
-    /// Chooses a new owner for each of the given topics of broker `from`, always picking the broker
-    /// with the fewest topics so far. Partitions and their dead-letter topics stay together.
-    /// Returns `None` if no other broker accepts topics.
-    pub fn choose_successors<'a>(
-        &self,
-        from: NodeId,
-        topics: impl Iterator<Item = &'a TopicName>,
-    ) -> Option<Vec<NodeId>> {
-        let mut owned = self.eligible_brokers(from);
-        let mut by_group = BTreeMap::new();
-        let successors = topics.map(|name| {
-            let successor = match by_group.entry(name.placement_group()) {
-                Entry::Occupied(chosen) => *chosen.get(),
-                Entry::Vacant(new) => {
-                    let least = owned.iter().min_by_key(|(node, count)| (**count, **node));
-                    *new.insert(*least?.0)
-                }
-            };
-            *owned.entry(successor).or_default() += 1;
-            Some(successor)
-        });
-        successors.collect()
     }
 
     /// Returns the broker with the fewest topics among those that accept topics, excluding

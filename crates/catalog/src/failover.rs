@@ -8,13 +8,13 @@
 //! Invariant: a cancelled or reassigned failover never completes, because each attempt has its own
 //! number.
 
+use crate::placement::PartitionCounts;
 use crate::{Broker, Catalog, Failover, Topic, UnreplicatedSuffix, is_audit_topic};
 use danube_core::ids::{NodeId, TopicId};
 use danube_core::name::TopicName;
 use std::collections::BTreeMap;
 
-/// The partitions of a topic and their dead-letter topics, which are always placed on the same
-/// broker.
+/// Topics that are placed on the same broker. See [`Catalog::placement_group`].
 pub(crate) type PlacementGroup<'a> = Vec<(&'a TopicName, &'a Topic)>;
 
 /// Returns whether a placement group fails over automatically. Dead-letter topics follow their
@@ -78,14 +78,15 @@ impl Catalog {
         let mut groups: BTreeMap<TopicName, PlacementGroup<'_>> = BTreeMap::new();
         for (name, topic) in self.topics() {
             if topic.owner == broker {
-                groups.entry(name.placement_group()).or_default().push((name, topic));
+                groups.entry(self.placement_group(name)).or_default().push((name, topic));
             }
         }
         groups.into_values()
     }
 
     /// Chooses a successor for each placement group of `broker` that `is_selected` accepts and that
-    /// has no usable successor yet. Each group goes to the broker with the fewest topics so far.
+    /// has no usable successor yet. Each group goes to the broker with the fewest partitions of
+    /// the same topic, and then with the fewest topics.
     pub(crate) fn plan_failover(
         &self,
         broker: NodeId,
@@ -98,7 +99,9 @@ impl Catalog {
                 && failover.accepts_loss >= accepts_loss
         };
         let (mut loads, mut plan) = (self.eligible_brokers(broker), Vec::new());
+        let mut counts = PartitionCounts::new(self);
         for group in self.persistent_groups(broker).filter(is_selected) {
+            let Some((member, _)) = group.first() else { continue };
             let failovers = || group.iter().map(|(_, topic)| topic.failover);
             if failovers().all(|failover| failover.is_some_and(is_settled)) {
                 continue;
@@ -109,9 +112,12 @@ impl Catalog {
                 group.iter().any(|(_, topic)| self.unreplicated_suffix(node, topic.id).is_some())
             };
             let candidates = loads.iter_mut().filter(|(node, _)| !has_suffix(**node));
-            let Some((successor, load)) = candidates.min_by_key(|(_, load)| **load) else {
+            let Some((successor, load)) =
+                candidates.min_by_key(|(node, load)| (counts.on(member, **node), **load))
+            else {
                 continue;
             };
+            counts.record_move(member, broker, *successor);
             *load += group.len() as u64;
             let accepts_loss =
                 accepts_loss || failovers().flatten().any(|failover| failover.accepts_loss);

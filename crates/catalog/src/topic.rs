@@ -293,6 +293,19 @@ impl Topic {
 }
 
 impl Catalog {
+    /// Returns where `subscription` starts on a partition that a producer created after the
+    /// subscription was made on partition 0: at the first message. Returns `None` otherwise.
+    pub fn start_on_added_partition(
+        &self,
+        partition: &TopicName,
+        subscription: &SubscriptionName,
+    ) -> Option<Offset> {
+        let first = self.topic(&partition.partition()?.0.with_partition(0).ok()?)?;
+        let added = self.topic(partition).filter(|topic| topic.delivery == Delivery::Reliable)?;
+        let is_later = first.subscriptions.get(subscription)?.created_at < added.created_at;
+        is_later.then_some(added.first_offset.max(added.unsubscribed_from))
+    }
+
     /// Resolves `name` to the topic that holds its dead letters. Returns `name` itself if it is a
     /// dead-letter topic or has none. Otherwise returns the dead-letter topic of `subscription`, or
     /// else the topic's default one.

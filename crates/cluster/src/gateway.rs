@@ -9,6 +9,7 @@
 
 mod gather;
 mod hold;
+pub(crate) mod owners;
 pub mod relay;
 mod unary;
 

@@ -11,6 +11,7 @@ use crate::transfer::Transfers;
 use danube_broker_node::CatalogClient;
 use danube_broker_topics::Topics;
 use danube_broker_topics::scan;
+use danube_broker_topics::topic::StoredOrigins;
 use danube_catalog::change::ForgetTails;
 use danube_catalog::{Catalog, Topic, UnreplicatedSuffix};
 use danube_core::intent::Persistence;
@@ -114,6 +115,7 @@ impl SuffixRecovery {
             // Skip finished messages, so that a job completed here does not run again.
             *next = self.transfers.first_needed(&log).max(*next);
         }
+        let mut origins = StoredOrigins::read(&log);
         loop {
             let read = scan::read(&log, *next, BATCH_LIMIT).await?;
             let count = read.records.len();
@@ -136,9 +138,9 @@ impl SuffixRecovery {
             let records: Vec<_> =
                 marked.filter_map(Result::transpose).collect::<Result<_, Fault>>()?;
             if !records.is_empty() {
-                self.topics
-                    .publish_copies(Copies { topic: id.0, records, ..Copies::default() })
-                    .await?;
+                let mut copies = Copies { topic: id.0, records, ..Copies::default() };
+                origins.add_to(&mut copies);
+                self.topics.publish_copies(copies).await?;
             }
             tracing::warn!(topic = %name, count, first = %read.start, "republished messages that were left on this broker by a failover");
             *next = read.next;

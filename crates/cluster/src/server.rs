@@ -5,6 +5,7 @@ mod tunnel;
 use crate::health::HealthMonitor;
 use crate::inspect::Inspector;
 use crate::load::LoadManager;
+use crate::partitions::Partitions;
 use crate::peer_guard::PeerGuard;
 use crate::reports;
 use crate::storage_checks::StorageChecks;
@@ -14,8 +15,8 @@ use danube_core::Fault;
 use danube_wire::peer::peer_server::Peer;
 use danube_wire::peer::{
     Copies, Empty, InspectRequest, InspectResponse, LoadReport, LogPart, OffloadedSegments,
-    PartTaken, ReportRequest, StorageProbe, StorageProbeResult, StorageReport, Tunnelled,
-    UnusableFolders,
+    PartTaken, PartitionCall, PartitionResult, ReportRequest, StorageProbe, StorageProbeResult,
+    StorageReport, Tunnelled, UnusableFolders,
 };
 use danube_wire::proto::danube::consumer_service_server::ConsumerService;
 use danube_wire::proto::danube::producer_service_server::ProducerService;
@@ -31,6 +32,7 @@ pub struct PeerService<S> {
     pub transfers: Arc<Transfers>,
     pub load: Arc<LoadManager>,
     pub inspector: Arc<Inspector>,
+    pub partitions: Arc<Partitions>,
     pub storage_checks: Arc<StorageChecks>,
     pub health: Arc<HealthMonitor>,
     /// Serves the client calls that arrive through a tunnel.
@@ -90,6 +92,17 @@ impl<S: ProducerService + ConsumerService + Clone> Peer for PeerService<S> {
         request: Request<InspectRequest>,
     ) -> Result<Response<InspectResponse>, Status> {
         respond(self.inspector.inspect_local(request.into_inner()).await)
+    }
+
+    async fn partition(
+        &self,
+        request: Request<PartitionCall>,
+    ) -> Result<Response<PartitionResult>, Status> {
+        self.partitions.serve(request.into_inner()).await.map(Response::new)
+    }
+
+    async fn apply_catalog(&self, _: Request<Empty>) -> Result<Response<Empty>, Status> {
+        respond(self.partitions.apply_catalog().await.map(|()| Empty {}))
     }
 
     async fn tunnel(

@@ -113,11 +113,19 @@ impl SubscriptionId {
     /// over the topic's segment files from a failed broker.
     pub const ADOPTED: SubscriptionId = SubscriptionId(u32::MAX - 3);
 
+    /// A pseudo-subscription of a dead-letter topic, whose deduplication entries are the
+    /// [receipts](crate::receipts) of the copies that it has stored.
+    pub const RECEIPTS: SubscriptionId = SubscriptionId(u32::MAX - 4);
+
+    /// A pseudo-subscription whose deduplication entries store the seek generation of each of the
+    /// topic's subscriptions.
+    pub const SEEKS: SubscriptionId = SubscriptionId(u32::MAX - 5);
+
     /// Returns whether this id denotes a pseudo-subscription, in which the broker stores its own
     /// per-topic state. Such an id is never given to a real subscription. Its state stays with the
     /// topic and does not prevent retention from deleting messages.
     pub fn is_reserved(self) -> bool {
-        self == SubscriptionId::REPLAY || self >= SubscriptionId::ADOPTED
+        self == SubscriptionId::REPLAY || self >= SubscriptionId::SEEKS
     }
 }
 

@@ -21,6 +21,7 @@ pub mod position;
 pub mod prefetch;
 pub mod quantity;
 pub mod rate;
+pub mod receipts;
 pub mod retention;
 pub mod scheduler;
 pub mod schema;

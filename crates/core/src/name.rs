@@ -168,8 +168,8 @@ impl TopicName {
         TopicName::parse(self.0.strip_suffix(DEAD_LETTER_SUFFIX)?).ok()
     }
 
-    /// Returns the name that identifies the topic's placement group, the set of topics that are
-    /// assigned to brokers together. It is the name without any partition or dead-letter suffix.
+    /// Returns the name without any partition or dead-letter suffix. It identifies the placement
+    /// group of the topic's first partition and dead-letter topic, which share a broker.
     #[must_use]
     pub fn placement_group(&self) -> TopicName {
         let base = self.base();

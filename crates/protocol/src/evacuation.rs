@@ -100,9 +100,9 @@ impl Evacuation {
         };
         let groups: BTreeSet<_> = owned()
             .filter(|(_, topic)| topic.persistence().needs_object_store())
-            .map(|(name, _)| name.placement_group())
+            .map(|(name, _)| view.placement_group(name))
             .collect();
-        let selected = || owned().filter(|(name, _)| groups.contains(&name.placement_group()));
+        let selected = || owned().filter(|(name, _)| groups.contains(&view.placement_group(name)));
         let targets = view.choose_successors(self.node, selected().map(|(name, _)| name));
         selected()
             .zip(targets.unwrap_or_default())

@@ -53,7 +53,7 @@ impl Assignment {
             if let Some(failover) =
                 topic.failover.filter(|failover| failover.successor == successor)
             {
-                let group = found.entry(topic.owner).or_default().entry(name.placement_group());
+                let group = found.entry(topic.owner).or_default().entry(view.placement_group(name));
                 group.or_default().push(FailoverTopic { topic: topic.clone(), failover });
             }
         }

@@ -56,6 +56,7 @@ class Client:
         self._cluster = Cluster(url, token, Path(ca).read_bytes() if ca else None)
         self._timeout = timeout
         self._producers: dict[str, list[Producer]] = {}
+        self._followers: dict[str, asyncio.Task[None]] = {}
         self._opening = asyncio.Lock()
         self._turns = itertools.count()
         self._replies: dict[str, Replies] = {}
@@ -68,6 +69,7 @@ class Client:
         await self.close()
 
     async def close(self) -> None:
+        await cancel(*self._followers.values())
         while self._replies:
             _, replies = self._replies.popitem()
             await cancel(replies.listening)
@@ -221,7 +223,15 @@ class Client:
                 for oldest in self._producers.pop(next(idle, ""), []) if len(self._producers) >= OPENED_MAX else []:
                     oldest.detach()
                 self._producers[topic] = [Producer(self._cluster, partition, is_task) for partition in partitions]
+                for evicted in self._followers.keys() - self._producers.keys():
+                    self._followers.pop(evicted).cancel()
+                if partitions != [topic]:
+                    self._followers[topic] = asyncio.create_task(self._open_added(topic, partitions, is_task))
             return self._producers[topic]
+
+    async def _open_added(self, topic: str, partitions: list[str], is_task: bool) -> None:
+        async for added in self._cluster.added_partitions(topic, partitions):
+            self._producers[topic] += [Producer(self._cluster, partition, is_task) for partition in added]
 
     async def _call(self, method: str, /, **fields: Any) -> Any:
         return await self._within(self._timeout, method, self._cluster.call(_TASKS + method, **fields))

@@ -6,7 +6,7 @@ Law: a token goes over TLS, or to this machine.
 import asyncio
 import ipaddress
 import logging
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Any, TypeVar
 from urllib.parse import urlsplit
 
@@ -21,6 +21,8 @@ T = TypeVar("T")
 
 # How long a broker may take for a lookup before the next one is asked, in seconds.
 LOOKUP_S = 2.0
+# The interval between checks for partitions that were added to a topic, in seconds.
+GROWTH_CHECK_S = 2.0
 # A worker has 15 s to claim its tasks from the next broker, so silence is noticed and connections are tried well within that.
 _CHANNEL = {
     "grpc.keepalive_time_ms": 2_000,
@@ -78,6 +80,20 @@ class Cluster:
 
     async def partitions(self, topic: str) -> list[str]:
         return list((await self.call("/danube.Discovery/TopicPartitions", LOOKUP_S, topic=topic)).partitions)
+
+    async def added_partitions(self, topic: str, partitions: list[str]) -> AsyncIterator[list[str]]:
+        """Yields the partitions that a topic gains beyond `partitions`. Ends at once if the topic is not partitioned."""
+        seen = set(partitions)
+        while topic not in seen:
+            try:
+                added = [name for name in await self.partitions(topic) if name not in seen and name != topic]
+            except Exception as error:
+                log.debug("cannot check %s for added partitions: %s", topic, error)
+                added = []
+            if added:
+                seen.update(added)
+                yield added
+            await asyncio.sleep(GROWTH_CHECK_S)
 
     async def queue(self, topic: str) -> list[str]:
         """The partitions of a topic for tasks, which is made a task_queue if there is none."""

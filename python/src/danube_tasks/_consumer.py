@@ -23,6 +23,7 @@ class Consumer:
         # By topic or pattern: who keeps it joined; and the session that was asked, with what that answers.
         self._keepers: dict[str, asyncio.Task[None]] = {}
         self._asked: dict[str, tuple[Session, asyncio.Queue[Any]]] = {}
+        self._followers: list[asyncio.Task[None]] = []
         self._is_closed = False
         # Why a topic is over for good.
         self.ended: asyncio.Future[Exception] = asyncio.get_running_loop().create_future()
@@ -35,9 +36,21 @@ class Consumer:
             if self.ended.done():
                 raise self.ended.result()
 
+    async def follow(self, topic: str, partitions: list[str]) -> None:
+        """Joins the partitions of a topic, and from then on those that are added to it."""
+        await self.join(partitions)
+        self._followers.append(asyncio.create_task(self._join_added(topic, partitions)))
+
+    async def _join_added(self, topic: str, partitions: list[str]) -> None:
+        async for added in self._cluster.added_partitions(topic, partitions):
+            if self.ended.done():
+                return
+            for partition in added:
+                self._keepers[partition] = asyncio.create_task(self._keep(partition, asyncio.Future()))
+
     async def close(self) -> None:
         self._is_closed = True
-        await cancel(*self._keepers.values())
+        await cancel(*self._followers, *self._keepers.values())
         while self._numbers:
             (session, number), answers = self._numbers.popitem(), asyncio.Queue[Any]()
             session.listeners[number] = answers.put_nowait

@@ -45,7 +45,7 @@ class Replies:
             maker = Producer(cluster, topic, is_for_tasks=False)
             await cluster.persistently(maker.attach)
             maker.detach()
-        await self.consumer.join(partitions or [topic])
+        await self.consumer.follow(topic, partitions or [topic])
 
     def delivered(self, queue: Queue, deliveries: Any) -> None:
         for delivered in deliveries.messages:

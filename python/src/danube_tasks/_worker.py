@@ -161,7 +161,7 @@ class Runner:
 
     async def start(self) -> None:
         topic = self._worker.topic
-        await self.consumer.join([topic] if "*" in topic else await self._client._cluster.queue(topic))
+        await self.consumer.follow(topic, [topic] if "*" in topic else await self._client._cluster.queue(topic))
 
     async def close(self, grace_s: float) -> None:
         """What has not ended within the grace goes back without using an attempt."""

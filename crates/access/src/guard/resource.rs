@@ -258,9 +258,20 @@ macro_rules! cluster {
     )+};
 }
 
+impl AuthorizableRequest for danube::StreamMessage {
+    fn resource(&self, _: &Catalog) -> Result<AuthResource, Fault> {
+        message_topic(self.msg_id.as_ref())
+    }
+
+    /// Returns the partition for a message that names a partitioned topic.
+    fn routing_topic(&self, view: &Catalog) -> Option<TopicName> {
+        let named = TopicName::parse(&self.msg_id.as_ref()?.topic_name).ok()?;
+        view.partition_for(&named, self.routing_key.as_deref(), self.request_id)
+    }
+}
+
 resources! {
     danube::ProducerRequest: |req, _| topic(&req.topic_name);
-    danube::StreamMessage: |req, _| message_topic(req.msg_id.as_ref());
     danube::ConsumerRequest: |req, _| topic(&req.topic_name);
     danube::ReceiveRequest: |req, view| {
         client_topic(view, req.consumer_id, ConsumerId(req.consumer_id).topic())

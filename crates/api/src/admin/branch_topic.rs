@@ -6,10 +6,9 @@
 
 use crate::admin::deps::AdminDeps;
 use danube_broker_access::guard::Caller;
-use danube_broker_topics::scan;
 use danube_catalog::change::BranchTopic;
 use danube_core::{Fault, Offset, Position, TopicName, WallMs};
-use danube_store::TopicLog;
+use danube_wire::peer::PartitionOffsets;
 use danube_wire::proto::danube_admin as proto;
 use std::sync::Arc;
 
@@ -39,7 +38,6 @@ pub(super) async fn call(
             )));
         }
     };
-    let view = deps.catalog.view();
     let partitions = deps.catalog.partitions(&source)?;
     if let (BranchPoint::Offset(_), true) = (until, partitions.len() > 1) {
         return Err(Fault::invalid(format!(
@@ -49,40 +47,38 @@ pub(super) async fn call(
         )));
     }
     let mut ends = Vec::with_capacity(partitions.len());
-    for partition in partitions {
-        let Some(topic) = view.topic(&partition) else { continue };
-        let log = deps.topics.log_of(&partition, topic)?;
-        ends.push(branch_end(&partition, &log, until).await?);
+    let position = match until {
+        BranchPoint::Time(at) => Position::Time(WallMs(at.0.saturating_add(1))),
+        BranchPoint::Now | BranchPoint::Offset(_) => Position::Latest,
+    };
+    for (partition, offsets) in deps.partitions.locate(&source, position).await? {
+        ends.push(branch_end(&partition, &offsets, until)?);
     }
     let last = ends.iter().map(|end| end.0.saturating_sub(1)).max().unwrap_or(0);
     let change = BranchTopic { source: source.clone(), target: target.clone(), ends };
     deps.access.commit_and_wait_as(change, &caller).await?;
-    let mut shared = (0, 0);
-    for partition in deps.catalog.partitions(&target)? {
-        // Loading completes only after the branch's log has the shared messages.
-        deps.topics.get(&partition).await?;
-        if let Some(topic) = deps.catalog.view().topic(&partition) {
-            let (segments, messages) = deps.topics.log_of(&partition, topic)?.storage_counts();
-            shared = (shared.0 + segments, shared.1 + messages);
-        }
-    }
+    let shared = deps.partitions.open_branch(&target).await?;
+    let segments: u64 = shared.iter().map(|(_, size)| size.segments).sum();
     tracing::info!(topic = %target, %source, last, "topic branched");
     Ok(proto::BranchTopicResponse {
         success: true,
         source_topic: source.to_string(),
         target_topic: target.to_string(),
         branched_up_to_offset: last,
-        copied_segments: u32::try_from(shared.0).unwrap_or(u32::MAX),
-        copied_local_messages: shared.1,
+        copied_segments: u32::try_from(segments).unwrap_or(u32::MAX),
+        copied_local_messages: shared.iter().map(|(_, size)| size.messages).sum(),
     })
 }
 
 /// Returns the offset after the last message that the branch shares with its source.
-async fn branch_end(name: &TopicName, log: &TopicLog, until: BranchPoint) -> Result<Offset, Fault> {
-    let bounds = log.bounds();
+fn branch_end(
+    name: &TopicName,
+    bounds: &PartitionOffsets,
+    until: BranchPoint,
+) -> Result<Offset, Fault> {
     match until {
-        BranchPoint::Now => Ok(bounds.next),
-        BranchPoint::Offset(offset) if (bounds.start.0..bounds.next.0).contains(&offset) => {
+        BranchPoint::Now | BranchPoint::Time(_) => Ok(Offset(bounds.located)),
+        BranchPoint::Offset(offset) if (bounds.start..bounds.next).contains(&offset) => {
             Ok(Offset(offset + 1))
         }
         BranchPoint::Offset(offset) if bounds.start == bounds.next => Err(Fault::precondition(
@@ -91,10 +87,7 @@ async fn branch_end(name: &TopicName, log: &TopicLog, until: BranchPoint) -> Res
         BranchPoint::Offset(offset) => Err(Fault::precondition(format!(
             "topic `{name}` has no message at offset {offset}; its offsets range from {} to {}",
             bounds.start,
-            bounds.next.0 - 1
+            bounds.next - 1
         ))),
-        BranchPoint::Time(at) => {
-            scan::locate(log, Position::Time(WallMs(at.0.saturating_add(1)))).await
-        }
     }
 }

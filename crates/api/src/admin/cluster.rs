@@ -207,11 +207,21 @@ pub(super) async fn force_move(
         }
         _ => return Err(Fault::invalid("specify either a topic or a broker, not both")),
     };
-    let outcome = deps.access.commit_and_wait_as(ForceMove { broker, topic }, &caller).await?;
-    let topics = if let Outcome::BrokerChanged { moved } = outcome { moved } else { 0 };
+    // A topic's partitions may be on several unreachable brokers.
+    let view = deps.catalog.view();
+    let mut brokers = topic.as_ref().map(|name| view.partition_owners(name)).unwrap_or_default();
+    brokers
+        .retain(|owner| view.broker(*owner).is_some_and(|entry| entry.unreachable_since.is_some()));
+    brokers.insert(broker);
+    let mut topics = 0;
+    for &broker in &brokers {
+        let change = ForceMove { broker, topic: topic.clone() };
+        let outcome = deps.access.commit_and_wait_as(change, &caller).await?;
+        topics += if let Outcome::BrokerChanged { moved } = outcome { moved } else { 0 };
+    }
     let pending = |view: &Catalog| {
-        view.topics().filter(|(_, entry)| entry.owner == broker && entry.failover.is_some()).count()
-            as u64
+        let failing_over = view.topics().filter(|(_, entry)| entry.failover.is_some());
+        failing_over.filter(|(_, entry)| brokers.contains(&entry.owner)).count() as u64
     };
     let _ = timeout(MOVE_WAIT_TIMEOUT, deps.catalog.until(|view| pending(view) == 0)).await;
     let pending = pending(&deps.catalog.view());

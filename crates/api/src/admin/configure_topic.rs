@@ -1,9 +1,11 @@
 //! Sets a topic's overrides of its intent's defaults: durability, retention, limits and labels.
+//! Also adds partitions.
 
 use crate::admin::deps::AdminDeps;
 use danube_broker_access::guard::Caller;
+use danube_broker_telemetry::Clock;
 use danube_catalog::TopicOverrides;
-use danube_catalog::change::{ConfigureTopic, Outcome};
+use danube_catalog::change::{AddPartitions, Command, ConfigureTopic, Outcome};
 use danube_catalog::settings::{Limit, Limits};
 use danube_core::intent::Persistence;
 use danube_core::{Fault, TopicName, WalSyncMode};
@@ -34,7 +36,11 @@ pub(super) async fn call(
         ..TopicOverrides::default()
     };
     let change = ConfigureTopic { topic: topic.clone(), set, clear: request.clear };
-    let outcome = deps.access.commit_and_wait_as(change, &caller).await?;
+    let previous_partitions = request.partitions.and(deps.catalog.view().partition_count(&topic));
+    let outcome = match request.partitions {
+        Some(partitions) => configure_and_grow(deps, &caller, change, partitions).await?,
+        None => deps.access.commit_and_wait_as(change, &caller).await?,
+    };
     let topics = match &outcome {
         Outcome::TopicConfigured { topics, .. } => {
             topics.iter().map(|topic| topic.name.to_string()).collect()
@@ -42,5 +48,27 @@ pub(super) async fn call(
         _ => Vec::new(),
     };
     tracing::info!(%topic, "topic configured");
-    Ok(control::ConfigureTopicResponse { topics })
+    Ok(control::ConfigureTopicResponse { topics, previous_partitions })
+}
+
+/// Commits `configure`, then raises the partition count. Changes nothing if either is invalid.
+async fn configure_and_grow(
+    deps: &AdminDeps,
+    caller: &Caller,
+    configure: ConfigureTopic,
+    partitions: u32,
+) -> Result<Outcome, Fault> {
+    let topic = configure.topic.clone();
+    if let Some((base, _)) = topic.partition() {
+        return Err(Fault::invalid(format!(
+            "topic `{topic}` is one partition; set the partition count on `{base}`"
+        )));
+    }
+    let grow = AddPartitions { topic, partitions };
+    if !configure.set.is_empty() || !configure.clear.is_empty() {
+        let mut trial = Arc::unwrap_or_clone(deps.catalog.view());
+        trial.apply(&Command::new(grow.clone().into(), Clock::wall()))?;
+        deps.access.commit_and_wait_as(configure, caller).await?;
+    }
+    deps.access.commit_and_wait_as(grow, caller).await
 }

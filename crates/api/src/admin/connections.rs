@@ -1,8 +1,10 @@
-//! Lists this broker's client connections with their producers and consumers.
+//! Lists this broker's client connections with their producers and consumers. The connections that
+//! use one topic are collected from all brokers.
 //!
 //! A topic actor is queried only if its gauges show messages in flight.
 
 use crate::admin::deps::AdminDeps;
+use danube_broker_access::guard::Caller;
 use danube_broker_access::peer::{Peer, Role};
 use danube_catalog::Catalog;
 use danube_core::{ConsumerId, Fault, ProducerId, TopicId, TopicName};
@@ -21,6 +23,7 @@ const CONCURRENT_QUERIES_MAX: usize = 64;
 
 pub(super) async fn list(
     deps: &Arc<AdminDeps>,
+    _: Caller,
     request: control::ListConnectionsRequest,
 ) -> Result<control::ListConnectionsResponse, Fault> {
     if !(1..=CONNECTIONS_MAX).contains(&request.limit) {
@@ -64,6 +67,25 @@ pub(super) async fn list(
     let connections =
         page.map(|(in_flight, peer, roles)| to_connection(&view, *in_flight, peer, roles));
     Ok(control::ListConnectionsResponse { connections: connections.collect(), total })
+}
+
+pub(super) fn names_no_topic(request: &control::ListConnectionsRequest) -> bool {
+    request.topic.is_none()
+}
+
+/// Leaves the request unchanged, because every broker receives the same query.
+pub(super) fn keep_request(_: &mut control::ListConnectionsRequest) {}
+
+pub(super) fn merge(
+    request: &control::ListConnectionsRequest,
+    responses: Vec<control::ListConnectionsResponse>,
+) -> control::ListConnectionsResponse {
+    let total = responses.iter().map(|response| response.total).sum();
+    let mut connections: Vec<_> =
+        responses.into_iter().flat_map(|response| response.connections).collect();
+    connections.sort_by_key(|connection| (Reverse(connection.in_flight), connection.since));
+    connections.truncate(request.limit as usize);
+    control::ListConnectionsResponse { connections, total }
 }
 
 /// Returns the number of in-flight messages per consumer, for topics that have any.

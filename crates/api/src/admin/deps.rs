@@ -6,6 +6,7 @@ use danube_broker_access::AccessControl;
 use danube_broker_access::connections::Connections;
 use danube_broker_cluster::Inspector;
 use danube_broker_cluster::LoadManager;
+use danube_broker_cluster::Partitions;
 use danube_broker_cluster::StorageChecks;
 use danube_broker_node::Addresses;
 use danube_broker_node::CatalogClient;
@@ -27,6 +28,7 @@ use tokio::sync::Semaphore;
 pub struct AdminDeps {
     pub catalog: CatalogClient,
     pub topics: Arc<Topics>,
+    pub partitions: Arc<Partitions>,
     pub access: Arc<AccessControl>,
     pub schemas: Arc<Schemas>,
     pub store: Arc<Store>,

@@ -2,13 +2,9 @@
 
 use crate::admin::deps::AdminDeps;
 use danube_broker_registry as schema;
-use danube_broker_telemetry::Clock;
-use danube_broker_topics::topic::{SubscriptionDescription, TopicDescription};
 use danube_catalog as catalog;
 use danube_catalog::settings::UnsubscribedOutcome;
-use danube_core::delivery::FailingMessage;
-use danube_core::{Fault, SubscriptionType, TopicName};
-use danube_wire::convert;
+use danube_core::{Fault, TopicName};
 use danube_wire::proto::{control, danube_admin as proto};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -88,23 +84,9 @@ pub(super) async fn native(
         unheard: UnsubscribedOutcome::of(&view, &name, first)
             .map(|outcome| outcome.describe(&name)),
     };
-    for partition in &names {
-        let Some(topic) = view.topic(partition) else { continue };
-        let state = deps.topics.describe(partition).await?;
-        let log = deps.topics.log_of(partition, topic).ok();
-        let gaps = log.iter().flat_map(|log| log.gaps()).filter(|gap| gap.end > state.start);
-        response.partitions.push(control::Partition {
-            name: partition.to_string(),
-            topic_id: topic.id.0,
-            start_offset: state.start.0,
-            next_offset: state.next.0,
-            gaps: gaps.map(|gap| control::Gap { first: gap.start.0, end: gap.end.0 }).collect(),
-            broker_id: topic.owner.to_string(),
-        });
-        let TopicDescription { subscriptions, .. } = state;
-        response.subscriptions.extend(
-            subscriptions.into_iter().map(|described| subscription(partition, topic, described)),
-        );
+    for (_, described) in deps.partitions.describe(&name).await? {
+        response.partitions.extend(described.partitions);
+        response.subscriptions.extend(described.subscriptions);
     }
     Ok(response)
 }
@@ -130,62 +112,5 @@ fn intent(
         dlq_suffix: settings.dlq_suffix.clone(),
         dead_letter_topic: dead_letters.map(|topic| topic.to_string()),
         persistence: settings.persistence.as_str().to_owned(),
-    }
-}
-
-fn subscription(
-    partition: &TopicName,
-    topic: &catalog::Topic,
-    described: SubscriptionDescription,
-) -> control::Subscription {
-    control::Subscription {
-        topic: partition.to_string(),
-        r#type: match described.kind {
-            SubscriptionType::Exclusive => "exclusive",
-            SubscriptionType::Shared => "shared",
-            SubscriptionType::Failover => "failover",
-            SubscriptionType::KeyShared => "key_shared",
-        }
-        .to_owned(),
-        cursor: described.cursor.0,
-        backlog: described.backlog,
-        in_flight: described.in_flight,
-        waiting: described.waiting_redelivery,
-        blocked: described.blocked,
-        consumers: described
-            .consumers
-            .into_iter()
-            .map(|consumer| control::Consumer {
-                name: consumer.name.to_string(),
-                consumer_id: consumer.id.0,
-                connected: consumer.connected,
-                in_flight: consumer.in_flight,
-                key_filters: consumer.key_filters,
-                pattern: consumer.pattern.map(|pattern| pattern.to_string()),
-            })
-            .collect(),
-        failure_policy: topic
-            .failure_policy(&described.name)
-            .map(convert::to_control_failure_policy),
-        why: described.why,
-        why_code: described.why_code.to_owned(),
-        failing: described.failing.into_iter().map(failing).collect(),
-        unmatched: described.unmatched,
-        dropped: described.dropped,
-        max_unacked_messages: described.window_max,
-        name: described.name.to_string(),
-    }
-}
-
-fn failing(described: FailingMessage) -> control::FailingMessage {
-    let now = Clock::wall().0;
-    control::FailingMessage {
-        offset: described.offset.0,
-        key: described.key.map(|key| key.to_string()),
-        attempts: described.attempts,
-        reason: described.reason,
-        blocked: described.blocked,
-        blocked_since: described.for_ms.map(|for_ms| now.saturating_sub(for_ms)),
-        due_at: described.in_ms.map(|in_ms| now.saturating_add(in_ms)),
     }
 }

@@ -23,10 +23,11 @@ pub(super) async fn call(
         ..Default::default()
     };
     let mut parts = Vec::new();
-    for partition in deps.catalog.partitions(&topic)? {
-        let found = deps.topics.describe(&partition).await?;
-        let matching =
-            found.subscriptions.into_iter().find(|described| described.name == subscription);
+    for (partition, found) in deps.partitions.describe(&topic).await? {
+        let matching = found
+            .subscriptions
+            .into_iter()
+            .find(|described| described.name == subscription.as_str());
         parts.extend(matching.map(|matching| (partition, matching)));
     }
     // Diagnose the partition with the largest backlog.
@@ -40,7 +41,8 @@ pub(super) async fn call(
         response.backlog += part.backlog;
         response.in_flight_count += part.in_flight;
     }
-    response.ack_timeout_pending = matches!(worst.why_code, "awaiting_ack" | "window_full");
+    response.ack_timeout_pending =
+        matches!(worst.why_code.as_str(), "awaiting_ack" | "window_full");
     let (status, diagnosis) = match (response.backlog, response.consumer_count) {
         (0, _) => ("caught_up", "the subscription has no backlog".to_owned()),
         (_, 0) => ("no_active_consumers", format!("{partition}: {}", worst.why)),
@@ -51,7 +53,7 @@ pub(super) async fn call(
     };
     response.suggestions = match response.backlog {
         0 => Vec::new(),
-        _ => suggest(worst.why_code, &topic, &subscription).into_iter().collect(),
+        _ => suggest(worst.why_code.as_str(), &topic, &subscription).into_iter().collect(),
     };
     (response.status, response.diagnosis) = (status.to_owned(), diagnosis);
     Ok(response)

@@ -174,7 +174,7 @@ impl Control for Admin {
     unary_with_caller!("Control", who_am_i, security::who_am_i, control::WhoAmIRequest => control::WhoAmIResponse);
     unary!("Control", check_access, security::check_access, control::CheckAccessRequest => control::CheckAccessResponse);
     scatter_gather!("Control", overview, overview::call, control::OverviewRequest => control::OverviewResponse, overview::merge::widen, overview::merge::overviews);
-    unary!("Control", list_connections, connections::list, control::ListConnectionsRequest => control::ListConnectionsResponse);
+    scatter_gather!("Control", list_connections, connections::list, control::ListConnectionsRequest => control::ListConnectionsResponse, connections::keep_request, connections::merge, unless connections::names_no_topic);
     unary!("Control", describe_storage, storage::describe, control::DescribeStorageRequest => control::DescribeStorageResponse);
     unary!("Control", describe_cluster, describe_cluster::call, control::DescribeClusterRequest => control::DescribeClusterResponse);
     unary_with_caller!("Control", force_move, cluster::force_move, control::ForceMoveRequest => control::ForceMoveResponse);

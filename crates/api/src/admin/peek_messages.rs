@@ -4,12 +4,12 @@
 //! A response is limited in messages and bytes, and is flagged if the byte limit truncated it.
 
 use crate::admin::deps::AdminDeps;
+use bytes::Bytes;
 use danube_broker_access::guard::Caller;
 use danube_broker_registry as schema;
-use danube_broker_topics::scan;
-use danube_catalog as catalog;
 use danube_core::{Fault, Offset, Position, SubscriptionName, TopicName};
-use danube_store::{ReadLimit, TopicLog};
+use danube_wire::peer::ReadPartition;
+use danube_wire::peer::read_partition::Start;
 use danube_wire::proto::{control, danube_admin as proto};
 use danube_wire::record::Record;
 use std::collections::VecDeque;
@@ -32,10 +32,10 @@ pub(super) async fn call(
             request.limit
         )));
     }
-    let from = PeekStart::parse(&request)?;
+    let from = parse_start(&request)?;
     let reads = read_partitions(deps, &name, &from, request.limit).await?;
     match &from {
-        PeekStart::Cursor(subscription) if reads.is_empty() => Err(Fault::not_found(format!(
+        Start::Subscription(subscription) if reads.is_empty() => Err(Fault::not_found(format!(
             "topic `{name}` has no subscription `{subscription}`; `danube ctl topics \
              subscriptions {name}` lists its subscriptions"
         ))),
@@ -75,7 +75,7 @@ pub(super) async fn latest(
     name: &TopicName,
     count: u32,
 ) -> Result<control::PeekMessagesResponse, Fault> {
-    let reads = read_partitions(deps, name, &PeekStart::Last(count), count).await?;
+    let reads = read_partitions(deps, name, &Start::Last(count), count).await?;
     let mut response = merge(reads, usize::MAX);
     let excess = response.messages.len().saturating_sub(count as usize);
     response.messages.drain(..excess);
@@ -87,55 +87,49 @@ pub(super) async fn latest(
 async fn read_partitions(
     deps: &Arc<AdminDeps>,
     name: &TopicName,
-    from: &PeekStart,
+    from: &Start,
     limit: u32,
 ) -> Result<Vec<PeekedPartition>, Fault> {
-    let view = deps.catalog.view();
+    let read = ReadPartition {
+        start: Some(from.clone()),
+        records_max: limit,
+        bytes_max: BYTES_MAX as u64,
+    };
     let mut reads = Vec::new();
-    for partition in deps.catalog.partitions(name)? {
-        let Some(topic) = view.topic(&partition) else { continue };
-        let log = deps.topics.log_of(&partition, topic)?;
-        if let Some(at) = from.offset(&log, topic).await? {
-            reads.push(PeekedPartition::read(partition, &log, at, limit).await?);
+    for (partition, found) in deps.partitions.read(name, read).await? {
+        if !found.lacks_subscription {
+            let parse = |(offset, stored)| parse_record(&partition, offset, stored);
+            let messages = found.records.into_iter().map(parse).collect::<Result<_, _>>()?;
+            reads.push(PeekedPartition { partition, messages, truncated: found.is_truncated });
         }
     }
     Ok(reads)
 }
 
-/// The position at which a peek starts reading.
-enum PeekStart {
-    Position(Position),
-    Cursor(SubscriptionName),
-    /// Starts this many messages before the end of the log.
-    Last(u32),
+pub(super) fn parse_record(
+    partition: &TopicName,
+    offset: u64,
+    stored: Bytes,
+) -> Result<(Offset, Record), Fault> {
+    let record = Record::parse(stored).map_err(|error| {
+        Fault::internal(format!("cannot read offset {offset} of topic `{partition}`: {error}"))
+    })?;
+    Ok((Offset(offset), record))
 }
 
-impl PeekStart {
-    fn parse(request: &control::PeekMessagesRequest) -> Result<PeekStart, Fault> {
-        match (&request.position, &request.subscription) {
-            (Some(_), Some(_)) => {
-                Err(Fault::invalid("specify either a start position or a subscription, not both"))
-            }
-            (Some(position), None) => Position::parse(position).map(PeekStart::Position),
-            (None, Some(name)) => SubscriptionName::parse(name).map(PeekStart::Cursor),
-            (None, None) => Ok(PeekStart::Position(Position::Earliest)),
+/// Returns the position at which a peek starts reading.
+fn parse_start(request: &control::PeekMessagesRequest) -> Result<Start, Fault> {
+    match (&request.position, &request.subscription) {
+        (Some(_), Some(_)) => {
+            Err(Fault::invalid("specify either a start position or a subscription, not both"))
         }
-    }
-
-    /// Resolves the start offset in one partition. Returns `None` if the partition lacks the
-    /// subscription.
-    async fn offset(
-        &self,
-        log: &TopicLog,
-        topic: &catalog::Topic,
-    ) -> Result<Option<Offset>, Fault> {
-        match self {
-            PeekStart::Position(position) => scan::locate(log, *position).await.map(Some),
-            PeekStart::Cursor(name) => Ok(topic.subscriptions.get(name).map(|subscription| {
-                log.subscription(subscription.id, subscription.start).cursor()
-            })),
-            PeekStart::Last(count) => Ok(Some(log.last((*count).into()))),
+        (Some(position), None) => {
+            Position::parse(position).map(|_| Start::Position(position.clone()))
         }
+        (None, Some(name)) => {
+            SubscriptionName::parse(name).map(|_| Start::Subscription(name.clone()))
+        }
+        (None, None) => Ok(Start::Position(Position::Earliest.to_string())),
     }
 }
 
@@ -148,40 +142,6 @@ struct PeekedPartition {
 }
 
 impl PeekedPartition {
-    async fn read(
-        partition: TopicName,
-        log: &TopicLog,
-        from: Offset,
-        limit: u32,
-    ) -> Result<PeekedPartition, Fault> {
-        let mut peeked = PeekedPartition { partition, messages: VecDeque::new(), truncated: false };
-        let (mut next, mut bytes) = (from, 0);
-        while peeked.messages.len() < limit as usize {
-            let records_max = limit as usize - peeked.messages.len();
-            let batch =
-                scan::read(log, next, ReadLimit { records_max, bytes_max: BYTES_MAX }).await?;
-            if batch.records.is_empty() {
-                break;
-            }
-            for (offset, stored) in batch.records {
-                bytes += stored.len();
-                if bytes > BYTES_MAX && !peeked.messages.is_empty() {
-                    peeked.truncated = true;
-                    return Ok(peeked);
-                }
-                let record = Record::parse(stored).map_err(|error| {
-                    Fault::internal(format!(
-                        "cannot read offset {offset} of topic `{}`: {error}",
-                        peeked.partition
-                    ))
-                })?;
-                peeked.messages.push_back((offset, record));
-            }
-            next = batch.next;
-        }
-        Ok(peeked)
-    }
-
     fn published(&self) -> Option<u64> {
         self.messages.front().map(|(_, record)| record.publish_time().0)
     }

@@ -578,7 +578,13 @@ impl ReplayCandidate {
         let topic = deps.topics.id_of(to)?;
         let record = record::encode_trusted(ProducerId::derive(topic, PRODUCER), &replayed.message);
         let (producer, is_edited) = (Some(PRODUCER.to_owned()), replayed.needs_validation);
-        let copies = Copies { topic: topic.0, records: vec![record], producer, is_edited };
+        let copies = Copies {
+            topic: topic.0,
+            records: vec![record],
+            producer,
+            is_edited,
+            ..Copies::default()
+        };
         deps.topics.publish_copies(copies).await
     }
 }

@@ -1,15 +1,14 @@
 //! Samples a topic's latest messages as JSON, infers a schema from them, and reports the topic's
 //! offset and time range.
 
-use super::peek_messages::latest;
+use super::peek_messages::{latest, parse_record};
 use crate::admin::deps::AdminDeps;
 use danube_broker_access::guard::Caller;
 use danube_broker_registry::control::{documents, infer};
-use danube_broker_topics::scan;
-use danube_core::{Fault, Offset, TopicName};
-use danube_store::{ReadLimit, TopicLog};
+use danube_core::{Fault, Position, TopicName};
+use danube_wire::peer::ReadPartition;
+use danube_wire::peer::read_partition::Start;
 use danube_wire::proto::danube_admin as proto;
-use danube_wire::record::Record;
 use std::sync::Arc;
 
 /// Default number of messages in a JSON sample.
@@ -63,15 +62,11 @@ pub(super) async fn time_range(
     request: proto::TopicRequest,
 ) -> Result<proto::TopicTimeRangeResponse, Fault> {
     let name = TopicName::parse(&request.name)?;
-    let view = deps.catalog.view();
     let mut range = proto::TopicTimeRangeResponse { topic: request.name, ..Default::default() };
-    for partition in deps.catalog.partitions(&name)? {
-        let Some(topic) = view.topic(&partition) else { continue };
-        let log = deps.topics.log_of(&partition, topic)?;
-        let bounds = log.bounds();
-        let first = offset_and_time(&partition, &log, bounds.start).await?;
-        let last =
-            offset_and_time(&partition, &log, Offset(bounds.next.0.saturating_sub(1))).await?;
+    let firsts =
+        offsets_and_times(deps, &name, Start::Position(Position::Earliest.to_string())).await?;
+    let lasts = offsets_and_times(deps, &name, Start::Last(1)).await?;
+    for (first, last) in firsts.into_iter().zip(lasts) {
         // A new or damaged log may have no messages within its bounds.
         let Some(((from, earliest), (to, latest))) = first.zip(last) else { continue };
         let is_first = !range.has_messages;
@@ -85,19 +80,18 @@ pub(super) async fn time_range(
     Ok(range)
 }
 
-/// Returns the offset and publish time of the first message at or after `from`.
-async fn offset_and_time(
+/// Returns the offset and publish time of each partition's first message from `start` on.
+async fn offsets_and_times(
+    deps: &AdminDeps,
     name: &TopicName,
-    log: &TopicLog,
-    from: Offset,
-) -> Result<Option<(u64, u64)>, Fault> {
-    let one = ReadLimit { records_max: 1, bytes_max: 1 };
-    let Some((offset, stored)) = scan::read(log, from, one).await?.records.into_iter().next()
-    else {
-        return Ok(None);
-    };
-    let record = Record::parse(stored).map_err(|error| {
-        Fault::internal(format!("cannot read offset {offset} of topic `{name}`: {error}"))
-    })?;
-    Ok(Some((offset.0, record.publish_time().0)))
+    start: Start,
+) -> Result<Vec<Option<(u64, u64)>>, Fault> {
+    let one = ReadPartition { start: Some(start), records_max: 1, bytes_max: 1 };
+    let reads = deps.partitions.read(name, one).await?;
+    let found = reads.into_iter().map(|(partition, mut read)| {
+        let Some((offset, stored)) = read.records.pop_first() else { return Ok(None) };
+        let (_, record) = parse_record(&partition, offset, stored)?;
+        Ok(Some((offset, record.publish_time().0)))
+    });
+    found.collect()
 }

@@ -4,7 +4,6 @@
 //! it.
 
 use crate::admin::deps::AdminDeps;
-use danube_broker_topics::scan;
 use danube_core::{Fault, Offset, Position, SubscriptionName, TopicName, WallMs};
 use danube_store::TopicBounds;
 use danube_wire::proto::{control, danube_admin as proto};
@@ -27,7 +26,7 @@ pub(super) async fn call(
             error: None,
         };
         if !request.dry_run {
-            match seek(deps, &partition, &subscription, new).await {
+            match deps.partitions.seek(&partition, &subscription, new).await {
                 Ok(old) => {
                     result.old_offset = old.0;
                     tracing::info!(topic = %partition, %subscription, %old, %new, "subscription cursor moved");
@@ -93,15 +92,13 @@ async fn plan(
     position: Position,
     clamp: bool,
 ) -> Result<Vec<CursorMove>, Fault> {
-    let view = deps.catalog.view();
     let mut moves = Vec::new();
-    for partition in deps.catalog.partitions(name)? {
-        let Some(topic) = view.topic(&partition) else { continue };
-        let log = deps.topics.log_of(&partition, topic)?;
-        let Some(entry) = topic.subscriptions.get(subscription) else { continue };
-        let target = scan::locate(&log, position).await?;
-        let new = check_bounds(&partition, log.bounds(), target, clamp)?;
-        let old = log.subscription(entry.id, entry.start).cursor();
+    for (partition, offsets) in deps.partitions.locate(name, position).await? {
+        let Some(old) = offsets.cursors.get(subscription.as_str()).copied().map(Offset) else {
+            continue;
+        };
+        let bounds = TopicBounds { start: Offset(offsets.start), next: Offset(offsets.next) };
+        let new = check_bounds(&partition, bounds, Offset(offsets.located), clamp)?;
         moves.push(CursorMove { partition, old, new });
     }
     if moves.is_empty() {
@@ -131,15 +128,6 @@ fn check_bounds(
          these, or use --clamp for the nearest",
         bounds.start, bounds.next
     )))
-}
-
-async fn seek(
-    deps: &Arc<AdminDeps>,
-    partition: &TopicName,
-    subscription: &SubscriptionName,
-    to: Offset,
-) -> Result<Offset, Fault> {
-    deps.topics.get(partition).await?.seek(subscription.clone(), to).await
 }
 
 #[cfg(test)]

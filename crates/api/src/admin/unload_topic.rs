@@ -1,11 +1,11 @@
 //! Unloads a topic: its clients must look it up again, and the next request reloads it. The RPC
-//! returns after all pending writes complete. In a cluster, the topic moves with its partitions and
-//! dead-letter topic to another broker, if one is active.
+//! returns after all pending writes complete. In a cluster, each of its partitions moves with its
+//! placement group to another broker, if one is active.
 
 use crate::admin::deps::AdminDeps;
 use danube_broker_cluster::drain;
 use danube_broker_node::CALL_TIMEOUT;
-use danube_catalog::is_audit_topic;
+use danube_catalog::change::AssignTopic;
 use danube_core::ownership::DrainReason;
 use danube_core::{Fault, TopicName};
 use danube_wire::proto::danube_admin as proto;
@@ -18,11 +18,15 @@ pub(super) async fn call(
 ) -> Result<proto::TopicResponse, Fault> {
     let name = TopicName::parse(&request.name)?;
     let partitions = deps.catalog.partitions(&name)?;
-    let is_selected = |other: &TopicName| {
-        other.placement_group() == name.placement_group() && !is_audit_topic(other)
-    };
-    let plan = || drain::plan(&deps.catalog.view(), deps.catalog.node(), is_selected).ok();
-    if let Some(moves) = deps.catalog.in_cluster().then(plan).flatten()
+    let view = deps.catalog.view();
+    let moves = view.plan_unload(&name).into_iter().map(|(topic, to)| AssignTopic {
+        topic: topic.id,
+        epoch: topic.epoch,
+        to,
+        is_free: false,
+    });
+    let moves = moves.collect();
+    if deps.catalog.in_cluster()
         && let Some(unmoved) =
             drain::run(&deps.catalog, moves, drain::MOVES_MAX, CALL_TIMEOUT / 2).await.first()
     {
@@ -32,7 +36,10 @@ pub(super) async fn call(
         )));
     }
     for partition in partitions {
-        let id = deps.catalog.view().topic(&partition).map(|topic| topic.id);
+        let id = view
+            .topic(&partition)
+            .filter(|topic| topic.owner == deps.catalog.node())
+            .map(|topic| topic.id);
         if let Some(id) = id {
             let drained = deps.topics.drain(id, DrainReason::Unload);
             timeout(CALL_TIMEOUT, drained).await.map_err(|_| {

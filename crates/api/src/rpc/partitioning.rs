@@ -5,7 +5,6 @@
 //! same name; its ID and health check are those of the first partition.
 
 use danube_catalog::Catalog;
-use danube_core::ids::partition_of;
 use danube_core::{Fault, ProducerId, ProducerName, TopicName};
 
 /// Returns the topic that a producer attaches to: the first partition of `topic`, or `topic` itself
@@ -39,20 +38,15 @@ pub(super) fn route(
     (key, round_robin): (Option<&str>, u64),
 ) -> (TopicName, ProducerId) {
     let unchanged = (topic.clone(), producer);
-    if view.topic(topic).is_some() {
-        return unchanged;
-    }
+    let Some(partition) = view.partition_for(topic, key, round_robin) else { return unchanged };
     let partitions = view.partitions(topic);
     let first = partitions.first().and_then(|first| view.topic(first));
     // A mismatched ID belongs to an earlier topic with this name. The first partition rejects it.
     if first.is_none_or(|first| ProducerId::derive(first.id, name.as_str()) != producer) {
         return partitions.into_iter().next().map_or(unchanged, |first| (first, producer));
     }
-    let count = partitions.len();
-    let round_robin = usize::try_from(round_robin % count as u64).unwrap_or(0);
-    let partition = &partitions[key.map_or(round_robin, |key| partition_of(key, count))];
-    match view.topic(partition) {
-        Some(entry) => (partition.clone(), ProducerId::derive(entry.id, name.as_str())),
+    match view.topic(&partition) {
+        Some(entry) => (partition, ProducerId::derive(entry.id, name.as_str())),
         None => unchanged,
     }
 }

@@ -9,7 +9,6 @@
 use super::list::check_exists;
 use crate::tasks::deps::TaskDeps;
 use danube_broker_telemetry::Clock;
-use danube_broker_topics::scan;
 use danube_catalog::Topic;
 use danube_catalog::change::CancelTree;
 use danube_core::task::TaskId;
@@ -30,20 +29,18 @@ pub(crate) async fn call(
     let partitions = deps.catalog.partitions(&topic)?;
     // Require the task to exist, or a future message at that offset would be cancelled.
     if let Some(id) = root.parse::<TaskId>().ok().filter(|id| id.topic.base() == topic.base()) {
-        check_exists(deps, &id)?;
+        check_exists(deps, &id).await?;
     }
     reason.truncate(reason.floor_char_boundary(REASON_LEN_MAX));
     let mut keeps_expired = false;
     for partition in &partitions {
         keeps_expired |= needs_expired_tombstones(deps, partition, &root).await?;
     }
-    let change = CancelTree { topic, root: root.clone(), reason, keeps_expired };
+    let change = CancelTree { topic: topic.clone(), root: root.clone(), reason, keeps_expired };
     change.check()?;
     deps.catalog.commit(change).await?;
-    let mut interrupted = 0;
-    for partition in partitions {
-        interrupted += deps.topics.get(&partition).await?.interrupted(root.clone()).await?;
-    }
+    let counts = deps.partitions.apply_cancellation(&topic, root).await?;
+    let interrupted = counts.iter().map(|(_, count)| count).sum();
     Ok(proto::CancelTasksResponse { interrupted })
 }
 
@@ -85,9 +82,9 @@ async fn has_unfinished(
     if topic.delivery == danube_core::Delivery::NonReliable {
         return Ok(false);
     }
-    let log = deps.topics.log_of(name, topic)?;
-    let cursors =
-        topic.subscriptions.values().map(|entry| log.subscription(entry.id, entry.start).cursor());
-    let first = cursors.min().unwrap_or_default().max(log.bounds().start);
-    Ok(first < scan::locate(&log, Position::Time(at)).await?)
+    let located = deps.partitions.locate(name, Position::Time(at)).await?;
+    Ok(located.iter().any(|(_, offsets)| {
+        let first = offsets.cursors.values().copied().min().unwrap_or_default();
+        first.max(offsets.start) < offsets.located
+    }))
 }

@@ -1,6 +1,7 @@
 //! The parts of the broker that the task service uses.
 
 use danube_broker_access::AccessControl;
+use danube_broker_cluster::Partitions;
 use danube_broker_node::CatalogClient;
 use danube_broker_topics::Topics;
 use std::sync::Arc;
@@ -9,5 +10,6 @@ use std::sync::Arc;
 pub struct TaskDeps {
     pub catalog: CatalogClient,
     pub topics: Arc<Topics>,
+    pub partitions: Arc<Partitions>,
     pub access: Arc<AccessControl>,
 }

@@ -14,7 +14,7 @@ use danube_broker_topics::topic::{FeatureMark, TaskSelector};
 use danube_catalog::Topic;
 use danube_catalog::access::Permission::ReadPayload;
 use danube_core::task::{STATES, TaskId, attribute, has_ended};
-use danube_core::{Delivery, Fault, Intent, Offset, TopicName, TopicPattern};
+use danube_core::{Delivery, Fault, Intent, Offset, Position, TopicName, TopicPattern};
 use danube_store::{ReadLimit, TopicLog};
 use danube_wire::proto::task::{ListTasksRequest, ListTasksResponse, Task};
 use danube_wire::record::Record;
@@ -97,12 +97,14 @@ fn is_queue(name: &TopicName, topic: &Topic, log: &TopicLog) -> bool {
 ///
 /// # Errors
 /// `NotFound` if its topic or offset does not exist.
-pub(super) fn check_exists(deps: &TaskDeps, id: &TaskId) -> Result<(), Fault> {
-    let view = deps.catalog.view();
-    match view.topic(&id.topic).map(|topic| deps.topics.log_of(&id.topic, topic)).transpose()? {
-        Some(log) if id.offset < log.bounds().next => Ok(()),
-        _ => Err(Fault::not_found(format!("there is no task `{id}`; see danube ctl tasks list"))),
+pub(super) async fn check_exists(deps: &TaskDeps, id: &TaskId) -> Result<(), Fault> {
+    if deps.catalog.view().topic(&id.topic).is_some() {
+        let ends = deps.partitions.locate(&id.topic, Position::Latest).await?;
+        if ends.iter().any(|(_, offsets)| id.offset.0 < offsets.next) {
+            return Ok(());
+        }
     }
+    Err(Fault::not_found(format!("there is no task `{id}`; see danube ctl tasks list")))
 }
 
 /// A task listing request applied to one topic partition.
@@ -252,6 +254,9 @@ pub(super) fn merge(
         all.topics.extend(topics);
         all.gaps.extend(gaps);
     }
+    // Make the order independent of which broker owns which partition.
+    all.topics.sort();
+    all.tasks.sort_by_cached_key(|task| task.id.parse().ok().map(|id: TaskId| id.topic));
     sort_and_truncate(request, &mut all);
     all
 }

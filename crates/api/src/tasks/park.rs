@@ -43,7 +43,7 @@ async fn apply_disposition(
         .filter(|name| !name.is_empty())
         .map(SubscriptionName::parse)
         .transpose()?;
-    check_exists(deps, &id)?;
+    check_exists(deps, &id).await?;
     let changed = deps
         .topics
         .get(&id.topic)

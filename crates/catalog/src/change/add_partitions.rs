@@ -1,7 +1,7 @@
 //! Adds partitions to a partitioned topic.
 
 use super::{Outcome, PARTITIONS_MAX, Stamp, TopicRef};
-use crate::{Catalog, Map, Subscription, Topic};
+use crate::{Catalog, Map, SPREAD_LEVEL, Subscription, Topic};
 use danube_core::fault::Fault;
 use danube_core::ids::Offset;
 use danube_core::name::TopicName;
@@ -68,6 +68,16 @@ impl AddPartitions {
                 catalog
                     .insert_topic(&name, stamp.node, |id| new_partition_like(&first, id, stamp))?,
             );
+            // The default persistence of new topics must not set this partition apart.
+            if catalog.level() >= SPREAD_LEVEL
+                && let Some(added) = catalog.topic_mut(&name)
+            {
+                added.settings.clone_from(&first.settings);
+            }
+        }
+        // A schedule's key may map to another partition now, so all owners must re-examine theirs.
+        for name in catalog.partitions(base) {
+            catalog.topic_mut(&name);
         }
         catalog.set_partition_count(base.clone(), requested);
         let view = &*catalog;

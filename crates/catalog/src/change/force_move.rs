@@ -46,7 +46,7 @@ impl ForceMove {
         }
         let plan = catalog.plan_failover(broker, true, |group| {
             group.iter().any(|(name, _)| match &self.topic {
-                Some(selected) => selected.placement_group() == name.placement_group(),
+                Some(selected) => catalog.moves_with(selected, name),
                 None => !is_audit_topic(name),
             })
         });

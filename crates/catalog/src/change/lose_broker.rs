@@ -42,7 +42,7 @@ impl LoseBroker {
         let stateless: Vec<TopicName> = stateless.map(|(name, _)| name.clone()).collect();
         let mut moved = 0;
         for name in stateless {
-            let Some(successor) = catalog.least_loaded(Some(self.broker)) else { break };
+            let Some(successor) = catalog.preferred_broker(&name) else { break };
             catalog.transfer_ownership(&name, successor);
             moved += 1;
         }

@@ -669,6 +669,7 @@ impl Catalog {
             next.content = ContentToken::default();
         }
         next.level = next.level.max(command.level);
+        next.align_dead_letter_persistence(self);
         *self = next;
         Ok(outcome)
     }

@@ -262,7 +262,7 @@ fn fields_that_are_no_longer_declared_revert_to_their_defaults() {
           retention.time_ms: 259200000 -> 345600000
           retention.bytes: 1073741824 -> -
           wal_sync: "fsync_batch" -> -
-          warning: with 4 partitions instead of 2, keys move between partitions
+          warning: with 4 partitions instead of 2, keys move between partitions, and upstream clients must reconnect
         update subscription `/shop/orders:billing`
           failure_policy.max_redelivery_count: 8 -> -
     "#]]

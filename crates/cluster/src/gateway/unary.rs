@@ -2,7 +2,7 @@
 
 use super::{
     Gateway, ResponseFuture, SavedRequest, TopicRoute, hold, is_client_method, is_retryable,
-    owner_changed, routing_entry, wait_for_retry,
+    owner_changed, owners, routing_entry, wait_for_retry,
 };
 use bytes::Bytes;
 use danube_broker_access::guard::{self, AuthorizableRequest};
@@ -160,11 +160,16 @@ fn route<'a>(
             let stranded_for = topic.as_ref().and_then(|name| {
                 hold::stranded_for(&view, routing_entry(&view, name)?, Clock::wall())
             });
-            drop(view);
+            let before_change = access.is_administration().then_some(view);
             let why = match (topic_route, topic) {
                 (TopicRoute::Local, topic) | (_, topic @ None) => {
                     let mut status = match call.handle_locally().await {
-                        Ok(()) => return Ok(None),
+                        Ok(()) => {
+                            if let (Some(before), Some(name)) = (&before_change, &topic) {
+                                owners::wait_until_applied(gateway, before, name).await;
+                            }
+                            return Ok(None);
+                        }
                         Err(status) if status.code() != Code::Unavailable => return Err(status),
                         Err(status) => status,
                     };

@@ -4,11 +4,12 @@
 //! keeps the consumer id. Acks go to the partition that delivered the message.
 
 use super::route::{Cluster, Route};
-use super::{RETRIES_MAX, backoff, with_retries};
+use super::{GROWTH_CHECK_INTERVAL, RETRIES_MAX, backoff, with_retries};
 use crate::channel::{self, call};
 use crate::failure::Failure;
 use danube_wire::proto::danube as proto;
 use proto::consumer_service_client::ConsumerServiceClient;
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -63,19 +64,18 @@ pub struct ConsumerSpec {
 #[derive(Debug)]
 pub struct Received {
     pub message: proto::StreamMessage,
-    partition: usize,
+    partition: Arc<Partition>,
 }
 
 /// A consumer on all partitions of a topic. Dropping it closes the streams.
 #[derive(Debug)]
 pub struct Consumer {
-    partitions: Vec<Arc<Partition>>,
     incoming: mpsc::Receiver<Result<Received, Failure>>,
     _tasks: JoinSet<()>,
 }
 
 impl Consumer {
-    /// Subscribes to all current partitions of the topic. Fails if the topic does not exist.
+    /// Subscribes to all current and future partitions. Fails if the topic does not exist.
     pub async fn subscribe(cluster: &Cluster, spec: ConsumerSpec) -> Result<Consumer, Failure> {
         let context =
             format!("cannot subscribe to topic `{}` as `{}`", spec.topic, spec.subscription);
@@ -87,21 +87,18 @@ impl Consumer {
         }
         let (outgoing, incoming) = mpsc::channel(RECEIVE_BUFFER_MAX);
         let mut partitions = Vec::with_capacity(topics.len());
-        for topic in topics {
-            let attached = with_retries(|| Partition::attach(cluster, &topic, &spec)).await;
-            let attachment = attached.map_err(|status| channel::failure(&context, &status))?;
-            partitions.push(Arc::new(Partition {
-                cluster: cluster.clone(),
-                topic,
-                spec: spec.clone(),
-                attachment: Mutex::new(attachment),
-            }));
+        for topic in &topics {
+            let subscribed = with_retries(|| Partition::subscribe(cluster, topic, &spec)).await;
+            partitions.push(subscribed.map_err(|status| channel::failure(&context, &status))?);
         }
         let mut tasks = JoinSet::new();
-        for (index, partition) in partitions.iter().enumerate() {
-            tasks.spawn(Arc::clone(partition).run(index, outgoing.clone()));
+        for partition in partitions {
+            tasks.spawn(partition.run(outgoing.clone()));
         }
-        Ok(Consumer { partitions, incoming, _tasks: tasks })
+        if topics != [spec.topic.as_str()] {
+            tasks.spawn(follow(cluster.clone(), spec, topics.into_iter().collect(), outgoing));
+        }
+        Ok(Consumer { incoming, _tasks: tasks })
     }
 
     /// Waits for the next message from any partition. An error means that a partition has failed
@@ -115,7 +112,7 @@ impl Consumer {
 
     /// Acknowledges a message. On error it is redelivered, unless a later ack succeeds.
     pub async fn ack(&self, received: &Received) -> Result<(), Status> {
-        let partition = &self.partitions[received.partition];
+        let partition = &received.partition;
         let route = partition.attachment().route;
         let request = proto::AckRequest {
             request_id: received.message.request_id,
@@ -129,7 +126,7 @@ impl Consumer {
     /// Nacks a message, so that it is redelivered under the subscription's failure policy. On error
     /// it is redelivered after the ack timeout.
     pub async fn nack(&self, received: &Received, reason: &str) -> Result<(), Status> {
-        let partition = &self.partitions[received.partition];
+        let partition = &received.partition;
         let route = partition.attachment().route;
         let request = proto::NackRequest {
             request_id: received.message.request_id,
@@ -140,6 +137,35 @@ impl Consumer {
         };
         let mut client = ConsumerServiceClient::new(route.channel.clone());
         call(client.nack(route.request(request))).await.map(|_| ())
+    }
+}
+
+/// Receives from each partition that is added to the topic, until a permanent error occurs.
+async fn follow(
+    cluster: Cluster,
+    spec: ConsumerSpec,
+    mut subscribed: BTreeSet<String>,
+    outgoing: mpsc::Sender<Result<Received, Failure>>,
+) {
+    let mut tasks = JoinSet::new();
+    loop {
+        tokio::time::sleep(GROWTH_CHECK_INTERVAL).await;
+        let mut added = cluster.partitions(&spec.topic).await.unwrap_or_default();
+        added.retain(|topic| !subscribed.contains(topic));
+        for topic in added {
+            match Partition::subscribe(&cluster, &topic, &spec).await {
+                Ok(partition) => {
+                    tasks.spawn(partition.run(outgoing.clone()));
+                    subscribed.insert(topic);
+                }
+                Err(status) if channel::is_retryable(&status) => {}
+                Err(status) => {
+                    let context = format!("cannot subscribe to the added partition `{topic}`");
+                    let _ = outgoing.send(Err(channel::failure(&context, &status))).await;
+                    return;
+                }
+            }
+        }
     }
 }
 
@@ -160,6 +186,20 @@ struct Partition {
 }
 
 impl Partition {
+    async fn subscribe(
+        cluster: &Cluster,
+        topic: &str,
+        spec: &ConsumerSpec,
+    ) -> Result<Arc<Partition>, Status> {
+        let attachment = Mutex::new(Partition::attach(cluster, topic, spec).await?);
+        Ok(Arc::new(Partition {
+            cluster: cluster.clone(),
+            topic: topic.to_owned(),
+            spec: spec.clone(),
+            attachment,
+        }))
+    }
+
     async fn attach(
         cluster: &Cluster,
         topic: &str,
@@ -184,13 +224,13 @@ impl Partition {
     }
 
     /// Forwards the partition's messages until the consumer is dropped or a permanent error occurs.
-    async fn run(self: Arc<Self>, index: usize, outgoing: mpsc::Sender<Result<Received, Failure>>) {
+    async fn run(self: Arc<Self>, outgoing: mpsc::Sender<Result<Received, Failure>>) {
         let mut failures = 0;
         loop {
             let status = match self.open().await {
                 Ok(stream) => {
                     failures = 0;
-                    match forward(stream, index, &outgoing).await {
+                    match forward(stream, &self, &outgoing).await {
                         Ended::ByApplication => return,
                         Ended::ByBroker(status) => status,
                     }
@@ -243,12 +283,13 @@ enum Ended {
 
 async fn forward(
     mut stream: Streaming<proto::StreamMessage>,
-    partition: usize,
+    partition: &Arc<Partition>,
     outgoing: &mpsc::Sender<Result<Received, Failure>>,
 ) -> Ended {
     loop {
         match stream.message().await {
             Ok(Some(message)) => {
+                let partition = Arc::clone(partition);
                 if outgoing.send(Ok(Received { message, partition })).await.is_err() {
                     return Ended::ByApplication;
                 }

@@ -23,6 +23,8 @@ use tonic::Status;
 /// Maximum consecutive retries. With the backoff this is about 30 seconds, enough for a broker
 /// restart.
 pub const RETRIES_MAX: u32 = 20;
+/// Interval between checks for partitions that were added to a partitioned topic.
+pub const GROWTH_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// Backoff added for each consecutive failure.
 const BACKOFF_STEP: Duration = Duration::from_millis(200);
 /// Upper limit of the retry backoff.

@@ -1,7 +1,7 @@
 //! A compatible API producer that routes messages to partitions by key or round-robin.
 
 use super::route::{Cluster, Route};
-use super::{RETRIES_MAX, backoff, with_retries};
+use super::{GROWTH_CHECK_INTERVAL, RETRIES_MAX, backoff, with_retries};
 use crate::channel::{self, call};
 use crate::failure::Failure;
 use crate::message::{Message, SchemaTag, unix_ms};
@@ -9,6 +9,7 @@ use danube_core::ids::partition_of;
 use danube_wire::proto::danube as proto;
 use proto::producer_service_client::ProducerServiceClient;
 use proto::schema_reference::VersionRef;
+use std::time::Instant;
 use tonic::Status;
 
 /// Settings for creating a producer.
@@ -40,6 +41,8 @@ pub struct Sent {
 pub struct Producer {
     partitions: Vec<PartitionProducer>,
     next_partition: usize,
+    /// When the producer last looked for added partitions.
+    checked_at: Instant,
 }
 
 impl Producer {
@@ -53,7 +56,19 @@ impl Producer {
             let attached = with_retries(attach).await;
             partitions.push(attached.map_err(|status| channel::failure(&context, &status))?);
         }
-        Ok(Producer { partitions, next_partition: 0 })
+        Ok(Producer { partitions, next_partition: 0, checked_at: Instant::now() })
+    }
+
+    /// Attaches to the partitions that the topic has gained.
+    async fn attach_added(&self) -> Result<Vec<PartitionProducer>, Status> {
+        let mut added = Vec::new();
+        let first = self.partitions.first().filter(|first| first.topic != first.spec.topic);
+        if let Some(PartitionProducer { cluster, spec, .. }) = first {
+            for (topic, name) in targets(cluster, spec).await?.iter().skip(self.partitions.len()) {
+                added.push(PartitionProducer::attach(cluster, topic, name, spec).await?);
+            }
+        }
+        Ok(added)
     }
 
     pub fn partition_count(&self) -> usize {
@@ -62,6 +77,12 @@ impl Producer {
 
     /// Publishes one message and waits for its acknowledgement, retrying transient errors.
     pub async fn send(&mut self, message: &Message) -> Result<Sent, Failure> {
+        if self.checked_at.elapsed() >= GROWTH_CHECK_INTERVAL {
+            // After a failure the known partitions stay in use until the next check.
+            let added = self.attach_added().await.unwrap_or_default();
+            self.partitions.extend(added);
+            self.checked_at = Instant::now();
+        }
         let index = match &message.key {
             Some(key) => partition_of(key, self.partitions.len()),
             None => {

@@ -4,12 +4,13 @@
 //! Each partition's messages are returned once and in order.
 
 use crate::channel::{self, Target, call};
+use crate::compat::GROWTH_CHECK_INTERVAL;
 use crate::failure::Failure;
 use danube_core::{Offset, Position};
 use danube_wire::proto::control::control_client::ControlClient;
 use danube_wire::proto::control::{DescribeTopicRequest, PeekMessagesRequest, PeekedMessage};
 use std::collections::VecDeque;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// Maximum number of messages per read request.
 const READ_BATCH_MAX: u32 = 500;
@@ -22,6 +23,9 @@ const FAILURES_MAX: u32 = 120;
 #[derive(Debug)]
 pub struct PollingReader {
     control: ControlClient,
+    topic: String,
+    /// When the reader last looked for added partitions.
+    checked_at: Instant,
     /// Partitions in polling order; the front one is next.
     partitions: VecDeque<Partition>,
     /// Messages fetched from one partition and not yet returned.
@@ -60,6 +64,8 @@ impl PollingReader {
         let partitions = partitions.collect();
         Ok(PollingReader {
             control,
+            topic: topic.to_owned(),
+            checked_at: Instant::now(),
             partitions,
             ready: VecDeque::new(),
             empty_polls: 0,
@@ -78,6 +84,7 @@ impl PollingReader {
                 tokio::time::sleep(POLL_INTERVAL).await;
                 self.empty_polls = 0;
             }
+            self.add_new_partitions().await;
             let Some(partition) = self.partitions.front() else {
                 return Err(Failure::refused("the topic has no partitions"));
             };
@@ -97,6 +104,22 @@ impl PollingReader {
                     let context = format!("topic `{}` cannot be read", partition.name);
                     return Err(channel::failure(&context, &status));
                 }
+            }
+        }
+    }
+
+    /// Starts reading added partitions from their first message. A failed lookup is repeated later.
+    async fn add_new_partitions(&mut self) {
+        let is_partitioned = self.partitions.front().is_some_and(|first| first.name != self.topic);
+        if !is_partitioned || self.checked_at.elapsed() < GROWTH_CHECK_INTERVAL {
+            return;
+        }
+        let request = DescribeTopicRequest { name: self.topic.clone() };
+        let described = call(self.control.describe_topic(request)).await.unwrap_or_default();
+        self.checked_at = Instant::now();
+        for found in described.partitions {
+            if self.partitions.iter().all(|partition| partition.name != found.name) {
+                self.partitions.push_back(Partition { name: found.name, from: Position::Earliest });
             }
         }
     }

@@ -31,8 +31,15 @@ impl Cat {
             return Err(Failure::refused(format!("there is no topic `{topic}` in that log")));
         }
         let store = copy.open()?;
+        let is_spread = copy.catalog.partition_owners(&topic).len() > 1;
         for name in partitions {
             let Some(entry) = copy.catalog.topic(&name) else { continue };
+            if is_spread && !store.has_topic(entry.id) {
+                eprint_line!(
+                    "warning: this log has no messages of `{name}`, which broker {} owns",
+                    entry.owner
+                );
+            }
             print(&name, &store.topic(entry.id, entry.epoch))?;
         }
         Ok(())

@@ -1,4 +1,5 @@
-//! `topics configure`: changes the durability, retention, limits and labels of a topic.
+//! `topics configure`: changes the durability, retention, limits, labels and partition count of a
+//! topic.
 
 use crate::args::{KeyValueArg, TopicArg, limits, pairs};
 use crate::channel::{self, call};
@@ -41,6 +42,9 @@ struct TopicSettingChanges {
     /// Dead-letter topic to use instead of the intent's default; created if it does not exist
     #[arg(long, value_name = "TOPIC")]
     dead_letter_topic: Option<String>,
+    /// Number of partitions to grow a partitioned topic to; keys then map to other partitions
+    #[arg(long, value_name = "N")]
+    partitions: Option<u32>,
     /// Limit to set, such as max_publish_rate=500; 0 means unlimited
     #[arg(long, value_name = "NAME=N")]
     limit: Vec<KeyValueArg>,
@@ -61,6 +65,9 @@ struct TopicSettingChanges {
 pub struct TopicConfigured {
     /// The name of the topic, or the names of its partitions.
     configured: Vec<String>,
+    /// What clients must know about added partitions. Absent if none were added.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    warning: Option<String>,
 }
 
 impl Operation for Configure {
@@ -86,13 +93,28 @@ impl Operation for Configure {
             labels: pairs(&change.label)?,
             queue: pairs(&change.queue)?,
             clear: change.unset,
+            partitions: change.partitions,
         };
         let mut control = session.control().await?;
         let response = call(control.configure_topic(session.request(request))).await;
         let response = response.map_err(|status| {
             channel::error(&format!("topic `{topic}` cannot be configured"), &status)
         })?;
-        Ok(TopicConfigured { configured: response.topics })
+        let warning = match (response.previous_partitions, change.partitions) {
+            (None, Some(_)) => {
+                let why = format!("topic `{topic}` got no partitions: its broker is too old");
+                return Err(
+                    OpError::refused(why).help("upgrade it, or set `partitions` in a manifest")
+                );
+            }
+            (Some(before), Some(now)) if before < now => Some(format!(
+                "topic `{topic}` grew from {before} to {now} partitions. Keys now map to other \
+                 partitions, so per-key order does not hold across the resize. Upstream clients \
+                 must reconnect to use the new partitions"
+            )),
+            _ => None,
+        };
+        Ok(TopicConfigured { configured: response.topics, warning })
     }
 }
 
@@ -100,5 +122,9 @@ impl Output for TopicConfigured {
     fn text(&self) -> String {
         let lines = self.configured.iter().map(|topic| format!("configured topic {topic}"));
         lines.collect::<Vec<_>>().join("\n")
+    }
+
+    fn notes(&self) -> Vec<String> {
+        self.warning.iter().cloned().collect()
     }
 }

@@ -5,6 +5,7 @@ use crate::error::Error;
 use crate::names::unique_name;
 use crate::session::cluster::{ClusterConnections, is_pattern};
 use crate::session::consumer::{ConsumerSpec, ConsumerSupervisor, WorkerLeases};
+use crate::session::growth::FollowedTopic;
 use danube_core::{FaultKind, SubscriptionName, TopicName, TopicPattern};
 use danube_wire::proto::stream::{
     Credit, OpenConsumer, Position as WirePosition, SubscriptionType, position::At,
@@ -221,7 +222,9 @@ impl ConsumerBuilder {
         self
     }
 
-    /// Subscribes to all current partitions, and creates the subscription if it does not exist.
+    /// Subscribes to all partitions, including those that are added later, and creates the
+    /// subscription if it does not exist.
+    ///
     /// With a topic pattern, the consumer also receives from matching topics that are created
     /// later, starting at their first message.
     ///
@@ -246,6 +249,7 @@ impl ConsumerBuilder {
         let patterns = patterns.into_iter().map(|pattern| TopicPattern::parse(pattern));
         let patterns: Vec<_> = patterns.collect::<Result<_, _>>().map_err(malformed)?;
         let mut topics: BTreeSet<String> = patterns.iter().map(ToString::to_string).collect();
+        let mut followed = Vec::new();
         for name in names {
             let parsed = TopicName::parse(name).map_err(malformed)?;
             if patterns.iter().any(|pattern| pattern.matches(&parsed.base())) {
@@ -259,6 +263,7 @@ impl ConsumerBuilder {
                 );
                 return Err(Error::refused(FaultKind::NotFound, &operation, reason));
             }
+            followed.extend(FollowedTopic::new(name, &partitions));
             topics.extend(partitions);
         }
         let open = OpenConsumer {
@@ -278,13 +283,19 @@ impl ConsumerBuilder {
             leases: self.leases,
         };
         let (supervisor, subscribed) = ConsumerSupervisor::new(&self.cluster, spec, topics);
-        let task = Some(tokio::spawn(Arc::clone(&supervisor).run()));
+        let task = Some(tokio::spawn(Arc::clone(&supervisor).run(followed.clone())));
         // Build the consumer before waiting: if one topic fails, dropping the consumer unsubscribes
         // from the other topics.
         let consumer = Consumer { topic, supervisor, task, cluster: self.cluster };
         let closed = |_| Error::Closed { who: operation.clone() };
         for result in try_join_all(subscribed).await.map_err(closed)? {
             result?;
+        }
+        // A partition that was added during this call has not inherited a new subscription.
+        for topic in followed {
+            if let Some(partitions) = topic.look_up_growth(&consumer.cluster).await {
+                consumer.supervisor.join_missing(&partitions);
+            }
         }
         Ok(consumer)
     }

@@ -1,17 +1,17 @@
 //! Producer configuration and the open call.
 
 use super::Producer;
+use super::partitions::PartitionOpener;
 use crate::error::Error;
 use crate::names::unique_name;
 use crate::session::cluster::ClusterConnections;
-use crate::session::producer::{BatchLimits, PartitionProducer, ProducerSpec};
+use crate::session::growth::FollowedTopic;
+use crate::session::producer::{BatchLimits, ProducerSpec};
 use danube_core::TopicName;
 use danube_wire::proto::stream::{Delivery, SchemaReference, schema_reference::Version};
-use futures::future::try_join_all;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::time::Duration;
-use tokio::sync::oneshot;
 
 /// Default maximum number of messages in a publish batch.
 const BATCH_MESSAGES_DEFAULT: u32 = 1_000;
@@ -123,7 +123,7 @@ impl ProducerBuilder {
     }
 
     /// Publishes to partitions 0 to `count - 1`, and creates those that do not exist. By default
-    /// the producer uses the existing partitions.
+    /// the producer uses the existing partitions, and those that are added later.
     pub fn partitions(mut self, count: u32) -> ProducerBuilder {
         self.partitions = Some(count.max(1));
         self
@@ -207,60 +207,39 @@ impl ProducerBuilder {
             let doing = format!("partition lookup for topic `{}`", self.topic);
             Err(Error::Timeout { doing, after: self.limits.timeout })
         })?;
-        let (mut partitions, mut tasks, mut opened) = (Vec::new(), Vec::new(), Vec::new());
-        for (topic, name) in targets {
-            let spec = ProducerSpec {
-                topic: topic.into(),
-                name,
-                exclusive: self.exclusive,
-                delivery: self.delivery,
-                schema: self.schema.clone(),
-            };
-            let partition = PartitionProducer::new(spec, self.limits.clone());
-            let (sender, receiver) = oneshot::channel();
-            tasks.push(tokio::spawn(Arc::clone(&partition).run(Arc::clone(&self.cluster), sender)));
-            partitions.push(partition);
-            opened.push(receiver);
-        }
-        // Build the producer before waiting: if one partition fails, dropping the producer closes
-        // the other partitions.
         let validates =
             cfg!(feature = "schemas") && self.validate_payloads && self.schema.is_some();
-        let validates = AtomicBool::new(validates);
-        let (topic, cluster) = (self.topic, self.cluster);
-        let producer = Producer {
-            topic,
-            cluster,
-            partitions: partitions.into(),
-            round_robin: AtomicUsize::new(0),
-            tasks,
-            validates,
+        let spec = ProducerSpec {
+            topic: self.topic.as_str().into(),
+            name: self.name.unwrap_or_else(unique_name),
+            exclusive: self.exclusive,
+            delivery: self.delivery,
+            schema: self.schema,
         };
-        let closed = |_| Error::Closed { who: format!("topic `{}`", producer.topic) };
-        for result in try_join_all(opened).await.map_err(closed)? {
-            result?;
-        }
+        let opener =
+            PartitionOpener { cluster: Arc::clone(&self.cluster), spec, limits: self.limits };
+        let mut partitions = opener.open(&[], &targets).await?;
+        let followed =
+            FollowedTopic::new(&self.topic, &targets).filter(|_| self.partitions.is_none());
+        let producer = Producer {
+            topic: self.topic,
+            cluster: self.cluster,
+            follower: followed.map(|topic| partitions.follow(opener, topic)),
+            partitions,
+            round_robin: AtomicUsize::new(0),
+            validates: AtomicBool::new(validates),
+        };
         // Fetch the schema now, so that the first publish does not wait for the registry.
         producer.schema_to_check().await;
         Ok(producer)
     }
 
-    /// Returns the topic name and the producer name for each partition. Retries the lookup until a
-    /// broker responds.
-    async fn targets(&self) -> Result<Vec<(String, String)>, Error> {
-        let name = self.name.clone().unwrap_or_else(unique_name);
-        let numbered = |topics: Vec<String>| {
-            let named = topics.into_iter().enumerate();
-            named.map(|(index, topic)| (topic, format!("{name}-{index}"))).collect()
-        };
+    /// Returns the partitions to publish to. Retries the lookup until a broker responds.
+    async fn targets(&self) -> Result<Vec<String>, Error> {
         if let Some(count) = self.partitions {
-            let topic = &self.topic;
-            return Ok(numbered((0..count).map(|i| format!("{topic}-part-{i}")).collect()));
+            return Ok((0..count).map(|index| format!("{}-part-{index}", self.topic)).collect());
         }
         let partitions = self.cluster.partitions_with_retry(&self.topic).await?;
-        if partitions.is_empty() || partitions == [self.topic.as_str()] {
-            return Ok(vec![(self.topic.clone(), name)]);
-        }
-        Ok(numbered(partitions))
+        Ok(if partitions.is_empty() { vec![self.topic.clone()] } else { partitions })
     }
 }

@@ -4,6 +4,7 @@
 //! that are not yet acknowledged.
 
 mod builder;
+mod partitions;
 
 pub use builder::{ProducerBuilder, SchemaChoice};
 
@@ -17,7 +18,7 @@ use danube_core::WallMs;
 use danube_core::ids::partition_of;
 use danube_wire::stream::Message;
 use futures::future::join_all;
-use smallvec::SmallVec;
+use partitions::PartitionSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
@@ -30,11 +31,12 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 pub struct Producer {
     topic: String,
     cluster: Arc<ClusterConnections>,
-    partitions: SmallVec<[Arc<PartitionProducer>; 1]>,
+    partitions: PartitionSet,
     round_robin: AtomicUsize,
     /// Whether the producer validates each payload against its schema before publishing.
     validates: AtomicBool,
-    tasks: Vec<tokio::task::JoinHandle<()>>,
+    /// The task that opens added partitions.
+    follower: Option<tokio::task::JoinHandle<()>>,
 }
 
 impl Producer {
@@ -189,7 +191,8 @@ impl Producer {
     /// # }
     /// ```
     pub async fn flush(&self) -> Result<(), Error> {
-        let batches: Vec<_> = self.partitions.iter().flat_map(PartitionProducer::flush).collect();
+        let batches: Vec<_> =
+            self.partitions.current().iter().flat_map(PartitionProducer::flush).collect();
         let mut flushed = Ok(());
         for batch in batches {
             let result = batch.wait_all().await;
@@ -210,11 +213,19 @@ impl Producer {
     /// # }
     /// ```
     pub async fn close(mut self) -> Result<(), Error> {
+        if let Some(follower) = self.follower.take() {
+            follower.abort();
+            let _ = follower.await;
+        }
         let flushed = self.flush().await;
-        self.partitions.iter().for_each(PartitionProducer::release);
-        let tasks = std::mem::take(&mut self.tasks);
-        let limit =
-            self.partitions.first().map(|partition| partition.timeout()).unwrap_or_default();
+        self.partitions.current().iter().for_each(PartitionProducer::release);
+        let tasks = self.partitions.take_tasks();
+        let limit = self
+            .partitions
+            .current()
+            .first()
+            .map(|partition| partition.timeout())
+            .unwrap_or_default();
         // Do not wait for an unresponsive broker; it will notice when the stream ends.
         let _ = tokio::time::timeout(limit, join_all(tasks)).await;
         flushed
@@ -228,7 +239,7 @@ impl Producer {
     /// # }
     /// ```
     pub fn partition_count(&self) -> usize {
-        self.partitions.len()
+        self.partitions.current().len()
     }
 
     /// Returns the topic name that was passed to the builder.
@@ -253,7 +264,7 @@ impl Producer {
     /// # }
     /// ```
     pub fn warning(&self) -> Option<String> {
-        self.partitions.first().and_then(|partition| partition.warning())
+        self.partitions.current().first().and_then(|partition| partition.warning())
     }
 
     /// Returns the schema that the broker assigned to this producer's messages, or `None` if there
@@ -271,7 +282,7 @@ impl Producer {
     /// # }
     /// ```
     pub async fn schema(&self) -> Result<Option<Arc<Schema>>, Error> {
-        match self.partitions.first().and_then(|partition| partition.schema()) {
+        match self.partitions.current().first().and_then(|partition| partition.schema()) {
             Some((id, version)) => self.cluster.schema(id, version).await.map(Some),
             None => Ok(None),
         }
@@ -297,18 +308,19 @@ impl Producer {
 
     /// Chooses a partition: by hash for a message with a key, otherwise round-robin.
     fn partition_for(&self, key: Option<&str>) -> &Arc<PartitionProducer> {
-        let count = self.partitions.len();
+        let partitions = self.partitions.current();
+        let count = partitions.len();
         let index = match key {
             _ if count == 1 => 0,
             Some(key) => partition_of(key, count),
             None => self.round_robin.fetch_add(1, Ordering::Relaxed) % count,
         };
-        &self.partitions[index]
+        &partitions[index]
     }
 }
 
 impl Drop for Producer {
     fn drop(&mut self) {
-        self.partitions.iter().for_each(PartitionProducer::release);
+        self.follower.iter().for_each(tokio::task::JoinHandle::abort);
     }
 }

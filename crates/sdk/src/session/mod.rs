@@ -7,5 +7,6 @@
 pub(crate) mod broker_session;
 pub(crate) mod cluster;
 pub(crate) mod consumer;
+pub(crate) mod growth;
 pub(crate) mod producer;
 mod schema_cache;

@@ -179,9 +179,7 @@ impl Operator {
         let topics: Vec<_> = catalog.topics().collect();
         let Some((name, _)) = self.world.pick(&topics) else { return };
         if catalog.broker(to).is_some_and(|broker| broker.accepts_topics()) {
-            let group = topics
-                .iter()
-                .filter(|(other, _)| other.placement_group() == name.placement_group());
+            let group = topics.iter().filter(|(other, _)| catalog.moves_with(name, other));
             for (_, topic) in group {
                 let assign =
                     AssignTopic { topic: topic.id, epoch: topic.epoch, to, is_free: false };

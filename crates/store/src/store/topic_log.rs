@@ -12,6 +12,7 @@ use crate::topic::read_batch::{ReadBatch, ReadLimit};
 use danube_core::delivery::progress::Progress;
 use danube_core::intent::Persistence;
 use danube_core::prefetch::CacheLines;
+use danube_core::receipts::StoredEntries;
 use danube_core::sequence::ProducerSequences;
 use danube_core::small_map::SmallMap;
 use danube_core::{Epoch, Offset, Retention, SubscriptionId, TopicId, WallMs};
@@ -214,6 +215,15 @@ impl TopicLog {
     /// Returns the stored cursor and acks of subscription `id`, which started at offset `start`.
     pub fn subscription(&self, id: SubscriptionId, start: Offset) -> Progress {
         self.topic.state.lock().subscription(id, start)
+    }
+
+    /// Passes the deduplication entries of subscription `id` to `read` without copying them. The
+    /// topic is locked meanwhile, so `read` must not use the log.
+    pub fn read_entries<T>(&self, id: SubscriptionId, read: impl FnOnce(&StoredEntries) -> T) -> T {
+        match self.topic.state.lock().progress.get(&id) {
+            Some(tracked) => read(&tracked.progress.tasks().keys),
+            None => read(&StoredEntries::new()),
+        }
     }
 
     /// Returns the last stored sequence numbers of the topic's idempotent producers, including

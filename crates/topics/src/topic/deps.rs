@@ -8,6 +8,7 @@ use danube_broker_registry::Schemas;
 use danube_broker_telemetry::Clock;
 use danube_broker_telemetry::metrics::Metrics;
 use danube_broker_telemetry::traces::Traces;
+use danube_catalog::SPREAD_LEVEL;
 use danube_core::Incarnation;
 use danube_core::{Fault, TopicId, TopicName};
 use danube_store::Store;
@@ -55,6 +56,11 @@ pub(crate) struct TopicDeps {
 }
 
 impl TopicDeps {
+    /// Returns whether dead letters are written with [receipts](danube_core::receipts).
+    pub(super) fn uses_receipts(&self) -> bool {
+        self.catalog.in_cluster() && self.catalog.view().level() >= SPREAD_LEVEL
+    }
+
     /// Returns the router through which other topics are reached.
     ///
     /// # Errors

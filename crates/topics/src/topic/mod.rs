@@ -22,6 +22,7 @@ mod ownership;
 mod producers;
 mod publish;
 mod ready_queue;
+mod receipts;
 mod reliable;
 mod settlement;
 mod stream;
@@ -35,6 +36,7 @@ pub use gauges::TopicGaugeSnapshot;
 pub use handle::{AttachedClients, ClientHandle, TopicClientKind, TopicHandle};
 pub use message::{AccessMode, BatchFault, OpenedProducer, OpenedStream, PublishBatch, Subscribe};
 pub(crate) use ready_queue::ReadyQueue;
+pub use receipts::StoredOrigins;
 pub use settlement::{ClientDisposition, ClientSettlement, SettlementOutcome, park, shared_reason};
 pub use stream::{ConsumerProtocol, DeliveryTerms, QueueReader, StreamEndReason};
 pub use stream::{ConsumerStream, FANOUT_LEN_MAX};
@@ -44,7 +46,9 @@ use arc_swap::ArcSwap;
 use danube_catalog as catalog;
 use danube_catalog::settings::{Limit, TopicSettings};
 use danube_core::intent::Persistence;
+use danube_core::receipts::PendingReceipts;
 use danube_core::{Delivery, Epoch, Fault, SubscriptionName, TopicId, TopicName, WalSyncMode};
+use parking_lot::Mutex;
 pub use reliable::check_target;
 use std::sync::Arc;
 use tokio_util::task::TaskTracker;
@@ -61,6 +65,8 @@ pub struct TopicIdentity {
     /// Tracks pending log writes. Unloading waits for them, so that the topic's next actor sees
     /// every write that this one accepted.
     writes: TaskTracker,
+    /// The dead letters that are being written to this topic.
+    pending_receipts: Mutex<PendingReceipts>,
 }
 
 impl TopicIdentity {
@@ -76,6 +82,7 @@ impl TopicIdentity {
             delivery: topic.delivery,
             settings: ArcSwap::new(settings),
             writes: TaskTracker::new(),
+            pending_receipts: Mutex::default(),
         }
     }
 

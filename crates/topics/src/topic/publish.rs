@@ -97,25 +97,6 @@ impl TopicHandle {
         })
     }
 
-    /// Appends the broker's copies of previously admitted messages, such as dead letters, bypassing
-    /// the topic's limits. Always fsyncs, because the source discards its messages next.
-    pub(crate) async fn append_copies(&self, records: Vec<Bytes>) -> Result<(), Fault> {
-        let topic = &self.0.topic;
-        let not_reliable =
-            || Fault::precondition(format!("topic `{}` does not store messages", topic.name));
-        let log = self.0.log.as_ref().ok_or_else(not_reliable)?;
-        self.0.deps.storage.check(topic.persistence())?;
-        let (write_token, handle, began) =
-            (self.write_token()?, self.clone(), self.0.deps.clock.elapsed());
-        let (count, len) = (records.len(), records.iter().map(Bytes::len).sum());
-        let (reply, response) = oneshot::channel();
-        log.append(records, WalSyncMode::FsyncBatch, move |result| {
-            let _ = reply.send(handle.on_copies_appended(result, count, len, began));
-            drop(write_token);
-        });
-        self.await_response(async { Ok(()) }, response).await
-    }
-
     /// Charges one scheduled message to the topic's rate limit, if both the limit and `quota` allow
     /// it.
     pub(crate) fn admit_scheduled(&self, quota: impl FnOnce() -> bool) -> bool {

@@ -71,7 +71,10 @@ impl Topics {
                 topic: handle.identity().id,
                 subscription: request.subscription.clone(),
                 kind: request.kind,
-                start: start.or_else(|| self.start(topic)).unwrap_or(end),
+                start: start
+                    .or_else(|| view.start_on_added_partition(topic, subscription))
+                    .or_else(|| self.start(topic))
+                    .unwrap_or(end),
                 consumer: request.consumer.clone(),
                 key_filters: request.key_filters.clone(),
             });

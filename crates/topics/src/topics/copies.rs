@@ -63,7 +63,7 @@ impl Topics {
                 check(&handle, &record)?;
             }
         }
-        let Some(name) = copies.producer else { return handle.append_copies(copies.records).await };
+        let Some(name) = copies.producer else { return handle.append_copies(copies).await };
         let (producer, name) = (ProducerId::derive(id, &name), ProducerName::parse(&name)?);
         handle.publish(producer, name, &copies.records).await.map(drop)
     }

@@ -75,8 +75,8 @@ pub(in crate::admin) fn overviews(
         for row in new_rows {
             match rows.get_mut(&row.name) {
                 Some(same) => {
-                    // This row aggregates topics that are spread over several brokers.
-                    same.figures = Some(sum(same.figures.take(), row.figures));
+                    // This row's partitions or topics are spread over several brokers.
+                    same.figures = Some(combine(same.figures.take(), row.figures));
                     same.topics += row.topics;
                     same.dead_letters += row.dead_letters;
                     duplicates += 1;
@@ -110,7 +110,7 @@ pub(in crate::admin) fn overviews(
         all.log_failures += response.log_failures;
         all.fleet = match (all.fleet.take(), response.fleet) {
             (Some(one), Some(other)) => Some(TopicFigures {
-                figures: Some(sum(one.figures, other.figures)),
+                figures: Some(combine(one.figures, other.figures)),
                 topics: one.topics + other.topics,
                 dead_letters: one.dead_letters + other.dead_letters,
                 ..one
@@ -127,6 +127,18 @@ pub(in crate::admin) fn overviews(
     let page = rows.into_iter().skip(request.skip as usize);
     all.rows = page.take(request.limit.min(ROWS_MAX) as usize).collect();
     all
+}
+
+/// Combines two parts of one row. As within a broker, client and subscription counts are the
+/// maximum, because each partition has every subscription and client.
+fn combine(one: Option<Figures>, other: Option<Figures>) -> Figures {
+    let max = |of: fn(&Figures) -> u64| one.iter().chain(&other).map(of).max().unwrap_or(0);
+    Figures {
+        subscriptions: max(|figures| figures.subscriptions),
+        consumers: max(|figures| figures.consumers),
+        producers: max(|figures| figures.producers),
+        ..sum(one, other)
+    }
 }
 
 fn sum(one: Option<Figures>, other: Option<Figures>) -> Figures {

@@ -72,8 +72,14 @@ pub(super) async fn call(
     let mut rows = rows(&found, &search);
     order.sort(&mut rows);
     let found = rows.len() as u64;
-    let page = rows.into_iter().skip(request.skip as usize).take(request.limit as usize);
-    let page = page.map(OverviewRow::into_proto).collect();
+    let mut rows = rows.into_iter().skip(request.skip as usize);
+    let mut page: Vec<_> =
+        rows.by_ref().take(request.limit as usize).map(OverviewRow::into_proto).collect();
+    if deps.catalog.in_cluster() {
+        // Only the merged row of a partitioned topic shows whether it belongs on the page.
+        let partial = rows.filter(|row| row.is_partial).take(limit_max as usize - page.len());
+        page.extend(partial.map(OverviewRow::into_proto));
+    }
     let (attention, attention_total) = attention::collect(deps, &parts, health).await;
     let stats = deps.store.stats();
     Ok(control::OverviewResponse {
@@ -218,6 +224,8 @@ struct OverviewRow<'a> {
     partitions: u32,
     figures: Figures,
     dead_letters: u64,
+    /// Whether other brokers report further partitions for this row.
+    is_partial: bool,
 }
 
 /// Builds one row per topic, including its dead-letter count. Without a search, all topics created
@@ -258,7 +266,7 @@ fn rows<'a>(parts: &[&'a PartitionSnapshot<'a>], search: &TopicSearch) -> Vec<Ov
 fn group_row<'a>(name: String, parts: &[&'a PartitionSnapshot<'a>]) -> Option<OverviewRow<'a>> {
     // Dead-letter topics do not count toward the group's size.
     let queues = parts.iter().copied().filter(|part| !part.name.is_dead_letter());
-    let topics = count(queues).max(1);
+    let topics = if queues.clone().next().is_some() { count(queues) } else { 1 };
     Some(OverviewRow { topics, partitions: 0, ..row(name, parts)? })
 }
 
@@ -271,8 +279,17 @@ fn row<'a>(name: String, parts: &[&'a PartitionSnapshot<'a>]) -> Option<Overview
     figures.consumers = max_of(|gauges| gauges.sums.consumers).unwrap_or(0);
     figures.producers = max_of(|gauges| gauges.producers).unwrap_or(0);
     let dead_letters = parts.iter().map(|part| part.pending_dead_letters()).sum();
-    let PartitionSnapshot { topic, partitions, .. } = parts.first()?;
-    Some(OverviewRow { name, topic, topics: 0, partitions: *partitions, figures, dead_letters })
+    let PartitionSnapshot { topic, partitions, base, .. } = parts.first()?;
+    let is_partial = name == base.as_str() && parts.len() < *partitions as usize;
+    Some(OverviewRow {
+        name,
+        topic,
+        topics: 0,
+        partitions: *partitions,
+        figures,
+        dead_letters,
+        is_partial,
+    })
 }
 
 /// The overview's filter on topic names.

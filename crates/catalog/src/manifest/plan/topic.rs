@@ -140,7 +140,8 @@ fn update(
         }
         planned.changes.push(AddPartitions { topic: name.clone(), partitions: wanted }.into());
         planned.warnings.push(format!(
-            "with {wanted} partitions instead of {current}, keys move between partitions"
+            "with {wanted} partitions instead of {current}, keys move between partitions, \
+             and upstream clients must reconnect"
         ));
     }
     Ok(())

@@ -17,6 +17,7 @@ mod membership;
 mod mounts;
 mod operating;
 mod operator_errors;
+mod partitions;
 mod publish_consume;
 mod restore;
 mod runbook;

@@ -163,6 +163,11 @@ impl PrefetchBuffer {
         });
     }
 
+    /// Counts one more topic that can deliver messages.
+    pub(super) fn add_topic(&self) {
+        self.0.lock().live += 1;
+    }
+
     fn change(&self, change: impl FnOnce(&mut PrefetchState)) {
         let mut state = self.0.lock();
         change(&mut state);

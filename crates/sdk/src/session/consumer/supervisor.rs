@@ -12,6 +12,7 @@ use super::prefetch::{DeliveryChunk, FreedCredit, PrefetchBuffer};
 use super::session_consumer::SessionConsumer;
 use crate::error::{Error, SessionFailure};
 use crate::session::cluster::{BrokerRoute, ClusterConnections, is_pattern};
+use crate::session::growth::FollowedTopic;
 use danube_core::FaultKind;
 use danube_wire::proto::stream::{Credit, Left, OpenConsumer};
 use futures::StreamExt;
@@ -353,7 +354,10 @@ impl ConsumerSupervisor {
     }
 
     /// Runs the supervisor task until the consumer is closed or all its topics have ended.
-    pub(crate) async fn run(self: Arc<ConsumerSupervisor>) {
+    /// Meanwhile it joins the partitions that are added to the `followed` topics.
+    pub(crate) async fn run(self: Arc<ConsumerSupervisor>, followed: Vec<FollowedTopic>) {
+        let mut following: FuturesUnordered<_> =
+            followed.into_iter().map(|topic| self.follow(topic)).collect();
         let mut lookups = FuturesUnordered::new();
         while let Some(next) = self.run_due_work(Instant::now(), |topic| {
             let cluster = Arc::clone(&self.cluster);
@@ -364,11 +368,33 @@ impl ConsumerSupervisor {
         }) {
             tokio::select! {
                 Some((topic, route)) = lookups.next() => self.looked_up(&topic, route),
+                Some(()) = following.next() => {}
                 () = self.changed.notified() => {}
                 () = tokio::time::sleep_until(next.into()) => {}
             }
         }
         self.leave().await;
+    }
+
+    /// Joins each partition that is added to `topic`. Never returns.
+    async fn follow(&self, mut topic: FollowedTopic) {
+        loop {
+            topic.partitions = topic.grown(&self.cluster).await;
+            self.join_missing(&topic.partitions);
+        }
+    }
+
+    /// Starts joining those of `partitions` that the consumer does not have yet.
+    pub(crate) fn join_missing(&self, partitions: &[String]) {
+        let mut state = self.state.lock();
+        for partition in partitions {
+            state.topics.entry(partition.as_str().into()).or_insert_with(|| {
+                self.prefetch.add_topic();
+                TopicEntry::due_at(Instant::now())
+            });
+        }
+        drop(state);
+        self.changed.notify_one();
     }
 
     /// Runs one iteration of the supervisor task: starts the topic lookups that are due, extends

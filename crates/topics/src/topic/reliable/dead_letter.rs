@@ -6,25 +6,25 @@
 //!
 //! Invariant: if this broker owns both topics, one journal record appends the copy and finishes the
 //! original, so a crash cannot duplicate the copy. If another broker owns the dead-letter topic,
-//! the copy is written first, and a crash can leave duplicates with the same `x-original-*`
-//! headers.
+//! the copy is written first, and its [receipt](danube_core::receipts) makes a retry idempotent.
 
+use super::outbox::{DeadLetterOutbox, RemoteCopy};
 use super::{Completion, Completions};
 use crate::topic::TopicDeps;
 use crate::topic::{TopicHandle, TopicIdentity};
+use bytes::Bytes;
 use danube_catalog::change::{Change, CreateTopic};
 use danube_catalog::is_audit_topic;
 use danube_core::delivery::{ProgressRecord, ProgressStep};
 use danube_core::{
-    Delivery, Fault, FaultKind, Offset, ProducerId, SubscriptionId, SubscriptionName, TopicName,
-    WalSyncMode,
+    Delivery, Fault, FaultKind, Offset, ProducerId, SubscriptionId, SubscriptionName, TopicId,
+    TopicName, WalSyncMode,
 };
 use danube_store::TopicLog;
-use danube_wire::peer::Copies;
+use danube_wire::peer::{Copies, DeadLetterOrigin};
 use danube_wire::proto::danube::StreamMessage;
 use danube_wire::record::{self, Record, header};
 use std::sync::Arc;
-use tokio_util::task::task_tracker::TaskTrackerToken;
 
 /// The name under which the broker writes dead letters.
 const PRODUCER: &str = "danube-dead-letters";
@@ -34,6 +34,9 @@ pub(super) struct PendingDeadLetter {
     pub(super) subscription: SubscriptionId,
     pub(super) name: SubscriptionName,
     pub(super) offset: Offset,
+    /// The subscription's cursor when the message failed.
+    pub(super) cursor: Offset,
+    pub(super) seek_generation: u64,
     /// Number of delivery attempts made.
     pub(super) attempt: u32,
     pub(super) reason: Option<String>,
@@ -52,6 +55,7 @@ impl PendingDeadLetter {
         topic: &Arc<TopicIdentity>,
         log: &TopicLog,
         completions: &Completions,
+        outbox: &mut Option<DeadLetterOutbox>,
     ) {
         let (subscription, offset) = (self.subscription, self.offset);
         let completions = completions.clone();
@@ -61,14 +65,16 @@ impl PendingDeadLetter {
         if let Some(Err(fault)) = self.target.as_ref().map(check_target) {
             return complete(Err(fault));
         }
-        if let Some(copies) = self.remote_copy(deps, topic) {
-            let route = deps.route();
-            tokio::spawn(async move { complete(async { route?.publish(copies).await }.await) });
-            return;
+        if let Some(target) = self.remote_target(deps) {
+            let copy = RemoteCopy {
+                record: self.encode(deps, topic, target),
+                origin: self.origin(deps, topic),
+                done: Box::new(complete),
+            };
+            return outbox.get_or_insert_default().push(deps, target, copy);
         }
-        let target_handle = self.target_handle(deps, topic);
-        match (target_handle.and_then(|handle| Ok((handle.write_token()?, handle))), &self.target) {
-            (Ok(token), _) => self.append(deps, topic, log, token, complete),
+        match (self.target_handle(deps, topic), &self.target) {
+            (Ok(target_handle), _) => self.append(deps, topic, log, &target_handle, complete),
             (Err(fault), Some(target)) if fault.kind == FaultKind::NotFound => {
                 let (deps, target) = (Arc::clone(deps), target.clone());
                 tokio::spawn(async move { complete(Err(create(&deps, &target).await)) });
@@ -77,15 +83,28 @@ impl PendingDeadLetter {
         }
     }
 
-    /// Returns the encoded copy if another broker owns the dead-letter topic.
-    fn remote_copy(&self, deps: &TopicDeps, topic: &TopicIdentity) -> Option<Copies> {
+    /// Returns the id of the dead-letter topic if another broker owns it.
+    fn remote_target(&self, deps: &TopicDeps) -> Option<TopicId> {
         let view = deps.catalog.view();
-        let target = view
-            .topic(self.target.as_ref()?)
-            .filter(|record| record.owner != deps.catalog.node())?;
-        let producer = ProducerId::derive(target.id, PRODUCER);
-        let copy = record::encode_trusted(producer, &self.copy(topic, deps.broker_url.as_str()));
-        Some(Copies { topic: target.id.0, records: vec![copy], ..Copies::default() })
+        let target = view.topic(self.target.as_ref()?)?;
+        (target.owner != deps.catalog.node()).then_some(target.id)
+    }
+
+    /// Returns what the copy's receipt records. A local copy has one too, because either topic may
+    /// move between two attempts.
+    fn origin(&self, deps: &TopicDeps, topic: &TopicIdentity) -> Option<DeadLetterOrigin> {
+        deps.uses_receipts().then_some(DeadLetterOrigin {
+            topic: topic.id.0,
+            subscription: self.subscription.0,
+            offset: self.offset.0,
+            generation: self.seek_generation,
+            cursor: self.cursor.0,
+        })
+    }
+
+    fn encode(&self, deps: &TopicDeps, topic: &TopicIdentity, target: TopicId) -> Bytes {
+        let producer = ProducerId::derive(target, PRODUCER);
+        record::encode_trusted(producer, &self.copy(topic, deps.broker_url.as_str()))
     }
 
     /// Returns the handle of the dead-letter topic. Fails if none is set or it is not reliable.
@@ -116,26 +135,25 @@ impl PendingDeadLetter {
         deps: &Arc<TopicDeps>,
         topic: &Arc<TopicIdentity>,
         log: &TopicLog,
-        (token, target_handle): (TaskTrackerToken, TopicHandle),
+        target_handle: &TopicHandle,
         complete: impl FnOnce(Result<(), Fault>) + Send + 'static,
     ) {
         let target = target_handle.identity();
-        let producer = ProducerId::derive(target.id, PRODUCER);
-        let copy = record::encode_trusted(producer, &self.copy(topic, deps.broker_url.as_str()));
+        let copies = Copies {
+            records: vec![self.encode(deps, topic, target.id)],
+            origins: self.origin(deps, topic).map(|origin| (0, origin)).into_iter().collect(),
+            ..Copies::default()
+        };
         let step = ProgressStep::Finished { first: self.offset, end: self.offset.next() };
         let end = ProgressRecord { subscription: self.subscription, step };
         // Wait at least for the write: the callback wakes the dead-letter topic, which must find
         // the record.
         let sync = target.wal_sync_mode().max(topic.wal_sync_mode()).max(WalSyncMode::OsCacheFlush);
-        let target = deps.store.topic(target.id, target.epoch);
-        let len = copy.len();
-        let (began, topic) = (deps.clock.elapsed(), Arc::clone(topic));
-        let write = topic.writes.token();
-        target.append_with(vec![copy], vec![(log.clone(), vec![end])], sync, move |result| {
-            let stored = target_handle.on_copies_appended(result, 1, len, began);
+        let (write, topic) = (topic.writes.token(), Arc::clone(topic));
+        target_handle.write_copies(copies, Some((log.clone(), vec![end])), sync, move |stored| {
             tracing::debug!(topic = %topic.name, offset = %self.offset, stored = stored.is_ok(), "dead-letter copy");
             complete(stored);
-            drop((token, write));
+            drop(write);
         });
     }
 

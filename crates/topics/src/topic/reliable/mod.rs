@@ -6,6 +6,7 @@
 
 mod bodies;
 mod dead_letter;
+mod outbox;
 mod progress;
 mod stall_detector;
 mod subscription;
@@ -30,12 +31,14 @@ use danube_catalog as catalog;
 use danube_catalog::settings::Limit;
 use danube_core::delivery::{EngineEvent, ProgressRecord, ProgressStep};
 use danube_core::prefetch::CacheLines;
+use danube_core::receipts;
 use danube_core::{
     ConsumerId, Fault, Offset, ProducerId, SubscriptionId, SubscriptionName, SubscriptionType, Tick,
 };
 use danube_store::{ReadBatch, ReadError, TopicLog};
 use dead_letter::PendingDeadLetter;
 pub use dead_letter::check_target;
+use outbox::DeadLetterOutbox;
 use parking_lot::Mutex;
 use progress::ProgressJournal;
 use std::collections::VecDeque;
@@ -115,6 +118,8 @@ pub(super) struct ReliableTopic {
     dispatch_rate: u32,
     /// Dead letters to write at the end of the current actor iteration.
     dead_letters: Vec<PendingDeadLetter>,
+    /// Created by the first dead letter for another broker.
+    outbox: Option<DeadLetterOutbox>,
     /// The task cancellations that have been applied to the subscriptions.
     cancelled: catalog::Tombstones,
     /// Number of deliveries that recent cancellations revoked, by task tree. Kept until the
@@ -148,6 +153,7 @@ impl ReliableTopic {
             progress: ProgressJournal::default(),
             dispatch_rate: 0,
             dead_letters: Vec::new(),
+            outbox: None,
         };
         let now = deps.clock.now();
         for mark in FeatureMark::ALL.into_iter().filter(|mark| loaded.marks[*mark as usize]) {
@@ -319,6 +325,12 @@ impl ReliableTopic {
     }
 }
 
+/// Returns the journal records that store the seek generations of all subscriptions.
+fn seek_records(log: &TopicLog, subscriptions: &SubscriptionSet) -> Vec<ProgressRecord> {
+    let current = subscriptions.all().iter().map(|sub| (sub.id, sub.seek_generation));
+    log.read_entries(SubscriptionId::SEEKS, |stored| receipts::seek_records(stored, current))
+}
+
 impl Dispatch for ReliableTopic {
     /// Drops the batch, which fails the publish. Unreachable in practice, because publishes to a
     /// reliable topic go directly to the log.
@@ -442,7 +454,15 @@ impl Dispatch for ReliableTopic {
         to: Offset,
         reply: Reply<()>,
     ) -> Option<Offset> {
-        let old = self.with_subscription(now, subscription, |sub, turn| sub.seek(turn, to));
+        let uses_receipts = self.deps.uses_receipts();
+        let old = self.with_subscription(now, subscription, |sub, turn| {
+            if uses_receipts {
+                sub.seek_generation =
+                    receipts::next_seek_generation(sub.seek_generation, Clock::wall());
+            }
+            sub.seek(turn, to)
+        });
+        self.progress.steps.extend(seek_records(&self.log, &self.subscriptions));
         match old {
             Some(_) => self.progress.waiting.push(JournalWaiter::CursorMoved(reply)),
             None => {
@@ -505,11 +525,14 @@ impl Dispatch for ReliableTopic {
         let (topic, log) = (&self.topic, &self.log);
         let restate = || {
             let subscriptions = self.subscriptions.all().iter();
-            subscriptions.flat_map(ReliableSubscription::restate).collect()
+            subscriptions
+                .flat_map(ReliableSubscription::restate)
+                .chain(seek_records(log, &self.subscriptions))
+                .collect()
         };
         self.progress.flush(now, topic, log, &self.completions, restate);
         for pending in self.dead_letters.drain(..) {
-            pending.send(&self.deps, topic, log, &self.completions);
+            pending.send(&self.deps, topic, log, &self.completions, &mut self.outbox);
         }
     }
 

@@ -31,6 +31,7 @@ use danube_core::delivery::{
     EventOutcome, FetchedMessage, ProgressRecord, ProgressStep,
 };
 use danube_core::prefetch::CacheLines;
+use danube_core::receipts;
 use danube_core::small_map::SmallMap;
 use danube_core::{
     ConsumerId, FailurePolicy, Fault, Offset, SubscriptionId, SubscriptionName, SubscriptionType,
@@ -81,6 +82,8 @@ pub(super) struct ReliableSubscription {
     pub(super) name: SubscriptionName,
     /// The offset at which the subscription started when it was created.
     pub(super) start: Offset,
+    /// Identifies the last seek in the [`receipts`] of dead letters.
+    pub(super) seek_generation: u64,
     pub(super) kind: SubscriptionType,
     pub(super) engine: DeliveryEngine,
     policy: FailurePolicy,
@@ -139,6 +142,9 @@ impl ReliableSubscription {
             id: record.id,
             name: name.clone(),
             start: record.start,
+            seek_generation: log.read_entries(SubscriptionId::SEEKS, |stored| {
+                receipts::seek_generation(stored, record.id)
+            }),
             kind: record.kind,
             engine,
             policy,
@@ -763,6 +769,8 @@ impl ReliableSubscription {
             subscription: self.id,
             name: self.name.clone(),
             offset,
+            cursor: self.cursor(),
+            seek_generation: self.seek_generation,
             attempt,
             reason,
             target: self.policy.dead_letter_topic.clone(),

@@ -1,0 +1,83 @@
+//! Keeps a topic's own dead-letter topic (`<topic>-dlq`) as durable as the topic. From
+//! [`SPREAD_LEVEL`] on, a partition's dead letters may be in another broker's log, where only the
+//! dead-letter topic's persistence level protects them.
+
+use crate::placement::SPREAD_LEVEL;
+use crate::{Catalog, Topic};
+use danube_core::fault::Fault;
+use danube_core::intent::Persistence;
+use danube_core::name::TopicName;
+use std::collections::BTreeSet;
+
+impl Catalog {
+    /// Updates the dead-letter topics of all topics that are new, or have another persistence
+    /// level, since the catalog `before`.
+    pub(crate) fn align_dead_letter_persistence(&mut self, before: &Catalog) {
+        if self.level < SPREAD_LEVEL {
+            return;
+        }
+        let is_upgrade = before.level < SPREAD_LEVEL;
+        let candidates: Vec<_> = match self.recent_changes.since(&before.recent_changes) {
+            Some(touched) if !is_upgrade => touched.filter_map(|id| self.topic_by_id(id)).collect(),
+            _ => self.topics().collect(),
+        };
+        let changed = candidates.into_iter().filter(|(_, topic)| {
+            let previous = before.topic_by_id(topic.id).map(|(_, topic)| topic.persistence());
+            is_upgrade || previous != Some(topic.persistence())
+        });
+        let sources: BTreeSet<_> = changed.map(|(name, _)| name.placement_group()).collect();
+        sources.iter().for_each(|source| self.align_dead_letter_topic_of(source));
+    }
+
+    fn align_dead_letter_topic_of(&mut self, source: &TopicName) {
+        let (Ok(name), Some(level)) = (source.dead_letter(), self.highest_persistence(source))
+        else {
+            return;
+        };
+        // A topic that merely has the matching name is never made less durable.
+        let is_default_target = self.partitions(source).iter().any(|partition| {
+            let target = self.topic(partition).and_then(|topic| topic.dead_letter_topic(source));
+            target.as_ref() == Some(&name)
+        });
+        let must_change = self.topic(&name).is_some_and(|topic| {
+            let follows_down = is_default_target && topic.overrides.persistence.is_none();
+            let current = topic.persistence();
+            !topic.is_stateless() && (current < level || (current > level && follows_down))
+        });
+        if must_change && let Some(topic) = self.topic_mut(&name) {
+            match topic.settings {
+                Some(_) => topic.set_persistence(level),
+                None => topic.overrides.persistence = Some(level),
+            }
+        }
+    }
+
+    /// Returns the highest persistence level among the partitions of `name` that store messages.
+    fn highest_persistence(&self, name: &TopicName) -> Option<Persistence> {
+        let partitions = self.partitions(name);
+        let topics = partitions.iter().filter_map(|partition| self.topic(partition));
+        topics.filter(|topic| !topic.is_stateless()).map(Topic::persistence).max()
+    }
+
+    /// Checks that `level` does not make the topic `name` less durable than the topic whose dead
+    /// letters it holds.
+    pub(crate) fn check_dead_letter_persistence(
+        &self,
+        name: &TopicName,
+        level: Persistence,
+    ) -> Result<(), Fault> {
+        if self.level >= SPREAD_LEVEL
+            && let Some(source) = name.source_of_dead_letters()
+            && let Some(required) = self.highest_persistence(&source)
+            && level < required
+        {
+            return Err(Fault::precondition(format!(
+                "topic `{name}` cannot have persistence {}: it holds the dead letters of \
+                 `{source}`, which has {}; change that topic, and this one follows",
+                level.as_str(),
+                required.as_str()
+            )));
+        }
+        Ok(())
+    }
+}

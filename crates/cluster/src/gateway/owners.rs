@@ -1,0 +1,116 @@
+//! Calls the owners of a topic's partitions, for a client call that this broker has authorized.
+
+use super::{Gateway, TopicRoute, hold, is_retryable, owner_changed, wait_for_retry};
+use danube_broker_telemetry::Clock;
+use danube_catalog::{Catalog, SPREAD_LEVEL};
+use danube_core::{Fault, FaultKind, NodeId, TopicName};
+use danube_wire::peer::{Empty, PartitionCall, PartitionResult, not_here};
+use danube_wire::status::{from_status, to_status};
+use danube_wire::unary::{Outgoing, decode};
+use futures::future::{BoxFuture, join_all};
+use std::collections::BTreeSet;
+use std::time::Duration;
+use tokio::time::{Instant, timeout};
+use tonic::{Request, Status};
+
+const PARTITION_RPC: &str = "/danube.peer.v1.Peer/Partition";
+/// Timeout of one attempt to call a partition's owner.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a change to a topic waits for the owners of its other partitions to apply it.
+const APPLY_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Sends `call` to the owner of `partition`, or runs `local` if that is this broker. Waits and
+/// retries while the partition moves or fails over.
+pub(crate) async fn call<'a>(
+    gateway: &Gateway,
+    partition: &TopicName,
+    call: &PartitionCall,
+    local: impl Fn() -> BoxFuture<'a, Result<PartitionResult, Fault>>,
+) -> Result<PartitionResult, Fault> {
+    if !gateway.catalog.in_cluster() || gateway.catalog.view().level() < SPREAD_LEVEL {
+        return local().await;
+    }
+    let arrived = Instant::now();
+    loop {
+        let view = gateway.catalog.view();
+        let why = match TopicRoute::resolve(gateway, &view, partition, PARTITION_RPC) {
+            TopicRoute::Local => match local().await {
+                Err(fault) if is_for_next_owner(gateway, partition, &fault) => fault.message,
+                result => return result,
+            },
+            TopicRoute::Remote(owner, url) => {
+                let request = Request::new(Box::new(call.clone()) as Box<dyn Outgoing>);
+                let attempt = gateway.peers.forward(&url, PARTITION_RPC, request);
+                let response = tokio::select! {
+                    response = timeout(ATTEMPT_TIMEOUT, attempt) => response,
+                    () = owner_changed(gateway, partition, owner) => continue,
+                };
+                match response.map(|response| decode(response?.into_inner())) {
+                    Ok(Ok(result)) => return Ok(result),
+                    Ok(Err(status)) if !is_retryable(&status) => return Err(from_status(&status)),
+                    Ok(Err(status)) => format!(
+                        "cannot call broker {owner}, which owns `{partition}`: {}",
+                        status.message()
+                    ),
+                    Err(_) => format!("broker {owner}, which owns `{partition}`, does not respond"),
+                }
+            }
+            TopicRoute::Unavailable(why) => format!("topic `{partition}` is not served: {why}"),
+        };
+        let stranded_for =
+            view.topic(partition).and_then(|topic| hold::stranded_for(&view, topic, Clock::wall()));
+        let deadline = arrived + hold::limit(arrived.elapsed(), stranded_for, false);
+        wait_for_retry(gateway, (deadline, 0), &why)
+            .await
+            .map_err(|status| from_status(&status))?;
+    }
+}
+
+/// Runs `local` for another broker's [`call`], unless this broker does not serve `partition`.
+pub(crate) async fn serve(
+    gateway: &Gateway,
+    partition: &TopicName,
+    local: impl Future<Output = Result<PartitionResult, Fault>>,
+) -> Result<PartitionResult, Status> {
+    gateway.catalog.catch_up_if_missing(partition).await;
+    let (fault, should_retry) = match is_served_here(gateway, partition) {
+        true => match local.await {
+            Ok(result) => return Ok(result),
+            Err(fault) => (fault.clone(), is_for_next_owner(gateway, partition, &fault)),
+        },
+        false => (Fault::retry(format!("this broker does not serve `{partition}`")), true),
+    };
+    let mut status = to_status(&fault);
+    if should_retry {
+        not_here(status.metadata_mut());
+    }
+    Err(status)
+}
+
+fn is_served_here(gateway: &Gateway, partition: &TopicName) -> bool {
+    let view = gateway.catalog.view();
+    TopicRoute::resolve(gateway, &view, partition, PARTITION_RPC) == TopicRoute::Local
+}
+
+/// Returns whether an operation failed because `partition` is leaving this broker.
+fn is_for_next_owner(gateway: &Gateway, partition: &TopicName, fault: &Fault) -> bool {
+    let view = gateway.catalog.view();
+    let is_moving = view.topic(partition).is_some_and(|topic| topic.moving_to.is_some());
+    fault.kind == FaultKind::Retry
+        && (is_moving || gateway.stopping.is_cancelled() || !is_served_here(gateway, partition))
+}
+
+/// Waits until the other owners of the partitions of `topic` have applied the catalog changes that
+/// followed `before`. An owner that does not respond applies them when it catches up.
+pub(super) async fn wait_until_applied(gateway: &Gateway, before: &Catalog, topic: &TopicName) {
+    if before.level() < SPREAD_LEVEL || before.topic(topic).is_some() {
+        return;
+    }
+    let mut owners: BTreeSet<NodeId> = before.partition_owners(topic);
+    owners.extend(gateway.catalog.view().partition_owners(topic));
+    owners.remove(&gateway.catalog.node());
+    let calls = owners.into_iter().map(|owner| {
+        gateway.peers.call(owner, |mut peer| async move { peer.apply_catalog(Empty {}).await })
+    });
+    let _ = timeout(APPLY_TIMEOUT, join_all(calls)).await;
+}

@@ -1,0 +1,137 @@
+//! Runs operations on partitions at the brokers that own them.
+//!
+//! A call that names a partitioned topic is authorized, audited and handled by the owner of its
+//! first partition. The handler reaches each partition through [`Partitions`] and combines the
+//! results, so its code is the same wherever the partitions are.
+
+mod describe;
+mod local;
+
+use crate::gateway::{Gateway, owners};
+use danube_broker_node::CatalogClient;
+use danube_broker_topics::{Topics, reconcile};
+use danube_core::{Fault, Offset, Position, SubscriptionName, TopicName};
+use danube_wire::peer::partition_call::Operation;
+use danube_wire::peer::{
+    BranchSize, Empty, PartitionCall, PartitionOffsets, PartitionRecords, PartitionResult,
+    ReadPartition, SeekPartition,
+};
+use danube_wire::proto::control::DescribeTopicResponse;
+use danube_wire::status::{from_status, to_status};
+use danube_wire::unary::{Message, decode};
+use futures::{FutureExt, StreamExt, TryStreamExt, stream};
+use std::sync::Arc;
+use tonic::Status;
+
+/// Maximum number of partitions that one call works on concurrently.
+const CONCURRENT_PARTITIONS_MAX: usize = 16;
+
+/// One result for each partition of a topic, in partition order.
+type PerPartition<T> = Result<Vec<(TopicName, T)>, Fault>;
+
+/// Reads and changes partitions on any broker. The caller is responsible for authorization.
+///
+/// A method that takes a `topic` covers all its partitions, and fails if one of them does.
+pub struct Partitions {
+    pub catalog: CatalogClient,
+    pub topics: Arc<Topics>,
+    pub gateway: Arc<Gateway>,
+}
+
+impl Partitions {
+    /// Returns descriptions in which only `partitions` and `subscriptions` are set.
+    pub async fn describe(&self, topic: &TopicName) -> PerPartition<DescribeTopicResponse> {
+        self.call_each(topic, Operation::Describe(Empty {})).await
+    }
+
+    /// Returns the offset of `position`, the readable range and the cursors.
+    pub async fn locate(
+        &self,
+        topic: &TopicName,
+        position: Position,
+    ) -> PerPartition<PartitionOffsets> {
+        self.call_each(topic, Operation::Locate(position.to_string())).await
+    }
+
+    /// Reads stored messages without affecting any subscription.
+    pub async fn read(
+        &self,
+        topic: &TopicName,
+        read: ReadPartition,
+    ) -> PerPartition<PartitionRecords> {
+        self.call_each(topic, Operation::Read(read)).await
+    }
+
+    /// Waits until a new branch holds the messages that it shares with its source.
+    pub async fn open_branch(&self, topic: &TopicName) -> PerPartition<BranchSize> {
+        self.call_each(topic, Operation::OpenBranch(Empty {})).await
+    }
+
+    /// Waits until the committed cancellation of a task tree is in effect. Returns the number of
+    /// deliveries that it interrupted.
+    pub async fn apply_cancellation(&self, topic: &TopicName, root: String) -> PerPartition<u32> {
+        self.call_each(topic, Operation::ApplyCancellation(root)).await
+    }
+
+    /// Moves a subscription's cursor in one partition, and returns the previous cursor.
+    pub async fn seek(
+        &self,
+        partition: &TopicName,
+        subscription: &SubscriptionName,
+        to: Offset,
+    ) -> Result<Offset, Fault> {
+        let seek = SeekPartition { subscription: subscription.to_string(), offset: to.0 };
+        self.call(partition, Operation::Seek(seek)).await.map(Offset)
+    }
+
+    /// Removes the messages below `to` from one partition.
+    pub async fn purge(&self, partition: &TopicName, to: Offset) -> Result<(), Fault> {
+        self.call(partition, Operation::Purge(to.0)).await
+    }
+
+    async fn call_each<T: Message + Default>(
+        &self,
+        topic: &TopicName,
+        operation: Operation,
+    ) -> PerPartition<T> {
+        let operation = &operation;
+        let calls = stream::iter(self.catalog.partitions(topic)?).map(|partition| async move {
+            let result = self.call(&partition, operation.clone()).await?;
+            Ok((partition, result))
+        });
+        calls.buffered(CONCURRENT_PARTITIONS_MAX).try_collect().await
+    }
+
+    async fn call<T: Message + Default>(
+        &self,
+        partition: &TopicName,
+        operation: Operation,
+    ) -> Result<T, Fault> {
+        let call =
+            PartitionCall { partition: partition.to_string(), operation: Some(operation.clone()) };
+        let local = || self.run_locally(partition, &operation).boxed();
+        let result = owners::call(&self.gateway, partition, &call, local).await?;
+        decode(result.body).map_err(|status| from_status(&status))
+    }
+
+    /// Handles another broker's operation on a partition.
+    pub(crate) async fn serve(&self, call: PartitionCall) -> Result<PartitionResult, Status> {
+        let partition = TopicName::parse(&call.partition).map_err(|fault| to_status(&fault))?;
+        let local = async {
+            let operation =
+                call.operation.ok_or_else(|| Fault::invalid("unknown partition operation"))?;
+            if let Operation::ApplyCancellation(_) = operation {
+                self.catalog.meta().catch_up().await?;
+            }
+            self.run_locally(&partition, &operation).await
+        };
+        owners::serve(&self.gateway, &partition, local).await
+    }
+
+    /// Waits until this broker's topics reflect every committed catalog change.
+    pub(crate) async fn apply_catalog(&self) -> Result<(), Fault> {
+        self.catalog.meta().catch_up().await?;
+        reconcile::wait_until_applied(&self.topics).await;
+        Ok(())
+    }
+}

@@ -1,0 +1,92 @@
+//! Describes a partition that this broker owns: its offsets and the state of its subscriptions.
+
+use danube_broker_telemetry::Clock;
+use danube_broker_topics::Topics;
+use danube_broker_topics::topic::SubscriptionDescription;
+use danube_catalog as catalog;
+use danube_core::delivery::FailingMessage;
+use danube_core::{Fault, SubscriptionType, TopicName};
+use danube_wire::convert;
+use danube_wire::proto::control;
+
+pub(super) async fn partition(
+    topics: &Topics,
+    name: &TopicName,
+    topic: &catalog::Topic,
+) -> Result<control::DescribeTopicResponse, Fault> {
+    let state = topics.describe(name).await?;
+    let log = topics.log_of(name, topic).ok();
+    let gaps = log.iter().flat_map(|log| log.gaps()).filter(|gap| gap.end > state.start);
+    let partition = control::Partition {
+        name: name.to_string(),
+        topic_id: topic.id.0,
+        start_offset: state.start.0,
+        next_offset: state.next.0,
+        gaps: gaps.map(|gap| control::Gap { first: gap.start.0, end: gap.end.0 }).collect(),
+        broker_id: topic.owner.to_string(),
+    };
+    let subscriptions =
+        state.subscriptions.into_iter().map(|described| subscription(name, topic, described));
+    Ok(control::DescribeTopicResponse {
+        partitions: vec![partition],
+        subscriptions: subscriptions.collect(),
+        ..Default::default()
+    })
+}
+
+fn subscription(
+    partition: &TopicName,
+    topic: &catalog::Topic,
+    described: SubscriptionDescription,
+) -> control::Subscription {
+    control::Subscription {
+        topic: partition.to_string(),
+        r#type: match described.kind {
+            SubscriptionType::Exclusive => "exclusive",
+            SubscriptionType::Shared => "shared",
+            SubscriptionType::Failover => "failover",
+            SubscriptionType::KeyShared => "key_shared",
+        }
+        .to_owned(),
+        cursor: described.cursor.0,
+        backlog: described.backlog,
+        in_flight: described.in_flight,
+        waiting: described.waiting_redelivery,
+        blocked: described.blocked,
+        consumers: described
+            .consumers
+            .into_iter()
+            .map(|consumer| control::Consumer {
+                name: consumer.name.to_string(),
+                consumer_id: consumer.id.0,
+                connected: consumer.connected,
+                in_flight: consumer.in_flight,
+                key_filters: consumer.key_filters,
+                pattern: consumer.pattern.map(|pattern| pattern.to_string()),
+            })
+            .collect(),
+        failure_policy: topic
+            .failure_policy(&described.name)
+            .map(convert::to_control_failure_policy),
+        why: described.why,
+        why_code: described.why_code.to_owned(),
+        failing: described.failing.into_iter().map(failing).collect(),
+        unmatched: described.unmatched,
+        dropped: described.dropped,
+        max_unacked_messages: described.window_max,
+        name: described.name.to_string(),
+    }
+}
+
+fn failing(described: FailingMessage) -> control::FailingMessage {
+    let now = Clock::wall().0;
+    control::FailingMessage {
+        offset: described.offset.0,
+        key: described.key.map(|key| key.to_string()),
+        attempts: described.attempts,
+        reason: described.reason,
+        blocked: described.blocked,
+        blocked_since: described.for_ms.map(|for_ms| now.saturating_sub(for_ms)),
+        due_at: described.in_ms.map(|in_ms| now.saturating_add(in_ms)),
+    }
+}

@@ -1,0 +1,103 @@
+//! Runs an operation on a partition that this broker owns.
+
+use super::{Partitions, describe};
+use danube_broker_topics::scan;
+use danube_catalog::Topic;
+use danube_core::{Fault, Offset, Position, SubscriptionName, TopicName};
+use danube_store::{ReadLimit, TopicLog};
+use danube_wire::peer::partition_call::Operation;
+use danube_wire::peer::read_partition::Start;
+use danube_wire::peer::{
+    BranchSize, PartitionOffsets, PartitionRecords, PartitionResult, ReadPartition,
+};
+use danube_wire::unary::Message;
+
+impl Partitions {
+    pub(super) async fn run_locally(
+        &self,
+        name: &TopicName,
+        operation: &Operation,
+    ) -> Result<PartitionResult, Fault> {
+        let (view, topics) = (self.catalog.view(), &self.topics);
+        let deleted = || Fault::not_found(format!("topic `{name}` was deleted"));
+        let topic = view.topic(name).ok_or_else(deleted)?;
+        let log = || topics.log_of(name, topic);
+        let body = match operation {
+            Operation::Describe(_) => {
+                describe::partition(topics, name, topic).await?.encode_to_vec()
+            }
+            Operation::Locate(position) => locate(&log()?, topic, position).await?.encode_to_vec(),
+            Operation::Read(request) => read(&log()?, topic, request).await?.encode_to_vec(),
+            Operation::Seek(seek) => {
+                let subscription = SubscriptionName::parse(&seek.subscription)?;
+                let old = topics.get(name).await?.seek(subscription, Offset(seek.offset)).await?;
+                old.0.encode_to_vec()
+            }
+            Operation::Purge(to) => {
+                topics.get(name).await?.purge(Offset(*to)).await?;
+                Vec::new()
+            }
+            Operation::OpenBranch(_) => {
+                // Loading completes only after the branch's log has the shared messages.
+                topics.get(name).await?;
+                let (segments, messages) = log()?.storage_counts();
+                BranchSize { segments: segments as u64, messages }.encode_to_vec()
+            }
+            Operation::ApplyCancellation(root) => {
+                topics.get(name).await?.interrupted(root.clone()).await?.encode_to_vec()
+            }
+        };
+        Ok(PartitionResult { body: body.into() })
+    }
+}
+
+async fn locate(log: &TopicLog, topic: &Topic, position: &str) -> Result<PartitionOffsets, Fault> {
+    let located = scan::locate(log, Position::parse(position)?).await?;
+    let bounds = log.bounds();
+    let cursors = topic.subscriptions.iter().map(|(name, subscription)| {
+        (name.to_string(), log.subscription(subscription.id, subscription.start).cursor().0)
+    });
+    Ok(PartitionOffsets {
+        start: bounds.start.0,
+        next: bounds.next.0,
+        located: located.0,
+        cursors: cursors.collect(),
+    })
+}
+
+async fn read(
+    log: &TopicLog,
+    topic: &Topic,
+    request: &ReadPartition,
+) -> Result<PartitionRecords, Fault> {
+    let mut found = PartitionRecords::default();
+    let mut next = match &request.start {
+        None => log.bounds().start,
+        Some(Start::Position(position)) => scan::locate(log, Position::parse(position)?).await?,
+        Some(Start::Last(count)) => log.last((*count).into()),
+        Some(Start::Subscription(name)) => {
+            match topic.subscriptions.get(&SubscriptionName::parse(name)?) {
+                Some(entry) => log.subscription(entry.id, entry.start).cursor(),
+                None => return Ok(PartitionRecords { lacks_subscription: true, ..found }),
+            }
+        }
+    };
+    let bytes_max = usize::try_from(request.bytes_max).unwrap_or(usize::MAX);
+    let mut bytes = 0;
+    while found.records.len() < request.records_max as usize {
+        let records_max = request.records_max as usize - found.records.len();
+        let batch = scan::read(log, next, ReadLimit { records_max, bytes_max }).await?;
+        if batch.records.is_empty() {
+            break;
+        }
+        for (offset, stored) in batch.records {
+            bytes += stored.len();
+            if bytes > bytes_max && !found.records.is_empty() {
+                return Ok(PartitionRecords { is_truncated: true, ..found });
+            }
+            found.records.insert(offset.0, stored);
+        }
+        next = batch.next;
+    }
+    Ok(found)
+}
