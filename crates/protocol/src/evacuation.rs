@@ -22,7 +22,7 @@ const CHECKS_BEFORE_ACTING: u32 = 10;
 const FAILOVER_CHECKS: Range<u32> = 5..35;
 const CHECKS_PER_ROUND: u32 = 120;
 /// The reason recorded with the broker's state.
-const REASON: &str = "it cannot upload its log to remote storage";
+const REASON: &str = "it cannot upload its log to remote storage or its replicas";
 
 /// What a broker observes of its own uploads and of the others'.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -100,9 +100,9 @@ impl Evacuation {
         };
         let groups: BTreeSet<_> = owned()
             .filter(|(_, topic)| topic.persistence().needs_object_store())
-            .map(|(name, _)| name.placement_group())
+            .map(|(name, _)| view.placement_group(name))
             .collect();
-        let selected = || owned().filter(|(name, _)| groups.contains(&name.placement_group()));
+        let selected = || owned().filter(|(name, _)| groups.contains(&view.placement_group(name)));
         let targets = view.choose_successors(self.node, selected().map(|(name, _)| name));
         selected()
             .zip(targets.unwrap_or_default())

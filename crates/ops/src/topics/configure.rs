@@ -1,4 +1,5 @@
-//! `topics configure`: changes the durability, retention, limits and labels of a topic.
+//! `topics configure`: changes the durability, retention, limits, labels and partition count of a
+//! topic.
 
 use crate::args::{KeyValueArg, TopicArg, limits, pairs};
 use crate::channel::{self, call};
@@ -42,6 +43,9 @@ struct TopicSettingChanges {
     /// Dead-letter topic to use instead of the intent's default; created if it does not exist
     #[arg(long, value_name = "TOPIC")]
     dead_letter_topic: Option<String>,
+    /// Number of partitions to grow a partitioned topic to; keys then map to other partitions
+    #[arg(long, value_name = "N")]
+    partitions: Option<u32>,
     /// Limit to set, such as max_publish_rate=500; 0 means unlimited
     #[arg(long, value_name = "NAME=N")]
     limit: Vec<KeyValueArg>,
@@ -65,6 +69,9 @@ pub struct TopicConfigured {
     /// Present if the topic's existing messages were not replicated in time.
     #[serde(skip_serializing_if = "Option::is_none")]
     replication_pending: Option<String>,
+    /// What clients must know about added partitions. Absent if none were added.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    warning: Option<String>,
 }
 
 impl Operation for Configure {
@@ -90,15 +97,32 @@ impl Operation for Configure {
             labels: pairs(&change.label)?,
             queue: pairs(&change.queue)?,
             clear: change.unset,
+            partitions: change.partitions,
         };
         let mut control = session.control().await?;
         let response = call(control.configure_topic(session.request(request))).await;
         let response = response.map_err(|status| {
             channel::error(&format!("topic `{topic}` cannot be configured"), &status)
         })?;
+
+        let warning = match (response.previous_partitions, change.partitions) {
+            (None, Some(_)) => {
+                let why = format!("topic `{topic}` got no partitions: its broker is too old");
+                return Err(
+                    OpError::refused(why).help("upgrade it, or set `partitions` in a manifest")
+                );
+            }
+            (Some(before), Some(now)) if before < now => Some(format!(
+                "topic `{topic}` grew from {before} to {now} partitions. Keys now map to other \
+                 partitions, so per-key order does not hold across the resize. Upstream clients \
+                 must reconnect to use the new partitions"
+            )),
+            _ => None,
+        };
         Ok(TopicConfigured {
             configured: response.topics,
             replication_pending: response.replication_pending,
+            warning,
         })
     }
 }
@@ -111,5 +135,9 @@ impl Output for TopicConfigured {
 
     fn partial(&self) -> Option<String> {
         self.replication_pending.clone()
+    }
+
+    fn notes(&self) -> Vec<String> {
+        self.warning.iter().cloned().collect()
     }
 }

@@ -19,6 +19,7 @@ mod membership;
 mod mounts;
 mod operating;
 mod operator_errors;
+mod partitions;
 #[cfg(target_os = "linux")]
 mod power;
 mod publish_consume;
