@@ -271,3 +271,35 @@ fn buffered_writes_skip_the_local_sync_and_complete_through_either_destination()
     publish("f");
     assert_eq!((rx.try_recv(), rx.try_recv()), (Ok(Ok(4)), Ok(Ok(5))));
 }
+
+#[test]
+fn a_consumer_reads_a_message_only_after_its_upload() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let store = open(dir.path());
+    let (mut reader, mut chunks) = (store.wal_reader(), Vec::new());
+    let mut upload = || {
+        ship(&mut reader, &mut chunks, 10_000);
+        reader.mark_restorable(chunks.last().expect("a chunk").end);
+    };
+    let log = topic(&store, 1);
+    log.set_hides_unreplicated(true);
+    let deliver = |from| {
+        let (sender, offsets) = mpsc::channel::<Vec<u64>>();
+        let done = move |read: Result<crate::ReadBatch, _>| {
+            let batch = read.expect("reads");
+            _ = sender.send(batch.records.iter().map(|(offset, _)| offset.0).collect());
+        };
+        (log.read_deliverable(Offset(from), ALL, Box::new(done)), offsets)
+    };
+    put(&log, "uploaded");
+    upload();
+    put(&log, "only local");
+
+    let (waits, offsets) = deliver(0);
+    assert_eq!((waits, offsets.recv()), (false, Ok(vec![0])));
+    assert!(log.read_deliverable_cached(Offset(1), ALL).is_none());
+    let (waits, offsets) = deliver(1);
+    assert!(waits && offsets.try_recv().is_err());
+    upload();
+    assert_eq!(offsets.recv(), Ok(vec![1]));
+}
