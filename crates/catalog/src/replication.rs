@@ -198,6 +198,25 @@ impl Catalog {
             .collect()
     }
 
+    /// Sets the topics that need remote storage or replication to `wal`, and removes such a level
+    /// from templates, whose later topics would otherwise refuse every publish.
+    pub(crate) fn lower_persistence_to_wal(&mut self) {
+        for name in self.topics_in_remote_logs() {
+            self.topic_mut(&name).expect("the catalog listed it").set_persistence(Persistence::Wal);
+        }
+        // Below this level, older brokers must reach the same state.
+        if self.level < REPLICATION_LEVEL {
+            return;
+        }
+        for (pattern, template) in &self.templates.clone() {
+            if template.overrides.persistence.is_some_and(Persistence::needs_object_store) {
+                let mut template = template.clone();
+                template.overrides.persistence = None;
+                self.templates.insert_mut(pattern.clone(), template);
+            }
+        }
+    }
+
     /// Fails if the replicas may have the only copy of a topic.
     pub(crate) fn check_replicas_unneeded(&self) -> Result<(), Fault> {
         let mut waiting = self.topics().filter(|(_, topic)| {

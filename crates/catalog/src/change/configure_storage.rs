@@ -3,7 +3,6 @@
 use super::{Outcome, Stamp};
 use crate::{Catalog, Storage};
 use danube_core::fault::Fault;
-use danube_core::intent::Persistence;
 
 use serde::{Deserialize, Serialize};
 
@@ -69,11 +68,8 @@ impl ConfigureStorage {
                 names.len()
             )));
         }
-        if self.storage.is_none() {
-            for name in names {
-                let topic = catalog.topic_mut(&name).expect("the catalog listed it");
-                topic.set_persistence(Persistence::Wal);
-            }
+        if self.storage.is_none() && is_location_changed {
+            catalog.lower_persistence_to_wal();
         }
         if self.storage.is_some() && catalog.replicates() {
             catalog.check_replicas_unneeded()?;

@@ -6,7 +6,7 @@ use crate::broker::check_text;
 use crate::{Catalog, ReplicaSet};
 use danube_core::fault::Fault;
 use danube_core::ids::NodeId;
-use danube_core::intent::Persistence;
+
 use serde::{Deserialize, Serialize};
 
 /// Labels for the possible outcomes of this change. Tests check that each one is reached.
@@ -72,9 +72,7 @@ fn stop_replicating(catalog: &mut Catalog, force: bool) -> Result<(), Fault> {
             names.len()
         )));
     }
-    for name in names {
-        catalog.topic_mut(&name).expect("the catalog listed it").set_persistence(Persistence::Wal);
-    }
+    catalog.lower_persistence_to_wal();
     catalog.replication_mut().dissolve();
     Ok(())
 }
