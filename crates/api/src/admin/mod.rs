@@ -44,6 +44,7 @@ use crate::dispatch::Dispatcher;
 use crate::dispatch::{scatter_gather, unary, unary_with_caller};
 pub use config::ConfigFiles;
 use danube_broker_registry as schema;
+use danube_catalog::SPREAD_LEVEL;
 use danube_core::{Delivery, Fault, NamespaceName, Offset, Position, TopicName};
 use danube_wire::proto::control::control_server::Control;
 use danube_wire::proto::danube_admin::broker_admin_server::BrokerAdmin;
@@ -216,9 +217,21 @@ async fn start_offsets(
     let view = deps.catalog.view();
     let mut starts = BTreeMap::new();
     for partition in deps.catalog.partitions(topic)? {
-        if view.topic(&partition).is_some_and(|entry| entry.delivery == Delivery::Reliable) {
-            let offset = deps.inspector.offset(&partition, position).await?;
-            starts.insert(partition, offset);
+        let entry = view.topic(&partition).filter(|entry| entry.delivery == Delivery::Reliable);
+        let Some(entry) = entry else { continue };
+        if partition == *topic || view.level() < SPREAD_LEVEL {
+            starts.insert(partition.clone(), deps.inspector.offset(&partition, position).await?);
+            continue;
+        }
+        // The gateway waits only for the first partition. This call waits if another fails over.
+        let located = deps.partitions.locate(&partition, position.unwrap_or(Position::Latest));
+        for (partition, offsets) in located.await? {
+            let (start, next) = (Offset(offsets.start), Offset(offsets.next));
+            let offset = match position {
+                Some(_) => Offset(offsets.located),
+                None => view.default_start_offset(&partition, entry, start..next),
+            };
+            starts.insert(partition, offset.min(next).max(start));
         }
     }
     Ok(starts)

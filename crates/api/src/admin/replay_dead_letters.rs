@@ -27,6 +27,7 @@ use danube_store::{ReadLimit, TopicBounds, TopicLog};
 use danube_wire::peer::Copies;
 use danube_wire::proto::{control, danube_admin as proto};
 use danube_wire::record::{self, Record, header};
+use futures::future::join_all;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -437,24 +438,33 @@ impl ReplayPlan {
         deps.access.quotas().publish(&claims.principal, deps.clock.now(), count)
     }
 
-    /// Publishes the batch in order, waits for every result, and stores each error on its dead
-    /// letter.
+    /// Publishes the batch in order within each partition, waits for every result, and stores each
+    /// error on its dead letter.
     async fn publish(&self, deps: &Arc<AdminDeps>, letters: &mut [ReplayCandidate]) {
         let (view, node) = (deps.catalog.view(), deps.catalog.node());
-        let mut targets = letters.iter().filter_map(|entry| view.topic(&entry.publish.as_ref()?.0));
-        // Concurrent RPCs to another broker can be reordered, so send those one at a time.
-        let concurrency =
-            if targets.all(|entry| entry.owner == node) { BATCH_LEN_MAX as usize } else { 1 };
-        let mut outcomes = Vec::with_capacity(letters.len());
-        for chunk in letters.chunks(concurrency) {
-            let publishes = chunk.iter().map(|candidate| candidate.publish(deps));
-            outcomes.extend(futures::future::join_all(publishes).await);
-        }
-        for (candidate, outcome) in letters.iter_mut().zip(outcomes) {
-            if let Err(fault) = outcome {
-                candidate.report.error = Some(fault.message);
+        let mut by_target: BTreeMap<TopicName, Vec<&mut ReplayCandidate>> = BTreeMap::new();
+        for candidate in letters {
+            if let Some((target, _)) = &candidate.publish {
+                by_target.entry(target.clone()).or_default().push(candidate);
             }
         }
+        let mut partitions = Vec::with_capacity(by_target.len());
+        for (target, mut letters) in by_target {
+            // Concurrent RPCs to another broker can be reordered, so send those one at a time.
+            let is_local = view.topic(&target).is_none_or(|entry| entry.owner == node);
+            let concurrency = if is_local { BATCH_LEN_MAX as usize } else { 1 };
+            partitions.push(async move {
+                for chunk in letters.chunks_mut(concurrency) {
+                    let publishes: Vec<_> =
+                        chunk.iter().map(|candidate| candidate.publish(deps)).collect();
+                    let outcomes = join_all(publishes).await;
+                    for (candidate, outcome) in chunk.iter_mut().zip(outcomes) {
+                        candidate.report.error = outcome.err().map(|fault| fault.message);
+                    }
+                }
+            });
+        }
+        join_all(partitions).await;
     }
 
     /// Records which dead letters were replayed, and clears the stored end offset once it is

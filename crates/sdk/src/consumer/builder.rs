@@ -177,8 +177,8 @@ impl ConsumerBuilder {
     }
 
     /// Sets how many messages the client buffers ahead of the application, across all partitions
-    /// (default 1,000). A message that is only buffered does not count towards its limit of
-    /// delivery attempts, but other consumers cannot receive it.
+    /// on one broker (default 1,000). A message that is only buffered does not count towards its
+    /// limit of delivery attempts, but other consumers cannot receive it.
     pub fn prefetch(mut self, messages: u32) -> ConsumerBuilder {
         self.credit.messages = messages.max(1);
         self

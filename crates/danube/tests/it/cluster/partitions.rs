@@ -5,6 +5,8 @@ mod dead_letters;
 mod growth;
 
 use super::Cluster;
+use super::operator_errors::ctl;
+use crate::harness::Node;
 use crate::tasks::JOBS;
 use crate::wire::within;
 use danube_sdk::{Consumer, Producer};
@@ -104,6 +106,7 @@ async fn six_partitions_land_two_each_and_move_and_fail_over_singly() {
     let victim = before[1];
     cluster.nodes[victim].kill();
     cluster.avoid(victim);
+    cluster.ok(&format!("topics create-subscription {JOBS} -s during-failover"));
     publish(&producer, 6..12).await;
     let lost: Vec<_> = (0..6).filter(|index| before[*index] == victim).collect();
     assert_eq!((moved_since(&cluster, &before), cluster.spread()), (lost, vec![0, 3, 3]));
@@ -127,4 +130,19 @@ fn a_call_names_the_partition_that_is_down_and_changes_no_other() {
     cluster.ok(&format!("topics publish {} -m 1", partition(1)));
     assert_eq!(cluster.json(&format!("topics force-move {JOBS} --accept-loss"))["topics"], 1);
     assert_eq!(cluster.numbers(JOBS), [0, 1]);
+}
+
+#[test]
+fn a_copy_of_the_cluster_has_the_partitions_of_all_brokers() {
+    let mut cluster = Cluster::start();
+    cluster.share_storage();
+    cluster.create_jobs("--partitions 3 --persistence tier");
+    for index in 0..3 {
+        cluster.ok(&format!("topics publish {} -m job{index}", partition(index)));
+    }
+    (0..3).for_each(|at| cluster.until_uploaded(at));
+    let url = cluster.storage_url();
+    let copy = Node::start_with(&["--restore-from", &url, "--restore-owner", "stays"]);
+    let peeked = ctl(&copy, &format!("topics peek {JOBS} --from earliest"));
+    assert!((0..3).all(|index| peeked.stdout.contains(&format!("job{index}"))), "{peeked:?}");
 }

@@ -5,6 +5,7 @@ use crate::topics::tests::standalone;
 use danube_broker_telemetry::metrics::BrokerWideStats;
 use danube_core::ownership::DrainReason;
 use danube_core::{ConsumerName, Delivery, Intent, ProducerId, SubscriptionType, TopicName};
+use danube_wire::peer::Copies;
 use danube_wire::proto::danube::StreamMessage;
 
 const SUBSCRIPTION: &str = "workers";
@@ -29,7 +30,10 @@ async fn an_overdue_log_read_is_reported_as_a_stall() {
     };
     topics.attach(&topic, request, None).await.expect("attached");
     let record = danube_wire::record::encode(ProducerId(1), &StreamMessage::default());
-    handle.append_copies(vec![record]).await.expect("stored");
+    handle
+        .append_copies(Copies { records: vec![record], ..Copies::default() })
+        .await
+        .expect("stored");
     let scrape =
         || deps.metrics.render(BrokerWideStats::default(), deps.clock.elapsed(), Clock::wall());
     let identity = handle.identity();
