@@ -246,8 +246,12 @@ impl<'a> LoadModel<'a> {
                             .iter()
                             .all(|(name, _)| counts.on(name, to) < counts.on(name, from).max(1))
                 };
+                // Traffic justifies such a move, but a difference in topic counts does not.
+                let has_traffic = |group: &PlacementGroup<'_>| {
+                    fits(group) && group.iter().any(|(_, topic)| self.weight(topic) > self.idle)
+                };
                 let at = best_fit(candidates, most - least, keeps_spread)
-                    .or_else(|| best_fit(candidates, most - least, fits))?;
+                    .or_else(|| best_fit(candidates, most - least, has_traffic))?;
                 Some((from, most, candidates.remove(at)))
             });
             let Some((from, most, (weight, group))) = found else { return moves };
