@@ -1,10 +1,10 @@
 //! Keeps a topic's own dead-letter topic (`<topic>-dlq`) as durable as the topic. From
 //! [`SPREAD_LEVEL`] on, a partition's dead letters may be in another broker's log, where only the
-//! dead-letter topic's persistence level protects them.
+//! dead-letter topic's persistence level protects them. A level that was set on it explicitly is kept.
 
 use crate::placement::SPREAD_LEVEL;
 use crate::{Catalog, Topic};
-use danube_core::fault::Fault;
+
 use danube_core::intent::Persistence;
 use danube_core::name::TopicName;
 use std::collections::BTreeSet;
@@ -21,9 +21,12 @@ impl Catalog {
             Some(touched) if !is_upgrade => touched.filter_map(|id| self.topic_by_id(id)).collect(),
             _ => self.topics().collect(),
         };
-        let changed = candidates.into_iter().filter(|(_, topic)| {
+        let changed = candidates.into_iter().filter(|(name, topic)| {
             let previous = before.topic_by_id(topic.id).map(|(_, topic)| topic.persistence());
-            is_upgrade || previous != Some(topic.persistence())
+            let is_configured_directly = previous.is_some()
+                && name.source_of_dead_letters().is_some()
+                && topic.overrides.persistence.is_some();
+            is_upgrade || (previous != Some(topic.persistence()) && !is_configured_directly)
         });
         let sources: BTreeSet<_> = changed.map(|(name, _)| name.placement_group()).collect();
         sources.iter().for_each(|source| self.align_dead_letter_topic_of(source));
@@ -42,7 +45,10 @@ impl Catalog {
         let must_change = self.topic(&name).is_some_and(|topic| {
             let follows_down = is_default_target && topic.overrides.persistence.is_none();
             let current = topic.persistence();
-            !topic.is_stateless() && (current < level || (current > level && follows_down))
+            // A topic without an intent has no other place for its level than the override.
+            let follows_up = topic.overrides.persistence.is_none() || topic.settings.is_none();
+            !topic.is_stateless()
+                && ((current < level && follows_up) || (current > level && follows_down))
         });
         if must_change && let Some(topic) = self.topic_mut(&name) {
             match topic.settings {
@@ -57,27 +63,5 @@ impl Catalog {
         let partitions = self.partitions(name);
         let topics = partitions.iter().filter_map(|partition| self.topic(partition));
         topics.filter(|topic| !topic.is_stateless()).map(Topic::persistence).max()
-    }
-
-    /// Checks that `level` does not make the topic `name` less durable than the topic whose dead
-    /// letters it holds.
-    pub(crate) fn check_dead_letter_persistence(
-        &self,
-        name: &TopicName,
-        level: Persistence,
-    ) -> Result<(), Fault> {
-        if self.level >= SPREAD_LEVEL
-            && let Some(source) = name.source_of_dead_letters()
-            && let Some(required) = self.highest_persistence(&source)
-            && level < required
-        {
-            return Err(Fault::precondition(format!(
-                "topic `{name}` cannot have persistence {}: it holds the dead letters of \
-                 `{source}`, which has {}; change that topic, and this one follows",
-                level.as_str(),
-                required.as_str()
-            )));
-        }
-        Ok(())
     }
 }

@@ -66,7 +66,6 @@ impl ConfigureTopic {
         }
         if let Some(level) = self.set.persistence {
             catalog.check_persistence(level, Delivery::Reliable)?;
-            catalog.check_dead_letter_persistence(&self.topic, level)?;
         }
         let mut topics = Vec::with_capacity(partitions.len());
         for name in partitions {

@@ -149,15 +149,33 @@ fn partitions_stay_together_until_the_upgrade_is_finalized() {
 }
 
 #[test]
-fn a_dead_letter_topic_follows_its_source_and_may_only_be_more_durable() {
+fn a_dead_letter_topic_follows_its_source_unless_it_has_its_own_level() {
     let mut catalog = uneven_cluster();
     for level in [Persistence::Tier, Persistence::Wal, Persistence::WalShipped] {
         apply(&mut catalog, persistence("jobs", level));
         assert_eq!(topic(&catalog, "jobs-dlq").persistence(), level);
     }
-    let weaker = Command::new(persistence("jobs-dlq", Persistence::Wal).into(), WallMs(1));
-    assert!(catalog.apply(&weaker).expect_err("refused").message.contains("this one follows"));
+    apply(&mut catalog, persistence("jobs-dlq", Persistence::Wal));
+    apply(&mut catalog, persistence("jobs", Persistence::Tier));
+    assert_eq!(topic(&catalog, "jobs-dlq").persistence(), Persistence::Wal);
     apply(&mut catalog, persistence("jobs-dlq", Persistence::Tier));
     apply(&mut catalog, persistence("jobs", Persistence::Wal));
     assert_eq!(topic(&catalog, "jobs-dlq").persistence(), Persistence::Tier);
+}
+
+#[test]
+fn a_template_gives_up_its_persistence_when_remote_storage_ends() {
+    let mut catalog = cluster(SPREAD_LEVEL);
+    let template = crate::Template {
+        intent: Some(Intent::TaskQueue),
+        delivery: Delivery::Reliable,
+        schema: None,
+        overrides: TopicOverrides { persistence: Some(Persistence::Tier), ..Default::default() },
+        expires_after_idle_ms: None,
+    };
+    let pattern = serde_json::from_str(r#""/default/agents/*""#).expect("a pattern");
+    apply(&mut catalog, crate::change::SetTemplate { pattern, template });
+    apply(&mut catalog, ConfigureStorage { storage: None, force: true });
+    let (_, template) = catalog.template_for(&name("agents/planner")).expect("it remains");
+    assert_eq!(template.overrides.persistence, None);
 }
