@@ -185,6 +185,14 @@ impl<'a> Poll<'a> {
         (!self.reports().any(|(_, report)| deposes(report))).then_some(broker)
     }
 
+    /// Returns the replica that this one follows, if its broker is declared dead and does not respond.
+    /// Its heartbeats may still arrive, and must be ignored because they would prevent an election.
+    pub fn dead_leader(&self) -> Option<u64> {
+        let broker = *self.own.nodes.get(&self.own.ballot.replica)?;
+        (self.view.is_declared_dead(broker) && self.report(broker).is_none())
+            .then_some(self.own.ballot.replica)
+    }
+
     pub fn is_voter(&self) -> bool {
         self.own.has_voter(self.own.replica)
     }

@@ -95,6 +95,10 @@ impl RaftNetworkFactory<Types> for Network {
 
 impl Peer {
     async fn call(&self, rpc: Rpc) -> Result<Reply, Fault> {
+        // A leader that cannot commit must let its lease expire, or no other replica gets a vote.
+        if self.network.storage.is_stalled() {
+            return Err(Fault::retry("the local disk is not responding"));
+        }
         let link = &self.network.link;
         link.send(ReplicaRequest { replica: Some(self.replica), ..link.request(self.broker, rpc) })
             .await

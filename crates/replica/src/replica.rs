@@ -5,7 +5,7 @@ use crate::index::ObjectIndex;
 use crate::network::{GroupLink, Network};
 use crate::state_machine::StateMachine;
 use crate::storage::{RaftLog, Storage};
-use crate::types::{Proposal, Raft};
+use crate::types::{Proposal, Raft, Types};
 use danube_core::{Fault, NodeId};
 use danube_meta::raft_proto::{self, EntryData, SnapshotChunk, encode_log_id, encode_members};
 use danube_wire::peer::replica_request::Rpc;
@@ -47,6 +47,8 @@ pub(crate) struct Polled {
     pub has_adopted_vote: bool,
     pub has_caught_up: bool,
     pub leader: Option<NodeId>,
+    /// A replica whose appends are refused.
+    pub dead_leader: Option<u64>,
 }
 
 pub(crate) fn retry(error: impl ToString) -> Fault {
@@ -151,8 +153,11 @@ impl Replica {
                 Reply::Vote(raft_proto::encode_vote_result(&response.await.map_err(retry)?))
             }
             Rpc::Append(request) => {
-                let response =
-                    self.raft.append_entries(raft_proto::decode_append(request).map_err(retry)?);
+                let request = raft_proto::decode_append::<Types>(request).map_err(retry)?;
+                if polled.dead_leader == Some(request.vote.leader_id.node_id) {
+                    return Err(Fault::retry("it cannot reach the leader"));
+                }
+                let response = self.raft.append_entries(request);
                 Reply::Append(raft_proto::encode_append_result(response.await.map_err(retry)?))
             }
             Rpc::Snapshot(chunk) => {

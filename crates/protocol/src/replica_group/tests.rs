@@ -128,3 +128,22 @@ fn only_the_owner_restarts_a_group_and_only_if_its_majority_cannot_return() {
         Start::Found { epoch: 3, .. }
     ));
 }
+
+#[test]
+fn a_leader_is_ignored_only_while_it_is_declared_dead_and_silent() {
+    let ignored = |scene: &Scene| {
+        let responses = scene
+            .reports
+            .iter()
+            .map(|(node, report)| (NodeId(*node), Ok(report.clone())))
+            .collect();
+        Poll::new(&scene.view, NodeId(3), OWNER, 1, responses, WallMs(1)).unwrap().dead_leader()
+    };
+    let mut scene = Scene::new();
+    let report = scene.reports.remove(&2).unwrap();
+    assert_eq!(ignored(&scene), None);
+    scene.kill(2);
+    assert_eq!(ignored(&scene), Some(102));
+    scene.reports.insert(2, report);
+    assert_eq!(ignored(&scene), None);
+}

@@ -152,6 +152,7 @@ impl Supervisor {
         }
         let mut polled = replica.polled.lock();
         (polled.has_adopted_vote, polled.leader) = (true, poll.leader());
+        polled.dead_leader = poll.dead_leader();
         polled.has_caught_up |= poll.has_caught_up_to(committed);
         Ok(())
     }
