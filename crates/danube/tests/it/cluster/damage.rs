@@ -118,8 +118,8 @@ impl Cluster {
 }
 
 #[test]
-fn without_shared_storage_a_hot_snapshot_is_refused_and_a_crashed_disk_is_not() {
-    let (mut cluster, mut acknowledged) = (Cluster::start(), Vec::new());
+fn without_a_remote_log_a_hot_snapshot_is_refused_and_a_crashed_disk_is_not() {
+    let (mut cluster, mut acknowledged) = (Cluster::start_without_replication(), Vec::new());
     cluster.ok(&format!("topics create {JOBS} --intent audit_log"));
     let owner = cluster.owner(JOBS);
     cluster.avoid(owner);
@@ -146,7 +146,7 @@ fn without_shared_storage_a_hot_snapshot_is_refused_and_a_crashed_disk_is_not() 
 
 #[test]
 fn a_clean_stop_records_the_end_of_the_log() {
-    let mut cluster = Cluster::start();
+    let mut cluster = Cluster::start_without_replication();
     cluster.ok(&format!("topics create {JOBS} --intent audit_log"));
     let owner = cluster.owner(JOBS);
     cluster.avoid(owner);

@@ -70,6 +70,12 @@ impl Cluster {
         Cluster::start_with_security(false)
     }
 
+    fn start_without_replication() -> Cluster {
+        let cluster = Cluster::start();
+        cluster.ok("cluster replication --disable --force");
+        cluster
+    }
+
     fn start_with_security(is_secured: bool) -> Cluster {
         Cluster::start_with_launcher(is_secured, &|_, flags| Node::start_with(flags))
     }

@@ -12,7 +12,7 @@ const JOBS: &str = "/default/jobs";
 #[test]
 fn sigterm_hands_over_topics_but_sigint_does_not() {
     let mut cluster = Cluster::start();
-    cluster.ok(&format!("topics create {JOBS} --intent task_queue"));
+    cluster.ok(&format!("topics create {JOBS} --intent task_queue --persistence wal"));
     cluster.ok(&format!("topics publish {JOBS} -m kept"));
     let owner = cluster.owner(JOBS);
     cluster.avoid(owner);
