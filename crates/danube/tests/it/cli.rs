@@ -69,6 +69,8 @@ fn help_of_start() {
                                                   including this broker
                   --join                          Wait until this broker is added to a cluster: danube ctl
                                                   cluster add-node
+                  --zone <NAME>                   Failure zone of this broker; the copies of a log are kept in
+                                                  different zones
                   --data-dir <DIR>                Directory for all broker data [default: ./danube-data]
                   --wal-dir <DIR>                 Directory for the log, if not in the data directory
                   --broker-addr <ADDR:PORT>       Listen address for clients and `danube ctl`; port 0 picks a
@@ -489,8 +491,8 @@ fn help_of_ctl() {
                                      each is set
               configure              Change a topic's settings, overriding the defaults of its intent; omitted
                                      options stay unchanged
-              storage-mode           Set whether a topic's messages are uploaded to remote storage; `topics
-                                     configure --persistence` offers more levels
+              storage-mode           Set whether a topic's messages are replicated or uploaded to remote
+                                     storage; `topics configure --persistence` offers more levels
               list                   List the topics of all namespaces, or of one
               delete                 Delete a topic with all its messages and subscriptions
               subscriptions          List the names of a topic's subscriptions
@@ -644,8 +646,9 @@ fn help_of_ctl() {
                       Poll every SECONDS and print the result whenever it changes
 
                   --persistence <LEVEL>
-                      Where a publish is stored before it is acknowledged: on the broker's disk, on disk with an
-                      upload shortly after, or in remote storage
+                      Where a publish is stored before it is acknowledged: on the broker's disk (wal), also
+                      copied shortly after (wal_shipped), or on a majority of the replicas or in remote storage
+                      (tier, also spelled replicated)
 
                       [possible values: wal, wal_shipped, wal_buffered, tier]
 
