@@ -79,8 +79,8 @@ fn a_just_moved_topic_survives_its_new_owner_and_a_dead_voter_is_replaced() {
 
 #[test]
 fn a_local_only_topic_needs_force_move_and_its_messages_are_recovered_when_the_disk_returns() {
-    let mut cluster = Cluster::start();
-    cluster.ok(&format!("topics create {JOBS} --intent task_queue --persistence wal"));
+    let mut cluster = Cluster::start_without_replication();
+    cluster.ok(&format!("topics create {JOBS} --intent task_queue"));
     cluster.ok(&format!("topics publish {JOBS} -m before"));
     let force = format!("topics force-move {JOBS} --accept-loss");
     cluster.refused(&force, "is reachable, so a forced move is not needed");
