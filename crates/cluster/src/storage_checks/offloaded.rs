@@ -2,11 +2,12 @@
 //! have not been downloaded yet.
 //!
 //! Invariant: remote storage is replaced or disabled only after every broker has reported that it
-//! has no such segment.
+//! has no such segment. The one exception is the audit log of a dead broker when replication ends.
 
 use super::StorageChecks;
 use crate::reports;
 use danube_core::{Fault, NodeId};
+use danube_protocol::startup::holds_messages;
 use futures::future::try_join_all;
 
 impl StorageChecks {
@@ -16,6 +17,11 @@ impl StorageChecks {
         let view = self.catalog.view();
         let own = self.catalog.node();
         let others = view.brokers().map(|(node, _)| node).filter(|node| *node != own);
+        // A new cluster replicates before its storage is configured. A broker without topics may be
+        // down meanwhile.
+        let others = others.filter(|node| {
+            !view.replicates() || !view.is_declared_dead(*node) || holds_messages(&view, *node)
+        });
         let checks: Vec<_> = others.chain([own]).map(|node| self.check(node)).collect();
         try_join_all(checks).await.map(drop)
     }

@@ -115,8 +115,6 @@ fn a_path_that_names_separate_directories_is_refused_and_a_later_broker_is_repor
     cluster.refused(&format!("{configure} --force"), &format!("broker {separate} does not see"));
     assert_eq!(cluster.json("cluster storage status")["mode"], "local");
 
-    // Ending replication needs every broker.
-    cluster.ok("cluster replication --disable");
     cluster.nodes[2].kill();
     cluster.until_declared_dead(2);
     assert!(cluster.ok(&configure).contains(&format!("broker {separate} could not test")));
