@@ -31,7 +31,7 @@ pub enum MessageSource {
         acks: VecDeque<Ack>,
     },
     /// A consumer on the compatible API.
-    Compatible(compat::Consumer),
+    Compatible(Box<compat::Consumer>),
     /// A reader without a subscription.
     Log(PollingReader),
 }
@@ -75,9 +75,9 @@ impl MessageSource {
                 kind: arguments.subscription_type,
                 key_filters: arguments.key_filter.clone(),
             };
-            return Ok(MessageSource::Compatible(
+            return Ok(MessageSource::Compatible(Box::new(
                 compat::Consumer::subscribe(&cluster, spec).await?,
-            ));
+            )));
         }
         let context = format!("cannot subscribe to topic `{topic}` as `{subscription}`");
         let failed = |error| wire::failure(&context, &error);

@@ -284,7 +284,7 @@ fn a_consumer_reads_a_message_only_after_its_upload() {
     let log = topic(&store, 1);
     log.set_hides_unreplicated(true);
     let deliver = |from| {
-        let (sender, offsets) = mpsc::channel::<Vec<u64>>();
+        let (sender, offsets) = mpsc::sync_channel::<Vec<u64>>(1);
         let done = move |read: Result<crate::ReadBatch, _>| {
             let batch = read.expect("reads");
             _ = sender.send(batch.records.iter().map(|(offset, _)| offset.0).collect());

@@ -35,8 +35,9 @@ impl Cluster {
     /// Returns the owner of each partition of `JOBS`.
     fn partition_owners(&self) -> Vec<usize> {
         let described = self.json(&format!("topics describe {JOBS}"));
-        let owner =
-            |entry: &Value| self.ids.iter().position(|id| entry["broker_id"] == id.to_string());
+        let owner = |entry: &Value| {
+            self.ids.iter().position(|id| entry["broker_id"].as_str() == Some(&id.to_string()))
+        };
         items(&described["partitions"]).map(|entry| owner(entry).expect("a broker")).collect()
     }
 
