@@ -193,6 +193,9 @@ async fn wait_for_retry(
         return Err(to_status(&fault));
     };
     if Instant::now() >= deadline {
+        // A lost majority is why the topic of an unreachable owner has not failed over.
+        let cause = gateway.availability.why_presumed_dead().filter(|cause| !why.contains(cause));
+        let why = cause.map_or_else(|| why.to_owned(), |cause| format!("{why}; {cause}"));
         return Err(to_status(&Fault::retry(why)));
     }
     let mut revisions = gateway.catalog.watch();

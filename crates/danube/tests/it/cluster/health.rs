@@ -198,7 +198,7 @@ states! {
         start: || Scene::new(Cluster::start(), "wal"),
         cause: |scene| [2, VICTIM].into_iter().for_each(|at| _ = scene.cluster.nodes[at].kill()),
         code: "no_quorum",
-        refusal: Some("cannot forward the call to broker"),
+        refusal: Some("majority"),
         probe: None,
         repair: None,
     },
