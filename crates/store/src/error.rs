@@ -251,7 +251,20 @@ pub enum MaintenanceError {
     Journal(AppendError),
 }
 
+/// The cause of a failed snapshot if a segment lacks even its header.
+pub(crate) const SEGMENT_TOO_SHORT: &str = "the file is too short";
+
 impl MaintenanceError {
+    /// Describes the cause if it is a truncated segment, for which a retry is useless.
+    pub fn truncated_segment(&self) -> Option<String> {
+        match self {
+            MaintenanceError::Io { path, error, .. } if error == SEGMENT_TOO_SHORT => {
+                Some(format!("{} is truncated", path.display()))
+            }
+            _ => None,
+        }
+    }
+
     pub(crate) fn io(action: &'static str, path: &Path, error: &io::Error) -> MaintenanceError {
         MaintenanceError::Io { action, path: path.to_path_buf(), error: error.to_string() }
     }

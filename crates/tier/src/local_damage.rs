@@ -68,5 +68,8 @@ pub async fn find_local_damage(
     {
         return Some(format!("{error} in {}", path.display()));
     }
-    check_snapshot(store, log.snapshotter().take().ok()?, is_protected).await.ok()?.err()
+    match log.snapshotter().take() {
+        Ok(snapshot) => check_snapshot(store, snapshot, is_protected).await.ok()?.err(),
+        Err(error) => error.truncated_segment(),
+    }
 }

@@ -650,7 +650,10 @@ impl LogUploader {
             let taken = tokio::task::spawn_blocking(take).await;
             // A panic in the task is a bug, so propagate it.
             let (mut snapshot, catalog_snapshot) =
-                taken.expect("the checkpoint task does not panic")?;
+                taken.expect("the checkpoint task does not panic").map_err(|error| {
+                    let damage = error.truncated_segment().filter(|_| protected.is_some());
+                    damage.map_or_else(|| error.into(), UploadError::LocalDamage)
+                })?;
             if let Some(protected) = protected {
                 snapshot = check_snapshot(&store, snapshot, protected)
                     .await?

@@ -117,7 +117,8 @@ pub(super) fn open(shared: &SharedLog, number: u64) -> io::Result<SnapshotSegmen
     let sums = ends.map(|at| read_new_available(&*file, at, 4));
     let mut sum = 0;
     for part in sums {
-        let part = part?.try_into().map_err(|_| io::Error::other("the file is too short"))?;
+        let part =
+            part?.try_into().map_err(|_| io::Error::other(crate::error::SEGMENT_TOO_SHORT))?;
         sum = sum << 32 | u64::from(u32::from_le_bytes(part));
     }
     Ok(SnapshotSegment { number, path, fingerprint: sum, len, file })

@@ -51,6 +51,7 @@ use danube_core::{Delivery, Epoch, Fault, SubscriptionName, TopicId, TopicName, 
 use parking_lot::Mutex;
 pub use reliable::check_target;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use tokio_util::task::TaskTracker;
 
 /// The identity and settings of a loaded topic, shared by all its components.
@@ -67,6 +68,8 @@ pub struct TopicIdentity {
     writes: TaskTracker,
     /// The dead letters that are being written to this topic.
     pending_receipts: Mutex<PendingReceipts>,
+    /// Whether other brokers hold copies of the topic, from which it fails over if its log is damaged.
+    is_replicated: AtomicBool,
 }
 
 impl TopicIdentity {
@@ -83,6 +86,7 @@ impl TopicIdentity {
             settings: ArcSwap::new(settings),
             writes: TaskTracker::new(),
             pending_receipts: Mutex::default(),
+            is_replicated: AtomicBool::new(false),
         }
     }
 

@@ -18,6 +18,7 @@ use danube_core::prefetch::{CacheLines, Footprint};
 use danube_core::{Fault, Offset, ProducerId, WalSyncMode};
 use danube_store::{AppendError, Appended, PendingAppends, RecordBatchBuilder, TopicLog};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio_util::task::task_tracker::TaskTrackerToken;
@@ -257,5 +258,11 @@ fn to_batch_result(
 
 /// Converts a log append error into the error returned to the client for its publish or ack.
 pub(super) fn append_fault(topic: &TopicIdentity, error: &AppendError) -> Fault {
+    if matches!(error, AppendError::Damaged(_)) && topic.is_replicated.load(Ordering::Relaxed) {
+        return Fault::retry(format!(
+            "topic `{}` is damaged on this broker and fails over to its replicas",
+            topic.name
+        ));
+    }
     Fault::new(error.kind(), format!("topic `{}`: {error}", topic.name))
 }

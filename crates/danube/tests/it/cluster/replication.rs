@@ -190,6 +190,37 @@ async fn damage_in_the_owners_journal_does_not_reach_the_replicas() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_owner_with_an_emptied_segment_rebuilds_its_log_at_its_start() {
+    let (mut cluster, owner, segment) = with_replicated_segment().await;
+    cluster.nodes[owner].kill();
+    damage_file(&segment, 0, true);
+    cluster.nodes[owner].restart();
+    cluster.until_healthy();
+    cluster.consume_large("history", 0..45).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_producer_continues_after_a_read_finds_damage() {
+    let (cluster, _, segment) = with_replicated_segment().await;
+    damage_file(&segment, 500_000, false);
+    // The read fails, unless the scrub has already repaired the segment.
+    cluster.ctl(&format!("topics peek {JOBS} --from earliest -n 10"));
+    cluster.publish_large(45..50).await;
+    cluster.consume_large("history", 0..50).await;
+}
+
+/// Returns a cluster with 45 messages, their owner, and its oldest segment.
+async fn with_replicated_segment() -> (Cluster, usize, PathBuf) {
+    let (cluster, owner) = Cluster::replicated("audit_log");
+    cluster.publish_large(0..45).await;
+    let blobs = cluster.replica_dir(owner, owner).join("blobs");
+    cluster.until("the segments are replicated", |_| files_below(&blobs).len() >= 4);
+    let mut files = files_below(&cluster.nodes[owner].data_dir().join("wal"));
+    files.retain(|path| path.extension().is_some_and(|end| end == "log"));
+    (cluster, owner, files.remove(0))
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn replicas_free_the_space_of_finished_tasks() {
     let (cluster, owner) = Cluster::replicated("task_queue");
     tokio::join!(cluster.publish_large(0..400), cluster.consume_large("workers", 0..400));

@@ -44,6 +44,7 @@ use parking_lot::Mutex;
 use progress::ProgressJournal;
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use subscription::{ReliableSubscription, Turn};
 use subscription_set::SubscriptionSet;
 
@@ -205,7 +206,10 @@ impl ReliableTopic {
         let settings = self.topic.settings.load();
         self.log.set_persistence(settings.persistence.value);
         let waits_for_upload = settings.persistence.value == Persistence::Tier;
-        self.log.set_hides_unreplicated(waits_for_upload && self.deps.catalog.view().replicates());
+        let is_replicated = settings.persistence.value.needs_object_store()
+            && self.deps.catalog.view().replicates();
+        self.log.set_hides_unreplicated(waits_for_upload && is_replicated);
+        self.topic.is_replicated.store(is_replicated, Ordering::Relaxed);
     }
 
     /// Reattaches the consumers recorded in the catalog, so that their key filters apply from the
