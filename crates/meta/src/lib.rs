@@ -2,8 +2,8 @@
 //! in sync by Raft.
 //!
 //! [`Meta`] replicates, persists and applies catalog changes; `danube-catalog` defines what each
-//! change does. Messages and their delivery state never pass through Raft. The crate is built on
-//! openraft and redb, and exposes neither in its API.
+//! change does. Messages and their delivery state never pass through this Raft group. The crate is
+//! built on openraft and redb. Only [`raft_proto`] exposes openraft's types.
 //!
 //! A broker runs standalone or in a cluster. In a cluster, the caller supplies the transport for
 //! peer RPCs ([`PeerTransport`]).
@@ -29,6 +29,7 @@ mod node;
 mod options;
 mod peers;
 mod published;
+pub mod raft_proto;
 mod recovery;
 mod restore;
 mod seed_promotion;
@@ -53,4 +54,4 @@ pub const CONSENSUS_LOG_TARGET: &str = "openraft";
 pub const FILE_NAME: &str = file::FILE;
 /// Log filter that keeps only the openraft warnings useful to an operator. It drops the errors that
 /// openraft logs many times a second about an unreachable broker; this crate logs that once.
-pub const CONSENSUS_LOG_QUIET: &str = "openraft=warn,openraft::replication=off,openraft::core::raft_core=off,openraft::engine::handler::replication_handler=error";
+pub const CONSENSUS_LOG_QUIET: &str = "openraft=warn,openraft::replication=off,openraft::network=off,openraft::core::raft_core=off,openraft::engine::handler::replication_handler=error";

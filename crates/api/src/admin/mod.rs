@@ -31,12 +31,14 @@ mod overview;
 mod peek_messages;
 mod purge_topic;
 mod replay_dead_letters;
+mod replication;
 mod sample;
 mod security;
 mod seek_subscription;
 mod storage;
 mod subscriptions;
 mod templates;
+mod topic_replication;
 mod unload_topic;
 mod write_buffer;
 
@@ -44,6 +46,7 @@ use crate::dispatch::Dispatcher;
 use crate::dispatch::{scatter_gather, unary, unary_with_caller};
 pub use config::ConfigFiles;
 use danube_broker_registry as schema;
+use danube_catalog::SPREAD_LEVEL;
 use danube_core::{Delivery, Fault, NamespaceName, Offset, Position, TopicName};
 use danube_wire::proto::control::control_server::Control;
 use danube_wire::proto::danube_admin::broker_admin_server::BrokerAdmin;
@@ -174,11 +177,13 @@ impl Control for Admin {
     unary_with_caller!("Control", who_am_i, security::who_am_i, control::WhoAmIRequest => control::WhoAmIResponse);
     unary!("Control", check_access, security::check_access, control::CheckAccessRequest => control::CheckAccessResponse);
     scatter_gather!("Control", overview, overview::call, control::OverviewRequest => control::OverviewResponse, overview::merge::widen, overview::merge::overviews);
-    unary!("Control", list_connections, connections::list, control::ListConnectionsRequest => control::ListConnectionsResponse);
+    scatter_gather!("Control", list_connections, connections::list, control::ListConnectionsRequest => control::ListConnectionsResponse, connections::keep_request, connections::merge, unless connections::names_no_topic);
     unary!("Control", describe_storage, storage::describe, control::DescribeStorageRequest => control::DescribeStorageResponse);
     unary!("Control", describe_cluster, describe_cluster::call, control::DescribeClusterRequest => control::DescribeClusterResponse);
     unary_with_caller!("Control", force_move, cluster::force_move, control::ForceMoveRequest => control::ForceMoveResponse);
     unary!("Control", finalize_upgrade, cluster::finalize_upgrade, control::FinalizeUpgradeRequest => control::FinalizeUpgradeResponse);
+    unary_with_caller!("Control", configure_replication, replication::configure, control::ConfigureReplicationRequest => control::ConfigureReplicationResponse);
+    unary_with_caller!("Control", describe_topic_replication, topic_replication::describe, control::DescribeTopicReplicationRequest => control::TopicReplication);
     unary!("Control", list_drift, manifests::drift, control::ListDriftRequest => control::ListDriftResponse);
     unary!("Control", list_schema_history, schemas: schema::control::history, control::ListSchemaHistoryRequest => control::ListSchemaHistoryResponse);
 }
@@ -216,9 +221,21 @@ async fn start_offsets(
     let view = deps.catalog.view();
     let mut starts = BTreeMap::new();
     for partition in deps.catalog.partitions(topic)? {
-        if view.topic(&partition).is_some_and(|entry| entry.delivery == Delivery::Reliable) {
-            let offset = deps.inspector.offset(&partition, position).await?;
-            starts.insert(partition, offset);
+        let entry = view.topic(&partition).filter(|entry| entry.delivery == Delivery::Reliable);
+        let Some(entry) = entry else { continue };
+        if partition == *topic || view.level() < SPREAD_LEVEL {
+            starts.insert(partition.clone(), deps.inspector.offset(&partition, position).await?);
+            continue;
+        }
+        // The gateway waits only for the first partition. This call waits if another fails over.
+        let located = deps.partitions.locate(&partition, position.unwrap_or(Position::Latest));
+        for (partition, offsets) in located.await? {
+            let (start, next) = (Offset(offsets.start), Offset(offsets.next));
+            let offset = match position {
+                Some(_) => Offset(offsets.located),
+                None => view.default_start_offset(&partition, entry, start..next),
+            };
+            starts.insert(partition, offset.min(next).max(start));
         }
     }
     Ok(starts)

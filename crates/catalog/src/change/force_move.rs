@@ -46,10 +46,13 @@ impl ForceMove {
         }
         let plan = catalog.plan_failover(broker, true, |group| {
             group.iter().any(|(name, _)| match &self.topic {
-                Some(selected) => selected.placement_group() == name.placement_group(),
+                Some(selected) => catalog.moves_with(selected, name),
                 None => !is_audit_topic(name),
             })
         });
+        if self.topic.is_none() {
+            catalog.declare_lost(broker);
+        }
         Ok(Outcome::BrokerChanged { moved: catalog.start_failovers(broker, &plan) })
     }
 }

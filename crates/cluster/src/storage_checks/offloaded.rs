@@ -2,11 +2,12 @@
 //! have not been downloaded yet.
 //!
 //! Invariant: remote storage is replaced or disabled only after every broker has reported that it
-//! has no such segment.
+//! has no such segment. The one exception is the audit log of a dead broker when replication ends.
 
 use super::StorageChecks;
 use crate::reports;
 use danube_core::{Fault, NodeId};
+use danube_protocol::startup::holds_messages;
 use futures::future::try_join_all;
 
 impl StorageChecks {
@@ -16,11 +17,20 @@ impl StorageChecks {
         let view = self.catalog.view();
         let own = self.catalog.node();
         let others = view.brokers().map(|(node, _)| node).filter(|node| *node != own);
+        // A new cluster replicates before its storage is configured. A broker without topics may be
+        // down meanwhile.
+        let others = others.filter(|node| {
+            !view.replicates() || !view.is_declared_dead(*node) || holds_messages(&view, *node)
+        });
         let checks: Vec<_> = others.chain([own]).map(|node| self.check(node)).collect();
         try_join_all(checks).await.map(drop)
     }
 
     async fn check(&self, node: NodeId) -> Result<(), Fault> {
+        let location = match self.catalog.view().replicates() {
+            true => "the replicas",
+            false => "the current object store",
+        };
         let count = match node == self.catalog.node() {
             true => self.offloaded_segments()?,
             false => {
@@ -29,8 +39,8 @@ impl StorageChecks {
                     .call(node, |mut peer| async move { peer.away(reports::REQUEST).await });
                 reports::decode_offloaded(&response.await.map_err(|fault| {
                     Fault::precondition(format!(
-                        "{}, and may have older messages that exist only in the current object \
-                         store; restart it, or remove it from the cluster",
+                        "{}, and may have older messages that exist only in {location}; \
+                         restart it, or remove it from the cluster",
                         fault.message
                     ))
                 })?)?
@@ -39,8 +49,8 @@ impl StorageChecks {
         match count {
             0 => Ok(()),
             count => Err(Fault::precondition(format!(
-                "{count} offloaded segments of broker {node} exist only in the current \
-                 object store; to restore them to local disk (space permitting), run danube \
+                "{count} offloaded segments of broker {node} exist only in {location}; \
+                 to restore them to local disk (space permitting), run danube \
                  ctl cluster wal --clear-retention and set storage.local_bytes_max to 0"
             ))),
         }

@@ -31,9 +31,9 @@ pub enum MessageSource {
         acks: VecDeque<Ack>,
     },
     /// A consumer on the compatible API.
-    Compatible(compat::Consumer),
+    Compatible(Box<compat::Consumer>),
     /// A reader without a subscription.
-    Log(PollingReader),
+    Log(Box<PollingReader>),
 }
 
 /// A received message that has not been acked or nacked.
@@ -75,9 +75,9 @@ impl MessageSource {
                 kind: arguments.subscription_type,
                 key_filters: arguments.key_filter.clone(),
             };
-            return Ok(MessageSource::Compatible(
+            return Ok(MessageSource::Compatible(Box::new(
                 compat::Consumer::subscribe(&cluster, spec).await?,
-            ));
+            )));
         }
         let context = format!("cannot subscribe to topic `{topic}` as `{subscription}`");
         let failed = |error| wire::failure(&context, &error);
@@ -117,7 +117,10 @@ impl MessageSource {
         if let Some((_, option)) = subscription_only.into_iter().find(|(is_given, _)| *is_given) {
             return Err(Failure::usage(format!("{option} needs --subscription")));
         }
-        PollingReader::open(broker, topic.as_str(), from).await.map(MessageSource::Log)
+        PollingReader::open(broker, topic.as_str(), from)
+            .await
+            .map(Box::new)
+            .map(MessageSource::Log)
     }
 
     /// Waits for the next message. An error is permanent.

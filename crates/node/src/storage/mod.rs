@@ -1,11 +1,13 @@
 //! Remote storage of this broker's log: where it is, the upload task, and its status.
 
+mod destination;
 mod location;
 mod ownership;
 mod status;
 mod uploader;
 
 pub use danube_protocol::claim::STANDALONE_NAME;
+pub use destination::{Destination, protected_topics};
 pub use location::{brokers, buffer, log_location, prefix, prepare_log_location};
 pub use ownership::{ClaimError, StorageRoot, latest_catalog};
 pub use status::{FENCED_AND_ISOLATED, RemoteStorage, UploadStatus};
@@ -24,7 +26,7 @@ pub async fn wait_until_uploaded(store: &Store) -> Result<(), Fault> {
     let (tx, rx) = oneshot::channel();
     store.when_uploaded(move |outcome| drop(tx.send(outcome)));
     let Ok(Ok(outcome)) = tokio::time::timeout(CALL_TIMEOUT, rx).await else {
-        let why = "cannot upload the log to remote storage; see danube ctl cluster storage status";
+        let why = "cannot upload the log in time; see danube ctl cluster storage status";
         return Err(Fault::retry(why));
     };
     Ok(outcome?)

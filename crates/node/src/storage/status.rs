@@ -5,6 +5,7 @@ use danube_broker_telemetry::Clock;
 use danube_core::Fault;
 use danube_core::intent::Persistence;
 use danube_protocol::admission::{Admission, Displacement, Refusal, UPLOAD_LAG_MAX, UploadPhase};
+use danube_replica::Replicas;
 use danube_store::Store;
 use danube_tier::{
     RemoteCheckpoints, RemoteRequestCounts, RemoteStoreHealth, StorageCosts, TieredDisk,
@@ -24,6 +25,9 @@ const FINISH_TIMEOUT: Duration = Duration::from_secs(2);
 pub const FENCED_AND_ISOLATED: &str =
     "this broker was declared dead and cannot reach the other brokers; connect to another broker";
 
+/// Error text while this broker reaches neither its replicas nor the catalog leader.
+const WITHOUT_MAJORITY: &str = "no majority of the replicas is available, and this broker cannot \
+                                reach the cluster's leader; connect to another broker";
 /// Error text during the initial upload of the existing log.
 const INITIAL_UPLOAD: &str = "the initial upload of the existing log has not finished";
 
@@ -36,6 +40,8 @@ static CLOCK: LazyLock<Clock> = LazyLock::new(Clock::start);
 pub struct RemoteStorage {
     state: watch::Sender<UploadState>,
     admission: Mutex<Admission>,
+    /// `None` on a standalone broker.
+    replicas: Option<Replicas>,
     /// Whether the local log is known to be at least as recent as the one in remote storage.
     is_log_current: AtomicBool,
     /// The health of the write buffer, or `None` if no buffer is configured.
@@ -61,8 +67,8 @@ pub(super) enum UploadState {
     Beginning(Arc<RemoteStoreHealth>),
     /// The log is being uploaded.
     Uploading(ActiveUpload),
-    /// Another broker has fenced this broker's log, and this broker cannot reach the catalog leader
-    /// to learn which of its topics failed over.
+    /// This broker's log was fenced or has no majority, and this broker cannot reach the catalog
+    /// leader to learn which of its topics failed over.
     CutOff,
     /// Uploading has stopped permanently, for the given reason.
     Ended(String),
@@ -129,9 +135,11 @@ impl UploadState {
             health.failing().map_or_else(|| otherwise.to_owned(), |(_, why)| why)
         };
         match self {
-            UploadState::Local => "remote storage is no longer configured".to_owned(),
+            UploadState::Local => "neither replication nor remote storage is in use".to_owned(),
             UploadState::Opening(None) => INITIAL_UPLOAD.to_owned(),
-            UploadState::Beginning(health) => failing(health, "remote storage is not responding"),
+            UploadState::Beginning(health) => {
+                failing(health, "the upload destination is not responding")
+            }
             UploadState::Uploading(upload) if upload.progress.borrow().safe_at.is_none() => {
                 failing(&upload.health, INITIAL_UPLOAD)
             }
@@ -147,6 +155,24 @@ impl UploadState {
 }
 
 impl RemoteStorage {
+    pub fn new(replicas: Option<Replicas>) -> RemoteStorage {
+        RemoteStorage { replicas, ..RemoteStorage::default() }
+    }
+
+    /// Returns this broker's access to replicated logs, or `None` on a standalone broker.
+    pub fn replicas(&self) -> Option<&Replicas> {
+        self.replicas.as_ref()
+    }
+
+    /// Returns the error text while this broker is cut off from its cluster.
+    pub(crate) fn cut_off_text(&self) -> &'static str {
+        self.why_no_majority().map_or(FENCED_AND_ISOLATED, |_| WITHOUT_MAJORITY)
+    }
+
+    pub(super) fn why_no_majority(&self) -> Option<String> {
+        self.replicas()?.why_no_majority()
+    }
+
     pub(super) fn set(&self, state: UploadState) {
         let before = self.state.send_replace(state).phase();
         self.admission.lock().on_leaving(before);
@@ -180,6 +206,11 @@ impl RemoteStorage {
             self.check_buffer()?;
         }
         let phase = state.phase();
+        if let Some(why) = self.why_no_majority() {
+            return Err(Fault::exhausted(format!(
+                "{why}; publish again in a moment, or see danube ctl cluster status"
+            )));
+        }
         // The usual case needs no lock.
         if phase.keeps_up_with(level) {
             return Ok(());
@@ -187,8 +218,8 @@ impl RemoteStorage {
         self.admission.lock().check(level, phase, CLOCK.now()).map_err(|refusal| match refusal {
             Refusal::CutOff => Fault::retry(FENCED_AND_ISOLATED),
             Refusal::Ended => Fault::precondition(format!(
-                "the topic's messages must be uploaded to remote storage, and this broker cannot \
-                 write there: {}",
+                "the topic's messages must be uploaded to replicas or remote storage, and this \
+                 broker cannot write there: {}",
                 state.cause()
             )),
             Refusal::Lagging { limit } => Fault::exhausted(format!(
@@ -219,7 +250,10 @@ impl RemoteStorage {
     /// storage. Health reports, the overview and the metrics all use this.
     pub fn problem(&self) -> Option<String> {
         let state = self.state.borrow();
-        state.damage().or_else(|| (!state.phase().is_healthy()).then(|| state.cause()))
+        state
+            .damage()
+            .or_else(|| self.why_no_majority())
+            .or_else(|| (!state.phase().is_healthy()).then(|| state.cause()))
     }
 
     fn check_buffer(&self) -> Result<(), Fault> {
@@ -255,7 +289,7 @@ impl RemoteStorage {
             }
             UploadState::CutOff => UploadStatus {
                 phase: "opening",
-                why: Some(FENCED_AND_ISOLATED.into()),
+                why: Some(self.cut_off_text().into()),
                 ..UploadStatus::default()
             },
             UploadState::Ended(why) | UploadState::Displaced(_, why) => {
@@ -355,7 +389,7 @@ impl RemoteStorage {
         upload.flush_requested.notify_one();
         let uploaded = upload.progress.wait_for(|progress| progress.end >= end);
         if !matches!(tokio::time::timeout(FINISH_TIMEOUT, uploaded).await, Ok(Ok(_))) {
-            tracing::warn!("the most recent log writes were not uploaded to remote storage");
+            tracing::warn!("the most recent log writes were not uploaded");
         }
     }
 }

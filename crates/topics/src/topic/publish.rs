@@ -18,6 +18,7 @@ use danube_core::prefetch::{CacheLines, Footprint};
 use danube_core::{Fault, Offset, ProducerId, WalSyncMode};
 use danube_store::{AppendError, Appended, PendingAppends, RecordBatchBuilder, TopicLog};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio_util::task::task_tracker::TaskTrackerToken;
@@ -95,25 +96,6 @@ impl TopicHandle {
             TopicMessage::Publish(_, batch) => batch,
             _ => unreachable!("the mailbox returns the message that it was given"),
         })
-    }
-
-    /// Appends the broker's copies of previously admitted messages, such as dead letters, bypassing
-    /// the topic's limits. Always fsyncs, because the source discards its messages next.
-    pub(crate) async fn append_copies(&self, records: Vec<Bytes>) -> Result<(), Fault> {
-        let topic = &self.0.topic;
-        let not_reliable =
-            || Fault::precondition(format!("topic `{}` does not store messages", topic.name));
-        let log = self.0.log.as_ref().ok_or_else(not_reliable)?;
-        self.0.deps.storage.check(topic.persistence())?;
-        let (write_token, handle, began) =
-            (self.write_token()?, self.clone(), self.0.deps.clock.elapsed());
-        let (count, len) = (records.len(), records.iter().map(Bytes::len).sum());
-        let (reply, response) = oneshot::channel();
-        log.append(records, WalSyncMode::FsyncBatch, move |result| {
-            let _ = reply.send(handle.on_copies_appended(result, count, len, began));
-            drop(write_token);
-        });
-        self.await_response(async { Ok(()) }, response).await
     }
 
     /// Charges one scheduled message to the topic's rate limit, if both the limit and `quota` allow
@@ -276,5 +258,11 @@ fn to_batch_result(
 
 /// Converts a log append error into the error returned to the client for its publish or ack.
 pub(super) fn append_fault(topic: &TopicIdentity, error: &AppendError) -> Fault {
+    if matches!(error, AppendError::Damaged(_)) && topic.is_replicated.load(Ordering::Relaxed) {
+        return Fault::retry(format!(
+            "topic `{}` is damaged on this broker and fails over to its replicas",
+            topic.name
+        ));
+    }
     Fault::new(error.kind(), format!("topic `{}`: {error}", topic.name))
 }

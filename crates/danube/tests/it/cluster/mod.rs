@@ -2,6 +2,8 @@
 
 mod attacks;
 mod damage;
+#[cfg(target_os = "linux")]
+mod disasters;
 mod failover;
 #[cfg(target_os = "linux")]
 mod faults;
@@ -17,10 +19,17 @@ mod membership;
 mod mounts;
 mod operating;
 mod operator_errors;
+mod partitions;
+#[cfg(target_os = "linux")]
+mod power;
 mod publish_consume;
+mod replication;
+mod replication_reports;
 mod restore;
 mod runbook;
 mod tasks;
+#[cfg(target_os = "linux")]
+mod traffic;
 mod upgrade;
 
 use crate::harness::{Node, Run, danube};
@@ -59,6 +68,12 @@ fn raft_address() -> String {
 impl Cluster {
     fn start() -> Cluster {
         Cluster::start_with_security(false)
+    }
+
+    fn start_without_replication() -> Cluster {
+        let cluster = Cluster::start();
+        cluster.ok("cluster replication --disable --force");
+        cluster
     }
 
     fn start_with_security(is_secured: bool) -> Cluster {

@@ -6,6 +6,7 @@
 
 mod bodies;
 mod dead_letter;
+mod outbox;
 mod progress;
 mod stall_detector;
 mod subscription;
@@ -29,17 +30,21 @@ use danube_broker_telemetry::metrics::TopicMetrics;
 use danube_catalog as catalog;
 use danube_catalog::settings::Limit;
 use danube_core::delivery::{EngineEvent, ProgressRecord, ProgressStep};
+use danube_core::intent::Persistence;
 use danube_core::prefetch::CacheLines;
+use danube_core::receipts;
 use danube_core::{
     ConsumerId, Fault, Offset, ProducerId, SubscriptionId, SubscriptionName, SubscriptionType, Tick,
 };
 use danube_store::{ReadBatch, ReadError, TopicLog};
 use dead_letter::PendingDeadLetter;
 pub use dead_letter::check_target;
+use outbox::DeadLetterOutbox;
 use parking_lot::Mutex;
 use progress::ProgressJournal;
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use subscription::{ReliableSubscription, Turn};
 use subscription_set::SubscriptionSet;
 
@@ -115,6 +120,8 @@ pub(super) struct ReliableTopic {
     dispatch_rate: u32,
     /// Dead letters to write at the end of the current actor iteration.
     dead_letters: Vec<PendingDeadLetter>,
+    /// Created by the first dead letter for another broker.
+    outbox: Option<DeadLetterOutbox>,
     /// The task cancellations that have been applied to the subscriptions.
     cancelled: catalog::Tombstones,
     /// Number of deliveries that recent cancellations revoked, by task tree. Kept until the
@@ -148,7 +155,10 @@ impl ReliableTopic {
             progress: ProgressJournal::default(),
             dispatch_rate: 0,
             dead_letters: Vec::new(),
+            outbox: None,
         };
+        // Before the subscriptions load, because they begin to read at once.
+        loaded.sync_log_persistence();
         let now = deps.clock.now();
         for mark in FeatureMark::ALL.into_iter().filter(|mark| loaded.marks[*mark as usize]) {
             signals.mark(mark);
@@ -189,7 +199,17 @@ impl ReliableTopic {
         let is_subscribed = !self.subscriptions.all().is_empty();
         let has_trees = is_subscribed && self.signals.has(FeatureMark::Trees);
         self.log.set_retention(settings.retention(is_subscribed).with_trees(has_trees));
+        self.sync_log_persistence();
+    }
+
+    fn sync_log_persistence(&self) {
+        let settings = self.topic.settings.load();
         self.log.set_persistence(settings.persistence.value);
+        let waits_for_upload = settings.persistence.value == Persistence::Tier;
+        let is_replicated = settings.persistence.value.needs_object_store()
+            && self.deps.catalog.view().replicates();
+        self.log.set_hides_unreplicated(waits_for_upload && is_replicated);
+        self.topic.is_replicated.store(is_replicated, Ordering::Relaxed);
     }
 
     /// Reattaches the consumers recorded in the catalog, so that their key filters apply from the
@@ -319,6 +339,12 @@ impl ReliableTopic {
     }
 }
 
+/// Returns the journal records that store the seek generations of all subscriptions.
+fn seek_records(log: &TopicLog, subscriptions: &SubscriptionSet) -> Vec<ProgressRecord> {
+    let current = subscriptions.all().iter().map(|sub| (sub.id, sub.seek_generation));
+    log.read_entries(SubscriptionId::SEEKS, |stored| receipts::seek_records(stored, current))
+}
+
 impl Dispatch for ReliableTopic {
     /// Drops the batch, which fails the publish. Unreachable in practice, because publishes to a
     /// reliable topic go directly to the log.
@@ -442,7 +468,15 @@ impl Dispatch for ReliableTopic {
         to: Offset,
         reply: Reply<()>,
     ) -> Option<Offset> {
-        let old = self.with_subscription(now, subscription, |sub, turn| sub.seek(turn, to));
+        let uses_receipts = self.deps.uses_receipts();
+        let old = self.with_subscription(now, subscription, |sub, turn| {
+            if uses_receipts {
+                sub.seek_generation =
+                    receipts::next_seek_generation(sub.seek_generation, Clock::wall());
+            }
+            sub.seek(turn, to)
+        });
+        self.progress.steps.extend(seek_records(&self.log, &self.subscriptions));
         match old {
             Some(_) => self.progress.waiting.push(JournalWaiter::CursorMoved(reply)),
             None => {
@@ -505,11 +539,14 @@ impl Dispatch for ReliableTopic {
         let (topic, log) = (&self.topic, &self.log);
         let restate = || {
             let subscriptions = self.subscriptions.all().iter();
-            subscriptions.flat_map(ReliableSubscription::restate).collect()
+            subscriptions
+                .flat_map(ReliableSubscription::restate)
+                .chain(seek_records(log, &self.subscriptions))
+                .collect()
         };
         self.progress.flush(now, topic, log, &self.completions, restate);
         for pending in self.dead_letters.drain(..) {
-            pending.send(&self.deps, topic, log, &self.completions);
+            pending.send(&self.deps, topic, log, &self.completions, &mut self.outbox);
         }
     }
 

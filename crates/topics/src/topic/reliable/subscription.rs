@@ -28,9 +28,10 @@ use danube_broker_telemetry::traces::DeliverySpans;
 use danube_catalog::Tombstones;
 use danube_core::delivery::{
     DeliveryEngine, DeliveryNotice, DeliveryStats, EngineConfig, EngineEffect, EngineEvent,
-    EventOutcome, FetchedMessage, ProgressRecord, ProgressStep,
+    EventOutcome, FetchedMessage, ProgressRecord, ProgressStep, WaitReason,
 };
 use danube_core::prefetch::CacheLines;
+use danube_core::receipts;
 use danube_core::small_map::SmallMap;
 use danube_core::{
     ConsumerId, FailurePolicy, Fault, Offset, SubscriptionId, SubscriptionName, SubscriptionType,
@@ -81,6 +82,8 @@ pub(super) struct ReliableSubscription {
     pub(super) name: SubscriptionName,
     /// The offset at which the subscription started when it was created.
     pub(super) start: Offset,
+    /// Identifies the last seek in the [`receipts`] of dead letters.
+    pub(super) seek_generation: u64,
     pub(super) kind: SubscriptionType,
     pub(super) engine: DeliveryEngine,
     policy: FailurePolicy,
@@ -100,6 +103,8 @@ pub(super) struct ReliableSubscription {
     filled: Few<ConsumerId>,
     generation: u64,
     stall_detector: StallDetector,
+    /// Whether the pending fetch waits for its first message to be replicated.
+    awaits_replication: bool,
     metrics: SubscriptionMetrics,
     /// Offset of the oldest unfinished message, once its publish time is known or is being read.
     oldest: Option<Offset>,
@@ -139,6 +144,9 @@ impl ReliableSubscription {
             id: record.id,
             name: name.clone(),
             start: record.start,
+            seek_generation: log.read_entries(SubscriptionId::SEEKS, |stored| {
+                receipts::seek_generation(stored, record.id)
+            }),
             kind: record.kind,
             engine,
             policy,
@@ -155,6 +163,7 @@ impl ReliableSubscription {
             filled: Few::new(),
             generation: 0,
             stall_detector: StallDetector::default(),
+            awaits_replication: false,
             metrics: deps.metrics.subscription(&topic.name, name),
             oldest: None,
             traced: deps.traces.deliveries(),
@@ -338,6 +347,7 @@ impl ReliableSubscription {
     }
 
     pub(super) fn fetched(&mut self, turn: &mut Turn<'_>, result: Result<ReadBatch, ReadError>) {
+        self.awaits_replication = false;
         let event = match self.load_batch(turn, result) {
             Some((items, next)) => EngineEvent::Fetched { items, next },
             None => EngineEvent::FetchFailed,
@@ -505,6 +515,9 @@ impl ReliableSubscription {
         let Some(alarm) = self.stall_detector.observe(turn.now, self.engine.stall(turn.now)) else {
             return;
         };
+        if self.awaits_replication {
+            return;
+        }
         let stats = self.engine.stats(turn.now);
         self.metrics.stalled();
         tracing::error!(topic = %turn.topic.name, subscription = %self.name, ?stats, for_ms = alarm.for_ms, "{alarm}");
@@ -565,7 +578,13 @@ impl ReliableSubscription {
 
     pub(super) fn describe(&self, now: Tick) -> SubscriptionDescription {
         let stats = self.engine.stats(now);
-        let why = self.engine.wait_reason(now);
+        let (why, why_code) = match self.engine.wait_reason(now) {
+            WaitReason::Fetching | WaitReason::Overdue { .. } if self.awaits_replication => {
+                let why = "the next message is waiting for a majority of its replicas";
+                (why.to_owned(), WaitReason::Fetching.code())
+            }
+            why => (why.to_string(), why.code()),
+        };
         SubscriptionDescription {
             name: self.name.clone(),
             kind: self.kind,
@@ -578,8 +597,8 @@ impl ReliableSubscription {
             window_max: self.window_max,
             unmatched: self.metrics.unmatched_total(),
             dropped: self.metrics.dropped_total(),
-            why: why.to_string(),
-            why_code: why.code(),
+            why,
+            why_code,
             failing: self.engine.failing(now, FAILING_LEN_MAX),
         }
     }
@@ -695,14 +714,13 @@ impl ReliableSubscription {
     }
 
     fn fetch(&mut self, turn: &Turn<'_>, from: Offset, max: u32) {
-        self.cached = turn.log.read_cached(from, limit(max)).and_then(Result::ok);
+        self.cached = turn.log.read_deliverable_cached(from, limit(max));
         if self.cached.is_some() {
             return;
         }
         let (completions, subscription) = (turn.completions.clone(), self.id);
-        turn.log.read(from, limit(max), move |result| {
-            completions.send(Completion::Fetched { subscription, result });
-        });
+        let done = move |result| completions.send(Completion::Fetched { subscription, result });
+        self.awaits_replication = turn.log.read_deliverable(from, limit(max), Box::new(done));
     }
 
     fn refetch(&self, turn: &Turn<'_>, from: Offset, max: u32) {
@@ -763,6 +781,8 @@ impl ReliableSubscription {
             subscription: self.id,
             name: self.name.clone(),
             offset,
+            cursor: self.cursor(),
+            seek_generation: self.seek_generation,
             attempt,
             reason,
             target: self.policy.dead_letter_topic.clone(),
