@@ -5,6 +5,7 @@
 
 use crate::objects::{DATA, segment_path};
 use crate::remote_store::RemoteStore;
+use crate::tiered_disk::find_stub_damage;
 use danube_core::TopicId;
 use danube_store::{LogSnapshot, MaintenanceError, SnapshotSegment, Store};
 use futures::TryStreamExt;
@@ -26,10 +27,8 @@ pub(crate) async fn check_snapshot(
     snapshot: LogSnapshot,
     is_protected: ProtectedTopics,
 ) -> Result<Result<LogSnapshot, String>, MaintenanceError> {
-    let listed =
-        store.list(Some(&Path::from(DATA))).map_ok(|object| (object.location, object.size));
     // Without a listing, every segment is checked.
-    let stored: BTreeSet<_> = listed.try_collect().await.unwrap_or_default();
+    let stored = stored_segments(store).await.unwrap_or_default();
     let check = move || {
         let is_new = |file: &&SnapshotSegment| {
             !stored.contains(&(segment_path(file), file.len)) && file.path.exists()
@@ -68,8 +67,29 @@ pub async fn find_local_damage(
     {
         return Some(format!("{error} in {}", path.display()));
     }
-    match log.snapshotter().take() {
-        Ok(snapshot) => check_snapshot(store, snapshot, is_protected).await.ok()?.err(),
-        Err(error) => error.truncated_segment(),
+    let snapshot = match log.snapshotter().take() {
+        Ok(snapshot) => snapshot,
+        Err(error) => return unreadable_segment(&error),
+    };
+    let stored = stored_segments(store).await;
+    let is_stored =
+        |object, len| stored.as_ref().is_none_or(|stored| stored.contains(&(object, len)));
+    if let Some(damage) =
+        snapshot.files.iter().find_map(|file| find_stub_damage(&file.path, is_stored))
+    {
+        return Some(damage);
     }
+    check_snapshot(store, snapshot, is_protected).await.ok()?.err()
+}
+
+/// Describes the damaged file that has made a snapshot fail, if that is the cause.
+pub(crate) fn unreadable_segment(error: &MaintenanceError) -> Option<String> {
+    let MaintenanceError::Io { path, .. } = error else { return None };
+    error.truncated_segment().or_else(|| find_stub_damage(path, |_, _| true))
+}
+
+/// Returns the name and length of each segment in `store`, or `None` if the listing fails.
+async fn stored_segments(store: &RemoteStore) -> Option<BTreeSet<(Path, u64)>> {
+    let listed = store.list(Some(&Path::from(DATA)));
+    listed.map_ok(|object| (object.location, object.size)).try_collect().await.ok()
 }

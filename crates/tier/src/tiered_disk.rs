@@ -77,6 +77,20 @@ pub(crate) async fn build_stub(
     Ok(Some(serde_json::to_vec(&stub).expect("a stub serializes to JSON")))
 }
 
+/// Describes damage in the stub of the segment at `path`, if that segment is offloaded. `is_stored`
+/// says whether an object of a given length exists.
+pub(crate) fn find_stub_damage(
+    path: &Path,
+    is_stored: impl Fn(ObjectPath, u64) -> bool,
+) -> Option<String> {
+    let bytes = std::fs::read(stub_path(path)).ok().filter(|_| !path.exists())?;
+    let is_intact = serde_json::from_slice::<SegmentStub>(&bytes).is_ok_and(|stub| {
+        let object = ObjectPath::from(stub.object);
+        matches_segment_path(&object, &stub.begin, &stub.end) && is_stored(object, stub.len)
+    });
+    (!is_intact).then(|| format!("{} is corrupt", stub_path(path).display()))
+}
+
 /// A [`Disk`] whose sealed files can be offloaded to the object store and still be opened and read.
 pub struct TieredDisk {
     disk: Arc<dyn Disk>,

@@ -11,7 +11,7 @@ use crate::adopt::RemoteCheckpoints;
 use crate::committed;
 use crate::cost::StorageCosts;
 use crate::fence_record::FenceWatch;
-use crate::local_damage::{ProtectedTopics, check_snapshot};
+use crate::local_damage::{ProtectedTopics, check_snapshot, unreadable_segment};
 use crate::location::RemoteBackend;
 use crate::monitored::RemoteStoreHealth;
 use crate::objects::{
@@ -651,7 +651,7 @@ impl LogUploader {
             // A panic in the task is a bug, so propagate it.
             let (mut snapshot, catalog_snapshot) =
                 taken.expect("the checkpoint task does not panic").map_err(|error| {
-                    let damage = error.truncated_segment().filter(|_| protected.is_some());
+                    let damage = unreadable_segment(&error).filter(|_| protected.is_some());
                     damage.map_or_else(|| error.into(), UploadError::LocalDamage)
                 })?;
             if let Some(protected) = protected {

@@ -209,6 +209,20 @@ async fn a_producer_continues_after_a_read_finds_damage() {
     cluster.consume_large("history", 0..50).await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn an_owner_with_a_corrupt_stub_rebuilds_its_log_at_its_start() {
+    for stub in [r#"{"object":"da"#, r#"{"object":"data/other","len":9,"begin":[],"end":[]}"#] {
+        let (mut cluster, owner, segment) = with_replicated_segment().await;
+        cluster.kill_all();
+        std::fs::write(segment.with_added_extension("away"), stub).unwrap();
+        std::fs::remove_file(&segment).unwrap();
+        cluster.restart_all();
+        cluster.until_healthy();
+        cluster.consume_large("history", 0..45).await;
+        assert!(cluster.nodes[owner].stderr().contains("rebuilding it from its replicas"));
+    }
+}
+
 /// Returns a cluster with 45 messages, their owner, and its oldest segment.
 async fn with_replicated_segment() -> (Cluster, usize, PathBuf) {
     let (cluster, owner) = Cluster::replicated("audit_log");
