@@ -276,18 +276,21 @@ impl<'a> Poll<'a> {
             return false;
         }
         let is_owner = self.node == self.owner;
-        if !(is_owner || (best_broker == self.node && self.accepts_loss())) {
+        if !(is_owner || (best_broker == self.node && accepts_loss(self.view, self.owner))) {
             return false;
         }
-        // An owner that leads has every write, so it need not wait for a dead broker if it can form
-        // a majority without it.
-        let can_replace_dead = !is_owner
-            || (self.own.is_leader
-                && is_majority(&self.wanted, |broker| self.report(*broker).is_some()));
+        // A dead broker may have the only intact copy, since the owner's own log can be damaged or
+        // offloaded. The owner replaces it only if its replica has every write.
+        let has_every_write = self.own.is_leader && self.own.missing_bytes == 0;
+        let can_form_majority = is_majority(&self.wanted, |broker| self.report(*broker).is_some());
+        let is_dispensable = |broker: NodeId| {
+            !is_owner
+                || self.view.is_lost(broker)
+                || (has_every_write && (can_form_majority || !self.wanted.contains(&broker)))
+        };
         let may_return = |broker: &NodeId| {
             self.report(*broker).is_none()
-                && (!self.view.is_declared_dead(*broker)
-                    || (self.wanted.contains(broker) && !can_replace_dead))
+                && !(self.view.is_declared_dead(*broker) && is_dispensable(*broker))
         };
         match best.voters.is_empty() {
             true => !self.set.members.iter().any(may_return),
@@ -296,10 +299,16 @@ impl<'a> Poll<'a> {
             }),
         }
     }
+}
 
-    fn accepts_loss(&self) -> bool {
-        let mut owned = self.view.topics().filter(|(_, topic)| topic.owner == self.owner);
-        self.view.is_declared_dead(self.owner)
-            && owned.any(|(_, topic)| topic.failover.is_some_and(|failover| failover.accepts_loss))
-    }
+/// Returns whether an operator has consented to going on without the copy that `broker` has of the
+/// log of `owner`.
+pub fn is_copy_abandoned(view: &Catalog, owner: NodeId, broker: NodeId) -> bool {
+    view.is_lost(broker) || (view.is_declared_dead(broker) && accepts_loss(view, owner))
+}
+
+fn accepts_loss(view: &Catalog, owner: NodeId) -> bool {
+    let mut owned = view.topics().filter(|(_, topic)| topic.owner == owner);
+    view.is_declared_dead(owner)
+        && owned.any(|(_, topic)| topic.failover.is_some_and(|failover| failover.accepts_loss))
 }

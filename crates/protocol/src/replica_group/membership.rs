@@ -43,8 +43,9 @@ impl Poll<'_> {
 
     fn set_to_record(&self) -> ReplicaSet {
         let in_raft = self.own.nodes.values().filter(|broker| self.set.members.contains(broker));
-        // The group of a dead owner is only fenced and read, which needs no further copy.
-        let is_formed = self.view.is_declared_dead(self.owner)
+        // The group of a dead owner is only fenced and read, which needs no further copy. If the
+        // owner returns, its own log is the second one, unless this replica is on the same disk.
+        let is_formed = (self.view.is_declared_dead(self.owner) && self.node != self.owner)
             || is_majority(&self.wanted, |broker| self.voter_on(*broker).is_some());
         ReplicaSet {
             members: in_raft.chain(&self.wanted).copied().collect(),
@@ -82,6 +83,9 @@ impl Poll<'_> {
         leaving.sort_by_key(|voter| !self.responds(*voter));
         leaving.truncate(self.wanted.len() - voters.len());
         voters.extend(leaving);
+        // A leader that restarted while it removed itself could neither campaign nor grant its vote.
+        // The owner removes it later.
+        voters.insert(self.own.replica);
         let has_copied = |voter: &u64| {
             self.reports().any(|(_, report)| report.replica == *voter && self.has_copied(report))
         };

@@ -20,9 +20,7 @@ impl Scene {
     fn new() -> Scene {
         let mut scene = Scene { view: Catalog::default(), reports: BTreeMap::new() };
         for node in 2..5 {
-            let [broker, admin, http, raft] = [(); 4].map(|()| node.to_string());
-            let addresses = BrokerAddresses { broker, admin, http, raft, proxy: None };
-            scene.apply(node, RegisterBroker { at: addresses, level: LEVEL, drained: false });
+            scene.register(node, node);
             let report = Report {
                 replica: 100 + node,
                 ballot: Ballot { term: 1, replica: 102 },
@@ -47,6 +45,19 @@ impl Scene {
 
     fn apply(&mut self, node: u64, change: impl Into<Change>) {
         self.view.apply(&Command::new(change.into(), WallMs(1)).from_node(NodeId(node))).unwrap();
+    }
+
+    fn register(&mut self, node: u64, address: u64) {
+        let [broker, admin, http, raft] = [(); 4].map(|()| address.to_string());
+        let addresses = BrokerAddresses { broker, admin, http, raft, proxy: None };
+        self.apply(node, RegisterBroker { at: addresses, level: LEVEL, drained: false });
+    }
+
+    fn record(&mut self, change: impl FnOnce(&mut ReplicaSet)) {
+        let before = self.view.recorded_replica_set(OWNER);
+        let mut after = before.clone();
+        change(&mut after);
+        self.apply(2, UpdateReplication::Replicas { owner: OWNER, before, after });
     }
 
     fn kill(&mut self, node: u64) {
@@ -146,4 +157,40 @@ fn a_leader_is_ignored_only_while_it_is_declared_dead_and_silent() {
     assert_eq!(ignored(&scene), Some(102));
     scene.reports.insert(2, report);
     assert_eq!(ignored(&scene), None);
+}
+
+#[test]
+fn an_owner_that_is_declared_dead_does_not_form_a_group_by_itself() {
+    let mut scene = Scene::new();
+    scene.record(|set| set.founder = Some(OWNER));
+    scene.reports.retain(|node, _| *node == 2);
+    scene.report(2).voters = vec![[102].into()];
+    scene.apply(2, LoseBroker { broker: OWNER });
+    assert_eq!(scene.actions(), []);
+}
+
+#[test]
+fn an_owner_without_its_replica_waits_for_a_dead_broker_until_that_is_removed() {
+    let mut scene = Scene::new();
+    scene.kill(3);
+    scene.register(5, 3);
+    *scene.report(2) = Report { replica: 202, ..Report::default() };
+    assert_eq!(scene.actions(), [], "broker 3 may have the only copy of the last writes");
+    scene.apply(2, RemoveBroker { broker: NodeId(3) });
+    assert!(matches!(scene.actions()[..], [(2, Action::Restart(_))]));
+}
+
+#[test]
+fn a_leader_does_not_remove_itself() {
+    let mut scene = Scene::new();
+    scene.register(5, 5);
+    for (node, zone) in [(2, "a"), (3, "a"), (4, "b"), (5, "c")] {
+        scene.apply(node, UpdateReplication::Zone { zone: Some(zone.to_owned()) });
+    }
+    scene.kill(2);
+    scene.record(|set| _ = set.members.insert(NodeId(5)));
+    scene.reports.insert(5, Report { replica: 105, ..scene.reports[&4].clone() });
+    scene.report(3).is_leader = true;
+    scene.report(3).nodes.insert(105, NodeId(5));
+    assert_eq!(scene.actions(), [(3, Action::SetVoters([102, 103, 104, 105].into()))]);
 }
