@@ -75,6 +75,11 @@ impl Blobs {
         self.files.lock().get(blob) == Some(&true)
     }
 
+    /// Returns whether the blob has a file, even a damaged one.
+    pub(crate) fn has_file(&self, blob: &Blob) -> bool {
+        self.files.lock().contains_key(blob)
+    }
+
     pub(crate) fn is_damaged(&self, blob: &Blob) -> bool {
         self.files.lock().get(blob) == Some(&false)
     }
@@ -146,10 +151,7 @@ impl Blobs {
         blob: Blob,
         range: Range<usize>,
     ) -> io::Result<Bytes> {
-        if !self.files.lock().contains_key(&blob)
-            || range.start > range.end
-            || range.end > blob.len as usize
-        {
+        if !self.has_file(&blob) || range.start > range.end || range.end > blob.len as usize {
             return Err(io::Error::other("it does not have that part of the object"));
         }
         self.run(move |blobs| {

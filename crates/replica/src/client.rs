@@ -12,7 +12,7 @@ use bytes::Bytes;
 use danube_catalog::ReplicaSet;
 use danube_core::{Fault, NodeId};
 use danube_meta::raft_proto::EntryData;
-use danube_protocol::replica_group::is_majority;
+use danube_protocol::replica_group::{is_copy_abandoned, is_majority};
 use danube_wire::peer::object_command::Command;
 use danube_wire::peer::replica_request::Rpc;
 use danube_wire::peer::replica_response::Reply;
@@ -189,10 +189,31 @@ impl GroupClient {
             let limit = if self.is_dead(member) { REQUEST_TIMEOUT } else { BLOB_TIMEOUT };
             match within(limit, self.groups.call(&link, member, rpc)).await {
                 Ok(Reply::Data(data)) if data.len() == range.len() => return Ok(data),
+                Ok(Reply::NotFound(_)) => {
+                    _ = causes.insert(member, Fault::retry("it lacks that part"))
+                }
                 reply => _ = causes.insert(member, reply.err().unwrap_or_else(unexpected_reply)),
             }
         }
         Err(describe("no reachable replica has an intact copy", causes))
+    }
+
+    /// Returns whether every member either says that it lacks `blob` or has been abandoned.
+    pub(crate) async fn is_lost(&self, blob: Blob) -> bool {
+        let Ok((link, set)) = self.group() else { return false };
+        for member in set.members {
+            if self.is_dead(member)
+                && is_copy_abandoned(&self.groups.options.cluster.view(), self.owner, member)
+            {
+                continue;
+            }
+            let rpc = Rpc::ReadBlob(ReadBlob { blob: Some(blob), start: 0, end: 0 });
+            let reply = within(DEAD_BROKER_TIMEOUT, self.groups.call(&link, member, rpc)).await;
+            if !matches!(reply, Ok(Reply::NotFound(_))) {
+                return false;
+            }
+        }
+        true
     }
 
     /// Stores `data` on a majority, as a blob that one object can then refer to.
@@ -245,7 +266,9 @@ impl GroupClient {
         let brokers: BTreeSet<_> =
             members.nodes.values().map(|address| broker_at(address)).collect();
         let mut sends = FuturesUnordered::new();
-        for broker in brokers {
+        // A link is only a shortcut, and not worth waiting for a dead broker.
+        let is_link = request.source.is_some();
+        for broker in brokers.into_iter().filter(|broker| !(is_link && self.is_dead(*broker))) {
             let new_permits = || Arc::new(Semaphore::new(BLOBS_IN_FLIGHT_MAX));
             let permits =
                 Arc::clone(self.blob_permits.lock().entry(broker).or_insert_with(new_permits));

@@ -144,6 +144,14 @@ impl ObjectIndex {
         self.blobs.values()
     }
 
+    /// Returns the name of the object that `blob` is a part of.
+    pub(crate) fn name_of(&self, blob: &Blob) -> Option<String> {
+        self.objects
+            .iter()
+            .find(|(_, object)| object.blobs.contains(blob))
+            .map(|(name, _)| name.clone())
+    }
+
     /// Returns whether no object refers to `blob` or ever will. An entry of the current `epoch` must
     /// have been applied.
     pub(crate) fn is_garbage(&self, blob: &Blob, epoch: u64) -> bool {

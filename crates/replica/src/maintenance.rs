@@ -4,6 +4,9 @@ use crate::client::GroupClient;
 use crate::group::Groups;
 use crate::replica::{Replica, retry};
 use crate::types::{ENTRY_BYTES_MAX, entry_bytes};
+use bytes::Bytes;
+use danube_wire::peer::object_command::Command;
+use danube_wire::peer::{Blob, DeleteObjects};
 use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
@@ -41,7 +44,10 @@ async fn fetch_missing(groups: &Arc<Groups>, replica: &Replica) -> Infallible {
                 continue;
             }
             let was_damaged = replica.blobs.is_damaged(&blob);
-            let Ok(data) = client.read_blob(blob, 0..blob.len).await else { continue };
+            let Ok(data) = client.read_blob(blob, 0..blob.len).await else {
+                delete_if_lost(&client, replica, blob).await;
+                continue;
+            };
             if let Err(fault) = replica.blobs.write(blob, data).await.map_err(retry) {
                 tracing::warn!(owner = %replica.link.owner, %fault, "cannot store a part of a broker's log in its replica");
                 sleep(SCRUB_PAUSE_MIN).await;
@@ -49,6 +55,19 @@ async fn fetch_missing(groups: &Arc<Groups>, replica: &Replica) -> Infallible {
             }
             groups.counters.lock().repairs += u64::from(was_damaged);
         }
+    }
+}
+
+/// Deletes the object of a blob that was lost with the majority of an earlier epoch. The owner's scrub
+/// then uploads it again, and a failover sees it as missing instead of waiting for it.
+async fn delete_if_lost(client: &GroupClient, replica: &Replica, blob: Blob) {
+    if !replica.is_leader() || blob.epoch == replica.link.epoch || !client.is_lost(blob).await {
+        return;
+    }
+    let Some(name) = replica.index.read().name_of(&blob) else { return };
+    let delete = DeleteObjects { names: vec![name.clone()], reservations: Vec::new() };
+    if client.propose(Command::Delete(delete), Bytes::new()).await.is_ok() {
+        tracing::warn!(owner = %replica.link.owner, name, "no remaining replica has this object of a broker's log");
     }
 }
 

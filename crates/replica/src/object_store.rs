@@ -125,7 +125,12 @@ impl ReplicatedStore {
     ) -> Result<()> {
         let object = source.find(from, true).await?;
         let copies = stream::iter(object.blobs).map(|blob| self.0.copy_blob(&source.0, blob));
-        let blobs = copies.buffered(CONCURRENT_COPIES).try_collect().await.map_err(failed)?;
+        let copies: Vec<_> = copies.buffered(CONCURRENT_COPIES).collect().await;
+        let blobs: Vec<_> = copies.iter().flatten().copied().collect();
+        if let Some(fault) = copies.into_iter().find_map(Result::err) {
+            self.0.release(blobs.iter()).await;
+            return Err(failed(fault));
+        }
         self.commit(to, is_create, object.data, blobs).await.map(drop)
     }
 

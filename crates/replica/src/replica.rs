@@ -133,6 +133,9 @@ impl Replica {
                     .map_err(retry)?;
                 Reply::StoredBy(self.storage.id())
             }
+            Rpc::ReadBlob(request) if !self.blobs.has_file(&request.blob.unwrap_or_default()) => {
+                Reply::NotFound(Empty {})
+            }
             Rpc::ReadBlob(request) => {
                 let range = request.start as usize..request.end as usize;
                 Reply::Data(

@@ -8,7 +8,7 @@ use crate::group::Groups;
 use crate::index::ObjectIndex;
 use crate::maintenance;
 use crate::replica::Replica;
-use crate::storage::record::is_damage;
+use crate::storage::record::{is_damage, is_unreadable};
 use crate::storage::{Storage, blocking};
 use crate::types::{Entry, LogId, Vote};
 use danube_catalog::Catalog;
@@ -23,6 +23,8 @@ use tokio_util::sync::CancellationToken;
 
 /// Delay before a replica that has failed is opened again.
 const REOPEN_DELAY: Duration = Duration::from_secs(1);
+/// Consecutive attempts to read a replica's files after which it counts as damaged.
+const READ_ATTEMPTS: u32 = 30;
 
 /// Runs this broker's replica of the log of `owner`.
 pub(crate) struct Supervisor {
@@ -35,9 +37,11 @@ impl Supervisor {
     /// Returns when the broker stops, or once it has deleted a replica that is no longer needed.
     pub(crate) async fn run(self) {
         let (options, owner) = (&self.groups.options, self.owner);
-        let mut last_error = None;
+        let (mut last_error, mut failed_reads) = (None, 0);
         while options.cluster.view().hosts_replica(options.node, owner) {
-            let result = self.run_once().await;
+            let result = self.run_once(failed_reads >= READ_ATTEMPTS).await;
+            failed_reads =
+                if result.as_ref().is_err_and(is_unreadable) { failed_reads + 1 } else { 0 };
             if self.stopping.is_cancelled() {
                 return;
             }
@@ -69,8 +73,8 @@ impl Supervisor {
     }
 
     /// Runs the replica until it fails, the group's epoch changes or this broker leaves the group.
-    async fn run_once(&self) -> io::Result<()> {
-        let replica = Arc::new(self.open().await?);
+    async fn run_once(&self, discards_unreadable: bool) -> io::Result<()> {
+        let replica = Arc::new(self.open(discards_unreadable).await?);
         self.groups.replicas.write().insert(self.owner, Ok(Arc::clone(&replica)));
         let node = self.groups.options.node;
         let is_over = |view: &Catalog| {
@@ -100,10 +104,10 @@ impl Supervisor {
         }
     }
 
-    async fn open(&self) -> io::Result<Replica> {
+    async fn open(&self, discards_unreadable: bool) -> io::Result<Replica> {
         let (options, owner) = (&self.groups.options, self.owner);
         let (mut storage, mut index) = match self.open_files(false).await {
-            Err(error) if is_damage(&error) => {
+            Err(error) if is_damage(&error) || (discards_unreadable && is_unreadable(&error)) => {
                 let dir = self.groups.dir(owner);
                 if blocking(move || dir.has_log()).await? {
                     tracing::error!(%owner, %error, "the replica of a broker's log is damaged; rebuilding it from the other replicas");

@@ -10,6 +10,18 @@ use std::path::Path;
 /// Length of a record's header: the checksum, then the length of the body.
 const HEADER_BYTES: usize = 8;
 
+/// The error number of a read that the device has failed.
+pub(crate) const EIO: i32 = 5;
+
+/// A read that the device has failed. The cause may be a bad sector, or an outage that passes.
+#[derive(Debug, thiserror::Error)]
+#[error("cannot read a file: {0}")]
+struct Unreadable(io::Error);
+
+pub(crate) fn is_unreadable(error: &io::Error) -> bool {
+    error.get_ref().is_some_and(|cause| cause.is::<Unreadable>())
+}
+
 pub(crate) fn damaged(path: &Path) -> io::Error {
     io::Error::new(
         io::ErrorKind::InvalidData,
@@ -49,7 +61,12 @@ pub(crate) fn decode<M: Message + Default>(bytes: &[u8]) -> Option<(M, usize)> {
 }
 
 pub(crate) fn read_all(file: &dyn DiskFile) -> io::Result<Vec<u8>> {
-    file.read_new(0, usize::try_from(file.len()?).map_err(io::Error::other)?)
+    file.read_new(0, usize::try_from(file.len()?).map_err(io::Error::other)?).map_err(|error| {
+        match error.raw_os_error() {
+            Some(EIO) => io::Error::other(Unreadable(error)),
+            _ => error,
+        }
+    })
 }
 
 /// Reads a file of one record. A missing file is damage.

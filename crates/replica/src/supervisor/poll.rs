@@ -8,7 +8,9 @@ use crate::storage::blocking;
 use crate::types::{Vote, broker_at};
 use danube_catalog::Catalog;
 use danube_core::{Fault, NodeId};
-use danube_protocol::replica_group::{Action, Ballot, HealthTracker, Poll, Position, Report};
+use danube_protocol::replica_group::{
+    Action, Ballot, GroupHealth, HealthTracker, Poll, Position, Report,
+};
 use danube_wire::peer::replica_request::Rpc;
 use danube_wire::peer::replica_response::Reply;
 use danube_wire::peer::{Empty, LogId, ReplicaStatus};
@@ -81,6 +83,9 @@ impl Supervisor {
                 () = self.until(has_changed) => continue,
                 reports = self.collect(replica, &view) => reports,
             };
+            if let Some(Err(why)) = reports.get(&owner).filter(|_| owner == options.node) {
+                *self.groups.health.write() = Some(GroupHealth::unknown(owner, why));
+            }
             if let Some(poll) = Poll::new(
                 &view,
                 options.node,

@@ -16,6 +16,8 @@ pub(super) struct Content {
     inodes: Vec<(Vec<u8>, Vec<u8>)>,
     names: BTreeMap<PathBuf, usize>,
     durable_names: BTreeMap<PathBuf, usize>,
+    /// The files with a bad sector.
+    unreadable: BTreeSet<usize>,
 }
 
 #[derive(Default)]
@@ -74,6 +76,16 @@ impl Content {
             _ => cached.truncate(at),
         }
         durable.clone_from(cached);
+    }
+
+    pub(super) fn make_unreadable(&mut self, dir: &str) {
+        self.unreadable.extend(
+            self.names.iter().filter(|(path, _)| path.starts_with(dir)).map(|(_, inode)| *inode),
+        );
+    }
+
+    pub(super) fn remove_below(&mut self, dir: &str) {
+        self.names.retain(|path, _| !path.starts_with(dir));
     }
 
     pub(super) fn bytes_below(&self, dir: &str) -> usize {
@@ -173,6 +185,9 @@ struct MemoryFile {
 impl DiskFile for MemoryFile {
     fn read_at(&self, at: u64, buffer: &mut [u8]) -> io::Result<usize> {
         let device = self.disk.device()?;
+        if device.content.unreadable.contains(&self.inode) {
+            return Err(io::Error::from_raw_os_error(crate::storage::record::EIO));
+        }
         io::Read::read(
             &mut device.content.inodes[self.inode].0.get(at as usize..).unwrap_or_default(),
             buffer,

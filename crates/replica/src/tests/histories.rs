@@ -71,7 +71,7 @@ impl History {
     async fn write(&self, node: NodeId) -> Result<(), Error> {
         let (store, number, random) =
             (self.store(node), self.ledger.lock().next, &self.world.random);
-        // Every eighth object consists of blobs, and has the same content whoever writes it.
+        // Every eighth object consists of blobs, and has the same content from any writer.
         let content = match number % 8 {
             0 => Bytes::from(number.to_le_bytes().repeat(9_000)),
             _ => Bytes::from(random.below(usize::MAX).to_le_bytes().repeat(1 + random.below(200))),

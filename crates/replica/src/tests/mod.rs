@@ -3,6 +3,7 @@
 mod disk;
 mod format;
 mod histories;
+mod repairs;
 mod world;
 
 use proptest::prelude::Rng;
