@@ -85,8 +85,8 @@ impl Catalog {
     }
 
     /// Chooses a successor for each placement group of `broker` that `is_selected` accepts and that
-    /// has no usable successor yet. Each group goes to the broker with the fewest partitions of
-    /// the same topic, and then with the fewest topics.
+    /// has no usable successor yet. Each group goes to a broker that need not copy its segments,
+    /// then to the one with the fewest partitions of the same topic, and then with the fewest topics.
     pub(crate) fn plan_failover(
         &self,
         broker: NodeId,
@@ -112,9 +112,9 @@ impl Catalog {
                 group.iter().any(|(_, topic)| self.unreplicated_suffix(node, topic.id).is_some())
             };
             let candidates = loads.iter_mut().filter(|(node, _)| !has_suffix(**node));
-            let Some((successor, load)) =
-                candidates.min_by_key(|(node, load)| (counts.on(member, **node), **load))
-            else {
+            let Some((successor, load)) = candidates.min_by_key(|(node, load)| {
+                (!self.shares_replicas(broker, **node), counts.on(member, **node), **load)
+            }) else {
                 continue;
             };
             counts.record_move(member, broker, *successor);

@@ -4,12 +4,13 @@
 //! group of its source topic, or of that topic's partition 0. Every other partition is a group of
 //! its own, and goes to the broker that has the fewest partitions of its topic.
 //!
-//! All partitions form one group below [`SPREAD_LEVEL`], and if a template created them: such a
-//! topic may expire, which one broker must decide while it blocks publishes to all partitions.
+//! All partitions form one group below [`SPREAD_LEVEL`], and if their template expires idle topics:
+//! one broker must decide that, while it blocks publishes to all partitions.
 
 #[cfg(test)]
 mod tests;
 
+use crate::change::AssignTopic;
 use crate::{Catalog, Topic, is_audit_topic};
 use danube_core::ids::{NodeId, partition_of};
 use danube_core::name::TopicName;
@@ -64,7 +65,9 @@ impl<'a> PartitionCounts<'a> {
 impl Catalog {
     /// Returns whether `partition` is placed apart from the other partitions of its topic.
     fn spreads(&self, partition: &Topic) -> bool {
-        self.level >= SPREAD_LEVEL && partition.template.is_none()
+        let template = partition.template.as_ref().and_then(|pattern| self.template(pattern));
+        self.level >= SPREAD_LEVEL
+            && template.is_none_or(|template| template.expires_after_idle_ms.is_none())
     }
 
     /// Returns the name that identifies the placement group of a topic or partition.
@@ -84,6 +87,22 @@ impl Catalog {
     /// Returns the brokers that own the partitions of the topic `name`.
     pub fn partition_owners(&self, name: &TopicName) -> BTreeSet<NodeId> {
         self.partitions(name).iter().filter_map(|name| Some(self.topic(name)?.owner)).collect()
+    }
+
+    /// Returns the moves that bring the partitions of `base` from broker `from` to the owner of the
+    /// first one. They are apart only if their template began to expire topics after their creation.
+    pub fn plan_gather(&self, base: &TopicName, from: NodeId) -> Vec<AssignTopic> {
+        let names = self.partitions(base);
+        let mut partitions = names.iter().filter_map(|name| self.topic(name));
+        let first = partitions.next().filter(|first| !self.spreads(first));
+        let accepts = |to: &NodeId| {
+            *to != from && self.broker(*to).is_some_and(|broker| broker.accepts_topics())
+        };
+        let Some(to) = first.map(Topic::eventual_owner).filter(accepts) else { return Vec::new() };
+        partitions
+            .filter(|topic| topic.owner == from && topic.moving_to.is_none())
+            .map(|topic| AssignTopic { topic: topic.id, epoch: topic.epoch, to, is_free: false })
+            .collect()
     }
 
     /// Returns the partition of `base` for a message: by its routing key, or else by `round_robin`.

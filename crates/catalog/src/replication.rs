@@ -125,6 +125,16 @@ impl Catalog {
         }
     }
 
+    /// Returns whether a majority of the brokers with the log of `successor` are alive and have that
+    /// of `owner` too. In a failover, they adopt its segments by hard links.
+    pub(crate) fn shares_replicas(&self, owner: NodeId, successor: NodeId) -> bool {
+        self.replica_set(owner).zip(self.replica_set(successor)).is_some_and(|(from, to)| {
+            let shared = from.members.intersection(&to.members);
+            2 * shared.filter(|node| **node != owner && !self.is_declared_dead(**node)).count()
+                > to.members.len()
+        })
+    }
+
     /// Returns the failure zone that the broker was started with.
     pub fn zone(&self, node: NodeId) -> Option<&str> {
         self.replication.zones.get(&node).map(String::as_str)

@@ -19,7 +19,7 @@ pub(super) async fn call(
     request: control::ConfigureTopicRequest,
 ) -> Result<control::ConfigureTopicResponse, Fault> {
     let topic = TopicName::parse(&request.topic)?;
-    deps.catalog.partitions(&topic)?;
+    let partition_count = deps.catalog.partitions(&topic)?.len() as u32;
     let named = |(name, value): (String, u32)| Ok::<_, Fault>((Limit::parse(&name)?, value));
     let set = TopicOverrides {
         wal_sync_mode: request.wal_sync_mode.as_deref().map(WalSyncMode::parse).transpose()?,
@@ -38,7 +38,7 @@ pub(super) async fn call(
     };
     let replication = ReplicationWait::begin(deps, &topic, set.persistence).await?;
     let change = ConfigureTopic { topic: topic.clone(), set, clear: request.clear };
-    let previous_partitions = request.partitions.and(deps.catalog.view().partition_count(&topic));
+    let previous_partitions = request.partitions.map(|_| partition_count);
     let outcome = match request.partitions {
         Some(partitions) => configure_and_grow(deps, &caller, change, partitions).await?,
         None => deps.access.commit_and_wait_as(change, &caller).await?,

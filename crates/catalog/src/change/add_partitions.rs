@@ -49,7 +49,12 @@ impl AddPartitions {
         }
         let first = catalog.partitions(base).into_iter().next();
         let first = first.filter(|first| first != base).and_then(|first| catalog.topic(&first));
-        let (Some(first), Some(count)) = (first.cloned(), catalog.partition_count(base)) else {
+        let fills_gaps = catalog.level() >= SPREAD_LEVEL;
+        // Producers create partitions one by one, so some may be missing.
+        let implied = || Some(catalog.partitions(base).last()?.partition()?.1 + 1);
+        let count = catalog.partition_count(base).or_else(|| implied().filter(|_| fills_gaps));
+        let first_new = catalog.partition_count(base).unwrap_or(0);
+        let (Some(first), Some(count)) = (first.cloned(), count) else {
             return Err(Fault::precondition(format!(
                 "topic `{base}` was not created with a partition count, so partitions cannot be \
                  added"
@@ -62,8 +67,11 @@ impl AddPartitions {
             )));
         }
         let mut created = Vec::new();
-        for index in count..requested {
+        for index in first_new..requested {
             let name = base.with_partition(index)?;
+            if catalog.topic(&name).is_some() {
+                continue;
+            }
             created.push(
                 catalog
                     .insert_topic(&name, stamp.node, |id| new_partition_like(&first, id, stamp))?,
@@ -103,6 +111,7 @@ fn new_partition_like(first: &Topic, id: danube_core::ids::TopicId, stamp: Stamp
     };
     Topic {
         schema: first.schema.clone(),
+        template: first.template.clone(),
         overrides: first.overrides.clone(),
         cancelled: first.cancelled.clone(),
         subscriptions: first

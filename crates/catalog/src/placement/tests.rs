@@ -25,7 +25,11 @@ fn apply(catalog: &mut Catalog, change: impl Into<Change>) {
 }
 
 fn register(catalog: &mut Catalog, level: u32) {
-    for node in NODES {
+    register_all(catalog, &NODES, level);
+}
+
+fn register_all(catalog: &mut Catalog, nodes: &[NodeId], level: u32) {
+    for node in nodes.iter().copied() {
         let [broker, admin, http, raft] = Default::default();
         let at = BrokerAddresses { broker, admin, http, raft, proxy: None };
         let register = Command::new(RegisterBroker { at, level, drained: false }.into(), WallMs(1));
@@ -178,4 +182,68 @@ fn a_template_gives_up_its_persistence_when_remote_storage_ends() {
     apply(&mut catalog, ConfigureStorage { storage: None, force: true });
     let (_, template) = catalog.template_for(&name("agents/planner")).expect("it remains");
     assert_eq!(template.overrides.persistence, None);
+}
+
+fn set_template(catalog: &mut Catalog, expires_after_idle_ms: Option<u64>) {
+    let template = crate::Template {
+        intent: Some(Intent::TaskQueue),
+        delivery: Delivery::Reliable,
+        schema: None,
+        overrides: TopicOverrides::default(),
+        expires_after_idle_ms,
+    };
+    let pattern = serde_json::from_str(r#""/default/*""#).expect("a pattern");
+    apply(catalog, crate::change::SetTemplate { pattern, template });
+}
+
+fn create_on_first_use(catalog: &mut Catalog, indexes: impl IntoIterator<Item = u32>) {
+    for index in indexes {
+        let create = queue(&format!("jobs-part-{index}"), None);
+        apply(catalog, CreateTopic { intent: None, implicit: true, ..create });
+    }
+}
+
+#[test]
+fn partitions_from_a_template_are_spread_until_it_expires_topics() {
+    let mut catalog = cluster(SPREAD_LEVEL);
+    set_template(&mut catalog, None);
+    create_on_first_use(&mut catalog, 0..6);
+    assert_eq!(spread(&catalog), [2, 2, 2]);
+    let gather =
+        |catalog: &Catalog| NODES.map(|node| catalog.plan_gather(&name("jobs"), node)).concat();
+    assert_eq!(gather(&catalog), []);
+
+    set_template(&mut catalog, Some(60_000));
+    for assign in gather(&catalog) {
+        apply(&mut catalog, AssignTopic { is_free: true, ..assign });
+    }
+    apply(&mut catalog, AddPartitions { topic: name("jobs"), partitions: 9 });
+    rebalance(&mut catalog);
+    assert_eq!(catalog.partition_owners(&name("jobs")).len(), 1);
+}
+
+#[test]
+fn a_topic_whose_partitions_producers_created_can_grow() {
+    let mut catalog = cluster(SPREAD_LEVEL);
+    create_on_first_use(&mut catalog, [0, 2]);
+    let fewer = AddPartitions { topic: name("jobs"), partitions: 2 };
+    catalog.apply(&Command::new(fewer.into(), WallMs(1))).expect_err("partition 2 exists");
+    apply(&mut catalog, AddPartitions { topic: name("jobs"), partitions: 6 });
+    assert_eq!(spread(&catalog), [2, 2, 2]);
+    assert_eq!(catalog.partition_count(&name("jobs")), Some(6));
+}
+
+#[test]
+fn a_failover_prefers_the_broker_whose_replicas_already_have_the_segments() {
+    let (mut catalog, nodes) = (Catalog::default(), [7, 8, 9, 10, 11].map(NodeId));
+    register_all(&mut catalog, &nodes, SPREAD_LEVEL);
+    for owner in nodes {
+        let (before, members) =
+            (crate::ReplicaSet::default(), catalog.wanted_replicas(owner, WallMs(1)));
+        let after = crate::ReplicaSet { epoch: 1, members, ..before.clone() };
+        apply(&mut catalog, crate::change::UpdateReplication::Replicas { owner, before, after });
+    }
+    apply(&mut catalog, queue("jobs", Some(10)));
+    apply(&mut catalog, LoseBroker { broker: NODES[1] });
+    assert_eq!(spread(&catalog), [2, 0, 4]);
 }

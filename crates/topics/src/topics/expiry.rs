@@ -45,6 +45,19 @@ impl Topics {
                 return;
             }
             self.remove_unused(now, &due).await;
+            self.gather_partitions(&due).await;
+        }
+    }
+
+    /// Moves this broker's partitions of the topics in `due` to the broker that can expire them.
+    async fn gather_partitions(&self, due: &[TopicName]) {
+        let (view, node) = (self.deps.catalog.view(), self.deps.catalog.node());
+        let due = due.iter().filter(|name| view.expires_after_idle_ms(name).is_some());
+        let moves: Vec<_> = due.flat_map(|name| view.plan_gather(name, node)).collect();
+        for assign in moves {
+            if let Err(fault) = self.deps.catalog.commit(assign).await {
+                tracing::warn!(%fault, "cannot move a partition of an idle topic yet");
+            }
         }
     }
 
