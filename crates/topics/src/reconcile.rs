@@ -28,7 +28,7 @@ type Mover = Arc<dyn TopicMover>;
 /// task. Call this before serving any request.
 pub fn start(topics: &Arc<Topics>, mover: Option<&Mover>) {
     let mut revisions = topics.deps.catalog.watch();
-    set_reconciled(topics, *revisions.borrow_and_update());
+    topics.deps.catalog.set_reconciled(*revisions.borrow_and_update());
     let view = topics.deps.catalog.view();
     topics.deps.store.retain(&|topic| !view.was_deleted(topic));
     let node = topics.deps.catalog.node();
@@ -64,15 +64,10 @@ pub fn start(topics: &Arc<Topics>, mover: Option<&Mover>) {
     tokio::spawn(run(Arc::downgrade(topics), mover.map(Arc::downgrade), revisions, view));
 }
 
-fn set_reconciled(topics: &Topics, revision: u64) {
-    topics.deps.catalog.set_reconciled(revision);
-    topics.reconciled.send_replace(revision);
-}
-
 /// Waits until this broker's topics reflect its current replica of the catalog.
 pub async fn wait_until_applied(topics: &Topics) {
     let revision = *topics.deps.catalog.watch().borrow();
-    let _ = topics.reconciled.subscribe().wait_for(|applied| *applied >= revision).await;
+    topics.deps.catalog.until_reconciled(revision).await;
 }
 
 /// Applies each new catalog revision until the broker stops.
@@ -89,7 +84,7 @@ async fn run(
         let mover = mover.as_ref().and_then(Weak::upgrade);
         ReconcilePass { topics: &topics, mover, before: &before, view: &view }.apply().await;
         before = view;
-        set_reconciled(&topics, revision);
+        topics.deps.catalog.set_reconciled(revision);
     }
 }
 

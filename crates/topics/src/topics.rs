@@ -53,7 +53,7 @@ use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::{Arc, Weak};
 use table::{Handle, Table, Unavailable};
 use tokio::sync::Semaphore;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::oneshot;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
@@ -80,8 +80,7 @@ pub struct Topics {
     /// broker.
     suspended: Mutex<HashSet<TopicId>>,
     schedules: Schedules,
-    /// The newest catalog revision that the reconciler has applied.
-    pub(crate) reconciled: watch::Sender<u64>,
+
     access: Arc<AccessControl>,
     availability: Arc<Availability>,
     remote: Option<Arc<dyn RemotePublisher>>,
@@ -196,7 +195,7 @@ impl Topics {
             uninitialized_branches: Mutex::new((TopicId(0), Vec::new())),
             suspended: Mutex::default(),
             schedules: Schedules::default(),
-            reconciled: watch::Sender::new(0),
+
             access: config.access,
             availability: config.availability,
             remote: config.remote,

@@ -3,10 +3,11 @@
 use super::TopicDeps;
 use crate::cluster_hooks::BrokerLease;
 use danube_broker_node::CatalogClient;
+use danube_catalog::Catalog;
 use danube_core::intent::Persistence;
 use danube_core::{Epoch, TopicId};
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::task::Context;
 use tokio::sync::futures::OwnedNotified;
 
@@ -15,6 +16,10 @@ pub(crate) struct OwnershipCheck {
     lease: Arc<dyn BrokerLease>,
     catalog: CatalogClient,
     topic: (TopicId, Epoch),
+    /// The view in which the topic was last looked up.
+    view: Weak<Catalog>,
+    /// The topic's persistence in that view, or `None` if the topic is not in its epoch there.
+    persistence: Option<Persistence>,
     renewed: Option<Pin<Box<OwnedNotified>>>,
 }
 
@@ -23,7 +28,14 @@ impl OwnershipCheck {
     /// no check.
     pub(crate) fn of(deps: &TopicDeps, topic: (TopicId, Epoch)) -> Option<OwnershipCheck> {
         let lease = Arc::clone(deps.lease.as_ref()?);
-        Some(OwnershipCheck { lease, catalog: deps.catalog.clone(), topic, renewed: None })
+        Some(OwnershipCheck {
+            lease,
+            catalog: deps.catalog.clone(),
+            topic,
+            view: Weak::new(),
+            persistence: None,
+            renewed: None,
+        })
     }
 
     /// Returns whether this broker certainly owns the topic. If not, `cx` is woken at the next
@@ -31,9 +43,14 @@ impl OwnershipCheck {
     pub(crate) fn is_confirmed(&mut self, cx: &mut Context<'_>) -> bool {
         // Read the lease first, so that the catalog view is at least as recent as the renewal.
         let (has_lease, view) = (self.lease.is_held(), self.catalog.view());
-        let is_confirmed = view.topic_by_id(self.topic.0).is_some_and(|(_, topic)| {
-            topic.epoch == self.topic.1 && (has_lease || topic.persistence() == Persistence::Wal)
-        });
+        if self.view.as_ptr() != Arc::as_ptr(&view) {
+            let (id, epoch) = self.topic;
+            let current = view.topic_by_id(id).filter(|(_, topic)| topic.epoch == epoch);
+            self.persistence = current.map(|(_, topic)| topic.persistence());
+            self.view = Arc::downgrade(&view);
+        }
+        let is_confirmed =
+            self.persistence.is_some_and(|level| has_lease || level == Persistence::Wal);
         self.renewed = (!is_confirmed).then(|| Box::pin(self.lease.next_renewal()));
         if self.renewed.as_mut().is_some_and(|renewed| renewed.as_mut().poll(cx).is_ready()) {
             cx.waker().wake_by_ref();
