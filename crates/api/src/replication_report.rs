@@ -72,7 +72,7 @@ pub(crate) fn redundancy(
         ObservedLog {
             in_sync: in_sync.map(|copy| NodeId(copy.broker)).collect(),
             has_majority: report.has_majority,
-            is_uploaded: report.lag_ms.is_some(),
+            is_uploaded: report.lag_ms.is_some() && !report.lacks_objects,
         }
     });
     view.redundancy(owner, observed.as_ref())

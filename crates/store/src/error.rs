@@ -193,6 +193,9 @@ pub enum ReadError {
     /// Too many reads are waiting for the disk.
     #[error("too many reads are waiting for the disk; try again in a moment")]
     Busy,
+    /// The upload that the next message was waiting for has failed.
+    #[error("the next message has not been replicated or uploaded yet; try again in a moment")]
+    NotUploaded,
     /// Reading the file failed.
     #[error("cannot read offset {offset} of topic {topic} from {}: {error}; try again, then check the disk", path.display())]
     Io {
@@ -218,7 +221,7 @@ impl ReadError {
     /// Returns the error class, which tells the caller whether to retry.
     pub fn kind(&self) -> FaultKind {
         match self {
-            ReadError::Busy => FaultKind::Exhausted,
+            ReadError::Busy | ReadError::NotUploaded => FaultKind::Exhausted,
             ReadError::Io { .. } | ReadError::Closed => FaultKind::Retry,
             ReadError::TopicDeleted(_) => FaultKind::NotFound,
             ReadError::Damaged(_) => FaultKind::Internal,

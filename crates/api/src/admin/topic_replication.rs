@@ -6,6 +6,7 @@ use danube_broker_access::guard::Caller;
 use danube_catalog::Catalog;
 use danube_core::intent::Persistence;
 use danube_core::{Fault, NodeId, TopicName};
+use danube_wire::peer::ReadPartition;
 use danube_wire::proto::control;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -23,8 +24,11 @@ pub(super) async fn describe(
     let (partitions, view) = (deps.catalog.partitions(&name)?, deps.catalog.view());
     let topic = partitions.first().and_then(|first| view.topic(first));
     let topic = topic.ok_or_else(|| Fault::not_found(format!("topic `{name}` was deleted")))?;
-    let owners =
-        if view.is_replicated(&name, topic) { owners(&view, &name) } else { BTreeSet::new() };
+    let owners = if view.is_replicated(&name, topic) {
+        view.partition_owners(&name)
+    } else {
+        BTreeSet::new()
+    };
     let reports = deps.status.health.replication_reports(&owners).await;
     let weakest = owners.iter().map(|owner| redundancy(&view, *owner, reports.get(owner))).min();
     let may_see_details = caller.may_manage_cluster(&deps.access, &view);
@@ -47,10 +51,6 @@ pub(super) fn warning(view: &Catalog, name: &TopicName) -> Option<String> {
     view.replication_warning(name, view.topic(view.partitions(name).first()?)?)
 }
 
-fn owners(view: &Catalog, name: &TopicName) -> BTreeSet<NodeId> {
-    view.partitions(name).iter().filter_map(|name| Some(view.topic(name)?.owner)).collect()
-}
-
 /// Waits for a topic's messages to be replicated, before and after its persistence is set.
 pub(super) struct ReplicationWait {
     /// `None` if the new persistence does not rely on replication.
@@ -62,7 +62,7 @@ impl ReplicationWait {
     /// would refuse publishes during the upload, and could fail over without that history.
     ///
     /// # Errors
-    /// `Precondition` if the history is not replicated in time.
+    /// `Precondition` if the history is not replicated in time, or the error of reading it.
     pub(super) async fn begin(
         deps: &AdminDeps,
         name: &TopicName,
@@ -73,9 +73,14 @@ impl ReplicationWait {
         let wait =
             ReplicationWait { deadline: is_needed.then(|| Instant::now() + REPLICATION_TIMEOUT) };
         let topic = view.partitions(name).first().and_then(|first| view.topic(first));
-        if topic.is_some_and(|topic| topic.persistence() == Persistence::Wal)
-            && let Some(owner) = wait.lagging_owner(deps, name).await
-        {
+        if !is_needed || topic.is_none_or(|topic| topic.persistence() != Persistence::Wal) {
+            return Ok(wait);
+        }
+        // A damaged topic fails this read. Replicating it would stop the upload of its whole log.
+        deps.partitions
+            .read(name, ReadPartition { records_max: 1, bytes_max: 1, start: None })
+            .await?;
+        if let Some(owner) = wait.lagging_owner(deps, name).await {
             return Err(Fault::precondition(format!(
                 "broker {owner} has not finished replicating its log, so nothing was changed; run \
                  the command again once danube ctl cluster status shows its copies in sync"
@@ -94,7 +99,7 @@ impl ReplicationWait {
     }
 
     async fn lagging_owner(&self, deps: &AdminDeps, name: &TopicName) -> Option<NodeId> {
-        let (deadline, owners) = (self.deadline?, owners(&deps.catalog.view(), name));
+        let (deadline, owners) = (self.deadline?, deps.catalog.view().partition_owners(name));
         deps.status.health.wait_for_uploads(&owners, deadline).await.err()
     }
 }

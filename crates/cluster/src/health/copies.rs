@@ -25,6 +25,7 @@ impl HealthMonitor {
             disk_bytes: usage.iter().map(|replica| replica.disk_bytes).sum(),
             scrubbed_bytes: counters.scrubbed_bytes,
             repairs: counters.repairs,
+            lacks_objects: self.storage.is_remote_log_damaged(),
         })
     }
 

@@ -256,6 +256,11 @@ impl RemoteStorage {
             .or_else(|| (!state.phase().is_healthy()).then(|| state.cause()))
     }
 
+    /// Returns whether the remote log is known to lack an object that a restore needs.
+    pub fn is_remote_log_damaged(&self) -> bool {
+        self.state.borrow().damage().is_some()
+    }
+
     fn check_buffer(&self) -> Result<(), Fault> {
         let why = match &*self.buffer.lock() {
             Some((true, why)) => why.borrow().clone(),

@@ -223,6 +223,38 @@ async fn an_owner_with_a_corrupt_stub_rebuilds_its_log_at_its_start() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_damaged_topic_is_not_made_replicated() {
+    let (mut cluster, owner) = Cluster::replicated("audit_log --persistence wal");
+    cluster.publish_large(0..5).await;
+    let files = files_below(&cluster.nodes[owner].data_dir().join("wal"));
+    let journal = files.iter().find(|path| path.extension().is_some_and(|end| end == "log"));
+    cluster.ok(&format!("topics configure {JOBS} --persistence tier"));
+    cluster.ok(&format!("topics configure {JOBS} --persistence wal"));
+    damage_file(journal.unwrap(), 250_000, false);
+    cluster.publish_large(5..45).await;
+    let blobs = cluster.replica_dir(owner, owner).join("blobs");
+    cluster.until("the segments are replicated", |_| files_below(&blobs).len() >= 4);
+    // The restart empties the cache, so that the next read finds the damage.
+    cluster.nodes[owner].kill();
+    cluster.nodes[owner].restart();
+    assert_ne!(cluster.ctl(&format!("topics peek {JOBS} --from earliest -n 5")).code, 0);
+    cluster.refused(&format!("topics configure {JOBS} --persistence tier"), "damaged");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_owners_upload_their_logs_again_if_all_replicas_are_missing() {
+    let (mut cluster, owner, _) = with_replicated_segment().await;
+    cluster.kill_all();
+    for node in &cluster.nodes {
+        std::fs::remove_dir_all(node.data_dir().join("replicas")).unwrap();
+    }
+    cluster.restart_all();
+    cluster.until_healthy();
+    cluster.lose_disk(owner);
+    cluster.consume_large("history", 0..45).await;
+}
+
 /// Returns a cluster with 45 messages, their owner, and its oldest segment.
 async fn with_replicated_segment() -> (Cluster, usize, PathBuf) {
     let (cluster, owner) = Cluster::replicated("audit_log");

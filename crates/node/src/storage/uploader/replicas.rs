@@ -2,10 +2,11 @@
 
 use super::{Destination, LEADER_TIMEOUT, UploadSupervisor, UploaderError};
 use danube_broker_telemetry::Clock;
-use danube_catalog::ReplicaSet;
 use danube_catalog::change::UpdateReplication;
+use danube_catalog::{Catalog, ReplicaSet, Topic};
 use danube_meta::Meta;
 use danube_protocol::admission::UploadPhase;
+use danube_protocol::session::Interruption;
 use danube_tier::{CatalogSnapshotFn, RemoteStore, UploadError, UploadProgress};
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -13,6 +14,8 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 const ISOLATION_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// The longest pause between attempts to upload a damaged log that has no other copy.
+const DAMAGE_RETRY_DELAY: Duration = Duration::from_hours(1);
 
 impl UploadSupervisor {
     /// Waits until a broker that still serves its topics reaches neither a majority of its replicas nor
@@ -39,20 +42,50 @@ impl UploadSupervisor {
         }
     }
 
-    /// Gives up a damaged log if the replicas have a complete copy. Otherwise the upload is retried.
+    /// Gives up a damaged log if the replicas have a complete copy. Otherwise the upload is retried
+    /// once the damaged topic may be gone.
     pub(super) async fn on_damage(
         &self,
         store: &RemoteStore,
         damage: UploadError,
     ) -> UploaderError {
         let is_incomplete = self.meta.view().recorded_replica_set(self.meta.node()).is_incomplete;
-        if is_incomplete || !matches!(danube_tier::remote_log_end(store).await, Ok(Some(_))) {
+        let Ok(remote_end) = danube_tier::remote_log_end(store).await else { return damage.into() };
+        if is_incomplete || remote_end.is_none() {
+            // Each attempt leaves WAL chunks in the replicas, which only a checkpoint deletes.
+            self.report(Interruption::Retrying(format!(
+                "{damage}; delete the damaged topic, or set its persistence to wal"
+            )));
+            self.until_a_topic_is_unprotected().await;
             return damage.into();
         }
         // If this fails, the next start has to find the damage by itself.
         let marker = self.dir.join(danube_tier::DAMAGED_FILE);
         let _ = tokio::task::spawn_blocking(|| std::fs::write(marker, [])).await;
         UploaderError::Repairable(damage)
+    }
+
+    /// Waits until one of this broker's replicated topics is deleted, moved or set to `wal`.
+    async fn until_a_topic_is_unprotected(&self) {
+        let (node, view) = (self.meta.node(), self.meta.view());
+        let is_protected =
+            |topic: &Topic| topic.owner == node && topic.persistence().needs_object_store();
+        let protected: Vec<_> = view
+            .topics()
+            .filter(|(_, topic)| is_protected(topic))
+            .map(|(_, topic)| topic.id)
+            .collect();
+        drop(view);
+        let all_remain = |view: &Catalog| {
+            Some(
+                protected
+                    .iter()
+                    .all(|id| view.topic_by_id(*id).is_some_and(|(_, topic)| is_protected(topic))),
+            )
+        };
+        let _ =
+            tokio::time::timeout(DAMAGE_RETRY_DELAY, self.wait_for_change(&Some(true), all_remain))
+                .await;
     }
 
     /// Records in the catalog when a replica group that was formed again has the whole log.

@@ -52,7 +52,7 @@ impl TopicLog {
                 let log = self.clone();
                 let retry = move |stored| match stored {
                     Ok(()) => _ = log.read_deliverable(from, limit, done),
-                    Err(_) => done(Err(ReadError::Busy)),
+                    Err(_) => done(Err(ReadError::NotUploaded)),
                 };
                 self.shared.deferred_acks.object_store.push(lsn, Box::new(retry));
             }
