@@ -5,6 +5,7 @@ import asyncio
 from danube_tasks import Client, Refused
 from danube_tasks.testing import local_broker
 from support import JOBS, Case, done
+from test_connections import disguised
 
 RIGHTS = """
 namespaces: [eve, payments]
@@ -44,7 +45,7 @@ class Attacks(Case):
         for _ in range(2):
             asking = asyncio.create_task(self.client.request("jobs"))
             ctx = await puppet.next()
-            await bob.submit("jobs-replies", "forged", attributes={"x-danube-correlation-id": known})
+            await bob.publish("jobs-replies", "forged", attributes={"x-danube-correlation-id": known})
             ctx.then(done)
             self.assertEqual(await asking, "done")
             known = ctx.attributes["x-danube-correlation-id"]
@@ -64,6 +65,6 @@ class Attacks(Case):
         await ctx.progress("undisturbed")
 
     async def test_a_token_does_not_leave_the_machine_without_tls(self):
-        async with Client("http://192.0.2.1:6650", token="secret") as client:
+        async with Client(disguised(self.broker.url).replace("https", "http"), token="secret") as client:
             with self.assertRaisesRegex(Refused, "use https://"):
                 await client.submit("jobs")

@@ -4,6 +4,7 @@ import base64
 import sys
 import tempfile
 import time
+from pathlib import Path
 
 import grpc
 
@@ -11,6 +12,8 @@ from support import JOBS, Case, done, protoc, soon
 
 with tempfile.TemporaryDirectory() as _stubs:
     protoc(f"--python_out={_stubs}", f"--grpc_python_out={_stubs}", "danube/api.proto")
+    # As a regular package, the stubs take precedence over the upstream client, which has the same name.
+    Path(_stubs, "danube/__init__.py").touch()
     sys.path.insert(0, _stubs)
     from danube import api_pb2 as api
     from danube import api_pb2_grpc as stubs

@@ -1,24 +1,53 @@
-"""Durable tasks for asyncio, on the Danube message broker.
+"""Durable tasks for Python, on the Danube message broker.
 
 A `Client` submits tasks and runs `worker` functions. Broken connections, restarts and failovers are waited out; every
 decision about a task is the broker's. `danube_tasks.testing` has a broker for tests.
 """
 
-from ._client import Client, run
-from ._errors import DanubeError, LeaseLost, NoResponder, Refused, RequestFailed, ResponderLost
-from ._message import Options, TaskInfo
-from ._worker import Context, Worker, worker
+from ._client import Client
+from ._context import Context, SyncContext
+from ._errors import (
+    DanubeError,
+    InvalidPayload,
+    LeaseLost,
+    NoResponder,
+    PermanentError,
+    Refused,
+    RequestFailed,
+    ResponderLost,
+    ResultExpired,
+    TaskFailed,
+)
+from ._message import Options
+from ._run import run
+from ._subscription import Message, SubscribeOptions, Subscription
+from ._sync import SyncClient, SyncMessage, SyncSubscription
+from ._task import Attempt, TaskError, TaskInfo
+from ._worker import Worker, worker
 
 __all__ = [
+    "Attempt",
     "Client",
     "Context",
     "DanubeError",
+    "InvalidPayload",
     "LeaseLost",
+    "Message",
     "NoResponder",
     "Options",
+    "PermanentError",
     "Refused",
     "RequestFailed",
     "ResponderLost",
+    "ResultExpired",
+    "SubscribeOptions",
+    "Subscription",
+    "SyncClient",
+    "SyncContext",
+    "SyncMessage",
+    "SyncSubscription",
+    "TaskError",
+    "TaskFailed",
     "TaskInfo",
     "Worker",
     "run",

@@ -4,17 +4,17 @@ Law: a token goes over TLS, or to this machine.
 """
 
 import asyncio
-import ipaddress
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import nullcontext
 from typing import Any, TypeVar
 from urllib.parse import urlsplit
 
-import grpc
-
-from ._errors import Away, Refused
-from ._session import Session, error_of
-from ._wire import SESSION, BrokerFrame, ClientFrame, messages_of
+from ._dial import is_this_machine
+from ._errors import Away, DanubeError, Refused
+from ._grpc import Channel
+from ._session import Session
+from ._wire import SESSION, messages_of
 
 log = logging.getLogger("danube_tasks")
 T = TypeVar("T")
@@ -23,18 +23,8 @@ T = TypeVar("T")
 LOOKUP_S = 2.0
 # The interval between checks for partitions that were added to a topic, in seconds.
 GROWTH_CHECK_S = 2.0
-# A worker has 15 s to claim its tasks from the next broker, so silence is noticed and connections are tried well within that.
-_CHANNEL = {
-    "grpc.keepalive_time_ms": 2_000,
-    "grpc.keepalive_timeout_ms": 5_000,
-    "grpc.http2.ping_timeout_ms": 5_000,
-    "grpc.http2.max_pings_without_data": 0,
-    "grpc.initial_reconnect_backoff_ms": 100,
-    "grpc.max_reconnect_backoff_ms": 1_000,
-    "grpc.max_receive_message_length": 64 << 20,
-    "grpc.use_local_subchannel_pool": 1,
-    "grpc.primary_user_agent": "danube-tasks",
-}
+# Lookups that run at a time. With more, they would time out waiting for each other.
+LOOKUPS_MAX = 64
 
 
 class Cluster:
@@ -42,7 +32,9 @@ class Cluster:
         self._token, self._ca = token, ca
         # The first is asked first; the others are learnt from lookups.
         self._urls = [url if "://" in url else f"{'https' if token or ca else 'http'}://{url}"]
-        self._channels: dict[str, Any] = {}
+        self._channels: dict[str, Channel] = {}
+        self._lookups = asyncio.Semaphore(LOOKUPS_MAX)
+        self._is_closed = False
         self._sessions: dict[tuple[str, str], Session] = {}
         # Why the latest try has failed, for who gives up.
         self.trouble: Away | None = None
@@ -64,17 +56,19 @@ class Cluster:
         return await self.persistently(lambda: self._call(name, limit_s, fields))
 
     async def _call(self, name: str, limit_s: float, fields: dict[str, Any]) -> Any:
+        async with self._lookups if limit_s == LOOKUP_S else nullcontext():
+            return await self.call_once(name, limit_s, fields)
+
+    async def call_once(self, name: str, limit_s: float, fields: dict[str, Any]) -> Any:
+        """Calls one broker. After `Away`, the next call goes to another."""
         url, (asked, answered) = self._urls[0], messages_of(name)
-        method = self._channel(url).unary_unary(name, asked.SerializeToString, answered.FromString)
-        call = method(asked(**fields), timeout=limit_s, metadata=self._metadata())
         try:
-            answer = await call
-        except grpc.aio.AioRpcError as status:
-            error = error_of(url, status)
-            if isinstance(error, Away) and self._urls[0] == url:
+            response, headers = await self._channel(url).unary(name, self._metadata(), asked(**fields).SerializeToString(), limit_s)
+        except Away:
+            if self._urls[0] == url:
                 self._urls.append(self._urls.pop(0))
-            raise error from None
-        others = (await call.initial_metadata()).get("x-danube-brokers") or ""
+            raise
+        answer, others = answered.FromString(response), headers.get(b"x-danube-brokers", b"").decode()
         self._urls += [other for other in others.split(",") if other and other not in self._urls]
         return answer
 
@@ -111,36 +105,34 @@ class Cluster:
         session = self._sessions.get((url, behind))
         if session is None or session.error:
             metadata = self._metadata() + ([("x-danube-broker-url", behind)] if behind else [])
-            method = self._channel(url).stream_stream(SESSION, ClientFrame.SerializeToString, BrokerFrame.FromString)
-            session = self._sessions[url, behind] = Session(url, method(metadata=metadata))
+            stream = await self._channel(url).open(SESSION, metadata)
+            session = self._sessions.get((url, behind))
+            if session is None or session.error:
+                session = self._sessions[url, behind] = Session(url, stream)
+            else:
+                stream.cancel()
         return session
 
     async def close(self) -> None:
-        await cancel(*(session.running for session in self._sessions.values()))
+        self._is_closed = True
         while self._channels:
-            await self._channels.popitem()[1].close()
+            self._channels.popitem()[1].close()
 
     def _metadata(self) -> list[tuple[str, str]]:
         token = self._token() if callable(self._token) else self._token
+        if token and not (token.isascii() and token.strip().isprintable()):
+            raise Refused("the token has characters that no token contains; pass only the token itself")
         return [("x-danube-native", "1")] + ([("authorization", f"Bearer {token.strip()}")] if token else [])
 
-    def _channel(self, url: str) -> Any:
+    def _channel(self, url: str) -> Channel:
+        if self._is_closed:
+            raise DanubeError("the client was closed")
         if url not in self._channels:
-            parts, options = urlsplit(url), list(_CHANNEL.items())
-            if parts.scheme == "https":
-                self._channels[url] = grpc.aio.secure_channel(parts.netloc, grpc.ssl_channel_credentials(self._ca), options)
-            elif self._token and not _is_this_machine(parts.hostname or ""):
+            parts = urlsplit(url)
+            if parts.scheme != "https" and self._token and not is_this_machine(parts.hostname or ""):
                 raise Refused(f"a token is not sent to {url}, where anybody on the way could read it; use https://")
-            else:
-                self._channels[url] = grpc.aio.insecure_channel(parts.netloc, options)
+            self._channels[url] = Channel(url, self._ca)
         return self._channels[url]
-
-
-def _is_this_machine(host: str) -> bool:
-    try:
-        return ipaddress.ip_address(host).is_loopback
-    except ValueError:
-        return host == "localhost"
 
 
 async def cancel(*tasks: asyncio.Task[Any]) -> None:

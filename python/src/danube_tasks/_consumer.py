@@ -4,6 +4,10 @@ Law: it says goodbye only when it is closed, because that gives back all that it
 """
 
 import asyncio
+import os
+import re
+import secrets
+import socket
 from contextlib import suppress
 from typing import Any
 
@@ -14,6 +18,10 @@ from ._wire import PASSING
 
 # How long the answer to a goodbye is waited for, in seconds.
 GOODBYE_S = 5.0
+
+
+def unique_name() -> str:
+    return f"{re.sub(r'[^A-Za-z0-9-]', '-', socket.gethostname())}-{os.getpid()}-{secrets.token_hex(3)}"
 
 
 class Consumer:
@@ -96,6 +104,8 @@ class Consumer:
             del self._numbers[session]
             concerned = list(self._asked.values())
         else:
+            if warning := getattr(answer, "warning", ""):
+                log.warning("%s", warning)
             concerned = [self._asked[answer.topic]] if answer.topic in self._asked else []
             if getattr(answer, "why", None) in PASSING and answer.topic not in self._keepers and not self._is_closed:
                 self._keepers[answer.topic] = asyncio.create_task(self._keep(answer.topic, None))

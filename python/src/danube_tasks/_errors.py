@@ -25,5 +25,27 @@ class RequestFailed(DanubeError):
     """The worker raised an exception; this has its words."""
 
 
+class PermanentError(DanubeError):
+    """Raised by a handler to fail its task without a retry."""
+
+
+class InvalidPayload(PermanentError):
+    """A payload does not match its schema, its content type or the requested type."""
+
+
+class TaskFailed(DanubeError):
+    """The task ended without a result. `type`, `message` and `traceback` describe the error of its last attempt."""
+
+    def __init__(self, text: str, task: str = "", state: str = "", type: str = "", message: str = "", traceback: str = "") -> None:
+        super().__init__(text)
+        self.task, self.state, self.type, self.message, self.traceback = task, state, type, message, traceback
+        if traceback:
+            self.add_note(f"In the worker:\n{traceback.rstrip()}")
+
+
+class ResultExpired(DanubeError):
+    """The task has finished, and its result is no longer kept."""
+
+
 class Away(DanubeError):
     """No broker serves it at the moment. The package tries again by itself."""

@@ -21,8 +21,8 @@ class Lease:
         self.offset: int = delivered.offset
         self.range: dict[str, int] = {"first": self.offset, "count": 1, "attempt": delivered.attempt, "epoch": deliveries.epoch}
         self.is_lost = False
-        # Is cancelled when the lease is lost.
-        self.running: asyncio.Task[None] | None = None
+        self.has_started = False
+        self.on_lost: Callable[[], None] | None = None
         self._leases, self._length_ms = leases, deliveries.lease_ms
         self._credit: Queue | None = queue
         self._timer: asyncio.TimerHandle | None = None
@@ -41,8 +41,34 @@ class Lease:
             self._credit.make_room(1)
             self._credit = None
 
-    def end(self) -> None:
+    def hand_over(self) -> None:
+        """Stops renewing the lease of a prefetched message, and leaves the application one full lease to settle it."""
         self.make_room()
+        if not self._length_ms:
+            return self.end()
+        if queue := self._queue():
+            queue.settle()[0].extensions.add(range=self.range, by_ms=self._length_ms)
+        self._renew_within(0)
+        self._timer = asyncio.get_running_loop().call_later(self._length_ms / 1000, self.lose)
+
+    def finish(self, add: Callable[[Any], object], size: int) -> None:
+        """Sends the ack or nack that `add` writes until the broker confirms it, and then ends the lease."""
+        if not self._length_ms:
+            self.end()
+        elif queue := self._queue():
+            settle, answer = queue.settle(shared_size=size)
+            add(settle)
+            answer.add_done_callback(lambda _: self._finished(answer.result(), add, size))
+        else:
+            self._finished(None, add, size)
+
+    def _finished(self, settled: Any, add: Callable[[Any], object], size: int) -> None:
+        if settled and not settled.failure:
+            self.end()
+        else:
+            asyncio.get_running_loop().call_later(AGAIN_S, self.finish, add, size)
+
+    def end(self) -> None:
         self._length_ms = 0
         self._renew_within(0)
         if self._leases.held.get((self.topic, self.offset)) is self:
@@ -51,8 +77,8 @@ class Lease:
     def lose(self) -> None:
         self.is_lost = True
         self.end()
-        if self.running:
-            self.running.cancel()
+        if self.on_lost:
+            self.on_lost()
 
     async def say(self, add: Callable[[Any], object], size: int = 0) -> None:
         """Returns once the broker has what `add` puts into a settlement. What has a size may be refused."""
@@ -95,6 +121,10 @@ class Leases:
         self.queues: dict[str, Queue] = {}
         self.held: dict[tuple[str, int], Lease] = {}
         self._start = start
+
+    def lose_all(self) -> None:
+        for lease in list(self.held.values()):
+            lease.lose()
 
     def joined(self, queue: Queue) -> None:
         is_back = queue.topic in self.queues

@@ -1,20 +1,21 @@
 """Values as payloads, and options as the attributes that any client could set."""
 
 import json
-import math
+import re
 import time
 from collections.abc import Mapping
-from dataclasses import dataclass
-from datetime import datetime, timedelta
+from datetime import UTC, datetime
 from typing import Any, Literal, TypedDict
 
-PREFIX = "x-danube-"
+from ._duration import Duration, millis, stored_rate
+from ._errors import Refused
 
-Duration = float | timedelta
+PREFIX = "x-danube-"
+PARTITION = re.compile(r"-part-\d+$")
 
 
 class Options(TypedDict, total=False):
-    """What a task asks of its queue. Durations are seconds, or a `timedelta`."""
+    """What a task asks of its queue. Durations are seconds, a `timedelta`, or text such as "5 min"."""
 
     key: str
     """Whose work it is. Keys take turns, and the next three are of the key; what the topic says counts first."""
@@ -25,7 +26,7 @@ class Options(TypedDict, total=False):
     cost: int
     priority: Literal["urgent", "high", "normal", "bulk"]
     delay: Duration
-    at: datetime
+    at: datetime | str
     dedup: str
     """Tasks that have the same are the same job."""
     keep: Literal["first", "latest", "once_more"]
@@ -33,38 +34,36 @@ class Options(TypedDict, total=False):
     root: str
     """The tree that it belongs to, and is cancelled with."""
     attributes: Mapping[str, str]
+    schema: str
+    """The subject whose latest version encodes the data. The default is the topic's subject."""
 
 
-@dataclass(frozen=True)
-class TaskInfo:
-    """How a task stands with one subscription, as `danube ctl tasks get` shows it."""
-
-    id: str
-    subscription: str
-    state: str
-    detail: str
-    worker: str
-    attempts: int
-    status: str
-    root: str
-    parent: str
+def unix_ms(moment: datetime | str) -> int:
+    """Converts a time. Without a zone, a `datetime` is local time, and text is UTC."""
+    if isinstance(moment, str):
+        try:
+            moment = datetime.fromisoformat(moment.strip().upper())
+        except ValueError:
+            raise ValueError(f"{moment!r} is not a time; write for example 2027-03-01T09:30:00Z or 2027-03-01") from None
+        moment = moment.replace(tzinfo=moment.tzinfo or UTC)
+    return millis(moment.timestamp())
 
 
-def millis(duration: Duration) -> int:
-    return max(0, math.ceil(1000 * (duration.total_seconds() if isinstance(duration, timedelta) else duration)))
+def _choice(value: object) -> str:
+    return re.sub("[- ]", "_", str(value).strip().lower())
 
 
 _ATTRIBUTES: dict[str, tuple[str, Any]] = {
     "key": ("fairness-key", str),
     "weight": ("fairness-weight", str),
     "concurrency": ("concurrency", str),
-    "rate": ("rate", str),
+    "rate": ("rate", stored_rate),
     "cost": ("compute-cost-units", str),
-    "priority": ("priority", str),
+    "priority": ("priority", _choice),
     "delay": ("deliver-at-ms", lambda delay: millis(time.time()) + millis(delay)),
-    "at": ("deliver-at-ms", lambda at: millis(at.timestamp())),
+    "at": ("deliver-at-ms", unix_ms),
     "dedup": ("dedup-key", str),
-    "keep": ("dedup-keep", str),
+    "keep": ("dedup-keep", _choice),
     "dedup_window": ("dedup-window-ms", millis),
     "root": ("root-msg-id", str),
 }
@@ -75,7 +74,7 @@ def attributes_of(options: Options) -> dict[str, str]:
     for option, value in options.items():
         if option not in Options.__optional_keys__:
             raise TypeError(f"`{option}` is no option of a task; there are {', '.join(Options.__annotations__)}")
-        if option != "attributes" and value is not None:
+        if option in _ATTRIBUTES and value is not None:
             name, convert = _ATTRIBUTES[option]
             attributes[PREFIX + name] = str(convert(value))
     return attributes
@@ -86,9 +85,28 @@ def topic_name(topic: str) -> str:
     return topic if topic.startswith("/") else f"/{topic}" if "/" in topic else f"/default/{topic}"
 
 
-def encode(value: Any) -> bytes:
-    """Bytes as they are, anything else as JSON."""
-    return value if isinstance(value, bytes) else json.dumps(value).encode()
+def task_id(task: str) -> str:
+    """`jobs@7` is `/default/jobs@7`."""
+    return topic_name(task.strip()) if "@" in task else task
+
+
+def split_task_id(task: str) -> tuple[str, int]:
+    """Returns the partition and the offset of a task."""
+    topic, _, offset = task.strip().rpartition("@")
+    if not (topic and offset.isascii() and offset.isdigit() and len(offset) < 20):
+        raise Refused(f"{task!r} is not a task id, such as jobs@17 or /default/jobs@17")
+    return topic_name(topic), int(offset)
+
+
+def schedule_attributes(options: Options) -> dict[str, str]:
+    """Returns attributes that mean the same at every firing, and refuses options that cannot."""
+    attributes = attributes_of(options)
+    if PREFIX + "deliver-at-ms" in attributes:
+        raise Refused("a schedule takes no `delay` or `at`, which name a single time; shift its firings with `cron`")
+    if PREFIX + "dedup-key" in attributes:
+        # The queue's default window would drop the firings that follow a finished one.
+        attributes.setdefault(PREFIX + "dedup-window-ms", "0")
+    return attributes
 
 
 def decode(payload: bytes) -> Any:

@@ -6,22 +6,54 @@ Law: a message is stored once, however often it has to be sent: a batch that may
 import asyncio
 import secrets
 from collections import deque
+from collections.abc import Callable
+from dataclasses import dataclass
+from enum import Enum, auto
 from typing import Any
 
 from ._cluster import Cluster, cancel
-from ._errors import Away, Refused
+from ._errors import Away, DanubeError, Refused
+from ._io import Promise, log
+from ._message import PARTITION
 from ._session import FRAME_LEN, Session
 from ._wire import INVALID, PASSING
 
 BATCH_LEN = 1_000
 
-# A message, and who waits for its offset.
-Entry = tuple[Any, asyncio.Future[int]]
+
+class Purpose(Enum):
+    """Decides what kind of topic is created for a message, and whether the topic must store it."""
+
+    TASK = auto()
+    REQUEST = auto()
+    REPLY = auto()
+    MESSAGE = auto()
+
+
+@dataclass(slots=True)
+class Entry:
+    """A message, and the promise of its id."""
+
+    message: Any
+    stored: Promise
+    purpose: Purpose
+    value: Any
+    size: int = 0
+
+
+async def create_topic(cluster: Cluster, topic: str, purpose: Purpose) -> list[str]:
+    """Returns the partitions of a topic, which is created if it does not exist."""
+    if not (partitions := await cluster.partitions(topic)):
+        maker = Producer(cluster, topic)
+        await cluster.persistently(lambda: maker.attach(purpose))
+        maker.detach()
+    return partitions or [topic]
 
 
 class Producer:
-    def __init__(self, cluster: Cluster, topic: str, is_for_tasks: bool) -> None:
-        self.topic, self._cluster, self._is_for_tasks = topic, cluster, is_for_tasks
+    def __init__(self, cluster: Cluster, topic: str, on_invalid: Callable[[], None] = lambda: None) -> None:
+        self.topic, self._cluster, self._on_invalid = topic, cluster, on_invalid
+        self._is_volatile = False
         self._name = f"py-{secrets.token_hex(8)}"
         self._waiting: deque[Entry] = deque()
         self._sending: asyncio.Task[None] | None = None
@@ -33,16 +65,16 @@ class Producer:
     def is_idle(self) -> bool:
         return self._sending is None or self._sending.done()
 
-    async def send(self, message: Any) -> int:
-        stored: asyncio.Future[int] = asyncio.get_running_loop().create_future()
-        self._waiting.append((message, stored))
+    def send(self, entry: Entry) -> None:
+        self._waiting.append(entry)
         if self.is_idle():
             self._sending = asyncio.create_task(self._run())
-        return await stored
 
     async def close(self) -> None:
         if self._sending:
             await cancel(self._sending)
+        for entry in (*self._batch, *self._waiting):
+            entry.stored.set_exception(DanubeError("the client was closed; the message may still be stored"))
         self.detach()
 
     def detach(self) -> None:
@@ -51,20 +83,22 @@ class Producer:
             del session.listeners[number]
             session.frame().close_producers.add(producer=number)
 
-    async def attach(self) -> tuple[Session, int, asyncio.Queue[Any]]:
+    async def attach(self, purpose: Purpose) -> tuple[Session, int, asyncio.Queue[Any]]:
         """Opens it, and makes its topic if that is not there, or not any more."""
-        if self._is_for_tasks:
+        if purpose in (Purpose.TASK, Purpose.REQUEST):
             await self._cluster.queue(self.topic)
         session = await self._cluster.session(self.topic)
         number, answers = next(session.numbers), asyncio.Queue[Any]()
         session.listeners[number] = answers.put_nowait
         self._open = session, number, answers
-        delivery = "RELIABLE" if self._is_for_tasks else "NON_RELIABLE"
+        delivery = "NON_RELIABLE" if purpose is Purpose.REPLY else "RELIABLE"
         session.frame().open_producers.add(producer=number, topic=self.topic, producer_name=self._name, delivery=delivery)
         opened = await answers.get()
         if not hasattr(opened, "last_sequence"):
             raise self._failed(opened)
-        self._last = opened.last_sequence
+        self._last, self._is_volatile = opened.last_sequence, opened.is_volatile
+        if opened.warning and self._batch and purpose is not Purpose.REPLY:
+            log.warning("%s", opened.warning)
         return session, number, answers
 
     async def _run(self) -> None:
@@ -72,23 +106,28 @@ class Producer:
             self._batch, self._first, size = [], 0, 0
             while self._waiting and len(self._batch) < BATCH_LEN and size < FRAME_LEN:
                 self._batch.append(self._waiting.popleft())
-                size += self._batch[-1][0].ByteSize()
+                size += self._batch[-1].size
             try:
                 await self._cluster.persistently(lambda: self._publish(size))
             except Exception as error:
-                for _, stored in self._batch:
-                    if not stored.done():
-                        stored.set_exception(error)
+                for entry in self._batch:
+                    entry.stored.set_exception(error)
+        self._batch = []
 
     async def _publish(self, size: int) -> None:
-        if all(stored.done() for _, stored in self._batch):
+        if all(entry.stored.done() for entry in self._batch):
             return
-        session, number, answers = self._open or await self.attach()
+        if self._is_volatile and any(entry.purpose is Purpose.TASK for entry in self._batch):
+            # The topic may have been replaced by a queue since it was opened.
+            self.detach()
+        session, number, answers = self._open or await self.attach(self._batch[0].purpose)
+        if self._is_volatile:
+            self._refuse_tasks()
         if not 0 < self._first <= self._last:
             # Nothing of it is stored, so those are left out whose callers have given up.
-            self._batch, self._first = [it for it in self._batch if not it[1].done()], self._last + 1
-        if unanswered := dict(enumerate((stored for _, stored in self._batch), self._first)):
-            messages = [message for message, _ in self._batch]
+            self._batch, self._first = [it for it in self._batch if not it.stored.done()], self._last + 1
+        if unanswered := dict(enumerate((entry.stored for entry in self._batch), self._first)):
+            messages = [entry.message for entry in self._batch]
             session.frame(size).batches.add(producer=number, first_sequence=self._first, messages=messages)
         while unanswered:
             answer = await answers.get()
@@ -100,10 +139,21 @@ class Producer:
                 if stored is None or stored.done():
                     continue
                 if is_stored:
-                    stored.set_result(answer.first_offset + index)
+                    stored.set_result(f"{self.topic}@{answer.first_offset + index}")
                 else:
+                    self._on_invalid()
                     stored.set_exception(Refused(answer.reason))
         self._last = self._first + len(self._batch) - 1
+
+    def _refuse_tasks(self) -> None:
+        topic = PARTITION.sub("", self.topic)
+        reason = (
+            f"topic {topic} keeps nothing, so the task could be lost; delete it and run "
+            f"`danube ctl topics create {topic} --intent task_queue`, or use `publish` for messages that may be lost"
+        )
+        for entry in self._batch:
+            if entry.purpose is Purpose.TASK:
+                entry.stored.set_exception(Refused(reason))
 
     def _failed(self, answer: Any) -> Exception:
         self.detach()

@@ -12,7 +12,7 @@ from typing import Any
 from ._cluster import Cluster
 from ._consumer import Consumer
 from ._message import PREFIX
-from ._producer import Producer
+from ._producer import Purpose, create_topic
 from ._session import Queue
 
 # Replies that may be on their way.
@@ -41,11 +41,7 @@ class Replies:
             self._waiting.pop(correlation, None)
 
     async def _listen(self, cluster: Cluster, topic: str) -> None:
-        if not (partitions := await cluster.partitions(topic)):
-            maker = Producer(cluster, topic, is_for_tasks=False)
-            await cluster.persistently(maker.attach)
-            maker.detach()
-        await self.consumer.follow(topic, partitions or [topic])
+        await self.consumer.follow(topic, await create_topic(cluster, topic, Purpose.REPLY))
 
     def delivered(self, queue: Queue, deliveries: Any) -> None:
         for delivered in deliveries.messages:

@@ -10,19 +10,14 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any, Protocol
 
-import grpc
-
-from ._errors import Away, DanubeError, Refused
-from ._wire import ClientFrame
+from ._errors import Away, DanubeError
+from ._grpc import Stream
+from ._wire import BrokerFrame, ClientFrame
 
 # Bytes of payloads after which another frame begins.
 FRAME_LEN = 1 << 20
-
-_FINAL = {"INVALID_ARGUMENT", "NOT_FOUND", "ALREADY_EXISTS", "FAILED_PRECONDITION", "PERMISSION_DENIED", "UNAUTHENTICATED", "UNIMPLEMENTED"}
-
-
-def error_of(url: str, status: grpc.aio.AioRpcError) -> DanubeError:
-    return Refused(status.details()) if status.code().name in _FINAL else Away(f"broker at {url}: {status.details()}")
+# What each entry of a settlement counts as, so that a frame has fewer than the 10,000 that the broker accepts.
+ENTRY_LEN = 128
 
 
 class Receiver(Protocol):
@@ -34,7 +29,7 @@ class Receiver(Protocol):
 
 
 class Session:
-    def __init__(self, url: str, call: Any) -> None:
+    def __init__(self, url: str, stream: Stream) -> None:
         self.error: DanubeError | None = None
         self.numbers = itertools.count(1)
         # By the number of a producer or a consumer: who hears its answers, and at last the session's error.
@@ -44,44 +39,28 @@ class Session:
         self._queues: dict[int, Queue] = {}
         self._frames: deque[Any] = deque()
         self._frame_len = 0
-        self._has_frames = asyncio.Event()
-        self.running = asyncio.create_task(self._run(url, call))
+        self._stream = stream
+        stream.on_message = lambda message: self._take(BrokerFrame.FromString(message))
+        stream.ended.add_done_callback(lambda ended: self._end(ended.result() or Away(f"the session with {url} has ended")))
 
     def frame(self, size: int = 0) -> Any:
         """The frame to which something of about `size` bytes is added."""
         if not self._frames or self._frame_len > FRAME_LEN:
             self._frames.append(ClientFrame())
             self._frame_len = 0
-            self._has_frames.set()
+            asyncio.get_running_loop().call_soon(self._write)
         self._frame_len += size
         return self._frames[-1]
 
-    async def _run(self, url: str, call: Any) -> None:
-        error: DanubeError = Away(f"the session with {url} has ended")
-        writing = asyncio.create_task(self._write(call))
-        try:
-            async for frame in call:
-                self._take(frame)
-        except grpc.aio.AioRpcError as status:
-            error = error_of(url, status)
-        finally:
-            self.error = error
-            call.cancel()
-            writing.cancel()
-            for listener in list(self.listeners.values()):
-                listener(error)
-            for answer in self.settling.values():
-                answer.set_result(None)
+    def _end(self, error: DanubeError) -> None:
+        self.error = error
+        for listener in list(self.listeners.values()):
+            listener(error)
+        for answer in self.settling.values():
+            answer.set_result(None)
 
-    async def _write(self, call: Any) -> None:
-        try:
-            while await self._has_frames.wait():
-                self._has_frames.clear()
-                while self._frames:
-                    await call.write(self._frames.popleft())
-        except (grpc.aio.AioRpcError, asyncio.InvalidStateError):
-            # The reading half learns why.
-            return
+    def _write(self) -> None:
+        self._stream.send(self._frames.popleft().SerializeToString())
 
     def _take(self, frame: Any) -> None:
         for answer in (*frame.producers_opened, *frame.acks, *frame.refusals):
@@ -121,12 +100,12 @@ class Queue:
         self.topic: str = joined.topic
         self._shared: tuple[Any, Any, asyncio.Future[Any]] | None = None
 
-    def settle(self, size: int = 0) -> tuple[Any, asyncio.Future[Any]]:
+    def settle(self, size: int = 0, shared_size: int = 0) -> tuple[Any, asyncio.Future[Any]]:
         """A settlement to add to, and its answer: None where the queue has ended.
 
-        What has a size may be refused for it, and so goes by itself.
+        What has a size may be refused for it, and so goes by itself. `shared_size` only counts towards the frame.
         """
-        frame = self.session.frame(size)
+        frame = self.session.frame(ENTRY_LEN + size + shared_size)
         if not size and self._shared and self._shared[0] is frame:
             return self._shared[1:]
         settle = frame.settles.add(queue=self.number, id=next(self.session.numbers))

@@ -1,18 +1,22 @@
-"""A real broker for tests and examples, in one call: `async with local_broker() as broker`."""
+"""A real broker for tests and examples, in one call: `async with local_broker() as broker`. `TestContext` needs none."""
 
 import asyncio
 import os
 import shutil
 import sys
 import tempfile
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager, contextmanager
+from importlib import metadata
 from pathlib import Path
 from subprocess import DEVNULL, PIPE
 
+from ._blocking import in_background
 from ._errors import DanubeError
+from ._outcome import Parked
+from ._test_context import Submitted, TestContext
 
-__all__ = ["LocalBroker", "local_broker"]
+__all__ = ["LocalBroker", "Parked", "Submitted", "SyncLocalBroker", "TestContext", "local_broker", "sync_local_broker"]
 
 
 class LocalBroker:
@@ -56,8 +60,8 @@ class LocalBroker:
 
 @asynccontextmanager
 async def local_broker(*arguments: str) -> AsyncIterator[LocalBroker]:
-    """Starts the program that DANUBE_BIN names, or `danube` from the PATH; within Danube's repository it builds one."""
-    program = os.environ.get("DANUBE_BIN") or shutil.which("danube") or await _build()
+    """Starts the program that DANUBE_BIN names, or `danube` from its wheel or the PATH; within Danube's repository it builds one."""
+    program = os.environ.get("DANUBE_BIN") or _from_wheel() or shutil.which("danube") or await _build()
     with tempfile.TemporaryDirectory(prefix="danube-") as home:
         broker = LocalBroker(program, Path(home), arguments)
         try:
@@ -67,11 +71,49 @@ async def local_broker(*arguments: str) -> AsyncIterator[LocalBroker]:
             await broker.kill()
 
 
+class SyncLocalBroker:
+    """A `LocalBroker` whose methods block."""
+
+    def __init__(self, broker: LocalBroker, loop: asyncio.AbstractEventLoop) -> None:
+        self._broker, self._loop = broker, loop
+        self.url, self.console_url, self.data_dir = broker.url, broker.console_url, broker.data_dir
+
+    def start(self) -> None:
+        asyncio.run_coroutine_threadsafe(self._broker.start(), self._loop).result()
+
+    def kill(self) -> None:
+        asyncio.run_coroutine_threadsafe(self._broker.kill(), self._loop).result()
+
+    def ctl(self, *arguments: str) -> str:
+        return asyncio.run_coroutine_threadsafe(self._broker.ctl(*arguments), self._loop).result()
+
+
+@contextmanager
+def sync_local_broker(*arguments: str) -> Iterator[SyncLocalBroker]:
+    """Starts a broker like `local_broker`, for tests without an event loop."""
+
+    @asynccontextmanager
+    async def started() -> AsyncIterator[SyncLocalBroker]:
+        async with local_broker(*arguments) as broker:
+            yield SyncLocalBroker(broker, asyncio.get_running_loop())
+
+    with in_background(started()) as broker:
+        yield broker
+
+
+def _from_wheel() -> str | None:
+    """Finds the binary of the `danube-broker` wheel, even if its virtual environment is not activated."""
+    try:
+        return next((str(file.locate()) for file in metadata.files("danube-broker") or () if file.name == "danube"), None)
+    except metadata.PackageNotFoundError:
+        return None
+
+
 async def _build() -> str:
     above = (Path.cwd(), *Path.cwd().parents, *Path(__file__).parents)
     root = next((folder for folder in above if (folder / "crates/danube/Cargo.toml").is_file()), None)
     if root is None or not shutil.which("cargo"):
-        raise DanubeError("there is no program `danube`: put it on the PATH, name it in DANUBE_BIN, or run this within its repository")
+        raise DanubeError("there is no program `danube`: install the wheel danube-broker, put it on the PATH, name it in DANUBE_BIN, or run this within its repository")
     print(f"building danube in {root}; the first time that takes minutes", file=sys.stderr)
     cargo = await asyncio.create_subprocess_exec("cargo", "build", "--release", "--locked", cwd=root)
     if await cargo.wait():

@@ -1,0 +1,170 @@
+"""What a handler sees of its task."""
+
+import base64
+from collections.abc import Mapping
+from functools import cached_property
+from typing import TYPE_CHECKING, Any, Generic, NoReturn, Unpack
+
+from . import _codec
+from ._blocking import blocking
+from ._duration import Duration, millis
+from ._errors import LeaseLost
+from ._io import on_io
+from ._lease import Lease
+from ._message import PREFIX, Options, decode
+from ._outcome import Parked, encodable
+from ._schema import Schema
+
+if TYPE_CHECKING:
+    from typing_extensions import TypeVar
+
+    from ._client import Client
+    from ._sync import SyncClient
+
+    T = TypeVar("T", default=Any)
+else:
+    from typing import TypeVar
+
+    T = TypeVar("T")
+
+CHECKPOINT_LEN_MAX = 64 << 10
+
+
+class Context(Generic[T]):
+    """A task in a worker's hands. With the annotation `Context[T]`, `data` is a `T`."""
+
+    _schema: Schema | None = None
+    _has_timed_out = False
+
+    def __init__(self, client: "Client", lease: Lease) -> None:
+        self.client, self._lease = client, lease
+        self.id = f"{lease.topic}@{lease.offset}"
+        """Its name everywhere, such as `/default/jobs@17`."""
+        self.attempt = lease.range["attempt"]
+        """From 1 on. Parking uses none."""
+        self.payload: bytes = lease.message.payload
+        self.attributes: Mapping[str, str] = lease.message.attributes
+
+    @cached_property
+    def data(self) -> T:
+        """What was submitted, decoded by its schema or content type."""
+        data: T = self._decode(Any)
+        return data
+
+    @cached_property
+    def checkpoint(self) -> Any:
+        """The last one, of this attempt or an earlier one; None without any."""
+        return None if self.checkpoint_bytes is None else decode(self.checkpoint_bytes)
+
+    @cached_property
+    def checkpoint_bytes(self) -> bytes | None:
+        """The checkpoint as it is stored. It has no content type, so binary data should be read here."""
+        return self._saved("checkpoint-b64")
+
+    @property
+    def resumed(self) -> bool:
+        """Whether it has been parked."""
+        return PREFIX + "answer-b64" in self.attributes
+
+    @property
+    def answer(self) -> Any:
+        """What it was last resumed with."""
+        return None if self.answer_bytes is None else decode(self.answer_bytes)
+
+    @property
+    def answer_bytes(self) -> bytes | None:
+        return self._saved("answer-b64")
+
+    @property
+    def root(self) -> str:
+        """Its tree, which is named after itself unless it was submitted into one."""
+        return self.attributes.get(PREFIX + "root-msg-id", self.id)
+
+    @property
+    def cancelled(self) -> bool:
+        """Whether it is this worker's no more. The function gets `asyncio.CancelledError` then; threads can ask here."""
+        return self._lease.is_lost or self._has_timed_out
+
+    async def progress(self, status: str | None = None, *, checkpoint: Any = None) -> None:
+        """Says how far it has come, and leaves up to 64 KiB for the next attempt. Returns once that is as durable as the task."""
+        saved = None if checkpoint is None else _bounded(checkpoint)
+        await self._report(None if status is None else encodable(str(status))[:1024], saved)
+        if checkpoint is not None:
+            self.checkpoint, self.checkpoint_bytes = checkpoint, saved
+
+    async def park(
+        self, reason: str, *, checkpoint: Any = None, timeout: Duration | None = None, default: Any = None
+    ) -> NoReturn:
+        """Ends the function. The task waits without a worker until somebody resumes it, or for `timeout`; then the function is
+        called anew, and `answer` is what was said, or `default`."""
+        if checkpoint is not None:
+            await self.progress(checkpoint=checkpoint)
+        timeout_ms = 0 if timeout is None else max(1, millis(timeout))
+        raise Parked(encodable(str(reason))[:1024], timeout_ms, _bounded(default))
+
+    async def submit(self, topic: str, data: Any = None, **options: Unpack[Options]) -> str:
+        """Submits a task below this one, in its tree."""
+        return await self.client.submit(topic, data, **self._below(options))
+
+    async def request(
+        self,
+        topic: str,
+        data: Any = None,
+        *,
+        timeout: Duration = 30,
+        reply_topic: str | None = None,
+        result_type: Any = Any,
+        **options: Unpack[Options],
+    ) -> Any:
+        """The same, and waits for its result."""
+        below = self._below(options)
+        return await self.client.request(topic, data, timeout=timeout, reply_topic=reply_topic, result_type=result_type, **below)
+
+    async def _report(self, status: str | None, checkpoint: bytes | None) -> None:
+        if self._has_timed_out:
+            raise LeaseLost(f"task {self.id} exceeded its time limit")
+        report = {"range": self._lease.range, "status": status, "checkpoint": checkpoint}
+        await on_io(self._lease.say(lambda settle: settle.reports.add(**report), size=1024 + len(checkpoint or b"")))
+
+    def _decode(self, kind: Any) -> Any:
+        return _codec.decode(self.payload, _codec.content_type_of(self.attributes), kind, self._schema)
+
+    def _below(self, options: Options) -> Options:
+        attributes = {PREFIX + "parent-msg-id": self.id, **options.get("attributes", {})}
+        return {"root": self.root, **options, "attributes": attributes}
+
+    def _saved(self, name: str) -> bytes | None:
+        text = self.attributes.get(PREFIX + name)
+        return None if text is None else base64.b64decode(text)
+
+
+class SyncContext(Generic[T]):
+    """The context of a plain `def` handler. It has the attributes of `Context`, and its methods block."""
+
+    def __init__(self, inner: Context[T]) -> None:
+        self._inner = inner
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(super().__getattribute__("_inner"), name)
+
+    @property
+    def data(self) -> T:
+        return self._inner.data
+
+    @property
+    def client(self) -> "SyncClient":
+        client: Any = self._inner.client
+        # A test context may have any object as its client.
+        blocking_client: SyncClient = client._blocking() if hasattr(type(client), "_blocking") else client
+        return blocking_client
+
+    progress = blocking(Context.progress)
+    park = blocking(Context.park)
+    submit = blocking(Context.submit)
+    request = blocking(Context.request)
+
+
+def _bounded(value: Any) -> bytes:
+    if len(encoded := _codec.encode(value)[0]) > CHECKPOINT_LEN_MAX:
+        raise ValueError(f"{len(encoded)} bytes, where at most {CHECKPOINT_LEN_MAX} are kept; store them elsewhere")
+    return encoded

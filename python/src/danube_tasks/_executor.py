@@ -1,0 +1,128 @@
+"""Runs handlers: an `async def` on the application's event loop, and a plain `def` on threads."""
+
+import asyncio
+import contextvars
+import inspect
+import queue
+import threading
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Any
+
+from ._codec import UNENCODABLE
+from ._context import Context
+from ._io import io_thread, log, own_mailbox
+from ._outcome import Failure, Outcome, Success, of_exception, of_return
+from ._worker import Worker
+
+
+@dataclass(slots=True, eq=False)
+class Job:
+    """One call of a handler."""
+
+    ctx: Context[Any]
+    is_request: bool
+    task: asyncio.Task[Any] | None = None
+    timer: asyncio.TimerHandle | None = None
+
+
+def log_failure(ctx: Context[Any], failure: Failure, error: BaseException | None = None) -> None:
+    # An exception that cannot be formatted must not keep its attempt from ending.
+    with suppress(Exception):
+        suffix = ", and will not be retried" if failure.is_permanent else ""
+        log.error("task %s failed at attempt %d%s: %r", ctx.id, ctx.attempt, suffix, failure.reason, exc_info=error)
+
+
+class Executor:
+    """Must be created on the application's event loop. The callbacks run on the I/O thread.
+
+    `on_end` gets no outcome if the handler was interrupted.
+    """
+
+    def __init__(self, worker: Worker, on_start: Callable[[Job], None], on_end: Callable[[Job, Outcome | None], None]) -> None:
+        self._worker, self._on_start, self._on_end = worker, on_start, on_end
+        self._io, self._application = io_thread(), own_mailbox()
+        self._owner, self._variables = asyncio.current_task(), contextvars.copy_context()
+        self._tasks: dict[Job, asyncio.Task[None]] = {}
+        self._jobs: queue.SimpleQueue[Job | None] = queue.SimpleQueue()
+        self._threads = 0
+
+    def start(self, job: Job, running: int) -> None:
+        """Starts a job. `running` is the number of handlers that have not returned, including this one."""
+        if not self._worker.is_blocking:
+            return self._application.post(self._create_task, job)
+        if self._threads < running:
+            try:
+                # A daemon thread, so that a handler that hangs does not keep the process from exiting.
+                threading.Thread(target=self._serve, name=f"danube-handler-{self._threads}", daemon=True).start()
+            except RuntimeError as error:
+                return self._io.post(self._on_end, job, self._raised(job, error))
+            self._threads += 1
+        self._jobs.put(job)
+
+    def interrupt(self, job: Job) -> None:
+        self._application.post(lambda: job.task and job.task.cancel())
+
+    async def close(self) -> None:
+        """Waits for interrupted coroutines to clean up. A thread ends when its handler returns."""
+        for _ in range(self._threads):
+            self._jobs.put(None)
+        await asyncio.gather(*self._tasks.values(), return_exceptions=True)
+
+    def _create_task(self, job: Job) -> None:
+        task = self._application.loop.create_task(self._run_coroutine(job), context=self._variables.copy())
+        if not task.done():
+            self._tasks[job] = task
+
+    async def _run_coroutine(self, job: Job) -> None:
+        job.task, outcome = asyncio.current_task(), None
+        try:
+            if self._begin(job):
+                outcome = self._returned(job, await self._worker(job.ctx))
+        except BaseException as error:
+            # The event loop is shutting down, which is not the task's fault.
+            if isinstance(error, asyncio.CancelledError | KeyboardInterrupt) and self._owner and self._owner.cancelling():
+                raise
+            outcome = self._raised(job, error)
+        finally:
+            job.task = None
+            self._tasks.pop(job, None)
+            self._io.post(self._on_end, job, outcome)
+
+    def _serve(self) -> None:
+        while job := self._jobs.get():
+            self._variables.copy().run(self._run_blocking, job)
+
+    def _run_blocking(self, job: Job) -> None:
+        outcome = None
+        try:
+            if self._begin(job):
+                value = self._worker(job.ctx)
+                if inspect.iscoroutine(value):
+                    value.close()
+                    raise TypeError("the handler returned a coroutine; declare it with `async def`, and await that")
+                outcome = self._returned(job, value)
+        except BaseException as error:
+            outcome = self._raised(job, error)
+        finally:
+            self._io.post(self._on_end, job, outcome)
+
+    def _begin(self, job: Job) -> bool:
+        if self._worker.timeout is not None:
+            self._io.post(self._on_start, job)
+        return not job.ctx.cancelled
+
+    def _returned(self, job: Job, value: Any) -> Outcome:
+        outcome = of_return(value, job.is_request, self._worker.store_result)
+        if isinstance(outcome, Failure):
+            log_failure(job.ctx, outcome)
+        elif isinstance(outcome, Success) and outcome.content_type == UNENCODABLE:
+            log.warning("task %s is done, but %s", job.ctx.id, outcome.payload.decode())
+        return outcome
+
+    def _raised(self, job: Job, error: BaseException) -> Outcome:
+        outcome = of_exception(error)
+        if isinstance(outcome, Failure) and not job.ctx.cancelled:
+            log_failure(job.ctx, outcome, error)
+        return outcome

@@ -1,0 +1,302 @@
+"""gRPC calls over HTTP/2, on the `h2` library.
+
+`grpcio` is not used, because its calls hang in the child of a process that has used it before `fork`.
+"""
+
+import asyncio
+import os
+from collections.abc import Callable
+from http.client import HTTPException
+from typing import Any
+from urllib.parse import unquote, urlsplit
+
+from h2 import events
+from h2.config import H2Configuration
+from h2.connection import H2Connection
+from h2.exceptions import H2Error
+from h2.settings import SettingCodes
+
+from ._dial import CONNECT_S, dial, proxy_for, tls_context
+from ._errors import Away, DanubeError, Refused
+from ._io import in_thread, spawn
+
+# A worker has 15 s to claim its tasks from the next broker, so silence is noticed well within that.
+PING_S = 2.0
+SILENT_PINGS_MAX = 3
+RESPONSE_LEN_MAX = 64 << 20
+WINDOW_LEN = 16 << 20
+# `h2` visits every stream of a connection for each new one, so calls beyond this many get another connection.
+STREAMS_PER_CONNECTION = 100
+CONNECTIONS_MAX = 16
+
+_PREFIX_LEN = 5
+_CANCEL = 8
+# INVALID_ARGUMENT, NOT_FOUND, ALREADY_EXISTS, PERMISSION_DENIED, FAILED_PRECONDITION, OUT_OF_RANGE, UNIMPLEMENTED and
+# UNAUTHENTICATED. A retry would fail in the same way.
+_FINAL = {b"3", b"5", b"6", b"7", b"9", b"11", b"12", b"16"}
+_FINAL_HTTP = {b"401", b"403", b"404"}
+_CONFIGURATION = H2Configuration(
+    validate_outbound_headers=False,
+    normalize_outbound_headers=False,
+    validate_inbound_headers=False,
+    normalize_inbound_headers=False,
+)
+_sockets: set[Any] = set()
+
+
+def _disconnect_after_fork() -> None:
+    """Drops the child's copies of the sockets, which would keep a dead parent's sessions open."""
+    with open(os.devnull, "rb") as null:
+        while _sockets:
+            if (descriptor := _sockets.pop().fileno()) >= 0:
+                os.dup2(null.fileno(), descriptor, inheritable=False)
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_disconnect_after_fork)
+
+
+class Stream:
+    """One call. `ended` resolves to its error, or to None."""
+
+    def __init__(self, connection: "Connection", number: int) -> None:
+        self.number = number
+        self.headers: dict[bytes, bytes] = {}
+        self.on_message: Callable[[bytes], object] = lambda message: None
+        self.ended: asyncio.Future[DanubeError | None] = asyncio.get_running_loop().create_future()
+        self.unsent = bytearray()
+        self.is_last_queued = False
+        self._connection = connection
+        self._received = bytearray()
+
+    def send(self, message: bytes, is_last: bool = False) -> None:
+        if not self.ended.done():
+            self.unsent += len(message).to_bytes(_PREFIX_LEN) + message
+            self.is_last_queued = is_last
+            self._connection.send(self)
+
+    def cancel(self) -> None:
+        self._connection.end(self, None)
+
+    def receive(self, data: bytes) -> None:
+        self._received += data
+        while len(self._received) >= _PREFIX_LEN:
+            # The first byte flags compression, which is never offered. If it is set, the length is over the limit.
+            end = _PREFIX_LEN + int.from_bytes(self._received[:_PREFIX_LEN])
+            if end > RESPONSE_LEN_MAX:
+                raise H2Error(f"a response is not gRPC, or has more than {RESPONSE_LEN_MAX} bytes")
+            if len(self._received) < end:
+                return
+            message = bytes(self._received[_PREFIX_LEN:end])
+            del self._received[:end]
+            self.on_message(message)
+
+
+class Connection(asyncio.Protocol):
+    def __init__(self, url: str) -> None:
+        self.streams: dict[int, Stream] = {}
+        self.is_closed = False
+        self._url = url
+        self._h2 = H2Connection(_CONFIGURATION)
+        self._loop = asyncio.get_running_loop()
+        # Streams whose data waits for flow-control credit.
+        self._blocked: dict[int, Stream] = {}
+        self._is_flush_scheduled = False
+        self._silent_pings = 0
+
+    def connection_made(self, transport: Any) -> None:
+        self._transport, self._socket = transport, transport.get_extra_info("socket")
+        _sockets.add(self._socket)
+        self._h2.initiate_connection()
+        self._h2.update_settings({SettingCodes.INITIAL_WINDOW_SIZE: WINDOW_LEN, SettingCodes.ENABLE_PUSH: 0})
+        self._h2.increment_flow_control_window(WINDOW_LEN)
+        self._timer = self._loop.call_later(PING_S, self._ping)
+        self._flush()
+
+    def connection_lost(self, error: Exception | None) -> None:
+        self.close(str(error or "the connection was closed"))
+
+    def close(self, reason: str) -> None:
+        if not self.is_closed:
+            self._flush()
+            self.is_closed = True
+            _sockets.discard(self._socket)
+            self._timer.cancel()
+            self._transport.abort()
+            for stream in list(self.streams.values()):
+                self.end(stream, self._away(reason))
+
+    def open(self, headers: list[tuple[str, str]]) -> Stream:
+        if len(self.streams) >= self._h2.remote_settings.max_concurrent_streams:
+            raise self._away("too many concurrent calls")
+        try:
+            number = self._h2.get_next_available_stream_id()
+            self._h2.send_headers(number, headers)
+        except H2Error as error:
+            self.close(repr(error))
+            raise self._away(repr(error)) from None
+        stream = self.streams[number] = Stream(self, number)
+        return stream
+
+    def send(self, stream: Stream) -> None:
+        self._flush_soon()
+        while stream.unsent:
+            size = min(self._h2.local_flow_control_window(stream.number), self._h2.max_outbound_frame_size)
+            if size <= 0:
+                self._blocked[stream.number] = stream
+                return
+            chunk = bytes(stream.unsent[:size])
+            del stream.unsent[:size]
+            self._h2.send_data(stream.number, chunk, end_stream=stream.is_last_queued and not stream.unsent)
+        self._blocked.pop(stream.number, None)
+
+    def end(self, stream: Stream, error: DanubeError | None) -> None:
+        if self.streams.pop(stream.number, None):
+            self._blocked.pop(stream.number, None)
+            if not stream.ended.done():
+                stream.ended.set_result(error)
+            state = self._h2.streams.get(stream.number)
+            if state and not state.closed and not self.is_closed:
+                self._h2.reset_stream(stream.number, _CANCEL)
+                self._flush_soon()
+
+    def data_received(self, data: bytes) -> None:
+        self._silent_pings = 0
+        try:
+            for event in self._h2.receive_data(data):
+                self._handle(event)
+            for stream in list(self._blocked.values()):
+                self.send(stream)
+        except H2Error as error:
+            self.close(f"HTTP/2 error: {error}")
+        self._flush()
+
+    def _handle(self, event: Any) -> None:
+        kind, stream = type(event), self.streams.get(getattr(event, "stream_id", 0))
+        if kind is events.DataReceived:
+            self._h2.acknowledge_received_data(event.flow_controlled_length, event.stream_id)
+            if stream:
+                stream.receive(event.data)
+        elif kind is events.ConnectionTerminated:
+            self.close("the broker closed the connection")
+        elif stream is None:
+            return
+        elif kind is events.ResponseReceived or kind is events.TrailersReceived:
+            stream.headers.update(event.headers)
+            if stream.headers.get(b":status") != b"200":
+                self.end(stream, self._error_of(stream.headers))
+        elif kind is events.StreamEnded:
+            self.end(stream, self._error_of(stream.headers))
+        elif kind is events.StreamReset:
+            self.end(stream, self._away("the call was reset"))
+
+    def _error_of(self, headers: dict[bytes, bytes]) -> DanubeError | None:
+        status, http_status = headers.get(b"grpc-status"), headers.get(b":status", b"")
+        if status == b"0":
+            return None
+        if status is None:
+            error = self._away(f"the response has HTTP status {unquote(http_status)} and is not gRPC; check the address")
+            return Refused(str(error)) if http_status in _FINAL_HTTP else error
+        message = unquote(headers.get(b"grpc-message", b""))
+        return Refused(message) if status in _FINAL else self._away(message)
+
+    def _away(self, reason: str) -> Away:
+        return Away(f"broker at {self._url}: {reason}")
+
+    def _ping(self) -> None:
+        # Pings are counted instead of time, so that a pause of this process is not blamed on the broker.
+        self._timer = self._loop.call_later(PING_S, self._ping)
+        if self._silent_pings >= SILENT_PINGS_MAX:
+            self.close("no response to keepalive pings")
+        elif self.streams or self._silent_pings:
+            self._silent_pings += 1
+            self._h2.ping(bytes(8))
+            self._flush()
+
+    def _flush_soon(self) -> None:
+        if not self._is_flush_scheduled:
+            self._is_flush_scheduled = True
+            self._loop.call_soon(self._flush)
+
+    def _flush(self) -> None:
+        self._is_flush_scheduled = False
+        if (data := self._h2.data_to_send()) and not self._transport.is_closing():
+            self._transport.write(data)
+
+
+class Channel:
+    """The connections to one broker, which are opened on demand."""
+
+    def __init__(self, url: str, ca: bytes | None) -> None:
+        try:
+            parts = urlsplit(url)
+            self._url, self._host, self._port = url, parts.hostname or "", parts.port or 443
+            self._tls = tls_context(ca) if parts.scheme == "https" else None
+        except (ValueError, OSError) as error:
+            raise Refused(f"cannot connect to {url}: {error}; check the address and `ca`") from None
+        self._headers = [
+            (":method", "POST"),
+            (":scheme", "https" if self._tls else "http"),
+            (":authority", parts.netloc),
+            ("content-type", "application/grpc"),
+            ("te", "trailers"),
+            ("user-agent", "danube-tasks"),
+        ]
+        self._connections: list[Connection] = []
+        self._connecting: asyncio.Task[str] | None = None
+        self._is_closed = False
+
+    async def open(self, method: str, metadata: list[tuple[str, str]]) -> Stream:
+        while (connection := self._available()) is None:
+            if self._connecting is None or self._connecting.done():
+                self._connecting = spawn(self._connect())
+            if failure := await asyncio.shield(self._connecting):
+                raise Away(f"broker at {self._url}: {failure}")
+        return connection.open([(":path", method), *self._headers, *metadata])
+
+    async def unary(
+        self, method: str, metadata: list[tuple[str, str]], request: bytes, timeout_s: float
+    ) -> tuple[bytes, dict[bytes, bytes]]:
+        """Returns the response and its headers."""
+        responses: list[bytes] = []
+        try:
+            async with asyncio.timeout(timeout_s):
+                stream = await self.open(method, [*metadata, ("grpc-timeout", f"{int(1000 * timeout_s)}m")])
+                try:
+                    stream.on_message = responses.append
+                    stream.send(request, is_last=True)
+                    error = await stream.ended
+                finally:
+                    stream.cancel()
+        except TimeoutError:
+            error = Away(f"broker at {self._url}: no response within {timeout_s:g} s")
+        if error or not responses:
+            raise error or Away(f"broker at {self._url}: the response is empty")
+        return responses[0], stream.headers
+
+    def close(self) -> None:
+        self._is_closed = True
+        for connection in self._connections:
+            connection.close("the client was closed")
+
+    def _available(self) -> Connection | None:
+        self._connections = [connection for connection in self._connections if not connection.is_closed]
+        idlest = min(self._connections, key=lambda connection: len(connection.streams), default=None)
+        if idlest and len(idlest.streams) >= STREAMS_PER_CONNECTION and len(self._connections) < CONNECTIONS_MAX:
+            return None
+        return idlest
+
+    async def _connect(self) -> str:
+        """Adds a connection. Returns why that failed, or an empty string."""
+        tls: dict[str, Any] = {"ssl": self._tls, "server_hostname": self._host, "ssl_handshake_timeout": CONNECT_S}
+        try:
+            connected = await in_thread(lambda: dial(self._host, self._port, proxy_for(self._host, os.environ)))
+            _, connection = await asyncio.get_running_loop().create_connection(
+                lambda: Connection(self._url), sock=connected, **(tls if self._tls else {})
+            )
+        except (OSError, ValueError, HTTPException) as error:
+            return str(error) or repr(error)
+        self._connections.append(connection)
+        if self._is_closed:
+            self.close()
+        return "the connection was closed" if connection.is_closed else ""

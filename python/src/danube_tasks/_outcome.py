@@ -1,0 +1,94 @@
+"""Turns whatever leaves a handler into the outcome of its attempt."""
+
+import traceback
+from collections.abc import Iterator
+from dataclasses import dataclass
+from typing import Any
+
+from ._codec import UNENCODABLE, encode
+from ._errors import PermanentError
+
+RESULT_LEN_MAX = 1 << 20
+
+
+class Parked(BaseException):
+    """Ends the handler of a task that is to wait. No `except Exception` stops it."""
+
+    def __init__(self, reason: str, timeout_ms: int, default_answer: bytes) -> None:
+        super().__init__(reason)
+        self.reason, self.timeout_ms, self.default_answer = reason, timeout_ms, default_answer
+
+
+@dataclass(slots=True)
+class Success:
+    payload: bytes
+    content_type: str
+    is_stored: bool
+
+
+@dataclass(frozen=True)
+class Failure:
+    type: str
+    message: str
+    traceback: str = ""
+    is_permanent: bool = False
+
+    @property
+    def reason(self) -> str:
+        return f"{self.type}: {self.message}"[:1024]
+
+
+Outcome = Success | Failure | Parked
+
+
+def encodable(text: str) -> str:
+    """Escapes lone surrogates, which UTF-8 cannot carry."""
+    return text.encode(errors="backslashreplace").decode()
+
+
+def of_return(value: Any, is_request: bool, store_result: bool) -> Outcome:
+    is_stored = store_result and value is not None
+    if not is_stored and not is_request:
+        return Success(b"", "", is_stored=False)
+    try:
+        payload, content_type = encode(value)
+    except Exception as error:
+        if is_request:
+            raise
+        # The work is done, so it is neither repeated nor dead-lettered. Only a caller that wants the result gets an error.
+        return Success(f"its result cannot be encoded: {_text(error)}".encode(), UNENCODABLE, is_stored=True)
+    if len(payload) > RESULT_LEN_MAX:
+        reason = f"its result has {len(payload)} bytes, and at most {RESULT_LEN_MAX} are stored"
+        if not is_request:
+            return Failure("ResultTooLarge", f"{reason}; return a reference, or set store_result=False", is_permanent=True)
+        is_stored = False
+    return Success(payload, content_type, is_stored)
+
+
+def of_exception(error: BaseException) -> Failure | Parked:
+    """An exception group parks the task only if it holds no other error, and is permanent if any of its errors is."""
+    leaves = list(_leaves(error))
+    errors = [leaf for leaf in leaves if not isinstance(leaf, Parked)]
+    if not errors and isinstance(leaves[0], Parked):
+        return leaves[0]
+    cause = next((leaf for leaf in errors if isinstance(leaf, PermanentError)), errors[0])
+    try:
+        trace = "".join(traceback.format_exception(error))
+    except Exception:
+        trace = "".join(traceback.format_tb(error.__traceback__))
+    return Failure(type(cause).__name__, _text(cause), encodable(trace[-16_384:]), isinstance(cause, PermanentError))
+
+
+def _leaves(error: BaseException) -> Iterator[BaseException]:
+    if isinstance(error, BaseExceptionGroup):
+        for member in error.exceptions:
+            yield from _leaves(member)
+    else:
+        yield error
+
+
+def _text(error: BaseException) -> str:
+    try:
+        return encodable(str(error)[:4096])
+    except BaseException:
+        return "<str() of the exception failed>"

@@ -1,0 +1,158 @@
+"""Routes outgoing messages to the producers of their topics' partitions, in order, and applies the topics' schemas."""
+
+import asyncio
+import itertools
+import time
+from typing import Any
+
+from ._cluster import Cluster, cancel
+from ._codec import CONTENT_TYPE, PAYLOAD_TYPE
+from ._errors import DanubeError, Refused
+from ._io import Promise, log, spawn
+from ._message import PREFIX
+from ._producer import Entry, Producer, Purpose
+from ._registry import Registry, TopicSchema
+from ._wire import Message
+
+# Topics for which producers stay open.
+OPENED_MAX = 1_024
+# No topic takes more bytes, and many more would end the session for all its users.
+MESSAGE_LEN_MAX = 4 << 20
+# The age at which a topic's schema is fetched again, in seconds.
+SCHEMA_REFRESH_S = 60.0
+
+
+def new_entry(purpose: Purpose, value: Any, payload: bytes, attributes: dict[str, str], key: str | None = None) -> Entry:
+    """Builds a message for the calling thread to await. `value` is kept in case the topic has a schema."""
+    key = key or attributes.get(PREFIX + "fairness-key")
+    message = Message(payload=payload, attributes=attributes, routing_key=key, publish_time=int(1000 * time.time()))
+    return Entry(message, Promise(), purpose, value)
+
+
+class Route:
+    """The producers and the schema of one topic."""
+
+    def __init__(self, cluster: Cluster, registry: Registry, topic: str, subject: str | None) -> None:
+        self._cluster, self._registry, self._topic, self._subject = cluster, registry, topic, subject
+        self._producers: list[Producer] = []
+        self._turns = itertools.count()
+        self._schema: TopicSchema | None = None
+        self._is_stale = True
+        self._refresh_at = 0.0
+        self._has_warned = False
+        self._waiting: list[Entry] = []
+        self._lookup: asyncio.Task[None] | None = None
+        self._follower: asyncio.Task[None] | None = None
+
+    def is_idle(self) -> bool:
+        return not self._lookup and all(producer.is_idle() for producer in self._producers)
+
+    def send(self, entry: Entry) -> None:
+        if self._lookup or self._is_stale or (self._schema and time.monotonic() > self._refresh_at):
+            self._waiting.append(entry)
+            self._lookup = self._lookup or asyncio.create_task(self._look_up())
+        else:
+            self._forward(entry)
+
+    async def close(self) -> None:
+        await cancel(*(task for task in (self._lookup, self._follower) if task))
+        for entry in self._waiting:
+            entry.stored.set_exception(DanubeError("the client was closed"))
+        for producer in self._producers:
+            await producer.close()
+
+    async def _look_up(self) -> None:
+        opening = asyncio.create_task(self._open())
+        try:
+            while self._waiting and not (await asyncio.wait([opening], timeout=1))[0]:
+                self._waiting = [entry for entry in self._waiting if not entry.stored.done()]
+        finally:
+            opening.cancel()
+        waiting, self._waiting, self._lookup = self._waiting, [], None
+        for entry in waiting:
+            if error := opening.exception():
+                entry.stored.set_exception(error)
+            else:
+                self._forward(entry)
+
+    async def _open(self) -> None:
+        if not self._producers:
+            partitions = await self._cluster.partitions(self._topic) or [self._topic]
+            self._add(partitions)
+            if partitions != [self._topic]:
+                self._follower = asyncio.create_task(self._follow(partitions))
+        self._schema = await self._registry.of_topic(self._producers[0].topic, self._subject)
+        self._is_stale, self._refresh_at = False, time.monotonic() + SCHEMA_REFRESH_S
+
+    async def _follow(self, partitions: list[str]) -> None:
+        async for added in self._cluster.added_partitions(self._topic, partitions):
+            self._add(added)
+
+    def _add(self, partitions: list[str]) -> None:
+        self._producers += [Producer(self._cluster, partition, self._invalidate) for partition in partitions]
+
+    def _invalidate(self) -> None:
+        """Has the schema fetched again after a rejected message, because it may have changed."""
+        self._is_stale = True
+
+    def _forward(self, entry: Entry) -> None:
+        message, index = entry.message, 0
+        if self._schema and entry.purpose is not Purpose.REPLY:
+            try:
+                self._apply_schema(entry, self._schema)
+            except Refused as error:
+                self._invalidate()
+                return entry.stored.set_exception(error)
+        entry.size = message.ByteSize()
+        if entry.size > MESSAGE_LEN_MAX:
+            reason = f"a message for {self._topic} has {entry.size} bytes, more than {MESSAGE_LEN_MAX} bytes"
+            return entry.stored.set_exception(Refused(f"{reason}; store the data elsewhere, and send a reference"))
+        if len(self._producers) > 1:
+            # Limits and deduplication apply per partition, so related messages go to the same one.
+            key = message.routing_key or message.attributes.get(PREFIX + "dedup-key")
+            index = (_hash(key) if key else next(self._turns)) % len(self._producers)
+        self._producers[index].send(entry)
+
+    def _apply_schema(self, entry: Entry, setting: TopicSchema) -> None:
+        message, schema = entry.message, setting.schema
+        try:
+            payload = schema.encode(entry.value)
+            if isinstance(entry.value, bytes) and not setting.is_enforced:
+                schema.decode(payload)
+        except (ValueError, DanubeError) as error:
+            if setting.is_enforced:
+                raise Refused(f"{self._topic}: {error}") from None
+            if not self._has_warned:
+                self._has_warned = True
+                log.warning("%s does not enforce its schema, so a message is sent without it: %r", self._topic, str(error))
+            return
+        message.payload, message.schema_id, message.schema_version = payload, schema.id, schema.version
+        message.attributes[PAYLOAD_TYPE if PAYLOAD_TYPE in message.attributes else CONTENT_TYPE] = schema.format.content_type
+
+
+class Publisher:
+    def __init__(self, cluster: Cluster, registry: Registry) -> None:
+        self._cluster, self._registry = cluster, registry
+        self._routes: dict[tuple[str, str | None], Route] = {}
+
+    def send(self, topic: str, subject: str | None, entry: Entry) -> None:
+        route = self._routes.get((topic, subject))
+        if route is None:
+            if len(self._routes) >= OPENED_MAX:
+                idle = (key for key, other in self._routes.items() if other.is_idle())
+                for key in list(itertools.islice(idle, 1 + len(self._routes) - OPENED_MAX)):
+                    spawn(self._routes.pop(key).close())
+            route = self._routes[topic, subject] = Route(self._cluster, self._registry, topic, subject)
+        route.send(entry)
+
+    async def close(self) -> None:
+        while self._routes:
+            await self._routes.popitem()[1].close()
+
+
+def _hash(key: str) -> int:
+    """FNV-1a, by which all clients choose a partition."""
+    value = 0xCBF29CE484222325
+    for byte in key.encode():
+        value = (value ^ byte) * 0x100000001B3 % (1 << 64)
+    return value

@@ -1,0 +1,213 @@
+"""Runs one worker on the I/O thread: gives deliveries to the executor, enforces the time limit, and settles each outcome.
+
+Invariant: every attempt whose lease is still held is settled exactly once.
+"""
+
+import asyncio
+import dataclasses
+from collections import deque
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any
+
+from ._codec import CONTENT_TYPE
+from ._consumer import Consumer, unique_name
+from ._context import Context
+from ._duration import millis, seconds
+from ._errors import DanubeError, LeaseLost, Refused
+from ._executor import Executor, Job, log_failure
+from ._io import log, spawn
+from ._lease import Lease, Leases
+from ._message import PREFIX
+from ._outcome import Failure, Outcome, Parked, Success
+from ._producer import Purpose
+from ._publisher import new_entry
+from ._worker import Worker
+
+if TYPE_CHECKING:
+    from ._client import Client
+
+# Handlers that may outlive their time limit without counting against the concurrency. Python cannot stop a thread.
+OVERDUE_MAX = 32
+_DRAIN_POLL_S = 0.01
+_REPLY_TO, _CORRELATION_ID = PREFIX + "reply-to", PREFIX + "correlation-id"
+
+
+class Runner:
+    """Must be created on the application's event loop. Its methods run on the I/O thread."""
+
+    def __init__(self, client: "Client", worker: Worker) -> None:
+        self._client, self._backend, self._worker = client, client._backend(), worker
+        # An annotation that cannot be resolved stops the worker from starting, instead of failing every task.
+        worker.data_type()
+        self.executor = Executor(worker, self._start_timer, self._returned)
+        self._leases = Leases(self._delivered)
+        self._consumer: Consumer | None = None
+        # The broker applies the concurrency to each topic, and this queue to all of them together. Credit bounds it.
+        self._waiting: deque[Job] = deque()
+        self._running: set[Job] = set()
+        self._overdue: set[Job] = set()
+        self._is_closing = False
+
+    async def start(self) -> asyncio.Future[Exception]:
+        """Joins the topic. Returns a future for the error that ends the worker permanently."""
+        worker, cluster = self._worker, self._backend.cluster
+        fields: dict[str, Any] = {"subscription": worker.subscription, "concurrency": worker.concurrency}
+        if worker.retries is not None or worker.backoff is not None:
+            fields["retry"] = {
+                "retries": worker.retries,
+                "backoff_ms": None if worker.backoff is None else millis(worker.backoff),
+            }
+        self._consumer = Consumer(cluster, self._leases, worker.concurrency, consumer_name=unique_name(), **fields)
+        await self._consumer.follow(worker.topic, [worker.topic] if "*" in worker.topic else await cluster.queue(worker.topic))
+        log.info("worker %s started on %s, concurrency %d", worker.name, worker.topic, worker.concurrency)
+        self._consumer.ended.add_done_callback(lambda ended: log.error("a worker has ended: %s", ended.result()))
+        return self._consumer.ended
+
+    async def drain(self, grace_s: float) -> None:
+        """Starts no more tasks, and waits until those that have started are settled."""
+        self._is_closing = True
+        if self._running:
+            log.info("waiting up to %g s for %s", grace_s, self._describe_running())
+        with suppress(TimeoutError):
+            async with asyncio.timeout(grace_s):
+                while any(lease.has_started for lease in self._leases.held.values()):
+                    await asyncio.sleep(_DRAIN_POLL_S)
+
+    async def interrupt(self) -> None:
+        self._is_closing = True
+        if self._running:
+            log.info("returning to the queue, without using an attempt: %s", self._describe_running())
+        self._leases.lose_all()
+
+    async def close(self) -> None:
+        if self._consumer:
+            await self._consumer.close()
+            log.info("worker %s stopped", self._worker.name)
+        self._leases.lose_all()
+
+    def _describe_running(self) -> str:
+        ids = sorted(job.ctx.id for job in self._running)
+        return f"{len(ids)} running task(s) of {self._worker.name}: {', '.join(ids[:10])}{', ...' if ids[10:] else ''}"
+
+    def _delivered(self, lease: Lease) -> None:
+        ctx: Context[Any] = Context(self._client, lease)
+        self._waiting.append(Job(ctx, _REPLY_TO in ctx.attributes and _CORRELATION_ID in ctx.attributes))
+        self._start_waiting()
+
+    def _start_waiting(self) -> None:
+        while self._waiting and len(self._running) < self._worker.concurrency and not self._is_closing:
+            job = self._waiting.popleft()
+            self._running.add(job)
+            job.ctx._lease.has_started = True
+            if job.ctx._lease.message.HasField("schema_id"):
+                spawn(self._start_with_schema(job))
+            else:
+                self._start(job)
+
+    async def _start_with_schema(self, job: Job) -> None:
+        try:
+            job.ctx._schema = await self._backend.registry.of_message(job.ctx._lease.message)
+        except Exception as error:
+            return self._returned(job, Failure(type(error).__name__, f"cannot fetch the schema: {error!r}"))
+        self._start(job)
+
+    def _start(self, job: Job) -> None:
+        if job.ctx.cancelled:
+            self._backend.io.post(self._returned, job, None)
+        else:
+            job.ctx._lease.on_lost = lambda: self.executor.interrupt(job)
+            self.executor.start(job, len(self._running) + len(self._overdue))
+
+    def _start_timer(self, job: Job) -> None:
+        limit_s = seconds(self._worker.timeout or 0)
+        job.timer = asyncio.get_running_loop().call_later(limit_s, self._time_out, job, limit_s)
+
+    def _time_out(self, job: Job, limit_s: float) -> None:
+        if not job.ctx.cancelled:
+            failure = Failure("TimeoutError", f"the handler exceeded its time limit of {limit_s:g} s")
+            log_failure(job.ctx, failure)
+            job.ctx._has_timed_out = True
+            job.ctx._lease.on_lost = None
+            self.executor.interrupt(job)
+            self._settle(job, failure)
+        if len(self._overdue) < OVERDUE_MAX:
+            self._overdue.add(job)
+            self._free_slot(job)
+        else:
+            log.error("task %s keeps its slot, because %d timed-out handlers are still running", job.ctx.id, OVERDUE_MAX)
+
+    def _returned(self, job: Job, outcome: Outcome | None) -> None:
+        job.ctx._lease.on_lost = None
+        if job.timer:
+            job.timer.cancel()
+        if not job.ctx.cancelled:
+            if outcome is None:
+                job.ctx._lease.end()
+            else:
+                self._settle(job, outcome)
+        self._overdue.discard(job)
+        self._free_slot(job)
+
+    def _free_slot(self, job: Job) -> None:
+        self._running.discard(job)
+        if not self._is_closing:
+            job.ctx._lease.make_room()
+            self._start_waiting()
+
+    def _settle(self, job: Job, outcome: Outcome) -> None:
+        if isinstance(outcome, Parked):
+            spawn(self._park(job, outcome))
+        elif job.is_request:
+            spawn(self._reply(job.ctx, outcome))
+        elif isinstance(outcome, Failure):
+            _nack(job.ctx._lease, outcome)
+        else:
+            _ack(job.ctx._lease, outcome)
+
+    async def _park(self, job: Job, parked: Parked) -> None:
+        lease = job.ctx._lease
+        park = {"reason": parked.reason, "timeout_ms": parked.timeout_ms, "default_answer": parked.default_answer}
+        try:
+            with suppress(LeaseLost):
+                await lease.say(lambda settle: settle.parks.add(range=lease.range, **park), 1024 + len(parked.default_answer))
+            lease.end()
+        except (DanubeError, ValueError) as error:
+            failure = Failure(type(error).__name__, str(error))
+            log_failure(job.ctx, failure)
+            self._settle(job, failure)
+
+    async def _reply(self, ctx: Context[Any], outcome: Success | Failure) -> None:
+        attributes = {_CORRELATION_ID: ctx.attributes[_CORRELATION_ID]}
+        if isinstance(outcome, Success):
+            entry = new_entry(Purpose.REPLY, None, outcome.payload, {**attributes, CONTENT_TYPE: outcome.content_type})
+        else:
+            entry = new_entry(Purpose.REPLY, None, b"", {**attributes, PREFIX + "error": outcome.reason})
+        self._backend.publisher.send(ctx.attributes[_REPLY_TO], None, entry)
+        try:
+            await entry.stored.wait(self._client._timeout_s)
+        except Exception as error:
+            log.warning("the reply of task %s is lost, and the task is not run again for that: %r", ctx.id, error)
+            if isinstance(error, Refused) and isinstance(outcome, Success):
+                return await self._reply(
+                    ctx, Failure("Refused", f"cannot send a result of {len(outcome.payload)} bytes: {error}")
+                )
+        _ack(ctx._lease, outcome if isinstance(outcome, Success) else Success(b"", "", is_stored=False))
+
+
+def _ack(lease: Lease, success: Success) -> None:
+    def add(settle: Any) -> None:
+        settle.acks.add(**lease.range)
+        if success.is_stored:
+            result = settle.results[lease.offset]
+            result.payload, result.content_type = success.payload, success.content_type
+
+    lease.finish(add, len(success.payload))
+
+
+def _nack(lease: Lease, failure: Failure) -> None:
+    def add(settle: Any) -> None:
+        settle.nacks.add(range=lease.range, reason=failure.reason)
+        for name, value in dataclasses.asdict(failure).items():
+            setattr(settle.errors[lease.offset], name, value)
+
+    lease.finish(add, len((failure.reason + failure.message + failure.traceback).encode()))

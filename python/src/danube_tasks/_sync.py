@@ -1,0 +1,105 @@
+"""The client for code without an event loop."""
+
+import asyncio
+import os
+from collections.abc import Callable
+from contextlib import AbstractContextManager
+from typing import Any, Self, Unpack
+
+from ._blocking import blocking, in_background
+from ._client import Client
+from ._duration import Duration
+from ._io import block
+from ._subscription import Message, SubscribeOptions, Subscription
+from ._worker import Worker
+
+
+class SyncMessage:
+    """A `Message` whose `ack` and `nack` block."""
+
+    def __init__(self, inner: Message) -> None:
+        self._inner = inner
+        self.id, self.topic, self.offset, self.attempt = inner.id, inner.topic, inner.offset, inner.attempt
+        self.payload, self.key, self.attributes = inner.payload, inner.key, inner.attributes
+
+    @property
+    def data(self) -> Any:
+        return self._inner.data
+
+    ack = blocking(Message.ack)
+    nack = blocking(Message.nack)
+
+
+class SyncSubscription:
+    """A `Subscription` for `with` and `for`."""
+
+    def __init__(self, inner: Subscription) -> None:
+        self._inner = inner
+
+    def __enter__(self) -> Self:
+        block(self._inner.__aenter__())
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        block(self._inner.__aexit__())
+
+    def __iter__(self) -> Self:
+        return self
+
+    def __next__(self) -> SyncMessage:
+        try:
+            return SyncMessage(block(self._inner.__anext__()))
+        except StopAsyncIteration:
+            raise StopIteration from None
+
+    def receive(self, *, timeout: Duration | None = None) -> SyncMessage:
+        return SyncMessage(block(self._inner.receive(timeout=timeout)))
+
+
+class SyncClient:
+    """A `Client` whose methods block. Threads may share it, and a forked child may keep using it."""
+
+    def __init__(
+        self,
+        url: str | None = None,
+        *,
+        token: str | Callable[[], str] | None = None,
+        ca: str | os.PathLike[str] | None = None,
+        timeout: Duration = 30,
+    ) -> None:
+        self._inner = Client(url, token=token, ca=ca, timeout=timeout)
+
+    @classmethod
+    def _of(cls, inner: Client) -> Self:
+        client = cls.__new__(cls)
+        client._inner = inner
+        return client
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    close = blocking(Client.close)
+    submit = blocking(Client.submit)
+    result = blocking(Client.result)
+    request = blocking(Client.request)
+    publish = blocking(Client.publish)
+    cancel = blocking(Client.cancel)
+    resume = blocking(Client.resume)
+    tasks = blocking(Client.tasks)
+    get = blocking(Client.get)
+    schedule = blocking(Client.schedule)
+    unschedule = blocking(Client.unschedule)
+
+    def subscribe(self, topic: str, subscription: str, **options: Unpack[SubscribeOptions]) -> SyncSubscription:
+        return SyncSubscription(self._inner.subscribe(topic, subscription, **options))
+
+    def working(self, *workers: Worker, grace: Duration = 10) -> AbstractContextManager[None]:
+        """Runs workers in the background for as long as the block lasts."""
+        return in_background(self._inner.working(*workers, grace=grace))
+
+    def serve(self, *workers: Worker, grace: Duration = 10) -> None:
+        """Runs workers until Ctrl-C raises `KeyboardInterrupt`."""
+        asyncio.run(self._inner.serve(*workers, grace=grace))

@@ -1,0 +1,88 @@
+"""The state, history and result of a task, as the broker reports them."""
+
+from contextlib import suppress
+from dataclasses import dataclass, field
+from datetime import UTC, datetime
+from typing import Any
+
+from ._codec import UNENCODABLE, decode
+from ._errors import InvalidPayload, ResultExpired, TaskFailed
+
+UNFINISHED = {"running", "parked", "retrying", "waiting", "delayed"}
+
+
+@dataclass(frozen=True)
+class TaskError:
+    """The error with which an attempt failed. `type` is empty if no worker reported one."""
+
+    type: str
+    message: str
+    traceback: str
+
+
+@dataclass(frozen=True)
+class Attempt:
+    """A delivery that has ended."""
+
+    number: int
+    worker: str
+    started: datetime | None
+    ended: datetime | None
+    error: TaskError | None
+
+
+@dataclass(frozen=True)
+class TaskInfo:
+    """How a task stands with one subscription, as `danube ctl tasks get` shows it."""
+
+    id: str
+    subscription: str
+    state: str
+    detail: str
+    worker: str
+    attempts: int
+    status: str
+    root: str
+    parent: str
+    error: TaskError | None = None
+    result: Any = field(default=None, hash=False)
+    history: tuple[Attempt, ...] = ()
+
+
+def info_of(task: Any) -> TaskInfo:
+    result = None
+    if task.HasField("result") and task.result.content_type != UNENCODABLE:
+        result = task.result.payload
+        with suppress(InvalidPayload):
+            result = decode(result, task.result.content_type)
+    history = [Attempt(past.number, past.worker, _time(past.started), _time(past.ended), _error(past)) for past in task.history]
+    copied = ("id", "subscription", "state", "detail", "worker", "attempts", "status", "root", "parent")
+    return TaskInfo(**{name: getattr(task, name) for name in copied}, error=_error(task), result=result, history=tuple(history))
+
+
+def result_of(task: Any, kind: Any) -> Any:
+    """Returns the result of a task that has ended, or raises why it has none."""
+    if task.state != "done":
+        error = task.error
+        reason = ": ".join(filter(None, (error.type, error.message)))
+        if not reason or task.state in ("cancelled", "duplicate"):
+            reason = task.detail
+        text = f"task {task.id} ended as {task.state}" + (reason and f": {reason}")
+        raise TaskFailed(text, task.id, task.state, error.type, error.message or task.detail, error.traceback)
+    if task.is_expired:
+        raise ResultExpired(f"the result of task {task.id} is no longer kept; raise the queue's `keep_finished`")
+    if not task.HasField("result"):
+        return None
+    result = task.result
+    if result.content_type == UNENCODABLE:
+        reason = result.payload.decode(errors="replace")
+        raise TaskFailed(f"task {task.id} is done, but {reason}", task.id, task.state, "TypeError", reason)
+    return decode(result.payload, result.content_type, kind)
+
+
+def _error(holder: Any) -> TaskError | None:
+    return TaskError(holder.error.type, holder.error.message, holder.error.traceback) if holder.HasField("error") else None
+
+
+def _time(unix_ms: int) -> datetime | None:
+    return datetime.fromtimestamp(unix_ms / 1000, UTC) if unix_ms else None

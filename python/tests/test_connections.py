@@ -1,0 +1,78 @@
+"""Proxies, certificates, flow control and silent connections."""
+
+import asyncio
+import os
+from contextlib import suppress
+from unittest import mock
+from urllib.parse import urlsplit
+
+from danube_tasks import Client, DanubeError, _grpc, worker
+from danube_tasks._dial import proxy_for
+from danube_tasks.testing import local_broker
+from support import JOBS, Case, soon
+
+
+def disguised(url: str) -> str:
+    """Spells the loopback address so that the client takes it for another host."""
+    return url.replace("127.0.0.1", "127.1")
+
+
+async def copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    try:
+        while data := await reader.read(1 << 16):
+            writer.write(data)
+    finally:
+        writer.close()
+
+
+class Connections(Case):
+    async def test_a_proxy_is_used_for_other_hosts_only(self) -> None:
+        requests = []
+
+        async def tunnel(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+            requests.append(await reader.readuntil(b"\r\n\r\n"))
+            from_broker, to_broker = await asyncio.open_connection("127.0.0.1", urlsplit(self.broker.url).port)
+            writer.write(b"HTTP/1.1 200 OK\r\n\r\n")
+            with suppress(OSError, asyncio.CancelledError):
+                await asyncio.gather(copy(reader, to_broker), copy(from_broker, writer))
+
+        server = await self.enterAsyncContext(await asyncio.start_server(tunnel, "127.0.0.1", 0))
+        environment = {"http_proxy": f"http://ann:pw@127.0.0.1:{server.sockets[0].getsockname()[1]}"}
+        with mock.patch.dict(os.environ, environment, clear=True):
+            async with Client(self.broker.url, token="secret") as client:
+                await client.submit("jobs")
+            self.assertEqual(requests, [])
+            async with Client(disguised(self.broker.url)) as client:
+                self.assertEqual((await client.get("jobs@0")).state, "waiting")
+        self.assertRegex(requests[0], rb"(?s)^CONNECT 127\.1:.*Basic YW5uOnB3")
+        for host, is_proxied in (("a.corp.test", False), ("notcorp.test", True), ("10.1.2.3", False), ("::1", False)):
+            self.assertEqual(bool(proxy_for(host, {**environment, "no_proxy": ".corp.test, 10.0.0.0/8"})), is_proxied, host)
+
+    async def test_a_certificate_of_an_unknown_authority_is_rejected(self) -> None:
+        async with local_broker("--auth-mode", "auto-tls") as secured, Client(secured.url, timeout=2) as client:
+            with self.assertRaisesRegex(TimeoutError, "CERTIFICATE_VERIFY_FAILED"):
+                await client.submit("jobs")
+
+    async def test_more_data_than_a_window_and_more_calls_than_a_connection_takes(self) -> None:
+        large = os.urandom(3 << 20)
+        async with self.client.working(worker("jobs", concurrency=4)(lambda ctx: ctx.data)):
+            self.assertTrue(await asyncio.gather(*(self.client.request("jobs", large) for _ in range(4))) == [large] * 4)
+        task = await self.client.submit("other")
+        self.assertEqual({info.id for info in await asyncio.gather(*(self.client.get(task) for _ in range(250)))}, {task})
+
+    async def test_a_silent_connection_is_dropped(self) -> None:
+        dropped = asyncio.Event()
+
+        async def ignore(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+            with suppress(OSError, asyncio.CancelledError):
+                await reader.read()
+            writer.close()
+            dropped.set()
+
+        server = await self.enterAsyncContext(await asyncio.start_server(ignore, "127.0.0.1", 0))
+        with mock.patch.object(_grpc, "PING_S", 0.05):
+            async with Client(f"127.0.0.1:{server.sockets[0].getsockname()[1]}") as client:
+                waiting = asyncio.create_task(client.result(f"{JOBS}@0"))
+                await soon(dropped.wait())
+        with self.assertRaisesRegex(DanubeError, "closed"):
+            await soon(waiting)
