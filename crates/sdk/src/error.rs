@@ -3,6 +3,7 @@
 //! An error names the operation, the topic or address, the cause and the remedy. It is `Clone`
 //! because one failure may be reported to many waiters.
 
+use crate::task_error::TaskError;
 use danube_core::FaultKind;
 use danube_wire::connect::{Cause, ConnectError};
 use danube_wire::proto::stream::Refusal;
@@ -132,6 +133,33 @@ pub enum Error {
         /// The error message that the worker replied with.
         reason: String,
     },
+    /// A task failed for good, was cancelled, or was dropped as a duplicate.
+    #[error("task `{task}` is {state}: {error}")]
+    TaskFailed {
+        /// The task's id.
+        task: String,
+        /// `dead_lettered`, `dropped`, `blocked`, `cancelled` or `duplicate`.
+        state: String,
+        /// The error of the last attempt, or the reason for the cancellation.
+        error: TaskError,
+    },
+    /// A task has finished, but its result or error is no longer kept.
+    #[error(
+        "the result of task `{task}` has expired; raise the queue's `keep_finished` to keep \
+         results longer"
+    )]
+    ResultExpired {
+        /// The task's id.
+        task: String,
+    },
+    /// The wait for a task's result timed out. The task is not cancelled.
+    #[error("no result of task `{task}` within {after:?}; see `danube ctl tasks get {task}`")]
+    ResultTimeout {
+        /// The task's id.
+        task: String,
+        /// The length of the wait.
+        after: Duration,
+    },
     /// The producer or consumer has been closed by the application.
     #[error("{who} is closed; open another one")]
     Closed {
@@ -162,7 +190,10 @@ impl Error {
     /// ```
     pub fn is_retryable(&self) -> bool {
         match self {
-            Error::Unreachable { .. } | Error::Timeout { .. } | Error::NotSettled { .. } => true,
+            Error::Unreachable { .. }
+            | Error::Timeout { .. }
+            | Error::NotSettled { .. }
+            | Error::ResultTimeout { .. } => true,
             Error::Refused { kind, .. } => is_transient(*kind),
             _ => false,
         }

@@ -27,8 +27,8 @@
 //! # }
 //! ```
 //!
-//! For long-running tasks and request-reply, see [`Client::submit`], [`Client::request_reply`] and
-//! [`Client::worker`].
+//! For long-running tasks and request-reply, see [`Client::submit`], [`Client::result`],
+//! [`Client::request_reply`] and [`Client::worker`].
 //!
 //! # Guarantees
 //!
@@ -57,6 +57,7 @@ mod names;
 mod producer;
 mod schema;
 mod session;
+mod task_error;
 mod tasks;
 mod topic_cache;
 mod trace_context;
@@ -74,7 +75,10 @@ pub use producer::{Producer, ProducerBuilder, SchemaChoice};
 pub use schema::Schema;
 pub use session::consumer::{Ack, Extension, Message};
 pub use session::producer::{Receipt, Receipts};
-pub use tasks::{Outcome, Park, Schedule, Task, Worker, WorkerBuilder};
+pub use task_error::TaskError;
+pub use tasks::{
+    Outcome, Park, Schedule, Task, TaskAttempt, TaskInfo, TaskResult, Worker, WorkerBuilder,
+};
 pub use typed::{TypedConsumer, TypedMessage, TypedProducer};
 
 /// Compiles the examples in the user guide as doctests.

@@ -8,7 +8,7 @@ use crate::session::consumer::{ConsumerSpec, ConsumerSupervisor, WorkerLeases};
 use crate::session::growth::FollowedTopic;
 use danube_core::{FaultKind, SubscriptionName, TopicName, TopicPattern};
 use danube_wire::proto::stream::{
-    Credit, OpenConsumer, Position as WirePosition, SubscriptionType, position::At,
+    Credit, OpenConsumer, Position as WirePosition, RetryPolicy, SubscriptionType, position::At,
 };
 use futures::future::try_join_all;
 use std::collections::BTreeSet;
@@ -90,6 +90,7 @@ pub struct ConsumerBuilder {
     in_flight_max: u32,
     ack_linger: Duration,
     leases: Option<Arc<WorkerLeases>>,
+    retry: Option<RetryPolicy>,
 }
 
 impl ConsumerBuilder {
@@ -114,6 +115,7 @@ impl ConsumerBuilder {
             in_flight_max: 0,
             ack_linger: ACK_LINGER_DEFAULT,
             leases: None,
+            retry: None,
         }
     }
 
@@ -215,10 +217,12 @@ impl ConsumerBuilder {
         mut self,
         concurrency: u32,
         leases: Arc<WorkerLeases>,
+        retry: Option<RetryPolicy>,
     ) -> ConsumerBuilder {
         // A task returns its credit when it ends, so only the message count limits a worker.
         self.credit = Credit { consumer: 0, messages: concurrency, bytes: u64::MAX / 4 };
         self.leases = Some(leases);
+        self.retry = retry;
         self
     }
 
@@ -259,7 +263,7 @@ impl ConsumerBuilder {
             if partitions.is_empty() {
                 let reason = format!(
                     "topic `{name}` does not exist; create it with `danube ctl topics create \
-                     {name}`"
+                     {name} --intent event_stream`"
                 );
                 return Err(Error::refused(FaultKind::NotFound, &operation, reason));
             }
@@ -275,6 +279,7 @@ impl ConsumerBuilder {
             start: self.start.map(Position::to_proto),
             in_flight_max: self.in_flight_max,
             concurrency: if self.leases.is_some() { self.credit.messages } else { 0 },
+            retry: self.retry,
         };
         let spec = ConsumerSpec {
             open,

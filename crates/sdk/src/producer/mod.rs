@@ -267,6 +267,11 @@ impl Producer {
         self.partitions.current().first().and_then(|partition| partition.warning())
     }
 
+    /// Returns whether the topic stores no messages. All its partitions are alike in that.
+    pub(crate) fn is_volatile(&self) -> bool {
+        self.partitions.current().first().is_some_and(|partition| partition.is_volatile())
+    }
+
     /// Returns the schema that the broker assigned to this producer's messages, or `None` if there
     /// is none. Schemas are cached after the first fetch.
     ///

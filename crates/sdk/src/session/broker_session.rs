@@ -458,7 +458,7 @@ impl Outbox {
                         self.senders.push_back(ReadySender::Producer(producer));
                     }
                 }
-                ReadySender::Consumer(consumer) => consumer.collect(now, &mut frame),
+                ReadySender::Consumer(consumer) => budget.spend(consumer.collect(now, &mut frame)),
             }
         }
         self.session.state.lock().pacer.sent(responses + frame.rest.settles.len(), now);

@@ -1,13 +1,17 @@
-//! Submits, cancels, resumes and schedules tasks. [`worker`] runs them, and [`request`] waits for
-//! their replies.
+//! Submits, cancels, resumes and schedules tasks. [`worker`] runs them, [`lookup`] waits for their
+//! stored results, and [`request`] for their replies.
 //!
 //! If a topic does not exist, these calls create it with the `task_queue` intent, so that tasks
 //! submitted before the first worker starts are retained.
 
+mod lookup;
 mod options;
 mod request;
+mod result;
 mod worker;
 
+pub use lookup::{TaskAttempt, TaskInfo};
+pub use result::TaskResult;
 pub use worker::{Outcome, Park, Task, Worker, WorkerBuilder};
 
 use crate::message::millis;
@@ -52,7 +56,8 @@ impl Client {
     ///
     /// # Errors
     /// Fails if the broker rejects the call or is unreachable for the call timeout. The other task
-    /// calls fail in the same way.
+    /// calls fail in the same way. Also fails if the topic is non-reliable, and so would not store
+    /// the task.
     ///
     /// ```no_run
     /// # async fn example(client: danube_sdk::Client) -> Result<(), danube_sdk::Error> {
@@ -64,7 +69,24 @@ impl Client {
     /// # }
     /// ```
     pub async fn submit(&self, topic: &str, message: NewMessage) -> Result<MessageId, Error> {
-        self.send(&*self.task_producer(topic).await?, message).await
+        let cached = self.task_producer(topic).await?;
+        self.check_stores_tasks(&cached)?;
+        let id = self.send(&cached, message).await?;
+        // The producer may have reopened meanwhile, on a new topic of the same name.
+        self.check_stores_tasks(&cached).map(|()| id)
+    }
+
+    fn check_stores_tasks(&self, cached: &CachedProducer) -> Result<(), Error> {
+        if !cached.producer.is_volatile() {
+            return Ok(());
+        }
+        let topic = cached.producer.topic();
+        self.topic_cache.producers.evict(topic);
+        let reason = format!(
+            "the topic is NonReliable and keeps nothing; use another name, or delete it and run \
+             `danube ctl topics create {topic} --intent task_queue`"
+        );
+        Err(Error::refused(FaultKind::Precondition, &format!("task for topic `{topic}`"), reason))
     }
 
     /// Cancels the tasks on `topic` that belong to the task tree `root`. A tree is the set of tasks

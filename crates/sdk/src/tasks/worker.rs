@@ -3,13 +3,17 @@
 //! Invariant: a handler runs only as long as its lease is held. Reconnects and broker restarts do
 //! not interrupt it.
 
+use super::result::TaskResult;
 use crate::message::millis;
 use crate::session::consumer::{TaskCommand, TaskLease, WorkerLeases};
+use crate::task_error::TaskError;
 use crate::{Client, Consumer, ConsumerBuilder, Error, FaultKind, Message, MessageId, NewMessage};
 use bytes::Bytes;
-use danube_core::task::{CHECKPOINT_LEN_MAX, attribute};
+use danube_core::task::{CHECKPOINT_LEN_MAX, RESULT_LEN_MAX, attribute};
+use danube_core::text::truncate;
 use danube_wire::proto::stream as proto;
 use futures::FutureExt;
+use parking_lot::Mutex;
 use std::error::Error as StdError;
 use std::ops::Deref;
 use std::panic::AssertUnwindSafe;
@@ -23,9 +27,10 @@ type Failure = Box<dyn StdError + Send + Sync>;
 /// The result of a task handler that did not fail.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Outcome {
-    /// The task is complete. If it is a request, the caller receives an empty reply.
+    /// The task is complete, with the result from [`Task::set_result`] if there is one.
     Done,
     /// The task is complete. If it is a request, the caller receives this payload as the reply.
+    /// Otherwise it is stored as the result, of the type `application/octet-stream`.
     Reply(Bytes),
     /// The task is suspended until it is resumed, for example after a human approval. The handler
     /// then runs again, and can read its last checkpoint and the [answer](Message::answer) that the
@@ -40,7 +45,10 @@ pub struct Park(proto::Park);
 impl Park {
     /// Suspends the task until it is resumed. `reason` is shown to the user who can resume it.
     pub fn new(reason: impl Into<String>) -> Park {
-        Park(proto::Park { reason: reason.into(), ..proto::Park::default() })
+        Park(proto::Park {
+            reason: truncate(&reason.into(), CHECKPOINT_LEN_MAX).into_owned(),
+            ..proto::Park::default()
+        })
     }
 
     /// Sets a timeout for the suspension. If the task has not been resumed after `limit`, it
@@ -60,6 +68,7 @@ impl Park {
 pub struct Task {
     lease: Arc<TaskLease>,
     client: Client,
+    result: Arc<Mutex<Option<TaskResult>>>,
 }
 
 impl Deref for Task {
@@ -96,8 +105,15 @@ impl Task {
                 reason,
             ));
         }
-        let report = proto::Report { range: None, checkpoint, status: Some(status.into()) };
+        let status = Some(truncate(&status.into(), CHECKPOINT_LEN_MAX).into_owned());
+        let report = proto::Report { range: None, checkpoint, status };
         self.lease.send(&TaskCommand::Report(report)).await.map(drop)
+    }
+
+    /// Sets the result that is stored when the handler returns [`Outcome::Done`]. A result above
+    /// 1 MiB fails the task permanently. The result of a request is sent as its reply instead.
+    pub fn set_result(&self, result: TaskResult) {
+        *self.result.lock() = Some(result);
     }
 
     /// Submits a child task. It belongs to the same task tree as this task, so cancelling the tree
@@ -124,30 +140,38 @@ impl Task {
     /// Reports a handler's result to the broker, and publishes the reply if the task is a
     /// request-reply call. A failed request is acked rather than redelivered, because the
     /// requesting client decides whether to retry.
-    async fn finish(&self, result: Result<Outcome, String>) -> Result<(), Error> {
+    async fn finish(&self, outcome: Result<Outcome, TaskError>) -> Result<(), Error> {
         let caller =
             self.attribute(attribute::REPLY_TO).zip(self.attribute(attribute::CORRELATION_ID));
-        let command = match (result, caller) {
+        let result = self.result.lock().take();
+        let command = match (outcome, caller) {
+            (Ok(Outcome::Park(Park(park))), _)
+                if park.default_answer.len() > CHECKPOINT_LEN_MAX =>
+            {
+                let why =
+                    too_large("default answer", park.default_answer.len(), CHECKPOINT_LEN_MAX);
+                TaskCommand::Nack(TaskError::new("Error", why))
+            }
             (Ok(Outcome::Park(Park(park))), _) => {
                 match self.lease.send(&TaskCommand::Park(park)).await {
                     Ok(_) => return Ok(()),
-                    Err(error) => TaskCommand::Nack(error.to_string()),
+                    Err(error) => TaskCommand::Nack(TaskError::from_handler(&error)),
                 }
             }
-            (Err(reason), None) => TaskCommand::Nack(reason),
-            (Ok(_), None) => TaskCommand::Ack,
-            (result, Some((topic, id))) => {
-                let reply = match result {
-                    Ok(Outcome::Reply(payload)) => NewMessage::new(payload),
-                    Ok(_) => NewMessage::default(),
-                    Err(reason) => NewMessage::default().attribute(attribute::ERROR, reason),
+            (Err(error), None) => TaskCommand::Nack(error),
+            (Ok(Outcome::Reply(payload)), None) => store(TaskResult::bytes(payload)),
+            (Ok(Outcome::Done), None) => result.map_or(TaskCommand::Ack, store),
+            (outcome, Some((topic, id))) => {
+                let reply = match (outcome, result) {
+                    (Ok(Outcome::Reply(payload)), _) => NewMessage::new(payload),
+                    (Ok(_), Some(result)) => NewMessage::new(result.payload())
+                        .attribute("content-type", result.content_type()),
+                    (Ok(_), None) => NewMessage::default(),
+                    (Err(error), _) => {
+                        NewMessage::default().attribute(attribute::ERROR, error.message())
+                    }
                 };
-                let reply = reply.attribute(attribute::CORRELATION_ID, id);
-                if let Err(error) = async {
-                    self.client.send(&*self.client.reply_producer(topic).await?, reply).await
-                }
-                .await
-                {
+                if let Err(error) = self.reply(topic, id, reply).await {
                     tracing::warn!(%error, task = self.id(), "failed to publish the reply; the task will not be retried");
                 }
                 TaskCommand::Ack
@@ -155,6 +179,36 @@ impl Task {
         };
         self.lease.send(&command).await.map(drop)
     }
+
+    /// Publishes a reply. If it is refused, for example for its size, publishes that error instead.
+    async fn reply(&self, topic: &str, id: &str, reply: NewMessage) -> Result<MessageId, Error> {
+        let producer = self.client.reply_producer(topic).await?;
+        let send = |reply: NewMessage| {
+            self.client.send(&producer, reply.attribute(attribute::CORRELATION_ID, id))
+        };
+        let len = reply.payload().len();
+        match send(reply).await {
+            Err(Error::Refused { reason, .. }) => {
+                let why = format!("the reply of {len} bytes was refused: {reason}");
+                send(NewMessage::default().attribute(attribute::ERROR, why)).await
+            }
+            sent => sent,
+        }
+    }
+}
+
+/// Returns the command that completes a task with `result`, or fails it if that is too large.
+fn store(result: TaskResult) -> TaskCommand {
+    let len = result.payload().len();
+    if len > RESULT_LEN_MAX {
+        let why = too_large("result", len, RESULT_LEN_MAX);
+        return TaskCommand::Nack(TaskError::new("ResultTooLarge", why).permanent());
+    }
+    TaskCommand::AckWithResult(result.into_proto())
+}
+
+fn too_large(what: &str, len: usize, max: usize) -> String {
+    format!("the {what} has {len} bytes; at most {max} are allowed")
 }
 
 /// Configures a worker. Created by [`Client::worker`].
@@ -165,6 +219,8 @@ pub struct WorkerBuilder {
     topic: String,
     consumer: ConsumerBuilder,
     concurrency: u32,
+    retry: Option<proto::RetryPolicy>,
+    timeout: Option<Duration>,
 }
 
 /// A running worker, which receives tasks and calls a handler for each until it is closed or
@@ -211,6 +267,8 @@ impl Client {
             topic: topic.to_owned(),
             consumer: self.consumer(topic, subscription),
             concurrency: 1,
+            retry: None,
+            timeout: None,
         }
     }
 }
@@ -219,6 +277,27 @@ impl WorkerBuilder {
     /// Sets how many tasks the worker runs at the same time (default 1).
     pub fn concurrency(mut self, tasks: u32) -> WorkerBuilder {
         self.concurrency = tasks.max(1);
+        self
+    }
+
+    /// Sets how often a failed task is delivered again. This changes the subscription's failure
+    /// policy, unless an operator has set one; the worker then logs a warning.
+    pub fn retries(mut self, retries: u32) -> WorkerBuilder {
+        self.retry.get_or_insert_default().retries = Some(retries);
+        self
+    }
+
+    /// Sets the delay before the first retry, which doubles with each further one. An operator's
+    /// failure policy takes precedence.
+    pub fn backoff(mut self, delay: Duration) -> WorkerBuilder {
+        self.retry.get_or_insert_default().backoff_ms = Some(millis(delay));
+        self
+    }
+
+    /// Limits the time of each attempt. After `limit`, the handler's future is dropped and the
+    /// attempt fails with the error type `Timeout`. There is no limit by default.
+    pub fn timeout(mut self, limit: Duration) -> WorkerBuilder {
+        self.timeout = Some(limit);
         self
     }
 
@@ -233,7 +312,8 @@ impl WorkerBuilder {
     }
 
     /// Starts the worker, which calls `work` for each task. An error or a panic counts as a failed
-    /// attempt. The future is dropped if the task is cancelled or its lease is lost.
+    /// attempt, and a [permanent](TaskError::permanent) error as the last. The future is dropped if
+    /// the task is cancelled or its lease is lost.
     ///
     /// # Errors
     /// See [`ConsumerBuilder::subscribe`].
@@ -244,7 +324,7 @@ impl WorkerBuilder {
     where
         F: Future<Output = Result<Outcome, Failure>> + Send + 'static,
     {
-        let WorkerBuilder { client, topic, consumer, concurrency } = self;
+        let WorkerBuilder { client, topic, consumer, concurrency, retry, timeout } = self;
         client.create_queue(&topic).await?;
         let slots = Arc::new(WorkerSlots {
             free: Semaphore::new(concurrency as usize),
@@ -252,22 +332,48 @@ impl WorkerBuilder {
         });
         let (shared, work) = (Arc::clone(&slots), Arc::new(work));
         let leases = WorkerLeases::new(move |lease| {
-            let (task, work) =
-                (Task { lease: Arc::new(lease), client: client.clone() }, Arc::clone(&work));
-            tokio::spawn(run(task.clone(), Arc::clone(&shared), async move { work(task).await }));
+            let (task, work) = (
+                Task { lease: Arc::new(lease), client: client.clone(), result: Arc::default() },
+                Arc::clone(&work),
+            );
+            tokio::spawn(run(
+                task.clone(),
+                Arc::clone(&shared),
+                attempt(async move { work(task).await }, timeout),
+            ));
         });
         // Build the worker before waiting: if one topic fails, dropping it stops the tasks that
         // have started.
         let mut worker = Worker { consumer: None, leases: Arc::clone(&leases), slots };
-        worker.consumer = Some(consumer.for_worker(concurrency, leases).subscribe().await?);
+        worker.consumer = Some(consumer.for_worker(concurrency, leases, retry).subscribe().await?);
         Ok(worker)
     }
+}
+
+/// Runs a handler, and converts its error, panic or timeout.
+async fn attempt(
+    work: impl Future<Output = Result<Outcome, Failure>>,
+    timeout: Option<Duration>,
+) -> Result<Outcome, TaskError> {
+    let limited = async {
+        let outcome = match timeout {
+            None => work.await,
+            Some(limit) => tokio::time::timeout(limit, work).await.map_err(|_| {
+                TaskError::new("Timeout", format!("the task did not finish within {limit:?}"))
+            })?,
+        };
+        outcome.map_err(|error| TaskError::from_handler(&*error))
+    };
+    AssertUnwindSafe(limited)
+        .catch_unwind()
+        .await
+        .unwrap_or_else(|panic| Err(TaskError::from_panic(&*panic)))
 }
 
 async fn run(
     task: Task,
     slots: Arc<WorkerSlots>,
-    work: impl Future<Output = Result<Outcome, Failure>>,
+    work: impl Future<Output = Result<Outcome, TaskError>>,
 ) {
     let mut has_returned_credit = false;
     let execution = async {
@@ -276,14 +382,11 @@ async fn run(
         let (Ok(permit), Ok(_busy)) = (slots.free.acquire().await, slots.busy.try_read()) else {
             return std::future::pending().await;
         };
-        let result = AssertUnwindSafe(work)
-            .catch_unwind()
-            .await
-            .unwrap_or_else(|_| Err("the worker panicked".into()));
+        let result = work.await;
         drop(permit);
         task.lease.return_credit();
         has_returned_credit = true;
-        if let Err(error) = task.finish(result.map_err(|error| error.to_string())).await {
+        if let Err(error) = task.finish(result).await {
             tracing::warn!(%error, "failed to report the task's result to the broker");
         }
     };

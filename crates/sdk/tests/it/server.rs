@@ -408,7 +408,8 @@ impl MockSession {
 
     pub async fn joined(&self, consumer: u32, queue: u32, topic: &str) {
         let (topic, consumer_id) = (topic.to_owned(), 5);
-        let joined = vec![proto::Joined { consumer, queue, topic, consumer_id, cursor: 0 }];
+        let joined =
+            vec![proto::Joined { consumer, queue, topic, consumer_id, ..Default::default() }];
         self.respond(proto::BrokerFrame { joined, ..Default::default() }).await;
     }
 

@@ -11,7 +11,10 @@ use super::ranges::{DeliveryRanges, Range, first_common};
 use super::session_consumer::DeliveryQueue;
 use super::settle;
 use crate::error::Error;
-use danube_wire::proto::stream::{Extension, Left, Park, Refusal, Report, Settled};
+use crate::task_error::TaskError;
+use danube_wire::proto::stream::{
+    Extension, Left, Nack, Park, Refusal, Report, Settle, Settled, TaskResult,
+};
 use danube_wire::stream::{Delivered, Deliveries};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashMap};
@@ -52,7 +55,8 @@ pub(crate) struct TaskLease {
 /// are added when the command is sent.
 pub(crate) enum TaskCommand {
     Ack,
-    Nack(String),
+    AckWithResult(TaskResult),
+    Nack(TaskError),
     Extend,
     Report(Report),
     Park(Park),
@@ -228,18 +232,54 @@ impl TaskLease {
         }
     }
 
-    fn send_once(&self, queue: &DeliveryQueue, command: &TaskCommand) -> settle::Extension {
+    async fn send_once(
+        &self,
+        queue: &DeliveryQueue,
+        command: &TaskCommand,
+    ) -> Result<Option<Duration>, Error> {
         let delivery = self.message.range();
         let (deliveries, range) = (DeliveryRanges::one(delivery), Some(delivery));
-        settle::Extension(match command {
+        let ticket = match command {
             TaskCommand::Ack => queue.ack(deliveries),
-            TaskCommand::Nack(reason) => queue.nack(delivery, Duration::ZERO, reason.clone()),
             TaskCommand::Extend => queue.extend(delivery, self.length),
-            TaskCommand::Report(report) => queue.send_now(deliveries, |settle| {
-                settle.reports.push(Report { range, ..report.clone() })
-            }),
-            TaskCommand::Park(park) => queue
-                .send_now(deliveries, |settle| settle.parks.push(Park { range, ..park.clone() })),
-        })
+            TaskCommand::AckWithResult(result) => {
+                let add = |settle: &mut Settle| {
+                    settle.acks.push(delivery);
+                    settle.results.insert(delivery.first, result.clone());
+                };
+                let len = result.payload.len() + result.content_type.len();
+                queue.send_task_data(deliveries, len, add).await
+            }
+            TaskCommand::Nack(error) => {
+                let add = |settle: &mut Settle| {
+                    settle.nacks.push(Nack {
+                        range,
+                        delay_ms: 0,
+                        reason: error.message().to_owned(),
+                    });
+                    settle.errors.insert(delivery.first, (*error.0).clone());
+                };
+                let len = error.kind().len() + 2 * error.message().len() + error.traceback().len();
+                queue.send_task_data(deliveries, len, add).await
+            }
+            TaskCommand::Report(report) => {
+                let add =
+                    |settle: &mut Settle| settle.reports.push(Report { range, ..report.clone() });
+                queue
+                    .send_task_data(
+                        deliveries,
+                        report.checkpoint().len() + report.status().len(),
+                        add,
+                    )
+                    .await
+            }
+            TaskCommand::Park(park) => {
+                let add = |settle: &mut Settle| settle.parks.push(Park { range, ..park.clone() });
+                queue
+                    .send_task_data(deliveries, park.reason.len() + park.default_answer.len(), add)
+                    .await
+            }
+        };
+        settle::Extension(ticket).await
     }
 }

@@ -25,6 +25,7 @@ use smallvec::SmallVec;
 use std::sync::Arc;
 use std::task::Waker;
 use std::time::{Duration, Instant};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// Maximum number of settlement requests (batches of acks, nacks and lease extensions) that a
 /// consumer may have awaiting a response on one topic.
@@ -32,6 +33,9 @@ const SETTLEMENTS_IN_FLIGHT_MAX: usize = 2;
 /// Once this many messages have acks that are being delayed for batching, the acks are sent without
 /// further delay.
 const LINGERING_ACKS_MAX: u64 = 100;
+/// Bytes of results, errors and checkpoints that may wait for a consumer's next frame. This keeps
+/// the frame below the size that a broker accepts.
+const TASK_DATA_PER_FRAME: usize = 2 << 20;
 
 /// One consumer's state in the session with one broker.
 #[derive(Debug)]
@@ -40,6 +44,8 @@ pub(crate) struct SessionConsumer {
     session: Arc<BrokerSession>,
     supervisor: Arc<ConsumerSupervisor>,
     outgoing: Mutex<ConsumerOutput>,
+    /// The unused part of [`TASK_DATA_PER_FRAME`].
+    frame_capacity: Arc<Semaphore>,
 }
 
 #[derive(Debug, Default)]
@@ -69,9 +75,11 @@ struct ConsumerOutput {
 #[derive(Debug, Default)]
 struct QueueSettlements {
     acks: DeliveryRanges,
-    /// The unsent requests other than acks: nacks, lease extensions, task progress reports, and
-    /// requests to park (suspend) a task.
+    /// The other unsent requests: acks with results, nacks, lease extensions, task progress reports,
+    /// and requests to park (suspend) a task.
     rest: Settle,
+    /// The frame capacity that the task data in `rest` takes.
+    reserved: Vec<OwnedSemaphorePermit>,
     reply: Option<Arc<SettleReply>>,
     /// Whether this delivery queue is already listed in the consumer's `ready_queues` for the next
     /// frame.
@@ -166,7 +174,13 @@ impl SessionConsumer {
         supervisor: &Arc<ConsumerSupervisor>,
     ) -> Arc<SessionConsumer> {
         let (session, supervisor) = (Arc::clone(session), Arc::clone(supervisor));
-        Arc::new(SessionConsumer { number, session, supervisor, outgoing: Mutex::default() })
+        Arc::new(SessionConsumer {
+            number,
+            session,
+            supervisor,
+            outgoing: Mutex::default(),
+            frame_capacity: Arc::new(Semaphore::new(TASK_DATA_PER_FRAME)),
+        })
     }
 
     /// Runs `change` on the consumer's pending requests. Then notifies the session if there is new
@@ -248,14 +262,15 @@ impl SessionConsumer {
         self.outgoing.lock().queues.keys().copied().collect()
     }
 
-    /// Moves the consumer's pending requests into `frame`.
-    pub(crate) fn collect(&self, now: Instant, frame: &mut ClientFrame) {
+    /// Moves the consumer's pending requests into `frame`. Returns the size of their task data.
+    pub(crate) fn collect(&self, now: Instant, frame: &mut ClientFrame) -> usize {
         let mut outgoing = self.outgoing.lock();
         let outgoing = &mut *outgoing;
         outgoing.ready_urgency = None;
         if matches!(outgoing.close, CloseState::Sent | CloseState::Closed) {
-            return;
+            return 0;
         }
+        let mut task_data_len = 0;
         let (consumer, rest) = (self.number, &mut frame.rest);
         if !std::mem::replace(&mut outgoing.is_opened, true) {
             rest.open_consumers.push(self.supervisor.open(consumer));
@@ -283,17 +298,22 @@ impl SessionConsumer {
             outgoing.last_id += 1;
             let id = outgoing.last_id;
             settlements.in_flight.push(InFlightSettlement { id, reply, deadline });
+            task_data_len +=
+                settlements.reserved.drain(..).map(|bytes| bytes.num_permits()).sum::<usize>();
+            let mut settle = std::mem::take(&mut settlements.rest);
+            settle.acks.drain(..).for_each(|range| settlements.acks.push(range));
             rest.settles.push(Settle {
                 queue,
                 id,
                 acks: std::mem::take(&mut settlements.acks).into_sorted(),
-                ..std::mem::take(&mut settlements.rest)
+                ..settle
             });
         }
         if closes {
             outgoing.close = CloseState::Sent;
             rest.close_consumers.push(CloseConsumer { consumer });
         }
+        task_data_len
     }
 
     /// Handles the broker's confirmation that the consumer is subscribed to a topic, and returns
@@ -303,7 +323,10 @@ impl SessionConsumer {
         self: &Arc<SessionConsumer>,
         joined: Joined,
     ) -> Option<Arc<DeliveryQueue>> {
-        let Joined { queue: number, topic, .. } = joined;
+        let Joined { queue: number, topic, warning, .. } = joined;
+        if let Some(warning) = warning {
+            tracing::warn!(topic, "{warning}");
+        }
         let topic: Arc<str> = topic.into();
         self.supervisor.joined(self, &topic);
         (number > 0).then(|| {
@@ -455,6 +478,22 @@ impl DeliveryQueue {
         add: impl FnOnce(&mut Settle),
     ) -> SettleTicket {
         self.enqueue(deliveries, Duration::ZERO, 0, |settlements, _| add(&mut settlements.rest))
+    }
+
+    /// Like [`send_now`](Self::send_now), for a request with `len` bytes of task data. Waits until
+    /// the next frame has capacity for them.
+    pub(super) async fn send_task_data(
+        &self,
+        deliveries: DeliveryRanges,
+        len: usize,
+        add: impl FnOnce(&mut Settle),
+    ) -> SettleTicket {
+        let capacity = Arc::clone(&self.consumer.frame_capacity);
+        let reserved = capacity.acquire_many_owned(len.min(TASK_DATA_PER_FRAME) as u32).await.ok();
+        self.enqueue(deliveries, Duration::ZERO, 0, |settlements, _| {
+            settlements.reserved.extend(reserved);
+            add(&mut settlements.rest);
+        })
     }
 
     pub(crate) fn nack(&self, range: Range, delay: Duration, reason: String) -> SettleTicket {

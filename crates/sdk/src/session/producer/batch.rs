@@ -59,7 +59,7 @@ impl FrameBudget {
         self.0 == 0
     }
 
-    pub(super) fn spend(&mut self, len: usize) {
+    pub(crate) fn spend(&mut self, len: usize) {
         self.0 = self.0.saturating_sub(len);
     }
 }

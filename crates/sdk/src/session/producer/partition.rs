@@ -60,6 +60,8 @@ struct PartitionState {
     ready_urgency: Option<SendUrgency>,
     /// Whether the application has closed or dropped the producer.
     is_released: bool,
+    /// Whether the topic stores no messages.
+    is_volatile: bool,
     /// Number of async tasks that are waiting to publish because the flow-control window is full.
     blocked_tasks: usize,
 }
@@ -128,6 +130,7 @@ impl PartitionProducer {
             attachment,
             ready_urgency: None,
             is_released: false,
+            is_volatile: false,
             blocked_tasks: 0,
         };
         Arc::new(PartitionProducer {
@@ -144,6 +147,10 @@ impl PartitionProducer {
     /// Returns the warning, if any, that the broker sent when the producer was last opened on it.
     pub(crate) fn warning(&self) -> Option<String> {
         self.inner.lock().queue.warning().map(str::to_owned)
+    }
+
+    pub(crate) fn is_volatile(&self) -> bool {
+        self.inner.lock().is_volatile
     }
 
     /// Returns the schema id and version that the broker assigned when the producer was last opened
@@ -327,6 +334,7 @@ impl PartitionProducer {
                 let (session, number) = (session.clone(), *number);
                 inner.attachment =
                     ProducerAttachment::Attached { session, number, is_closing: false };
+                inner.is_volatile = opened.is_volatile;
                 inner.queue.attached(opened, broker_url);
             }
         });

@@ -1,0 +1,159 @@
+//! Fetches a task's state and history by its id, and waits for its result.
+
+use super::proto;
+use super::result::TaskResult;
+use crate::message::millis;
+use crate::task_error::TaskError;
+use crate::{Client, Error, FaultKind};
+use danube_core::task::TaskId;
+use std::fmt::Display;
+use std::time::Duration;
+
+/// A task as the broker knows it. Returned by [`Client::task`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct TaskInfo {
+    /// Unfinished: `running`, `parked`, `blocked`, `retrying`, `waiting` or `delayed`. Finished:
+    /// `dead_lettered`, `dropped`, `cancelled`, `duplicate` or `done`.
+    pub state: String,
+    /// What the task is waiting for, or why it ended. It may be empty.
+    pub detail: String,
+    /// The status of the last [progress report](crate::Task::progress). It may be empty.
+    pub progress: String,
+    /// The result, if the task has succeeded with one.
+    pub result: Option<TaskResult>,
+    /// The error of the last failed attempt, unless the task is done.
+    pub error: Option<TaskError>,
+    /// The last 32 recorded attempts that have ended, oldest first.
+    pub history: Vec<TaskAttempt>,
+    /// Whether the task has finished and its result or error is no longer kept.
+    pub is_expired: bool,
+}
+
+/// A delivery of a task that has ended.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct TaskAttempt {
+    /// The attempt's number, starting at 1.
+    pub number: u32,
+    /// The consumer name of the worker.
+    pub worker: String,
+    /// The start, in milliseconds since the Unix epoch.
+    pub started_ms: u64,
+    /// The end, in milliseconds since the Unix epoch.
+    pub ended_ms: u64,
+    /// `None` if the attempt succeeded.
+    pub error: Option<TaskError>,
+}
+
+impl TaskInfo {
+    fn from_proto(task: proto::Task) -> TaskInfo {
+        let history = task.history.into_iter().map(|attempt| TaskAttempt {
+            number: attempt.number,
+            worker: attempt.worker,
+            started_ms: attempt.started,
+            ended_ms: attempt.ended,
+            error: attempt.error.map(TaskError::from_proto),
+        });
+        TaskInfo {
+            state: task.state,
+            detail: task.detail,
+            progress: task.status,
+            result: task.result.map(TaskResult::from_proto),
+            error: task.error.map(TaskError::from_proto),
+            history: history.collect(),
+            is_expired: task.is_expired,
+        }
+    }
+
+    fn into_result(self, task: String) -> Result<Option<TaskResult>, Error> {
+        let TaskInfo { state, detail, .. } = self;
+        let error = match (state.as_str(), self.error) {
+            ("done", _) if self.is_expired => return Err(Error::ResultExpired { task }),
+            ("done", _) => return Ok(self.result),
+            // The error of an earlier attempt is not why a task was cancelled.
+            ("blocked" | "dead_lettered" | "dropped", Some(error)) => error,
+            _ if detail.is_empty() => TaskError::new("", "it has no result"),
+            _ => TaskError::new("", detail),
+        };
+        Err(Error::TaskFailed { task, state, error })
+    }
+}
+
+impl Client {
+    /// Returns the state, attempts and result of a task without waiting. `id` is what
+    /// [`submit`](Self::submit) returned, or its text such as `/default/jobs@17`.
+    ///
+    /// # Errors
+    /// Fails if there is no such task, or if the caller may not produce to its topic.
+    pub async fn task(&self, id: impl Display) -> Result<TaskInfo, Error> {
+        let id = parse_id(&id.to_string())?;
+        self.fetch_task(&id, Duration::ZERO).await?.ok_or_else(|| no_such_task(&id))
+    }
+
+    /// Waits up to `timeout` for a task to finish, and returns its result, or `None` if it
+    /// succeeded without one. The wait continues across broker restarts and failovers. A timeout of
+    /// zero asks the broker once.
+    ///
+    /// # Errors
+    /// Returns [`Error::TaskFailed`], [`Error::ResultExpired`], [`Error::ResultTimeout`], or an
+    /// error of [`task`](Self::task).
+    pub async fn result(
+        &self,
+        id: impl Display,
+        timeout: Duration,
+    ) -> Result<Option<TaskResult>, Error> {
+        let id = parse_id(&id.to_string())?;
+        let ended = match timeout.is_zero() {
+            true => self.fetch_task(&id, Duration::from_millis(1)).await?,
+            false => tokio::time::timeout(timeout, self.until_ended(&id)).await.ok().transpose()?,
+        };
+        match ended {
+            Some(info) => info.into_result(id.to_string()),
+            None => Err(Error::ResultTimeout { task: id.to_string(), after: timeout }),
+        }
+    }
+
+    async fn until_ended(&self, id: &TaskId) -> Result<TaskInfo, Error> {
+        let options = &self.cluster.options;
+        let poll = (options.call_timeout / 2).max(Duration::from_millis(1));
+        loop {
+            match self.fetch_task(id, poll).await {
+                Ok(Some(info)) => return Ok(info),
+                Ok(None) => {}
+                Err(error) if error.is_retryable() => {
+                    tracing::warn!(%error, task = %id, "cannot read the task's result; retrying");
+                    tokio::time::sleep(options.backoff(1)).await;
+                }
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    /// Fetches a task. With a `wait`, the broker returns it only if it has ended by then.
+    async fn fetch_task(&self, id: &TaskId, wait: Duration) -> Result<Option<TaskInfo>, Error> {
+        let request = proto::GetResultsRequest {
+            topic: id.topic.to_string(),
+            offsets: vec![id.offset.0],
+            wait_ms: millis(wait),
+            ..Default::default()
+        };
+        let found = self
+            .call_with_retry(id.topic.as_str(), request, |mut tasks, request| async move {
+                tasks.get_results(request).await
+            })
+            .await?;
+        if !found.unknown.is_empty() {
+            return Err(no_such_task(id));
+        }
+        Ok(found.tasks.into_iter().next().map(TaskInfo::from_proto))
+    }
+}
+
+fn parse_id(text: &str) -> Result<TaskId, Error> {
+    text.parse::<TaskId>().map_err(|fault| Error::refused(fault.kind, "task id", fault.message))
+}
+
+fn no_such_task(id: &TaskId) -> Error {
+    Error::refused(FaultKind::NotFound, &format!("task `{id}`"), "there is no such task")
+}

@@ -1,0 +1,67 @@
+//! The value that a task returns, with its content type.
+
+use crate::Error;
+use bytes::Bytes;
+use danube_wire::proto::stream as proto;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+/// The return value of a task. A worker sets it with [`Task::set_result`](crate::Task::set_result),
+/// and [`Client::result`](crate::Client::result) returns it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TaskResult {
+    payload: Bytes,
+    content_type: String,
+}
+
+impl TaskResult {
+    /// Creates a result of the type `application/octet-stream`.
+    pub fn bytes(payload: impl Into<Bytes>) -> TaskResult {
+        TaskResult { payload: payload.into(), content_type: "application/octet-stream".into() }
+    }
+
+    /// Creates a result of the type `text/plain; charset=utf-8`.
+    pub fn text(text: impl Into<String>) -> TaskResult {
+        let text: String = text.into();
+        TaskResult { payload: text.into(), content_type: "text/plain; charset=utf-8".into() }
+    }
+
+    /// Creates a result of the type `application/json`.
+    ///
+    /// # Errors
+    /// Returns [`Error::Payload`] if `value` cannot be written as JSON.
+    pub fn json(value: &impl Serialize) -> Result<TaskResult, Error> {
+        let payload = serde_json::to_vec(value).map_err(|error| json_error("written", &error))?;
+        Ok(TaskResult { payload: payload.into(), content_type: "application/json".into() })
+    }
+
+    /// Parses the payload as JSON.
+    ///
+    /// # Errors
+    /// Returns [`Error::Payload`] if it is not the JSON form of a `T`.
+    pub fn parse_json<T: DeserializeOwned>(&self) -> Result<T, Error> {
+        serde_json::from_slice(&self.payload).map_err(|error| json_error("read", &error))
+    }
+
+    /// Returns the payload without copying it.
+    pub fn payload(&self) -> Bytes {
+        self.payload.clone()
+    }
+
+    /// Returns the media type of the payload.
+    pub fn content_type(&self) -> &str {
+        &self.content_type
+    }
+
+    pub(super) fn from_proto(result: proto::TaskResult) -> TaskResult {
+        TaskResult { payload: result.payload.into(), content_type: result.content_type }
+    }
+
+    pub(super) fn into_proto(self) -> proto::TaskResult {
+        proto::TaskResult { payload: self.payload.into(), content_type: self.content_type }
+    }
+}
+
+fn json_error(doing: &'static str, error: &serde_json::Error) -> Error {
+    Error::Payload { of: "a task's result".to_owned(), doing, why: error.to_string() }
+}
