@@ -12,7 +12,7 @@ use clap::{ArgMatches, Command};
 /// `cluster storage` is nested in `cluster`.
 pub const NOUNS: &[(&str, &str)] = &[
     ("topics", "Manage topics and their subscriptions"),
-    ("tasks", "Inspect, cancel, park and schedule tasks"),
+    ("tasks", "Submit, inspect, retry, cancel, park and schedule tasks"),
     ("templates", "Manage templates for topics that are created on first use"),
     ("namespaces", "Manage namespaces, which group topics"),
     ("schemas", "Manage schema subjects, their versions and compatibility rules"),
@@ -62,9 +62,12 @@ pub static OPS: &[Op] = &[
     Op::of::<topics::ConfigureSchema>(),
     Op::of::<topics::SetValidationPolicy>(),
     Op::of::<topics::GetSchemaConfig>(),
+    Op::of::<tasks::Submit>(),
+    Op::of::<tasks::GetResult>(),
     Op::of::<tasks::List>(),
     Op::of::<tasks::Get>(),
     Op::of::<tasks::Tree>(),
+    Op::of::<tasks::Retry>(),
     Op::of::<tasks::Cancel>(),
     Op::of::<tasks::Park>(),
     Op::of::<tasks::Resume>(),
@@ -350,6 +353,6 @@ mod tests {
             "topic": "/default/jobs", "subscription": "workers", "to": "80",
         });
         let error = op.read(invalid).expect_err("no position");
-        assert!(error.message.contains("is not recognized"), "{error}");
+        assert!(error.message.contains("could be an offset or a time"), "{error}");
     }
 }

@@ -76,7 +76,8 @@ pub trait Output: Serialize + JsonSchema + Send {
         false
     }
 
-    /// Returns whether this was a dry run that would have changed something.
+    /// Returns whether work is outstanding: a dry run would have changed something, or a task has
+    /// not finished.
     fn pending(&self) -> bool {
         false
     }
@@ -107,7 +108,7 @@ pub struct Reply {
     pub partial: Option<String>,
     /// Whether the result contains a secret, which must not be logged or stored.
     pub is_secret: bool,
-    /// Whether this was a dry run that would have changed something.
+    /// Whether a dry run would have changed something, or a task has not finished.
     pub pending: bool,
     /// The reason, if the operation is a check and the check failed.
     pub refused: Option<String>,

@@ -1,6 +1,6 @@
 //! `tasks cancel`: cancels a task tree across topics.
 
-use super::{TopicScopeArg, find};
+use super::{TopicScopeArg, find, resolve_root};
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
@@ -14,8 +14,8 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use std::collections::BTreeSet;
 
-/// Cancel a tree of tasks (a root and all its descendants): running tasks are interrupted and the
-/// rest never start
+/// Cancel a task or a tree of tasks (a root and all its descendants): running tasks are interrupted
+/// and the rest never start
 #[derive(Debug, clap::Args)]
 pub struct Cancel {
     /// Root of the tree: the x-danube-root-msg-id attribute of its messages, or a task such as
@@ -42,7 +42,8 @@ impl Operation for Cancel {
         Some(format!("all tasks of the tree `{}` will be cancelled", self.root))
     }
 
-    async fn run(self, session: &Session) -> Result<Cancelled, OpError> {
+    async fn run(mut self, session: &Session) -> Result<Cancelled, OpError> {
+        self.root = resolve_root(session, &self.root, &self.within).await?;
         let search =
             ListTasksRequest { root: self.root.clone(), limit: 1, ..self.within.request()? };
         let mut done = Cancelled { root: self.root.clone(), ..Cancelled::default() };

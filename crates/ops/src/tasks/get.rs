@@ -1,17 +1,20 @@
 //! `tasks get`: shows one task.
 
-use super::{Task, TaskArg, TaskList, find};
+use super::history::{Attempt, TaskError, TaskResult, attempts_table};
+use super::{Task, TaskArg, find_one};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
 use crate::session::Session;
 use crate::view::{one_line, time};
 use danube_catalog::access::{self, Effect};
-use danube_core::Fault;
-use danube_wire::proto::task::ListTasksRequest;
+use danube_wire::proto::task as wire;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// Show the state of one task, whether it has finished or not
+/// Maximum length of the result that is shown with a task, in bytes.
+const SHOWN_RESULT_LEN_MAX: usize = 8 << 10;
+
+/// Show one task, finished or not: its state, progress, attempts, and result or error
 #[derive(Debug, clap::Args)]
 pub struct Get {
     #[command(flatten)]
@@ -28,25 +31,40 @@ impl Operation for Get {
     };
 
     async fn run(self, session: &Session) -> Result<TaskDetails, OpError> {
-        let id = self.task.id()?;
-        let request = ListTasksRequest { task: id.to_string(), ..ListTasksRequest::default() };
-        match TaskList::from(find(session, request).await?) {
-            TaskList { tasks, .. } if !tasks.is_empty() => Ok(TaskDetails { tasks }),
-            TaskList { gaps, .. } if gaps.is_empty() => {
-                Err(Fault::not_found(format!("there is no task `{id}`; see danube ctl tasks list"))
-                    .into())
-            }
-            TaskList { gaps, .. } => {
-                Err(OpError::refused(format!("task `{id}` cannot be read: {}", gaps.join("; "))))
-            }
-        }
+        let tasks = find_one(session, &self.task.id()?).await?;
+        Ok(TaskDetails { tasks: tasks.into_iter().map(DetailedTask::from).collect() })
     }
 }
 
 /// The state of one task in each subscription of its topic.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct TaskDetails {
-    tasks: Vec<Task>,
+    tasks: Vec<DetailedTask>,
+}
+
+#[derive(Debug, Serialize, JsonSchema)]
+struct DetailedTask {
+    #[serde(flatten)]
+    task: Task,
+    result: Option<TaskResult>,
+    /// The last recorded attempts that have ended, oldest first.
+    history: Vec<Attempt>,
+    /// Whether the task has finished and its result or error is no longer kept.
+    is_expired: bool,
+}
+
+impl From<wire::Task> for DetailedTask {
+    fn from(mut task: wire::Task) -> DetailedTask {
+        DetailedTask {
+            result: task
+                .result
+                .take()
+                .map(|result| TaskResult::from(result).truncated(SHOWN_RESULT_LEN_MAX)),
+            history: task.history.drain(..).map(Attempt::from).collect(),
+            is_expired: task.is_expired,
+            task: task.into(),
+        }
+    }
 }
 
 impl Output for TaskDetails {
@@ -55,7 +73,15 @@ impl Output for TaskDetails {
     }
 }
 
-fn lines(task: &Task) -> String {
+fn lines(detailed: &DetailedTask) -> String {
+    let DetailedTask { task, result, history, is_expired } = detailed;
+    let shown = |result: &TaskResult| match result.is_truncated {
+        true => format!("{}… (see danube ctl tasks result {})", result.payload, task.id),
+        false => result.payload.clone(),
+    };
+    let described = |result: &TaskResult| {
+        format!("{}, {} bytes, shown as {}", result.content_type, result.bytes, result.encoding)
+    };
     let fields = [
         ("task", Some(task.id.clone())),
         ("subscription", task.subscription.clone()),
@@ -76,9 +102,20 @@ fn lines(task: &Task) -> String {
         ("key", task.key.clone()),
         ("priority", task.priority.clone()),
         ("published", task.published.map(time)),
+        ("result", result.as_ref().map(shown).or_else(|| is_expired.then(|| "expired".to_owned()))),
+        ("result type", result.as_ref().map(described)),
+        ("error", task.error.as_ref().map(TaskError::summary)),
     ];
     let present = fields
         .into_iter()
         .filter_map(|(name, value)| Some(format!("{name:<14}{}", one_line(&value?))));
-    present.collect::<Vec<_>>().join("\n")
+    let mut lines: Vec<_> = present.collect();
+    if let Some(traceback) = task.error.as_ref().and_then(|error| error.traceback.as_ref()) {
+        lines.push("traceback".to_owned());
+        lines.extend(traceback.lines().map(|line| format!("  | {}", one_line(line))));
+    }
+    if !history.is_empty() {
+        lines.extend(["history".to_owned(), attempts_table(history).render_indented()]);
+    }
+    lines.join("\n")
 }

@@ -1,4 +1,4 @@
-//! `tasks list`: lists unfinished tasks.
+//! `tasks list`: lists tasks by state.
 
 use super::{TaskList, TopicScopeArg, find};
 use crate::choices;
@@ -8,12 +8,13 @@ use crate::session::Session;
 use danube_catalog::access::{self, Effect};
 use danube_wire::proto::task::ListTasksRequest;
 
-/// List unfinished tasks with their worker and progress, or what they are waiting for
+/// List tasks with their worker and progress, what they are waiting for, or their error
 #[derive(Debug, clap::Args)]
 pub struct List {
     #[command(flatten)]
     within: TopicScopeArg,
-    /// Show only tasks in this state
+    /// Show only tasks in this state; failed means blocked, dead_lettered or dropped [default: all
+    /// unfinished tasks]
     #[arg(long, value_name = "STATE", value_parser = choices::task_state())]
     state: Option<String>,
     /// Maximum number of tasks to show

@@ -2,26 +2,33 @@
 
 mod cancel;
 mod get;
+mod history;
 mod list;
 mod park;
+mod result;
 mod resume;
+mod retry;
 mod schedule;
 mod schedules;
+mod submit;
 mod tree;
 mod unschedule;
 
 pub use cancel::Cancel;
-pub use danube_core::task::{STATES, has_ended};
+pub use danube_core::task::{FAILED_STATES, STATES, has_ended};
 pub use get::Get;
 pub use list::List;
 pub use park::Park;
+pub use result::GetResult;
 pub use resume::Resume;
+pub use retry::Retry;
 pub use schedule::Schedule;
 pub use schedules::Schedules;
+pub use submit::Submit;
 pub use tree::Tree;
 pub use unschedule::Unschedule;
 
-use crate::args::topic_name;
+use crate::args::{topic_name, topic_pattern};
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::Output;
@@ -29,6 +36,7 @@ use crate::session::Session;
 use crate::view::{Table, one_line, time};
 use danube_core::task::TaskId;
 use danube_wire::proto::task::{self as wire, ListTasksRequest, ListTasksResponse};
+use history::{TaskError, at, text};
 use schemars::JsonSchema;
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -63,7 +71,8 @@ impl TopicScopeArg {
     fn request(&self) -> Result<ListTasksRequest, OpError> {
         let topic = match self.topic.as_deref() {
             Some(name) if !name.contains('*') => topic_name(name)?.to_string(),
-            pattern => pattern.unwrap_or_default().to_owned(),
+            Some(pattern) => topic_pattern(pattern)?.to_string(),
+            None => String::new(),
         };
         Ok(ListTasksRequest { topic, ..ListTasksRequest::default() })
     }
@@ -100,12 +109,12 @@ pub struct Task {
     published: Option<u64>,
     /// Number of ancestors above the task, in a tree listing.
     depth: usize,
+    /// The error of the last failed attempt, unless the task is done.
+    error: Option<TaskError>,
 }
 
 impl From<wire::Task> for Task {
     fn from(task: wire::Task) -> Task {
-        let text = |text: String| Some(text).filter(|text| !text.is_empty());
-        let at = |ms: u64| Some(ms).filter(|ms| *ms > 0);
         Task {
             id: task.id,
             subscription: text(task.subscription),
@@ -124,6 +133,7 @@ impl From<wire::Task> for Task {
             priority: text(task.priority),
             published: at(task.published),
             depth: 0,
+            error: task.error.map(TaskError::from),
         }
     }
 }
@@ -175,6 +185,7 @@ impl Output for TaskList {
                 task.detail
                     .as_deref()
                     .map(one_line)
+                    .or_else(|| task.error.as_ref().map(TaskError::summary))
                     .into_iter()
                     .chain(until)
                     .collect::<Vec<_>>()
@@ -205,6 +216,42 @@ impl Output for TaskStateChange {
     fn text(&self) -> String {
         format!("{} {} for {}", self.change, self.task, self.subscriptions.join(", "))
     }
+}
+
+/// Returns the task `id` in each subscription of its topic.
+async fn find_one(session: &Session, id: &TaskId) -> Result<Vec<wire::Task>, OpError> {
+    let request = ListTasksRequest { task: id.to_string(), ..ListTasksRequest::default() };
+    match find(session, request).await? {
+        ListTasksResponse { tasks, .. } if !tasks.is_empty() => Ok(tasks),
+        ListTasksResponse { gaps, .. } if gaps.is_empty() => Err(no_such_task(id)),
+        ListTasksResponse { gaps, .. } => {
+            Err(OpError::refused(format!("task `{id}` cannot be read: {}", gaps.join("; "))))
+        }
+    }
+}
+
+fn no_such_task(id: &TaskId) -> OpError {
+    let message = format!("there is no task `{id}`; see danube ctl tasks list");
+    OpError { not_found: true, ..OpError::refused(message) }
+}
+
+/// Expands a root such as `jobs@17` to the ID of that task, unless a tree has that very name.
+async fn resolve_root(
+    session: &Session,
+    root: &str,
+    within: &TopicScopeArg,
+) -> Result<String, OpError> {
+    let task = TaskArg { task: root.to_owned() };
+    if let Ok(id) = task.id()
+        && !root.starts_with('/')
+        && find_one(session, &id).await.is_ok()
+    {
+        let named = ListTasksRequest { root: root.to_owned(), limit: 1, ..within.request()? };
+        if find(session, named).await?.tasks.is_empty() {
+            return Ok(id.to_string());
+        }
+    }
+    Ok(root.to_owned())
 }
 
 async fn find(session: &Session, request: ListTasksRequest) -> Result<ListTasksResponse, OpError> {

@@ -1,6 +1,7 @@
 //! `tasks schedule`: creates or replaces a recurring schedule.
 
 use crate::args::{KeyValueArg, TopicArg, pairs};
+use crate::attributes;
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
@@ -69,13 +70,14 @@ pub(super) async fn set_schedule(
     schedule: Option<wire::Schedule>,
 ) -> Result<Scheduled, OpError> {
     let topic = topic.name()?.to_string();
+    let warnings = attributes::warnings(schedule.iter().flat_map(|schedule| &schedule.attributes));
     let request =
         session.request(SetScheduleRequest { topic: topic.clone(), name: name.clone(), schedule });
     let response = call(session.tasks().await?.set_schedule(request)).await;
     let response = response.map_err(|status| {
         channel::error(&format!("the schedules of `{topic}` cannot be changed"), &status)
     })?;
-    Ok(Scheduled { topic, name, next: Some(response.next).filter(|ms| *ms > 0) })
+    Ok(Scheduled { topic, name, next: Some(response.next).filter(|ms| *ms > 0), warnings })
 }
 
 /// A schedule that was set or removed.
@@ -85,6 +87,8 @@ pub struct Scheduled {
     name: String,
     /// When the schedule fires next, in milliseconds since the Unix epoch.
     next: Option<u64>,
+    #[serde(skip)]
+    warnings: Vec<String>,
 }
 
 impl Output for Scheduled {
@@ -94,5 +98,9 @@ impl Output for Scheduled {
             |ms| format!("fires next at {}", time(ms)),
         );
         format!("schedule {} of {} {when}", self.name, self.topic)
+    }
+
+    fn notes(&self) -> Vec<String> {
+        self.warnings.clone()
     }
 }

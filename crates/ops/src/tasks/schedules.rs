@@ -1,21 +1,34 @@
-//! `tasks schedules`: lists a topic's schedules.
+//! `tasks schedules`: lists the schedules of one topic or of all.
 
-use crate::args::TopicArg;
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
 use crate::session::Session;
 use crate::view::{Table, time};
+use danube_catalog::DEFAULT_NAMESPACE;
 use danube_catalog::access::{self, Effect};
+use danube_core::input::qualified_topic;
+use danube_core::{NamespaceName, TopicName};
+use danube_wire::proto::control::ListTopicsRequest;
 use danube_wire::proto::task::{ListSchedulesRequest, ListedSchedule};
 use schemars::JsonSchema;
 use serde::Serialize;
+use std::collections::BTreeSet;
+use tokio::task::JoinSet;
+use tonic::Code;
 
-/// List the schedules of a topic, and when each fires next
+/// Number of topics whose schedules are requested at the same time.
+const CONCURRENT_REQUESTS: usize = 16;
+
+/// List the schedules of a topic or of all topics, and when each fires next
 #[derive(Debug, clap::Args)]
 pub struct Schedules {
-    #[command(flatten)]
-    topic: TopicArg,
+    /// Topic name; omit it for all topics that you may manage
+    #[arg(value_name = "TOPIC")]
+    topic: Option<String>,
+    /// Namespace to use if the topic name does not include one
+    #[arg(long, value_name = "NAMESPACE", default_value = DEFAULT_NAMESPACE)]
+    namespace: String,
 }
 
 impl Operation for Schedules {
@@ -28,23 +41,80 @@ impl Operation for Schedules {
     };
 
     async fn run(self, session: &Session) -> Result<ScheduleList, OpError> {
-        let request = ListSchedulesRequest { topic: self.topic.name()?.to_string() };
-        let response = call(session.tasks().await?.list_schedules(request)).await;
-        let response =
-            response.map_err(|status| channel::error("schedules cannot be listed", &status))?;
-        let convert = |ListedSchedule { name, when, next }| ScheduleRow { name, when, next };
-        Ok(ScheduleList { schedules: response.schedules.into_iter().map(convert).collect() })
+        let namespace = NamespaceName::parse(&self.namespace)?;
+        let topics = match &self.topic {
+            Some(topic) => vec![TopicName::parse(&qualified_topic(topic, namespace.as_str()))?],
+            None => visible_topics(session, &namespace).await?,
+        };
+        let client = session.tasks().await?;
+        let mut list = ScheduleList::default();
+        for batch in topics.chunks(CONCURRENT_REQUESTS) {
+            let requests = batch.iter().map(|topic| {
+                let (mut client, topic) = (client.clone(), topic.to_string());
+                let request = ListSchedulesRequest { topic: topic.clone() };
+                async move { (topic, call(client.list_schedules(request)).await) }
+            });
+            let requests: JoinSet<_> = requests.collect();
+            for (topic, response) in requests.join_all().await {
+                let row = |ListedSchedule { name, when, next }| ScheduleRow {
+                    topic: topic.clone(),
+                    name,
+                    when,
+                    next,
+                };
+                let context = format!("schedules of `{topic}` cannot be listed");
+                match response {
+                    Ok(found) => list.schedules.extend(found.schedules.into_iter().map(row)),
+                    Err(status) if self.topic.is_some() => {
+                        return Err(channel::error(&context, &status));
+                    }
+                    Err(status)
+                        if matches!(status.code(), Code::PermissionDenied | Code::NotFound) => {}
+                    Err(status) => list.gaps.push(channel::error(&context, &status).message),
+                }
+            }
+        }
+        list.schedules.sort_by(|a, b| a.topic.cmp(&b.topic));
+        Ok(list)
     }
 }
 
-/// The schedules of a topic.
-#[derive(Debug, Serialize, JsonSchema)]
+/// Returns the topics that the caller may look up, without partition suffixes. A namespace other
+/// than the flag's default restricts them.
+async fn visible_topics(
+    session: &Session,
+    namespace: &NamespaceName,
+) -> Result<Vec<TopicName>, OpError> {
+    let mut control = session.control().await?;
+    let mut request = ListTopicsRequest::default();
+    if namespace.as_str() != DEFAULT_NAMESPACE {
+        request.namespace = namespace.to_string();
+    }
+    let mut topics = BTreeSet::new();
+    loop {
+        let page = call(control.list_topics(request.clone())).await;
+        let page = page.map_err(|status| channel::error("topics cannot be listed", &status))?;
+        for listed in page.topics {
+            topics.insert(TopicName::parse(&listed.name)?.base());
+            request.after = listed.name;
+        }
+        if !page.has_more {
+            return Ok(topics.into_iter().collect());
+        }
+    }
+}
+
+/// Schedules, sorted by topic and name.
+#[derive(Debug, Default, Serialize, JsonSchema)]
 pub struct ScheduleList {
     schedules: Vec<ScheduleRow>,
+    /// The topics whose schedules could not be read.
+    gaps: Vec<String>,
 }
 
 #[derive(Debug, Serialize, JsonSchema)]
 struct ScheduleRow {
+    topic: String,
     name: String,
     when: String,
     /// When the schedule fires next, in milliseconds since the Unix epoch; 0 means never.
@@ -53,14 +123,19 @@ struct ScheduleRow {
 
 impl Output for ScheduleList {
     fn text(&self) -> String {
-        let mut table = Table::new(&["NAME", "WHEN", "NEXT"]);
-        for ScheduleRow { name, when, next } in &self.schedules {
+        let mut table = Table::new(&["NAME", "WHEN", "NEXT", "TOPIC"]);
+        for ScheduleRow { topic, name, when, next } in &self.schedules {
             table.row([
                 name.clone(),
                 when.clone(),
                 if *next > 0 { time(*next) } else { "never".into() },
+                topic.clone(),
             ]);
         }
         if self.schedules.is_empty() { "no schedules".to_owned() } else { table.render() }
+    }
+
+    fn notes(&self) -> Vec<String> {
+        self.gaps.clone()
     }
 }

@@ -1,6 +1,6 @@
 //! `tasks tree`: shows a task tree.
 
-use super::{Task, TaskList, TopicScopeArg, find};
+use super::{Task, TaskList, TopicScopeArg, find, resolve_root};
 use crate::error::OpError;
 use crate::operation::{Operation, Spec};
 use crate::session::Session;
@@ -30,8 +30,8 @@ impl Operation for Tree {
     };
 
     async fn run(self, session: &Session) -> Result<TaskList, OpError> {
-        let request =
-            ListTasksRequest { root: self.root, limit: u32::MAX, ..self.within.request()? };
+        let root = resolve_root(session, &self.root, &self.within).await?;
+        let request = ListTasksRequest { root, limit: u32::MAX, ..self.within.request()? };
         let found = TaskList::from(find(session, request).await?);
         Ok(TaskList { tasks: order_as_tree(found.tasks), ..found })
     }

@@ -1,0 +1,191 @@
+//! `tasks retry`: replays the dead letter of one task.
+
+use super::{TaskArg, find_one};
+use crate::channel::{self, call};
+use crate::error::OpError;
+use crate::operation::{Operation, Output, Spec};
+use crate::session::Session;
+use danube_catalog::access::{self, Effect};
+use danube_core::task::TaskId;
+use danube_wire::proto::control::{
+    DescribeTopicRequest, PeekMessagesRequest, ReplayDeadLettersRequest, ReplayDeadLettersResponse,
+};
+use danube_wire::proto::task::Task;
+use danube_wire::record::header::{ORIGINAL_TOPIC, ORIGINAL_TOPIC_OFFSET, REPLAYED_AS};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+/// Number of messages among which the copy of a task is sought.
+const SEARCHED_MESSAGES: u32 = 1_000;
+
+/// Submit a dead-lettered task again; the copy is a new task with its own ID
+#[derive(Debug, clap::Args)]
+pub struct Retry {
+    #[command(flatten)]
+    task: TaskArg,
+    /// Subscription in which the task failed [default: the first in which it did]
+    #[arg(short, long, value_name = "NAME")]
+    subscription: Option<String>,
+    /// Retry even if the dead letter was already retried or discarded
+    #[arg(long)]
+    again: bool,
+}
+
+/// A task that was submitted again.
+#[derive(Debug, Serialize, JsonSchema)]
+pub struct Retried {
+    /// The task that failed.
+    task: String,
+    subscription: String,
+    /// The topic that received the copy.
+    topic: String,
+    /// The ID of the copy; null if it was not found among the latest messages.
+    new_task: Option<String>,
+}
+
+impl Operation for Retry {
+    type Output = Retried;
+    const SPEC: Spec = Spec {
+        path: ("tasks", "retry"),
+        access: access::of("/danube.control.v1.Control/ReplayDeadLetters"),
+        effect: Effect::Write,
+        example: "/default/agent-jobs@0",
+    };
+
+    async fn run(self, session: &Session) -> Result<Retried, OpError> {
+        let id = self.task.id()?;
+        let mut tasks = find_one(session, &id).await?;
+        tasks.retain(|task| {
+            self.subscription.as_ref().is_none_or(|name| *name == task.subscription)
+        });
+        // A dead letter can outlive the record of its task's failure, which then reads as `done`.
+        for task in
+            tasks.iter().filter(|task| matches!(task.state.as_str(), "dead_lettered" | "done"))
+        {
+            let request = dead_letters_of(&id, task);
+            let Some(offset) = find_dead_letter(session, &id, &request).await? else { continue };
+            if !self.again {
+                let pending = ReplayDeadLettersRequest {
+                    dry_run: true,
+                    from: Some(offset),
+                    end: Some(offset + 1),
+                    ..request.clone()
+                };
+                if replay(session, &id, pending).await?.letters.is_empty() {
+                    return Err(refusal(&id, "it was already retried or discarded")
+                        .help("use --again to submit another copy"));
+                }
+            }
+            let end = next_offset(session, &id).await?;
+            let request = ReplayDeadLettersRequest { offset: Some(offset), ..request };
+            if let Some(why) =
+                replay(session, &id, request).await?.letters.pop().and_then(|letter| letter.error)
+            {
+                return Err(refusal(&id, &why));
+            }
+            return Ok(Retried {
+                task: id.to_string(),
+                subscription: task.subscription.clone(),
+                topic: id.topic.to_string(),
+                new_task: find_copy(session, &id, end).await,
+            });
+        }
+        Err(match tasks.first().map(|task| task.state.as_str()) {
+            None => refusal(&id, "its topic has no such subscription"),
+            Some("dead_lettered") => refusal(&id, "its dead letter is no longer kept"),
+            Some("blocked") => refusal(&id, "it is blocked and has no dead letter")
+                .help(format!("see danube ctl topics why {}", id.topic.base())),
+            Some(state) => refusal(&id, &format!("it is {state} and has no dead letter")),
+        })
+    }
+}
+
+fn dead_letters_of(id: &TaskId, task: &Task) -> ReplayDeadLettersRequest {
+    ReplayDeadLettersRequest {
+        name: id.topic.base().to_string(),
+        subscription: Some(task.subscription.clone()).filter(|name| !name.is_empty()),
+        limit: 1,
+        ..ReplayDeadLettersRequest::default()
+    }
+}
+
+/// Returns the offset of the task's dead letter. Of several, the earlier ones may be from a deleted
+/// topic of the same name.
+async fn find_dead_letter(
+    session: &Session,
+    id: &TaskId,
+    request: &ReplayDeadLettersRequest,
+) -> Result<Option<u64>, OpError> {
+    let original = vec![
+        (ORIGINAL_TOPIC, id.topic.to_string()),
+        (ORIGINAL_TOPIC_OFFSET, id.offset.to_string()),
+    ];
+    let mut newest = None;
+    // A copy that fails again keeps the origin of the first failure, and has its own ID besides.
+    for (is_copy, filters) in [(false, original), (true, vec![(REPLAYED_AS, id.to_string())])] {
+        let filters = filters.into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
+        let mut scan =
+            ReplayDeadLettersRequest { filters, dry_run: true, again: true, ..request.clone() };
+        loop {
+            let page = match replay(session, id, scan.clone()).await {
+                Err(error) if error.not_found => return Ok(None),
+                page => page?,
+            };
+            let own = page.letters.iter().filter(|letter| is_copy == (letter.replay_count > 1));
+            newest = newest.max(own.map(|letter| letter.offset).max());
+            if page.next >= page.end {
+                break;
+            }
+            (scan.from, scan.end) = (Some(page.next), Some(page.end));
+        }
+    }
+    Ok(newest)
+}
+
+/// Returns the offset that the next message in the task's partition will get.
+async fn next_offset(session: &Session, id: &TaskId) -> Result<u64, OpError> {
+    let request = DescribeTopicRequest { name: id.topic.to_string() };
+    let described = call(session.control().await?.describe_topic(request)).await;
+    let described = described
+        .map_err(|status| channel::error(&format!("task `{id}` cannot be retried"), &status))?;
+    let partition = described.partitions.iter().find(|part| part.name == id.topic.as_str());
+    Ok(partition.map_or(0, |part| part.next_offset))
+}
+
+/// Finds the copy of a task at or after the offset `from`, because a replay does not report it.
+async fn find_copy(session: &Session, id: &TaskId, from: u64) -> Option<String> {
+    let request = PeekMessagesRequest {
+        name: id.topic.to_string(),
+        position: Some(format!("offset:{from}")),
+        subscription: None,
+        limit: SEARCHED_MESSAGES,
+    };
+    let peeked = call(session.control().await.ok()?.peek_messages(request)).await.ok()?;
+    let (task, offset) = (id.to_string(), id.offset.to_string());
+    let copy =
+        peeked.messages.iter().find(|message| match message.attributes.get(REPLAYED_AS) {
+            Some(failed) => *failed == task,
+            None => message.attributes.get(ORIGINAL_TOPIC_OFFSET) == Some(&offset),
+        })?;
+    Some(format!("{}@{}", copy.topic, copy.offset))
+}
+
+async fn replay(
+    session: &Session,
+    id: &TaskId,
+    request: ReplayDeadLettersRequest,
+) -> Result<ReplayDeadLettersResponse, OpError> {
+    let response =
+        call(session.control().await?.replay_dead_letters(session.request(request))).await;
+    response.map_err(|status| channel::error(&format!("task `{id}` cannot be retried"), &status))
+}
+
+fn refusal(id: &TaskId, why: &str) -> OpError {
+    OpError::refused(format!("task `{id}` cannot be retried: {why}"))
+}
+
+impl Output for Retried {
+    fn text(&self) -> String {
+        format!("retried {} as {}", self.task, self.new_task.as_deref().unwrap_or("a new task"))
+    }
+}
