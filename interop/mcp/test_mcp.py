@@ -73,6 +73,18 @@ class McpTest(BrokerTest):
         explained = await self.call(session, "explain_topic", {"topic": "/agents/tasks"})
         self.assertIn("power loss", explained["publish"])
 
+    async def test_an_agent_submits_awaits_and_cancels_a_task(self):
+        for toolset in ["tasks", "all"]:
+            async with self.http("--toolset", toolset) as session:
+                submitted = await self.call(session, "submit_task", {"topic": toolset, "message": "{}"})
+                task = {"task": submitted["task"]}
+                await self.call(session, "get_task", task)
+                waited = await self.call(session, "get_task_result", {**task, "wait": "50ms"})
+                self.assertEqual(waited["state"], "waiting")
+                await self.call(session, "cancel_task_tree", {"root": submitted["task"]})
+                ended = await self.call(session, "get_task_result", {**task, "wait": "30s"})
+                self.assertEqual(ended["state"], "cancelled")
+
     async def test_attack_32_payloads_are_marked_as_data(self):
         async with self.stdio() as session:
             topic = {"name": "/default/letters", "intent": "task_queue"}

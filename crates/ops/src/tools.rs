@@ -4,13 +4,19 @@
 //! that the upstream Danube project uses.
 //!
 //! Invariant: a tool that is not offered cannot be called, and a call that destroys or moves data
-//! or changes permissions requires explicit confirmation.
+//! or changes permissions requires explicit confirmation. Cancelling tasks does not: it deletes no
+//! message, and an agent that may start work must be able to stop it.
+
+mod retention;
+mod toolset;
+
+pub use toolset::Toolset;
 
 use crate::command_line::{ArgumentRenames, cli_arguments};
 use crate::error::OpError;
 use crate::list::OPS;
 use crate::operation::{Call, Op};
-use danube_catalog::access::Effect;
+use danube_catalog::access::{Effect, Permission};
 use danube_catalog::manifest::{self, Manifest};
 use serde_json::{Map, Value, json};
 
@@ -48,6 +54,9 @@ const TOOL_NAMES: &[ToolName] = &[
     (("topics", "configure-schema"), "configure_topic_schema", &[("subject", "schema_subject")]),
     (("topics", "set-validation-policy"), "set_topic_validation_policy", &[]),
     (("topics", "get-schema-config"), "get_topic_schema_config", &[]),
+    (("tasks", "submit"), "submit_task", &[]),
+    (("tasks", "result"), "get_task_result", &[]),
+    (("tasks", "retry"), "retry_task", &[]),
     (("tasks", "list"), "list_tasks", &[]),
     (("tasks", "get"), "get_task", &[]),
     (("tasks", "tree"), "get_task_tree", &[]),
@@ -153,6 +162,10 @@ const EARLIER_ARGUMENTS: &[(&str, &str, &str)] = &[("replay_dlq", "limit", "max_
 /// Arguments that make an otherwise harmless operation delete data.
 const DESTRUCTIVE_ARGUMENTS: &[&str] = &["prune", "prune_allow", "replace", "force", "disable"];
 
+/// The verbs of operations that only add something. Any other change may overwrite or remove.
+const ADDITIVE_VERBS: &[&str] =
+    &["create", "create-subscription", "publish", "branch", "submit", "retry", "register"];
+
 /// The name of the confirmation argument, followed by its short alias.
 const CONFIRM: [&str; 2] = ["confirm_destructive", "confirm"];
 
@@ -173,8 +186,8 @@ impl ToolAccess {
         match self {
             ToolAccess::ReadOnly => "Read-only: tools that change anything are not offered.",
             ToolAccess::Default => {
-                "You may read, create and set policies. Tools that destroy or move data \
-                 (delete, unsubscribe, seek, replay, prune) or change permissions are not \
+                "You may read, create, set policies and cancel tasks. Tools that destroy or move \
+                 data (delete, unsubscribe, seek, replay, prune) or change permissions are not \
                  offered; the operator can allow them with --allow-destructive."
             }
             ToolAccess::Destructive => {
@@ -216,6 +229,10 @@ impl Op {
         self.is_security_write() || (self.spec.effect != Effect::Read && is_declared && !is_dry)
     }
 
+    fn cancels_tasks(&self) -> bool {
+        self.spec.path == ("tasks", "cancel")
+    }
+
     fn is_security_write(&self) -> bool {
         self.spec.effect != Effect::Read
             && self.spec.access.call.starts_with("/danube_admin.SecurityAdmin/")
@@ -247,6 +264,7 @@ pub fn tools(level: ToolAccess) -> impl Iterator<Item = Tool> {
         Effect::Read => true,
         Effect::Write if op.is_security_write() => level >= ToolAccess::Destructive,
         Effect::Write => level >= ToolAccess::Default,
+        Effect::Destructive if op.cancels_tasks() => level >= ToolAccess::Default,
         Effect::Destructive => level >= ToolAccess::Destructive,
     };
     OPS.iter().filter(allowed).map(Tool::of)
@@ -304,6 +322,18 @@ impl Tool {
         about
     }
 
+    /// Returns whether the tool can overwrite or remove something, which is MCP's `destructiveHint`.
+    pub fn overwrites(&self) -> bool {
+        self.op.spec.effect != Effect::Read
+            && (self.op.is_security_write() || !ADDITIVE_VERBS.contains(&self.op.spec.path.1))
+    }
+
+    /// Returns whether the tool's result can contain text from producers or workers.
+    pub fn returns_payloads(&self) -> bool {
+        self.op.spec.access.permission == Permission::ReadPayload
+            || matches!(self.op.spec.path, ("tasks", "submit" | "result"))
+    }
+
     /// Returns whether the tool has an entry in [`TOOL_NAMES`].
     #[cfg(test)]
     fn is_named(&self) -> bool {
@@ -328,8 +358,12 @@ impl Tool {
             );
             if level < ToolAccess::Destructive && removes {
                 properties.retain(|name, _| !DESTRUCTIVE_ARGUMENTS.contains(&name.as_str()));
-            } else if removes {
-                let help = "Set to true after the user has agreed; not needed for a dry run";
+            }
+            if (level == ToolAccess::Destructive && removes) || self.sets_retention() {
+                let help = match self.op.cancels_tasks() {
+                    true => "Not needed",
+                    false => "Set to true after the user has agreed; not needed for a dry run",
+                };
                 let confirm = json!({"type": "boolean", "description": help});
                 properties.insert(CONFIRM[0].to_owned(), confirm);
                 add_earlier_name(properties, CONFIRM[1], CONFIRM[0]);
@@ -378,6 +412,12 @@ impl Tool {
                 .find(|(op_name, shown)| [*op_name, *shown].contains(&argument.as_str()));
             if CONFIRM.contains(&argument.as_str()) {
                 is_confirmed |= value == Value::Bool(true);
+            } else if is_known
+                && value.is_array()
+                && (name.as_str(), argument.as_str()) == ("submit_task", "message")
+            {
+                // This array is a JSON payload, not a repeated argument.
+                op_arguments.insert(argument, value.to_string().into());
             } else if is_known || renamed.is_some() {
                 op_arguments
                     .insert(renamed.map_or(argument, |(op_name, _)| (*op_name).to_owned()), value);
@@ -399,7 +439,8 @@ impl Tool {
             return Err(OpError::usage(format!("`{name}` is not allowed to change permissions"))
                 .help("the operator can allow it with --allow-destructive"));
         }
-        if (changes_permissions || self.op.destroys(&op_arguments)) && !is_confirmed {
+        let destroys = self.op.destroys(&op_arguments) && !self.op.cancels_tasks();
+        if (changes_permissions || destroys) && !is_confirmed {
             let what =
                 if changes_permissions { "changes permissions" } else { "destroys or moves data" };
             return Err(OpError::usage(format!("`{name}` {what} and was not confirmed"))
@@ -474,6 +515,26 @@ mod tests {
         }
         let dry = json!({"manifest": "topics: []", "prune": true, "dry_run": true});
         assert!(apply.call(ToolAccess::Destructive, arguments(dry)).is_ok());
+    }
+
+    #[test]
+    fn only_tools_that_read_or_add_are_marked_harmless() {
+        let overwrites =
+            |name: &str| tool(ToolAccess::Default, name).expect("offered").overwrites();
+        for name in [
+            "delete_schedule",
+            "disable_write_buffer",
+            "configure_local_storage",
+            "configure_topic",
+            "add_node",
+            "unload_broker",
+            "cancel_task_tree",
+        ] {
+            assert!(overwrites(name), "{name}");
+        }
+        for name in ["create_topic", "submit_task", "publish_message", "get_task"] {
+            assert!(!overwrites(name), "{name}");
+        }
     }
 
     #[test]

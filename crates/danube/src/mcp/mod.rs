@@ -3,9 +3,11 @@
 //! The tools, and which of them each access level allows, come from [`danube_ops::tools`].
 
 mod audit;
+mod error;
 mod prompts;
 mod resources;
 mod server;
+mod tasks;
 
 use crate::ctl;
 use crate::failure::Failure;
@@ -19,7 +21,8 @@ use axum::http::{StatusCode, header};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use danube_broker::BrowserGuard;
-use danube_ops::tools::ToolAccess;
+use danube_ops::flags::{self, Unit};
+use danube_ops::tools::{ToolAccess, Toolset};
 use rmcp::ServiceExt;
 use rmcp::transport::streamable_http_server::session::local::LocalSessionManager;
 use rmcp::transport::streamable_http_server::{StreamableHttpServerConfig, StreamableHttpService};
@@ -40,6 +43,9 @@ pub struct Arguments {
         env = "DANUBE_ADMIN_ENDPOINT"
     )]
     endpoint: Option<String>,
+    /// The tools to offer
+    #[arg(long, value_name = "NAME", default_value = "all", ignore_case = true)]
+    toolset: Toolset,
     /// Offer only read-only tools
     #[arg(long, conflicts_with = "allow_destructive")]
     read_only: bool,
@@ -53,7 +59,12 @@ pub struct Arguments {
     #[arg(long, value_name = "TOKEN", env = "DANUBE_MCP_TOKEN", hide_env_values = true)]
     http_token: Option<String>,
     /// Maximum response size of read-only tools; 0 is no limit
-    #[arg(long, value_name = "BYTES", default_value_t = server::RESPONSE_LEN_MAX)]
+    #[arg(
+        long,
+        value_name = "BYTES",
+        default_value_t = server::RESPONSE_LEN_MAX,
+        value_parser = flags::quantity(Unit::Bytes, str::parse::<usize>)
+    )]
     max_answer_bytes: usize,
     /// Append a line for each call to this file instead of stderr
     #[arg(long, value_name = "FILE")]
@@ -89,10 +100,11 @@ impl Arguments {
 pub async fn run(mut arguments: Arguments) -> Result<(), Failure> {
     arguments.reassign_token();
     let response_len_max = arguments.max_answer_bytes;
-    let level = arguments.level();
+    let (level, toolset) = (arguments.level(), arguments.toolset);
     let audit = Arc::new(Audit::open(arguments.audit_log.as_deref())?);
     let broker = ctl::broker(arguments.endpoint, arguments.security.0)?.target()?;
-    let server = move || Server::new(broker.clone(), level, response_len_max, Arc::clone(&audit));
+    let server =
+        move || Server::new(broker.clone(), level, toolset, response_len_max, Arc::clone(&audit));
     match arguments.http {
         None => stdio(server()).await,
         Some(address) => http(server, address, arguments.http_token).await,

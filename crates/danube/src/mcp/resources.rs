@@ -1,15 +1,20 @@
 //! MCP resources: `danube://metrics`, `danube://topics/{namespace}/{+topic}` (the topic may contain
 //! slashes) and `danube://manifests/{namespace}`.
 
-use danube_ops::{OPS, OpError, Session};
-use rmcp::model::{ErrorData, ReadResourceResult, Resource, ResourceContents, ResourceTemplate};
+use super::error::protocol_error;
+use danube_core::TopicName;
+use danube_ops::{OPS, Session};
+use rmcp::model::{
+    ErrorData, ListResourcesResult, ReadResourceResult, Resource, ResourceContents,
+    ResourceTemplate,
+};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
 const TOPICS: &str = "danube://topics";
 const MANIFESTS: &str = "danube://manifests/";
 const METRICS: &str = "danube://metrics";
-/// Maximum number of topics in the resource list; unlisted topics can still be read.
+/// Maximum number of topics on one page of the resource list.
 const LISTED_MAX: usize = 500;
 
 /// Runs the admin operation at `path`, such as `("topics", "describe")`, and returns its JSON
@@ -22,11 +27,17 @@ async fn run_operation(
     let op = OPS.iter().find(|op| op.spec.path == path).ok_or_else(|| {
         ErrorData::internal_error(format!("{path:?} is not an operation of this version"), None)
     })?;
-    let to_mcp_error = |error: OpError| ErrorData::invalid_params(error.message, None);
-    Ok(op.read(arguments).map_err(to_mcp_error)?.run(session).await.map_err(to_mcp_error)?.data)
+    Ok(op.read(arguments).map_err(protocol_error)?.run(session).await.map_err(protocol_error)?.data)
 }
 
-pub(super) async fn list(session: &Session) -> Result<Vec<Resource>, ErrorData> {
+/// Returns one page of resources. A cursor is the name of the previous page's last topic.
+pub(super) async fn list(
+    session: &Session,
+    cursor: Option<String>,
+) -> Result<ListResourcesResult, ErrorData> {
+    if cursor.as_deref().is_some_and(|cursor| TopicName::parse(cursor).is_err()) {
+        return Err(ErrorData::invalid_params("the cursor is not from this server", None));
+    }
     let namespaces = run_operation(session, ("namespaces", "list"), json!({})).await?;
     let namespaces = texts(&namespaces);
     let metrics = Resource::new(METRICS, "metrics")
@@ -38,18 +49,27 @@ pub(super) async fn list(session: &Session) -> Result<Vec<Resource>, ErrorData> 
             .with_description("The namespace as a manifest, for use with `apply_desired_state`")
             .with_mime_type("application/yaml")
     }));
-    let mut topics = BTreeSet::new();
+    let mut topics = BTreeSet::<String>::new();
     for namespace in &namespaces {
         let members =
             run_operation(session, ("namespaces", "topics"), json!({"namespace": namespace}));
         topics.extend(texts(&members.await?["topics"]));
     }
+    if let Some(cursor) = cursor {
+        // The first page had the resources other than topics.
+        listed.clear();
+        topics.retain(|topic| *topic > cursor);
+    }
+    let next_cursor =
+        topics.iter().nth(LISTED_MAX - 1).filter(|_| topics.len() > LISTED_MAX).cloned();
     listed.extend(topics.into_iter().take(LISTED_MAX).map(|topic| {
         Resource::new(format!("{TOPICS}{topic}"), topic)
             .with_description("Settings with their origin, subscriptions, backlog")
             .with_mime_type("application/json")
     }));
-    Ok(listed)
+    let mut page = ListResourcesResult::with_all_items(listed);
+    page.next_cursor = next_cursor;
+    Ok(page)
 }
 
 fn texts(list: &Value) -> Vec<String> {

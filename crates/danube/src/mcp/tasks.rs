@@ -1,0 +1,82 @@
+//! Maps Danube tasks to MCP's tasks extension (`io.modelcontextprotocol/tasks`).
+//!
+//! An MCP task's id is the Danube task's id, so the server keeps no state and a handle outlives it.
+
+use danube_ops::view::time;
+use rmcp::model::{
+    CallToolResult, DetailedTask, ErrorData, InputResponses, Task, TaskPayload, TaskStatus,
+};
+use serde_json::{Value, json};
+use std::time::{SystemTime, UNIX_EPOCH};
+
+const POLL_INTERVAL_MS: u64 = 500;
+
+/// Returns the structured content of a tool's result, or its failure as a protocol error.
+pub(super) fn content(result: &CallToolResult) -> Result<&Value, ErrorData> {
+    result
+        .structured_content
+        .as_ref()
+        .ok_or_else(|| ErrorData::internal_error("the tool returned no data", None))
+}
+
+/// Builds a task handle from the output of `submit_task` or `get_task_result`.
+pub(super) fn handle(outcome: &Value) -> Task {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
+    let created = outcome["published"].as_u64().unwrap_or(now);
+    let updated = outcome["since"].as_u64().unwrap_or(created);
+    let parts = ["state", "detail", "status"].into_iter().filter_map(|name| outcome[name].as_str());
+    let id = outcome["task"].as_str().unwrap_or_default();
+    Task::new(id, TaskStatus::Working, time(created), time(updated))
+        .with_status_message(danube_core::text::message(&parts.collect::<Vec<_>>().join(": ")))
+        .with_poll_interval_ms(POLL_INTERVAL_MS)
+}
+
+/// Converts the result of `get_task_result`. A task that failed is `completed` with a tool error,
+/// because MCP reserves `failed` for protocol errors.
+pub(super) fn detailed(mut result: CallToolResult) -> Result<DetailedTask, ErrorData> {
+    let outcome = content(&result)?.clone();
+    let malformed = |error: serde_json::Error| ErrorData::internal_error(error.to_string(), None);
+    let payload = match outcome["state"].as_str() {
+        Some("cancelled") => TaskPayload::Cancelled,
+        Some("parked") => {
+            let request = serde_json::from_value(question(&outcome)).map_err(malformed)?;
+            TaskPayload::InputRequired {
+                input_requests: [(question_key(&outcome), request)].into(),
+            }
+        }
+        state if outcome["is_finished"] == true => {
+            result.is_error = Some(state != Some("done") || outcome["is_expired"] == true);
+            TaskPayload::Completed {
+                result: serde_json::from_value(json!(result)).map_err(malformed)?,
+            }
+        }
+        _ => TaskPayload::Working,
+    };
+    Ok(DetailedTask::new(handle(&outcome), payload))
+}
+
+fn question(outcome: &Value) -> Value {
+    let message = outcome["detail"].as_str().unwrap_or("The task is waiting for an answer");
+    let properties = json!({"answer": {"type": "string"}});
+    let schema = json!({"type": "object", "properties": properties, "required": ["answer"]});
+    let params = json!({"mode": "form", "message": message, "requestedSchema": schema});
+    json!({"method": "elicitation/create", "params": params})
+}
+
+/// Returns a key that differs each time the task is parked, so that a late answer to one question
+/// does not answer the next.
+fn question_key(outcome: &Value) -> String {
+    format!("parked-{}", outcome["since"])
+}
+
+/// Returns the answer to the task's open question, or `None` if `responses` declines or omits it.
+pub(super) fn answer<'a>(
+    outcome: &Value,
+    responses: &'a InputResponses,
+) -> Result<Option<&'a str>, ErrorData> {
+    let response = responses.get(&question_key(outcome));
+    let accepted =
+        response.filter(|response| outcome["state"] == "parked" && response["action"] == "accept");
+    let missing = || ErrorData::invalid_params("the response has no string `content.answer`", None);
+    accepted.map(|response| response["content"]["answer"].as_str().ok_or_else(missing)).transpose()
+}

@@ -1,0 +1,144 @@
+//! Requires confirmation for a tool call that shortens the retention of a topic with messages.
+//!
+//! Unlike the other guards, this one depends on the broker's state: the same arguments may lengthen
+//! the retention of another topic.
+
+use super::{CONFIRM, Tool};
+use crate::args::topic_name;
+use crate::channel::{self, call};
+use crate::command_line::cli_arguments;
+use crate::error::OpError;
+use crate::session::Session;
+use danube_catalog::DEFAULT_NAMESPACE;
+use danube_core::input::qualified_topic;
+use danube_core::quantity::{duration_ms, size};
+use danube_core::{NamespaceName, TopicName};
+use danube_wire::proto::control::{DescribeTopicRequest, ExplainTopicRequest, ExplainedSetting};
+use serde_json::{Map, Value};
+
+const TIME: &str = "retention_time_ms";
+const BYTES: &str = "retention_bytes";
+const CONFIGURE: (&str, &str) = ("topics", "configure");
+const APPLY: (&str, &str) = ("", "apply");
+
+/// A requested change of one retention limit.
+struct RetentionChange {
+    topic: TopicName,
+    setting: &'static str,
+    /// The new limit, where 0 is unlimited. `None` returns to the inherited one, which may be lower.
+    limit: Option<u64>,
+}
+
+impl Tool {
+    pub(super) fn sets_retention(&self) -> bool {
+        [CONFIGURE, APPLY].contains(&self.op.spec.path)
+    }
+
+    /// Checks arguments that [`Tool::call`] has accepted against the topics' present retention.
+    ///
+    /// # Errors
+    /// A usage error if the call may delete messages and was not confirmed.
+    pub async fn check_retention(
+        &self,
+        arguments: &Map<String, Value>,
+        session: &Session,
+    ) -> Result<(), OpError> {
+        let is_confirmed =
+            CONFIRM.iter().any(|name| arguments.get(*name) == Some(&Value::Bool(true)));
+        let changes = match self.op.spec.path {
+            CONFIGURE if !is_confirmed => self.configured_retention(arguments)?,
+            APPLY if !is_confirmed => self.planned_retention(arguments, session).await?,
+            _ => Vec::new(),
+        };
+        for change in changes {
+            if change.may_delete_messages(session).await? {
+                let RetentionChange { topic, setting, .. } = change;
+                return Err(OpError::usage(format!(
+                    "`{}` lowers or resets {setting} of `{topic}`, which can delete its messages, \
+                     and was not confirmed",
+                    self.name()
+                ))
+                .help(format!("ask the user, then call it again with `{}: true`", CONFIRM[0])));
+            }
+        }
+        Ok(())
+    }
+
+    fn configured_retention(
+        &self,
+        arguments: &Map<String, Value>,
+    ) -> Result<Vec<RetentionChange>, OpError> {
+        let command = self.op.command();
+        let (mut topic, mut namespace, mut limits) =
+            (String::new(), DEFAULT_NAMESPACE.to_owned(), Vec::new());
+        for (flag, value) in cli_arguments(&command, arguments) {
+            let value = value.unwrap_or_default();
+            match flag {
+                None => topic = value,
+                Some("namespace") => namespace = value,
+                Some("retention-time") => limits.push((TIME, Some(duration_ms(&value)?))),
+                Some("retention-bytes") => limits.push((BYTES, Some(size(&value)?))),
+                Some("unset") if value == TIME => limits.push((TIME, None)),
+                Some("unset") if value == BYTES => limits.push((BYTES, None)),
+                _ => {}
+            }
+        }
+        let namespace = NamespaceName::parse(&namespace)?;
+        let topic = TopicName::parse(&qualified_topic(&topic, namespace.as_str()))?;
+        let change = |(setting, limit)| RetentionChange { topic: topic.clone(), setting, limit };
+        Ok(limits.into_iter().map(change).collect())
+    }
+
+    async fn planned_retention(
+        &self,
+        arguments: &Map<String, Value>,
+        session: &Session,
+    ) -> Result<Vec<RetentionChange>, OpError> {
+        let mut dry_run = arguments.clone();
+        if dry_run.insert("dry_run".to_owned(), true.into()) == Some(Value::Bool(true)) {
+            return Ok(Vec::new());
+        }
+        let plan = self.op.read_as(&dry_run, self.renamed)?.run(session).await?.data;
+        let steps = plan["items"].as_array().into_iter().flatten();
+        let mut changes = Vec::new();
+        for step in steps.filter(|step| step["kind"] == "topic" && step["action"] == "update") {
+            for field in step["fields"].as_array().into_iter().flatten() {
+                let setting = match field["field"].as_str() {
+                    Some("retention.time_ms") => TIME,
+                    Some("retention.bytes") => BYTES,
+                    _ => continue,
+                };
+                let topic = topic_name(step["name"].as_str().unwrap_or_default())?;
+                changes.push(RetentionChange { topic, setting, limit: field["new"].as_u64() });
+            }
+        }
+        Ok(changes)
+    }
+}
+
+impl RetentionChange {
+    async fn may_delete_messages(&self, session: &Session) -> Result<bool, OpError> {
+        let name = self.topic.to_string();
+        let context = format!("the retention of `{name}` cannot be checked");
+        let mut control = session.control().await?;
+        let explained =
+            call(control.explain_topic(ExplainTopicRequest { name: name.clone() })).await;
+        let explained = explained.map_err(|status| channel::error(&context, &status))?;
+        if !explained.settings.iter().any(|present| self.may_lower(present)) {
+            return Ok(false);
+        }
+        let described = call(control.describe_topic(DescribeTopicRequest { name })).await;
+        let described = described.map_err(|status| channel::error(&context, &status))?;
+        Ok(described.partitions.iter().any(|part| part.start_offset < part.next_offset))
+    }
+
+    fn may_lower(&self, present: &ExplainedSetting) -> bool {
+        present.name == self.setting
+            && match self.limit {
+                None => present.origin == "override",
+                Some(0) => false,
+                // An unlimited setting is explained in words.
+                Some(limit) => limit < present.value.parse().unwrap_or(u64::MAX),
+            }
+    }
+}
