@@ -10,8 +10,9 @@ use clap::{ArgMatches, Command, CommandFactory, FromArgMatches};
 use clap_complete::engine::{ArgValueCandidates, CompletionCandidate};
 use clap_complete::env::{CompleteEnv, Shells};
 use danube_core::TopicName;
-use danube_ops::OpError;
 use danube_ops::channel::call;
+use danube_ops::{OpError, Session};
+use danube_wire::proto::control::ListTopicsRequest;
 use danube_wire::proto::danube_admin::{NamespaceRequest, TopicRequest};
 use danube_wire::proto::danube_schema::ListSubjectsRequest;
 use std::collections::BTreeSet;
@@ -103,35 +104,75 @@ impl PartialCommand {
 
 async fn names(kind: ResourceKind, partial: PartialCommand) -> Result<BTreeSet<String>, OpError> {
     let session = partial.broker.session();
-    let failed = |status| danube_ops::channel::error("cannot list names", &status);
     Ok(match kind {
         ResourceKind::Subscription => {
             let Some(topic) = partial.topic else { return Ok(BTreeSet::new()) };
             let request = TopicRequest { name: topic.to_string() };
             let response = call(session.topics().await?.list_subscriptions(request)).await;
-            response.map_err(failed)?.subscriptions.into_iter().collect()
+            response.map_err(|status| failed(&status))?.subscriptions.into_iter().collect()
         }
         ResourceKind::Subject => {
             let response =
                 call(session.schemas().await?.list_subjects(ListSubjectsRequest {})).await;
-            response.map_err(failed)?.subjects.into_iter().map(|subject| subject.subject).collect()
+            response
+                .map_err(|status| failed(&status))?
+                .subjects
+                .into_iter()
+                .map(|subject| subject.subject)
+                .collect()
         }
-        ResourceKind::Namespace => {
-            danube_ops::namespaces::names(&session).await?.into_iter().collect()
-        }
-        ResourceKind::Topic => {
-            let mut names = BTreeSet::new();
-            for name in danube_ops::namespaces::names(&session).await? {
-                let mut topics = session.topics().await?;
-                let response = call(topics.list_namespace_topics(NamespaceRequest { name })).await;
-                let topics = response.map_err(failed)?.topics.into_iter();
-                // Offer a partitioned topic once, under its base name.
-                names.extend(topics.map(|topic| match TopicName::parse(&topic.name) {
-                    Ok(name) => name.base().to_string(),
-                    Err(_) => topic.name,
-                }));
+        ResourceKind::Namespace => match danube_ops::namespaces::names(&session).await {
+            Err(error) if error.is_denied => {
+                topics(&session).await?.iter().map(|name| name.namespace().to_string()).collect()
             }
-            names
+            names => names?.into_iter().collect(),
+        },
+        // Offer a partitioned topic once, under its base name.
+        ResourceKind::Topic => {
+            topics(&session).await?.iter().map(|name| name.base().to_string()).collect()
         }
     })
+}
+
+/// Lists the topic partitions that the caller may see.
+async fn topics(session: &Session) -> Result<Vec<TopicName>, OpError> {
+    // The listing by namespace reads only the catalog, so an unreachable broker does not delay it.
+    match managed_topics(session).await {
+        Err(error) if error.is_denied => visible_topics(session).await,
+        topics => topics,
+    }
+}
+
+/// Lists topics with the permissions `ManageNamespace` and `ManageTopic`.
+async fn managed_topics(session: &Session) -> Result<Vec<TopicName>, OpError> {
+    let mut names = Vec::new();
+    for name in danube_ops::namespaces::names(session).await? {
+        let mut topics = session.topics().await?;
+        let response = call(topics.list_namespace_topics(NamespaceRequest { name })).await;
+        for topic in response.map_err(|status| failed(&status))?.topics {
+            names.push(TopicName::parse(&topic.name)?);
+        }
+    }
+    Ok(names)
+}
+
+/// Lists topics with the permission `Lookup`, which producers and consumers have.
+async fn visible_topics(session: &Session) -> Result<Vec<TopicName>, OpError> {
+    let mut control = session.control().await?;
+    let mut names: Vec<TopicName> = Vec::new();
+    loop {
+        let after = names.last().map(ToString::to_string).unwrap_or_default();
+        let request = ListTopicsRequest { after, ..ListTopicsRequest::default() };
+        let page = call(control.list_topics(request)).await.map_err(|status| failed(&status))?;
+        for topic in &page.topics {
+            names.push(TopicName::parse(&topic.name)?);
+        }
+        if !page.has_more || page.topics.is_empty() {
+            return Ok(names);
+        }
+    }
+}
+
+fn failed(status: &tonic::Status) -> OpError {
+    danube_ops::channel::error("cannot list names", status)
 }

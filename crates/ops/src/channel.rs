@@ -108,6 +108,7 @@ pub fn error(context: &str, status: &Status) -> OpError {
     let mut error = OpError::refused(message);
     error.not_found = status.code() == Code::NotFound;
     error.is_unauthenticated = status.code() == Code::Unauthenticated;
+    error.is_denied = status.code() == Code::PermissionDenied;
     match status.code() {
         Code::Unavailable | Code::DeadlineExceeded => error.help("try again in a moment"),
         Code::ResourceExhausted => error.help("the broker is at a limit; try again later"),

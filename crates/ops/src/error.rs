@@ -28,6 +28,8 @@ pub struct OpError {
     pub not_found: bool,
     /// Whether the broker responded with `UNAUTHENTICATED`.
     pub is_unauthenticated: bool,
+    /// Whether the broker responded with `PERMISSION_DENIED`.
+    pub is_denied: bool,
 }
 
 impl OpError {
@@ -38,6 +40,7 @@ impl OpError {
             help: None,
             not_found: false,
             is_unauthenticated: false,
+            is_denied: false,
         }
     }
 

@@ -3,6 +3,7 @@
 
 use crate::Schemas;
 use crate::verdict::{SchemaCheckInput, SchemaCheckResult, check_definition};
+use danube_broker_access::guard::Caller;
 use danube_core::schema::{JsonLevel, ProtobufLevel};
 use danube_core::{Compatibility, CompatibilityLevels, Fault, SubjectName};
 use danube_schema::{Break, Direction, Warning};
@@ -10,6 +11,7 @@ use danube_wire::proto::{control, danube_schema as proto};
 
 pub async fn call(
     schemas: &Schemas,
+    caller: Caller,
     request: proto::CheckCompatibilityRequest,
 ) -> Result<proto::CheckCompatibilityResponse, Fault> {
     let input = SchemaCheckInput {
@@ -18,6 +20,7 @@ pub async fn call(
         definition: request.new_schema_definition.to_vec(),
         mode: mode(request.compatibility_mode.as_deref())?,
         levels: None,
+        author: caller.restricted_principal(&schemas.access),
     };
     let result = run_check(schemas, input).await?;
     Ok(proto::CheckCompatibilityResponse {
@@ -28,6 +31,7 @@ pub async fn call(
 
 pub async fn native(
     schemas: &Schemas,
+    caller: Caller,
     request: control::CheckSchemaRequest,
 ) -> Result<control::CheckSchemaResponse, Fault> {
     let subject = SubjectName::parse(&request.subject)?;
@@ -47,6 +51,7 @@ pub async fn native(
         definition: request.schema_definition,
         mode: mode(request.compatibility_mode.as_deref())?,
         levels: Some(levels),
+        author: caller.restricted_principal(&schemas.access),
     };
     let result = run_check(schemas, input).await?;
     Ok(control::CheckSchemaResponse {

@@ -2,6 +2,7 @@
 //! as registered.
 
 use crate::Schemas;
+use danube_broker_access::guard::Caller;
 use danube_catalog::{SchemaVersion, Subject};
 use danube_core::{Fault, SchemaId, SubjectName};
 use danube_wire::proto::danube_schema as proto;
@@ -57,10 +58,12 @@ pub async fn versions(
 
 pub async fn subjects(
     schemas: &Schemas,
+    caller: Caller,
     _: proto::ListSubjectsRequest,
 ) -> Result<proto::ListSubjectsResponse, Fault> {
     let view = schemas.catalog.view();
     let subjects = view.subjects().filter_map(|(name, subject)| {
+        schemas.access.authorize_subject(&view, caller.token(), name.as_str()).ok()?;
         let (number, version) = subject.latest()?;
         Some(proto::SubjectSummary {
             subject: name.to_string(),

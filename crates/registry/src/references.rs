@@ -4,6 +4,7 @@
 //! Invariant: a reference is pinned to a version at registration and always resolves to that
 //! version.
 
+use danube_catalog::security::Principal;
 use danube_catalog::{Catalog, SchemaVersion};
 use danube_core::SubjectName;
 use danube_schema::References;
@@ -15,12 +16,18 @@ pub struct LatestReferences<'a> {
     catalog: &'a Catalog,
     /// The subject being registered, which cannot refer to itself through the registry.
     own: &'a str,
+    /// If set, subjects that this principal may not use are treated as absent.
+    author: Option<Principal>,
     used: RefCell<BTreeMap<SubjectName, u32>>,
 }
 
 impl<'a> LatestReferences<'a> {
-    pub(crate) fn new(catalog: &'a Catalog, own: &'a str) -> LatestReferences<'a> {
-        LatestReferences { catalog, own, used: RefCell::default() }
+    pub(crate) fn new(
+        catalog: &'a Catalog,
+        own: &'a str,
+        author: Option<Principal>,
+    ) -> LatestReferences<'a> {
+        LatestReferences { catalog, own, author, used: RefCell::default() }
     }
 
     /// Returns the version that each referenced subject resolved to.
@@ -31,7 +38,8 @@ impl<'a> LatestReferences<'a> {
 
 impl References for LatestReferences<'_> {
     fn definition(&self, name: &str) -> Option<Vec<u8>> {
-        if name == self.own {
+        let is_hidden = |author: &Principal| !self.catalog.may_use_subject(author, name);
+        if name == self.own || self.author.as_ref().is_some_and(is_hidden) {
             return None;
         }
         let (version, found) = self.catalog.subject(name)?.latest()?;

@@ -44,6 +44,7 @@ pub async fn call(
                 definition: request.schema_definition.to_vec(),
                 mode: None,
                 levels: None,
+                author: caller.restricted_principal(&schemas.access),
             },
         );
         let result = schemas.work(move |compiled| check_definition(compiled, &view, input)).await?;
@@ -118,6 +119,8 @@ pub(crate) fn facts(
         definition: source.definition.clone().into_bytes(),
         mode,
         levels: None,
+        // Applying a manifest needs a cluster-wide binding, which reaches every subject.
+        author: None,
     };
     let result = check_definition(compiled, catalog, input)?;
     match result.verdict.is_compatible() {

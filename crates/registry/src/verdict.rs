@@ -4,6 +4,7 @@
 use crate::cache::SchemaCache;
 use crate::references::LatestReferences;
 use danube_catalog::Catalog;
+use danube_catalog::security::Principal;
 use danube_core::{Compatibility, CompatibilityLevels, Fault, SchemaId, SchemaType, SubjectName};
 use danube_schema::{Schema, Verdict, check};
 use std::collections::BTreeMap;
@@ -17,6 +18,8 @@ pub struct SchemaCheckInput {
     pub(crate) definition: Vec<u8>,
     pub(crate) mode: Option<Compatibility>,
     pub(crate) levels: Option<CompatibilityLevels>,
+    /// If set, the definition may refer only to the subjects that this principal may use.
+    pub(crate) author: Option<Principal>,
 }
 
 /// The result of a schema compatibility check against one catalog snapshot.
@@ -47,12 +50,12 @@ pub(crate) fn check_definition(
     catalog: &Catalog,
     input: SchemaCheckInput,
 ) -> Result<SchemaCheckResult, Fault> {
-    let SchemaCheckInput { subject: name, schema_type, definition, mode, levels } = input;
+    let SchemaCheckInput { subject: name, schema_type, definition, mode, levels, author } = input;
     let record = catalog.subject_record(name.as_str());
     let mode = mode.or_else(|| record.map(|record| record.compatibility)).unwrap_or_default();
     let levels = levels.or_else(|| record.map(|record| record.levels)).unwrap_or_default();
     let revision = record.map_or(0, |record| record.revision);
-    let references = LatestReferences::new(catalog, name.as_str());
+    let references = LatestReferences::new(catalog, name.as_str(), author);
     let schema = Schema::parse(schema_type, &definition, &references)
         .map_err(|error| Fault::invalid(format!("schema subject `{name}`: {error}")))?;
     let text: Arc<str> = String::from_utf8(definition)

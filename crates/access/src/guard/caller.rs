@@ -9,6 +9,7 @@ use super::resource::AuthResource;
 use crate::peer::{Connection, Peer};
 use danube_catalog::Catalog;
 use danube_catalog::access::Permission;
+use danube_catalog::security::Principal;
 use danube_core::NodeId;
 use danube_core::{Fault, NamespaceName, TopicName};
 use danube_keys::TokenClaims;
@@ -105,6 +106,12 @@ impl Caller {
             control.is_super_admin(claims) || view.may_see_namespace(&claims.principal, namespace)
         };
         self.claims.as_ref().is_none_or(may_see)
+    }
+
+    /// Returns the principal whose bindings limit the caller; `None` if it may do everything.
+    pub fn restricted_principal(&self, control: &AccessControl) -> Option<Principal> {
+        let claims = self.claims.as_ref().filter(|claims| !control.is_super_admin(claims))?;
+        Some(claims.principal.clone())
     }
 
     /// Checks an additional permission on `topic` that a handler finds it needs after the call was

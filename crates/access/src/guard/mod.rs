@@ -41,6 +41,13 @@ use tonic::metadata::MetadataMap;
 const SEND: Access = access::of_method("ProducerService", "send_message");
 /// Access rule of the RPC that opens a native session.
 const SESSION: Access = access::of_method("Stream", "session");
+/// Access rules of the RPCs that return only a subject's versions. A tenant may call them for the
+/// subjects of its topics, even those that it may not change.
+const SCHEMA_READS: [Access; 3] = [
+    access::of_method("SchemaRegistry", "get_schema"),
+    access::of_method("SchemaRegistry", "get_latest_schema"),
+    access::of_method("SchemaRegistry", "list_versions"),
+];
 
 /// Authenticates and authorizes calls, enforces quotas, and records denials in the audit log.
 pub struct AccessControl {
@@ -115,12 +122,19 @@ pub async fn admit(
     };
     let claims = control.identify(headers, peer);
     let view = control.catalog.view();
-    let target = resource.as_ref().unwrap_or(&AuthResource::Unknown);
+    // A listing is filtered by its handler, whatever its request type maps to.
+    let named = resource.as_ref().ok().filter(|_| access.resource != Resource::Each);
+    let target = named.unwrap_or(&AuthResource::Unknown);
     let allowed = claims.as_ref().map_err(Fault::clone).and_then(|claims| {
         let Some(claims) = claims.as_ref().filter(|_| access.resource != Resource::Caller) else {
             return Ok(());
         };
-        control.authorize(&view, claims, access.permission, target)?;
+        let reads_usable_schema = SCHEMA_READS.contains(access)
+            && control.may(&view, claims, access.permission, &AuthResource::Unknown)
+            && control.may(&view, claims, Permission::Lookup, target);
+        if !reads_usable_schema {
+            control.authorize(&view, claims, access.permission, target)?;
+        }
         target.check(access)?;
         resource.clone()?;
         if access.call == SEND.call {
@@ -415,11 +429,18 @@ impl AccessControl {
             return Ok(());
         }
         let (principal, needed) = (&claims.principal, permission.as_str());
+        let hint = match resource {
+            AuthResource::Subject(_) if permission == Permission::ManageSchema => {
+                "; a binding on a namespace covers the subjects named `NAMESPACE/NAME` that no other \
+                 namespace uses"
+            }
+            _ => "",
+        };
         let resource = resource.as_requested();
         Err(Fault::new(
             FaultKind::Denied,
             format!(
-                "`{principal}` lacks {needed} on {resource}; a cluster administrator can grant a role \
+                "`{principal}` lacks {needed} on {resource}{hint}; a cluster administrator can grant a role \
                  with this permission: `danube ctl security bindings create`"
             ),
         ))

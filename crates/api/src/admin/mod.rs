@@ -78,7 +78,7 @@ type This = Admin;
 impl BrokerAdmin for Admin {
     unary!("BrokerAdmin", list_brokers, cluster::list, proto::Empty => proto::BrokerListResponse);
     unary!("BrokerAdmin", get_leader_broker, cluster::leader, proto::Empty => proto::BrokerResponse);
-    unary!("BrokerAdmin", list_namespaces, namespaces::list, proto::Empty => proto::NamespaceListResponse);
+    unary_with_caller!("BrokerAdmin", list_namespaces, namespaces::list, proto::Empty => proto::NamespaceListResponse);
     unary_with_caller!("BrokerAdmin", unload_broker, cluster::unload, proto::UnloadBrokerRequest => proto::UnloadBrokerResponse);
     unary_with_caller!("BrokerAdmin", activate_broker, cluster::activate, proto::ActivateBrokerRequest => proto::ActivateBrokerResponse);
     unary!("BrokerAdmin", get_cluster_balance, balance::show, proto::ClusterBalanceRequest => proto::ClusterBalanceResponse);
@@ -161,7 +161,7 @@ impl Control for Admin {
     scatter_gather!("Control", list_topics, overview::list::call, control::ListTopicsRequest => control::ListTopicsResponse, overview::merge::keep_request, overview::merge::topics);
     unary!("Control", explain_failure_policy, failure_policy::explain, control::ExplainFailurePolicyRequest => control::ExplainFailurePolicyResponse);
     unary_with_caller!("Control", replay_dead_letters, replay_dead_letters::call, control::ReplayDeadLettersRequest => control::ReplayDeadLettersResponse);
-    unary!("Control", check_schema, schemas: schema::control::check, control::CheckSchemaRequest => control::CheckSchemaResponse);
+    unary_with_caller!("Control", check_schema, schemas: schema::control::check, control::CheckSchemaRequest => control::CheckSchemaResponse);
     unary!("Control", describe_subject, schemas: schema::control::describe, control::DescribeSubjectRequest => control::DescribeSubjectResponse);
     unary_with_caller!("Control", set_compatibility, schemas: schema::control::set_with_levels, control::SetCompatibilityRequest => control::SetCompatibilityResponse);
     unary_with_caller!("Control", delete_subject, schemas: schema::control::delete_subject, control::DeleteSubjectRequest => control::DeleteSubjectResponse);

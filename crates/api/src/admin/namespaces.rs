@@ -9,10 +9,13 @@ use std::collections::BTreeMap;
 
 pub(super) async fn list(
     deps: &AdminDeps,
+    caller: Caller,
     _: proto::Empty,
 ) -> Result<proto::NamespaceListResponse, Fault> {
     let view = deps.catalog.view();
-    let namespaces = view.namespaces().map(|(name, _)| name.to_string()).collect();
+    let visible =
+        view.namespaces().filter(|(name, _)| caller.may_see_namespace(&deps.access, &view, name));
+    let namespaces = visible.map(|(name, _)| name.to_string()).collect();
     Ok(proto::NamespaceListResponse { namespaces })
 }
 

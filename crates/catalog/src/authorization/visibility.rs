@@ -3,6 +3,7 @@
 use crate::security::{Principal, Scope, Target};
 use crate::{Catalog, Topic};
 use danube_core::name::{NamespaceName, TopicName};
+use danube_core::schema::SubjectName;
 
 impl Catalog {
     /// Returns whether the principal has a role binding that covers `namespace` or could cover a
@@ -14,11 +15,31 @@ impl Catalog {
 
     /// Returns whether the principal may read the schema `subject` and attach it to a topic.
     ///
-    /// Subjects belong to no namespace. A cluster-wide binding grants access to all subjects. A
-    /// narrower binding grants access to the subjects that its topics use, have used or would get
-    /// from a template, and to the subjects of topics whose dead-letter topics it covers.
+    /// A cluster-wide binding grants access to all subjects, and a binding on a namespace to those
+    /// that the namespace [owns](Self::owner_of_subject). Any binding grants access to the subjects
+    /// that its topics use, have used or would get from a template, and to the subjects of topics
+    /// whose dead-letter topics it covers.
     pub fn may_use_subject(&self, principal: &Principal, subject: &str) -> bool {
         self.scopes(principal).any(|scope| self.reaches_subject(scope, subject))
+    }
+
+    /// Returns the namespace whose administrators manage `subject`: `shop` for `shop/orders`.
+    ///
+    /// A subject has no owner while a topic, template or schema outside that namespace depends on
+    /// it, because changing it would affect another tenant.
+    pub fn owner_of_subject(&self, subject: &SubjectName) -> Option<NamespaceName> {
+        let prefix =
+            |name: &SubjectName| NamespaceName::parse(name.as_str().split_once('/')?.0).ok();
+        let owner = prefix(subject)?;
+        let topics = self.topics_of_subject(subject.as_str()).map(|topic| Some(topic.namespace()));
+        let schemas = self.subject_uses.references(subject).map(|((other, _), _)| prefix(other));
+        let templates = self.templates().filter_map(|(pattern, template)| {
+            let given = template.schema.as_ref()?.subject.as_deref()?;
+            (given == subject.as_str()).then(|| pattern.namespace())
+        });
+        let is_private =
+            topics.chain(schemas).chain(templates).all(|user| user.as_ref() == Some(&owner));
+        is_private.then_some(owner)
     }
 
     fn reaches_subject(&self, scope: &Scope, subject: &str) -> bool {
@@ -50,7 +71,13 @@ impl Catalog {
             let mut history = topic.schema.history.iter();
             history.any(|line| line.from.subject.as_deref() == Some(subject)) && covers(name)
         };
+        let is_owned = || {
+            let owner =
+                SubjectName::parse(subject).ok().and_then(|name| self.owner_of_subject(&name));
+            owner.is_some_and(|owner| scope.covers(Target::Namespace(&owner)))
+        };
         is_in_use
+            || is_owned()
             || is_of_template()
             || match &namespace {
                 Some(namespace) => self.topics_in(namespace).any(used_subject_before),

@@ -24,7 +24,7 @@ use crate::index::Index;
 use crate::{Catalog, Map};
 use danube_core::fault::Fault;
 use danube_core::ids::WallMs;
-use danube_core::name::{PrincipalName, RoleName, TopicName};
+use danube_core::name::{NamespaceName, PrincipalName, RoleName, TopicName};
 use serde::{Deserialize, Serialize};
 
 /// Maximum number of user-defined roles.
@@ -54,22 +54,29 @@ struct AccessRequest<'a> {
     /// The source topic, if the target is a dead-letter topic that inherits this permission from
     /// it.
     source: Option<TopicName>,
+    /// The namespace that owns the target, if that is a schema subject.
+    owner: Option<NamespaceName>,
 }
 
 impl<'a> AccessRequest<'a> {
-    fn new(permission: Permission, target: Target<'a>) -> AccessRequest<'a> {
+    fn new(catalog: &Catalog, permission: Permission, target: Target<'a>) -> AccessRequest<'a> {
         let source = match target {
             Target::Topic(topic) if permission != Permission::Produce => {
                 topic.source_of_dead_letters()
             }
             _ => None,
         };
-        AccessRequest { permission, target, source }
+        let owner = match target {
+            Target::Subject(subject) => catalog.owner_of_subject(subject),
+            _ => None,
+        };
+        AccessRequest { permission, target, source, owner }
     }
 
     fn is_granted_by(&self, scope: &Scope, permissions: Permissions) -> bool {
         permissions.has(self.permission)
             && (scope.covers(self.target)
+                || self.owner.as_ref().is_some_and(|owner| scope.covers(Target::Namespace(owner)))
                 || self.source.as_ref().is_some_and(|source| scope.covers(Target::Topic(source))))
     }
 }
@@ -174,13 +181,12 @@ impl Catalog {
         permission: Permission,
         target: Target<'_>,
     ) -> bool {
-        // Subjects belong to no namespace, and a client needs the schemas of the messages that it
-        // reads.
+        // A client needs the schemas of the messages that it reads, whichever namespace owns them.
         if let (Permission::Lookup, Target::Subject(subject)) = (permission, target) {
             return self.allows_somewhere(principal, permission)
                 && self.may_use_subject(principal, subject.as_str());
         }
-        let request = AccessRequest::new(permission, target);
+        let request = AccessRequest::new(self, permission, target);
         let mut grants = self.security.grants.entries(principal);
         grants.any(|(key, permissions)| request.is_granted_by(&key.scope, *permissions))
     }
@@ -193,7 +199,7 @@ impl Catalog {
         permission: Permission,
         target: Target<'a>,
     ) -> impl Iterator<Item = &'a Binding> {
-        let request = AccessRequest::new(permission, target);
+        let request = AccessRequest::new(self, permission, target);
         let own = self.bindings().filter(move |binding| binding.principal == *principal);
         own.filter(move |binding| {
             request.is_granted_by(&binding.scope, self.binding_permissions(binding))

@@ -314,3 +314,74 @@ async fn foreign_namespaces_and_topics_are_not_revealed() {
     assert_eq!(status.code(), Code::PermissionDenied);
     assert!(!status.message().contains("/b/pay"), "{status:?}");
 }
+
+impl Fixture {
+    async fn register(&self, who: &str, subject: &str, definition: &str) -> Result<(), Status> {
+        let register = schema::RegisterSchemaRequest {
+            subject: subject.into(),
+            schema_type: "protobuf".into(),
+            schema_definition: format!("syntax = \"proto3\"; {definition}").into(),
+            ..Default::default()
+        };
+        let mut registry = SchemaRegistryClient::new(self.channel.clone());
+        registry.register_schema(self.request(who, register)).await.map(drop)
+    }
+}
+
+#[tokio::test]
+async fn a_tenant_manages_and_lists_only_the_subjects_of_its_namespace() {
+    let fixture = Fixture::open().await.add_tenants().await;
+    fixture.register("ann", "a/mail", "message M {}").await.expect("her namespace");
+    for subject in ["b/mail", "ab/mail", "mail", "a-orders"] {
+        assert_denied(fixture.register("ann", subject, "message M {}").await, "`NAMESPACE/NAME`");
+    }
+    let id = fixture.broker.parts().catalog.view().subject("a/mail").expect("registered").id.0;
+    for result in uses_of_subject(&fixture, "a/mail", id).await {
+        result.expect("her own subject");
+    }
+    let mut registry = SchemaRegistryClient::new(fixture.channel.clone());
+    let listed =
+        registry.list_subjects(fixture.request("ann", schema::ListSubjectsRequest {})).await;
+    let listed = listed.expect("allowed").into_inner().subjects;
+    assert_eq!(listed.iter().map(|row| &*row.subject).collect::<Vec<_>>(), ["a-orders", "a/mail"]);
+    for (subject, is_readable) in [("a-orders", true), ("a/mail", true), ("b-secret", false)] {
+        let request =
+            fixture.request("ann", schema::ListVersionsRequest { subject: subject.into() });
+        assert_eq!(registry.list_versions(request).await.is_ok(), is_readable, "{subject}");
+    }
+}
+
+#[tokio::test]
+async fn a_tenant_cannot_change_a_subject_that_another_namespace_depends_on() {
+    let fixture = Fixture::open().await.add_tenants().await;
+    let subjects = ["a/topic", "a/template", "a/import.proto"];
+    for subject in subjects {
+        fixture.register("ann", subject, "message M {}").await.expect("not shared yet");
+    }
+    let shared = "topics: [{name: /b/t, intent: task_queue, schema: {subject: a/topic}}]\n\
+                  templates: [{pattern: '/b/x/**', intent: task_queue, schema: {subject: a/template}}]";
+    let applied = fixture.apply("root", "shared", shared).await.expect("allowed");
+    assert!(!applied.refused, "{applied:?}");
+    let importing = "import \"a/import.proto\"; message N { M m = 1; }";
+    fixture.register("root", "b/n", importing).await.expect("allowed");
+    for subject in subjects {
+        let changed = fixture.register("ann", subject, "message M { int32 n = 1; }").await;
+        assert_denied(changed, "lacks ManageSchema");
+    }
+}
+
+#[tokio::test]
+async fn a_tenants_schema_cannot_import_a_foreign_subject() {
+    let fixture = Fixture::open().await.add_tenants().await;
+    let import = async |subject: &str| {
+        let definition = format!("import \"{subject}\"; message N {{ M m = 1; }}");
+        let registered = fixture.register("ann", "a/n", &definition).await;
+        registered.map_err(|status| status.message().to_owned())
+    };
+    let absent = import("b/m.proto").await.expect_err("no such subject");
+    for subject in ["a/m.proto", "b/m.proto"] {
+        fixture.register("root", subject, "message M {}").await.expect("allowed");
+    }
+    assert_eq!(import("b/m.proto").await, Err(absent));
+    assert_eq!(import("a/m.proto").await, Ok(()));
+}

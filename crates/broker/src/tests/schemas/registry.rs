@@ -82,7 +82,9 @@ async fn the_json_schema_strictness_level_is_configurable() {
         json_level: Some(level.into()),
         ..Default::default()
     };
-    let check = |request| danube_broker_registry::control::check(&fixture.parts.schemas, request);
+    let check = |request| {
+        danube_broker_registry::control::check(&fixture.parts.schemas, Default::default(), request)
+    };
     assert!(
         check(request_for("lenient", more)).await.expect("the check runs").compatible,
         "lenient allows a new property"
