@@ -18,6 +18,7 @@ use danube_broker_access::guard::Caller;
 use danube_broker_topics::scan;
 use danube_catalog::access::Permission;
 use danube_core::delivery::{Progress, ProgressRecord, ProgressStep};
+use danube_core::failure_cause;
 use danube_core::ids::partition_of;
 use danube_core::{
     Delivery, Fault, Offset, ProducerId, SubscriptionId, SubscriptionName, TopicId, TopicName,
@@ -382,7 +383,11 @@ impl ReplayPlan {
         let origin = || TopicName::parse(record.attribute(header::ORIGINAL_TOPIC)?).ok();
         self.origin.as_ref().is_none_or(|filter| origin().is_some_and(|of| of.base() == *filter))
             && self.subscription.as_ref().is_none_or(|filter| from == Some(filter.as_str()))
-            && self.filters.iter().all(|(key, value)| record.attribute(key) == Some(value.as_str()))
+            && self.filters.iter().all(|(key, value)| {
+                let cause = || record.attribute(header::FAILURE_REASON).map(failure_cause::of);
+                record.attribute(key) == Some(value.as_str())
+                    || key == failure_cause::FILTER_KEY && cause().as_ref() == Some(value)
+            })
     }
 
     /// Returns the partition to republish a dead letter to. It must be `Reliable`, and the caller

@@ -1,5 +1,5 @@
 //! Finds the problems that need an operator's attention in topics: damage, blocked messages,
-//! backlogs without consumers, and pending dead letters.
+//! backlogs without consumers, parked tasks and pending dead letters.
 //!
 //! To bound the cost, only a limited number of topics whose gauges suggest a problem are queried.
 
@@ -7,6 +7,7 @@ use super::PartitionSnapshot;
 use crate::admin::deps::AdminDeps;
 use danube_broker_topics::topic::{SubscriptionDescription, TopicGaugeSnapshot};
 use danube_catalog::ProblemKind;
+use danube_core::Intent;
 use danube_core::delivery::FailingMessage;
 use danube_wire::proto::control::Attention;
 use futures::future::join_all;
@@ -41,6 +42,7 @@ pub(super) async fn collect(
                 items.push(attention_item("dead_letters", part, &dead_letters_text(count), count))
             }
         }
+        items.extend(parked_tasks(part));
         if problem_score(&part.gauges) > 0 {
             suspects.push(part);
         }
@@ -65,6 +67,31 @@ pub(super) fn keep_most_urgent(items: &mut Vec<Attention>) {
         (!item.topic.is_empty(), health, rank(&item.code), Reverse(item.backlog), object)
     });
     items.truncate(ATTENTION_ITEMS_MAX);
+}
+
+/// Returns an item if tasks of the partition wait for an answer. It leaves out their questions,
+/// which need `ReadPayload`.
+fn parked_tasks(part: &PartitionSnapshot<'_>) -> Option<Attention> {
+    let log = part.log.as_ref().filter(|_| part.gauges.sums.backlog > 0)?;
+    let per_subscription = part.topic.subscriptions.values().map(|subscription| {
+        let progress = log.subscription(subscription.id, subscription.start);
+        progress.tasks().saved.values().filter(|saved| saved.parked.is_some()).count() as u64
+    });
+    let count: u64 = per_subscription.sum();
+    let why = match count {
+        0 => return None,
+        1 => "1 parked task is waiting for an answer".to_owned(),
+        _ => format!("{count} parked tasks are waiting for an answer"),
+    };
+    let next = Some(format!("danube ctl tasks list --topic {} --state parked", part.base));
+    Some(Attention { next, ..attention_item("awaiting_answer", part, &why, count) })
+}
+
+/// Checks whether tasks wait only because every worker is running some. That is the normal state of
+/// a task queue. A worker that hangs shows as expired leases instead.
+fn are_workers_busy(subscription: &SubscriptionDescription) -> bool {
+    let mut connected = subscription.consumers.iter().filter(|consumer| consumer.connected);
+    subscription.why_code == "consumers_full" && connected.all(|consumer| consumer.in_flight > 0)
 }
 
 fn dead_letters_text(count: u64) -> String {
@@ -97,7 +124,8 @@ fn rank(code: &str) -> Option<u8> {
         "failing" => 4,
         "no_consumer" | "no_consumer_for_key" => 5,
         "awaiting_drain" | "consumers_full" | "window_full" | "delayed_full" | "deferred_full" => 6,
-        "dead_letters" => 7,
+        "awaiting_answer" => 7,
+        "dead_letters" => 8,
         _ => return None,
     })
 }
@@ -146,7 +174,11 @@ async fn inspect_subscriptions(
     // The topic may be unloading. Skip it; the next overview reports its new state.
     let Ok(handle) = deps.topics.get(part.name).await else { return Vec::new() };
     let Ok(described) = handle.describe().await else { return Vec::new() };
-    let items = described.subscriptions.into_iter().filter_map(|subscription| {
+    let intent = part.topic.settings.as_ref().map(|settings| settings.intent);
+    let items = described.subscriptions.into_iter().filter_map(|mut subscription| {
+        if intent == Some(Intent::TaskQueue) && are_workers_busy(&subscription) {
+            subscription.why_code = "awaiting_ack";
+        }
         let why = reason(&subscription)?;
         Some(subscription_item(subscription.name.as_str(), why, subscription.backlog))
     });
