@@ -48,6 +48,12 @@ class Connections(Case):
         for host, is_proxied in (("a.corp.test", False), ("notcorp.test", True), ("10.1.2.3", False), ("::1", False)):
             self.assertEqual(bool(proxy_for(host, {**environment, "no_proxy": ".corp.test, 10.0.0.0/8"})), is_proxied, host)
 
+    async def test_the_debug_log_does_not_have_the_token(self) -> None:
+        with self.assertLogs(level="DEBUG") as logs:
+            async with Client(self.broker.url, token="secret") as client:
+                await client.submit("jobs")
+        self.assertNotIn("secret", "".join(logs.output))
+
     async def test_a_certificate_of_an_unknown_authority_is_rejected(self) -> None:
         async with local_broker("--auth-mode", "auto-tls") as secured, Client(secured.url, timeout=2) as client:
             with self.assertRaisesRegex(TimeoutError, "CERTIFICATE_VERIFY_FAILED"):

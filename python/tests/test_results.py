@@ -121,7 +121,7 @@ class Failures(ResultCase):
         await self.queue("max_redelivery_count: 1")
         with self.assertLogs("danube_tasks", "WARNING") as logs:
             await self.start(worker("jobs", retries=5)(lambda ctx: {}[ctx.attempt]))
-        self.assertIn("policy", logs.output[0])
+        self.assertIn("an operator has set", logs.output[0])
         self.assertEqual((await self.failure()).message, "2")
 
     async def test_whatever_leaves_a_handler_fails_only_that_attempt(self) -> None:

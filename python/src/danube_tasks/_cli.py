@@ -66,6 +66,7 @@ def _work(options: argparse.Namespace) -> None:
     # After the imports, so that the application's own logging configuration wins.
     logging.basicConfig(level=options.log_level.upper(), format="%(asctime)s %(levelname)s %(message)s")
     log.setLevel(options.log_level.upper())
+    logging.getLogger("hpack").setLevel(logging.INFO)
     log.disabled = False
     try:
         grace_s = seconds(options.grace)

@@ -6,6 +6,7 @@
 import asyncio
 import os
 from collections.abc import Callable
+from functools import lru_cache
 from http.client import HTTPException
 from typing import Any
 from urllib.parse import unquote, urlsplit
@@ -15,6 +16,7 @@ from h2.config import H2Configuration
 from h2.connection import H2Connection
 from h2.exceptions import H2Error
 from h2.settings import SettingCodes
+from hpack.hpack import Encoder, encode_integer
 
 from ._dial import CONNECT_S, dial, proxy_for, tls_context
 from ._errors import Away, DanubeError, Refused
@@ -54,6 +56,22 @@ def _disconnect_after_fork() -> None:
 
 if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=_disconnect_after_fork)
+
+
+class _LiteralEncoder(Encoder):
+    """Encodes headers without compression. The default encoder is slow, and may write the token to the debug log."""
+
+    def encode(self, headers: Any, huffman: bool = True) -> bytes:
+        return _header_block(tuple(headers))
+
+
+@lru_cache(maxsize=64)
+def _header_block(headers: tuple[tuple[bytes, bytes], ...]) -> bytes:
+    # RFC 7541: a dynamic table of size 0 (6.3), then never-indexed literals (6.2.3).
+    block = bytearray(b"\x20")
+    for name, value in headers:
+        block += b"\x10" + encode_integer(len(name), 7) + name + encode_integer(len(value), 7) + value
+    return bytes(block)
 
 
 class Stream:
@@ -98,6 +116,7 @@ class Connection(asyncio.Protocol):
         self.is_closed = False
         self._url = url
         self._h2 = H2Connection(_CONFIGURATION)
+        self._h2.encoder = _LiteralEncoder()
         self._loop = asyncio.get_running_loop()
         # Streams whose data waits for flow-control credit.
         self._blocked: dict[int, Stream] = {}
