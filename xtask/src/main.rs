@@ -1,4 +1,4 @@
-//! Development tasks: `cargo xtask verify`, `soak` and `fix`. See `docs/testing.md`.
+//! Development tasks: `cargo xtask verify`, `soak`, `fix` and `wheel`. See `docs/testing.md`.
 //!
 //! This crate depends on no other crate of the workspace, so it builds even when they do not.
 
@@ -32,6 +32,8 @@ enum Task {
     Soak(runner::Options),
     /// Apply clippy's safe suggestions, format the code and update test snapshots.
     Fix,
+    /// Build the Python wheels of the client and the broker in `target/wheels`.
+    Wheel(step::wheel::Options),
     /// Run one job of `verify` or `soak` in a child process.
     #[command(hide = true)]
     Job(runner::JobOptions),
@@ -42,6 +44,7 @@ fn run(task: Task) -> Result<()> {
         Task::Verify(options) => runner::run(&Workspace::find()?, &step::VERIFY, &options),
         Task::Soak(options) => runner::run(&Workspace::find()?, &step::SOAK, &options),
         Task::Fix => fix::run(&Workspace::find()?),
+        Task::Wheel(options) => step::wheel::run(&Workspace::find()?, &options),
         Task::Job(options) => runner::run_job(&[&step::VERIFY, &step::SOAK], &options),
     }
 }

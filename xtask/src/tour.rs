@@ -14,6 +14,7 @@
 //! ````text
 //! ```sh                                   runs to completion and must succeed
 //! ```python                               is saved to a file and run
+//! ```python file=app.py                   is saved under that name, for later blocks to run
 //! ```text shows                           each line must occur in the terminal's output
 //! ```console not-run="it takes minutes"   is not run, and must give the reason
 //! ```console tested-by="FILE"             is run by the process test in that file instead
@@ -107,6 +108,11 @@ fn parse_blocks(
         }
         let (language, rest) = info.split_once(' ').unwrap_or((info, ""));
         let Some(attributes) = select(index + 1, language, rest)? else { continue };
+        if let Some(file) = rest.strip_prefix("file=") {
+            let action = Action::Run { script: save_script(file, &body), until: None };
+            blocks.push(Block { line: index + 1, terminal: 1, action });
+            continue;
+        }
         let (terminal, until) = parse_attributes(index + 1, attributes)?;
         let action = match language {
             "sh" => Action::Run { script: body.join("\n"), until },
@@ -124,7 +130,11 @@ fn parse_blocks(
 
 /// Returns a shell script that saves a Python program to a file and runs it.
 fn python_script(body: &[String]) -> String {
-    format!("cat >example.py <<'THE_END'\n{}\nTHE_END\npython example.py", body.join("\n"))
+    format!("{}\npython example.py", save_script("example.py", body))
+}
+
+fn save_script(file: &str, body: &[String]) -> String {
+    format!("cat >{file} <<'THE_END'\n{}\nTHE_END", body.join("\n"))
 }
 
 /// Parses code block attributes such as `terminal=1 until="some words"`.

@@ -1,9 +1,9 @@
 //! Step `book`: runs the code blocks of every page under `docs/`, each page with its own broker.
 //!
-//! Commands use the debug binary, and Python examples can import the upstream client and
-//! `danube_tasks`. Default ports in the commands are replaced with free ones.
+//! Commands use the debug binary, and Python examples can import `danube_tasks` and the packages in
+//! `python/requirements.txt`. Default ports in the commands are replaced with free ones.
 
-use super::{build, tools};
+use super::{build, interop};
 use crate::terminal::{PageRunner, free_addresses};
 use crate::tour::{self, Action, Block};
 use crate::workspace::Workspace;
@@ -19,7 +19,7 @@ pub fn run(workspace: &Workspace) -> Result<()> {
     let binary = build::debug_binary(workspace);
     let binaries = binary.parent().context("the binary has no parent directory")?;
     let shell = workspace.shell()?;
-    let python = tools::client_python(workspace)?;
+    let python = interop::tasks_python(workspace)?;
     let python = python.parent().context("the Python interpreter has no parent directory")?;
     let mut commands = 0;
     for page in pages(&workspace.root.join("docs"))? {

@@ -64,7 +64,8 @@ pub fn python_client(workspace: &Workspace) -> Result<()> {
     unittest(&test_shell(workspace, "interop/python")?, &tools::client_python(workspace)?)
 }
 
-fn tasks_python(workspace: &Workspace) -> Result<PathBuf> {
+/// Returns a Python interpreter that has the packages in `python/requirements.txt`.
+pub fn tasks_python(workspace: &Workspace) -> Result<PathBuf> {
     tools::virtualenv(workspace, "python-tasks", "python")
 }
 

@@ -10,6 +10,7 @@ mod newcomer;
 mod package;
 mod soak;
 mod tools;
+pub mod wheel;
 
 use crate::runner::Phase::{Build, Check, Test};
 use crate::runner::Resource::{CleanClone, DebugBuild};
@@ -58,7 +59,7 @@ pub const VERIFY: Suite = Suite {
         .setup(interop::setup_storage)
         .needs(BINARY),
         Step::new(Test, "book", "the commands in docs/", book::run)
-            .setup(interop::setup_python_client)
+            .setup(interop::setup_python_tasks)
             .needs(BINARY),
         Step::new(Test, "browser", "the console in Chromium", interop::browser)
             .setup(interop::setup_browser)
