@@ -49,6 +49,7 @@ PAGES = {
     "broker": "/broker",
     "cluster": "/cluster",
     "tasks": "/tasks",
+    "task-blocked": f"/tasks?id={ORDERS}@40",
     "tasks-tree": f"/tasks?root={ORDERS}@40",
     "apply": "/apply",
     "operations": "/operations",
@@ -81,9 +82,11 @@ class Console(Scene):
         page = await self.open_page()
         await page.goto("/tasks")
         await page.get_by_role("row").filter(has_text=HOSTILE).get_by_role("link", name="Tree").click()
-        await page.get_by_role("link", name="Resume").click()
+        await page.get_by_role("link", name=f"{steps}@1").click()
         await page.get_by_label("answer").fill("yes")
         await page.get_by_role("button", name="resume").click()
+        await expect(page.locator(".because")).to_contain_text("waiting")
+        await page.get_by_role("link", name="Tree").click()
         await expect(page.get_by_text("2 waiting")).to_be_visible()
         await page.get_by_role("button", name="Cancel this tree").click()
         await page.locator("main button.danger").click()

@@ -9,10 +9,11 @@
 })();
 
 (function onPageLoad() {
-  // On a narrow screen the menu overflows, so scroll the current entry into view.
-  const menu = document.querySelector(".top nav");
-  const here = menu.querySelector("[aria-current]");
-  if (here) menu.scrollLeft = here.offsetLeft - menu.offsetLeft - (menu.clientWidth - here.clientWidth) / 2;
+  // On a narrow screen the menu and the tabs overflow, so scroll the current entry into view.
+  for (const menu of document.querySelectorAll(".top nav, .tabs")) {
+    const here = menu.querySelector("[aria-current]");
+    if (here) menu.scrollLeft = here.offsetLeft - menu.offsetLeft - (menu.clientWidth - here.clientWidth) / 2;
+  }
   // Remove the outcome parameter so that a reload does not show the success notice again.
   const address = new URL(location.href);
   if (!address.searchParams.has("outcome")) return;
@@ -25,18 +26,23 @@
   const pulse = document.getElementById("pulse");
   if (!part || !window.EventSource) return;
   let source = null;
+  // The latest markup, until it is shown. The server does not send it again.
+  let pending = null;
 
   const setStatus = (text, state) => {
     pulse.textContent = text;
     pulse.dataset.state = state;
   };
 
-  // Updates pause while the live section has the focus or a text selection, which would be lost.
+  // Updates pause while the live section has the focus, typed text or a selection, which would be lost.
   const isInUse = () => {
     const active = document.activeElement;
     const selection = document.getSelection();
     const hasSelection = selection && !selection.isCollapsed && part.contains(selection.anchorNode);
-    return hasSelection || (active && active !== document.body && part.contains(active));
+    const hasInput = [...part.querySelectorAll("input")].some((input) => input.value !== input.defaultValue);
+    // A row must not move away under the pointer just before its button is clicked.
+    const isPointedAt = part.querySelector("td button:hover") !== null;
+    return hasSelection || hasInput || isPointedAt || (active && active !== document.body && part.contains(active));
   };
 
   const show = (markup) => {
@@ -48,16 +54,25 @@
     }
   };
 
+  const update = () => {
+    if (pending !== null) {
+      if (isInUse()) return setStatus("Paused while focused", "paused");
+      show(pending);
+      pending = null;
+    }
+    setStatus("Live", "on");
+  };
+
   const start = () => {
     if (source) return;
     source = new EventSource(part.dataset.live);
     source.addEventListener("open", () => setStatus("Live", "on"));
-    source.addEventListener("same", () => setStatus("Live", "on"));
+    source.addEventListener("same", update);
     source.addEventListener("live", (event) => {
-      if (isInUse()) return setStatus("Paused while focused", "paused");
-      show(event.data);
-      setStatus("Live", "on");
+      pending = event.data;
+      update();
     });
+    source.addEventListener("final", () => location.reload());
     source.addEventListener("over", () => {
       stop();
       setStatus("Updates stopped: reload the page", "off");

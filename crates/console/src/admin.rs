@@ -4,6 +4,7 @@
 //! equivalent.
 
 use crate::problem::ConsoleError;
+use axum::http::StatusCode;
 use danube_ops::{Channel, OPS, Op, Reply, Session};
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
@@ -80,5 +81,20 @@ impl OpClient {
                 .with_remedy("this is a bug in the console; run the command in a shell instead")
         })?;
         Ok(OpResult { data, command: line })
+    }
+
+    /// Reads data that a page can do without. Returns `None` if the user lacks the permission.
+    ///
+    /// # Errors
+    /// As [`read`](Self::read), except for a denial.
+    pub(crate) async fn read_if_allowed<T: DeserializeOwned>(
+        &self,
+        path: OpPath,
+        document: Value,
+    ) -> Result<Option<T>, ConsoleError> {
+        match self.read(path, document).await {
+            Err(problem) if problem.status == StatusCode::FORBIDDEN => Ok(None),
+            result => Ok(Some(result?.data)),
+        }
     }
 }

@@ -109,6 +109,9 @@ pub(crate) fn describe_status(code: &str) -> StatusDescription {
             "Parked",
             "The remaining tasks are parked. Resume or cancel them on the Tasks page.",
         ),
+        "awaiting_answer" => {
+            (StatusLevel::Warn, "Awaiting an answer", "Answer the parked tasks on the Tasks page.")
+        }
         "deferred_full" => (
             StatusLevel::Warn,
             "Too many delayed messages",
@@ -122,10 +125,10 @@ pub(crate) fn describe_status(code: &str) -> StatusDescription {
              reasons below. Delivery resumes as retries become due or are acknowledged.",
         ),
         "consumers_full" => (
-            StatusLevel::Warn,
-            "Consumers too slow",
-            "The send buffers of all consumers are full. Add consumers, or find out why they \
-             read slowly.",
+            StatusLevel::Info,
+            "Consumers busy",
+            "This is normal for workers at their concurrency. If the backlog keeps growing, add \
+             consumers, or find out why they are slow.",
         ),
         "awaiting_drain" => (
             StatusLevel::Warn,

@@ -26,6 +26,9 @@ const SECTIONS: &[(&str, &str)] = &[
     ("/operations", "Operations"),
 ];
 
+/// The sections that need a cluster-wide binding, and are not offered to a tenant.
+const CLUSTER_SECTIONS: [&str; 4] = ["/access", "/broker", "/cluster", "/apply"];
+
 /// Seconds between reloads of an auto-updating page when JavaScript is disabled.
 const REFRESH_S: u32 = 10;
 
@@ -46,6 +49,10 @@ pub(crate) struct ConsolePage {
     pub(crate) top: Markup,
     /// The section that is updated through server-sent events, if the page has one.
     pub(crate) live: Option<Markup>,
+    /// Whether a browser without JavaScript does not reload the page to update that section.
+    pub(crate) skips_reload: bool,
+    /// Whether the page has stopped changing. A browser that shows a live version loads it again.
+    pub(crate) is_final: bool,
     /// Page content shown below the auto-updating section. It changes only on reload.
     pub(crate) body: Markup,
     /// The `danube ctl` commands that are equivalent to this page.
@@ -114,7 +121,7 @@ pub(crate) fn document(page: &ConsolePage, shared: &ConsoleState, request: &Page
                 title { @if let Some(current_tab) = current_tab { (current_tab) " · " } (page.title) " · Danube" }
                 link rel="stylesheet" href="/assets/console.css";
                 link rel="icon" href="/assets/icon.svg" type="image/svg+xml";
-                @if live.is_some() {
+                @if live.is_some() && !page.skips_reload {
                     noscript { meta http-equiv="refresh" content=(REFRESH_S); }
                 }
                 script src="/assets/console.js" defer {}
@@ -174,12 +181,15 @@ fn success_notice(shared: &ConsoleState, request: &PageRequest) -> Option<Markup
 }
 
 fn header(page: &ConsolePage, shared: &ConsoleState, request: &PageRequest) -> Markup {
+    let sections = SECTIONS
+        .iter()
+        .filter(|(path, _)| !(shared.is_tenant() && CLUSTER_SECTIONS.contains(path)));
     html! {
         header.top {
             a.brand href="/" aria-label="Danube" { span { "Danube" } }
             nav aria-label="Sections" {
                 ul {
-                    @for (path, name) in SECTIONS {
+                    @for (path, name) in sections {
                         li {
                             a href=(path) aria-current=[(page.section == *path).then_some("page")] { (name) }
                         }
@@ -196,7 +206,7 @@ fn header(page: &ConsolePage, shared: &ConsoleState, request: &PageRequest) -> M
 fn user_badge(shared: &ConsoleState, request: &PageRequest) -> Option<Markup> {
     let name = crate::session::name(request).filter(|_| shared.requires_sign_in)?;
     Some(html! {
-        form.theme method="post" action="/sign-out" {
+        form.user method="post" action="/sign-out" {
             (crate::form::csrf_field(shared))
             span.quiet { (name) }
             button type="submit" { "Sign out" }

@@ -1,7 +1,7 @@
 //! HTML fragments that many pages use: links to topics, subscriptions and messages, table parts,
 //! and example commands.
 
-use crate::request::topic_path;
+use crate::request::{topic_path, with_query};
 use danube_ops::text::{excerpt, shell_flag};
 use maud::{Markup, html};
 
@@ -42,6 +42,11 @@ pub(crate) fn partition(topic: &str) -> &str {
 pub(crate) fn message(topic: &str, offset: u64) -> Markup {
     let path = topic_path(topic, &["messages", &offset.to_string()]);
     html! { a href=(path) { "offset\u{a0}" (offset) } }
+}
+
+/// Returns the URL of a task's page.
+pub(crate) fn task_path(id: &str) -> String {
+    with_query("/tasks", &[("id", id)])
 }
 
 /// Renders a table's screen-reader caption and header row. A `#` before a column name marks the

@@ -47,7 +47,7 @@ pub(crate) async fn stream_updates(
         .with_remedy("reload the page to see current data")
     })?;
     let page = crate::pages::show(&shared, &request).await?;
-    if page.live.is_none() {
+    if page.live.is_none() && !page.is_final {
         return Err(ConsoleError::not_found("this page has no live updates"));
     }
     let viewer =
@@ -71,6 +71,10 @@ impl Viewer {
             () = tokio::time::sleep(REFRESH_INTERVAL) => {}
         }
         let event = match crate::pages::show(&self.shared, &self.request).await {
+            Ok(page) if page.is_final => {
+                self.has_ended = true;
+                Event::default().event("final").data("-")
+            }
             Ok(page) => self.update_event(page.live.map(crate::sanitize::html).unwrap_or_default()),
             Err(problem) => {
                 self.has_ended = true;
@@ -81,10 +85,11 @@ impl Viewer {
     }
 
     /// Builds the next server-sent event: a `live` event that carries `markup` if the HTML has
-    /// changed since the last event, otherwise an empty `same` event.
+    /// changed since the last event, otherwise a `same` event. A browser ignores an event without
+    /// data.
     fn update_event(&mut self, markup: String) -> Event {
         if markup == self.last_sent {
-            return Event::default().event("same").data("");
+            return Event::default().event("same").data("-");
         }
         // Server-sent events cannot carry carriage returns, so send the HTML entity instead.
         let event = Event::default().event("live").data(markup.replace('\r', "&#13;"));

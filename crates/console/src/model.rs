@@ -478,6 +478,15 @@ pub(crate) struct Limits {
 #[derive(Debug, Clone, Deserialize)]
 pub(crate) struct Identity {
     pub(crate) principal: Option<String>,
+    pub(crate) may_do_everything: bool,
+    pub(crate) grants: Vec<Grant>,
+}
+
+#[derive(Debug, Clone, Deserialize)]
+pub(crate) struct Grant {
+    pub(crate) scope: String,
+    pub(crate) resource: String,
+    pub(crate) permissions: Vec<String>,
 }
 
 #[derive(Debug, Clone, Deserialize)]
@@ -505,7 +514,7 @@ pub(crate) struct Tasks {
     pub(crate) gaps: Vec<String>,
 }
 
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Clone, Deserialize)]
 pub(crate) struct Task {
     pub(crate) id: String,
     pub(crate) subscription: Option<String>,
@@ -519,4 +528,76 @@ pub(crate) struct Task {
     pub(crate) reported: Option<u64>,
     pub(crate) root: Option<String>,
     pub(crate) depth: usize,
+    pub(crate) parent: Option<String>,
+    pub(crate) priority: Option<String>,
+    pub(crate) published: Option<u64>,
+    pub(crate) error: Option<TaskError>,
+    /// Only `tasks get` returns this field and the following ones.
+    pub(crate) result: Option<TaskResult>,
+    #[serde(default)]
+    pub(crate) history: Vec<TaskAttempt>,
+    #[serde(default)]
+    pub(crate) is_expired: bool,
+}
+
+impl Task {
+    /// Returns the topic partition that holds the task.
+    pub(crate) fn topic(&self) -> &str {
+        self.id.rsplit_once('@').unwrap_or_default().0
+    }
+}
+
+/// The result of `tasks get`: one task in each subscription of its topic.
+#[derive(Debug, Clone, Deserialize)]
+pub(crate) struct TaskDetails {
+    pub(crate) tasks: Vec<Task>,
+}
+
+#[derive(Debug, Clone, Deserialize)]
+pub(crate) struct TaskResult {
+    pub(crate) payload: String,
+    pub(crate) encoding: String,
+    pub(crate) content_type: String,
+    pub(crate) bytes: u64,
+    pub(crate) is_truncated: bool,
+}
+
+#[derive(Debug, Clone, Deserialize)]
+pub(crate) struct TaskError {
+    pub(crate) r#type: Option<String>,
+    pub(crate) message: String,
+    pub(crate) traceback: Option<String>,
+    pub(crate) is_permanent: bool,
+}
+
+impl TaskError {
+    pub(crate) fn summary(&self) -> String {
+        match &self.r#type {
+            Some(kind) => format!("{kind}: {}", self.message),
+            None => self.message.clone(),
+        }
+    }
+}
+
+#[derive(Debug, Clone, Deserialize)]
+pub(crate) struct TaskAttempt {
+    pub(crate) number: u32,
+    pub(crate) worker: Option<String>,
+    pub(crate) started: Option<u64>,
+    pub(crate) ended: Option<u64>,
+    pub(crate) error: Option<TaskError>,
+}
+
+#[derive(Debug, Clone, Deserialize)]
+pub(crate) struct Schedules {
+    pub(crate) schedules: Vec<Schedule>,
+    pub(crate) gaps: Vec<String>,
+}
+
+#[derive(Debug, Clone, Deserialize)]
+pub(crate) struct Schedule {
+    pub(crate) topic: String,
+    pub(crate) name: String,
+    pub(crate) when: String,
+    pub(crate) next: u64,
 }

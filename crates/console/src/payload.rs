@@ -30,7 +30,12 @@ pub(crate) enum PayloadView {
 
 impl PayloadView {
     pub(crate) fn of(message: &Message) -> PayloadView {
-        match (&message.payload, message.encoding.as_str()) {
+        PayloadView::decode(&message.payload, &message.encoding)
+    }
+
+    /// Classifies a payload as an operation returns it.
+    pub(crate) fn decode(payload: &Value, encoding: &str) -> PayloadView {
+        match (payload, encoding) {
             (Value::String(text), "text") => match serde_json::from_str::<Value>(text) {
                 Ok(Value::Object(_) | Value::Array(_)) => PayloadView::Json(text.clone()),
                 _ => PayloadView::Text(text.clone()),

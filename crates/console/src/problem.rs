@@ -63,6 +63,7 @@ impl From<OpError> for ConsoleError {
         let status = match error.kind {
             _ if error.not_found => StatusCode::NOT_FOUND,
             _ if error.is_unauthenticated => StatusCode::UNAUTHORIZED,
+            _ if error.is_denied => StatusCode::FORBIDDEN,
             ErrorKind::Refused => StatusCode::CONFLICT,
             ErrorKind::Usage => StatusCode::BAD_REQUEST,
             ErrorKind::Unreachable => StatusCode::SERVICE_UNAVAILABLE,

@@ -63,6 +63,7 @@ impl Console {
             held: HeldSecrets::default(),
             viewers: Arc::new(Semaphore::new(live::VIEWERS_MAX)),
             stopping: options.stopping,
+            identity: None,
         };
         Console { shared: Arc::new(shared) }
     }
@@ -104,8 +105,9 @@ async fn handle(
     if let Some(Ok(host)) = uri.authority().map(|host| host.as_str().try_into()) {
         request.headers.insert(header::HOST, host);
     }
-    let shared = match session::token(&request).filter(|_| shared.requires_sign_in) {
-        Some(token) => Arc::new(shared.for_user(Some(token))),
+    let is_asset = request.parts.first().is_some_and(|first| first == "assets");
+    let shared = match session::token(&request).filter(|_| shared.requires_sign_in && !is_asset) {
+        Some(token) => Arc::new(shared.for_user(Some(token)).identified().await),
         None => shared,
     };
     let mut response = match method {

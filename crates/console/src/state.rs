@@ -3,8 +3,10 @@
 use crate::access::{Access, RandomToken};
 use crate::admin::OpClient;
 use crate::held_secrets::HeldSecrets;
+use crate::model::Identity;
 use crate::outcome::FormOutcomes;
-use danube_ops::Channel;
+use danube_ops::{Channel, Permission};
+use serde_json::json;
 use std::sync::Arc;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
@@ -21,6 +23,8 @@ pub(crate) struct ConsoleState {
     pub(crate) held: HeldSecrets,
     pub(crate) viewers: Arc<Semaphore>,
     pub(crate) stopping: CancellationToken,
+    /// The signed-in user. It adapts pages to the user, and grants nothing.
+    pub(crate) identity: Option<Identity>,
 }
 
 impl ConsoleState {
@@ -29,5 +33,42 @@ impl ConsoleState {
     pub(crate) fn for_user(&self, token: Option<&str>) -> ConsoleState {
         let admin = OpClient::new(self.broker.clone(), token);
         ConsoleState { admin, outcomes: self.outcomes.for_user(token), ..self.clone() }
+    }
+
+    /// Looks up the user's bindings. If that fails, the page's own operations report the cause.
+    pub(crate) async fn identified(self) -> ConsoleState {
+        let identity = self.admin.read::<Identity>(("security", "whoami"), json!({})).await;
+        ConsoleState { identity: identity.ok().map(|result| result.data), ..self }
+    }
+
+    /// Checks whether the user has bindings only on namespaces and topics.
+    pub(crate) fn is_tenant(&self) -> bool {
+        self.identity.as_ref().is_some_and(|user| {
+            !user.may_do_everything && user.grants.iter().all(|grant| grant.scope != "cluster")
+        })
+    }
+
+    pub(crate) fn has_cluster_permission(&self, permission: Permission) -> bool {
+        self.identity.as_ref().is_none_or(|user| {
+            let grants = user.grants.iter().filter(|grant| grant.scope == "cluster");
+            user.may_do_everything
+                || grants
+                    .flat_map(|grant| &grant.permissions)
+                    .any(|name| name == permission.as_str())
+        })
+    }
+
+    /// Returns the namespace for names that have none: a tenant's first, or else `default`.
+    pub(crate) fn namespace(&self) -> &str {
+        let grants =
+            self.identity.iter().filter(|_| self.is_tenant()).flat_map(|user| &user.grants);
+        let mut names =
+            grants.filter_map(|grant| grant.resource.split('/').find(|part| !part.is_empty()));
+        names.find(|name| !name.contains('*')).unwrap_or("default")
+    }
+
+    /// Puts a topic name or task ID that has no namespace into the user's.
+    pub(crate) fn qualify(&self, name: &str) -> String {
+        if name.contains('/') { name.to_owned() } else { format!("/{}/{name}", self.namespace()) }
     }
 }

@@ -143,8 +143,9 @@ async fn confirm(
 ) -> Result<ConsolePage, ConsoleError> {
     let line = op.command_line(&arguments);
     let warning = op.read(Value::Object(arguments.clone())).ok().and_then(|call| call.warning());
-    let about =
-        ["topic", "subject", "name", "pattern"].iter().find_map(|name| arguments.get(*name));
+    let about = ["topic", "subject", "name", "pattern", "root"]
+        .iter()
+        .find_map(|name| arguments.get(*name));
     let title = match about.and_then(Value::as_str) {
         Some(about) => format!("{}: {about}?", capitalize(&verb(op))),
         None => format!("{}?", capitalize(&verb(op))),
@@ -178,7 +179,7 @@ async fn confirm(
             @if let Some(then) = then { input type="hidden" name="then" value=(then); }
             div.actions {
                 button class=(form::class(op)) type="submit" { "Confirm" }
-                a.action href=(then.unwrap_or("/")) { "Cancel" }
+                a.action href=(then.unwrap_or("/")) { @if op.spec.path.1 == "cancel" { "Back" } @else { "Cancel" } }
             }
         }
     };

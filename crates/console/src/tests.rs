@@ -70,6 +70,10 @@ fn pages_refer_only_to_existing_operations() {
         include_str!("pages/schemas.rs"),
         include_str!("pages/seek.rs"),
         include_str!("pages/subscription.rs"),
+        include_str!("pages/tasks/actions.rs"),
+        include_str!("pages/tasks/detail.rs"),
+        include_str!("pages/tasks/list.rs"),
+        include_str!("pages/tasks/schedules.rs"),
         include_str!("pages/topic.rs"),
         include_str!("pages/topics.rs"),
     ];

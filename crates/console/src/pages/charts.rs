@@ -5,9 +5,11 @@
 
 use crate::admin::OpResult;
 use crate::chart::{TimeAxis, Unit, chart};
+use crate::display::{number, rate};
 use crate::model::{Series, Topic, TopicStats};
 use crate::problem::ConsoleError;
 use crate::state::ConsoleState;
+use danube_ops::Permission;
 use maud::{Markup, html};
 use serde_json::json;
 use std::collections::BTreeMap;
@@ -62,12 +64,25 @@ async fn charts(
     metrics: Vec<String>,
     specs: &[ChartSpec],
 ) -> Result<Markup, ConsoleError> {
+    // A live page would write a denial to the audit log at every update, so check first.
+    if !shared.has_cluster_permission(Permission::ManageBroker) {
+        return Ok(current_values(specs));
+    }
     let history: OpResult<Vec<Series>> =
         shared.admin.read(("brokers", "figures"), json!({"metrics": metrics})).await?;
     let axis = TimeAxis { now, span_ms: span(now, &history.data), interval_ms: SAMPLE_INTERVAL_MS };
     Ok(html! {
         div.charts { @for spec in specs { (draw(spec, axis, &history.data)) } }
     })
+}
+
+/// Renders only the current values, for a user who may not read the broker's metric history.
+fn current_values(specs: &[ChartSpec]) -> Markup {
+    html! {
+        dl.tiles { @for (name, unit, value, _) in specs { @if let Some(value) = *value {
+            div { dt { (name) } dd { @if matches!(unit, Unit::PerSecond) { (rate(value)) } @else { (number(value as u64)) } } }
+        } } }
+    }
 }
 
 fn draw((name, unit, value, metric): &ChartSpec, axis: TimeAxis, series: &[Series]) -> Markup {

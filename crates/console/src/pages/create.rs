@@ -2,7 +2,7 @@
 //! The partition count and the schema are in a collapsed section.
 
 use crate::access::Access;
-use crate::admin::{OpResult, expect_op};
+use crate::admin::expect_op;
 use crate::form::{self, FULL_FORM_FIELD};
 use crate::layout::ConsolePage;
 use crate::model::Subject;
@@ -76,25 +76,26 @@ pub(super) async fn show(
     refused: Option<&ConsoleError>,
 ) -> Result<ConsolePage, ConsoleError> {
     let op = expect_op(("topics", "create"));
-    let subjects: OpResult<Vec<Subject>> =
-        shared.admin.read(("schemas", "list-subjects"), json!({})).await?;
+    let subjects: Option<Vec<Subject>> =
+        shared.admin.read_if_allowed(("schemas", "list-subjects"), json!({})).await?;
     let intent = given("intent");
     let body = html! {
         @if let Some(problem) = refused { (crate::layout::error_notice(problem)) }
         form.fields.wide method="post" action=(form::path(op)) {
             (form::csrf_field(shared))
             input type="hidden" name=(FULL_FORM_FIELD) value=(FORM);
+            input type="hidden" name="arg.namespace" value=(shared.namespace());
             div.field.name {
                 label for="topic" { "Name" }
                 input #topic name="arg.topic" type="text" required autofocus autocomplete="off" autocapitalize="none" spellcheck="false"
                     placeholder="orders" value=[given("topic")] aria-describedby="topic-help";
-                p.hint #topic-help { code { "orders" } " is created in the namespace " code { "default" } "; " code { "/shop/orders" } " in the namespace " code { "shop" } "." }
+                p.hint #topic-help { code { "orders" } " is created in the namespace " code { (shared.namespace()) } "; " code { "/shop/orders" } " in the namespace " code { "shop" } "." }
             }
             fieldset.choices {
                 legend { "Intent" }
                 @for offered in &INTENT_CHOICES { (choice(offered, intent.as_deref())) }
             }
-            (advanced_options(given, &subjects.data))
+            (advanced_options(given, &subjects.unwrap_or_default()))
             div.actions {
                 @if shared.access == Access::On { button.action type="submit" { "Create the topic" } }
                 @else { p.notice { "The console is read-only. Run this operation in a shell." } }

@@ -1,4 +1,4 @@
-//! The dead-letter pages: list dead letters grouped by failure reason, edit one, and replay one, a
+//! The dead-letter pages: list dead letters grouped by cause, edit one, and replay one, a
 //! group or all.
 
 use super::messages::{editable, metadata, read};
@@ -13,7 +13,7 @@ use crate::payload::PayloadView;
 use crate::problem::ConsoleError;
 use crate::request::topic_path;
 use crate::state::ConsoleState;
-use danube_ops::Effect;
+use danube_ops::{Effect, failure_cause};
 use maud::{Markup, html};
 use serde_json::json;
 use std::collections::{BTreeMap, HashMap};
@@ -23,8 +23,8 @@ const DEAD_LETTERS_MAX: u64 = 200;
 /// Maximum number of characters of a failure reason shown in the list.
 const REASON_LEN_MAX: usize = 200;
 
-/// Dead letters grouped by subscription and failure reason.
-type Groups<'a> = BTreeMap<(Option<&'a str>, Option<&'a str>), Vec<&'a DeadLetterEntry>>;
+/// Dead letters grouped by subscription and the cause of their failure.
+type Groups<'a> = BTreeMap<(Option<&'a str>, Option<String>), Vec<&'a DeadLetterEntry>>;
 
 pub(super) async fn list(shared: &ConsoleState, name: &str) -> Result<ConsolePage, ConsoleError> {
     let arguments = json!({"topic": name, "dry_run": true, "limit": DEAD_LETTERS_MAX});
@@ -33,7 +33,10 @@ pub(super) async fn list(shared: &ConsoleState, name: &str) -> Result<ConsolePag
     let bodies = fetch_messages(shared, name, &data.letters).await?;
     let mut groups: Groups<'_> = BTreeMap::new();
     for dead_letter in &data.letters {
-        let group_key = (dead_letter.subscription.as_deref(), dead_letter.reason.as_deref());
+        let group_key = (
+            dead_letter.subscription.as_deref(),
+            dead_letter.reason.as_deref().map(failure_cause::of),
+        );
         groups.entry(group_key).or_default().push(dead_letter);
     }
     let mut groups: Vec<_> = groups.into_iter().collect();
@@ -53,8 +56,8 @@ pub(super) async fn list(shared: &ConsoleState, name: &str) -> Result<ConsolePag
             p.quiet { (count(data.replayed_before, "dead letter was", "dead letters were")) " already replayed and " (if data.replayed_before == 1 { "is" } else { "are" }) " not shown. "
                 a href=(topic_path(name, &["messages"])) { "All messages of this topic" } }
         }
-        @for (number, ((subscription, reason), dead_letters)) in groups.iter().enumerate() {
-            (group(shared, name, number, *subscription, *reason, dead_letters, &bodies))
+        @for (number, ((subscription, cause), dead_letters)) in groups.iter().enumerate() {
+            (group(shared, name, number, *subscription, cause.as_deref(), dead_letters, &bodies))
         }
         @if waiting > 0 {
             section aria-labelledby="all" {
@@ -102,12 +105,15 @@ fn group(
     name: &str,
     number: usize,
     subscription: Option<&str>,
-    reason: Option<&str>,
+    cause: Option<&str>,
     dead_letters: &[&DeadLetterEntry],
     bodies: &HashMap<u64, Message>,
 ) -> Markup {
     let here = topic_path(name, &["dead-letters"]);
-    let reason_filter = reason.map(|reason| format!("x-failure-reason={reason}"));
+    let reason_filter = cause.map(|cause| format!("{}={cause}", failure_cause::FILTER_KEY));
+    let first_reason = dead_letters.first().and_then(|first| first.reason.as_deref());
+    let reasons_differ = dead_letters.iter().any(|other| other.reason.as_deref() != first_reason);
+    let reason = if reasons_differ { cause } else { first_reason };
     let mut fields = vec![("topic", name)];
     fields.extend(subscription.map(|subscription| ("subscription", subscription)));
     fields.extend(reason_filter.as_deref().map(|reason_filter| ("one.filter", reason_filter)));
@@ -136,7 +142,7 @@ fn group(
                 ))
                 // Newest first, like the other message lists.
                 tbody { @for dead_letter in dead_letters.iter().rev() {
-                    (row(shared, name, dead_letter, bodies.get(&dead_letter.offset)))
+                    (row(shared, name, dead_letter, bodies.get(&dead_letter.offset), reasons_differ))
                 } }
             }
         }
@@ -148,6 +154,7 @@ fn row(
     name: &str,
     dead_letter: &DeadLetterEntry,
     message: Option<&Message>,
+    shows_reason: bool,
 ) -> Markup {
     let offset = dead_letter.offset.to_string();
     let path = topic_path(name, &["dead-letters", &offset]);
@@ -164,6 +171,7 @@ fn row(
             (links::key(dead_letter.key.as_deref()))
             td.long data-label="Payload" {
                 @if let Some(message) = message { code { (PayloadView::of(message).preview()) } }
+                @if let (true, Some(reason)) = (shows_reason, &dead_letter.reason) { span.under { (truncate_reason(reason)) } }
                 @if let Some(error) = &dead_letter.error { p { (chip(StatusLevel::Warn, "Cannot be replayed yet")) " " (error) } }
             }
             td.doing data-label="Actions" {

@@ -347,6 +347,7 @@ pub(super) async fn detail(
         nav.pager aria-label="Messages" {
             a.action rel="next" href=(message_path(data.offset.saturating_add(1))) { "Newer" }
             @if data.offset > 0 { a.action rel="prev" href=(message_path(data.offset - 1)) { "Older" } }
+            a.action href=(links::task_path(&format!("{}@{}", data.topic, data.offset))) { "View as a task" }
         }
     };
     let mut trail = breadcrumbs_including(name);
@@ -381,7 +382,7 @@ pub(super) fn metadata(message: &Message) -> Markup {
             @for (name, value) in user_attributes { (attribute(name, value)) }
         }
         @if !broker_attributes.is_empty() {
-            details {
+            details #broker-attributes {
                 summary { "Attributes added by the broker" }
                 dl.rows { @for (name, value) in broker_attributes { (attribute(name, value)) } }
             }

@@ -65,6 +65,7 @@ pub(crate) async fn show(
             }
         }
         ["tasks"] => tasks::show(shared, request).await,
+        ["tasks", "schedules"] => tasks::schedules::show(shared).await,
         ["schemas"] => schemas::list(shared).await,
         ["schemas", subject] => schemas::detail(shared, request, subject).await,
         ["namespaces"] => namespaces::list(shared).await,
@@ -75,6 +76,13 @@ pub(crate) async fn show(
         ["apply"] => Ok(apply::form(shared, "")),
         ["operations"] => Ok(operations::list()),
         ["operations", verb] => operations::detail(shared, request, "", verb),
+        ["operations", "tasks", "resume"] => {
+            let mut page = operations::detail(shared, request, "tasks", "resume")?;
+            if let Some(id) = request.query("task") {
+                page.top = tasks::detail::question(shared, id).await.unwrap_or_default();
+            }
+            Ok(page)
+        }
         ["operations", noun, verb] => operations::detail(shared, request, noun, verb),
         ["outcomes", number] => outcome::show(shared, number),
         _ => Err(page_not_found()),

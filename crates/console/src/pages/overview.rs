@@ -10,7 +10,7 @@ use crate::layout::ConsolePage;
 use crate::links::{self, base_topic};
 use crate::model::{AttentionItem, BrokerOverview};
 use crate::problem::ConsoleError;
-use crate::request::topic_path;
+use crate::request::{topic_path, with_query};
 use crate::state::ConsoleState;
 use maud::{Markup, html};
 use serde_json::json;
@@ -32,12 +32,12 @@ pub(super) async fn show(shared: &ConsoleState) -> Result<ConsolePage, ConsoleEr
     let charts = charts::of_broker(shared, data.now, &specs).await?;
     let live = html! {
         @if data.topics > 0 || data.attention_total > 0 { (attention(&data)) }
-        @if data.topics == 0 { (first_steps()) }
+        @if data.topics == 0 { (first_steps(shared)) }
         @else {
             section aria-labelledby="now" {
                 h2 #now { "Activity" }
                 (charts)
-                (stat_tiles(&data))
+                (stat_tiles(shared, &data))
             }
             section aria-labelledby="largest" {
                 h2 #largest { "Largest backlogs" }
@@ -114,6 +114,10 @@ fn attention_entry(line: &AttentionGroup<'_>) -> Markup {
     let target = if line.partitions > 1 { line.topic } else { &item.topic };
     let (path, label) = match (&item.subscription, item.code.as_str()) {
         (_, "dead_letters") => (topic_path(target, &["dead-letters"]), "Inspect and replay"),
+        (_, "awaiting_answer") => (
+            with_query("/tasks", &[("state", "parked"), ("queue", line.topic)]),
+            "Review and answer",
+        ),
         (Some(name), code) => {
             let label = match code {
                 "key_blocked" | "blocked" => "Find the message",
@@ -145,7 +149,7 @@ fn attention_entry(line: &AttentionGroup<'_>) -> Markup {
                     (sentence(&item.why))
                 }
                 @if let Some(next) = &item.next { p.quiet { "Next: " (next) } }
-                @if line.backlog > 0 && item.code != "dead_letters" {
+                @if line.backlog > 0 && !matches!(item.code.as_str(), "dead_letters" | "awaiting_answer") {
                     p.quiet { (count(line.backlog, "message in the backlog", "messages in the backlog")) "." }
                 }
             }
@@ -154,7 +158,7 @@ fn attention_entry(line: &AttentionGroup<'_>) -> Markup {
     }
 }
 
-fn stat_tiles(data: &BrokerOverview) -> Markup {
+fn stat_tiles(shared: &ConsoleState, data: &BrokerOverview) -> Markup {
     let total = &data.total;
     let failures = count(data.log.failures, "failed write", "failed writes");
     html! {
@@ -187,12 +191,12 @@ fn stat_tiles(data: &BrokerOverview) -> Markup {
                 } }
             div { dt { "Topics" } dd { (number(data.topics)) }
                 dd.quiet { (count(total.messages, "message", "messages")) " stored" } }
-            div { dt { "On disk" } dd { (bytes(data.log.bytes)) }
+            @if !shared.is_tenant() { div { dt { "On disk" } dd { (bytes(data.log.bytes)) }
                 dd.quiet {
                     @if data.log.failures == 0 { "no failed writes" }
                     @else { (chip(display::StatusLevel::Bad, &failures)) }
                 }
-            }
+            } }
         }
     }
 }

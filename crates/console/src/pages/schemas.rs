@@ -37,6 +37,7 @@ pub(super) async fn list(shared: &ConsoleState) -> Result<ConsolePage, ConsoleEr
                 } }
             }
         }
+        @if shared.is_tenant() { p.quiet { "Begin the name of a new subject with your namespace, as in " code { (shared.namespace()) "/orders" } "." } }
         div.actions { (form::link(expect_op(("schemas", "register")), &[], "/schemas", "Register a schema")) }
     };
     Ok(ConsolePage {

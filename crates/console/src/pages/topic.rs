@@ -14,7 +14,7 @@ use crate::model::{
     BrokerOverview, Setting, Subscription, Topic, TopicExplanation, TopicRow, TopicStats,
 };
 use crate::problem::ConsoleError;
-use crate::request::topic_path;
+use crate::request::{topic_path, with_query};
 use crate::state::ConsoleState;
 use danube_ops::Op;
 use maud::{Markup, html};
@@ -191,6 +191,9 @@ fn next_steps(data: &Topic) -> Markup {
             p.notice { "This topic is empty. Send a message: " (links::produce(&data.topic)) }
         }
         div.actions {
+            @if data.intent.as_ref().is_some_and(|entry| entry.intent == "task_queue") {
+                a.action href=(with_query("/tasks", &[("queue", &data.topic)])) { "View its tasks" }
+            }
             (form::link(expect_op(("topics", "publish")), &topic, &here, "Publish a message"))
             (form::link(expect_op(("topics", "create-subscription")), &topic, &here, "Create a subscription"))
         }

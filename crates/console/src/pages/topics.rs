@@ -64,7 +64,7 @@ pub(super) async fn show(
             }
             @if pages > 1 { ", page " (number(page)) " of " (number(pages)) }
         }
-        @if data.rows.is_empty() { (empty_notice(&data, search.is_some() || namespace.is_some())) }
+        @if data.rows.is_empty() { (empty_notice(shared, &data, search.is_some() || namespace.is_some())) }
         @else { (table(data.fleet.iter().chain(&data.rows), open.as_ref(), Some(&toggle))) }
         @if pages > 1 { (pager(page, pages, request)) }
     };
@@ -136,9 +136,9 @@ fn search_form(search: Option<&str>, namespace: Option<&str>, sort: &str) -> Mar
     }
 }
 
-fn empty_notice(data: &BrokerOverview, is_searched: bool) -> Markup {
+fn empty_notice(shared: &ConsoleState, data: &BrokerOverview, is_searched: bool) -> Markup {
     html! {
-        @if data.topics == 0 { (first_steps()) }
+        @if data.topics == 0 { (first_steps(shared)) }
         @else if data.found == 0 && is_searched {
             p.notice { "No topics match. " a href="/topics" { "Show all" } }
         } @else {
@@ -148,14 +148,15 @@ fn empty_notice(data: &BrokerOverview, is_searched: bool) -> Markup {
 }
 
 /// Renders the getting-started steps for a broker that has no topics.
-pub(super) fn first_steps() -> Markup {
+pub(super) fn first_steps(shared: &ConsoleState) -> Markup {
+    let topic = shared.qualify("orders");
     html! {
         section.steps aria-labelledby="begin" {
             h2 #begin { "There are no topics yet" }
             ol {
                 li { "Choose a name and an intent: " a.action.main href="/topics/new" { "Create a topic" } }
-                li { "Start a consumer: " (links::consume("/default/orders", "my-service")) }
-                li { "Send a message: " (links::produce("/default/orders")) }
+                li { "Start a consumer: " (links::consume(&topic, "my-service")) }
+                li { "Send a message: " (links::produce(&topic)) }
             }
         }
     }

@@ -1,0 +1,50 @@
+//! The buttons and forms that change a task. Each returns to the page `here`.
+
+use crate::access::Access;
+use crate::admin::expect_op;
+use crate::form::{self, button};
+use crate::model::Task;
+use crate::request::topic_path;
+use crate::state::ConsoleState;
+use danube_ops::tasks::has_ended;
+use maud::{Markup, html};
+
+fn selector(task: &Task) -> Vec<(&str, &str)> {
+    vec![
+        ("task", task.id.as_str()),
+        ("subscription", task.subscription.as_deref().unwrap_or_default()),
+    ]
+}
+
+/// Renders the actions that the task's state allows.
+pub(super) fn buttons(shared: &ConsoleState, task: &Task, here: &str) -> Markup {
+    let answer = |answer: &'static str, label: &str| {
+        let mut fields = selector(task);
+        fields.push(("answer", answer));
+        button(shared, expect_op(("tasks", "resume")), &fields, here, label)
+    };
+    let is_unfinished = !has_ended(&task.state);
+    html! {
+        @if task.state == "parked" { (answer("yes", "Approve")) (answer("no", "Reject")) }
+        @else if task.state == "dead_lettered" { (button(shared, expect_op(("tasks", "retry")), &selector(task), here, "Retry")) }
+        @else if let Some(subscription) = &task.subscription {
+            @if task.state == "blocked" { a.action href=(topic_path(task.topic(), &["subscriptions", subscription])) { "Resolve" } }
+            @if is_unfinished { (form::link(expect_op(("tasks", "park")), &selector(task), here, "Park …")) }
+        }
+        @if is_unfinished { (button(shared, expect_op(("tasks", "cancel")), &[("root", &task.id)], here, "Cancel …")) }
+    }
+}
+
+/// Renders the form that resumes a parked task with any answer.
+pub(super) fn answer_form(shared: &ConsoleState, task: &Task, here: &str) -> Markup {
+    html! {
+        form.search method="post" action=(form::path(expect_op(("tasks", "resume")))) {
+            (form::csrf_field(shared))
+            input type="hidden" name="then" value=(here);
+            @for (name, value) in selector(task) { input type="hidden" name={ "arg." (name) } value=(value); }
+            div { label { "Another answer" br; input type="text" name="arg.answer" size="40" autocomplete="off"; } }
+            button.action type="submit" disabled[shared.access != Access::On] { "Resume" }
+        }
+        p.hint { "Approve answers " code { "yes" } ", and Reject answers " code { "no" } "." }
+    }
+}

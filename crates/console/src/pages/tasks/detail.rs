@@ -1,0 +1,155 @@
+//! The page of one task: its state, payload, result or error, and timeline.
+
+use super::navigation::{SECTION, list_path, tree_path};
+use super::status::state_chip;
+use super::{actions, timeline};
+use crate::admin::OpResult;
+use crate::display::{bytes, time};
+use crate::layout::ConsolePage;
+use crate::links::{self, base_topic, task_path};
+use crate::model::{Message, ReplayPreview, Task, TaskDetails};
+use crate::pages::{messages, topic};
+use crate::payload::PayloadView;
+use crate::problem::ConsoleError;
+use crate::state::ConsoleState;
+use axum::http::StatusCode;
+use danube_ops::tasks::has_ended;
+use maud::{Markup, html};
+use serde_json::json;
+
+pub(super) async fn show(shared: &ConsoleState, id: &str) -> Result<ConsolePage, ConsoleError> {
+    let OpResult::<TaskDetails> { data, command } =
+        shared.admin.read(("tasks", "get"), json!({"task": id})).await?;
+    let first =
+        data.tasks.first().ok_or_else(|| ConsoleError::not_found("there is no such task"))?;
+    let payload = payload(shared, first).await?;
+    let content = html! {
+        @for task in &data.tasks { (summary(shared, task)) }
+        div.columns {
+            div { @for task in &data.tasks {
+                @if data.tasks.len() > 1 { h2 { "Subscription " (task.subscription.as_deref().unwrap_or_default()) } }
+                (outcome(task))
+                h2 { "Timeline" }
+                (timeline::render(task))
+            } }
+            div { (payload) }
+        }
+    };
+    let queue = base_topic(first.topic());
+    let page = ConsolePage {
+        title: first.id.clone(),
+        section: SECTION,
+        breadcrumbs: vec![
+            ("Tasks".to_owned(), SECTION.to_owned()),
+            (queue.to_owned(), list_path(None, Some(queue))),
+        ],
+        commands: vec![command],
+        ..ConsolePage::default()
+    };
+    if data.tasks.iter().all(|task| has_ended(&task.state)) {
+        return Ok(ConsolePage { body: content, is_final: true, ..page });
+    }
+    // Without JavaScript, a reload would discard an answer that is being typed.
+    let skips_reload = data.tasks.iter().any(|task| task.state == "parked");
+    Ok(ConsolePage { live: Some(content), skips_reload, ..page })
+}
+
+/// Renders the question and payload of the task `id`, for the generic form that resumes it.
+pub(in crate::pages) async fn question(shared: &ConsoleState, id: &str) -> Option<Markup> {
+    let found =
+        shared.admin.read::<TaskDetails>(("tasks", "get"), json!({"task": id})).await.ok()?;
+    let task = found.data.tasks.iter().find(|task| task.state == "parked")?;
+    let payload = payload(shared, task).await.ok()?;
+    Some(html! { @if let Some(question) = &task.detail { p.notice.warn { (question) } } (payload) })
+}
+
+async fn payload(shared: &ConsoleState, task: &Task) -> Result<Markup, ConsoleError> {
+    let (topic, offset) = task.id.rsplit_once('@').unwrap_or_default();
+    let mut message = messages::read(shared, topic, offset).await;
+    if message.is_err() && task.state == "dead_lettered" {
+        message = dead_letter(shared, task, offset).await.map_or(message, Ok);
+    }
+    let content = match message {
+        Ok(OpResult { data, .. }) => {
+            html! { (PayloadView::of(&data).render_full()) (messages::metadata(&data)) }
+        }
+        Err(problem) if problem.status == StatusCode::NOT_FOUND => html! {
+            p.quiet { "The payload is no longer stored. A queue's setting " code { "keep_finished" } " keeps the payloads of finished tasks." }
+        },
+        Err(problem) => return Err(problem),
+    };
+    Ok(html! { h2 { "Payload" } (content) })
+}
+
+/// Finds the dead letter of `task`, which outlives the task's own message.
+async fn dead_letter(
+    shared: &ConsoleState,
+    task: &Task,
+    offset: &str,
+) -> Option<OpResult<Message>> {
+    let name = topic::describe(shared, task.topic()).await.ok()?.data.dead_letter_topic()?;
+    let original = vec![
+        format!("x-original-topic={}", task.topic()),
+        format!("x-original-topic-offset={offset}"),
+    ];
+    for filter in [original, vec![format!("x-replayed-as={}", task.id)]] {
+        let arguments = json!({"topic": name, "filter": filter, "again": true, "dry_run": true});
+        let found = shared.admin.read::<ReplayPreview>(("topics", "replay-dlq"), arguments).await;
+        if let Some(newest) = found.ok()?.data.letters.pop() {
+            return messages::read(shared, &name, &newest.offset.to_string()).await.ok();
+        }
+    }
+    None
+}
+
+fn summary(shared: &ConsoleState, task: &Task) -> Markup {
+    let here = task_path(&task.id);
+    let until = match task.state.as_str() {
+        "running" => "Lease expires",
+        "parked" => "Times out",
+        _ => "Due",
+    };
+    html! {
+        div.why {
+            p.because { (state_chip(&task.state)) @if let Some(detail) = &task.detail { " " (detail) } }
+            dl.facts {
+                @if let Some(name) = &task.subscription { div { dt { "Subscription" } dd { (links::subscription(task.topic(), name)) } } }
+                @if let Some(worker) = &task.worker { div { dt { "Worker" } dd { (worker) } } }
+                @if task.attempts > 0 { div { dt { "Attempts" } dd { (task.attempts) } } }
+                @if let Some(status) = &task.status { div { dt { "Progress" } dd { (status) } } }
+                @if let Some(at) = task.until { div { dt { (until) } dd { (time(at)) } } }
+                @if let Some(priority) = &task.priority { div { dt { "Priority" } dd { (priority) } } }
+                @if let Some(parent) = &task.parent { div { dt { "Parent" } dd { a href=(task_path(parent)) { (parent) } } } }
+            }
+            div.actions {
+                (actions::buttons(shared, task, &here))
+                a.action href=(tree_path(task.root.as_ref().unwrap_or(&task.id))) { "Tree" }
+            }
+            @if task.state == "parked" { (actions::answer_form(shared, task, &here)) }
+        }
+    }
+}
+
+fn outcome(task: &Task) -> Markup {
+    html! {
+        @if let Some(result) = &task.result {
+            h2 { "Result" }
+            (PayloadView::decode(&json!(result.payload), &result.encoding).render_full())
+            p.quiet {
+                (bytes(result.bytes)) " " (result.content_type)
+                @if result.is_truncated { ". This is its beginning; " code { "danube ctl tasks result " (task.id) } " prints all of it." }
+            }
+        } @else if let Some(error) = &task.error {
+            h2 { @if has_ended(&task.state) { "Error" } @else { "Last error" } }
+            p { strong { (error.summary()) } }
+            @if error.is_permanent { p.quiet { "The error is permanent, so the task was not retried." } }
+            @if let Some(traceback) = &error.traceback { pre.payload tabindex="0" { (traceback) } }
+        } @else if task.is_expired {
+            h2 { "Result" }
+            p.quiet { "The result or error of this task is no longer stored." }
+        } @else if task.state == "done" {
+            h2 { "Result" }
+            p.quiet { "The task returned no result." }
+        }
+    }
+}

@@ -1,0 +1,65 @@
+"""A test case with a broker, a browser page on its console, and checks for any page."""
+
+import asyncio
+import os
+import pathlib
+import unittest
+
+from axe_playwright_python.base import AXE_SCRIPT
+from playwright.async_api import Locator, async_playwright
+from scene import Broker
+from test_console import PATIENCE_MS, PHONE, WIDE
+
+
+class BrowserCase(unittest.IsolatedAsyncioTestCase):
+    broker_arguments: tuple[str, ...] = ()
+
+    async def asyncSetUp(self) -> None:
+        self.broker = await Broker.start(*self.broker_arguments)
+        self.addAsyncCleanup(self.broker.close)
+        self.environment = {"DANUBE_ADMIN_ENDPOINT": self.broker.admin_url, "HOME": self.broker.home}
+        playwright = await async_playwright().start()
+        self.addAsyncCleanup(playwright.stop)
+        browser = await playwright.chromium.launch(executable_path=os.environ["DANUBE_CHROMIUM"], args=["--no-sandbox"])
+        self.addAsyncCleanup(browser.close)
+        self.page = await browser.new_page(base_url=f"http://{self.broker.listen[-1]}", viewport=WIDE)
+        self.page.set_default_timeout(PATIENCE_MS)
+        errors: list[str] = []
+        self.page.on("pageerror", lambda error: errors.append(str(error)))
+        self.addCleanup(self.assertEqual, errors, [])
+
+    async def danube(self, *words: str, **environment: str) -> str:
+        pipe = asyncio.subprocess.PIPE
+        process = await asyncio.create_subprocess_exec(
+            os.environ["DANUBE_BIN"], *words, env=self.environment | environment, stdout=pipe, stderr=pipe
+        )
+        out, err = await asyncio.wait_for(process.communicate(), PATIENCE_MS / 1000)
+        self.assertEqual(process.returncode, 0, f"{words}: {err.decode()}")
+        return out.decode()
+
+    async def ctl(self, *words: str) -> str:
+        return await self.danube("ctl", *words)
+
+    def row(self, text: str) -> Locator:
+        return self.page.get_by_role("row").filter(has_text=text)
+
+    async def follow(self, link: str) -> None:
+        await self.page.get_by_role("link", name=link, exact=True).first.click()
+        await self.page.wait_for_load_state()
+
+    async def press(self, button: str) -> None:
+        await self.page.get_by_role("button", name=button).click()
+        await self.page.wait_for_load_state()
+
+    async def inspect(self, name: str) -> None:
+        """Saves pictures of the page, and checks its width, its accessibility and that no text became markup."""
+        self.assertEqual(await self.page.locator("main script, main img").count(), 0)
+        await self.page.evaluate(AXE_SCRIPT)
+        for look, size, scheme in [("phone-dark", PHONE, "dark"), ("wide", WIDE, "light")]:
+            await self.page.set_viewport_size(size)
+            await self.page.emulate_media(color_scheme=scheme)
+            path = pathlib.Path(os.environ["DANUBE_PICTURES"], f"{name}-{look}.png")
+            await self.page.screenshot(path=path, full_page=True, animations="disabled")
+            self.assertLessEqual(await self.page.evaluate("document.documentElement.scrollWidth"), size["width"], path)
+            found = await self.page.evaluate("axe.run(document, {resultTypes: ['violations']})")
+            self.assertEqual([rule for rule in found["violations"] if rule["impact"] in ("serious", "critical")], [], path)

@@ -1,0 +1,160 @@
+"""The Tasks section in a browser, with workers of the Python package."""
+
+import asyncio
+import logging
+import pathlib
+import sys
+
+from browser_case import BrowserCase
+from playwright.async_api import expect
+from scene import HOSTILE
+
+sys.path.insert(0, str(pathlib.Path(__file__).parents[2] / "python" / "src"))
+
+from danube_tasks import Client, Context, worker  # noqa: E402
+
+# The workers fail on purpose.
+logging.getLogger("danube_tasks").setLevel(logging.CRITICAL)
+
+
+class Tasks(BrowserCase):
+    async def asyncSetUp(self) -> None:
+        await super().asyncSetUp()
+        self.is_fixed = False
+        self.release = asyncio.Event()
+
+        @worker("emails", retries=1, backoff=0.05)
+        async def send(ctx: Context) -> dict[str, str]:
+            if not self.is_fixed:
+                raise ValueError(ctx.data["error"])
+            return {"receipt": HOSTILE}
+
+        @worker("videos", concurrency=1)
+        async def encode(ctx: Context) -> str:
+            await ctx.progress("frame 40 of 100")
+            await self.release.wait()
+            return "encoded"
+
+        @worker("refunds")
+        async def refund(ctx: Context) -> str:
+            if not ctx.resumed:
+                await ctx.park("Refund 120 EUR?")
+            return f"answered {ctx.answer}"
+
+        for queue in ("emails", "videos", "refunds"):
+            await self.ctl("topics", "create", queue, "--intent", "task_queue")
+        self.client = await self.enterAsyncContext(Client(self.broker.url))
+        await self.enterAsyncContext(self.client.working(send, encode, refund))
+        self.addCleanup(self.release.set)
+        self.main = self.page.locator("main")
+
+    async def test_failed_tasks_are_explained_and_retried(self) -> None:
+        errors = [f"no customer {number}" for number in range(4)] + [HOSTILE]
+        tasks = [await self.client.submit("emails", {"to": "ann@example.com", "error": error}) for error in errors]
+        await self.page.goto("/tasks")
+        await self.follow("Failed")
+        await expect(self.row("dead-lettered")).to_have_count(5)
+        await expect(self.row(tasks[0])).to_contain_text("ValueError: no customer 0")
+        await self.inspect("tasks-failed")
+        await self.follow(tasks[4])
+        await expect(self.page.locator(".timeline strong")).to_have_text(
+            ["Submitted", "Attempt 1 failed", "Attempt 2 failed", "Dead-lettered"]
+        )
+        for text in ("raise ValueError(", HOSTILE, "ann@example.com"):
+            await expect(self.main).to_contain_text(text)
+        await self.inspect("task-failed")
+
+        self.is_fixed = True
+        await self.page.goto("/topics/default/emails-dlq/dead-letters")
+        await expect(self.page.locator("section.group h2")).to_have_text(["ValueError: no customer …", f"ValueError: {HOSTILE}"])
+        await self.inspect("dead-letters-by-cause")
+        await self.press("Replay this group")
+        await self.press("Confirm")
+        await expect(self.main).to_contain_text("1 dead letter pending")
+
+        await self.page.goto("/tasks?state=failed")
+        await self.row(tasks[4]).get_by_role("button", name="Retry").click()
+        await expect(self.page.locator(".notice.good")).to_contain_text(f"Retried {tasks[4]}")
+        await self.follow("Done")
+        await expect(self.row("done")).to_have_count(5)
+        await self.inspect("tasks-done")
+        await self.follow("/default/emails@9")
+        await expect(self.main).to_contain_text('"receipt": "<script>')
+        await self.inspect("task-done")
+
+        # Without the queue's messages, only a failed task still has a payload: that of its dead letter.
+        await self.ctl("topics", "purge", "emails", "--yes")
+        await self.page.reload()
+        await expect(self.main).to_contain_text("The payload is no longer stored")
+        await self.page.goto(f"/tasks?id={tasks[2]}")
+        await expect(self.main).to_contain_text('"error": "no customer 2"')
+
+    async def test_tasks_are_searched_watched_and_cancelled(self) -> None:
+        running, waiting = [await self.client.submit("videos", {"file": name}) for name in ("a.mp4", "b.mp4")]
+        parked = await self.client.submit("refunds", {"order": 7}, root="order-7")
+        await self.page.goto("/tasks?limit=1")
+        await self.follow("Show more")
+        await expect(self.row(running)).to_contain_text("frame 40 of 100")
+        await expect(self.row(parked)).to_contain_text("Refund 120 EUR?")
+        await self.inspect("tasks-unfinished")
+
+        # The worker at its concurrency needs no attention, but the approval does.
+        await self.follow("Overview")
+        await expect(self.page.locator(".chart", has_text="Backlog").locator("strong")).to_have_text("3")
+        await expect(self.page.locator(".attention .what")).to_have_text(["/default/refunds"])
+        await self.inspect("overview-parked")
+
+        await self.follow("Tasks")
+        await self.page.get_by_label("Queue").fill("nowhere")
+        await self.press("Search")
+        await expect(self.page.get_by_role("alert")).to_contain_text("/default/nowhere")
+        await self.page.get_by_label("Queue").fill("vid")
+        await self.press("Search")
+        await self.follow("/default/videos")
+        await expect(self.page.locator("tbody th a")).to_have_text([running, waiting])
+        await self.row(waiting).get_by_role("button", name="Cancel").click()
+        await self.press("Confirm")
+        await self.follow("Cancelled")
+        await expect(self.page.locator("tbody th a")).to_have_text([waiting])
+
+        await self.page.get_by_label("Task ID").fill(" videos@0 ")
+        await self.press("Search")
+        await expect(self.page.locator(".timeline strong")).to_have_text(["Submitted", "Running", "Progress"])
+        await expect(self.page.locator(".facts dt")).to_contain_text(["Worker", "Attempts", "Progress"])
+        await self.inspect("task-running")
+        self.release.set()
+        await expect(self.main).to_contain_text("encoded")
+        for query, status in [("queue=videos&id=0", 200), ("id=videos@99", 404), ("id=videos@x", 400), ("state=x", 400)]:
+            self.assertEqual((await self.page.request.get(f"/tasks?{query}")).status, status, query)
+
+    async def test_parked_tasks_are_answered(self) -> None:
+        tasks = [await self.client.submit("refunds", {"order": order}) for order in range(3)]
+        await self.page.goto("/")
+        await self.follow("Review and answer")
+        await expect(self.row("Refund 120 EUR?")).to_have_count(3)
+        for task, button in [(tasks[0], "Approve"), (tasks[1], "Reject")]:
+            await self.row(task).get_by_role("button", name=button).click()
+            await expect(self.page.locator(".notice.good")).to_contain_text(task)
+        for path in ("/operations/tasks/resume?task=", "/tasks?id="):
+            await self.page.goto(path + tasks[2])
+            await expect(self.main).to_contain_text("Refund 120 EUR?")
+            await expect(self.main).to_contain_text('"order": 2')
+        await self.inspect("task-parked")
+        await self.page.get_by_label("Another answer").fill("half")
+        await self.press("Resume")
+        results = [await self.client.result(task, timeout=60) for task in tasks]
+        self.assertEqual(results, ["answered yes", "answered no", "answered half"])
+
+    async def test_schedules_are_added_and_removed(self) -> None:
+        await self.ctl("tasks", "schedule", "videos", "cleanup", "--every", "6h")
+        await self.page.goto("/tasks")
+        await self.follow("Schedules")
+        await self.follow("Add a schedule")
+        for label, value in [("Topic", "emails"), ("Name", "digest"), ("Cron", "30 6 * * MON")]:
+            await self.page.get_by_label(label).fill(value)
+        await self.press("Schedule")
+        await expect(self.row("digest")).to_contain_text("30 6 * * MON")
+        await self.inspect("schedules")
+        await self.row("cleanup").get_by_role("link", name="Remove").click()
+        await self.press("Unschedule")
+        await expect(self.page.locator("tbody th")).to_have_text(["digest"])
