@@ -8,7 +8,8 @@ use croner::Cron;
 use croner::parser::{CronParser, FixedTimeRule};
 use danube_core::fault::Fault;
 use danube_core::ids::WallMs;
-use danube_core::quantity::duration_ms;
+use danube_core::input;
+use danube_core::quantity::stored_duration_ms;
 use danube_core::task::TaskOptions;
 use jiff::Timestamp;
 use jiff::tz::{TimeZone, TimeZoneDatabase};
@@ -56,6 +57,17 @@ enum Timing {
 }
 
 impl Schedule {
+    /// Converts the interval and the attributes from what a user typed to their stored form. Call it
+    /// before [`Schedule::check`], which reports the values that could not be converted.
+    #[must_use]
+    pub fn into_stored(mut self) -> Schedule {
+        self.every = self.every.map(|every| input::stored_duration(&every).unwrap_or(every));
+        for (name, value) in &mut self.attributes {
+            *value = input::attribute_value(name, value, None);
+        }
+        self
+    }
+
     /// Validates the schedule and its name, and checks that it fires at least once.
     ///
     /// # Errors
@@ -131,8 +143,8 @@ impl Schedule {
                 };
                 Ok(Timing::Cron(Box::new(cron), zone.map_or(Ok(TimeZone::UTC), find)?))
             }
-            (None, Some(every), None) => match duration_ms(every) {
-                Ok(ms @ 1_000..) => Ok(Timing::Every(ms)),
+            (None, Some(every), None) => match stored_duration_ms(every) {
+                Some(ms @ 1_000..) => Ok(Timing::Every(ms)),
                 _ => Err(format!(
                     "`{every}` is not a duration of at least 1s, such as 30s, 5m or 1d"
                 )),
@@ -248,5 +260,13 @@ mod tests {
             schedule `s`: `5ms` is not a duration of at least 1s, such as 30s, 5m or 1d
             schedule `s`: set either `every`, or `cron` with an optional `timezone`"#]]
             .assert_eq(&wrong.map(|schedule| schedule.check("s").expect_err("wrong").message).join("\n"));
+    }
+
+    #[test]
+    fn a_typed_interval_is_accepted_only_after_conversion() {
+        let typed = Schedule { every: Some("1h30m".to_owned()), ..Schedule::default() };
+        assert!(typed.check("s").is_err());
+        let stored = typed.into_stored();
+        assert_eq!((stored.check("s"), stored.every.as_deref()), (Ok(()), Some("90m")));
     }
 }

@@ -4,6 +4,7 @@
 //! therefore behaves the same in every environment, regardless of client options and broker
 //! configuration.
 
+use crate::choice;
 use crate::fault::Fault;
 use crate::name::TopicName;
 use crate::policy::FailurePolicy;
@@ -35,7 +36,7 @@ impl Delivery {
     /// # Errors
     /// Returns [`Invalid`](crate::FaultKind::Invalid) for any other value.
     pub fn parse(text: &str) -> Result<Delivery, Fault> {
-        match text.to_ascii_lowercase().replace(['-', '_'], "").as_str() {
+        match choice::canonical(text, &["nonreliable", "reliable"]) {
             "nonreliable" => Ok(Delivery::NonReliable),
             "reliable" => Ok(Delivery::Reliable),
             _ => Err(Fault::invalid(format!(
@@ -86,12 +87,12 @@ impl WalSyncMode {
         }
     }
 
-    /// Parses a WAL sync mode, ignoring case and treating `-` as `_`.
+    /// Parses a WAL sync mode, ignoring case, `-` and `_`.
     ///
     /// # Errors
     /// Returns [`Invalid`](crate::FaultKind::Invalid), listing the valid modes.
     pub fn parse(text: &str) -> Result<WalSyncMode, Fault> {
-        match text.to_ascii_lowercase().replace('-', "_").as_str() {
+        match choice::canonical(text, &["async", "os_cache_flush", "fsync_batch"]) {
             "async" => Ok(WalSyncMode::Async),
             "os_cache_flush" => Ok(WalSyncMode::OsCacheFlush),
             "fsync_batch" => Ok(WalSyncMode::FsyncBatch),
@@ -148,6 +149,7 @@ impl Persistence {
     /// # Errors
     /// Returns [`Invalid`](crate::FaultKind::Invalid), listing the valid levels.
     pub fn parse(text: &str) -> Result<Persistence, Fault> {
+        // Applying a storage change calls this, so the accepted spellings must not change.
         let normalized = text.to_ascii_lowercase().replace('-', "_");
         if normalized == "replicated" {
             return Ok(Persistence::Tier);
@@ -168,7 +170,7 @@ impl Persistence {
     /// # Errors
     /// Returns [`Invalid`](crate::FaultKind::Invalid), listing the valid modes.
     pub fn from_storage_mode(text: &str) -> Result<Persistence, Fault> {
-        match text {
+        match choice::canonical(text, &["local", "cloud_tiered"]) {
             "local" => Ok(Persistence::Wal),
             "cloud_tiered" => Ok(Persistence::WalShipped),
             other => Err(Fault::invalid(format!(
@@ -236,16 +238,15 @@ pub const INTENT_NAMES: [(Intent, &str, &[&str]); 4] = [
 ];
 
 impl Intent {
-    /// Parses a canonical intent name or an alias, ignoring case and treating `-` as `_`.
+    /// Parses a canonical intent name or an alias, ignoring case, `-` and `_`.
     ///
     /// # Errors
     /// Returns [`Invalid`](crate::FaultKind::Invalid), listing all accepted names.
     pub fn parse(text: &str) -> Result<Intent, Fault> {
-        let normalized = text.to_ascii_lowercase().replace('-', "_");
         INTENT_NAMES
             .iter()
             .find(|(_, name, aliases)| {
-                *name == normalized || aliases.contains(&normalized.as_str())
+                aliases.iter().chain([name]).any(|name| choice::matches(text, name))
             })
             .map(|(intent, ..)| *intent)
             .ok_or_else(|| {

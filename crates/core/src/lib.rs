@@ -7,10 +7,13 @@
 //! Invariant: no IO, async, clock or randomness. Time is passed in ([`Tick`], [`WallMs`]) and
 //! effects are returned as values, so tests never sleep and a run is reproducible from its seed.
 
+pub mod choice;
 pub mod delivery;
+pub mod failure_cause;
 pub mod fault;
 pub mod idle;
 pub mod ids;
+pub mod input;
 pub mod intent;
 pub mod liveness;
 pub mod name;

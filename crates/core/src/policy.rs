@@ -3,6 +3,7 @@
 //! [`FailurePolicy::default`] applies to topics that were created without an intent (workload
 //! profile).
 
+use crate::choice;
 use crate::fault::Fault;
 use crate::name::TopicName;
 use serde::{Deserialize, Serialize};
@@ -62,7 +63,7 @@ impl SubscriptionType {
     /// # Errors
     /// Returns [`Invalid`](crate::FaultKind::Invalid), listing the valid types.
     pub fn parse(text: &str) -> Result<SubscriptionType, Fault> {
-        match text.to_ascii_lowercase().replace(['-', '_'], "").as_str() {
+        match choice::canonical(text, &["exclusive", "shared", "failover", "keyshared"]) {
             "exclusive" => Ok(SubscriptionType::Exclusive),
             "shared" => Ok(SubscriptionType::Shared),
             "failover" => Ok(SubscriptionType::Failover),

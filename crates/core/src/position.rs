@@ -1,7 +1,7 @@
 //! Parses and formats a position in a topic: `earliest`, `latest`, `offset:N` or `time:RFC3339`.
 //!
-//! All commands and RPCs use this syntax. A time must include its time zone, so that it is
-//! unambiguous. The log resolves a time to an offset.
+//! RPCs use this syntax, and commands convert what people type to it. A time must include its time
+//! zone, so that it is unambiguous. The log resolves a time to an offset.
 
 use crate::fault::Fault;
 use crate::ids::{Offset, WallMs};
@@ -125,7 +125,7 @@ fn check_digits(text: &[u8]) -> Option<()> {
 /// Parses a time such as `2026-11-30T12:00:00.5+01:00` into Unix milliseconds, truncating finer
 /// digits. The error is a phrase such as "has a time before 1970", which the caller appends to the
 /// quoted input.
-fn parse_rfc3339(text: &str) -> Result<WallMs, &'static str> {
+pub(crate) fn parse_rfc3339(text: &str) -> Result<WallMs, &'static str> {
     let bytes = text.as_bytes();
     let number = |at: usize, len: usize| -> Result<i64, &'static str> {
         let field = bytes.get(at..at + len).ok_or("has a timestamp that is too short")?;

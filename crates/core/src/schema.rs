@@ -4,6 +4,7 @@
 //! Enum values are parsed case-insensitively and always written in lower case. Schema parsing and
 //! compatibility checks are in `danube-schema`, and the versions of a subject are in the catalog.
 
+use crate::choice;
 use crate::fault::Fault;
 use serde::{Deserialize, Serialize};
 use std::borrow::Borrow;
@@ -87,10 +88,6 @@ fn unknown_value(what: &str, got: &str, choices: &str) -> Fault {
     Fault::invalid(format!("{what} `{got}` is unknown; use {choices}"))
 }
 
-fn normalised(text: &str) -> String {
-    text.trim().to_ascii_lowercase().replace('-', "_")
-}
-
 /// Implements `as_str`, `Display` and `FromStr` for an enum, given each variant's spelling and
 /// aliases.
 macro_rules! impl_spellings {
@@ -113,9 +110,9 @@ macro_rules! impl_spellings {
         impl FromStr for $name {
             type Err = Fault;
 
-            /// Parses the canonical spelling or an alias, ignoring case and treating `-` as `_`.
+            /// Parses the canonical spelling or an alias, ignoring case, `-` and `_`.
             fn from_str(text: &str) -> Result<$name, Fault> {
-                match normalised(text).as_str() {
+                match choice::canonical(text, &[$($word $(, $alias)*),+]) {
                     $($word $(| $alias)* => Ok($name::$variant),)+
                     _ => Err(unknown_value($what, text, $choices)),
                 }

@@ -27,6 +27,7 @@ pub(super) async fn set(
                 key,
                 attributes: attributes.into_iter().collect(),
             };
+            let schedule = schedule.into_stored();
             schedule.check(&name)?;
             set.schedules.insert(name, schedule);
         }

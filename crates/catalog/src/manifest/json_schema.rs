@@ -6,6 +6,7 @@ use crate::access::Permission;
 use crate::settings::{LIMITS, Limit};
 use crate::{PROFILES, STRATEGIES};
 use danube_core::intent::INTENT_NAMES;
+use danube_core::quantity::Unit;
 use danube_core::task::QUEUE_SETTINGS;
 use serde_json::{Map, Value, json};
 
@@ -94,7 +95,15 @@ fn load_manager() -> Value {
     object("How a cluster measures and balances the load of its brokers", keys, &[])
 }
 
-fn object(description: &str, properties: Value, required: &[&str]) -> Value {
+fn object(description: &str, mut properties: Value, required: &[&str]) -> Value {
+    // A number whose key names a unit may also be written with one, such as `30s`.
+    for (name, property) in properties.as_object_mut().into_iter().flatten() {
+        if property.get("type").is_some_and(|kind| kind == "integer")
+            && Unit::of_key(name) != Unit::Count
+        {
+            property["type"] = json!(["integer", "string"]);
+        }
+    }
     let mut schema = json!({
         "type": "object",
         "properties": properties,
@@ -283,7 +292,7 @@ fn subscription() -> Value {
             "name": {"type": "string"},
             "type": {"enum": ["exclusive", "shared", "failover", "key_shared"], "default": "shared"},
             "start": {"type": "string", "default": "latest",
-                "description": "earliest, latest, offset:N or time:RFC3339; used only when the subscription is created"},
+                "description": "earliest, latest, offset:N, an RFC 3339 time or a date; used only when the subscription is created"},
             "failure_policy": object("The retry and dead-letter policy; omitted values are inherited from the topic", json!({
                 "max_redelivery_count": count("Re-deliveries after the first delivery"),
                 "ack_timeout_ms": count("How long a consumer may hold a message"),

@@ -84,6 +84,7 @@ fn read_with(
     nodes_left: &mut usize,
     anchors: Option<Anchors>,
 ) -> Result<Documents, Problem> {
+    let text = text.trim_start_matches('\u{FEFF}');
     let lookahead = Cell::new(0);
     let chars = with_document_start(text).into_iter().flat_map(str::chars).take_while(|c| {
         let begins_token = ",[]{}:?&*!\"'-".contains(*c);

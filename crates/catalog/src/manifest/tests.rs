@@ -721,7 +721,7 @@ quotas: []
             m.yml:6: topic `/agents/events`: `partitions`: `many` is not a number, is negative, or is too large
             m.yml:7: topic: the entry has no `name`
             m.yml:9: topic `/agents/tasks`: `intent`: unknown intent `sometimes`; known are realtime (telemetry_firehose, firehose, telemetry, ephemeral); event_stream (agent_event_mesh, event_mesh, events, lakehouse_feed, lakehouse, custom); task_queue (agent_task_queue, tasks, work_queue); audit_log (tool_invocation_log, tool_log, audit, state_log)
-            m.yml:11: topic `/agents/tasks`: `time`: `7` is not a duration; write for example 7d, 12h, 30m, 45s, 500ms or forever
+            m.yml:11: topic `/agents/tasks`: `time`: `7` has a number without a unit; add ms, s, m, h, d or w
             m.yml:10: topic `/agents/tasks`: `partitions`: must be at least 1; omit it for a topic without partitions
             m.yml:14: topic `/agents/tasks`, subscription `s`: `poison_policy`: `eat` is not known; known are dead_letter, block, drop
             m.yml:15: topic: `name`: `/agents/t-part-1` is one partition; declare `/agents/t` with its number of partitions

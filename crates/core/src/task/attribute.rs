@@ -56,3 +56,27 @@ pub const DEDUP_KEY: &str = "x-danube-dedup-key";
 pub const DEDUP_KEEP: &str = "x-danube-dedup-keep";
 /// Attribute with how long after its publish time a message suppresses duplicates, in milliseconds.
 pub const DEDUP_WINDOW: &str = "x-danube-dedup-window-ms";
+
+/// Every task attribute.
+pub const ALL: [&str; 20] = [
+    CORRELATION_ID,
+    REPLY_TO,
+    PARENT,
+    ROOT,
+    DEADLINE,
+    COST,
+    CHECKPOINT,
+    ANSWER,
+    SCHEDULE,
+    SCHEDULED_FOR,
+    ERROR,
+    DELIVER_AT,
+    PRIORITY,
+    FAIRNESS_KEY,
+    WEIGHT,
+    CONCURRENCY,
+    RATE,
+    DEDUP_KEY,
+    DEDUP_KEEP,
+    DEDUP_WINDOW,
+];

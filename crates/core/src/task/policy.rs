@@ -5,7 +5,7 @@
 
 use super::{Keep, invalid_value, parse_positive};
 use crate::fault::Fault;
-use crate::quantity::duration_ms;
+use crate::quantity::stored_duration_ms;
 use std::collections::BTreeMap;
 use std::str::FromStr;
 
@@ -219,8 +219,7 @@ impl QueuePolicy {
 }
 
 fn parse_duration_ms(text: &str) -> Result<u64, Fault> {
-    duration_ms(text)
-        .ok()
+    stored_duration_ms(text)
         .filter(|ms| *ms > 0)
         .ok_or_else(|| invalid_value(text, "a duration, such as 500ms, 45s, 30m or 12h"))
 }

@@ -3,7 +3,7 @@
 
 use super::parser::{MapEntries, Parser};
 use super::scalar_text;
-use super::scalars::{boolean, number, one_of};
+use super::scalars::{boolean, one_of};
 use crate::object_fields;
 use crate::{LoadManager, ObjectKey, PROFILES, STRATEGIES};
 
@@ -31,11 +31,7 @@ impl<'a> Parser<'a> {
         let strategy = self.optional(&own, "assignment_strategy", |text| one_of(text, &STRATEGIES));
         let set = LoadManager {
             assignment_strategy: strategy.map(str::to_owned),
-            load_report_interval_seconds: self.optional(
-                &own,
-                "load_report_interval_seconds",
-                number,
-            ),
+            load_report_interval_seconds: self.number(&own, "load_report_interval_seconds"),
             ..rebalancing.map(|keys| self.rebalancing(&keys)).unwrap_or_default()
         };
         if let Err(fault) = set.check() {
@@ -48,7 +44,7 @@ impl<'a> Parser<'a> {
 
     fn rebalancing(&mut self, keys: &MapEntries<'a>) -> LoadManager {
         let profile = self.optional(keys, "aggressiveness", |text| one_of(text, &PROFILES));
-        let age: Option<u64> = self.optional(keys, "min_topic_age_seconds", number);
+        let age: Option<u64> = self.number(keys, "min_topic_age_seconds");
         // A non-scalar entry becomes an empty name, which validation rejects.
         let blacklist = self
             .list(keys, "blacklist_topics")
@@ -57,16 +53,12 @@ impl<'a> Parser<'a> {
         LoadManager {
             rebalance: self.optional(keys, "enabled", boolean),
             profile: profile.map(str::to_owned),
-            check_interval_seconds: self.optional(keys, "check_interval_seconds", number),
-            max_moves_per_hour: self.optional(keys, "max_moves_per_hour", number),
-            cooldown_seconds: self.optional(keys, "cooldown_seconds", number),
-            min_brokers: self.optional(keys, "min_brokers_for_rebalance", number),
-            min_topic_age_seconds: age.max(self.optional(
-                keys,
-                "min_topic_age_before_move_secs",
-                number,
-            )),
-            topic_move_cooldown_seconds: self.optional(keys, "topic_move_cooldown_secs", number),
+            check_interval_seconds: self.number(keys, "check_interval_seconds"),
+            max_moves_per_hour: self.number(keys, "max_moves_per_hour"),
+            cooldown_seconds: self.number(keys, "cooldown_seconds"),
+            min_brokers: self.number(keys, "min_brokers_for_rebalance"),
+            min_topic_age_seconds: age.max(self.number(keys, "min_topic_age_before_move_secs")),
+            topic_move_cooldown_seconds: self.number(keys, "topic_move_cooldown_secs"),
             blacklist_topics: blacklist.map(str::to_owned).collect(),
             ..LoadManager::default()
         }

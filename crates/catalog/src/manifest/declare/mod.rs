@@ -12,7 +12,6 @@ mod upstream;
 mod write_buffer;
 
 use self::parser::{MapEntries, Parser};
-use self::scalars::number;
 use super::Problem;
 use super::node::{Node, NodeValue, SourceLocation};
 use super::read::{NODES_MAX, read_within};
@@ -311,7 +310,7 @@ impl<'a> Parser<'a> {
         let names = crate::settings::LIMITS.map(Limit::as_str);
         let Some(policies) = self.keys(node, &keys.entry, &names) else { return };
         for name in names {
-            let value = self.optional(&policies, name, number::<u32>);
+            let value = self.number::<u32>(&policies, name);
             if name == Limit::MaxMessageSize.as_str() && value == Some(0) {
                 let why = format!(
                     "`{name}` is 0, so no message could be published; give a size in bytes"

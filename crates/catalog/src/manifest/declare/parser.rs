@@ -2,12 +2,13 @@
 //!
 //! Parsing continues after an error, so that up to [`PROBLEMS_MAX`] are reported at once.
 
-use super::scalars::nearest;
 use super::{DeclaredObject, OBJECTS_MAX, PROBLEMS_MAX, scalar_text};
 use crate::Fields;
 use crate::manifest::Problem;
 use crate::manifest::node::{Node, NodeValue, SourceLocation};
+use danube_core::choice::nearest;
 use danube_core::fault::Fault;
+use danube_core::quantity::Unit;
 use danube_core::text::excerpt;
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -156,6 +157,15 @@ impl<'a> Parser<'a> {
                 None
             }
         }
+    }
+
+    /// Parses the optional number at key `name`, in the unit that the name states.
+    pub(super) fn number<T: TryFrom<u64>>(
+        &mut self,
+        keys: &MapEntries<'a>,
+        name: &str,
+    ) -> Option<T> {
+        self.optional(keys, name, |text| Unit::of_key(name).parse(text))
     }
 
     pub(super) fn put(

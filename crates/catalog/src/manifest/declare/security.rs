@@ -5,6 +5,7 @@ use super::scalar_text;
 use crate::manifest::node::Node;
 use crate::security::{BindingKey, Permissions, Principal, Scope};
 use crate::{Fields, ObjectKey};
+use danube_core::choice;
 use danube_core::fault::Fault;
 use danube_core::name::{BindingId, RoleName};
 use serde_json::json;
@@ -34,7 +35,8 @@ impl<'a> Parser<'a> {
             roles.iter().map(|role| RoleName::parse(role)).collect();
         let roles = self.read(&keys, roles);
         let (Some(principal), Some(kind), Some(roles)) = (principal, kind, roles) else { return };
-        let scope = Scope::parse(&kind, &resource.unwrap_or_default());
+        let kind = choice::canonical(&kind, &["cluster", "namespace", "topic"]);
+        let scope = Scope::parse(kind, &resource.unwrap_or_default());
         let Some(scope) = self.read(&keys, scope) else { return };
         let fields = Fields::from([
             ("principal".to_owned(), json!(principal.to_string())),

@@ -3,6 +3,7 @@
 use super::parser::{MapEntries, Parser};
 use crate::manifest::node::Node;
 use crate::{Fields, Schedule};
+use danube_core::input::queue_setting;
 use danube_core::task::{QUEUE_SETTINGS, QueuePolicy};
 use serde_json::json;
 
@@ -13,8 +14,10 @@ impl<'a> Parser<'a> {
         let names = QUEUE_SETTINGS.map(|(name, ..)| name);
         let Some(queue) = self.nested_map(keys, "queue", &names) else { return };
         for name in names {
-            let checked =
-                |text: &str| QueuePolicy::default().set(name, text).map(|()| text.to_owned());
+            let checked = |text: &str| {
+                let stored = queue_setting(name, text)?;
+                QueuePolicy::default().set(name, &stored).map(|()| stored)
+            };
             let value = self.optional(&queue, name, checked);
             self.put(fields, &format!("queue.{name}"), value);
         }
@@ -27,6 +30,7 @@ impl<'a> Parser<'a> {
             else {
                 continue;
             };
+            let schedule = schedule.into_stored();
             match schedule.check(name) {
                 Ok(()) => self.put(fields, &format!("schedules.{name}"), Some(json!(schedule))),
                 Err(fault) => self.report_at(&node.at, &keys.entry, fault.message),

@@ -1,18 +1,18 @@
 //! Parses the topics, subscriptions and templates of a manifest.
 
 use super::parser::{MapEntries, Parser};
-use super::scalars::{boolean, number, one_of, topic_name};
+use super::scalars::{boolean, one_of, topic_name, topic_pattern};
 use super::upstream;
 use crate::manifest::node::{Node, NodeValue};
 use crate::{Fields, ObjectKey};
 use danube_core::fault::Fault;
 use danube_core::intent::{Delivery, Intent, Persistence, WalSyncMode};
 use danube_core::name::{SubscriptionName, TopicName};
-use danube_core::pattern::TopicPattern;
 use danube_core::policy::SubscriptionType;
 use danube_core::position::Position;
-use danube_core::quantity::{duration_ms, size};
+use danube_core::quantity::{Unit, duration_ms, size};
 use danube_core::schema::{SubjectName, ValidationPolicy};
+use danube_core::{choice, input};
 
 /// Keys that topics and templates have in common.
 const SETTINGS: [&str; 10] = [
@@ -36,17 +36,20 @@ impl<'a> Parser<'a> {
         let Some(name) = self.required(&keys, "name", topic_name) else { return };
         keys.entry = format!("topic `{name}`");
         let (mut fields, makes_dead_letters) = self.settings(&keys);
-        let partitions = self.optional(&keys, "partitions", |text| match number::<u32>(text)? {
-            0 => Err(Fault::invalid("must be at least 1; omit it for a topic without partitions")),
-            count => Ok(count),
-        });
+        let partitions =
+            self.optional(&keys, "partitions", |text| match Unit::Count.parse::<u32>(text)? {
+                0 => Err(Fault::invalid(
+                    "must be at least 1; omit it for a topic without partitions",
+                )),
+                count => Ok(count),
+            });
         self.put(&mut fields, "partitions", Some(partitions.unwrap_or(0)));
         self.schedules(&keys, &mut fields);
         let subscriptions = self.list(&keys, "subscriptions");
         let declared = self.declare(ObjectKey::Topic(name.clone()), &node.at, fields);
         declared.makes_dead_letters = makes_dead_letters;
         let mode = keys.pairs.get("storage_mode").and_then(|(_, node)| super::scalar_text(node));
-        declared.is_cloud_tiered = mode == Some("cloud_tiered");
+        declared.is_cloud_tiered = mode.is_some_and(|mode| choice::matches(mode, "cloud_tiered"));
         for node in subscriptions {
             self.subscription(&name, node);
         }
@@ -55,7 +58,7 @@ impl<'a> Parser<'a> {
     pub(super) fn template(&mut self, node: &'a Node) {
         let keys = [&SETTINGS[..], &["pattern", "expires_after_idle"]].concat();
         let Some(mut keys) = self.keys(node, "template", &keys) else { return };
-        let Some(pattern) = self.required(&keys, "pattern", TopicPattern::parse) else { return };
+        let Some(pattern) = self.required(&keys, "pattern", topic_pattern) else { return };
         keys.entry = format!("template `{pattern}`");
         let (mut fields, makes_dead_letters) = self.settings(&keys);
         let idle = self.optional(&keys, "expires_after_idle", |text| match duration_ms(text)? {
@@ -162,12 +165,12 @@ impl<'a> Parser<'a> {
         let kind = self.optional(&keys, "type", SubscriptionType::parse);
         let kind = kind.unwrap_or(SubscriptionType::Shared);
         self.put(&mut fields, "type", Some(kind.as_str()));
-        let start = self.optional(&keys, "start", Position::parse);
+        let start = self.optional(&keys, "start", |text| input::position(text, None));
         self.failure_policy(&keys, &mut fields);
         if let Some((_, node)) = keys.pairs.get("dispatch")
             && let Some(dispatch) = self.keys(node, &keys.entry, &["max_unacked_messages"])
         {
-            let max = self.optional(&dispatch, "max_unacked_messages", number::<u32>);
+            let max = self.number::<u32>(&dispatch, "max_unacked_messages");
             self.put(&mut fields, "dispatch.max_unacked_messages", max);
         }
         let key = ObjectKey::Subscription(topic.clone(), name);
@@ -186,7 +189,7 @@ impl<'a> Parser<'a> {
         let Some((_, node)) = keys.pairs.get("failure_policy") else { return };
         let Some(policy) = self.keys(node, &keys.entry, &allowed_keys) else { return };
         for name in NUMBERS {
-            let value = self.optional(&policy, name, number::<u64>);
+            let value = self.number::<u64>(&policy, name);
             self.put(fields, &format!("failure_policy.{name}"), value);
         }
         let choices: [&[&str]; 2] = [&["fixed", "exponential"], &["dead_letter", "block", "drop"]];

@@ -6,6 +6,7 @@ use super::scalars::boolean;
 use crate::change::ConfigureStorage;
 use crate::object_fields;
 use crate::{ObjectKey, Storage, StorageMode};
+use danube_core::choice;
 use danube_core::intent::{Delivery, Persistence};
 use danube_core::schema::SubjectName;
 use std::collections::BTreeMap;
@@ -52,7 +53,9 @@ impl<'a> Parser<'a> {
             let root = self.required(&own, "root", text);
             let backend = match mode {
                 StorageMode::SharedFs => Some("filesystem".to_owned()),
-                StorageMode::ObjectStore => self.required(&own, "backend", text),
+                StorageMode::ObjectStore => self.required(&own, "backend", |text| {
+                    Ok(choice::canonical(text, &["s3", "gcs", "azblob", "filesystem"]).to_owned())
+                }),
             };
             let mut options = BTreeMap::new();
             if let Some((_, node)) = own.pairs.get("options")

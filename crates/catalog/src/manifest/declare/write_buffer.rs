@@ -3,9 +3,10 @@
 
 use super::parser::{MapEntries, Parser};
 use super::scalar_text;
-use super::scalars::{boolean, number, one_of};
+use super::scalars::{boolean, one_of};
 use crate::object_fields;
 use crate::{ObjectKey, OnWaitTimeout, WriteBuffer};
+use danube_core::choice;
 use danube_core::fault::Fault;
 
 pub(super) const KEY: &str = "write_buffer";
@@ -39,13 +40,13 @@ impl<'a> Parser<'a> {
             self.list(keys, "endpoints").iter().map(|node| scalar_text(node).unwrap_or_default());
         let profile = self.optional(keys, "profile", |text| one_of(text, &["ha", "dev"]));
         let defaults = WriteBuffer::of_profile(endpoints.map(str::to_owned).collect(), profile)?;
-        let on_wait_timeout = self.optional(keys, "on_wait_timeout", OnWaitTimeout::parse);
+        let on_wait_timeout = self.optional(keys, "on_wait_timeout", |text| {
+            OnWaitTimeout::parse(choice::canonical(text, &["fail", "ack"]))
+        });
         let buffer = WriteBuffer {
-            wait_replicas: self
-                .optional(keys, "wait_replicas", number)
-                .unwrap_or(defaults.wait_replicas),
+            wait_replicas: self.number(keys, "wait_replicas").unwrap_or(defaults.wait_replicas),
             wait_timeout_ms: self
-                .optional(keys, "wait_timeout_ms", number)
+                .number(keys, "wait_timeout_ms")
                 .unwrap_or(defaults.wait_timeout_ms),
             on_wait_timeout: on_wait_timeout.unwrap_or(defaults.on_wait_timeout),
             ..defaults
