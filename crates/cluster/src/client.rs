@@ -13,6 +13,7 @@ use danube_wire::connect::Channel;
 use danube_wire::limit::REQUEST_LEN_MAX;
 use danube_wire::peer::peer_client::PeerClient;
 use danube_wire::peer::{Copies, not_here};
+use danube_wire::receipt;
 use danube_wire::unary::{Client, Outgoing};
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -83,7 +84,9 @@ impl Peers {
         path: &'static str,
         request: Request<Box<dyn Outgoing>>,
     ) -> Result<Response<Bytes>, Status> {
-        if tunnel::is_tunnelled(path, self.catalog.view().level()) {
+        // The tunnel does not carry the headers of a successful response.
+        let wants_receipt = request.metadata().contains_key(receipt::HEADER);
+        if !wants_receipt && tunnel::is_tunnelled(path, self.catalog.view().level()) {
             return Tunnel::get_or_open(self, url).await?.forward(path, request).await;
         }
         self.raw_client(url).await?.forward(path, request).await

@@ -20,9 +20,11 @@ pub mod limit;
 pub mod peer;
 pub mod proto;
 mod protobuf;
+pub mod receipt;
 pub mod record;
 pub mod status;
 pub mod stream;
+pub mod task_event;
 pub mod trace_context;
 pub mod unary;
 

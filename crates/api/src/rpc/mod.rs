@@ -23,8 +23,10 @@ mod topic_partitions;
 use crate::dispatch::Dispatcher;
 use crate::dispatch::{admitted, method, unary, unary_with_caller};
 use danube_broker_access::guard::Caller;
+use danube_broker_cluster::gateway;
 use danube_broker_cluster::gateway::relay::{RoutedMessages, relay};
 use danube_broker_topics::topic::{ClientDisposition, ClientSettlement};
+use danube_catalog::access::{self, Access};
 use danube_core::name::{ConsumerName, ProducerName};
 use danube_core::{Fault, Offset, SubscriptionName, TopicName};
 use danube_wire::peer::{not_here, was_handed_on};
@@ -56,7 +58,16 @@ type This = Rpc;
 
 impl ProducerService for Rpc {
     unary_with_caller!("ProducerService", create_producer, create_producer::call, proto::ProducerRequest => proto::ProducerResponse);
-    unary!("ProducerService", send_message, send_message::call, proto::StreamMessage => proto::MessageResponse);
+    method!(send_message, proto::StreamMessage => proto::MessageResponse, |this, request| {
+        const ACCESS: Access = access::of_method("ProducerService", "send_message");
+        gateway::serve(&this.dispatcher.gateway, &ACCESS, request, move |request| {
+            let sent = admitted!(this, "ProducerService", send_message, request, |admitted| {
+                send_message::call(&this.deps, request)
+            });
+            // The handler builds the whole response, because it may add a header.
+            Box::pin(async move { sent.await.map(Response::into_inner) })
+        })
+    });
 }
 
 impl ConsumerService for Rpc {

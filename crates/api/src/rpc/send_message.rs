@@ -12,17 +12,21 @@ use danube_broker_topics::retry_if_not_found;
 use danube_broker_topics::topic::TopicHandle;
 use danube_catalog::settings::Limit;
 use danube_core::name::ProducerName;
-use danube_core::{Fault, Offset, ProducerId, TopicName};
+use danube_core::{Delivery, Fault, Offset, ProducerId, TopicName};
 use danube_wire::limit::check_message_len;
 use danube_wire::proto::danube as proto;
-use danube_wire::record;
 use danube_wire::trace_context::{TRACEPARENT, TRACESTATE};
+use danube_wire::{receipt, record};
 use std::sync::Arc;
+use tonic::metadata::AsciiMetadataValue;
+use tonic::{Request, Response};
 
 pub(super) async fn call(
     deps: &Arc<RpcDeps>,
-    request: proto::StreamMessage,
-) -> Result<proto::MessageResponse, Fault> {
+    request: Request<proto::StreamMessage>,
+) -> Result<Response<proto::MessageResponse>, Fault> {
+    let wants_receipt = request.metadata().contains_key(receipt::HEADER);
+    let request = request.into_inner();
     let id = request
         .msg_id
         .as_ref()
@@ -43,8 +47,16 @@ pub(super) async fn call(
         let result = published.as_ref().copied().map_err(|fault| fault.kind);
         deps.traces.published(&handle.identity().name, &parent, took, result);
     }
-    published.inspect_err(|fault| handle.metrics().refused(fault.kind, 1))?;
-    Ok(proto::MessageResponse { request_id })
+    let offset = published.inspect_err(|fault| handle.metrics().refused(fault.kind, 1))?;
+    let mut response = Response::new(proto::MessageResponse { request_id });
+    if wants_receipt {
+        let value = match handle.identity().delivery {
+            Delivery::Reliable => AsciiMetadataValue::from(offset.0),
+            Delivery::NonReliable => AsciiMetadataValue::from_static(receipt::VOLATILE),
+        };
+        response.metadata_mut().insert(receipt::HEADER, value);
+    }
+    Ok(response)
 }
 
 /// Returns the parent span from a message's trace context, if tracing is on and the trace is

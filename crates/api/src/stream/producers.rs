@@ -117,6 +117,9 @@ impl Producers {
     /// batches.
     pub(super) fn close(&mut self, number: u32) {
         let producer = self.open.remove(&number);
+        if let Some(closed) = &producer {
+            closed.topic.close_producer(closed.origin.producer);
+        }
         let pending = producer.map_or_else(Arc::default, |producer| producer.pending);
         self.outbox.close_producer(number, pending);
     }

@@ -110,6 +110,13 @@ impl PublishAdmission {
         (attached, state.producers.len())
     }
 
+    /// Detaches a closed producer. Returns the number of producers that remain.
+    pub(super) fn detach(&self, producer: ProducerId) -> usize {
+        let mut state = self.state.lock();
+        state.producers.detach(producer);
+        state.producers.len()
+    }
+
     /// Marks a producer as streaming: its open stream, rather than its recent activity, keeps the
     /// topic loaded.
     pub(super) fn mark_streaming(&self, producer: ProducerId) {

@@ -395,6 +395,11 @@ impl TopicHandle {
         self.call(|reply| TopicMessage::OpenProducer { name, mode, reply }).await
     }
 
+    /// Stops counting a closed producer towards `max_producers_per_topic`.
+    pub fn close_producer(&self, producer: ProducerId) {
+        self.0.metrics.producers(self.0.admission.detach(producer));
+    }
+
     /// Applies a client's acks, nacks and lease extensions. Returns the outcome of each once it is
     /// journaled.
     pub async fn settle(

@@ -92,6 +92,13 @@ impl Producers {
         Ok(id)
     }
 
+    /// Frees the place of a shared producer under the limit. Its next publish would reattach it.
+    pub(super) fn detach(&mut self, id: ProducerId) {
+        if self.by_id.get(&id).is_some_and(|producer| !producer.exclusive) && self.limit > 0 {
+            self.by_id.remove(&id);
+        }
+    }
+
     /// Records a publish by producer `id`, reattaching the producer if it is unknown.
     ///
     /// # Errors
