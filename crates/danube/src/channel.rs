@@ -5,6 +5,7 @@ use crate::security::Security;
 use danube_ops::Session;
 use danube_sdk::{Client, ClientBuilder};
 use danube_wire::connect::{Channel, Credentials};
+use std::hash::{BuildHasher, RandomState};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 use tonic::Status;
@@ -17,12 +18,21 @@ const FALLBACK_ADMIN_ADDRESS: &str = "127.0.0.1:50051";
 /// Shortest interval between two warnings that a topic is unavailable.
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
+/// Heading in `--help` of the flags that select a broker.
+pub const HEADING: &str = "Connection";
+
+/// Returns `prefix` with a random suffix. A second client with the same name would replace the first.
+pub fn unique_client_name(prefix: &str) -> String {
+    // `RandomState` is seeded by the operating system.
+    format!("{prefix}-{:016x}", RandomState::new().hash_one(prefix))
+}
+
 /// Flags that select a broker.
 #[derive(Debug, Clone, clap::Args)]
 pub struct Broker {
     /// The broker's client address [default: with `ctl`, --endpoint or the context's address, else
     /// 127.0.0.1:6650]
-    #[arg(short, long, value_name = "URL", env = "DANUBE_SERVICE_ADDR")]
+    #[arg(help_heading = HEADING, short, long, value_name = "URL", env = "DANUBE_SERVICE_ADDR")]
     pub service_addr: Option<String>,
     #[command(flatten)]
     pub security: Security,

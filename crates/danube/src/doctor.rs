@@ -6,6 +6,7 @@
 use crate::failure::Failure;
 use crate::output::{self, Format};
 use danube_broker::CATALOG_FILE_NAME;
+use danube_ops::flags;
 use danube_ops::view::Table;
 use danube_store::OpenError;
 use danube_store::disk::{Disk, OsDisk};
@@ -30,7 +31,13 @@ pub struct Arguments {
     #[arg(long, conflicts_with = "repair")]
     accept_lost_log: bool,
     /// How to print the report
-    #[arg(short, long, value_enum, value_name = "FORMAT", default_value = "text")]
+    #[arg(
+        short,
+        long,
+        value_parser = flags::variant::<Format>(),
+        value_name = "FORMAT",
+        default_value = "text"
+    )]
     output: Format,
 }
 

@@ -2,6 +2,7 @@
 
 use crate::failure::Failure;
 use crate::output;
+use danube_ops::flags::{self, Unit};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -21,7 +22,12 @@ pub struct Arguments {
     )]
     http_addr: String,
     /// Response timeout in milliseconds
-    #[arg(long, value_name = "MS", default_value_t = 2_000)]
+    #[arg(
+        long,
+        value_name = "MS",
+        default_value_t = 2_000,
+        value_parser = flags::quantity(Unit::Milliseconds, clap::value_parser!(u64))
+    )]
     timeout_ms: u64,
 }
 

@@ -62,8 +62,10 @@ enum Command {
     #[command(visible_alias = "up")]
     Start(Box<start::Arguments>),
     /// Publish messages to a topic
+    #[command(mut_arg("service_addr", also_endpoint))]
     Produce(produce::Arguments),
     /// Receive messages of a topic and print them
+    #[command(mut_arg("service_addr", also_endpoint))]
     Consume(consume::Arguments),
     /// Create, describe and change topics, namespaces and metadata
     Ctl(ctl::Arguments),
@@ -85,6 +87,11 @@ enum Command {
     Health(health::Arguments),
     /// Print the version
     Version(version::Arguments),
+}
+
+/// Adds the name that `danube ctl` has for the broker's address. Below `ctl`, that is a flag of its own.
+fn also_endpoint(address: clap::Arg) -> clap::Arg {
+    address.visible_alias("endpoint")
 }
 
 fn main() -> ExitCode {

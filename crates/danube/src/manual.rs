@@ -7,13 +7,14 @@ use crate::failure::Failure;
 use crate::{complete, output};
 use clap::Command;
 use clap_complete::Shell;
+use danube_ops::flags;
 use std::path::{Path, PathBuf};
 
 /// Flags of `danube completions`.
 #[derive(Debug, clap::Args)]
 pub struct Completions {
     /// The shell
-    #[arg(value_enum, value_name = "SHELL")]
+    #[arg(value_parser = flags::variant::<Shell>(), value_name = "SHELL")]
     shell: Shell,
 }
 

@@ -8,18 +8,16 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use std::io::{ErrorKind, Write};
 
-/// Output format selected by `--output`.
+/// Output format selected by `--output`. `Jsonl` is one JSON document per line.
+///
+/// A doc comment on a variant would make clap spread all of `--help` over several lines per flag.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, clap::ValueEnum)]
 pub enum Format {
-    /// Human-readable text
     #[default]
     #[value(alias = "table")]
     Text,
-    /// A JSON document
     Json,
-    /// One JSON document per line
     Jsonl,
-    /// A YAML document
     Yaml,
 }
 

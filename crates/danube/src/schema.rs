@@ -6,8 +6,9 @@ use crate::channel::{self, Target, call};
 use crate::failure::Failure;
 use crate::wire;
 use bytes::Bytes;
-use clap::builder::{PossibleValuesParser, TypedValueParser};
+use clap::builder::TypedValueParser;
 use danube_core::{SubjectName, TopicName};
+use danube_ops::flags;
 use danube_schema::{AvroJson, SchemaType};
 use danube_sdk::{Client, Schema};
 use danube_wire::proto::danube_schema as proto;
@@ -61,7 +62,7 @@ pub struct AvroArguments {
         long,
         value_name = "FORM",
         default_value = "natural",
-        value_parser = PossibleValuesParser::new(["natural", "underlying", "spec"])
+        value_parser = flags::one_of(["natural", "underlying", "spec"])
             .try_map(|word| word.parse::<AvroJson>())
     )]
     avro_json: AvroJson,

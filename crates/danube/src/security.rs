@@ -7,6 +7,7 @@ use crate::failure::Failure;
 use clap::builder::FalseyValueParser;
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Args, Command, FromArgMatches};
+use danube_ops::text_file;
 use danube_wire::connect::{Credentials, Token};
 use std::path::{Path, PathBuf};
 
@@ -128,7 +129,7 @@ fn read(path: &Path) -> Result<Vec<u8>, Failure> {
 }
 
 fn read_token(path: &Path) -> Result<String, String> {
-    match std::fs::read_to_string(path) {
+    match text_file::read(path) {
         Ok(text) if text.trim().is_empty() => Err(format!("file `{}` is empty", path.display())),
         read => read.map_err(|error| unreadable(path, &error)),
     }

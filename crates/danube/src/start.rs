@@ -18,6 +18,7 @@ use danube_broker::{
     Broker, BrokerOptions, CONSENSUS_LOG_QUIET, CONSENSUS_LOG_TARGET, Inside, Logs,
 };
 use danube_console::{Access, Console, Options};
+use danube_ops::flags;
 use danube_ops::secret::{SecretOption, SecretUrl};
 use danube_tier::RestoreMode;
 use std::io::IsTerminal;
@@ -44,7 +45,7 @@ pub struct Arguments {
     /// running, so fence it) or stays (it keeps running, and this is a copy)
     #[arg(
         long,
-        value_enum,
+        value_parser = flags::variant::<Owner>(),
         value_name = "STATE",
         default_value = "gone",
         hide_possible_values = true,

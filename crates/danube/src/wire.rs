@@ -6,10 +6,8 @@ use danube_core::FaultKind;
 /// The protocol between this command and the broker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, clap::ValueEnum)]
 pub enum Wire {
-    /// The native protocol: streamed batches, `danube.stream.v1`
     #[default]
     Native,
-    /// The compatible API: one RPC per message, as the upstream clients use
     Compatible,
 }
 

@@ -4,6 +4,8 @@
 //! line.
 
 use danube_catalog::manifest::{self, Node, NodeValue};
+use danube_core::choice;
+use danube_core::quantity::Unit;
 use serde::de::value::{MapDeserializer, SeqDeserializer};
 use serde::de::{DeserializeOwned, Deserializer, IntoDeserializer, Visitor};
 use serde::{Deserialize, forward_to_deserialize_any};
@@ -12,10 +14,21 @@ use std::fmt;
 
 /// Parses a single YAML document. Returns `None` for an empty file; errors name the key and line.
 pub fn read<T: DeserializeOwned>(text: &str) -> Result<Option<T>, String> {
-    let documents = manifest::read_settings(text).map_err(|problem| {
+    read_without(text, &[])
+}
+
+/// Parses a document like [`read`], but skips the top-level keys in `skipped`.
+pub fn read_without<T: DeserializeOwned>(
+    text: &str,
+    skipped: &[&str],
+) -> Result<Option<T>, String> {
+    let mut documents = manifest::read_settings(text).map_err(|problem| {
         let line = problem.at.map_or_else(String::new, |at| format!(" at line {}", at.line));
         format!("{}{line}", problem.why)
     })?;
+    if let Some(Node { value: NodeValue::Map(pairs), .. }) = documents.first_mut() {
+        pairs.retain(|(key, _)| scalar_text(key).is_none_or(|key| !skipped.contains(&key)));
+    }
     match documents.as_slice() {
         [] => Ok(None),
         [document] => Option::<T>::deserialize(NodeDeserializer(document, None))
@@ -37,6 +50,13 @@ fn whole_number(word: &str) -> Result<u64, std::num::ParseIntError> {
     }
 }
 
+fn scalar_text(node: &Node) -> Option<&str> {
+    match &node.value {
+        NodeValue::Plain(text) | NodeValue::Text(text) => Some(text),
+        _ => None,
+    }
+}
+
 /// Serde deserializer over a YAML node and its mapping key, if any.
 #[derive(Clone, Copy)]
 struct NodeDeserializer<'a>(&'a Node, Option<&'a Node>);
@@ -51,7 +71,7 @@ struct Error {
 
 impl Error {
     fn within(mut self, NodeDeserializer(node, key): NodeDeserializer<'_>) -> Error {
-        if let Some(NodeValue::Plain(key) | NodeValue::Text(key)) = key.map(|key| &key.value) {
+        if let Some(key) = key.and_then(scalar_text) {
             let dot = if self.keys.is_empty() { "" } else { "." };
             self.keys = format!("{}{dot}{}", key.escape_debug(), self.keys);
         }
@@ -159,8 +179,31 @@ impl<'de> Deserializer<'de> for NodeDeserializer<'de> {
         }
     }
 
+    /// Accepts a quoted number too, and a quantity such as `256MiB` if the key names a unit.
+    fn deserialize_u64<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        let Some(text) = scalar_text(self.0) else { return self.deserialize_any(visitor) };
+        let unit = self.1.and_then(scalar_text).map_or(Unit::Count, Unit::of_key);
+        let visited: Result<V::Value, Error> =
+            match whole_number(text).or_else(|_| unit.parse::<u64>(text)) {
+                Ok(number) => visitor.visit_u64(number),
+                Err(fault) => Err(serde::de::Error::custom(fault.message)),
+            };
+        visited.map_err(|error| error.within(self))
+    }
+
+    fn deserialize_u32<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        self.deserialize_u64(visitor)
+    }
+
+    fn deserialize_bool<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        match scalar_text(self.0).and_then(choice::boolean) {
+            Some(value) => visitor.visit_bool(value),
+            None => self.deserialize_any(visitor),
+        }
+    }
+
     forward_to_deserialize_any! {
-        bool i8 i16 i32 i64 i128 u8 u16 u32 u64 u128 f32 f64 char bytes byte_buf unit unit_struct
+        i8 i16 i32 i64 i128 u8 u16 u128 f32 f64 char bytes byte_buf unit unit_struct
         newtype_struct seq tuple tuple_struct map enum ignored_any
     }
 }

@@ -3,7 +3,10 @@
 use crate::error::OpError;
 use danube_catalog::DEFAULT_NAMESPACE;
 use danube_catalog::settings::Limit;
-use danube_core::{NamespaceName, SubscriptionName, TopicName, TopicPattern};
+use danube_core::input::{qualified_topic, queue_setting};
+use danube_core::quantity::Unit;
+use danube_core::task::QUEUE_SETTINGS;
+use danube_core::{NamespaceName, SubscriptionName, TopicName, TopicPattern, choice};
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 
@@ -29,11 +32,7 @@ impl TopicArg {
 
     fn qualified_name(&self) -> Result<String, OpError> {
         let namespace = NamespaceName::parse(&self.namespace)?;
-        Ok(match (self.topic.starts_with('/'), self.topic.contains('/')) {
-            (true, _) => self.topic.clone(),
-            (false, true) => format!("/{}", self.topic),
-            (false, false) => format!("/{namespace}/{}", self.topic),
-        })
+        Ok(qualified_topic(&self.topic, namespace.as_str()))
     }
 }
 
@@ -44,6 +43,14 @@ impl TopicArg {
 /// [`ErrorKind::Usage`](crate::ErrorKind::Usage) if the name is invalid.
 pub fn topic_name(text: &str) -> Result<TopicName, OpError> {
     TopicArg { topic: text.to_owned(), namespace: default_namespace() }.name()
+}
+
+/// Parses a topic pattern, which is completed like a [`topic_name`].
+///
+/// # Errors
+/// [`ErrorKind::Usage`](crate::ErrorKind::Usage) if the pattern is invalid.
+pub fn topic_pattern(text: &str) -> Result<TopicPattern, OpError> {
+    Ok(TopicPattern::parse(&qualified_topic(text, DEFAULT_NAMESPACE))?)
 }
 
 fn default_namespace() -> String {
@@ -137,16 +144,24 @@ pub fn pairs(pairs: &[KeyValueArg]) -> Result<HashMap<String, String>, OpError> 
 pub fn limits(given: &[KeyValueArg]) -> Result<HashMap<String, u32>, OpError> {
     let limit = |(name, value): (String, String)| {
         let name = Limit::parse(&name)?.as_str().to_owned();
-        let value = value.parse::<u32>().map_err(|_| {
-            OpError::usage(format!(
-                "limit {name}: `{}` is not a number from 0 to {}",
-                value.escape_debug(),
-                u32::MAX
-            ))
-        })?;
+        let value = Unit::of_key(&name)
+            .parse::<u32>(&value)
+            .map_err(|fault| OpError::usage(format!("limit {name}: {}", fault.message)))?;
         Ok((name, value))
     };
     pairs(given)?.into_iter().map(limit).collect()
+}
+
+/// Collects `SETTING=VALUE` arguments into queue settings in their stored form.
+pub(crate) fn queue_settings(given: &[KeyValueArg]) -> Result<HashMap<String, String>, OpError> {
+    let names = QUEUE_SETTINGS.map(|(name, ..)| name);
+    let convert = |KeyValueArg { key, value }: &KeyValueArg| {
+        let key = choice::canonical(key, &names).to_owned();
+        let value = queue_setting(&key, value)
+            .map_err(|fault| OpError::usage(format!("queue setting `{key}`: {}", fault.message)))?;
+        Ok(KeyValueArg { key, value })
+    };
+    pairs(&given.iter().map(convert).collect::<Result<Vec<_>, OpError>>()?)
 }
 
 #[cfg(test)]

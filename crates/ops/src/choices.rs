@@ -3,6 +3,7 @@
 //! The canonical values are shown in help, shell completion, console forms and JSON Schemas. Other
 //! spellings that the broker accepts are accepted too.
 
+use crate::flags::AnySpelling;
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use danube_catalog::access::Permission;
 use danube_catalog::security::PrincipalKind;
@@ -10,7 +11,7 @@ use danube_core::Intent;
 use danube_core::intent::{INTENT_NAMES, Persistence, WalSyncMode};
 use danube_core::policy::SubscriptionType;
 use danube_core::schema::{Compatibility, JsonLevel, ProtobufLevel, SchemaType};
-use danube_core::task::{STATES, has_ended};
+use danube_core::task::STATES;
 use std::ffi::OsStr;
 
 /// A clap value parser that lists canonical values and also accepts their alternative spellings.
@@ -37,8 +38,8 @@ pub(crate) fn principal_type() -> ChoiceParser {
 }
 
 pub(crate) fn task_state() -> ChoiceParser {
-    let unfinished = STATES.into_iter().filter(|state| !has_ended(state));
-    ChoiceParser { canonical: PossibleValuesParser::new(unfinished), accepts: |_| false }
+    let states = STATES.into_iter().chain(["failed"]);
+    ChoiceParser { canonical: PossibleValuesParser::new(states), accepts: |_| false }
 }
 
 pub(crate) fn scope() -> ChoiceParser {
@@ -106,10 +107,10 @@ impl TypedValueParser for ChoiceParser {
         argument: Option<&clap::Arg>,
         value: &OsStr,
     ) -> Result<String, clap::Error> {
-        match value.to_str() {
-            Some(text) if (self.accepts)(text) => Ok(text.to_owned()),
-            _ => self.canonical.parse_ref(command, argument, value),
-        }
+        let listed = AnySpelling(self.canonical.clone()).parse_ref(command, argument, value);
+        listed.or_else(|error| {
+            value.to_str().filter(|text| (self.accepts)(text)).map(str::to_owned).ok_or(error)
+        })
     }
 
     fn possible_values(&self) -> Option<Box<dyn Iterator<Item = PossibleValue> + '_>> {

@@ -8,6 +8,7 @@
 //! and leaves every decision that it can to the broker.
 
 pub mod args;
+pub mod attributes;
 pub mod brokers;
 pub mod channel;
 mod choices;
@@ -16,6 +17,7 @@ mod command_line;
 mod contract;
 mod describe_cluster;
 mod error;
+pub mod flags;
 mod list;
 pub mod manifest;
 pub mod metadata;
@@ -31,13 +33,14 @@ mod serve;
 mod session;
 pub mod tasks;
 pub mod templates;
+pub mod text_file;
 pub mod tier;
 pub mod tools;
 pub mod topics;
 pub mod view;
 
 pub use danube_catalog::access::{Effect, Permission};
-pub use danube_core::text;
+pub use danube_core::{failure_cause, text};
 pub use danube_wire::connect::Credentials;
 pub use error::{ErrorKind, OpError};
 pub use list::{NOUNS, OPS, commands, find};

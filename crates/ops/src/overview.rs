@@ -2,6 +2,7 @@
 
 use crate::channel::{self, call};
 use crate::error::OpError;
+use crate::flags;
 use crate::operation::{Operation, Output, Spec};
 use crate::session::Session;
 use crate::view::{Table, one_line, time};
@@ -26,7 +27,11 @@ pub struct Overview {
     #[arg(long, value_name = "NAMESPACE")]
     namespace: Option<String>,
     /// Sort by name, or by a statistic in descending order [default: backlog]
-    #[arg(long, value_name = "BY", value_parser = ["name", "backlog", "in", "out", "blocked", "consumers", "messages"])]
+    #[arg(
+        long,
+        value_name = "BY",
+        value_parser = flags::one_of(["name", "backlog", "in", "out", "blocked", "consumers", "messages"])
+    )]
     sort: Option<String>,
     /// Number of topics to skip
     #[arg(long, value_name = "N")]

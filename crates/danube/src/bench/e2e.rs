@@ -13,6 +13,7 @@ use super::producer::{BenchProducer, open_producers};
 use super::report::{Latencies, Progress, Report};
 use super::source::{DeliveryTracker, PayloadSource, STAMP_LEN, stamp};
 use crate::failure::Failure;
+use danube_ops::flags::{self, Unit};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::Semaphore;
@@ -31,7 +32,11 @@ pub struct Arguments {
     #[command(flatten)]
     load: Load,
     /// Publish at this fixed total rate in messages per second, regardless of responses
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
+    #[arg(
+        long,
+        value_name = "RATE",
+        value_parser = flags::quantity(Unit::PerSecond, clap::value_parser!(u32).range(1..=1_000_000))
+    )]
     rate: Option<u32>,
 }
 

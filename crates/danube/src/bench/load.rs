@@ -9,6 +9,8 @@ use crate::output::Format;
 use crate::wire::Wire;
 use danube_core::{Intent, TopicName};
 use danube_ops::Session;
+use danube_ops::args::topic_name;
+use danube_ops::flags::{self, Unit};
 use danube_wire::proto::control::CreateTopicRequest;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -28,7 +30,7 @@ pub struct Load {
         long,
         value_name = "BYTES",
         default_value_t = 1024,
-        value_parser = clap::value_parser!(u64).range(SIZE_MIN..=SIZE_MAX)
+        value_parser = flags::quantity(Unit::Bytes, clap::value_parser!(u64).range(SIZE_MIN..=SIZE_MAX))
     )]
     pub size: u64,
     /// Messages in flight, over all connections together
@@ -55,7 +57,13 @@ pub struct Load {
     #[arg(long, value_name = "N", default_value_t = 5_000)]
     pub warm_up: u64,
     /// How to print the report
-    #[arg(short, long, value_enum, value_name = "FORMAT", default_value = "text")]
+    #[arg(
+        short,
+        long,
+        value_parser = flags::variant::<Format>(),
+        value_name = "FORMAT",
+        default_value = "text"
+    )]
     pub output: Format,
 }
 
@@ -89,7 +97,11 @@ pub struct RunLength {
     )]
     pub count: Option<u64>,
     /// Duration of the run [default: 10]
-    #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..=86_400))]
+    #[arg(
+        long,
+        value_name = "SECONDS",
+        value_parser = flags::quantity(Unit::Seconds, clap::value_parser!(u64).range(1..=86_400))
+    )]
     pub seconds: Option<u64>,
 }
 
@@ -114,8 +126,13 @@ pub struct Subject {
     /// The broker's admin address, if it has a separate one
     #[arg(long, value_name = "URL", env = "DANUBE_ADMIN_ENDPOINT")]
     endpoint: Option<String>,
-    /// Client protocol
-    #[arg(long, value_name = "WIRE", value_enum, default_value = "native")]
+    /// Client protocol: streamed batches, or one RPC per message as the upstream clients use
+    #[arg(
+        long,
+        value_name = "WIRE",
+        value_parser = flags::variant::<Wire>(),
+        default_value = "native"
+    )]
     pub wire: Wire,
     /// The broker's process id, for reporting its CPU time and memory [default: the local process
     /// that listens on the client address]
@@ -136,7 +153,7 @@ impl Subject {
     /// Returns `--topic` or a new unique name, and creates the topic if `--intent` is set.
     pub async fn create_topic(&self) -> Result<TopicName, Failure> {
         let topic = match &self.topic {
-            Some(topic) => TopicName::parse(topic)?,
+            Some(topic) => topic_name(topic)?,
             None => {
                 let topic = TopicName::parse(&format!("/default/{}", unique_name("bench")))?;
                 self.created.topic(&topic);

@@ -9,6 +9,7 @@ use super::{consume, e2e, echo, fanout, publish, queue, topics};
 use crate::failure::Failure;
 use crate::output::{self, Format};
 use crate::wire::Wire;
+use danube_ops::flags;
 use serde_json::{Value, json};
 use std::fmt::Write;
 
@@ -32,7 +33,13 @@ pub struct Arguments {
     #[arg(long)]
     quick: bool,
     /// How to print the table
-    #[arg(short, long, value_enum, value_name = "FORMAT", default_value = "text")]
+    #[arg(
+        short,
+        long,
+        value_parser = flags::variant::<Format>(),
+        value_name = "FORMAT",
+        default_value = "text"
+    )]
     output: Format,
 }
 

@@ -22,14 +22,10 @@ const RECEIVE_BUFFER_MAX: usize = 64;
 /// How messages are distributed among a subscription's consumers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub enum SubscriptionType {
-    /// A single consumer receives all messages in order
     Exclusive,
-    /// Messages go to the consumers in round-robin order
     Shared,
-    /// The oldest consumer receives all messages; the next takes over when it disconnects
     #[value(name = "fail-over", alias = "failover")]
     Failover,
-    /// Each key belongs to one consumer, with one message per key in flight
     KeyShared,
 }
 
@@ -82,8 +78,9 @@ impl Consumer {
         let topics = with_retries(|| cluster.partitions(&spec.topic)).await;
         let topics = topics.map_err(|status| channel::failure(&context, &status))?;
         if topics.is_empty() {
-            return Err(Failure::refused(format!("topic `{}` does not exist", spec.topic))
-                .help(format!("create it: danube ctl topics create {}", spec.topic)));
+            return Err(Failure::refused(format!("topic `{}` does not exist", spec.topic)).help(
+                format!("create it: danube ctl topics create {} --intent event_stream", spec.topic),
+            ));
         }
         let (outgoing, incoming) = mpsc::channel(RECEIVE_BUFFER_MAX);
         let mut partitions = Vec::with_capacity(topics.len());

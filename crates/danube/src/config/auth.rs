@@ -7,6 +7,7 @@ use super::hidden::Hidden;
 use super::layer::{AuthLayer, JwtLayer, TlsLayer};
 use super::resolve::ConfigValidator;
 use crate::failure::Failure;
+use danube_core::choice;
 use danube_core::name::PrincipalName;
 use std::path::PathBuf;
 
@@ -46,6 +47,8 @@ pub enum TokenSecret {
     File(PathBuf),
 }
 
+const MODES: [&str; 3] = ["none", "auto-tls", "tls"];
+
 /// Mode-specific keys, each with the auth modes that accept it.
 const MODES_BY_KEY: [(&str, &[&str]); 12] = [
     ("auth.insecure", &["none"]),
@@ -70,13 +73,14 @@ pub fn resolve(
 ) -> Result<Auth, Failure> {
     let AuthLayer { mode, super_admins, insecure, names, tls, jwt, .. } = auth;
     let mode = mode.unwrap_or_default();
-    if !["none", "auto-tls", "tls"].contains(&mode.as_str()) {
+    let mode = choice::canonical(&mode, &MODES);
+    if !MODES.contains(&mode) {
         return Err(check
             .refuse("auth.mode", mode.escape_debug(), "is not a valid mode")
             .help("use `auto-tls`, `tls` or `none`"));
     }
     for (key, modes) in MODES_BY_KEY {
-        if check.is_given(key) && !modes.contains(&mode.as_str()) {
+        if check.is_given(key) && !modes.contains(&mode) {
             let (source, modes) = (check.source(key), modes.join("` or `"));
             return Err(Failure::usage(format!(
                 "{source}: {key} requires auth mode `{modes}`, but the mode is `{mode}`"
@@ -91,7 +95,7 @@ pub fn resolve(
         })
     });
     let super_admins = super_admins.collect::<Result<_, _>>()?;
-    match mode.as_str() {
+    match mode {
         "none" => Ok(Auth::None { insecure: insecure == Some(true) }),
         "auto-tls" => {
             Ok(Auth::AutoTls { cluster_secret, names: names.unwrap_or_default(), super_admins })

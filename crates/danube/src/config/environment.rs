@@ -8,6 +8,8 @@ use super::CONFIG_FILE_VARIABLE;
 use super::keys::{KEYS, Key, Kind, PREFIX, variable_of};
 use super::layer::{Layer, Source};
 use crate::failure::Failure;
+use danube_core::quantity::Unit;
+use danube_core::{Fault, choice};
 use serde_json::json;
 use std::ffi::{OsStr, OsString};
 use std::path::PathBuf;
@@ -83,12 +85,13 @@ fn source(name: &str, key: &Key, value: &OsStr) -> Result<Source, Failure> {
     let text = value.to_str().ok_or_else(|| refuse("UTF-8 text"))?;
     let value = match key.kind {
         Kind::Text | Kind::Secret => json!(text),
-        Kind::Number => json!(text.parse::<u64>().map_err(|_| refuse("a whole number"))?),
-        Kind::Bool => match text.to_ascii_lowercase().as_str() {
-            "true" | "1" => json!(true),
-            "false" | "0" => json!(false),
-            _ => return Err(refuse("`true` or `false`")),
-        },
+        Kind::Number => {
+            let invalid = |fault: Fault| {
+                Failure::usage(format!("environment variable {name}: {}", fault.message))
+            };
+            json!(Unit::of_key(key.name).parse::<u64>(text).map_err(invalid)?)
+        }
+        Kind::Bool => json!(choice::boolean(text).ok_or_else(|| refuse("`true` or `false`"))?),
         Kind::List => {
             json!(text.split(',').map(str::trim).filter(|s| !s.is_empty()).collect::<Vec<_>>())
         }

@@ -4,6 +4,7 @@
 use super::layer::{Layer, Source};
 use crate::failure::Failure;
 use crate::yaml;
+use danube_ops::text_file;
 use std::path::Path;
 
 /// Reads and parses the configuration file. An empty file sets nothing.
@@ -12,7 +13,7 @@ use std::path::Path;
 /// Returns a usage error that names the file and, for invalid content, the key and line.
 pub fn read(path: &Path) -> Result<Source, Failure> {
     let name = format!("config file `{}`", path.display());
-    let text = std::fs::read_to_string(path).map_err(|error| {
+    let text = text_file::read(path).map_err(|error| {
         Failure::usage(format!("{name} cannot be read: {error}"))
             .help("give the path of a readable YAML file, or start without --config-file")
     })?;

@@ -7,13 +7,14 @@ use crate::yaml;
 use danube_broker::Recovery;
 use danube_catalog::LoadManager;
 use danube_catalog::manifest::{self, Manifest};
+use danube_ops::text_file;
 use serde_json::{Map, Value, json};
 use std::path::Path;
 
 /// Reads the recovery file into a configuration layer and the recovery-only settings.
 pub fn read(path: &Path) -> Result<(Source, Recovery), Failure> {
     let name = format!("recovery file `{}`", path.display());
-    let text = std::fs::read_to_string(path).map_err(|error| error.to_string());
+    let text = text_file::read(path).map_err(|error| error.to_string());
     let (layer, recovery) = text.and_then(|text| parse(&text)).map_err(|why| {
         Failure::usage(format!("{name}: {why}"))
             .help("use the keys of --config-file, plus super_admins and a manifest's load_manager")
@@ -27,7 +28,7 @@ fn parse(text: &str) -> Result<(Layer, Recovery), String> {
     let admins = admins.map_err(|error| format!("super_admins: {error}"))?;
     let load_manager = keys.remove("load_manager").map(load_manager).transpose()?.flatten();
     let mut layer: Layer =
-        serde_json::from_value(keys.into()).map_err(|error| error.to_string())?;
+        yaml::read_without(text, &["super_admins", "load_manager"])?.unwrap_or_default();
     layer.auth.super_admins = admins.or(layer.auth.super_admins);
     let seeds_are_survivors = layer.seed_nodes.is_some();
     Ok((layer, Recovery { seeds_are_survivors, load_manager }))

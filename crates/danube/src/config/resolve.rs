@@ -9,7 +9,7 @@ use danube_broker::{
     Policies, Quota, SecurityOptions, StorageOptions,
 };
 use danube_console::Access;
-use danube_core::{Intent, NamespaceName};
+use danube_core::{Intent, NamespaceName, choice};
 use figment::Figment;
 use std::net::{SocketAddr, ToSocketAddrs};
 use tracing::level_filters::LevelFilter;
@@ -50,7 +50,7 @@ pub fn resolve(figment: &Figment) -> Result<Settings, Failure> {
     let config_files = Some(layer.files());
     let broker_addr = check.address("broker_addr", &defaulted(layer.broker_addr))?;
     let cluster = check.cluster(
-        layer.mode.as_deref(),
+        layer.mode.as_deref().map(|mode| choice::canonical(mode, &["standalone", "cluster"])),
         broker_addr,
         (layer.raft_addr, layer.seed_nodes, layer.join == Some(true)),
         layer.zone,
@@ -58,7 +58,8 @@ pub fn resolve(figment: &Figment) -> Result<Settings, Failure> {
     let http_addr = check.address("http_addr", &defaulted(layer.http_addr))?;
     let admin_addr =
         layer.admin_addr.map(|address| check.address("admin_addr", &address)).transpose()?;
-    let extra_admin_addr = layer.extra_admin_addr.filter(|address| address != "off");
+    let extra_admin_addr =
+        layer.extra_admin_addr.filter(|address| !choice::matches(address, "off"));
     let extra_admin_addr =
         extra_admin_addr.map(|address| check.address("extra_admin_addr", &address)).transpose()?;
     let extra_admin_addr = extra_admin_addr.filter(|_| admin_addr.is_none()).map(|extra| {
@@ -246,7 +247,7 @@ impl ConfigValidator<'_> {
     }
 
     fn log_format(&self, format: &str) -> Result<LogFormat, Failure> {
-        match format {
+        match choice::canonical(format, &["text", "json"]) {
             "text" => Ok(LogFormat::Text),
             "json" => Ok(LogFormat::Json),
             _ => Err(self.refuse(
@@ -284,7 +285,7 @@ impl ConfigValidator<'_> {
     }
 
     fn console(&self, word: &str, http: SocketAddr, auth: &Auth) -> Result<Access, Failure> {
-        match word {
+        match choice::canonical(word, &["auto", "on", "read-only", "off"]) {
             "auto" if matches!(auth, Auth::None { .. }) => Ok(Access::default_for_address(http)),
             // With authentication, each user's token limits what the console can do.
             "auto" => Ok(Access::On),

@@ -152,13 +152,13 @@ fn file_errors_name_the_key_and_line() {
     assert_file_rejected(
         "storage:\n  cache_bytes: lots\n",
         expect![[r#"
-        config file `FILE`: storage.cache_bytes: invalid type: string "lots", expected u64 at line 2
-        help: fix or remove the key; the keys of a section are indented under its name"#]],
+            config file `FILE`: storage.cache_bytes: `lots` is not a size; write for example 10GiB, 500MB or 1048576 at line 2
+            help: fix or remove the key; the keys of a section are indented under its name"#]],
     );
     assert_file_rejected(
         "dispatch:\n  max_unacked_messages: -1\n",
         expect![[r#"
-            config file `FILE`: dispatch.max_unacked_messages: invalid value: integer `-1`, expected u32 at line 2
+            config file `FILE`: dispatch.max_unacked_messages: `-1` is not a number, is negative, or is too large at line 2
             help: fix or remove the key; the keys of a section are indented under its name"#]],
     );
     assert_file_rejected(
@@ -197,8 +197,8 @@ fn variable_errors_name_the_variable() {
         "DANUBE_STORAGE__CACHE_BYTES",
         "lots",
         expect![[r#"
-        environment variable DANUBE_STORAGE__CACHE_BYTES is `lots`, not a whole number
-        help: "#]],
+            environment variable DANUBE_STORAGE__CACHE_BYTES: `lots` is not a size; write for example 10GiB, 500MB or 1048576
+            help: "#]],
     );
     assert_rejected(
         "DANUBE_STORAGE__CACH_BYTES",

@@ -8,7 +8,7 @@ mod print;
 mod reader;
 mod source;
 
-use crate::channel::Broker;
+use crate::channel::{Broker, unique_client_name};
 use crate::compat::SubscriptionType;
 use crate::failure::Failure;
 use crate::output::{self, Format};
@@ -16,7 +16,9 @@ use crate::produce::plural;
 use crate::schema::{AvroArguments, Decoder};
 use crate::signals::Signals;
 use crate::wire::Wire;
-use danube_core::{Position, SubscriptionName, TopicName, TopicPattern};
+use danube_core::{Position, SubscriptionName};
+use danube_ops::args::{topic_name, topic_pattern};
+use danube_ops::flags;
 use source::{MessageSource, Received};
 use std::time::Duration;
 
@@ -34,29 +36,37 @@ pub struct Arguments {
     /// created later
     #[arg(short, long, value_name = "TOPIC", default_value = "/default/test_topic")]
     topic: String,
-    /// The consumer's name; replaces a connected consumer of the same name
+    /// The consumer's name; replaces a connected consumer of the same name [default: danube_consumer,
+    /// with a unique suffix]
     #[arg(
         short = 'n',
         long,
         visible_alias = "consumer-name",
         value_name = "NAME",
-        default_value = "danube_consumer"
+        default_value_t = unique_client_name("danube_consumer"),
+        hide_default_value = true
     )]
     consumer: String,
     /// The subscription, created if missing (-s is the broker address) [default: danube_sub, or
     /// none with --from]
     #[arg(short = 'm', long, value_name = "NAME")]
     subscription: Option<String>,
-    /// Start position: earliest, latest, offset:N or time:RFC3339. Without --subscription, reads
+    /// Start position: earliest, latest, offset:N or a time such as -1h. Without --subscription, reads
     /// from there without creating one; with it, sets where a new subscription starts
-    #[arg(long, value_name = "POSITION")]
+    #[arg(
+        long,
+        value_name = "POSITION",
+        value_parser = flags::position,
+        allow_hyphen_values = true
+    )]
     from: Option<Position>,
-    /// How messages are distributed among the subscription's consumers
+    /// Who receives a message: the only consumer (exclusive), each in turn (shared), the oldest
+    /// (fail-over), or the one that owns its key (key-shared)
     #[arg(
         long,
         visible_alias = "sub-type",
         value_name = "TYPE",
-        value_enum,
+        value_parser = flags::variant::<SubscriptionType>(),
         default_value = "shared"
     )]
     subscription_type: SubscriptionType,
@@ -69,11 +79,17 @@ pub struct Arguments {
     /// Stop after this many messages; 0 is unlimited
     #[arg(short = 'l', long, visible_alias = "limit", value_name = "N", default_value_t = 0)]
     count: u64,
-    /// Stop after this many seconds without a message
-    #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..))]
-    timeout: Option<u64>,
+    /// Stop after this long without a message, such as 500ms or 2m; a bare number is seconds
+    #[arg(long, value_name = "DURATION", value_parser = flags::Timeout)]
+    timeout: Option<Duration>,
     /// How to print messages
-    #[arg(short, long, value_enum, value_name = "FORMAT", default_value = "text")]
+    #[arg(
+        short,
+        long,
+        value_parser = flags::variant::<Format>(),
+        value_name = "FORMAT",
+        default_value = "text"
+    )]
     output: Format,
     /// Do not acknowledge: all messages stay with the subscription
     #[arg(long)]
@@ -87,8 +103,13 @@ pub struct Arguments {
     no_decode: bool,
     #[command(flatten)]
     avro: AvroArguments,
-    /// Client protocol
-    #[arg(long, value_name = "WIRE", value_enum, default_value = "native")]
+    /// Client protocol: streamed batches, or one RPC per message as the upstream clients use
+    #[arg(
+        long,
+        value_name = "WIRE",
+        value_parser = flags::variant::<Wire>(),
+        default_value = "native"
+    )]
     wire: Wire,
 }
 
@@ -104,8 +125,8 @@ impl Arguments {
 pub async fn run(arguments: Arguments) -> Result<(), Failure> {
     let broker = arguments.broker.target()?;
     let topic = match arguments.topic.contains('*') {
-        true => TopicPattern::parse(&arguments.topic)?,
-        false => TopicName::parse(&arguments.topic)?.into(),
+        true => topic_pattern(&arguments.topic)?,
+        false => topic_name(&arguments.topic)?.into(),
     };
     let is_key_shared = arguments.subscription_type == SubscriptionType::KeyShared;
     if !arguments.key_filter.is_empty() && !is_key_shared {
@@ -149,7 +170,7 @@ async fn receive(
     arguments: &Arguments,
 ) -> Result<u64, Failure> {
     let mut signals = Signals::listen()?;
-    let idle_timeout = arguments.timeout.map(Duration::from_secs);
+    let idle_timeout = arguments.timeout;
     let mut received = 0;
     while arguments.remaining(received) > 0 {
         let message = match next(source, &mut signals, idle_timeout).await? {
@@ -205,7 +226,7 @@ fn check_count_reached(received: u64, arguments: &Arguments) -> Result<(), Failu
     let message = format!(
         "received {received} of {}, then none for {} s",
         plural(arguments.count, "message"),
-        arguments.timeout.unwrap_or_default()
+        arguments.timeout.unwrap_or_default().as_secs_f64()
     );
     Err(match received {
         0 => Failure::refused(message),

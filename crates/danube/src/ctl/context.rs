@@ -17,6 +17,7 @@ use crate::output::{self, Format};
 use crate::security::Security;
 use crate::yaml;
 use clap::Subcommand;
+use danube_ops::text_file;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use std::collections::BTreeMap;
@@ -132,7 +133,7 @@ impl Contexts {
     /// Reads the context file; a missing file counts as empty.
     pub(super) fn read() -> Result<Contexts, Failure> {
         let Some(path) = path() else { return Ok(Contexts::default()) };
-        let text = match std::fs::read_to_string(&path) {
+        let text = match text_file::read(&path) {
             Ok(text) => text,
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Contexts::default()),
             Err(error) => {

@@ -8,7 +8,7 @@ mod context;
 mod tokens;
 mod watch;
 
-use crate::channel::{Broker, DEFAULT_ADDRESS, Target};
+use crate::channel::{Broker, DEFAULT_ADDRESS, HEADING, Target};
 use crate::failure::Failure;
 use crate::output::{self, Format};
 use crate::security::{AdminSecurity, Security};
@@ -16,6 +16,7 @@ use crate::{consume, produce};
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Args, Command, FromArgMatches};
 use context::{Context, Contexts};
+use danube_ops::flags::{self, Unit};
 use danube_ops::{Reply, Session};
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -24,22 +25,31 @@ use std::path::PathBuf;
 #[derive(Debug, Args)]
 struct Common {
     /// The broker's address [default: the context's address, else 127.0.0.1:6650]
-    #[arg(long, value_name = "URL", env = "DANUBE_ADMIN_ENDPOINT", global = true)]
+    #[arg(help_heading = HEADING, long, value_name = "URL", env = "DANUBE_ADMIN_ENDPOINT", global = true)]
     endpoint: Option<String>,
     /// The cluster to connect to, by its name in the context file
-    #[arg(long, value_name = "NAME", env = "DANUBE_CONTEXT", global = true)]
+    #[arg(help_heading = HEADING, long, value_name = "NAME", env = "DANUBE_CONTEXT", global = true)]
     context: Option<String>,
     /// How to print the result
-    #[arg(short, long, value_enum, value_name = "FORMAT", default_value = "text", global = true)]
+    #[arg(
+        help_heading = "Output",
+        short,
+        long,
+        value_parser = flags::variant::<Format>(),
+        value_name = "FORMAT",
+        default_value = "text",
+        global = true
+    )]
     output: Format,
     /// Poll every SECONDS and print the result whenever it changes
     #[arg(
+        help_heading = "Output",
         long,
         value_name = "SECONDS",
         num_args = 0..=1,
         require_equals = true,
         default_missing_value = "2",
-        value_parser = clap::value_parser!(u64).range(1..=3_600),
+        value_parser = flags::quantity(Unit::Seconds, clap::value_parser!(u64).range(1..=3_600)),
         global = true
     )]
     watch: Option<u64>,

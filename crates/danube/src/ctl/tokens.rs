@@ -14,6 +14,7 @@ use danube_catalog::time_limits::check_duration;
 use danube_core::WallMs;
 use danube_core::name::PrincipalName;
 use danube_keys::TokenKey;
+use danube_ops::flags;
 use danube_ops::view;
 use serde_json::json;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -36,7 +37,7 @@ pub(super) enum Tokens {
             long,
             value_name = "TYPE",
             default_value = "service_account",
-            value_parser = PrincipalKind::ALL.map(PrincipalKind::as_str)
+            value_parser = flags::one_of(PrincipalKind::ALL.map(PrincipalKind::as_str))
         )]
         r#type: String,
     },

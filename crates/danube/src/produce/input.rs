@@ -11,6 +11,7 @@ use std::io::{BufRead, BufReader, IsTerminal, Read};
 use std::path::PathBuf;
 use tokio::sync::mpsc;
 
+const BYTE_ORDER_MARK: &[u8] = "\u{FEFF}".as_bytes();
 /// Size of the stdin read buffer, in bytes.
 const BUFFER_LEN: usize = 64 << 10;
 /// Maximum number of line batches queued for publishing.
@@ -153,6 +154,7 @@ fn unreadable(error: &std::io::Error) -> Failure {
 /// one batch, without waiting for more.
 fn read(mut input: BufReader<impl Read>, outgoing: &mpsc::Sender<std::io::Result<LineBatch>>) {
     let mut batch = LineBatch::new();
+    let mut follows_json = false;
     for number in 1.. {
         let mut line = Vec::new();
         match input.by_ref().take(LINE_LEN_MAX).read_until(b'\n', &mut line) {
@@ -167,7 +169,14 @@ fn read(mut input: BufReader<impl Read>, outgoing: &mpsc::Sender<std::io::Result
             line.pop();
             line.pop_if(|last| *last == b'\r');
         }
-        if !line.is_empty() {
+        if number == 1 && line.starts_with(BYTE_ORDER_MARK) {
+            line.drain(..BYTE_ORDER_MARK.len());
+        }
+        // White space is a message in plain text, but not between JSON documents.
+        let trimmed = line.trim_ascii();
+        let is_blank = if follows_json { trimmed.is_empty() } else { line.is_empty() };
+        if !is_blank {
+            follows_json = matches!(trimmed, [b'{', .., b'}'] | [b'[', .., b']']);
             batch.push_back((number, line.into()));
         }
         let has_buffered_line = input.buffer().contains(&b'\n');

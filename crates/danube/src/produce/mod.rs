@@ -7,13 +7,15 @@ mod documents;
 mod input;
 mod publisher;
 
-use crate::channel::Broker;
+use crate::channel::{Broker, unique_client_name};
 use crate::failure::{Exit, Failure};
 use crate::message::{Message, SchemaTag};
 use crate::output::{self, Format};
 use crate::schema::SchemaArguments;
 use crate::wire::Wire;
-use danube_core::TopicName;
+use danube_ops::args::topic_name;
+use danube_ops::attributes;
+use danube_ops::flags::{self, Unit};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use input::{Content, Input};
 use publisher::{Publisher, Sent};
@@ -34,8 +36,15 @@ const PROGRESS_COUNT_MIN: u64 = 100;
 pub struct Arguments {
     #[command(flatten)]
     pub broker: Broker,
-    /// The producer's name; reusing a name resumes that producer
-    #[arg(short = 'n', long, value_name = "NAME", default_value = "danube_producer")]
+    /// The producer's name; reusing a name resumes that producer [default: danube_producer, with a
+    /// unique suffix]
+    #[arg(
+        short = 'n',
+        long,
+        value_name = "NAME",
+        default_value_t = unique_client_name("danube_producer"),
+        hide_default_value = true
+    )]
     producer_name: String,
     /// The topic, created if it does not exist
     #[arg(short, long, value_name = "TOPIC", default_value = "/default/test_topic")]
@@ -44,9 +53,9 @@ pub struct Arguments {
     content: Content,
     #[command(flatten)]
     schema: SchemaArguments,
-    /// Attributes, such as `source=app-1,priority=high`
-    #[arg(short, long, value_name = "KEY=VALUE,…", value_parser = parse_attributes)]
-    attributes: Option<BTreeMap<String, String>>,
+    /// Attributes, such as `source=app-1,priority=high`; repeatable
+    #[arg(short, long, alias = "attribute", value_name = "KEY=VALUE,…", value_parser = parse_attributes)]
+    attributes: Vec<BTreeMap<String, String>>,
     /// The routing key: messages with the same key go to one partition, in order
     #[arg(short, long, value_name = "KEY")]
     key: Option<String>,
@@ -57,16 +66,32 @@ pub struct Arguments {
     #[arg(short, long, value_name = "N", requires = "content", value_parser = clap::value_parser!(u64).range(1..))]
     count: Option<u64>,
     /// Pause between two messages, in milliseconds [default: 500; none for standard input]
-    #[arg(short, long, value_name = "MS")]
+    #[arg(
+        short,
+        long,
+        value_name = "MS",
+        value_parser = flags::quantity(Unit::Milliseconds, clap::value_parser!(u64))
+    )]
     interval: Option<u64>,
     /// If the topic does not exist, create it as reliable: messages survive a crash
     #[arg(short, long)]
     reliable: bool,
     /// How to print the acknowledgement of each message
-    #[arg(short, long, value_enum, value_name = "FORMAT", default_value = "text")]
+    #[arg(
+        short,
+        long,
+        value_parser = flags::variant::<Format>(),
+        value_name = "FORMAT",
+        default_value = "text"
+    )]
     output: Format,
-    /// Client protocol
-    #[arg(long, value_name = "WIRE", value_enum, default_value = "native")]
+    /// Client protocol: streamed batches, or one RPC per message as the upstream clients use
+    #[arg(
+        long,
+        value_name = "WIRE",
+        value_parser = flags::variant::<Wire>(),
+        default_value = "native"
+    )]
     wire: Wire,
 }
 
@@ -87,7 +112,7 @@ fn parse_attributes(text: &str) -> Result<BTreeMap<String, String>, String> {
 /// acknowledged exits with [`Exit::Partial`].
 pub async fn run(arguments: Arguments) -> Result<(), Failure> {
     let broker = arguments.broker.target()?;
-    let topic = TopicName::parse(&arguments.topic)?;
+    let topic = topic_name(&arguments.topic)?;
     let input = Input::open(&arguments.content, arguments.count.unwrap_or(1)).await?;
     let codec = arguments.schema.resolve(&broker, &topic).await?;
     let mut input = match codec.as_ref().filter(|codec| codec.reads_payloads()) {
@@ -142,7 +167,10 @@ async fn publish(
         (None, None) => Duration::ZERO,
     };
     let pending_max = if pause.is_zero() { PENDING_MAX } else { 1 };
-    let attributes = arguments.attributes.clone().unwrap_or_default();
+    let attributes = attributes::converted(arguments.attributes.iter().flat_map(BTreeMap::clone));
+    for warning in attributes::warnings(&attributes) {
+        eprint_line!("warning: {warning}");
+    }
     let bar = progress_bar(input.total());
     let (mut due, mut is_over, mut ended) = (tokio::time::Instant::now(), false, Ok(()));
     loop {

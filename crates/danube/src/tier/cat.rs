@@ -4,6 +4,7 @@ use super::copy::Source;
 use crate::failure::Failure;
 use crate::output;
 use danube_core::TopicName;
+use danube_ops::args::topic_name;
 use danube_ops::view::payload;
 use danube_store::{ReadBatch, ReadError, ReadLimit, TopicLog};
 use danube_wire::record::Record;
@@ -24,7 +25,7 @@ pub(super) struct Cat {
 
 impl Cat {
     pub(super) async fn run(self) -> Result<(), Failure> {
-        let topic = TopicName::parse(&self.topic).map_err(|fault| Failure::usage(fault.message))?;
+        let topic = topic_name(&self.topic)?;
         let copy = self.source.take().await?;
         let partitions = copy.catalog.partitions(&topic);
         if partitions.is_empty() {

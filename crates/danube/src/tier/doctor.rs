@@ -4,6 +4,7 @@
 use super::ObjectStoreArguments;
 use crate::failure::Failure;
 use crate::output::{self, Format};
+use danube_ops::flags;
 use danube_ops::view::Table;
 use danube_tier::{ProbeReport, probe};
 use serde_json::json;
@@ -13,7 +14,13 @@ pub(super) struct Doctor {
     #[command(flatten)]
     at: ObjectStoreArguments,
     /// How to print the report
-    #[arg(short, long, value_enum, value_name = "FORMAT", default_value = "text")]
+    #[arg(
+        short,
+        long,
+        value_parser = flags::variant::<Format>(),
+        value_name = "FORMAT",
+        default_value = "text"
+    )]
     output: Format,
 }
 

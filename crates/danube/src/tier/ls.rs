@@ -3,6 +3,7 @@
 use super::ObjectStoreArguments;
 use crate::failure::Failure;
 use crate::output::{self, Format};
+use danube_ops::flags;
 use danube_ops::view::{Table, time};
 use danube_tier::{StorageInventory, take_inventory};
 use serde_json::{Value, json};
@@ -12,7 +13,13 @@ pub(super) struct Ls {
     #[command(flatten)]
     at: ObjectStoreArguments,
     /// How to print the listing
-    #[arg(short, long, value_enum, value_name = "FORMAT", default_value = "text")]
+    #[arg(
+        short,
+        long,
+        value_parser = flags::variant::<Format>(),
+        value_name = "FORMAT",
+        default_value = "text"
+    )]
     output: Format,
 }
 

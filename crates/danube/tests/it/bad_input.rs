@@ -154,9 +154,9 @@ async fn commands_report_invalid_input_with_one_error() {
         let ctl = |arguments: &[&str]| danube(&[&["ctl"], &admin[..], arguments].concat());
 
         assert_rejected(
-            &danube(&["produce", "-s", broker, "-t", "orders", "-m", "x"]),
+            &danube(&["produce", "-s", broker, "-t", "/orders", "-m", "x"]),
             2,
-            &["`orders`", "/namespace/topic"],
+            &["`/orders`", "/namespace/topic"],
         );
         assert_rejected(
             &danube(&["consume", "-s", broker, "-t", "/a//c", "-m", "s"]),

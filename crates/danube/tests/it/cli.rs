@@ -128,126 +128,60 @@ fn help_of_produce() {
             Usage: danube produce [OPTIONS]
 
             Options:
-              -s, --service-addr <URL>
-                      The broker's client address [default: with `ctl`, --endpoint or the context's address,
-                      else 127.0.0.1:6650]
-
-                      [env: DANUBE_SERVICE_ADDR=]
-
-              -n, --producer-name <NAME>
-                      The producer's name; reusing a name resumes that producer
-
-                      [default: danube_producer]
-
-              -t, --topic <TOPIC>
-                      The topic, created if it does not exist
-
-                      [default: /default/test_topic]
-
-              -m, --message <TEXT>
-                      The text to publish; JSON where an Avro or Protobuf schema encodes it
-
-              -f, --file <FILE>
-                      The file to publish, as it is; with an Avro, Protobuf or JSON schema, each JSON document
-                      in it is a message. Without --message and --file, each line of standard input that is not
-                      empty is a message
-
-                  --schema-subject <SUBJECT>
-                      Schema subject of the messages; JSON input is encoded with an Avro or Protobuf schema, and
-                      validated against any other
-
-                  --schema-version <N>
-                      Use this schema version [default: the latest]
-
-                  --schema-min-version <N>
-                      Use the latest schema version, which must be at least N
-
-                  --schema-file <FILE>
-                      Register this schema definition and use it; the subject defaults to the topic name with
-                      `-` for each `/`
-
-                  --schema-type <TYPE>
-                      Type of --schema-file: avro, json_schema, protobuf, string, number or bytes
-
-                  --no-validate
-                      Do not check payloads against a JSON, string or number schema before sending them
-
-                  --avro-json <FORM>
-                      The JSON form of Avro values: logical types as text (`natural`), as their underlying types
-                      (`underlying`), or the JSON encoding of the specification (`spec`)
-
-                      [default: natural]
-                      [possible values: natural, underlying, spec]
-
-              -a, --attributes <KEY=VALUE,…>
-                      Attributes, such as `source=app-1,priority=high`
-
-              -k, --key <KEY>
-                      The routing key: messages with the same key go to one partition, in order
-
-              -p, --partitions <N>
-                      Number of partitions to publish to [default: all of the topic's]
-
-              -c, --count <N>
-                      How many times to publish the text or file [default: once]
-
-              -i, --interval <MS>
-                      Pause between two messages, in milliseconds [default: 500; none for standard input]
-
-              -r, --reliable
-                      If the topic does not exist, create it as reliable: messages survive a crash
-
-              -o, --output <FORMAT>
-                      How to print the acknowledgement of each message
-
-                      Possible values:
-                      - text:  Human-readable text
-                      - json:  A JSON document
-                      - jsonl: One JSON document per line
-                      - yaml:  A YAML document
-
-                      [default: text]
-
-                  --wire <WIRE>
-                      Client protocol
-
-                      Possible values:
-                      - native:     The native protocol: streamed batches, `danube.stream.v1`
-                      - compatible: The compatible API: one RPC per message, as the upstream clients use
-
-                      [default: native]
-
-              -h, --help
-                      Print help (see a summary with '-h')
+              -n, --producer-name <NAME>      The producer's name; reusing a name resumes that producer
+                                              [default: danube_producer, with a unique suffix]
+              -t, --topic <TOPIC>             The topic, created if it does not exist [default:
+                                              /default/test_topic]
+              -m, --message <TEXT>            The text to publish; JSON where an Avro or Protobuf schema encodes
+                                              it
+              -f, --file <FILE>               The file to publish, as it is; with an Avro, Protobuf or JSON
+                                              schema, each JSON document in it is a message. Without --message
+                                              and --file, each line of standard input that is not empty is a
+                                              message
+                  --schema-subject <SUBJECT>  Schema subject of the messages; JSON input is encoded with an Avro
+                                              or Protobuf schema, and validated against any other
+                  --schema-version <N>        Use this schema version [default: the latest]
+                  --schema-min-version <N>    Use the latest schema version, which must be at least N
+                  --schema-file <FILE>        Register this schema definition and use it; the subject defaults
+                                              to the topic name with `-` for each `/`
+                  --schema-type <TYPE>        Type of --schema-file: avro, json_schema, protobuf, string, number
+                                              or bytes
+                  --no-validate               Do not check payloads against a JSON, string or number schema
+                                              before sending them
+                  --avro-json <FORM>          The JSON form of Avro values: logical types as text (`natural`),
+                                              as their underlying types (`underlying`), or the JSON encoding of
+                                              the specification (`spec`) [default: natural] [possible values:
+                                              natural, underlying, spec]
+              -a, --attributes <KEY=VALUE,…>  Attributes, such as `source=app-1,priority=high`; repeatable
+              -k, --key <KEY>                 The routing key: messages with the same key go to one partition,
+                                              in order
+              -p, --partitions <N>            Number of partitions to publish to [default: all of the topic's]
+              -c, --count <N>                 How many times to publish the text or file [default: once]
+              -i, --interval <MS>             Pause between two messages, in milliseconds [default: 500; none
+                                              for standard input]
+              -r, --reliable                  If the topic does not exist, create it as reliable: messages
+                                              survive a crash
+              -o, --output <FORMAT>           How to print the acknowledgement of each message [default: text]
+                                              [possible values: text, json, jsonl, yaml]
+                  --wire <WIRE>               Client protocol: streamed batches, or one RPC per message as the
+                                              upstream clients use [default: native] [possible values: native,
+                                              compatible]
+              -h, --help                      Print help
 
             Security:
-                  --tls
-                      Use TLS; implied by https:// and by the flags below
+                  --tls                Use TLS; implied by https:// and by the flags below [env: DANUBE_TLS=]
+                  --ca <FILE>          CA certificate that verifies the broker [default: the system's trust
+                                       store] [env: DANUBE_CA=]
+                  --cert <FILE>        Client certificate [env: DANUBE_CERT=]
+                  --tls-key <FILE>     Private key of the client certificate [env: DANUBE_KEY=]
+                  --token <TOKEN>      Authentication token; other users of this machine can see command lines
+                                       [env: DANUBE_TOKEN]
+                  --token-file <FILE>  File with the authentication token; reread on each use
 
-                      [env: DANUBE_TLS=]
-
-                  --ca <FILE>
-                      CA certificate that verifies the broker [default: the system's trust store]
-
-                      [env: DANUBE_CA=]
-
-                  --cert <FILE>
-                      Client certificate
-
-                      [env: DANUBE_CERT=]
-
-                  --tls-key <FILE>
-                      Private key of the client certificate
-
-                      [env: DANUBE_KEY=]
-
-                  --token <TOKEN>
-                      Authentication token; other users of this machine can see command lines
-
-                      [env: DANUBE_TOKEN]
-
-                  --token-file <FILE>
-                      File with the authentication token; reread on each use"#]],
+            Connection:
+              -s, --service-addr <URL>  The broker's client address [default: with `ctl`, --endpoint or the
+                                        context's address, else 127.0.0.1:6650] [env: DANUBE_SERVICE_ADDR=]
+                                        [alias: --endpoint]"#]],
     );
 }
 
@@ -261,128 +195,58 @@ fn help_of_consume() {
             Usage: danube consume [OPTIONS]
 
             Options:
-              -s, --service-addr <URL>
-                      The broker's client address [default: with `ctl`, --endpoint or the context's address,
-                      else 127.0.0.1:6650]
-
-                      [env: DANUBE_SERVICE_ADDR=]
-
-              -t, --topic <TOPIC>
-                      The topic, or a pattern such as '/tenants/*/jobs' or '/agents/**' that also matches topics
-                      created later
-
-                      [default: /default/test_topic]
-
-              -n, --consumer <NAME>
-                      The consumer's name; replaces a connected consumer of the same name
-
-                      [default: danube_consumer]
-                      [alias: --consumer-name]
-
-              -m, --subscription <NAME>
-                      The subscription, created if missing (-s is the broker address) [default: danube_sub, or
-                      none with --from]
-
-                  --from <POSITION>
-                      Start position: earliest, latest, offset:N or time:RFC3339. Without --subscription, reads
-                      from there without creating one; with it, sets where a new subscription starts
-
-                  --subscription-type <TYPE>
-                      How messages are distributed among the subscription's consumers
-
-                      Possible values:
-                      - exclusive:  A single consumer receives all messages in order
-                      - shared:     Messages go to the consumers in round-robin order
-                      - fail-over:  The oldest consumer receives all messages; the next takes over when it
-                        disconnects
-                      - key-shared: Each key belongs to one consumer, with one message per key in flight
-
-                      [default: shared]
-                      [alias: --sub-type]
-
-                  --key-filter <PATTERN>
-                      key-shared: receive only keys that match; may be given several times
-
-                  --in-flight-max <N>
-                      Maximum unacknowledged messages per topic, over all consumers of the subscription
-
-              -l, --count <N>
-                      Stop after this many messages; 0 is unlimited
-
-                      [default: 0]
-                      [alias: --limit]
-
-                  --timeout <SECONDS>
-                      Stop after this many seconds without a message
-
-              -o, --output <FORMAT>
-                      How to print messages
-
-                      Possible values:
-                      - text:  Human-readable text
-                      - json:  A JSON document
-                      - jsonl: One JSON document per line
-                      - yaml:  A YAML document
-
-                      [default: text]
-
-                  --no-ack
-                      Do not acknowledge: all messages stay with the subscription
-
-                  --nack [<REASON>]
-                      Nack each message with this reason; it is redelivered according to the subscription's
-                      failure policy
-
-                  --no-decode
-                      Print raw payloads instead of decoding Avro and Protobuf
-
-                  --avro-json <FORM>
-                      The JSON form of Avro values: logical types as text (`natural`), as their underlying types
-                      (`underlying`), or the JSON encoding of the specification (`spec`)
-
-                      [default: natural]
-                      [possible values: natural, underlying, spec]
-
-                  --wire <WIRE>
-                      Client protocol
-
-                      Possible values:
-                      - native:     The native protocol: streamed batches, `danube.stream.v1`
-                      - compatible: The compatible API: one RPC per message, as the upstream clients use
-
-                      [default: native]
-
-              -h, --help
-                      Print help (see a summary with '-h')
+              -t, --topic <TOPIC>             The topic, or a pattern such as '/tenants/*/jobs' or '/agents/**'
+                                              that also matches topics created later [default:
+                                              /default/test_topic]
+              -n, --consumer <NAME>           The consumer's name; replaces a connected consumer of the same
+                                              name [default: danube_consumer, with a unique suffix] [alias:
+                                              --consumer-name]
+              -m, --subscription <NAME>       The subscription, created if missing (-s is the broker address)
+                                              [default: danube_sub, or none with --from]
+                  --from <POSITION>           Start position: earliest, latest, offset:N or a time such as -1h.
+                                              Without --subscription, reads from there without creating one;
+                                              with it, sets where a new subscription starts
+                  --subscription-type <TYPE>  Who receives a message: the only consumer (exclusive), each in
+                                              turn (shared), the oldest (fail-over), or the one that owns its
+                                              key (key-shared) [default: shared] [alias: --sub-type] [possible
+                                              values: exclusive, shared, fail-over, key-shared]
+                  --key-filter <PATTERN>      key-shared: receive only keys that match; may be given several
+                                              times
+                  --in-flight-max <N>         Maximum unacknowledged messages per topic, over all consumers of
+                                              the subscription
+              -l, --count <N>                 Stop after this many messages; 0 is unlimited [default: 0] [alias:
+                                              --limit]
+                  --timeout <DURATION>        Stop after this long without a message, such as 500ms or 2m; a
+                                              bare number is seconds
+              -o, --output <FORMAT>           How to print messages [default: text] [possible values: text,
+                                              json, jsonl, yaml]
+                  --no-ack                    Do not acknowledge: all messages stay with the subscription
+                  --nack [<REASON>]           Nack each message with this reason; it is redelivered according to
+                                              the subscription's failure policy
+                  --no-decode                 Print raw payloads instead of decoding Avro and Protobuf
+                  --avro-json <FORM>          The JSON form of Avro values: logical types as text (`natural`),
+                                              as their underlying types (`underlying`), or the JSON encoding of
+                                              the specification (`spec`) [default: natural] [possible values:
+                                              natural, underlying, spec]
+                  --wire <WIRE>               Client protocol: streamed batches, or one RPC per message as the
+                                              upstream clients use [default: native] [possible values: native,
+                                              compatible]
+              -h, --help                      Print help
 
             Security:
-                  --tls
-                      Use TLS; implied by https:// and by the flags below
+                  --tls                Use TLS; implied by https:// and by the flags below [env: DANUBE_TLS=]
+                  --ca <FILE>          CA certificate that verifies the broker [default: the system's trust
+                                       store] [env: DANUBE_CA=]
+                  --cert <FILE>        Client certificate [env: DANUBE_CERT=]
+                  --tls-key <FILE>     Private key of the client certificate [env: DANUBE_KEY=]
+                  --token <TOKEN>      Authentication token; other users of this machine can see command lines
+                                       [env: DANUBE_TOKEN]
+                  --token-file <FILE>  File with the authentication token; reread on each use
 
-                      [env: DANUBE_TLS=]
-
-                  --ca <FILE>
-                      CA certificate that verifies the broker [default: the system's trust store]
-
-                      [env: DANUBE_CA=]
-
-                  --cert <FILE>
-                      Client certificate
-
-                      [env: DANUBE_CERT=]
-
-                  --tls-key <FILE>
-                      Private key of the client certificate
-
-                      [env: DANUBE_KEY=]
-
-                  --token <TOKEN>
-                      Authentication token; other users of this machine can see command lines
-
-                      [env: DANUBE_TOKEN]
-
-                  --token-file <FILE>
-                      File with the authentication token; reread on each use"#]],
+            Connection:
+              -s, --service-addr <URL>  The broker's client address [default: with `ctl`, --endpoint or the
+                                        context's address, else 127.0.0.1:6650] [env: DANUBE_SERVICE_ADDR=]
+                                        [alias: --endpoint]"#]],
     );
 }
 
@@ -397,7 +261,7 @@ fn help_of_ctl() {
 
             Commands:
               topics      Manage topics and their subscriptions
-              tasks       Inspect, cancel, park and schedule tasks
+              tasks       Submit, inspect, retry, cancel, park and schedule tasks
               templates   Manage templates for topics that are created on first use
               namespaces  Manage namespaces, which group topics
               schemas     Manage schema subjects, their versions and compatibility rules
@@ -420,61 +284,29 @@ fn help_of_ctl() {
               help        Print this message or the help of the given subcommand(s)
 
             Options:
-                  --endpoint <URL>
-                      The broker's address [default: the context's address, else 127.0.0.1:6650]
+              -h, --help  Print help
 
-                      [env: DANUBE_ADMIN_ENDPOINT=]
+            Connection:
+                  --endpoint <URL>  The broker's address [default: the context's address, else 127.0.0.1:6650]
+                                    [env: DANUBE_ADMIN_ENDPOINT=]
+                  --context <NAME>  The cluster to connect to, by its name in the context file [env:
+                                    DANUBE_CONTEXT=]
 
-                  --context <NAME>
-                      The cluster to connect to, by its name in the context file
-
-                      [env: DANUBE_CONTEXT=]
-
-              -o, --output <FORMAT>
-                      How to print the result
-
-                      Possible values:
-                      - text:  Human-readable text
-                      - json:  A JSON document
-                      - jsonl: One JSON document per line
-                      - yaml:  A YAML document
-
-                      [default: text]
-
-                  --watch[=<SECONDS>]
-                      Poll every SECONDS and print the result whenever it changes
-
-              -h, --help
-                      Print help (see a summary with '-h')
+            Output:
+              -o, --output <FORMAT>    How to print the result [default: text] [possible values: text, json,
+                                       jsonl, yaml]
+                  --watch[=<SECONDS>]  Poll every SECONDS and print the result whenever it changes
 
             Security:
-                  --tls
-                      Use TLS; implied by https:// and by the flags below
-
-                      [env: DANUBE_ADMIN_TLS=]
-
-                  --ca <FILE>
-                      CA certificate that verifies the broker [default: the system's trust store]
-
-                      [env: DANUBE_ADMIN_CA=]
-
-                  --cert <FILE>
-                      Client certificate
-
-                      [env: DANUBE_ADMIN_CERT=]
-
-                  --tls-key <FILE>
-                      Private key of the client certificate
-
-                      [env: DANUBE_ADMIN_KEY=]
-
-                  --token <TOKEN>
-                      Authentication token; other users of this machine can see command lines
-
-                      [env: DANUBE_ADMIN_TOKEN]
-
-                  --token-file <FILE>
-                      File with the authentication token; reread on each use"#]],
+                  --tls                Use TLS; implied by https:// and by the flags below [env:
+                                       DANUBE_ADMIN_TLS=]
+                  --ca <FILE>          CA certificate that verifies the broker [default: the system's trust
+                                       store] [env: DANUBE_ADMIN_CA=]
+                  --cert <FILE>        Client certificate [env: DANUBE_ADMIN_CERT=]
+                  --tls-key <FILE>     Private key of the client certificate [env: DANUBE_ADMIN_KEY=]
+                  --token <TOKEN>      Authentication token; other users of this machine can see command lines
+                                       [env: DANUBE_ADMIN_TOKEN]
+                  --token-file <FILE>  File with the authentication token; reread on each use"#]],
     );
     help(
         &["ctl", "topics"],
@@ -532,61 +364,29 @@ fn help_of_ctl() {
               help                   Print this message or the help of the given subcommand(s)
 
             Options:
-                  --endpoint <URL>
-                      The broker's address [default: the context's address, else 127.0.0.1:6650]
+              -h, --help  Print help
 
-                      [env: DANUBE_ADMIN_ENDPOINT=]
+            Connection:
+                  --endpoint <URL>  The broker's address [default: the context's address, else 127.0.0.1:6650]
+                                    [env: DANUBE_ADMIN_ENDPOINT=]
+                  --context <NAME>  The cluster to connect to, by its name in the context file [env:
+                                    DANUBE_CONTEXT=]
 
-                  --context <NAME>
-                      The cluster to connect to, by its name in the context file
-
-                      [env: DANUBE_CONTEXT=]
-
-              -o, --output <FORMAT>
-                      How to print the result
-
-                      Possible values:
-                      - text:  Human-readable text
-                      - json:  A JSON document
-                      - jsonl: One JSON document per line
-                      - yaml:  A YAML document
-
-                      [default: text]
-
-                  --watch[=<SECONDS>]
-                      Poll every SECONDS and print the result whenever it changes
-
-              -h, --help
-                      Print help (see a summary with '-h')
+            Output:
+              -o, --output <FORMAT>    How to print the result [default: text] [possible values: text, json,
+                                       jsonl, yaml]
+                  --watch[=<SECONDS>]  Poll every SECONDS and print the result whenever it changes
 
             Security:
-                  --tls
-                      Use TLS; implied by https:// and by the flags below
-
-                      [env: DANUBE_ADMIN_TLS=]
-
-                  --ca <FILE>
-                      CA certificate that verifies the broker [default: the system's trust store]
-
-                      [env: DANUBE_ADMIN_CA=]
-
-                  --cert <FILE>
-                      Client certificate
-
-                      [env: DANUBE_ADMIN_CERT=]
-
-                  --tls-key <FILE>
-                      Private key of the client certificate
-
-                      [env: DANUBE_ADMIN_KEY=]
-
-                  --token <TOKEN>
-                      Authentication token; other users of this machine can see command lines
-
-                      [env: DANUBE_ADMIN_TOKEN]
-
-                  --token-file <FILE>
-                      File with the authentication token; reread on each use"#]],
+                  --tls                Use TLS; implied by https:// and by the flags below [env:
+                                       DANUBE_ADMIN_TLS=]
+                  --ca <FILE>          CA certificate that verifies the broker [default: the system's trust
+                                       store] [env: DANUBE_ADMIN_CA=]
+                  --cert <FILE>        Client certificate [env: DANUBE_ADMIN_CERT=]
+                  --tls-key <FILE>     Private key of the client certificate [env: DANUBE_ADMIN_KEY=]
+                  --token <TOKEN>      Authentication token; other users of this machine can see command lines
+                                       [env: DANUBE_ADMIN_TOKEN]
+                  --token-file <FILE>  File with the authentication token; reread on each use"#]],
     );
     help(
         &["ctl", "topics", "create"],
@@ -596,99 +396,49 @@ fn help_of_ctl() {
             Usage: danube ctl topics create [OPTIONS] <TOPIC>
 
             Arguments:
-              <TOPIC>
-                      Topic name: `/namespace/topic`, `namespace/topic`, or `topic` within --namespace
+              <TOPIC>  Topic name: `/namespace/topic`, `namespace/topic`, or `topic` within --namespace
 
             Options:
-                  --endpoint <URL>
-                      The broker's address [default: the context's address, else 127.0.0.1:6650]
+                  --namespace <NAMESPACE>         Namespace to use if the topic name does not include one
+                                                  [default: default]
+                  --intent <INTENT>               What the topic is for; selects the defaults for delivery,
+                                                  durability, retries and retention [possible values: realtime,
+                                                  event_stream, task_queue, audit_log]
+                  --partitions <N>                Number of partitions; 0 creates an unpartitioned topic
+                  --dispatch-strategy <STRATEGY>  Whether messages are stored (reliable) or only reach connected
+                                                  consumers; --intent sets it [default: non_reliable] [possible
+                                                  values: non_reliable, reliable]
+                  --persistence <LEVEL>           Where a publish is stored before it is acknowledged: on the
+                                                  broker's disk (wal), also copied shortly after (wal_shipped),
+                                                  or on a majority of the replicas or in remote storage (tier,
+                                                  also spelled replicated) [possible values: wal, wal_shipped,
+                                                  wal_buffered, tier]
+                  --schema-subject <SUBJECT>      Schema subject that the topic's messages must match
+                  --if-not-exists                 Succeed without changes if the topic already exists, whatever
+                                                  its settings
+              -h, --help                          Print help
 
-                      [env: DANUBE_ADMIN_ENDPOINT=]
+            Connection:
+                  --endpoint <URL>  The broker's address [default: the context's address, else 127.0.0.1:6650]
+                                    [env: DANUBE_ADMIN_ENDPOINT=]
+                  --context <NAME>  The cluster to connect to, by its name in the context file [env:
+                                    DANUBE_CONTEXT=]
 
-                  --namespace <NAMESPACE>
-                      Namespace to use if the topic name does not include one
-
-                      [default: default]
-
-                  --context <NAME>
-                      The cluster to connect to, by its name in the context file
-
-                      [env: DANUBE_CONTEXT=]
-
-                  --intent <INTENT>
-                      What the topic is for; selects the defaults for delivery, durability, retries and
-                      retention
-
-                      [possible values: realtime, event_stream, task_queue, audit_log]
-
-              -o, --output <FORMAT>
-                      How to print the result
-
-                      Possible values:
-                      - text:  Human-readable text
-                      - json:  A JSON document
-                      - jsonl: One JSON document per line
-                      - yaml:  A YAML document
-
-                      [default: text]
-
-                  --partitions <N>
-                      Number of partitions; 0 creates an unpartitioned topic
-
-                  --dispatch-strategy <STRATEGY>
-                      Delivery mode; not needed with --intent, which sets it [default: non_reliable]
-
-                      Possible values:
-                      - non_reliable: From memory, to the consumers that are connected now
-                      - reliable:     From the log, at least once
-
-                  --watch[=<SECONDS>]
-                      Poll every SECONDS and print the result whenever it changes
-
-                  --persistence <LEVEL>
-                      Where a publish is stored before it is acknowledged: on the broker's disk (wal), also
-                      copied shortly after (wal_shipped), or on a majority of the replicas or in remote storage
-                      (tier, also spelled replicated)
-
-                      [possible values: wal, wal_shipped, wal_buffered, tier]
-
-                  --schema-subject <SUBJECT>
-                      Schema subject that the topic's messages must match
-
-                  --if-not-exists
-                      Succeed without changes if the topic already exists, whatever its settings
-
-              -h, --help
-                      Print help (see a summary with '-h')
+            Output:
+              -o, --output <FORMAT>    How to print the result [default: text] [possible values: text, json,
+                                       jsonl, yaml]
+                  --watch[=<SECONDS>]  Poll every SECONDS and print the result whenever it changes
 
             Security:
-                  --tls
-                      Use TLS; implied by https:// and by the flags below
-
-                      [env: DANUBE_ADMIN_TLS=]
-
-                  --ca <FILE>
-                      CA certificate that verifies the broker [default: the system's trust store]
-
-                      [env: DANUBE_ADMIN_CA=]
-
-                  --cert <FILE>
-                      Client certificate
-
-                      [env: DANUBE_ADMIN_CERT=]
-
-                  --tls-key <FILE>
-                      Private key of the client certificate
-
-                      [env: DANUBE_ADMIN_KEY=]
-
-                  --token <TOKEN>
-                      Authentication token; other users of this machine can see command lines
-
-                      [env: DANUBE_ADMIN_TOKEN]
-
-                  --token-file <FILE>
-                      File with the authentication token; reread on each use"#]],
+                  --tls                Use TLS; implied by https:// and by the flags below [env:
+                                       DANUBE_ADMIN_TLS=]
+                  --ca <FILE>          CA certificate that verifies the broker [default: the system's trust
+                                       store] [env: DANUBE_ADMIN_CA=]
+                  --cert <FILE>        Client certificate [env: DANUBE_ADMIN_CERT=]
+                  --tls-key <FILE>     Private key of the client certificate [env: DANUBE_ADMIN_KEY=]
+                  --token <TOKEN>      Authentication token; other users of this machine can see command lines
+                                       [env: DANUBE_ADMIN_TOKEN]
+                  --token-file <FILE>  File with the authentication token; reread on each use"#]],
     );
     help(
         &["ctl", "topics", "set-failure-policy"],
@@ -699,103 +449,48 @@ fn help_of_ctl() {
             Usage: danube ctl topics set-failure-policy [OPTIONS] --subscription <NAME> <--max-redelivery-count <N>|--ack-timeout-ms <MS>|--base-redelivery-delay-ms <MS>|--max-redelivery-delay-ms <MS>|--backoff-strategy <STRATEGY>|--dead-letter-topic <TOPIC>|--poison-policy <POLICY>> <TOPIC>
 
             Arguments:
-              <TOPIC>
-                      Topic name: `/namespace/topic`, `namespace/topic`, or `topic` within --namespace
+              <TOPIC>  Topic name: `/namespace/topic`, `namespace/topic`, or `topic` within --namespace
 
             Options:
-                  --endpoint <URL>
-                      The broker's address [default: the context's address, else 127.0.0.1:6650]
+                  --namespace <NAMESPACE>          Namespace to use if the topic name does not include one
+                                                   [default: default]
+              -s, --subscription <NAME>            Subscription name
+                  --max-redelivery-count <N>       Maximum number of redeliveries after the first delivery
+                  --ack-timeout-ms <MS>            How long a consumer may hold a message without acknowledging
+                                                   it, in milliseconds
+                  --base-redelivery-delay-ms <MS>  Delay before the first redelivery, in milliseconds
+                  --max-redelivery-delay-ms <MS>   Maximum delay before a redelivery, in milliseconds
+                  --backoff-strategy <STRATEGY>    How the redelivery delay grows: not at all, or by doubling
+                                                   [possible values: fixed, exponential]
+                  --dead-letter-topic <TOPIC>      Topic that receives messages that have exhausted their
+                                                   redeliveries
+                  --poison-policy <POLICY>         What to do with a message that has exhausted its
+                                                   redeliveries: move it to the dead-letter topic, keep it and
+                                                   block the messages behind it, or drop it [possible values:
+                                                   dead_letter, block, drop]
+              -h, --help                           Print help
 
-                      [env: DANUBE_ADMIN_ENDPOINT=]
+            Connection:
+                  --endpoint <URL>  The broker's address [default: the context's address, else 127.0.0.1:6650]
+                                    [env: DANUBE_ADMIN_ENDPOINT=]
+                  --context <NAME>  The cluster to connect to, by its name in the context file [env:
+                                    DANUBE_CONTEXT=]
 
-                  --namespace <NAMESPACE>
-                      Namespace to use if the topic name does not include one
-
-                      [default: default]
-
-                  --context <NAME>
-                      The cluster to connect to, by its name in the context file
-
-                      [env: DANUBE_CONTEXT=]
-
-              -s, --subscription <NAME>
-                      Subscription name
-
-                  --max-redelivery-count <N>
-                      Maximum number of redeliveries after the first delivery
-
-              -o, --output <FORMAT>
-                      How to print the result
-
-                      Possible values:
-                      - text:  Human-readable text
-                      - json:  A JSON document
-                      - jsonl: One JSON document per line
-                      - yaml:  A YAML document
-
-                      [default: text]
-
-                  --ack-timeout-ms <MS>
-                      How long a consumer may hold a message without acknowledging it, in milliseconds
-
-                  --watch[=<SECONDS>]
-                      Poll every SECONDS and print the result whenever it changes
-
-                  --base-redelivery-delay-ms <MS>
-                      Delay before the first redelivery, in milliseconds
-
-                  --max-redelivery-delay-ms <MS>
-                      Maximum delay before a redelivery, in milliseconds
-
-                  --backoff-strategy <STRATEGY>
-                      How the redelivery delay grows
-
-                      Possible values:
-                      - fixed:       The same delay each time
-                      - exponential: Double the delay each time
-
-                  --dead-letter-topic <TOPIC>
-                      Topic that receives messages that have exhausted their redeliveries
-
-                  --poison-policy <POLICY>
-                      What to do with a message that has exhausted its redeliveries
-
-                      Possible values:
-                      - dead_letter: Move the message to the dead-letter topic
-                      - block:       Keep the message and block the messages behind it
-                      - drop:        Drop the message
-
-              -h, --help
-                      Print help (see a summary with '-h')
+            Output:
+              -o, --output <FORMAT>    How to print the result [default: text] [possible values: text, json,
+                                       jsonl, yaml]
+                  --watch[=<SECONDS>]  Poll every SECONDS and print the result whenever it changes
 
             Security:
-                  --tls
-                      Use TLS; implied by https:// and by the flags below
-
-                      [env: DANUBE_ADMIN_TLS=]
-
-                  --ca <FILE>
-                      CA certificate that verifies the broker [default: the system's trust store]
-
-                      [env: DANUBE_ADMIN_CA=]
-
-                  --cert <FILE>
-                      Client certificate
-
-                      [env: DANUBE_ADMIN_CERT=]
-
-                  --tls-key <FILE>
-                      Private key of the client certificate
-
-                      [env: DANUBE_ADMIN_KEY=]
-
-                  --token <TOKEN>
-                      Authentication token; other users of this machine can see command lines
-
-                      [env: DANUBE_ADMIN_TOKEN]
-
-                  --token-file <FILE>
-                      File with the authentication token; reread on each use"#]],
+                  --tls                Use TLS; implied by https:// and by the flags below [env:
+                                       DANUBE_ADMIN_TLS=]
+                  --ca <FILE>          CA certificate that verifies the broker [default: the system's trust
+                                       store] [env: DANUBE_ADMIN_CA=]
+                  --cert <FILE>        Client certificate [env: DANUBE_ADMIN_CERT=]
+                  --tls-key <FILE>     Private key of the client certificate [env: DANUBE_ADMIN_KEY=]
+                  --token <TOKEN>      Authentication token; other users of this machine can see command lines
+                                       [env: DANUBE_ADMIN_TOKEN]
+                  --token-file <FILE>  File with the authentication token; reread on each use"#]],
     );
 }
 
@@ -832,126 +527,46 @@ fn help_of_bench() {
             Usage: danube bench publish [OPTIONS]
 
             Options:
-              -s, --service-addr <URL>
-                      The broker's client address [default: with `ctl`, --endpoint or the context's address,
-                      else 127.0.0.1:6650]
+              -t, --topic <TOPIC>      The topic [default: a new topic]
+                  --reliable           Create the topic as reliable; this is the default
+                  --non-reliable       Create the topic as non-reliable
+                  --intent <INTENT>    Create the topic with this intent: realtime (in memory), event_stream
+                                       (survives a crash), task_queue or audit_log (survive a power loss)
+                  --endpoint <URL>     The broker's admin address, if it has a separate one [env:
+                                       DANUBE_ADMIN_ENDPOINT=]
+                  --wire <WIRE>        Client protocol: streamed batches, or one RPC per message as the upstream
+                                       clients use [default: native] [possible values: native, compatible]
+                  --pid <PID>          The broker's process id, for reporting its CPU time and memory [default:
+                                       the local process that listens on the client address]
+                  --count <N>          Number of messages
+                  --seconds <SECONDS>  Duration of the run [default: 10]
+                  --size <BYTES>       Size of a payload, in bytes [default: 1024]
+                  --in-flight <N>      Messages in flight, over all connections together [default: 128]
+                  --connections <N>    Number of publishing connections [default: 1]
+                  --batch <N>          Native protocol: send batches of this many messages, lingering briefly to
+                                       fill them [default: send what is queued, without lingering]
+                  --warm-up <N>        Number of warm-up messages sent before measuring [default: 5000]
+              -o, --output <FORMAT>    How to print the report [default: text] [possible values: text, json,
+                                       jsonl, yaml]
+                  --topics <N>         Publish to this many new topics in round-robin order [default: 1]
+                  --compare-echo       Measure a bare gRPC echo first, with the same load, and print the ratio
+                  --compare-schema     Alternate between a plain topic and one that enforces a schema, and print
+                                       the ratio
+              -h, --help               Print help
 
-                      [env: DANUBE_SERVICE_ADDR=]
-
-              -t, --topic <TOPIC>
-                      The topic [default: a new topic]
-
-                  --reliable
-                      Create the topic as reliable; this is the default
-
-                  --non-reliable
-                      Create the topic as non-reliable
-
-                  --intent <INTENT>
-                      Create the topic with this intent: realtime (in memory), event_stream (survives a crash),
-                      task_queue or audit_log (survive a power loss)
-
-                  --endpoint <URL>
-                      The broker's admin address, if it has a separate one
-
-                      [env: DANUBE_ADMIN_ENDPOINT=]
-
-                  --wire <WIRE>
-                      Client protocol
-
-                      Possible values:
-                      - native:     The native protocol: streamed batches, `danube.stream.v1`
-                      - compatible: The compatible API: one RPC per message, as the upstream clients use
-
-                      [default: native]
-
-                  --pid <PID>
-                      The broker's process id, for reporting its CPU time and memory [default: the local process
-                      that listens on the client address]
-
-                  --count <N>
-                      Number of messages
-
-                  --seconds <SECONDS>
-                      Duration of the run [default: 10]
-
-                  --size <BYTES>
-                      Size of a payload, in bytes
-
-                      [default: 1024]
-
-                  --in-flight <N>
-                      Messages in flight, over all connections together
-
-                      [default: 128]
-
-                  --connections <N>
-                      Number of publishing connections
-
-                      [default: 1]
-
-                  --batch <N>
-                      Native protocol: send batches of this many messages, lingering briefly to fill them
-                      [default: send what is queued, without lingering]
-
-                  --warm-up <N>
-                      Number of warm-up messages sent before measuring
-
-                      [default: 5000]
-
-              -o, --output <FORMAT>
-                      How to print the report
-
-                      Possible values:
-                      - text:  Human-readable text
-                      - json:  A JSON document
-                      - jsonl: One JSON document per line
-                      - yaml:  A YAML document
-
-                      [default: text]
-
-                  --topics <N>
-                      Publish to this many new topics in round-robin order
-
-                      [default: 1]
-
-                  --compare-echo
-                      Measure a bare gRPC echo first, with the same load, and print the ratio
-
-                  --compare-schema
-                      Alternate between a plain topic and one that enforces a schema, and print the ratio
-
-              -h, --help
-                      Print help (see a summary with '-h')
+            Connection:
+              -s, --service-addr <URL>  The broker's client address [default: with `ctl`, --endpoint or the
+                                        context's address, else 127.0.0.1:6650] [env: DANUBE_SERVICE_ADDR=]
 
             Security:
-                  --tls
-                      Use TLS; implied by https:// and by the flags below
-
-                      [env: DANUBE_TLS=]
-
-                  --ca <FILE>
-                      CA certificate that verifies the broker [default: the system's trust store]
-
-                      [env: DANUBE_CA=]
-
-                  --cert <FILE>
-                      Client certificate
-
-                      [env: DANUBE_CERT=]
-
-                  --tls-key <FILE>
-                      Private key of the client certificate
-
-                      [env: DANUBE_KEY=]
-
-                  --token <TOKEN>
-                      Authentication token; other users of this machine can see command lines
-
-                      [env: DANUBE_TOKEN]
-
-                  --token-file <FILE>
-                      File with the authentication token; reread on each use"#]],
+                  --tls                Use TLS; implied by https:// and by the flags below [env: DANUBE_TLS=]
+                  --ca <FILE>          CA certificate that verifies the broker [default: the system's trust
+                                       store] [env: DANUBE_CA=]
+                  --cert <FILE>        Client certificate [env: DANUBE_CERT=]
+                  --tls-key <FILE>     Private key of the client certificate [env: DANUBE_KEY=]
+                  --token <TOKEN>      Authentication token; other users of this machine can see command lines
+                                       [env: DANUBE_TOKEN]
+                  --token-file <FILE>  File with the authentication token; reread on each use"#]],
     );
 }
 
@@ -986,7 +601,7 @@ fn wrong_flags_are_usage_errors() {
     usage_error(&["produce", "-m", "x", "-f", "y"], "cannot be used with");
     usage_error(&["produce", "-m", "x", "-a", "novalue"], "key=value");
     usage_error(&["produce", "-m", "x", "-p", "0"], "--partitions");
-    usage_error(&["produce", "-m", "x", "-t", "jobs"], "/namespace/topic");
+    usage_error(&["produce", "-m", "x", "-t", "/jobs"], "/namespace/topic");
     usage_error(&["produce", "-f", "/no/such/file"], "/no/such/file");
     usage_error(&["produce", "-m", "x", "-s", "http://h:1", "--token", "t"], "in the clear");
     usage_error(&["ctl", "topics", "create", "a b"], "`/default/a b`");

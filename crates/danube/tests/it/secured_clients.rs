@@ -87,3 +87,33 @@ fn tls_and_authentication_errors_state_the_remedy() {
         }
     }
 }
+
+#[test]
+fn a_tenant_publishes_to_its_own_namespace_and_gets_the_task_id() {
+    let secured = Secured::start();
+    let at = &secured.node.addresses().broker;
+    let (ca, token) = (secured.file("ca.pem"), secured.file("bootstrap_admin.token"));
+    let ok = |line: &str| secured.ok(line, &[]);
+    ok(&format!("ctl context set home {at} --ca {ca} --token-file {token}"));
+    ok("ctl namespaces create shop");
+    ok("ctl topics create /shop/jobs --intent task_queue --partitions 2");
+    ok("ctl topics create /default/jobs --intent task_queue");
+    for (offset, role) in ["producer", "admin"].into_iter().enumerate() {
+        ok(&format!(
+            "ctl security bindings create {role} --principal-type service_account \
+             --principal-name {role} --roles {role} --scope namespace --resource shop"
+        ));
+        let token = ok(&format!("ctl security tokens issue --subject {role}"));
+        let publish = |topic: &str| {
+            secured.run(&format!("ctl topics publish {topic} -m x -o json --token {token}"), &[])
+        };
+        let own = publish("/shop/jobs");
+        assert!(
+            own.stdout.contains(&format!("\"task\": \"/shop/jobs-part-0@{offset}\"")),
+            "{own:?}"
+        );
+        assert_eq!(publish("/default/jobs").code, 1);
+        assert_eq!(publish("/shop/missing").code, 1);
+    }
+    assert!(!ok("ctl topics list --namespace shop").contains("missing"));
+}

@@ -3,6 +3,7 @@
 use crate::args::topic_name;
 use crate::channel::{self, call};
 use crate::error::OpError;
+use crate::flags::{self, Unit};
 use crate::operation::{Operation, Output, Spec};
 use crate::session::Session;
 use crate::view::Table;
@@ -41,7 +42,12 @@ pub struct Figures {
     #[arg(long, value_name = "TOPIC", conflicts_with = "metrics")]
     topic: Option<String>,
     /// Length of the history to show, in seconds
-    #[arg(long, value_name = "SECONDS", default_value_t = WINDOW_DEFAULT, value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(
+        long,
+        value_name = "SECONDS",
+        default_value_t = WINDOW_DEFAULT,
+        value_parser = flags::quantity(Unit::Seconds, clap::value_parser!(u32).range(1..))
+    )]
     window: u32,
     /// ID of the broker that you expect to reach; the command fails if another broker responds
     #[arg(long, value_name = "ID")]

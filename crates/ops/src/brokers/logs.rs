@@ -2,11 +2,13 @@
 
 use crate::channel::{self, call};
 use crate::error::OpError;
+use crate::flags;
 use crate::operation::{Operation, Output, Spec};
 use crate::session::Session;
 use crate::view::one_line;
 use danube_catalog::access::{self, Effect};
 use danube_core::WallMs;
+use danube_core::input;
 use danube_core::position::Rfc3339;
 use danube_wire::proto::danube_admin::{GetBrokerLogsRequest, LogEntry};
 use schemars::JsonSchema;
@@ -19,7 +21,11 @@ const LIMIT_DEFAULT: u32 = 100;
 #[derive(Debug, clap::Args)]
 pub struct Logs {
     /// Lowest severity to show
-    #[arg(long, value_name = "LEVEL", value_parser = ["error", "warn", "info", "debug", "trace"], ignore_case = true)]
+    #[arg(
+        long,
+        value_name = "LEVEL",
+        value_parser = flags::one_of(["error", "warn", "info", "debug", "trace"])
+    )]
     level: Option<String>,
     /// Show only lines from modules whose path starts with this, such as danube_broker
     #[arg(long, value_name = "MODULE", default_value = "")]
@@ -27,8 +33,8 @@ pub struct Logs {
     /// Show only lines with this text in the message or a field (case-insensitive)
     #[arg(long, value_name = "TEXT", default_value = "")]
     contains: String,
-    /// Show only lines from this time on, such as 2026-11-30T12:00:00Z
-    #[arg(long, value_name = "TIME")]
+    /// Show only lines from this time on, such as -10m or 2026-11-30T12:00:00Z
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
     since: Option<String>,
     /// Maximum number of lines; the most recent are shown
     #[arg(long, value_name = "COUNT", default_value_t = LIMIT_DEFAULT, value_parser = clap::value_parser!(u32).range(1..))]
@@ -65,12 +71,13 @@ impl Operation for Logs {
     };
 
     async fn run(self, session: &Session) -> Result<BrokerLogRows, OpError> {
-        let since = self.since.as_deref().map(str::parse::<Rfc3339>).transpose()?;
+        let since =
+            self.since.as_deref().map(|text| input::time(text, Some(flags::now()))).transpose()?;
         let request = GetBrokerLogsRequest {
             level: self.level.unwrap_or_default(),
             target: self.target,
             contains: self.contains,
-            since_ms: since.map_or(0, |Rfc3339(at)| at.0),
+            since_ms: since.map_or(0, |at| at.0),
             limit: self.limit,
         };
         let mut brokers = session.brokers().await?;

@@ -2,6 +2,7 @@
 
 use crate::channel::{self, call_within};
 use crate::error::OpError;
+use crate::flags::{self, Unit};
 use crate::operation::{Operation, Output, Spec};
 use crate::session::Session;
 use danube_catalog::access::{self, Effect};
@@ -32,7 +33,12 @@ pub struct Unload {
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     namespaces_exclude: Vec<String>,
     /// How long to wait for the topics to move
-    #[arg(long, value_name = "SECONDS", default_value_t = 60)]
+    #[arg(
+        long,
+        value_name = "SECONDS",
+        default_value_t = 60,
+        value_parser = flags::quantity(Unit::Seconds, clap::value_parser!(u32))
+    )]
     timeout_seconds: u32,
 }
 

@@ -2,6 +2,7 @@
 
 use crate::channel::{self, call};
 use crate::error::OpError;
+use crate::flags;
 use crate::operation::{Operation, Output, Spec};
 use crate::session::Session;
 use danube_catalog::access::{self, Effect};
@@ -14,7 +15,12 @@ use serde::Serialize;
 #[derive(Debug, clap::Args)]
 pub struct ExportConfig {
     /// Format of the configuration file
-    #[arg(long, value_name = "FORMAT", value_parser = ["yaml", "json"], default_value = "yaml")]
+    #[arg(
+        long,
+        value_name = "FORMAT",
+        value_parser = flags::one_of(["yaml", "json"]),
+        default_value = "yaml"
+    )]
     format: String,
     /// ID of the broker that you expect to reach; the command fails if another broker responds
     #[arg(long, value_name = "ID")]

@@ -3,6 +3,7 @@
 use super::EffectiveSettings;
 use crate::channel::{self, call};
 use crate::error::OpError;
+use crate::flags::{self, Unit};
 use crate::operation::{Operation, Spec};
 use crate::session::Session;
 use danube_catalog::access::{self, Effect};
@@ -15,32 +16,54 @@ use danube_wire::proto::danube_admin::ConfigureLoadManagerRequest;
 pub struct LoadManager {
     /// How load is measured. fair: number of topics; balanced: also traffic, CPU and memory;
     /// weighted_load: like balanced, with more weight on the scarcest resource
-    #[arg(long, value_name = "STRATEGY", value_parser = STRATEGIES)]
+    #[arg(long, value_name = "STRATEGY", value_parser = flags::one_of(STRATEGIES))]
     assignment_strategy: Option<String>,
     /// Interval between load reports from the brokers
-    #[arg(long, value_name = "SECONDS")]
+    #[arg(
+        long,
+        value_name = "SECONDS",
+        value_parser = flags::quantity(Unit::Seconds, clap::value_parser!(u64))
+    )]
     load_report_interval_seconds: Option<u64>,
     /// Whether to rebalance topics automatically
-    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true", value_parser = ["true", "false"])]
+    #[arg(
+        long,
+        value_name = "BOOL",
+        num_args = 0..=1,
+        default_missing_value = "true",
+        value_parser = flags::one_of(["true", "false"])
+    )]
     rebalance: Option<String>,
     /// Rebalance once broker loads differ by 40 % (conservative), 30 % (balanced) or 20 %
     /// (aggressive)
-    #[arg(long, value_name = "PROFILE", value_parser = PROFILES)]
+    #[arg(long, value_name = "PROFILE", value_parser = flags::one_of(PROFILES))]
     profile: Option<String>,
     /// Interval between balance checks; overrides the profile
-    #[arg(long, value_name = "SECONDS")]
+    #[arg(
+        long,
+        value_name = "SECONDS",
+        value_parser = flags::quantity(Unit::Seconds, clap::value_parser!(u64))
+    )]
     check_interval_seconds: Option<u64>,
     /// Maximum number of topic moves per hour; overrides the profile
     #[arg(long, value_name = "COUNT")]
     max_moves_per_hour: Option<u32>,
     /// Time to wait after a move; overrides the profile
-    #[arg(long, value_name = "SECONDS")]
+    #[arg(
+        long,
+        value_name = "SECONDS",
+        value_parser = flags::quantity(Unit::Seconds, clap::value_parser!(u64))
+    )]
     cooldown_seconds: Option<u64>,
     /// Do not rebalance a cluster with fewer brokers than this
     #[arg(long, value_name = "COUNT")]
     min_brokers: Option<u32>,
     /// Do not move topics younger than this
-    #[arg(long, value_name = "SECONDS")]
+    #[arg(
+        long,
+        value_name = "SECONDS",
+        value_parser = flags::quantity(Unit::Seconds, clap::value_parser!(u64))
+    )]
     min_topic_age_seconds: Option<u64>,
     /// Add topics that are never moved automatically: topic names, or /namespace/*
     #[arg(long, value_name = "TOPICS", value_delimiter = ',')]

@@ -3,6 +3,7 @@
 use super::EffectiveSettings;
 use crate::channel::{self, call};
 use crate::error::OpError;
+use crate::flags::{self, Unit};
 use crate::operation::{Operation, Spec};
 use crate::session::Session;
 use danube_catalog::access::{self, Effect};
@@ -14,29 +15,57 @@ use danube_wire::proto::danube_admin::ConfigureWalRetentionRequest;
 pub struct Wal {
     /// Remove an uploaded segment from local disk once its newest message is this old; its messages
     /// stay readable from the replicas or remote storage
-    #[arg(long, value_name = "MINUTES")]
+    #[arg(
+        long,
+        value_name = "MINUTES",
+        value_parser = flags::quantity(Unit::Minutes, clap::value_parser!(u64))
+    )]
     retention_time_minutes: Option<u64>,
     /// Remove the oldest uploaded segments from local disk until this much is left
-    #[arg(long, value_name = "MIB")]
+    #[arg(
+        long,
+        value_name = "MIB",
+        value_parser = flags::quantity(Unit::Mebibytes, clap::value_parser!(u64))
+    )]
     retention_size_mb: Option<u64>,
     /// Interval between checks of segment age; 5 minutes unless set
-    #[arg(long, value_name = "MINUTES")]
+    #[arg(
+        long,
+        value_name = "MINUTES",
+        value_parser = flags::quantity(Unit::Minutes, clap::value_parser!(u64))
+    )]
     check_interval_minutes: Option<u64>,
     /// Size at which a journal file is closed; 64 MiB unless set
-    #[arg(long, value_name = "BYTES")]
+    #[arg(
+        long,
+        value_name = "BYTES",
+        value_parser = flags::quantity(Unit::Bytes, clap::value_parser!(u64))
+    )]
     rotate_max_bytes: Option<u64>,
     /// Age at which a journal file is closed, so that a slowly growing log can be offloaded too
-    #[arg(long, value_name = "HOURS")]
+    #[arg(
+        long,
+        value_name = "HOURS",
+        value_parser = flags::quantity(Unit::Hours, clap::value_parser!(u64))
+    )]
     rotate_max_hours: Option<u64>,
     /// Has no effect: all topics share one cache, sized by storage.cache_bytes
     #[arg(long, value_name = "COUNT")]
     cache_capacity: Option<u64>,
     /// Longest time that an acknowledged write may stay without an fsync; 1,000 ms unless set.
     /// Publishes do not wait for this fsync
-    #[arg(long, value_name = "MS")]
+    #[arg(
+        long,
+        value_name = "MS",
+        value_parser = flags::quantity(Unit::Milliseconds, clap::value_parser!(u64))
+    )]
     flush_interval_ms: Option<u64>,
     /// Start an fsync early once this many bytes are unsynced; 8 MiB unless set
-    #[arg(long, value_name = "BYTES")]
+    #[arg(
+        long,
+        value_name = "BYTES",
+        value_parser = flags::quantity(Unit::Bytes, clap::value_parser!(u64))
+    )]
     flush_max_batch_bytes: Option<u64>,
     /// Clear local retention: keep the whole log on local disk and download offloaded segments
     /// again

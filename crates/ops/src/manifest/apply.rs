@@ -4,6 +4,7 @@ use super::files::ManifestArgs;
 use super::plan::{APPLY_TIMEOUT_S, ApplyOptions, Plan, submit_manifest, validate};
 use crate::args::topic_name;
 use crate::error::OpError;
+use crate::flags::{self, Unit};
 use crate::operation::{Operation, Spec};
 use crate::session::Session;
 use clap::ArgGroup;
@@ -24,7 +25,12 @@ pub struct Apply {
     #[arg(long)]
     prune: bool,
     /// Restrict --prune to objects of this kind; repeatable
-    #[arg(long, value_name = "KIND", value_parser = OBJECT_KINDS, requires = "prune")]
+    #[arg(
+        long,
+        value_name = "KIND",
+        value_parser = flags::one_of(OBJECT_KINDS),
+        requires = "prune"
+    )]
     prune_allow: Vec<String>,
     /// Delete and recreate this topic if it cannot be updated to match the manifest
     #[arg(long, value_name = "TOPIC")]
@@ -40,7 +46,12 @@ pub struct Apply {
     #[arg(long, conflicts_with_all = ["dry_run", "prune", "replace"])]
     validate_only: bool,
     /// How long to wait for the broker, in seconds
-    #[arg(long, value_name = "SECONDS", default_value_t = APPLY_TIMEOUT_S)]
+    #[arg(
+        long,
+        value_name = "SECONDS",
+        default_value_t = APPLY_TIMEOUT_S,
+        value_parser = flags::quantity(Unit::Seconds, clap::value_parser!(u32))
+    )]
     timeout: u32,
 }
 

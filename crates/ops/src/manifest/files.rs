@@ -4,6 +4,7 @@
 
 use crate::error::OpError;
 use crate::secret::SecretManifest;
+use crate::text_file;
 use danube_catalog::manifest::{self, Manifest};
 use danube_wire::proto::control::ManifestFile;
 use std::collections::HashMap;
@@ -112,16 +113,18 @@ fn contents(path: &Path, name: &str) -> Result<String, OpError> {
     if len > BYTES_MAX {
         return Err(read_error(format!("it has {len} bytes; the limit is {BYTES_MAX}")));
     }
-    std::fs::read_to_string(path).map_err(|error| read_error(error.to_string()))
+    text_file::read(path).map_err(|error| read_error(error.to_string()))
 }
 
 fn stdin() -> Result<String, OpError> {
-    let mut text = String::new();
-    let read = std::io::stdin().lock().take(BYTES_MAX + 1).read_to_string(&mut text);
-    read.map_err(|error| OpError::usage(format!("stdin cannot be read: {error}")))?;
+    let unreadable =
+        |error: std::io::Error| OpError::usage(format!("stdin cannot be read: {error}"));
+    let mut text = Vec::new();
+    let read = std::io::stdin().lock().take(BYTES_MAX + 1).read_to_end(&mut text);
+    read.map_err(unreadable)?;
     match text.len() as u64 > BYTES_MAX {
         true => Err(OpError::usage(format!("stdin has more than {BYTES_MAX} bytes"))),
-        false => Ok(text),
+        false => text_file::decode(text).map_err(unreadable),
     }
 }
 

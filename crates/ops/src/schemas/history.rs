@@ -1,6 +1,7 @@
 //! `schemas history`: shows the change history of a subject or of a topic's schema settings.
 
 use super::or_dash;
+use crate::args::topic_name;
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
@@ -8,7 +9,7 @@ use crate::session::Session;
 use crate::view::{Table, one_line};
 use danube_catalog::access::{self, Effect};
 use danube_core::position::Rfc3339;
-use danube_core::{SubjectName, TopicName, WallMs};
+use danube_core::{SubjectName, WallMs};
 use danube_wire::proto::control::{ListSchemaHistoryRequest, SchemaHistoryEntry};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -54,7 +55,7 @@ impl Operation for History {
 
     async fn run(self, session: &Session) -> Result<SchemaChanges, OpError> {
         let subject = self.subject.as_deref().map(SubjectName::parse).transpose()?;
-        let topic = self.topic.as_deref().map(TopicName::parse).transpose()?;
+        let topic = self.topic.as_deref().map(topic_name).transpose()?;
         let request = ListSchemaHistoryRequest {
             subject: subject.map(|name| name.to_string()),
             topic: topic.map(|name| name.to_string()),

@@ -1,5 +1,6 @@
 //! `templates delete`: deletes a topic template.
 
+use crate::args::topic_pattern;
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
@@ -42,7 +43,7 @@ impl Operation for Delete {
     }
 
     async fn run(self, session: &Session) -> Result<Deleted, OpError> {
-        let pattern = TopicPattern::parse(&self.pattern)?;
+        let pattern = topic_pattern(&self.pattern)?;
         let mut control = session.control().await?;
         let request = DeleteTemplateRequest { pattern: pattern.to_string() };
         call(control.delete_template(session.request(request))).await.map_err(|status| {

@@ -1,12 +1,12 @@
 //! `templates get`: shows one topic template.
 
 use super::{Template, templates};
+use crate::args::topic_pattern;
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
 use crate::session::Session;
 use crate::view::Table;
 use danube_catalog::access::{self, Effect};
-use danube_core::TopicPattern;
 
 /// Show the settings that a template gives to the topics that match it
 #[derive(Debug, clap::Args)]
@@ -26,7 +26,7 @@ impl Operation for Get {
     };
 
     async fn run(self, session: &Session) -> Result<Template, OpError> {
-        let pattern = TopicPattern::parse(&self.pattern)?;
+        let pattern = topic_pattern(&self.pattern)?;
         let found = templates(session, Some(&pattern)).await?.pop();
         found.ok_or_else(|| {
             OpError::refused(format!("the broker's response does not contain template `{pattern}`"))

@@ -3,6 +3,7 @@
 use crate::args::{TopicArg, topic_name};
 use crate::channel::{self, call};
 use crate::error::OpError;
+use crate::flags;
 use crate::operation::{Operation, Output, Spec};
 use crate::session::Session;
 use danube_catalog::access::{self, Effect};
@@ -29,8 +30,13 @@ pub struct Branch {
 #[derive(Debug, clap::Args)]
 #[group(multiple = false)]
 struct BranchPoint {
-    /// Last message to include in the branch: latest, offset:N or time:RFC3339 [default: latest]
-    #[arg(long, value_name = "POSITION")]
+    /// Last message to include in the branch: latest, offset:N or a time such as -1h [default: latest]
+    #[arg(
+        long,
+        value_name = "POSITION",
+        value_parser = flags::position,
+        allow_hyphen_values = true
+    )]
     at: Option<Position>,
     /// Offset of the last message to include; the same as --at offset:N
     #[arg(long, value_name = "N")]

@@ -14,6 +14,7 @@ use danube_wire::proto::stream::get_schema_request::Which;
 use danube_wire::proto::stream::schemas_client::SchemasClient;
 use serde_json::Value;
 use std::collections::BTreeMap;
+use tonic::Code;
 
 /// A connection to the client endpoint of the broker that owns a topic.
 pub(super) struct ClientPort {
@@ -32,7 +33,12 @@ impl ClientPort {
         let owner = topic.partitions.first().map(|first| &first.broker_id);
         let mut brokers = session.brokers().await?;
         let list = call(brokers.list_brokers(Empty {})).await;
-        let list = list.map_err(|status| channel::error(context, &status))?;
+        let list = match list {
+            Err(status) if status.code() == Code::PermissionDenied => {
+                return ClientPort::of_session(session).await;
+            }
+            list => list.map_err(|status| channel::error(context, &status))?,
+        };
         let owner = list.brokers.into_iter().find(|broker| Some(&broker.broker_id) == owner);
         let address = owner.as_ref().map(|broker| broker.broker_addr.clone()).unwrap_or_default();
         // If one port serves both clients and administration, the connected broker forwards calls
@@ -42,6 +48,12 @@ impl ClientPort {
             None => session.channel().await?,
         };
         Ok(ClientPort { channel, address })
+    }
+
+    /// Uses the session's own connection, for a caller that may not look up the owner. The connected
+    /// broker forwards the calls, unless the address serves only administration.
+    pub(super) async fn of_session(session: &Session) -> Result<ClientPort, OpError> {
+        Ok(ClientPort { channel: session.channel().await?, address: String::new() })
     }
 
     /// Fetches a schema version, or the latest if `version` is `None`, and builds a codec for it.

@@ -1,7 +1,7 @@
 //! `topics configure`: changes the durability, retention, limits, labels and partition count of a
 //! topic.
 
-use crate::args::{KeyValueArg, TopicArg, limits, pairs};
+use crate::args::{KeyValueArg, TopicArg, limits, pairs, queue_settings, topic_name};
 use crate::channel::{self, call};
 use crate::choices;
 use crate::error::OpError;
@@ -86,6 +86,7 @@ impl Operation for Configure {
     async fn run(self, session: &Session) -> Result<TopicConfigured, OpError> {
         let topic = self.topic.name()?;
         let change = self.change;
+        let dead_letter_topic = change.dead_letter_topic.as_deref().map(topic_name).transpose()?;
         let request = ConfigureTopicRequest {
             topic: topic.to_string(),
             wal_sync_mode: change.wal_sync_mode,
@@ -93,9 +94,9 @@ impl Operation for Configure {
             retention_time_ms: change.retention_time.as_deref().map(duration_ms).transpose()?,
             retention_bytes: change.retention_bytes.as_deref().map(size).transpose()?,
             limits: limits(&change.limit)?,
-            dead_letter_topic: change.dead_letter_topic,
+            dead_letter_topic: dead_letter_topic.map(String::from),
             labels: pairs(&change.label)?,
-            queue: pairs(&change.queue)?,
+            queue: queue_settings(&change.queue)?,
             clear: change.unset,
             partitions: change.partitions,
         };

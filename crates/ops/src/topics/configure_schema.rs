@@ -4,6 +4,7 @@ use super::get_schema_config::{TopicSchemaSettings, ValidationPolicyArg};
 use crate::args::TopicArg;
 use crate::channel::{self, call};
 use crate::error::OpError;
+use crate::flags;
 use crate::operation::{Operation, Spec};
 use crate::session::Session;
 use danube_catalog::access::{self, Effect};
@@ -19,7 +20,12 @@ pub struct ConfigureSchema {
     #[arg(long, value_name = "SUBJECT")]
     subject: String,
     /// What to do with a message that does not match the schema
-    #[arg(long, value_enum, value_name = "POLICY", default_value = "none")]
+    #[arg(
+        long,
+        value_parser = flags::variant::<ValidationPolicyArg>(),
+        value_name = "POLICY",
+        default_value = "none"
+    )]
     validation_policy: ValidationPolicyArg,
     /// Decode and validate payloads, instead of checking only the schema ID
     #[arg(long)]

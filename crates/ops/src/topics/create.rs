@@ -4,11 +4,12 @@ use crate::args::TopicArg;
 use crate::channel::{self, call};
 use crate::choices;
 use crate::error::OpError;
+use crate::flags;
 use crate::operation::{Operation, Output, Spec};
 use crate::session::Session;
 use danube_catalog::access::{self, Effect};
 use danube_core::Delivery;
-use danube_wire::proto::control::CreateTopicRequest;
+use danube_wire::proto::control::{CreateTopicRequest, DescribeTopicResponse};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -23,8 +24,9 @@ pub struct Create {
     /// Number of partitions; 0 creates an unpartitioned topic
     #[arg(long, value_name = "N")]
     partitions: Option<u32>,
-    /// Delivery mode; not needed with --intent, which sets it [default: non_reliable]
-    #[arg(long, value_enum, value_name = "STRATEGY")]
+    /// Whether messages are stored (reliable) or only reach connected consumers; --intent sets it
+    /// [default: non_reliable]
+    #[arg(long, value_parser = flags::variant::<DispatchStrategy>(), value_name = "STRATEGY")]
     dispatch_strategy: Option<DispatchStrategy>,
     /// Where a publish is stored before it is acknowledged: on the broker's disk (wal), also copied
     /// shortly after (wal_shipped), or on a majority of the replicas or in remote storage (tier, also
@@ -42,10 +44,8 @@ pub struct Create {
 /// The delivery mode of a topic.
 #[derive(Debug, Clone, Copy, clap::ValueEnum)]
 enum DispatchStrategy {
-    /// From memory, to the consumers that are connected now
     #[value(name = "non_reliable", alias = "non-reliable")]
     NonReliable,
-    /// From the log, at least once
     Reliable,
 }
 
@@ -64,6 +64,9 @@ pub struct Created {
     /// The new topic or its partitions, followed by its dead-letter topic. Empty if the topic
     /// already existed.
     created: Vec<String>,
+    /// What kind of topic was created, and whether it keeps messages.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    summary: Option<String>,
     /// Why the topic is not replicated, or not fully, although it stores messages.
     #[serde(skip_serializing_if = "Option::is_none")]
     replication_warning: Option<String>,
@@ -95,13 +98,35 @@ impl Operation for Create {
         let response = call(control.create_topic(session.request(request))).await;
         let context = format!("topic `{topic}` cannot be created");
         let outcome = channel::created_unless_exists(&context, self.if_not_exists, response)?;
+        // The broker's defaults decide what the flags leave open. The topic exists by now, so a
+        // failure to describe it is not an error.
+        let summary = match outcome {
+            Some(_) => super::describe_topic(&topic, session).await.ok().as_ref().map(summary),
+            None => None,
+        };
         let response = outcome.unwrap_or_default();
         Ok(Created {
             created: response.topics,
+            summary,
             replication_warning: response.replication_warning,
             topic: topic.to_string(),
         })
     }
+}
+
+fn summary(topic: &DescribeTopicResponse) -> String {
+    let name = &topic.name;
+    if topic.delivery != Delivery::Reliable.as_str() {
+        return format!(
+            "{name} is non-reliable: it keeps no messages, and only connected consumers receive \
+             them. To keep messages, create a topic with --intent task_queue or --intent event_stream"
+        );
+    }
+    let kind = topic
+        .intent
+        .as_ref()
+        .map_or("topic without an intent", |settings| settings.intent.as_str());
+    format!("{name} is a reliable {kind}. A stored message survives {}", super::survives(topic))
 }
 
 impl Output for Created {
@@ -114,6 +139,8 @@ impl Output for Created {
     }
 
     fn notes(&self) -> Vec<String> {
-        self.replication_warning.iter().map(|warning| format!("the topic is {warning}")).collect()
+        let warning =
+            self.replication_warning.iter().map(|warning| format!("the topic is {warning}"));
+        self.summary.iter().cloned().chain(warning).collect()
     }
 }

@@ -4,6 +4,7 @@ use crate::args::SubscriptionArg;
 use crate::channel::{self, call};
 use crate::choices;
 use crate::error::OpError;
+use crate::flags;
 use crate::operation::{Operation, Output, Spec};
 use crate::session::Session;
 use danube_catalog::access::{self, Effect};
@@ -21,9 +22,14 @@ pub struct CreateSubscription {
     /// shared]
     #[arg(long = "type", value_name = "TYPE", value_parser = choices::subscription_type())]
     r#type: Option<String>,
-    /// Position to start from: earliest, latest, offset:N or time:RFC3339 [default: latest;
+    /// Position to start from: earliest, latest, offset:N or a time such as -1h [default: latest;
     /// earliest for the first subscription of a task_queue or audit_log]
-    #[arg(long, value_name = "POSITION")]
+    #[arg(
+        long,
+        value_name = "POSITION",
+        value_parser = flags::position,
+        allow_hyphen_values = true
+    )]
     start: Option<Position>,
     /// Succeed without changes if the subscription already exists, whatever its settings
     #[arg(long)]

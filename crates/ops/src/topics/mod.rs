@@ -64,8 +64,21 @@ pub use why::Why;
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::session::Session;
-use danube_core::TopicName;
+use danube_core::intent::Persistence;
+use danube_core::{TopicName, WalSyncMode};
 use danube_wire::proto::control::{DescribeTopicRequest, DescribeTopicResponse};
+
+pub(crate) const SURVIVES_NOTHING: &str = "nothing: the topic is NonReliable";
+
+/// Says which failures a message of `topic` survives, to follow the word "survives".
+fn survives(topic: &DescribeTopicResponse) -> String {
+    let level = Persistence::parse(&topic.persistence).unwrap_or(Persistence::Wal);
+    match topic.delivery.as_str() {
+        "Reliable" => WalSyncMode::parse(&topic.wal_sync_mode)
+            .map_or_else(|_| String::new(), |mode| level.survives(mode)),
+        _ => SURVIVES_NOTHING.to_owned(),
+    }
+}
 
 /// Fetches a topic's full description from the broker.
 async fn describe_topic(

@@ -5,6 +5,7 @@ use crate::args::TopicArg;
 use crate::channel::{self, call};
 use crate::choices;
 use crate::error::OpError;
+use crate::flags;
 use crate::operation::{Operation, Output, Spec};
 use crate::session::Session;
 use crate::view::{self, Table, one_line};
@@ -28,8 +29,13 @@ const COUNT_DEFAULT: u32 = 10;
 pub struct Peek {
     #[command(flatten)]
     topic: TopicArg,
-    /// Position to start from: earliest, latest, offset:N or time:RFC3339 [default: earliest]
-    #[arg(long, value_name = "POSITION")]
+    /// Position to start from: earliest, latest, offset:N or a time such as -1h [default: earliest]
+    #[arg(
+        long,
+        value_name = "POSITION",
+        value_parser = flags::position,
+        allow_hyphen_values = true
+    )]
     from: Option<Position>,
     /// Start at this offset; the same as --from offset:N
     #[arg(long, value_name = "N", conflicts_with = "from")]
@@ -174,7 +180,10 @@ impl Output for Messages {
             ["TOPIC", "OFFSET", "PUBLISHED", "KEY", "SIZE", "ATTRIBUTES", "ENCODING", "PAYLOAD"];
         let mut table = Table::new(&headings);
         for message in &self.messages {
-            let pairs = message.attributes.iter().map(|(key, value)| format!("{key}={value}"));
+            // The cell may be cut, so the least telling attribute comes last.
+            let mut attributes: Vec<_> = message.attributes.iter().collect();
+            attributes.sort_by_key(|(key, _)| *key == "content-type");
+            let pairs = attributes.iter().map(|(key, value)| format!("{key}={value}"));
             table.row([
                 message.topic.clone(),
                 message.offset.to_string(),

@@ -1,26 +1,30 @@
 //! `topics publish`: publishes one message.
 //!
-//! It looks up the owner's client address through the admin endpoint, creates a producer there and
-//! sends the message.
+//! It needs only `Lookup` and `Produce`. A caller that may also describe the topic gets its enforced
+//! schema applied, and learns what the message survives.
 
 use super::codec::{ClientPort, avro_json};
 use crate::args::{KeyValueArg, TopicArg, pairs};
 use crate::channel::{self, call};
-use crate::choices;
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
 use crate::session::Session;
+use crate::{attributes, choices, flags};
 use danube_catalog::access::{self, Effect};
-use danube_core::intent::Persistence;
 use danube_core::quantity::duration_ms;
+use danube_core::task::TaskId;
 use danube_core::task::attribute::DELIVER_AT;
-use danube_core::{SubjectName, TopicName};
+use danube_core::{Offset, SubjectName, TopicName};
+use danube_wire::proto::control::DescribeTopicRequest;
+use danube_wire::proto::danube::discovery_client::DiscoveryClient;
 use danube_wire::proto::danube::producer_service_client::ProducerServiceClient;
-use danube_wire::proto::danube::{MsgId, ProducerRequest, StreamMessage};
+use danube_wire::proto::danube::{MsgId, ProducerRequest, StreamMessage, TopicLookupRequest};
 use danube_wire::proto::stream::get_schema_request::Which;
+use danube_wire::receipt;
 use schemars::JsonSchema;
 use serde::Serialize;
-use std::time::{SystemTime, UNIX_EPOCH};
+use tonic::metadata::AsciiMetadataValue;
+use tonic::{Code, Response, Status};
 
 /// Producer name that `topics publish` uses.
 const PRODUCER: &str = "danube-ctl";
@@ -29,23 +33,23 @@ const PRODUCER: &str = "danube-ctl";
 #[derive(Debug, clap::Args)]
 pub struct Publish {
     #[command(flatten)]
-    topic: TopicArg,
+    pub(crate) topic: TopicArg,
     /// Message payload, as text; give JSON if an Avro or Protobuf schema encodes it
     #[arg(short, long, value_name = "TEXT")]
-    message: String,
+    pub(crate) message: String,
     /// Routing key, which also selects the partition
     #[arg(short, long, value_name = "KEY")]
     key: Option<String>,
     /// Message attribute; repeatable
     #[arg(short, long, value_name = "KEY=VALUE")]
-    attribute: Vec<KeyValueArg>,
+    pub(crate) attribute: Vec<KeyValueArg>,
     /// Delay delivery by at least this long, such as 500ms, 30s or 12h
     #[arg(long, value_name = "DURATION")]
-    delay: Option<String>,
+    pub(crate) delay: Option<String>,
     /// Schema subject used to encode or validate the message [default: the topic's subject, if its
     /// validation policy is `enforce`]
     #[arg(long, value_name = "SUBJECT")]
-    schema_subject: Option<String>,
+    pub(crate) schema_subject: Option<String>,
     /// Version of --schema-subject to use [default: the latest]
     #[arg(long, value_name = "N", requires = "schema_subject")]
     schema_version: Option<u32>,
@@ -59,10 +63,16 @@ pub struct Publish {
 pub struct Published {
     /// The topic or partition that received the message.
     topic: String,
+    /// The message's task id, such as `/default/jobs@17`. Absent if the topic stores no messages.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) task: Option<String>,
     /// Size of the payload in bytes.
     bytes: u64,
     /// The failures that the published message survives.
-    survives: String,
+    pub(crate) survives: String,
+    /// Attributes that were published as given, but look mistaken.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) warnings: Vec<String>,
 }
 
 impl Operation for Publish {
@@ -76,17 +86,14 @@ impl Operation for Publish {
 
     async fn run(self, session: &Session) -> Result<Published, OpError> {
         let topic = self.topic.name()?;
-        let mut attributes = pairs(&self.attribute)?;
+        let mut attributes = attributes::converted(pairs(&self.attribute)?);
+        let warnings = attributes::warnings(&attributes);
         let delay_ms = self.delay.as_deref().map(duration_ms).transpose()?;
         let context = format!("message to `{topic}` cannot be published");
-        let described = super::describe_topic(&topic, session).await?;
-        let names: Vec<String> =
-            described.partitions.iter().map(|partition| partition.name.clone()).collect();
-        let partition = choose_partition(&topic, &names, self.key.as_deref())?;
-        let port = ClientPort::connect(&described, session, &context).await?;
-        // A topic that enforces its schema rejects messages without a schema ID.
-        let enforces = described.validation_policy.as_deref() == Some("enforce");
-        let codec = match self.schema_subject.or(described.schema_subject.filter(|_| enforces)) {
+        let Destination { port, partitions, enforced_subject, survives } =
+            Destination::find(&topic, session, &context).await?;
+        let partition = choose_partition(&topic, &partitions, self.key.as_deref())?;
+        let codec = match self.schema_subject.or(enforced_subject) {
             Some(subject) => {
                 let subject = Which::Subject(SubjectName::parse(&subject)?.to_string());
                 Some(port.codec(subject, self.schema_version).await?)
@@ -106,10 +113,10 @@ impl Operation for Publish {
             ..ProducerRequest::default()
         };
         let producer = call(producers.create_producer(create)).await;
-        let producer = producer.map_err(|status| channel::error(&context, &status))?;
+        let producer = producer.map_err(|status| client_error(&context, &status))?;
         let bytes = payload.len() as u64;
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let due = delay_ms.map(|ms| now.as_millis() + u128::from(ms));
+        let now = flags::now().0;
+        let due = delay_ms.map(|ms| u128::from(now) + u128::from(ms));
         attributes.extend(due.map(|due| (DELIVER_AT.to_owned(), due.to_string())));
         let message = StreamMessage {
             request_id: 2,
@@ -122,21 +129,93 @@ impl Operation for Publish {
             payload: payload.into(),
             schema_id: codec.as_ref().map(|codec| codec.id),
             schema_version: codec.as_ref().map(|codec| codec.version),
-            publish_time: u64::try_from(now.as_millis()).unwrap_or(u64::MAX),
+            publish_time: now,
             producer_name: PRODUCER.to_owned(),
-            attributes: attributes.into_iter().collect(),
+            attributes,
             routing_key: self.key,
             ..StreamMessage::default()
         };
-        let sent = call(producers.send_message(session.request(message))).await;
-        sent.map_err(|status| channel::error(&context, &status))?;
-        let level = Persistence::parse(&described.persistence).unwrap_or(Persistence::Wal);
-        let survives = match described.delivery.as_str() {
-            "Reliable" => danube_core::WalSyncMode::parse(&described.wal_sync_mode)
-                .map_or_else(|_| String::new(), |mode| level.survives(mode)),
-            _ => "nothing: the topic is NonReliable".to_owned(),
+        let mut request = session.request(message);
+        request.metadata_mut().insert(receipt::HEADER, AsciiMetadataValue::from_static("1"));
+        // `call` unwraps one `Response`, and the receipt is in the headers of this one.
+        let sent = call(async { producers.send_message(request).await.map(Response::new) }).await;
+        let sent = sent.map_err(|status| channel::error(&context, &status))?;
+        let receipt = sent.metadata().get(receipt::HEADER).and_then(|value| value.to_str().ok());
+        let offset = receipt.and_then(|receipt| receipt.parse::<u64>().ok());
+        Ok(Published {
+            topic: partition.to_string(),
+            task: offset
+                .map(|offset| TaskId { topic: partition, offset: Offset(offset) }.to_string()),
+            bytes,
+            survives: if receipt == Some(receipt::VOLATILE) {
+                super::SURVIVES_NOTHING.to_owned()
+            } else {
+                survives
+            },
+            warnings,
+        })
+    }
+}
+
+/// What a publish needs to know about its topic.
+struct Destination {
+    port: ClientPort,
+    partitions: Vec<String>,
+    /// The subject whose schema id every message must carry.
+    enforced_subject: Option<String>,
+    survives: String,
+}
+
+impl Destination {
+    async fn find(
+        topic: &TopicName,
+        session: &Session,
+        context: &str,
+    ) -> Result<Destination, OpError> {
+        let request = DescribeTopicRequest { name: topic.to_string() };
+        let described = match call(session.control().await?.describe_topic(request)).await {
+            Err(status)
+                if matches!(status.code(), Code::PermissionDenied | Code::Unimplemented) =>
+            {
+                return Destination::discover(topic, session, context).await;
+            }
+            described => described.map_err(|status| channel::error(context, &status))?,
         };
-        Ok(Published { topic: partition.to_string(), bytes, survives })
+        let enforces = described.validation_policy.as_deref() == Some("enforce");
+        Ok(Destination {
+            port: ClientPort::connect(&described, session, context).await?,
+            survives: super::survives(&described),
+            partitions: described.partitions.into_iter().map(|partition| partition.name).collect(),
+            enforced_subject: described.schema_subject.filter(|_| enforces),
+        })
+    }
+
+    /// Finds the topic as a client does, without the admin API.
+    async fn discover(
+        topic: &TopicName,
+        session: &Session,
+        context: &str,
+    ) -> Result<Destination, OpError> {
+        let port = ClientPort::of_session(session).await?;
+        let request = TopicLookupRequest { request_id: 0, topic: topic.to_string() };
+        let found =
+            call(DiscoveryClient::new(port.channel.clone()).topic_partitions(request)).await;
+        let partitions = found.map_err(|status| client_error(context, &status))?.partitions;
+        if partitions.is_empty() {
+            return Err(channel::error(context, &Status::not_found("the topic does not exist")));
+        }
+        let survives =
+            "what the topic's settings guarantee, which this caller cannot read".to_owned();
+        Ok(Destination { port, partitions, enforced_subject: None, survives })
+    }
+}
+
+/// Converts the failure of a client RPC, which a separate admin address does not serve.
+fn client_error(context: &str, status: &Status) -> OpError {
+    let error = channel::error(context, status);
+    match status.code() {
+        Code::Unimplemented => error.help("give the broker's client address as --endpoint"),
+        _ => error,
     }
 }
 
@@ -159,5 +238,10 @@ fn choose_partition(
 impl Output for Published {
     fn text(&self) -> String {
         format!("published {} bytes to {}", self.bytes, self.topic)
+    }
+
+    fn notes(&self) -> Vec<String> {
+        let task = self.task.iter().map(|task| format!("its task id is {task}"));
+        task.chain(self.warnings.iter().cloned()).collect()
     }
 }

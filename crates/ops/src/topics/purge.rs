@@ -3,6 +3,7 @@
 use crate::args::TopicArg;
 use crate::channel::{self, call};
 use crate::error::OpError;
+use crate::flags;
 use crate::operation::{Operation, Output, Spec};
 use crate::session::Session;
 use danube_catalog::access::{self, Effect};
@@ -16,8 +17,13 @@ use serde::Serialize;
 pub struct Purge {
     #[command(flatten)]
     topic: TopicArg,
-    /// First message to keep: offset:N, time:RFC3339, or latest to keep none [default: latest]
-    #[arg(long, value_name = "POSITION")]
+    /// First message to keep: offset:N, a time such as -7d, or latest to keep none [default: latest]
+    #[arg(
+        long,
+        value_name = "POSITION",
+        value_parser = flags::position,
+        allow_hyphen_values = true
+    )]
     up_to: Option<Position>,
     /// Show what would be deleted, without deleting it
     #[arg(long)]

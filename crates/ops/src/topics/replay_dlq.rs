@@ -8,6 +8,7 @@
 use crate::args::{KeyValueArg, TopicArg, pairs, topic_name};
 use crate::channel::{self, call};
 use crate::error::OpError;
+use crate::flags::{self, Unit};
 use crate::operation::{Operation, Output, Spec};
 use crate::session::Session;
 use crate::view::{Table, one_line};
@@ -54,7 +55,11 @@ pub struct ReplayDlq {
     #[arg(long, visible_alias = "max-messages", value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     limit: Option<u64>,
     /// Maximum number of messages to replay per second
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
+    #[arg(
+        long,
+        value_name = "RATE",
+        value_parser = flags::quantity(Unit::PerSecond, clap::value_parser!(u32).range(1..=1_000_000))
+    )]
     rate: Option<u32>,
     /// Skip the dead letters before this offset
     #[arg(long, value_name = "N")]
@@ -170,7 +175,7 @@ impl Operation for ReplayDlq {
 
 impl ReplayDlq {
     fn request(&self, topic: &TopicName) -> Result<ReplayDeadLettersRequest, OpError> {
-        let to = self.to.as_deref().map(TopicName::parse).transpose()?;
+        let to = self.to.as_deref().map(topic_name).transpose()?;
         let dlq = self.dlq_topic.as_deref().map(topic_name).transpose()?;
         let subscription = self.subscription.as_deref().map(SubscriptionName::parse).transpose()?;
         Ok(ReplayDeadLettersRequest {

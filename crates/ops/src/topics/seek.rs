@@ -3,6 +3,7 @@
 use crate::args::SubscriptionArg;
 use crate::channel::{self, call};
 use crate::error::OpError;
+use crate::flags;
 use crate::operation::{Operation, Output, Spec};
 use crate::session::Session;
 use crate::view::Table;
@@ -31,8 +32,13 @@ pub struct Seek {
 #[derive(Debug, clap::Args)]
 #[group(required = true, multiple = false)]
 struct SeekTargetArg {
-    /// Position to move to: earliest, latest, offset:N or time:RFC3339
-    #[arg(long, value_name = "POSITION")]
+    /// Position to move to: earliest, latest, offset:N or a time such as -1h
+    #[arg(
+        long,
+        value_name = "POSITION",
+        value_parser = flags::position,
+        allow_hyphen_values = true
+    )]
     to: Option<Position>,
     /// Move to this offset; the same as --to offset:N
     #[arg(long, value_name = "N")]

@@ -5,9 +5,10 @@
 //! topic.
 
 use super::failure_policy::{SubscriptionFailurePolicyView, explain};
-use crate::args::SubscriptionArg;
+use crate::args::{SubscriptionArg, topic_name};
 use crate::channel::{self, call};
 use crate::error::OpError;
+use crate::flags::{self, Unit};
 use crate::operation::{Operation, Spec};
 use crate::session::Session;
 use danube_catalog::access::{self, Effect};
@@ -32,41 +33,49 @@ struct FailurePolicyChanges {
     #[arg(long, value_name = "N")]
     max_redelivery_count: Option<u32>,
     /// How long a consumer may hold a message without acknowledging it, in milliseconds
-    #[arg(long, value_name = "MS")]
+    #[arg(
+        long,
+        value_name = "MS",
+        value_parser = flags::quantity(Unit::Milliseconds, clap::value_parser!(u64))
+    )]
     ack_timeout_ms: Option<u64>,
     /// Delay before the first redelivery, in milliseconds
-    #[arg(long, value_name = "MS")]
+    #[arg(
+        long,
+        value_name = "MS",
+        value_parser = flags::quantity(Unit::Milliseconds, clap::value_parser!(u64))
+    )]
     base_redelivery_delay_ms: Option<u64>,
     /// Maximum delay before a redelivery, in milliseconds
-    #[arg(long, value_name = "MS")]
+    #[arg(
+        long,
+        value_name = "MS",
+        value_parser = flags::quantity(Unit::Milliseconds, clap::value_parser!(u64))
+    )]
     max_redelivery_delay_ms: Option<u64>,
-    /// How the redelivery delay grows
-    #[arg(long, value_enum, value_name = "STRATEGY")]
+    /// How the redelivery delay grows: not at all, or by doubling
+    #[arg(long, value_parser = flags::variant::<Backoff>(), value_name = "STRATEGY")]
     backoff_strategy: Option<Backoff>,
     /// Topic that receives messages that have exhausted their redeliveries
     #[arg(long, value_name = "TOPIC")]
     dead_letter_topic: Option<String>,
-    /// What to do with a message that has exhausted its redeliveries
-    #[arg(long, value_enum, value_name = "POLICY")]
+    /// What to do with a message that has exhausted its redeliveries: move it to the dead-letter
+    /// topic, keep it and block the messages behind it, or drop it
+    #[arg(long, value_parser = flags::variant::<Poison>(), value_name = "POLICY")]
     poison_policy: Option<Poison>,
 }
 
 #[derive(Debug, Clone, Copy, clap::ValueEnum)]
 enum Backoff {
-    /// The same delay each time
     Fixed,
-    /// Double the delay each time
     Exponential,
 }
 
 #[derive(Debug, Clone, Copy, clap::ValueEnum)]
 enum Poison {
-    /// Move the message to the dead-letter topic
     #[value(name = "dead_letter", alias = "dead-letter")]
     DeadLetter,
-    /// Keep the message and block the messages behind it
     Block,
-    /// Drop the message
     Drop,
 }
 
@@ -125,7 +134,7 @@ impl FailurePolicyChanges {
         });
         put(&mut policy.poison_policy, poison);
         if let Some(given) = self.dead_letter_topic {
-            policy.dead_letter_topic = Some(TopicName::parse(&given)?);
+            policy.dead_letter_topic = Some(topic_name(&given)?);
         }
         if policy.poison_policy == PoisonPolicy::DeadLetter && policy.dead_letter_topic.is_none() {
             policy.dead_letter_topic = Some(topic.dead_letter()?);
@@ -177,7 +186,7 @@ mod tests {
             &SubscriptionFailurePolicyView::new(&topic, &subscription, policy.clone(), true).text(),
         );
         let change =
-            FailurePolicyChanges { dead_letter_topic: Some("no-slash".into()), ..no_changes() };
+            FailurePolicyChanges { dead_letter_topic: Some("not a name".into()), ..no_changes() };
         assert!(change.apply(policy, &topic).is_err());
     }
 }

@@ -4,6 +4,7 @@ use super::get_schema_config::{TopicSchemaSettings, ValidationPolicyArg};
 use crate::args::TopicArg;
 use crate::channel::{self, call};
 use crate::error::OpError;
+use crate::flags;
 use crate::operation::{Operation, Spec};
 use crate::session::Session;
 use danube_catalog::access::{self, Effect};
@@ -15,7 +16,7 @@ pub struct SetValidationPolicy {
     #[command(flatten)]
     topic: TopicArg,
     /// What to do with a message that does not match the schema
-    #[arg(long, value_enum, value_name = "POLICY")]
+    #[arg(long, value_parser = flags::variant::<ValidationPolicyArg>(), value_name = "POLICY")]
     policy: ValidationPolicyArg,
     /// Decode and validate payloads, instead of checking only the schema ID; turned off if omitted
     #[arg(long)]

@@ -14,6 +14,7 @@ use crate::failure::Failure;
 use crate::output::Format;
 use clap::ValueEnum;
 use danube_core::Incarnation;
+use danube_ops::flags;
 use danube_store::{Store, StoreOptions};
 use report::{Report, Row};
 use std::path::{Path, PathBuf};
@@ -32,10 +33,16 @@ pub struct Arguments {
     #[arg(long)]
     quick: bool,
     /// Run only this part; may be given several times
-    #[arg(long, value_enum, value_name = "PART")]
+    #[arg(long, value_parser = flags::variant::<Part>(), value_name = "PART")]
     only: Vec<Part>,
     /// How to print the report
-    #[arg(short, long, value_enum, value_name = "FORMAT", default_value = "text")]
+    #[arg(
+        short,
+        long,
+        value_parser = flags::variant::<Format>(),
+        value_name = "FORMAT",
+        default_value = "text"
+    )]
     output: Format,
 }
 

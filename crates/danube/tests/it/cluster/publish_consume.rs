@@ -40,6 +40,17 @@ fn open(topics: &[String]) -> PublishRequest {
     PublishRequest { open: open.collect(), ..Default::default() }
 }
 
+#[test]
+fn a_forwarded_publish_returns_its_task_id() {
+    let mut cluster = Cluster::start_with_security(true);
+    cluster.ok("topics create jobs --intent task_queue");
+    for broker in 0..3 {
+        cluster.ctl_target = broker;
+        let published = cluster.ok("topics publish jobs -m x -o json");
+        assert!(published.contains(&format!("/default/jobs@{broker}")), "{published}");
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_broker_forwards_streams_with_the_permissions_of_the_client() {
     let mut cluster = Cluster::start_with_security(true);

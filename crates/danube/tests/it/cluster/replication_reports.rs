@@ -61,7 +61,7 @@ fn every_broker_reports_the_copies_with_their_zones_as_text() {
     });
     until_replicated(&cluster);
     let created = cluster.ctl(&format!("topics create {JOBS} --intent task_queue"));
-    assert_eq!((created.code, created.stderr.as_str()), (0, ""));
+    assert!(created.code == 0 && !created.stderr.contains("replicated"), "{created:?}");
     let published = cluster.json(&format!("topics publish {JOBS} -m job"));
     assert!(mentions(&published["survives"], "a majority of the replicas"), "{published}");
     let owner = cluster.ids[cluster.owner(JOBS)];
@@ -196,7 +196,7 @@ fn a_standalone_broker_says_that_nothing_is_replicated() {
     };
     let created = ctl(&format!("topics create {JOBS} --intent task_queue"));
     assert!(created.stderr.contains(REASON) && !created.stdout.contains(REASON), "{created:?}");
-    assert_eq!(ctl("topics create /default/live --intent realtime").stderr, "");
+    assert!(!ctl("topics create /default/live --intent realtime").stderr.contains("replicated"));
     for command in ["cluster status", "cluster replication", &format!("topics describe {JOBS}")] {
         let run = ctl(command);
         assert!(run.stdout.contains(REASON), "{command}: {run:?}");

@@ -2,6 +2,7 @@
 
 use super::{WriteBufferConfigured, configure};
 use crate::error::OpError;
+use crate::flags::{self, Unit};
 use crate::operation::{Operation, Spec};
 use crate::secret::SecretUrl;
 use crate::session::Session;
@@ -17,16 +18,20 @@ pub struct Enable {
     #[arg(long = "endpoints", value_name = "URL", value_delimiter = ',')]
     endpoints: Vec<SecretUrl>,
     /// ha: reject a publish unless a replica has it within 100 ms; dev: do not wait for replicas
-    #[arg(long, value_name = "PROFILE", value_parser = ["ha", "dev"])]
+    #[arg(long, value_name = "PROFILE", value_parser = flags::one_of(["ha", "dev"]))]
     profile: Option<String>,
     /// Number of Valkey replicas that must have a publish before it is acknowledged
     #[arg(long, value_name = "N")]
     wait_replicas: Option<u32>,
     /// How long to wait for the replicas, in milliseconds
-    #[arg(long, value_name = "MS")]
+    #[arg(
+        long,
+        value_name = "MS",
+        value_parser = flags::quantity(Unit::Milliseconds, clap::value_parser!(u64))
+    )]
     wait_timeout_ms: Option<u64>,
     /// What to do with a publish when the replicas time out: fail rejects it, ack accepts it
-    #[arg(long, value_name = "WORD", value_parser = ["fail", "ack"])]
+    #[arg(long, value_name = "WORD", value_parser = flags::one_of(["fail", "ack"]))]
     on_wait_timeout: Option<String>,
     /// Has no effect; accepted for compatibility with the upstream Danube project
     #[arg(long, value_name = "N")]
