@@ -103,7 +103,7 @@ class McpTest(BrokerTest):
 
     async def test_the_seeds_examples_work_over_stdio(self):
         async with self.stdio() as session:
-            self.assertIn("create and set policies", self.handshake.instructions)
+            self.assertIn("create, set policies and cancel tasks", self.handshake.instructions)
             await self.work(session)
 
     async def test_the_seeds_examples_work_over_http(self):

@@ -1,7 +1,10 @@
-//! Tests the Rust SDK's workers and request-reply against a real broker. The broker's own task
+//! Tests the Rust SDK's workers and request-reply against a real broker. The broker's other task
 //! features are tested in `python/tests`.
 
-use crate::harness::{Node, danube_ok};
+mod commands;
+pub mod results;
+
+use crate::harness::{Node, Run, danube, danube_ok};
 use crate::wire::within;
 use danube_sdk::{Client, Error, Keep, NewMessage, Outcome, Park, Priority, Task, Worker};
 use std::time::Duration;
@@ -25,7 +28,7 @@ impl ScriptedWorker {
             let (start, (end, ended)) = (start.clone(), oneshot::channel());
             async move {
                 start.send((task, end)).await?;
-                Ok(ended.await.expect("the test wants a panic"))
+                Ok(ended.await.unwrap_or_else(|_| panic!("scripted")))
             }
         });
         ScriptedWorker { worker: worker.await.expect("starts"), started }
@@ -43,7 +46,19 @@ impl ScriptedWorker {
     }
 }
 
-async fn start() -> (Node, Client) {
+fn ctl(node: &Node, line: &str) -> Run {
+    let line = format!("ctl {line} --endpoint {}", node.addresses().admin);
+    danube(&line.split_whitespace().collect::<Vec<_>>())
+}
+
+#[track_caller]
+fn ctl_ok(node: &Node, line: &str) -> String {
+    let run = ctl(node, line);
+    assert_eq!(run.code, 0, "{line}: {run:?}");
+    run.stdout
+}
+
+pub async fn start() -> (Node, Client) {
     let node = Node::start();
     let client = Client::connect(&node.addresses().broker).await.expect("connects");
     (node, client)
@@ -130,7 +145,7 @@ async fn a_request_returns_the_reply_or_the_reason_for_its_failure() {
     let (reply, ()) = tokio::join!(request(), async { drop(scripted.next().await) });
     assert_eq!(
         reply.expect_err("a panic").to_string(),
-        "request `/default/jobs@1` failed: the worker panicked"
+        "request `/default/jobs@1` failed: the worker panicked: scripted"
     );
     scripted.worker.close(LONG_TIME).await;
     let dying = client.consumer(JOBS, "workers").subscribe().await.expect("subscribes");

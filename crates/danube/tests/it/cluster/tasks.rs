@@ -1,6 +1,7 @@
-//! Task leases, cancellations and schedules across failovers and topic moves.
+//! Task leases, cancellations, results and schedules across failovers and topic moves.
 
 use super::Cluster;
+use crate::tasks::results::Finished;
 use crate::tasks::{JOBS, ScriptedWorker};
 use crate::wire::within;
 use danube_sdk::{NewMessage, Outcome, Schedule};
@@ -54,4 +55,37 @@ async fn a_lease_a_tombstone_and_a_schedule_survive_three_failovers_and_a_move()
     cluster.until("the task is done", |cluster| {
         cluster.json(&format!("tasks get {}", long.id()))["tasks"][0]["state"] == "done"
     });
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn results_survive_a_move_and_the_loss_of_their_owner_with_its_disk() {
+    let mut cluster = Cluster::start();
+    cluster.ok(&format!("topics create {JOBS} --intent task_queue --persistence replicated"));
+    let first_owner = cluster.owner(JOBS);
+    let before_move = Finished::run(&cluster.client((first_owner + 1) % 3)).await;
+    cluster.ok(&format!("topics unload {JOBS}"));
+    cluster.until_moves_finish();
+    let owner = cluster.owner(JOBS);
+    assert_ne!(owner, first_owner);
+    let client = cluster.client(first_owner);
+    before_move.check(&client).await;
+    cluster.avoid(owner);
+    assert_eq!(cluster.ok("tasks result jobs@0"), "\"flaky\"\n");
+    assert!(cluster.ok("tasks get jobs@1").contains("Gone: no customer"));
+    let after_move = Finished::run(&client).await;
+
+    cluster.lose_disk(owner);
+    for survivor in [(owner + 1) % 3, (owner + 2) % 3] {
+        before_move.check(&cluster.client(survivor)).await;
+        after_move.check(&cluster.client(survivor)).await;
+    }
+    Finished::run(&client).await;
+    let successor = cluster.owner(JOBS);
+    cluster.ctl_target =
+        (0..3).find(|at| ![owner, successor].contains(at)).expect("a third broker");
+    let last = cluster.ok("tasks submit jobs -m last");
+    let retried = cluster.json("tasks retry jobs@1");
+    for task in [last.trim(), retried["new_task"].as_str().expect("an ID")] {
+        assert_eq!(client.task(task).await.expect("found").state, "waiting");
+    }
 }

@@ -1,82 +1,9 @@
 //! The tools, prompts and resources of `danube mcp`, called by their upstream names.
 
-use crate::harness::{Node, command};
+use crate::harness::Node;
+use crate::mcp::Mcp;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
-use std::io::{BufRead, BufReader, Write};
-use std::process::{Child, ChildStdin, ChildStdout, Stdio};
-
-/// `danube mcp` over stdio.
-struct Mcp {
-    child: Child,
-    input: ChildStdin,
-    output: BufReader<ChildStdout>,
-    request_id: u64,
-}
-
-impl Mcp {
-    fn start(node: &Node, flags: &[&str]) -> Mcp {
-        let mut child = command()
-            .args(["mcp", "--broker-endpoint", node.addresses().admin.as_str()])
-            .args(flags)
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::null())
-            .spawn()
-            .expect("the binary was built for this test");
-        let input = child.stdin.take().expect("piped");
-        let output = BufReader::new(child.stdout.take().expect("piped"));
-        let mut mcp = Mcp { child, input, output, request_id: 0 };
-        let client = json!({"name": "test", "version": "1"});
-        mcp.request(
-            "initialize",
-            json!({"protocolVersion": "2025-06-18", "capabilities": {}, "clientInfo": client}),
-        );
-        mcp.send(&json!({"jsonrpc": "2.0", "method": "notifications/initialized"}));
-        mcp
-    }
-
-    fn send(&mut self, message: &Value) {
-        writeln!(self.input, "{message}").expect("a pipe can be written");
-    }
-
-    /// Sends a JSON-RPC request and returns its result or its error.
-    fn request(&mut self, method: &str, params: Value) -> Value {
-        self.request_id += 1;
-        self.send(
-            &json!({"jsonrpc": "2.0", "id": self.request_id, "method": method, "params": params}),
-        );
-        loop {
-            let mut line = String::new();
-            self.output.read_line(&mut line).expect("a pipe can be read");
-            let mut response: Value = serde_json::from_str(&line).expect("a JSON response");
-            if response["id"] == self.request_id {
-                let result = response["result"].take();
-                return if result.is_null() { response["error"].take() } else { result };
-            }
-        }
-    }
-
-    fn call(&mut self, tool: &str, arguments: &Value) -> Value {
-        self.request("tools/call", json!({"name": tool, "arguments": arguments}))
-    }
-
-    fn names(&mut self, method: &str, list: &str) -> BTreeSet<String> {
-        let listed = self.request(method, json!({}));
-        let entries = listed[list].as_array().expect("a list").iter();
-        let name =
-            |entry: &Value| entry["uri"].as_str().or(entry["name"].as_str()).map(str::to_owned);
-        entries.filter_map(name).collect()
-    }
-}
-
-impl Drop for Mcp {
-    fn drop(&mut self) {
-        // It may have ended already.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
-}
 
 /// Returns tool calls with their upstream argument names. Later calls depend on earlier ones.
 fn tools() -> Vec<(&'static str, Value)> {

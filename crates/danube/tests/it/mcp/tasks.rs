@@ -1,0 +1,88 @@
+//! The toolset `tasks` and MCP's tasks extension.
+
+use super::Mcp;
+use crate::tasks::results::worker;
+use crate::tasks::start;
+use crate::wire::within;
+use serde_json::{Value, json};
+use std::time::Duration;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_agent_submits_answers_awaits_and_cancels_with_a_small_toolset() {
+    let (node, client) = start().await;
+    let _worker = worker(&client).await;
+    let mut mcp = Mcp::start(&node, &["--toolset", "tasks"]);
+    assert_eq!(mcp.names("tools/list", "tools").len(), 13);
+    let len = mcp.request("tools/list", json!({})).to_string().len();
+    assert!(len < 15_000, "{len}");
+    assert_eq!(mcp.call("create_topic", &json!({"name": "t"}))["code"], -32602);
+
+    let task = mcp.ok("submit_task", &json!({"topic": "jobs", "message": "ask"}))["task"].take();
+    let wait = json!({"task": task, "wait": "60s", "stop_if_parked": true});
+    assert_eq!(mcp.ok("get_task_result", &wait)["detail"], "may I?");
+    mcp.ok("resume_task", &json!({"task": task, "answer": "yes"}));
+    assert_eq!(mcp.ok("get_task_result", &wait)["result"]["payload"], "yes");
+    assert!(mcp.call("get_task_result", &wait).to_string().contains("untrusted"));
+
+    let task = mcp.ok("submit_task", &json!({"topic": "jobs", "message": "hang"}))["task"].take();
+    mcp.ok("cancel_task_tree", &json!({"root": task}));
+    assert_eq!(mcp.ok("get_task_result", &json!({"task": task}))["state"], "cancelled");
+
+    let array = mcp.ok("submit_task", &json!({"topic": "jobs", "message": [5], "wait": "60s"}));
+    assert_eq!(array["result"]["payload"], "\"[5]\"");
+    let large =
+        mcp.call("submit_task", &json!({"topic": "jobs", "message": "300000", "wait": "60s"}));
+    assert!(large["isError"] == true && large.to_string().contains("/default/jobs@3"));
+}
+
+fn submit(mcp: &mut Mcp, message: &str) -> Value {
+    let handle =
+        mcp.call("submit_task", &json!({"topic": "jobs", "message": message, "wait": "60s"}));
+    assert_eq!(handle["resultType"], "task", "{handle}");
+    json!({"taskId": handle["taskId"]})
+}
+
+async fn poll(mcp: &mut Mcp, task: &Value) -> Value {
+    let polling = async {
+        loop {
+            let state = mcp.request("tasks/get", task.clone());
+            if state["status"] != "working" {
+                return state;
+            }
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    within("the task to stop working", polling).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_task_handle_outlives_its_server_and_is_answered_or_cancelled() {
+    let (node, client) = start().await;
+    let _worker = worker(&client).await;
+    let task = submit(&mut Mcp::without_handshake(&node, &[]), "ask");
+    let mut mcp = Mcp::without_handshake(&node, &["--toolset", "tasks"]);
+    let parked = poll(&mut mcp, &task).await;
+    let (key, question) =
+        parked["inputRequests"].as_object().and_then(|all| all.iter().next()).expect("a question");
+    assert_eq!(question["params"]["message"], "may I?");
+    let update = |key: &str, action: &str, answer: &str| {
+        let response = json!({"action": action, "content": {"answer": answer}});
+        json!({"taskId": task["taskId"], "inputResponses": {key: response}})
+    };
+    let mut read_only = Mcp::without_handshake(&node, &["--read-only"]);
+    assert_eq!(read_only.request("tasks/update", update(key, "accept", "no"))["code"], -32602);
+    assert_eq!(read_only.request("tasks/cancel", task.clone())["code"], -32602);
+    mcp.request("tasks/update", update("parked-1", "accept", "stale"));
+    mcp.request("tasks/update", update(key, "decline", "declined"));
+    mcp.request("tasks/update", update(key, "accept", "yes"));
+    let done = poll(&mut mcp, &task).await;
+    assert_eq!(done["result"]["structuredContent"]["result"]["payload"], "yes", "{done}");
+
+    let task = submit(&mut mcp, "permanent");
+    let failed = poll(&mut mcp, &task).await;
+    assert!(failed["status"] == "completed" && failed["result"]["isError"] == true, "{failed}");
+    let task = submit(&mut mcp, "hang");
+    mcp.request("tasks/cancel", task.clone());
+    assert_eq!(poll(&mut mcp, &task).await["status"], "cancelled");
+    assert_eq!(mcp.request("tasks/get", json!({"taskId": "jobs@99"}))["code"], -32602);
+}

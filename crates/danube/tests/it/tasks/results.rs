@@ -1,0 +1,312 @@
+//! Stored results, errors and retry policies, through the Rust SDK.
+
+use super::{JOBS, LONG_TIME, ctl_ok, start};
+use crate::harness::{Node, danube_ok};
+use crate::wire::within;
+use danube_core::task::RESULT_LEN_MAX;
+use danube_sdk::{
+    Client, Error, FaultKind, MessageId, NewMessage, Outcome, Park, Task, TaskError, TaskResult,
+    Worker, WorkerBuilder,
+};
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// Does what the payload says. A number returns that many bytes, and other text is echoed.
+async fn obey(task: Task) -> Result<Outcome, Box<dyn std::error::Error + Send + Sync>> {
+    let text = String::from_utf8(task.payload().to_vec())?;
+    match text.as_str() {
+        "nothing" => {}
+        "fail" => return Err(format!("attempt {}", task.attempt()).into()),
+        "flaky" if task.attempt() == 1 => return Err("not yet".into()),
+        "permanent" => {
+            task.progress("half", None).await?;
+            return Err(permanent_error().into());
+        }
+        "panic" => panic!("out of {text}"),
+        "hang" => std::future::pending::<()>().await,
+        "ask" => match task.answer() {
+            None => return Ok(Outcome::Park(Park::new("may I?"))),
+            Some(answer) => task.set_result(TaskResult::text(String::from_utf8(answer)?)),
+        },
+        text => match text.parse::<usize>() {
+            Ok(len) => return Ok(Outcome::Reply(vec![b'x'; len].into())),
+            Err(_) => task.set_result(TaskResult::json(&text)?),
+        },
+    }
+    Ok(Outcome::Done)
+}
+
+fn permanent_error() -> TaskError {
+    TaskError::new("Gone", "no customer").with_traceback("line 1\nline 2").permanent()
+}
+
+fn builder(client: &Client) -> WorkerBuilder {
+    client.worker(JOBS, "workers").concurrency(16).retries(1).backoff(Duration::from_millis(10))
+}
+
+pub async fn worker(client: &Client) -> Worker {
+    builder(client).start(obey).await.expect("starts")
+}
+
+async fn submit(client: &Client, text: &str) -> MessageId {
+    client.submit(JOBS, NewMessage::new(text.to_owned())).await.expect("stored")
+}
+
+async fn echoed(client: &Client, id: &MessageId) -> String {
+    let result = client.result(id, LONG_TIME).await.expect("succeeds").expect("a result");
+    assert_eq!(result.content_type(), "application/json");
+    result.parse_json().expect("JSON")
+}
+
+async fn failure(client: &Client, id: &MessageId) -> TaskError {
+    match client.result(id, LONG_TIME).await {
+        Err(Error::TaskFailed { state, error, .. }) if state == "dead_lettered" => error,
+        other => panic!("{id}: {other:?}"),
+    }
+}
+
+/// A task that succeeded at its second attempt, and one that failed permanently.
+pub struct Finished {
+    done: MessageId,
+    dead: MessageId,
+}
+
+impl Finished {
+    /// Runs both tasks, and stops their worker.
+    pub async fn run(client: &Client) -> Finished {
+        let worker = worker(client).await;
+        let finished = Finished {
+            done: submit(client, "flaky").await,
+            dead: submit(client, "permanent").await,
+        };
+        finished.check(client).await;
+        worker.close(LONG_TIME).await;
+        finished
+    }
+
+    pub async fn check(&self, client: &Client) {
+        assert_eq!(echoed(client, &self.done).await, "flaky");
+        assert_eq!(failure(client, &self.dead).await, permanent_error());
+        let done = client.task(&self.done).await.expect("found");
+        let attempts = done
+            .history
+            .iter()
+            .map(|attempt| (attempt.number, attempt.error.as_ref().map(TaskError::message)));
+        assert_eq!(attempts.collect::<Vec<_>>(), [(1, Some("not yet")), (2, None)]);
+        assert!(
+            done.history.iter().all(|attempt| (1..=attempt.ended_ms).contains(&attempt.started_ms)),
+            "{done:?}"
+        );
+        let dead = client.task(&self.dead).await.expect("found");
+        assert_eq!((dead.history.len(), dead.progress.as_str()), (1, "half"), "{dead:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_result_and_a_permanent_error_survive_a_crash_without_a_worker() {
+    let (mut node, client) = start().await;
+    let finished = Finished::run(&client).await;
+    node.kill();
+    node.restart();
+    finished.check(&client).await;
+    node.terminate();
+    node.restart();
+    finished.check(&client).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_wait_continues_across_a_restart() {
+    let (mut node, client) = start().await;
+    let id = submit(&client, "late").await;
+    let restart = async {
+        for timeout in [Duration::ZERO, Duration::from_millis(50)] {
+            let early = client.result(&id, timeout).await;
+            assert!(matches!(early, Err(Error::ResultTimeout { .. })), "{early:?}");
+        }
+        node.kill();
+        node.restart();
+        worker(&client).await
+    };
+    assert_eq!(tokio::join!(echoed(&client, &id), restart).0, "late");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_end_of_a_handler_is_reported_with_its_reason() {
+    let (_node, client) = start().await;
+    let cancelled = submit(&client, "hang").await;
+    client
+        .cancel_task_tree(JOBS, &cancelled.to_string(), Some("obsolete"))
+        .await
+        .expect("cancelled");
+    let _worker =
+        builder(&client).timeout(Duration::from_millis(50)).start(obey).await.expect("starts");
+    assert_eq!(client.result(submit(&client, "nothing").await, LONG_TIME).await, Ok(None));
+    for (text, reason) in [
+        ("fail", "Error: attempt 2"),
+        ("panic", "Panic: the worker panicked: out of panic"),
+        ("hang", "Timeout: the task did not finish within 50ms"),
+    ] {
+        assert_eq!(failure(&client, &submit(&client, text).await).await.to_string(), reason);
+    }
+    let error = client.result(&cancelled, LONG_TIME).await.expect_err("cancelled");
+    assert_eq!(error.to_string(), "task `/default/jobs@0` is cancelled: obsolete");
+    for (id, expected) in [
+        ("/default/jobs@99", FaultKind::NotFound),
+        ("/default/none@0", FaultKind::NotFound),
+        ("17", FaultKind::Invalid),
+    ] {
+        let error = client.result(id, LONG_TIME).await;
+        assert!(matches!(error, Err(Error::Refused { kind, .. }) if kind == expected), "{error:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn many_results_at_the_size_limit_are_stored_and_a_larger_one_is_refused() {
+    let (_node, client) = start().await;
+    let mut ids = Vec::new();
+    for _ in 0..16 {
+        ids.push(submit(&client, &RESULT_LEN_MAX.to_string()).await);
+    }
+    let _worker = worker(&client).await;
+    for id in ids {
+        let result = client.result(id, LONG_TIME).await.expect("succeeds").expect("a result");
+        assert_eq!(result.payload().len(), RESULT_LEN_MAX);
+    }
+    let error = failure(&client, &submit(&client, "1048577").await).await;
+    let reason = "the result has 1048577 bytes; at most 1048576 are allowed";
+    assert_eq!(error, TaskError::new("ResultTooLarge", reason).permanent());
+    for len in ["4150000", "20000000"] {
+        match client.request_reply(JOBS, "/default/replies", len, None, LONG_TIME).await {
+            Err(Error::Failed { reason, .. }) => {
+                assert!(reason.contains(len) && reason.contains("limit"), "{reason}")
+            }
+            other => panic!("{:?}", other.map(|reply| reply.payload().len())),
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn each_partition_has_its_own_results() {
+    let (node, client) = start().await;
+    ctl_ok(&node, "topics create jobs --intent task_queue --partitions 3");
+    let _worker = worker(&client).await;
+    let mut partitions = BTreeSet::new();
+    for text in ["a", "b", "c", "d", "e", "f"] {
+        let id = submit(&client, text).await;
+        assert_eq!(echoed(&client, &id).await, text);
+        partitions.insert(id.topic().to_owned());
+    }
+    assert_eq!(partitions.len(), 3);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn results_expire_after_keep_finished() {
+    let (node, client) = start().await;
+    let Finished { done, dead } = Finished::run(&client).await;
+    ctl_ok(&node, "topics configure jobs --queue keep_finished=1s");
+    let expiry = async {
+        for id in [&done, &dead] {
+            while !client.task(id).await.expect("found").is_expired {
+                tokio::time::sleep(Duration::from_millis(100)).await;
+            }
+        }
+    };
+    within("the results to expire", expiry).await;
+    assert_eq!(
+        client.result(&done, LONG_TIME).await,
+        Err(Error::ResultExpired { task: done.to_string() })
+    );
+    assert!(client.result(&dead, LONG_TIME).await.is_err());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn retries_in_code_apply_until_an_operator_sets_a_policy() {
+    let (node, client) = start().await;
+    let last_error = async |retries: u32| {
+        let worker = builder(&client).retries(retries).start(obey).await.expect("starts");
+        let error = failure(&client, &submit(&client, "fail").await).await;
+        worker.close(LONG_TIME).await;
+        error.message().to_owned()
+    };
+    assert_eq!(last_error(3).await, "attempt 4");
+    assert_eq!(last_error(0).await, "attempt 1");
+    ctl_ok(&node, "topics set-failure-policy jobs -s workers --max-redelivery-count 1");
+    assert_eq!(last_error(3).await, "attempt 2");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_recreated_queue_has_no_old_results() {
+    let (node, client) = start().await;
+    let old = Finished::run(&client).await;
+    ctl_ok(&node, "topics delete jobs --yes");
+    let client = Client::connect(&node.addresses().broker).await.expect("connects");
+    let id = submit(&client, "new").await;
+    assert_eq!(id.to_string(), old.done.to_string());
+    let waiting = client.task(&id).await.expect("found");
+    assert_eq!(
+        (waiting.state.as_str(), waiting.result, waiting.history),
+        ("waiting", None, vec![])
+    );
+    assert!(matches!(
+        client.task(&old.dead).await,
+        Err(Error::Refused { kind: FaultKind::NotFound, .. })
+    ));
+    let _worker = worker(&client).await;
+    assert_eq!(echoed(&client, &id).await, "new");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn submit_refuses_a_topic_that_keeps_nothing_until_it_is_replaced() {
+    let (node, client) = start().await;
+    ctl_ok(&node, "topics create jobs");
+    let error = client.submit(JOBS, NewMessage::new("lost")).await.expect_err("refused");
+    assert!(error.to_string().contains("--intent task_queue"), "{error}");
+    ctl_ok(&node, "topics delete jobs --yes");
+    ctl_ok(&node, "topics create jobs --intent task_queue");
+    assert_eq!(submit(&client, "kept").await.offset(), 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn results_and_schedules_are_hidden_from_other_namespaces() {
+    let node = Node::start_with(&["--auth-mode", "auto-tls"]);
+    let (tls, url) = (node.data_dir().join("tls"), &node.addresses().broker);
+    let read = |name: &str| std::fs::read_to_string(tls.join(name)).expect("generated");
+    let ctl = |token: &str, line: &str| {
+        let line =
+            format!("ctl {line} --endpoint {url} --ca {}/ca.pem --token {token}", tls.display());
+        danube_ok(&line.split_whitespace().collect::<Vec<_>>())
+    };
+    let client = |token: &str| {
+        Client::builder(url).ca(read("ca.pem")).token(token.trim()).build().expect("well formed")
+    };
+    let admin = read("bootstrap_admin.token");
+    let tenant = |name: &str, role: &str, namespace: &str| {
+        let principal = format!("--principal-type user --principal-name {name}");
+        let grant = format!("--roles {role} --scope namespace --resource {namespace}");
+        ctl(&admin, &format!("security bindings create {name} {principal} {grant}"));
+        ctl(&admin, &format!("security tokens issue --subject {name} --type user"))
+    };
+    ctl(&admin, "namespaces create other");
+    let (insider, outsider) =
+        (tenant("ann", "producer", "default"), tenant("bob", "admin", "other"));
+    let finished = Finished::run(&client(&admin)).await;
+    finished.check(&client(&insider)).await;
+    assert_eq!(ctl(&insider, "tasks submit jobs -m hello"), "/default/jobs@2\n");
+    let error = client(&outsider).result(&finished.done, LONG_TIME).await.expect_err("denied");
+    assert!(matches!(error, Error::Refused { kind: FaultKind::Denied, .. }), "{error}");
+    // The SDK is stopped at the topic lookup, whereas `ctl` calls the task service directly.
+    for verb in ["result", "get"] {
+        let line = format!(
+            "ctl tasks {verb} jobs@0 --endpoint {url} --ca {}/ca.pem --token {outsider}",
+            tls.display()
+        );
+        let run = crate::harness::danube(&line.split_whitespace().collect::<Vec<_>>());
+        assert!(run.code == 1 && run.stdout.is_empty() && run.stderr.contains("bob"), "{run:?}");
+    }
+
+    ctl(&admin, "tasks schedule jobs theirs --every 1d");
+    ctl(&outsider, "tasks submit other/jobs -m hello");
+    ctl(&outsider, "tasks schedule other/jobs mine --every 1d");
+    let listed = ctl(&outsider, "tasks schedules");
+    assert!(listed.contains("mine") && !listed.contains("theirs"), "{listed}");
+}
