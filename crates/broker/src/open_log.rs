@@ -99,6 +99,12 @@ pub(crate) async fn open(
                         Err(error @ (OpenError::Checkpoint { .. } | OpenError::Misnamed { .. })),
                         Some(_),
                     ) => Some(error.to_string()),
+                    // Only a log that has lost its checkpoint tries to replay an offloaded segment.
+                    (Err(OpenError::Io { action: "read", path, .. }), Some(_))
+                        if matches!(path.try_exists(), Ok(false)) =>
+                    {
+                        Some(format!("recovery needs {}, which is not on the disk", path.display()))
+                    }
                     _ => None,
                 };
                 if let Some(damage) = damage {

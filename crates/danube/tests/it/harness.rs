@@ -240,7 +240,7 @@ fn spawn(
         let _ = child.kill();
         let status = child.wait().expect("a child process of this test");
         log_reader.join().expect("a reader never panics");
-        let log = log.lock().expect("a reader never panics");
+        let log = log.lock().expect("a reader never panics").clone();
         panic!("expected the ready line, got {line:?}; {status}; stderr:\n{log}");
     };
     // Nothing more is expected on stdout; reading on keeps the pipe from filling up.

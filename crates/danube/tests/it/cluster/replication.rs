@@ -255,6 +255,21 @@ async fn the_owners_upload_their_logs_again_if_all_replicas_are_missing() {
     cluster.consume_large("history", 0..45).await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn an_owner_without_a_checkpoint_rebuilds_its_log_even_if_that_is_offloaded() {
+    let (mut cluster, owner, _) = with_replicated_segment().await;
+    // The first rebuild leaves the segments in the replicas.
+    for _ in 0..2 {
+        cluster.kill_all();
+        for name in ["wal/checkpoint.1", "wal/checkpoint.2"] {
+            std::fs::write(cluster.nodes[owner].data_dir().join(name), "torn").unwrap();
+        }
+        cluster.restart_all();
+        cluster.until_healthy();
+    }
+    cluster.consume_large("history", 0..45).await;
+}
+
 /// Returns a cluster with 45 messages, their owner, and its oldest segment.
 async fn with_replicated_segment() -> (Cluster, usize, PathBuf) {
     let (cluster, owner) = Cluster::replicated("audit_log");
