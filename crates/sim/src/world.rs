@@ -190,7 +190,10 @@ impl World {
                 self.need_body(*offset)?;
                 self.dead_letters.insert(*offset);
             }
-            EngineEffect::Record(_) | EngineEffect::Note(_) | EngineEffect::Revoke { .. } => {}
+            EngineEffect::Record(_)
+            | EngineEffect::Note(_)
+            | EngineEffect::History(_)
+            | EngineEffect::Revoke { .. } => {}
         }
         Ok(())
     }

@@ -294,7 +294,7 @@ impl TopicState {
     /// so that no new message is placed behind a cursor.
     pub(crate) fn raise_offset_min(&mut self) {
         for (_, tracked) in self.progress.iter().filter(|(id, _)| **id != SubscriptionId::ADOPTED) {
-            let above = tracked.progress.finished_above_cursor().map(|(_, end)| end).last();
+            let above = tracked.progress.finished_above_cursor().map(|(_, end)| end).next_back();
             let reached = above.unwrap_or(tracked.progress.cursor()).0;
             self.offset_min = self.offset_min.max(reached);
         }

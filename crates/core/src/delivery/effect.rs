@@ -5,6 +5,7 @@
 //! matching [`EngineEffect::Release`] or [`EngineEffect::Evict`].
 
 use super::event::AttemptId;
+use super::history::HistoryEntry;
 use super::progress::ProgressStep;
 use crate::ids::{ConsumerId, Offset};
 
@@ -72,6 +73,8 @@ pub enum EngineEffect {
         /// The reason why the last delivery failed, if one was given.
         reason: Option<String>,
     },
+    /// The broker may add this entry to the queue's history.
+    History(Box<HistoryEntry>),
     /// The broker should count or log a delivery event.
     Note(DeliveryNotice),
 }

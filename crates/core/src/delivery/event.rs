@@ -109,6 +109,10 @@ pub enum EngineEvent {
         /// The delivery attempt being acknowledged, if the client's protocol identifies it.
         attempt: Option<AttemptId>,
     },
+    /// A client acknowledged a message with a result, which belongs in the queue's history.
+    Completed { offset: Offset, attempt: AttemptId },
+    /// A client failed a message permanently, so that it has no redeliveries left under any policy.
+    Rejected { offset: Offset, attempt: AttemptId, reason: Option<String> },
     /// A client negatively acknowledged a message.
     Nacked {
         offset: Offset,

@@ -207,7 +207,7 @@ impl DeliveryEngine {
             return;
         }
         // The policy may have changed since the failure.
-        if self.config.policy.is_exhausted(attempts) {
+        if self.is_exhausted(offset, attempts) {
             return self.apply_poison_policy(now, id, out);
         }
         self.set_recorded_block(offset, false, out);

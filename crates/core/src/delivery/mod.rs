@@ -35,6 +35,7 @@ mod failing;
 mod fair;
 mod fetch;
 pub mod glob;
+pub mod history;
 mod index;
 mod lease;
 mod list;
@@ -344,7 +345,13 @@ impl DeliveryEngine {
             EngineEvent::Closed { consumer, clean } => self.on_closed(now, consumer, clean, out),
             EngineEvent::Detached { consumer } => self.on_detached(now, consumer, out),
             EngineEvent::Acked { offset, attempt } => {
-                return self.on_acked(now, offset, attempt, out);
+                return self.on_acked(now, offset, attempt, false, out);
+            }
+            EngineEvent::Completed { offset, attempt } => {
+                return self.on_acked(now, offset, Some(attempt), true, out);
+            }
+            EngineEvent::Rejected { offset, attempt, reason } => {
+                return self.on_rejected(now, offset, attempt, reason, out);
             }
             EngineEvent::Nacked { offset, attempt, delay_ms, reason } => {
                 return self.on_nacked(now, offset, attempt, delay_ms, reason, out);

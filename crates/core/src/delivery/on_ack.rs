@@ -10,6 +10,7 @@
 //! the last seek, or if it names an attempt that has ended.
 
 use super::event::{AttemptId, EventOutcome};
+use super::history::Ending;
 use super::slot::{SlotId, SlotState};
 use super::{DeliveryEngine, EngineEffect};
 use crate::ids::{Offset, Tick};
@@ -20,6 +21,7 @@ impl DeliveryEngine {
         now: Tick,
         offset: Offset,
         attempt: Option<AttemptId>,
+        has_result: bool,
         out: &mut Vec<EngineEffect>,
     ) -> EventOutcome {
         let maybe_delivered = offset < self.maybe_delivered_end;
@@ -31,6 +33,13 @@ impl DeliveryEngine {
             (Some(id), _) => {
                 if let SlotState::Queued { stream, ticket } = self.slots.get(id).state() {
                     self.start_prefetched_before(now, stream, ticket, out);
+                }
+                if let Some(AttemptId { number, .. }) = attempt
+                    && (has_result
+                        || number > 1
+                        || self.progress.tasks().saved.contains_key(&offset))
+                {
+                    self.report_ending(offset, Ending::Succeeded { attempt: number }, out);
                 }
                 self.finish(id, out);
                 EventOutcome::Applied

@@ -57,7 +57,7 @@ impl DeliveryEngine {
     /// copied to the dead-letter topic.
     pub(super) fn reapply_policy(&mut self, now: Tick, id: SlotId, out: &mut Vec<EngineEffect>) {
         let slot = self.slots.get(id);
-        let is_exhausted = self.config.policy.is_exhausted(slot.attempts);
+        let is_exhausted = self.is_exhausted(slot.offset, slot.attempts);
         let is_poisoned = match slot.state() {
             SlotState::Ready | SlotState::Delayed { .. } => false,
             SlotState::Blocked { .. } => true,

@@ -4,6 +4,8 @@
 //! attempt count.
 
 use super::event::{AttemptId, EventOutcome};
+use super::history::Ending;
+use super::records::TaskStep;
 use super::slot::{SlotId, SlotState};
 use super::{DeliveryEngine, DeliveryNotice, EngineEffect, ProgressStep};
 use crate::ids::{Offset, Tick};
@@ -44,6 +46,26 @@ impl DeliveryEngine {
         EventOutcome::Applied
     }
 
+    pub(super) fn on_rejected(
+        &mut self,
+        now: Tick,
+        offset: Offset,
+        attempt: AttemptId,
+        reason: Option<String>,
+        out: &mut Vec<EngineEffect>,
+    ) -> EventOutcome {
+        if self.slots.find(offset).is_some_and(|id| self.is_current(id, attempt)) {
+            self.record(TaskStep::Rejected(offset).into(), out);
+        }
+        self.on_nacked(now, offset, Some(attempt), None, reason, out)
+    }
+
+    /// Returns whether a message has no redeliveries left after this many `attempts`.
+    pub(super) fn is_exhausted(&self, offset: Offset, attempts: u32) -> bool {
+        self.config.policy.is_exhausted(attempts)
+            || self.progress.tasks().rejected.contains_key(&offset)
+    }
+
     /// Returns the delay before the message's next redelivery, in milliseconds.
     pub(super) fn redelivery_delay_ms(&self, id: SlotId, requested_ms: Option<u64>) -> u64 {
         self.config.policy.redelivery_delay_ms(self.slots.get(id).attempts, requested_ms)
@@ -61,7 +83,12 @@ impl DeliveryEngine {
     ) {
         let slot = self.slots.get(id);
         let (offset, attempt) = (slot.offset, slot.attempts);
-        let is_exhausted = self.config.policy.is_exhausted(attempt);
+        let is_exhausted = self.is_exhausted(offset, attempt);
+        self.report_ending(
+            offset,
+            Ending::Failed { attempt, reason: reason.clone(), is_final: is_exhausted },
+            out,
+        );
         let blocked = is_exhausted && self.config.policy.poison_policy == PoisonPolicy::Block;
         self.record(ProgressStep::Failed { offset, attempt, blocked, reason }, out);
         if is_exhausted {

@@ -8,6 +8,7 @@ use super::deferred::DeferredMessages;
 use super::dispatcher::Dispatcher;
 use super::event::{AttemptId, EventOutcome, ParkOptions};
 use super::fair::{FAIR_LOOKAHEAD, FairDispatcher};
+use super::history::Ending;
 use super::records::{EndReason, ParkState, SavedTaskState, TaskStep};
 use super::slot::{Slot, SlotId, SlotState};
 use super::{DeliveryEngine, EngineEffect};
@@ -47,6 +48,7 @@ impl DeliveryEngine {
             return;
         }
         if self.config.records_end_reasons {
+            self.report_ending(offset, Ending::Unacked(reason), out);
             self.record(TaskStep::Ended(offset, reason).into(), out);
         }
         if let Some(id) = self.slots.find(offset) {

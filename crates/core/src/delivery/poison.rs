@@ -122,7 +122,7 @@ impl DeliveryEngine {
         // The policy may have changed while the copy was being written.
         let policy = &self.config.policy;
         let is_still_wanted =
-            policy.is_exhausted(attempts) && policy.poison_policy == PoisonPolicy::DeadLetter;
+            self.is_exhausted(offset, attempts) && policy.poison_policy == PoisonPolicy::DeadLetter;
         if !is_still_wanted {
             self.reapply_policy(now, id, out);
         }

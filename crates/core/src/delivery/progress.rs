@@ -147,13 +147,13 @@ impl Progress {
     }
 
     /// Iterates over the pending messages that have a persisted delivery history, in offset order.
-    pub fn failures(&self) -> impl Iterator<Item = (Offset, &Attempts)> {
+    pub fn failures(&self) -> impl DoubleEndedIterator<Item = (Offset, &Attempts)> {
         self.attempts.iter().map(|(offset, attempts)| (*offset, attempts))
     }
 
     /// Iterates over the offset ranges beyond the cursor that were settled out of order, each as
     /// start and exclusive end.
-    pub fn finished_above_cursor(&self) -> impl Iterator<Item = (Offset, Offset)> {
+    pub fn finished_above_cursor(&self) -> impl DoubleEndedIterator<Item = (Offset, Offset)> {
         self.finished.iter().map(|(first, end)| (*first, *end))
     }
 
@@ -222,7 +222,9 @@ impl Progress {
             }
             ProgressStep::Moved { cursor } => *self = Progress::at(*cursor),
             ProgressStep::Task(step) => match **step {
-                TaskStep::Leased(offset, _) | TaskStep::Saved(offset, _)
+                TaskStep::Leased(offset, _)
+                | TaskStep::Saved(offset, _)
+                | TaskStep::Rejected(offset)
                     if self.is_finished(offset) => {}
                 _ => self.tasks.apply(step),
             },

@@ -25,6 +25,8 @@ pub enum TaskStep {
     Dedup(KeyHash, Option<DedupEntry>),
     /// Records why the message at this offset ended without an ack, such as by cancellation.
     Ended(Offset, EndReason),
+    /// The message at this offset has failed permanently.
+    Rejected(Offset),
 }
 
 /// A consumer's exclusive, time-limited hold on a message. It is persisted, so it survives a
@@ -101,6 +103,18 @@ pub enum EndReason {
     Dropped,
 }
 
+impl EndReason {
+    /// Returns the [state](crate::task::STATES) of a task that ended for this reason.
+    pub fn state(self) -> &'static str {
+        match self {
+            EndReason::Cancelled => "cancelled",
+            EndReason::Duplicate => "duplicate",
+            EndReason::DeadLettered => "dead_lettered",
+            EndReason::Dropped => "dropped",
+        }
+    }
+}
+
 impl Lease {
     /// Returns whether the lease has been extended, which shows that its consumer is working on the
     /// message.
@@ -131,6 +145,8 @@ pub struct TaskRecords {
     pub keys: BTreeMap<KeyHash, DedupEntry>,
     /// Why each of the most recent messages that ended without an ack did so, by offset.
     pub end_reasons: BTreeMap<Offset, EndReason>,
+    /// The unfinished messages that have failed permanently.
+    pub rejected: BTreeMap<Offset, ()>,
 }
 
 impl TaskRecords {
@@ -143,6 +159,7 @@ impl TaskRecords {
             }
             TaskStep::Dedup(key, Some(entry)) => drop(self.keys.insert(key, entry)),
             TaskStep::Dedup(key, None) => drop(self.keys.remove(&key)),
+            TaskStep::Rejected(offset) => _ = self.rejected.insert(offset, ()),
             TaskStep::Ended(offset, reason) => {
                 self.end_reasons.insert(offset, reason);
                 if self.end_reasons.len() > END_REASONS_MAX {
@@ -154,6 +171,7 @@ impl TaskRecords {
 
     pub(super) fn finish(&mut self, first: Offset, end: Offset) {
         take_range(&mut self.leases, first, end, drop);
+        take_range(&mut self.rejected, first, end, drop);
         take_range(&mut self.saved, first, end, |saved| self.saved_bytes -= saved.bytes());
     }
 
@@ -165,7 +183,8 @@ impl TaskRecords {
         let keys = self.keys.iter().map(|(key, value)| TaskStep::Dedup(*key, Some(*value)));
         let end_reasons =
             self.end_reasons.iter().map(|(offset, value)| TaskStep::Ended(*offset, *value));
-        leases.chain(saved).chain(keys).chain(end_reasons)
+        let rejected = self.rejected.keys().copied().map(TaskStep::Rejected);
+        leases.chain(saved).chain(keys).chain(end_reasons).chain(rejected)
     }
 
     /// Returns since when, until when and why the task at `offset` is parked (suspended), or `None`

@@ -8,6 +8,7 @@ use super::fair::KeyLimit;
 use super::records::{EndReason, ParkState, SavedTaskState};
 use super::slot::SlotState;
 use crate::ids::{ConsumerId, Offset, Tick, WallMs};
+use std::ops::Range;
 
 /// The status of a task in one subscription.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -96,6 +97,37 @@ impl DeliveryEngine {
             (SlotState::Ready, _) => TaskPhase::Waiting,
             _ => TaskPhase::Blocked,
         }
+    }
+
+    /// Returns the offsets of the latest `len_max` tasks in `state`, which is `blocked` or a finished
+    /// state. Offsets below `start` and those in gaps of the log are not tasks of this subscription.
+    pub fn latest_in(
+        &self,
+        state: &str,
+        start: Offset,
+        gaps: &[Range<Offset>],
+        len_max: usize,
+    ) -> Vec<Offset> {
+        let (progress, reasons) = (&self.progress, &self.progress.tasks().end_reasons);
+        if state == "blocked" {
+            let blocked = progress.failures().rev().filter(|(_, attempts)| attempts.blocked);
+            return blocked.map(|(offset, _)| offset).take(len_max).collect();
+        }
+        if state != "done" {
+            let matching = reasons.iter().rev().filter(|(_, reason)| reason.state() == state);
+            return matching.map(|(offset, _)| *offset).take(len_max).collect();
+        }
+        let before = |end: &Offset| {
+            let skip = |end: Offset, gap: &Range<Offset>| {
+                if gap.start < end && end <= gap.end { gap.start } else { end }
+            };
+            gaps.iter().rev().fold(*end, skip).0.checked_sub(1).map(Offset)
+        };
+        let ranges = progress.finished_above_cursor().rev().chain([(start, progress.cursor())]);
+        let finished = ranges.flat_map(|(first, end)| {
+            std::iter::successors(before(&end), before).take_while(move |offset| first <= *offset)
+        });
+        finished.filter(|offset| !reasons.contains_key(offset)).take(len_max).collect()
     }
 
     /// Returns the offsets of a sample of the tasks that have not ended: up to `len_max` each of

@@ -178,7 +178,7 @@ impl fmt::Display for WaitReason {
             WaitReason::Drained => f.write_str("drained: every message is finished"),
             WaitReason::NoConsumer => f.write_str("no consumer has an open stream"),
             WaitReason::ConsumersFull => {
-                f.write_str("consumers have no capacity: they do not read fast enough")
+                f.write_str("consumers have no capacity: each holds as many messages as it accepts")
             }
             WaitReason::WindowFull { max } => {
                 write!(f, "window full: {max} messages are unacknowledged")

@@ -5,6 +5,7 @@
 //! [`delivery`](crate::delivery) engine interpret them identically.
 
 pub mod attribute;
+pub mod history_index;
 mod policy;
 #[cfg(test)]
 mod tests;
@@ -21,6 +22,8 @@ use std::sync::Arc;
 /// Maximum size, in bytes, of a task's checkpoint, and of the value with which a parked task is
 /// resumed.
 pub const CHECKPOINT_LEN_MAX: usize = 64 << 10;
+/// Maximum size of the result of a task, in bytes.
+pub const RESULT_LEN_MAX: usize = 1 << 20;
 /// Maximum length of a fairness key, and of the root id of a cancellable task tree, in bytes.
 pub const KEY_LEN_MAX: usize = 512;
 /// Name prefix of the temporary subscriptions on which request-reply clients receive their replies.
@@ -43,6 +46,9 @@ pub const STATES: [&str; 11] = [
     "duplicate",
     "done",
 ];
+
+/// The states of a task that has failed for good.
+pub const FAILED_STATES: [&str; 3] = ["blocked", "dead_lettered", "dropped"];
 
 /// Returns whether `state`, one of [`STATES`], is a final task state.
 pub fn has_ended(state: &str) -> bool {

@@ -209,7 +209,8 @@ impl Driver {
                 EngineEffect::Record(step) => self.journal.apply(&step),
                 EngineEffect::CancelQueued { .. }
                 | EngineEffect::DeadLetter { .. }
-                | EngineEffect::Note(_) => {}
+                | EngineEffect::Note(_)
+                | EngineEffect::History(_) => {}
             }
         }
         if !taken.is_empty() {

@@ -13,6 +13,7 @@ const LEASED: u8 = 6;
 const SAVED: u8 = 7;
 const KEYED: u8 = 8;
 const ENDED: u8 = 9;
+const REJECTED: u8 = 10;
 /// The final outcomes of a task, indexed by their stored code.
 const ENDINGS: [EndReason; 4] =
     [EndReason::Cancelled, EndReason::Duplicate, EndReason::DeadLettered, EndReason::Dropped];
@@ -49,6 +50,10 @@ pub(super) fn encode(step: &TaskStep, out: &mut Vec<u8>) {
                 put_optional(out, keyed.after.map(|after| [after.0]), put_numbers);
             });
         }
+        TaskStep::Rejected(offset) => {
+            out.push(REJECTED);
+            put_numbers(out, [offset.0]);
+        }
         TaskStep::Ended(offset, ending) => {
             out.push(ENDED);
             put_numbers(out, [offset.0]);
@@ -83,6 +88,7 @@ pub(super) fn decode(kind: u8, input: &mut ByteReader<'_>) -> Option<TaskStep> {
         ),
         KEYED => TaskStep::Dedup(KeyHash(input.take()?), optional(input, keyed)?),
         ENDED => TaskStep::Ended(offset(input)?, *ENDINGS.get(usize::from(input.u8()?))?),
+        REJECTED => TaskStep::Rejected(offset(input)?),
         _ => return None,
     })
 }
@@ -174,7 +180,8 @@ mod tests {
             TaskStep::Dedup(KeyHash::of("a"), None),
         ];
         let mut golden = String::new();
-        for step in steps.into_iter().chain(ENDINGS.map(|ending| TaskStep::Ended(at, ending))) {
+        let endings = ENDINGS.map(|ending| TaskStep::Ended(at, ending));
+        for step in steps.into_iter().chain(endings).chain([TaskStep::Rejected(at)]) {
             let mut bytes = Vec::new();
             encode(&step, &mut bytes);
             assert_eq!(decode(bytes[0], &mut ByteReader(&bytes[1..])), Some(step));

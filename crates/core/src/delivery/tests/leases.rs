@@ -209,3 +209,34 @@ fn an_extension_without_an_attempt_id_applies_to_the_current_delivery() {
         "#]],
     );
 }
+
+#[test]
+fn a_permanent_failure_outlasts_a_restart_but_not_a_seek() {
+    check(
+        "shared 5,2000,100,1000,block
+        join a
+        publish t
+        claim b 0#1 reject
+        claim a 0#1 reject
+        restart
+        join a
+        +60s
+        stats
+        seek 0
+        claim a 0#1 nack
+        stats",
+        expect![[r#"
+            join a                 |
+            publish t              | a<-0#1
+            claim b 0#1 reject     | Stale
+            claim a 0#1 reject     | Rejected(Offset(0)) blocked:0#1 Applied
+            restart                |
+            join a                 |
+            +60s                   |
+            stats                  | backlog=1 blocked=1 consumers=1 attached=1
+            seek 0                 | moved:0 a<-0#1
+            claim a 0#1 nack       | failed:0#1 Applied
+            stats                  | backlog=1 waiting=1 consumers=1 attached=1
+        "#]],
+    );
+}

@@ -256,7 +256,7 @@ fn a_full_consumer_delays_only_its_own_keys() {
             join b filters=b*      |
             publish a1 a2 a3 b1 b2 | a<-0#1 b<-3#1 b<-4#1
             ack 3 4                | done:3 done:4
-            why                    | consumers have no capacity: they do not read fast enough
+            why                    | consumers have no capacity: each holds as many messages as it accepts
             drain a 1              | a<-1#1
             drain a 1              | a<-2#1
             ack 0..3               | done:0 done:1 void:a<-2 done:2

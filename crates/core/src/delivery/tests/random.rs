@@ -528,7 +528,7 @@ impl DeliveryModel {
                 self.copies.insert(offset);
             }
             EngineEffect::Record(step) => self.record(step),
-            EngineEffect::Note(_) => {}
+            EngineEffect::Note(_) | EngineEffect::History(_) => {}
         }
     }
 

@@ -132,6 +132,11 @@ impl ScriptRunner {
                 let attempt = Some(AttemptId { number, consumer, epoch });
                 let outcome = self.step_with_outcome(match rest[2] {
                     "ack" => EngineEvent::Acked { offset, attempt },
+                    "reject" => EngineEvent::Rejected {
+                        offset,
+                        attempt: AttemptId { number, consumer, epoch },
+                        reason: None,
+                    },
                     "nack" => EngineEvent::Nacked { offset, attempt, delay_ms: None, reason: None },
                     what => {
                         let by_ms =
@@ -347,7 +352,10 @@ impl ScriptRunner {
             EngineEffect::Note(DeliveryNotice::Unmatched(offset)) => format!("unmatched:{offset}"),
             EngineEffect::Note(DeliveryNotice::Dropped(offset)) => format!("dropped:{offset}"),
             EngineEffect::Note(DeliveryNotice::Gap { first, end }) => format!("gap:{first}..{end}"),
-            EngineEffect::Note(_) | EngineEffect::Release { .. } | EngineEffect::Revoke { .. } => {
+            EngineEffect::Note(_)
+            | EngineEffect::History(_)
+            | EngineEffect::Release { .. }
+            | EngineEffect::Revoke { .. } => {
                 return;
             }
         };

@@ -347,7 +347,7 @@ impl TopicOracle {
         subscription: u32,
         now: &Progress,
     ) -> Result<(), Violation> {
-        let reached = now.finished_above_cursor().map(|(_, end)| end).last();
+        let reached = now.finished_above_cursor().map(|(_, end)| end).next_back();
         self.finished = self.finished.max(reached.unwrap_or(now.cursor()).0);
         self.subscriptions.entry(subscription).or_default().check_after_crash(crash, now).map_err(
             |states| {
@@ -361,7 +361,7 @@ impl TopicOracle {
 
     /// Accepts a subscription's progress without checking it, after damage that may have lost some.
     pub fn accept_progress(&mut self, crash: Crash, subscription: u32, now: &Progress) {
-        let reached = now.finished_above_cursor().map(|(_, end)| end).last();
+        let reached = now.finished_above_cursor().map(|(_, end)| end).next_back();
         self.finished = self.finished.max(reached.unwrap_or(now.cursor()).0);
         let (base, records) = (now.clone(), Vec::new());
         let tracked = TrackedProgress { base, records, untracked: crash == Crash::Kill };

@@ -1,0 +1,61 @@
+//! Reports the ends of attempts and tasks, from which the broker builds a queue's history.
+//!
+//! The ack of a first attempt without a result or a status is not reported, so a queue that has only
+//! such tasks does no extra work.
+
+use super::records::{EndReason, Lease};
+use super::{DeliveryEngine, EngineEffect};
+use crate::ids::{Offset, WallMs};
+use std::sync::Arc;
+
+/// The end of an attempt or of a task.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct HistoryEntry {
+    pub offset: Offset,
+    pub ending: Ending,
+    /// The lease that has ended, if a worker held the task.
+    pub lease: Option<Lease>,
+    /// The worker's last status report, and its time.
+    pub status: Option<(Arc<str>, WallMs)>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Ending {
+    Succeeded {
+        attempt: u32,
+    },
+    /// An attempt failed. If it `is_final`, the poison policy applies.
+    Failed {
+        attempt: u32,
+        reason: String,
+        is_final: bool,
+    },
+    Unacked(EndReason),
+}
+
+impl Ending {
+    /// Returns the task's [state](crate::task::STATES) after this ending.
+    pub fn state(&self) -> &'static str {
+        match self {
+            Ending::Succeeded { .. } => "done",
+            Ending::Failed { is_final: false, .. } => "retrying",
+            Ending::Failed { is_final: true, .. } => "blocked",
+            Ending::Unacked(reason) => reason.state(),
+        }
+    }
+}
+
+impl DeliveryEngine {
+    /// Reports an ending. Call this before it is recorded, which removes the lease and the status.
+    pub(super) fn report_ending(
+        &self,
+        offset: Offset,
+        ending: Ending,
+        out: &mut Vec<EngineEffect>,
+    ) {
+        let saved = self.progress.tasks().saved.get(&offset);
+        let status = saved.map(|saved| (Arc::clone(&saved.status), saved.reported));
+        let lease = self.lease(offset).cloned();
+        out.push(EngineEffect::History(Box::new(HistoryEntry { offset, ending, lease, status })));
+    }
+}
