@@ -98,8 +98,8 @@ pub enum Resource {
     Topic,
     /// The schema subject named in the request.
     Subject,
-    /// Each topic of a listing: the response contains only the topics on which the caller has the
-    /// permission.
+    /// Each item of a listing: the permission on any resource admits the call, and the response
+    /// contains only what the caller may see.
     Each,
     /// The caller's own identity, which it may read without any permission.
     Caller,
@@ -177,6 +177,7 @@ pub const CALLS: &[Access] = &[
     // its own request.
     row("/danube.task.v1.Tasks/ResumeTask", Produce, Topic, Write),
     row("/danube.task.v1.Tasks/ProbeTask", Produce, Topic, Read),
+row("/danube.task.v1.Tasks/GetResults", Produce, Topic, Read),
     row("/danube.task.v1.Tasks/SetSchedule", ManageTopic, Topic, Write),
     row("/danube.task.v1.Tasks/ListSchedules", ManageTopic, Topic, Read),
     row("/danube.Discovery/TopicLookup", Lookup, Topic, Read),
@@ -193,10 +194,10 @@ pub const CALLS: &[Access] = &[
     row("/danube_schema.SchemaRegistry/ConfigureTopicSchema", ManageSchema, Topic, Write),
     row("/danube_schema.SchemaRegistry/UpdateTopicValidationPolicy", ManageSchema, Topic, Write),
     row("/danube_schema.SchemaRegistry/GetTopicSchemaConfig", ManageSchema, Topic, Read),
-    row("/danube_schema.SchemaRegistry/ListSubjects", ManageSchema, Cluster, Read),
+    row("/danube_schema.SchemaRegistry/ListSubjects", ManageSchema, Each, Read),
     row("/danube_admin.BrokerAdmin/ListBrokers", ManageBroker, Cluster, Read),
     row("/danube_admin.BrokerAdmin/GetLeaderBroker", ManageBroker, Cluster, Read),
-    row("/danube_admin.BrokerAdmin/ListNamespaces", ManageNamespace, Cluster, Read),
+    row("/danube_admin.BrokerAdmin/ListNamespaces", ManageNamespace, Each, Read),
     row("/danube_admin.BrokerAdmin/UnloadBroker", ManageBroker, Cluster, Write),
     row("/danube_admin.BrokerAdmin/ActivateBroker", ManageBroker, Cluster, Write),
     row("/danube_admin.BrokerAdmin/GetClusterBalance", ManageCluster, Cluster, Read),

@@ -46,6 +46,7 @@ mod snapshot;
 mod storage;
 mod subject;
 mod subject_uses;
+mod task_history;
 mod template;
 #[cfg(test)]
 mod tests;
@@ -72,6 +73,7 @@ pub use subject::{
     CompatibilitySettings, DEFINITIONS_LEN_MAX, HISTORY_LEN_MAX, SUBJECTS_MAX, SchemaVersion,
     Subject, SubjectEvent, SubjectRecord, VERSIONS_MAX,
 };
+pub use task_history::{RESULTS_LEVEL, history_topic, is_history_topic};
 pub use template::{TEMPLATES_MAX, Template};
 pub use tombstones::{TOMBSTONES_MAX, Tombstone, Tombstones};
 pub use topic::{
@@ -516,6 +518,7 @@ impl Catalog {
         self.count_owned(owner, -1);
         self.topics.remove_mut(name);
         self.names.remove_mut(&id);
+        self.remove_topic(&history_topic(id));
         self.recent_changes.add(id);
         Some(TopicRef { name: name.clone(), id })
     }

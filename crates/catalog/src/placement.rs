@@ -10,7 +10,6 @@
 #[cfg(test)]
 mod tests;
 
-use crate::change::AssignTopic;
 use crate::{Catalog, Topic, is_audit_topic};
 use danube_core::ids::{NodeId, partition_of};
 use danube_core::name::TopicName;
@@ -49,22 +48,26 @@ impl<'a> PartitionCounts<'a> {
 
     fn counts_of(&mut self, member: &TopicName) -> &mut BTreeMap<NodeId, u32> {
         let catalog = self.catalog;
-        self.by_topic.entry(member.placement_group()).or_insert_with_key(|base| {
-            let mut counts = BTreeMap::new();
-            for name in catalog.partitions(base).iter().filter(|name| *name != base) {
-                if let Some(topic) = catalog.topic(name).filter(|topic| catalog.spreads(topic)) {
-                    let successor = topic.failover.map(|failover| failover.successor);
-                    *counts.entry(successor.unwrap_or(topic.eventual_owner())).or_default() += 1;
+        self.by_topic.entry(catalog.resolve_history(member).placement_group()).or_insert_with_key(
+            |base| {
+                let mut counts = BTreeMap::new();
+                for name in catalog.partitions(base).iter().filter(|name| *name != base) {
+                    if let Some(topic) = catalog.topic(name).filter(|topic| catalog.spreads(topic))
+                    {
+                        let successor = topic.failover.map(|failover| failover.successor);
+                        *counts.entry(successor.unwrap_or(topic.eventual_owner())).or_default() +=
+                            1;
+                    }
                 }
-            }
-            counts
-        })
+                counts
+            },
+        )
     }
 }
 
 impl Catalog {
     /// Returns whether `partition` is placed apart from the other partitions of its topic.
-    fn spreads(&self, partition: &Topic) -> bool {
+    pub(crate) fn spreads(&self, partition: &Topic) -> bool {
         let template = partition.template.as_ref().and_then(|pattern| self.template(pattern));
         self.level >= SPREAD_LEVEL
             && template.is_none_or(|template| template.expires_after_idle_ms.is_none())
@@ -72,6 +75,7 @@ impl Catalog {
 
     /// Returns the name that identifies the placement group of a topic or partition.
     pub fn placement_group(&self, name: &TopicName) -> TopicName {
+        let name = self.resolve_history(name);
         if is_later_partition(name) && self.topic(name).is_some_and(|topic| self.spreads(topic)) {
             return name.clone();
         }
@@ -81,28 +85,13 @@ impl Catalog {
     /// Returns whether a request to move `selected`, which may be the name of a partitioned topic,
     /// also moves `other`.
     pub fn moves_with(&self, selected: &TopicName, other: &TopicName) -> bool {
-        other.base() == *selected || self.placement_group(other) == self.placement_group(selected)
+        self.resolve_history(other).base() == *selected
+            || self.placement_group(other) == self.placement_group(selected)
     }
 
     /// Returns the brokers that own the partitions of the topic `name`.
     pub fn partition_owners(&self, name: &TopicName) -> BTreeSet<NodeId> {
         self.partitions(name).iter().filter_map(|name| Some(self.topic(name)?.owner)).collect()
-    }
-
-    /// Returns the moves that bring the partitions of `base` from broker `from` to the owner of the
-    /// first one. They are apart only if their template began to expire topics after their creation.
-    pub fn plan_gather(&self, base: &TopicName, from: NodeId) -> Vec<AssignTopic> {
-        let names = self.partitions(base);
-        let mut partitions = names.iter().filter_map(|name| self.topic(name));
-        let first = partitions.next().filter(|first| !self.spreads(first));
-        let accepts = |to: &NodeId| {
-            *to != from && self.broker(*to).is_some_and(|broker| broker.accepts_topics())
-        };
-        let Some(to) = first.map(Topic::eventual_owner).filter(accepts) else { return Vec::new() };
-        partitions
-            .filter(|topic| topic.owner == from && topic.moving_to.is_none())
-            .map(|topic| AssignTopic { topic: topic.id, epoch: topic.epoch, to, is_free: false })
-            .collect()
     }
 
     /// Returns the partition of `base` for a message: by its routing key, or else by `round_robin`.

@@ -10,6 +10,7 @@ use super::{
 };
 use crate::time_limits::{check_duration, check_task};
 use crate::{Catalog, SYSTEM_NAMESPACE, Topic, TopicOverrides, is_audit_topic};
+use crate::{ObjectKey, is_history_topic};
 use danube_core::fault::Fault;
 use danube_core::intent::StreamSettings;
 use danube_core::name::TopicName;
@@ -22,6 +23,13 @@ impl Catalog {
     /// # Errors
     /// `Invalid`, `NotFound` or `Precondition`, with the reason.
     pub fn admit(&self, change: &Change) -> Result<(), Fault> {
+        if let Some(ObjectKey::Topic(name) | ObjectKey::Subscription(name, _)) = change.object()
+            && is_history_topic(&name)
+        {
+            return Err(Fault::precondition(format!(
+                "`{name}` is reserved for the history of a queue; change or delete that queue instead"
+            )));
+        }
         match change {
             Change::CreateTopic(create) => self.admit_topic(create),
             Change::ConfigureTopic(configure) => self.admit_configuration(configure),
@@ -123,6 +131,12 @@ impl Catalog {
                 .iter()
                 .try_for_each(|(name, value)| task.apply_attribute(name, value))?;
             check_task(&task)?;
+            if task.deliver_at.is_some() {
+                return Err(Fault::invalid(
+                    "a schedule cannot have `x-danube-deliver-at-ms`, which names a single time; shift \
+                     its firings with `cron`",
+                ));
+            }
         }
         set.dead_letter_topic.iter().try_for_each(|target| self.admit_dead_letter_topic(target))
     }

@@ -96,3 +96,21 @@ pub(super) fn assigned(catalog: &Catalog, name: TopicName) -> Outcome {
     let Topic { id, owner, epoch, moving_to, .. } = *topic;
     Outcome::TopicAssigned { topic: TopicRef { name, id }, owner, epoch, moving_to }
 }
+
+impl Catalog {
+    /// Returns the moves that bring the partitions of `base` from broker `from` to the owner of the
+    /// first one. They are apart only if their template began to expire topics after their creation.
+    pub fn plan_gather(&self, base: &TopicName, from: NodeId) -> Vec<AssignTopic> {
+        let names = self.partitions(base);
+        let mut partitions = names.iter().filter_map(|name| self.topic(name));
+        let first = partitions.next().filter(|first| !self.spreads(first));
+        let accepts = |to: &NodeId| {
+            *to != from && self.broker(*to).is_some_and(|broker| broker.accepts_topics())
+        };
+        let Some(to) = first.map(Topic::eventual_owner).filter(accepts) else { return Vec::new() };
+        partitions
+            .filter(|topic| topic.owner == from && topic.moving_to.is_none())
+            .map(|topic| AssignTopic { topic: topic.id, epoch: topic.epoch, to, is_free: false })
+            .collect()
+    }
+}

@@ -58,6 +58,7 @@ mod start_incarnation;
 mod take_over;
 #[cfg(test)]
 mod tests;
+mod update_queue;
 mod update_replication;
 mod use_tasks;
 
@@ -110,6 +111,7 @@ pub use set_template::SetTemplate;
 pub use set_validation_policy::SetValidationPolicy;
 pub use start_incarnation::StartIncarnation;
 pub use take_over::{CopiedTopic, TakeOver};
+pub use update_queue::{RetryDecision, RetryPolicy, UpdateQueue};
 pub use update_replication::UpdateReplication;
 pub use use_tasks::{TASKS_LEVEL, UseTasks};
 
@@ -281,6 +283,7 @@ pub enum Change {
     ConfigureWal(ConfigureWal),
     RecordLogEnd(RecordLogEnd),
     UpdateReplication(UpdateReplication),
+    UpdateQueue(UpdateQueue),
 }
 
 impl Change {
@@ -385,6 +388,7 @@ impl Change {
             Change::ConfigureWal(_) => 14,
             Change::RecordLogEnd(_) => LOG_END_LEVEL,
             Change::UpdateReplication(_) => crate::REPLICATION_LEVEL,
+            Change::UpdateQueue(_) => crate::RESULTS_LEVEL,
             Change::CancelTree(change) if change.keeps_expired => 14,
             Change::UseTasks(_) | Change::CancelTree(_) => TASKS_LEVEL,
         }
@@ -418,6 +422,7 @@ impl Change {
             Change::AcceptLog(_) => accept_log::OUTCOMES,
             Change::RecordLogEnd(_) => record_log_end::OUTCOMES,
             Change::UpdateReplication(_) => update_replication::OUTCOMES,
+            Change::UpdateQueue(_) => update_queue::OUTCOMES,
             Change::AssignTopic(_) => assign_topic::OUTCOMES,
             Change::ReleaseTopic(_) => release_topic::OUTCOMES,
             Change::SetTemplate(_) => set_template::OUTCOMES,
@@ -496,6 +501,7 @@ impl Change {
             | Change::AcceptLog(_)
             | Change::RecordLogEnd(_)
             | Change::UpdateReplication(_)
+            | Change::UpdateQueue(_)
             | Change::AssignTopic(_)
             | Change::ReleaseTopic(_)
             | Change::ExpireTopics(_)
@@ -553,6 +559,7 @@ impl Change {
             Change::AcceptLog(change) => change.apply(catalog, stamp),
             Change::RecordLogEnd(change) => change.apply(catalog, stamp),
             Change::UpdateReplication(change) => change.apply(catalog, stamp),
+            Change::UpdateQueue(change) => change.apply(catalog, stamp),
             Change::AssignTopic(change) => change.apply(catalog, stamp),
             Change::ReleaseTopic(change) => change.apply(catalog, stamp),
             Change::SetTemplate(change) => change.apply(catalog, stamp),
@@ -648,6 +655,7 @@ change_from!(
     CancelTree,
     UseTasks,
     UpdateReplication,
+    UpdateQueue,
     ConfigureWal,
     RemoveBroker
 );
@@ -678,6 +686,7 @@ impl Catalog {
         }
         next.level = next.level.max(command.level);
         next.align_dead_letter_persistence(self);
+        next.align_history_topics(self);
         *self = next;
         Ok(outcome)
     }

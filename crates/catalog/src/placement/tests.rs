@@ -247,3 +247,23 @@ fn a_failover_prefers_the_broker_whose_replicas_already_have_the_segments() {
     apply(&mut catalog, LoseBroker { broker: NODES[1] });
     assert_eq!(spread(&catalog), [2, 0, 4]);
 }
+
+#[test]
+fn a_history_topic_follows_its_queue() {
+    let mut catalog = uneven_cluster();
+    let Topic { id, owner, .. } = *topic(&catalog, "jobs-part-4");
+    apply(&mut catalog, crate::change::UpdateQueue::KeepHistory { topic: id });
+    let history = |catalog: &Catalog| catalog.topic(&crate::history_topic(id)).cloned();
+    assert_eq!(history(&catalog).unwrap().overrides.retention_time_ms, Some(86_400_000));
+    assert_eq!(catalog.plan_unload(&name("jobs-part-4")).len(), 2);
+    assert_eq!(catalog.plan_unload(&name("jobs")).len(), 8);
+    apply(&mut catalog, persistence("jobs", Persistence::Tier));
+    apply(&mut catalog, LoseBroker { broker: owner });
+    let moved = history(&catalog).unwrap();
+    assert_eq!(
+        (moved.persistence(), moved.failover),
+        (Persistence::Tier, topic(&catalog, "jobs-part-4").failover)
+    );
+    apply(&mut catalog, crate::change::DeleteTopic { name: name("jobs") });
+    assert_eq!(history(&catalog), None);
+}

@@ -22,7 +22,27 @@ pub(super) fn rows() -> Vec<Row> {
         ("unknown topic: not_found", vec![], cancel("run-7")),
         ("no root: invalid", vec![queue(T).into()], cancel("")),
         ("raised", vec![], UseTasks {}.into()),
+        (
+            "updated",
+            vec![queue(T).into()],
+            UpdateQueue::KeepHistory { topic: Catalog::default().next_topic() }.into(),
+        ),
+        (
+            "unknown topic: not_found",
+            vec![],
+            UpdateQueue::KeepHistory { topic: Catalog::default().next_topic() }.into(),
+        ),
     ]
+}
+
+pub(super) fn queue_updates() -> [Change; 2] {
+    let (topic, retry) =
+        (Catalog::default().next_topic(), RetryPolicy { retries: Some(9), backoff_ms: None });
+    [
+        UpdateQueue::KeepHistory { topic },
+        UpdateQueue::Retry { topic, subscription: subscription("s"), retry },
+    ]
+    .map(Change::from)
 }
 
 pub(super) fn samples() -> Vec<Change> {

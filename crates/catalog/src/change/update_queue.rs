@@ -1,0 +1,110 @@
+//! The changes that a queue's workers cause: its history topic, and their retry policy.
+
+use super::{Outcome, Stamp, TopicRef};
+use crate::{Catalog, ObjectKey, Topic, history_topic, is_history_topic};
+use danube_core::fault::Fault;
+use danube_core::ids::TopicId;
+use danube_core::intent::Delivery;
+use danube_core::name::{SubscriptionName, TopicName};
+use danube_core::policy::FailurePolicy;
+use serde::{Deserialize, Serialize};
+
+/// Labels for the possible outcomes of this change. Tests check that each one is reached.
+pub(super) const OUTCOMES: &[&str] = &["updated", "unknown topic: not_found"];
+
+/// The redelivery delay may grow to at least this many times a worker's first delay.
+const BACKOFF_GROWTH: u64 = 16;
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
+pub enum UpdateQueue {
+    /// Creates the history topic of a queue or partition, unless it exists.
+    KeepHistory { topic: TopicId },
+    /// Applies `retry` to a subscription's failure policy, unless an operator has set that policy.
+    Retry { topic: TopicId, subscription: SubscriptionName, retry: RetryPolicy },
+}
+
+/// The part of a failure policy that a worker may set. `None` takes the topic's default.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct RetryPolicy {
+    pub retries: Option<u32>,
+    pub backoff_ms: Option<u64>,
+}
+
+/// What a worker's retry policy does to a subscription.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum RetryDecision {
+    Unchanged,
+    Set(FailurePolicy),
+    /// An operator has set this policy, which differs from the worker's.
+    Overridden(FailurePolicy),
+}
+
+impl Catalog {
+    pub fn decide_retry(
+        &self,
+        name: &TopicName,
+        subscription: &SubscriptionName,
+        retry: RetryPolicy,
+    ) -> RetryDecision {
+        let found = self.topic(name).and_then(|topic| {
+            let record = topic.subscriptions.get(subscription)?;
+            Some((record, record.failure_policy.as_ref()?, topic.default_failure_policy(name)?))
+        });
+        let Some((record, current, default)) = found else { return RetryDecision::Unchanged };
+        let key = ObjectKey::Subscription(name.base(), subscription.clone());
+        let mut declared = self
+            .owners()
+            .filter_map(|(_, objects)| objects.get(&key))
+            .flat_map(|applied| applied.fields.keys());
+        if record.policy_set_manually || declared.any(|field| field.starts_with("failure_policy."))
+        {
+            let differs = retry.retries.is_some_and(|count| count != current.max_redelivery_count)
+                || retry.backoff_ms.is_some_and(|ms| ms != current.base_redelivery_delay_ms);
+            return if differs {
+                RetryDecision::Overridden(current.clone())
+            } else {
+                RetryDecision::Unchanged
+            };
+        }
+        let longest_ms = retry.backoff_ms.unwrap_or(0).saturating_mul(BACKOFF_GROWTH);
+        let wanted = FailurePolicy {
+            max_redelivery_count: retry.retries.unwrap_or(default.max_redelivery_count),
+            base_redelivery_delay_ms: retry.backoff_ms.unwrap_or(default.base_redelivery_delay_ms),
+            max_redelivery_delay_ms: longest_ms.max(default.max_redelivery_delay_ms),
+            ..current.clone()
+        };
+        if wanted == *current { RetryDecision::Unchanged } else { RetryDecision::Set(wanted) }
+    }
+}
+
+impl UpdateQueue {
+    pub(super) fn apply(&self, catalog: &mut Catalog, stamp: Stamp) -> Result<Outcome, Fault> {
+        let (UpdateQueue::KeepHistory { topic: id } | UpdateQueue::Retry { topic: id, .. }) = *self;
+        let found = catalog
+            .topic_by_id(id)
+            .filter(|(name, queue)| !queue.is_stateless() && !is_history_topic(name));
+        let (name, owner) = found
+            .map(|(name, queue)| (name.clone(), queue.eventual_owner()))
+            .ok_or_else(|| Fault::not_found(format!("there is no queue with the number {id}")))?;
+        let (history, mut created) = (history_topic(id), Vec::new());
+        match self {
+            UpdateQueue::KeepHistory { .. } if catalog.topic(&history).is_some() => {}
+            UpdateQueue::KeepHistory { .. } => {
+                let blank = |id| Topic::new(id, stamp.at, Delivery::Reliable, None, None);
+                created.push(catalog.insert_topic_with_owner(&history, owner, blank)?);
+            }
+            UpdateQueue::Retry { subscription, retry, .. } => {
+                if let RetryDecision::Set(policy) =
+                    catalog.decide_retry(&name, subscription, *retry)
+                    && let Some(queue) = catalog.topic_mut(&name)
+                    && let Some(record) = queue.subscriptions.get_mut(subscription)
+                {
+                    record.failure_policy = Some(policy);
+                }
+            }
+        }
+        Ok(Outcome::TopicConfigured { topics: vec![TopicRef { name, id }], created })
+    }
+}
