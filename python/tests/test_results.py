@@ -80,7 +80,7 @@ class Results(ResultCase):
         await self.start(worker("jobs", concurrency=8)(lambda ctx: bytes(ctx.data) if ctx.data else object()))
         results = await asyncio.gather(*(self.result(1 << 20) for _ in range(6)))
         self.assertEqual(list(map(len, results)), [1 << 20] * 6)
-        self.assertRegex(str(await self.failure((1 << 20) + 1)), "ResultTooLarge.*1048577.*1048576")
+        self.assertRegex(str(await self.failure((1 << 20) + 1)), "is done, but.*1048577.*1048576")
         self.assertRegex(str(await self.failure(0)), "is done, but its result cannot be encoded")
         self.assertEqual(len(await self.client.request("jobs", 3_000_000)), 3_000_000)
         for size, limit in ((4_150_000, 4_128_768), (5_000_000, 4_194_304)):

@@ -79,7 +79,7 @@ class Leases(Case):
             self.assertEqual(ctx.attempt, attempt)
             ctx.then(fail)
         await self.until(task, "dead_lettered")
-        self.assertIn("ValueError: no paper", await self.broker.ctl("topics", "peek", f"{JOBS}-dlq", "--from", "earliest", "-o", "json"))
+        self.assertIn("ValueError: no paper", await self.broker.ctl("topics", "peek", f"{JOBS}-dlq", "--from", "earliest"))
 
     async def test_checkpoints_of_a_topic_are_bounded_and_room_comes_back(self):
         puppet, large = await self.puppet(concurrency=256), b"\xff" * (64 << 10)

@@ -19,8 +19,10 @@ CONTENT_TYPE = "content-type"
 PAYLOAD_TYPE = "x-payload-type"
 JSON = "application/json"
 BINARY = "application/octet-stream"
-# The type of a stored result that explains why the handler's return value could not be encoded.
+# The types of stored results that explain why the handler's return value was refused, and the error that each stands for.
 UNENCODABLE = "text/plain; charset=utf-8; error=unencodable"
+TOO_LARGE = "text/plain; charset=utf-8; error=too-large"
+REFUSALS = {UNENCODABLE: "TypeError", TOO_LARGE: "ResultTooLarge"}
 
 
 def encode(value: Any) -> tuple[bytes, str]:

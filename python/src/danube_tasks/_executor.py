@@ -10,7 +10,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
-from ._codec import UNENCODABLE
+from ._codec import REFUSALS
 from ._context import Context
 from ._io import io_thread, log, own_mailbox
 from ._outcome import Failure, Outcome, Success, of_exception, of_return
@@ -117,7 +117,7 @@ class Executor:
         outcome = of_return(value, job.is_request, self._worker.store_result)
         if isinstance(outcome, Failure):
             log_failure(job.ctx, outcome)
-        elif isinstance(outcome, Success) and outcome.content_type == UNENCODABLE:
+        elif isinstance(outcome, Success) and outcome.content_type in REFUSALS:
             log.warning("task %s is done, but %s", job.ctx.id, outcome.payload.decode())
         return outcome
 

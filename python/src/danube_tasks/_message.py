@@ -103,9 +103,6 @@ def schedule_attributes(options: Options) -> dict[str, str]:
     attributes = attributes_of(options)
     if PREFIX + "deliver-at-ms" in attributes:
         raise Refused("a schedule takes no `delay` or `at`, which name a single time; shift its firings with `cron`")
-    if PREFIX + "dedup-key" in attributes:
-        # The queue's default window would drop the firings that follow a finished one.
-        attributes.setdefault(PREFIX + "dedup-window-ms", "0")
     return attributes
 
 

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any
 
-from ._codec import UNENCODABLE, encode
+from ._codec import TOO_LARGE, UNENCODABLE, encode
 from ._errors import PermanentError
 
 RESULT_LEN_MAX = 1 << 20
@@ -60,7 +60,7 @@ def of_return(value: Any, is_request: bool, store_result: bool) -> Outcome:
     if len(payload) > RESULT_LEN_MAX:
         reason = f"its result has {len(payload)} bytes, and at most {RESULT_LEN_MAX} are stored"
         if not is_request:
-            return Failure("ResultTooLarge", f"{reason}; return a reference, or set store_result=False", is_permanent=True)
+            return Success(f"{reason}; return a reference, or set store_result=False".encode(), TOO_LARGE, is_stored=True)
         is_stored = False
     return Success(payload, content_type, is_stored)
 

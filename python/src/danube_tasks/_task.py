@@ -5,7 +5,7 @@ from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from typing import Any
 
-from ._codec import UNENCODABLE, decode
+from ._codec import REFUSALS, decode
 from ._errors import InvalidPayload, ResultExpired, TaskFailed
 
 UNFINISHED = {"running", "parked", "retrying", "waiting", "delayed"}
@@ -51,7 +51,7 @@ class TaskInfo:
 
 def info_of(task: Any) -> TaskInfo:
     result = None
-    if task.HasField("result") and task.result.content_type != UNENCODABLE:
+    if task.HasField("result") and task.result.content_type not in REFUSALS:
         result = task.result.payload
         with suppress(InvalidPayload):
             result = decode(result, task.result.content_type)
@@ -74,9 +74,9 @@ def result_of(task: Any, kind: Any) -> Any:
     if not task.HasField("result"):
         return None
     result = task.result
-    if result.content_type == UNENCODABLE:
+    if result.content_type in REFUSALS:
         reason = result.payload.decode(errors="replace")
-        raise TaskFailed(f"task {task.id} is done, but {reason}", task.id, task.state, "TypeError", reason)
+        raise TaskFailed(f"task {task.id} is done, but {reason}", task.id, task.state, REFUSALS[result.content_type], reason)
     return decode(result.payload, result.content_type, kind)
 
 
