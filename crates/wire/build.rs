@@ -53,11 +53,16 @@ fn main() -> Result<(), Box<dyn Error>> {
         // These traits are part of the released API, but prost does not derive them for a message
         // with a repeated message field.
         .message_attribute(".danube.control.v1.Partition", "#[derive(Eq, Hash)]")
+        .message_attribute(".danube.task.v1.Task", "#[derive(Eq, Hash)]")
         .build_client(false)
         .build_server(false)
         .emit_rerun_if_changed(false)
         .out_dir(&out)
         .compile_fds_with_config(contract, config)?;
+    // prost expects one module per part of a package's name, but `proto` has one per package.
+    let tasks = out.join("danube.task.v1.rs");
+    let generated = std::fs::read_to_string(&tasks)?;
+    std::fs::write(tasks, generated.replace("super::super::stream::v1::", "super::stream::"))?;
     compile_peer_protocol(&out.join("peer"))
 }
 

@@ -7,6 +7,7 @@
 #![cfg_attr(not(test), warn(clippy::print_stdout, clippy::print_stderr))]
 
 pub mod cluster_hooks;
+pub mod history_search;
 pub mod reconcile;
 pub mod scan;
 mod sync;

@@ -10,6 +10,7 @@ mod copies;
 mod dormant;
 mod expiry;
 mod handover;
+mod history;
 mod idle;
 pub mod schedules;
 mod table;
@@ -80,6 +81,8 @@ pub struct Topics {
     /// broker.
     suspended: Mutex<HashSet<TopicId>>,
     schedules: Schedules,
+    /// What searches have learned about the history logs, by the id of each history topic.
+    history_indexes: Mutex<HashMap<TopicId, history::EpochIndex>>,
 
     access: Arc<AccessControl>,
     availability: Arc<Availability>,
@@ -126,6 +129,10 @@ impl TopicRouter for Topics {
     fn local_topic(&self, name: &TopicName) -> Result<TopicHandle, Fault> {
         let id = self.id_of(name)?;
         self.table.get_now(id, || self.build_actor(id)).map_err(|why| self.unavailable(name, why))
+    }
+
+    fn open_history(&self, queue: TopicId) -> BoxFuture<'_, Result<(), Fault>> {
+        self.serve_history(queue).boxed()
     }
 
     fn publish(&self, copies: Copies) -> BoxFuture<'_, Result<(), Fault>> {
@@ -200,6 +207,7 @@ impl Topics {
             availability: config.availability,
             remote: config.remote,
             stopping: config.stopping,
+            history_indexes: Mutex::default(),
             auto_create_topics: config.auto_create_topics,
             default_intent: config.default_intent,
         })
@@ -571,12 +579,14 @@ impl Topics {
 
     /// Wakes the dormant consumers of a topic that has moved to another broker.
     pub fn notify_moved(&self, id: TopicId) {
+        self.history_indexes.lock().remove(&id);
         self.dormant.wake(id);
     }
 
     /// Drops the in-memory state of a deleted topic and wakes its dormant consumers.
     pub(crate) fn forget(&self, id: TopicId) {
         self.volatile.lock().remove(&id);
+        self.history_indexes.lock().remove(&id);
 
         self.dormant.wake(id);
     }

@@ -21,7 +21,7 @@ const CARGO_DEB_VERSION: &str = "3.8.0";
 /// before raising it.
 fn binary_mb_max(optimisation: Optimisation) -> u64 {
     match optimisation {
-        Optimisation::Off => 130,
+        Optimisation::Off => 140,
         Optimisation::On => 90,
     }
 }

@@ -294,6 +294,7 @@ resources! {
     task::ParkTaskRequest: |req, _| task_topic(&req.task);
     task::ResumeTaskRequest: |req, _| task_topic(&req.task);
     task::ProbeTaskRequest: |req, _| topic(&req.topic);
+    task::GetResultsRequest: |req, _| topic(&req.topic);
     task::ListSchedulesRequest: |req, _| topic(&req.topic);
     // A schedule publishes on behalf of the caller that sets it.
     task::SetScheduleRequest: |req, _| topic(&req.topic), and needs(
@@ -302,6 +303,7 @@ resources! {
     );
 
     schema::RegisterSchemaRequest: |req, _| subject(&req.subject);
+    schema::ListSubjectsRequest: |_req, _| Ok(AuthResource::Unknown);
     schema::GetSchemaRequest: |req, view| schema_by_id(view, req.schema_id);
     schema::GetLatestSchemaRequest: |req, _| subject(&req.subject);
     schema::ListVersionsRequest: |req, _| subject(&req.subject);
@@ -406,7 +408,7 @@ cluster! {
     admin::ExportClusterConfigRequest, admin::PlanDesiredStateRequest,
     admin::ApplyDesiredStateRequest, admin::GetRoleRequest,
     admin::GetBindingRequest,
-    admin::ListBindingsRequest,     schema::ListSubjectsRequest, control::GetDocumentRequest,
+    admin::ListBindingsRequest, control::GetDocumentRequest,
     control::ListDocumentsRequest, control::ApplyManifestRequest, control::ExportManifestRequest,
     control::ListDriftRequest, control::ListConnectionsRequest, control::ListTemplatesRequest,
     control::DescribeStorageRequest, control::DeleteTemplateRequest,

@@ -1,22 +1,17 @@
-//! The consumers of a session: joins them to topics and passes on their settlements (acks, nacks
-//! and lease extensions).
-//!
-//! Invariant: an ack applies only to the delivery attempt that it names, and is confirmed only once
-//! it would survive a restart.
+//! The consumers of a session: joins them to topics with their options.
 
-use super::outbox::{Outbox, PendingSettlement};
 use crate::stream::deps::SessionDeps;
 use danube_broker_access::guard::StreamAuthorization;
-use danube_broker_topics::Few;
+
 use danube_broker_topics::scan;
 use danube_broker_topics::topic::{
-    ClientDisposition, ClientHandle, ClientSettlement, ConsumerProtocol, OpenedStream, QueueReader,
-    SettlementOutcome, Subscribe, TopicClientKind, park, shared_reason,
+    ClientHandle, ConsumerProtocol, OpenedStream, QueueReader, Subscribe, TopicClientKind,
 };
 use danube_broker_topics::{DormantRegistration, Topics};
+use danube_catalog::RESULTS_LEVEL;
 use danube_catalog::access::Permission;
-use danube_catalog::change::CreateSubscription;
-use danube_core::delivery::{AttemptId, TaskHeartbeat};
+use danube_catalog::change::{CreateSubscription, RetryDecision, RetryPolicy, UpdateQueue};
+use danube_catalog::time_limits::check_duration;
 use danube_core::name::ConsumerName;
 use danube_core::prefetch::CacheLines;
 use danube_core::{
@@ -24,7 +19,6 @@ use danube_core::{
     TopicName, TopicPattern,
 };
 use danube_wire::convert;
-use danube_wire::limit::truncate_reason;
 use danube_wire::proto::stream as proto;
 use std::collections::BTreeMap;
 use std::num::NonZeroU32;
@@ -36,6 +30,7 @@ pub(super) struct ConsumerOptions {
     subscribe: Subscribe,
     start: Option<Position>,
     wire: ConsumerProtocol,
+    retry: Option<RetryPolicy>,
 }
 
 impl ConsumerOptions {
@@ -57,7 +52,11 @@ impl ConsumerOptions {
             in_flight_max: NonZeroU32::new(request.in_flight_max),
             concurrency: NonZeroU32::new(request.concurrency),
         };
-        Ok(ConsumerOptions { subscribe, start, wire })
+        let retry = request
+            .retry
+            .map(|retry| RetryPolicy { retries: retry.retries, backoff_ms: retry.backoff_ms });
+        check_duration("backoff_ms", retry.and_then(|retry| retry.backoff_ms).unwrap_or(0))?;
+        Ok(ConsumerOptions { subscribe, start, wire, retry })
     }
 
     pub(super) fn subscription(&self) -> SubscriptionName {
@@ -68,8 +67,8 @@ impl ConsumerOptions {
 /// A consumer's attachment to one topic.
 pub(super) struct ConsumerAttachment {
     topics: Arc<Topics>,
-    topic: ClientHandle,
-    subscription: SubscriptionName,
+    pub(super) topic: ClientHandle,
+    pub(super) subscription: SubscriptionName,
     pub(super) id: ConsumerId,
     /// The pattern that matched the topic, or `None` if it was joined by name. A topic joined by
     /// name does not expire while the consumer is attached.
@@ -100,6 +99,7 @@ pub(super) struct JoinedTopic {
     pub(super) reader: QueueReader,
     /// The subscription's cursor at the time of the join.
     pub(super) cursor: Offset,
+    pub(super) warning: Option<String>,
 }
 
 /// Attaches a consumer to a topic. A new subscription begins at `start` if given, otherwise at the
@@ -114,7 +114,7 @@ pub(super) async fn join(
     options: &Result<ConsumerOptions, Fault>,
     start: Option<Position>,
 ) -> Result<JoinedTopic, Fault> {
-    let ConsumerOptions { subscribe, start: default_start, wire } =
+    let ConsumerOptions { subscribe, start: default_start, wire, retry } =
         options.as_ref().map_err(Fault::clone)?;
     let name = TopicName::parse(topic)?;
     auth.allow(&deps.access, Permission::Consume, &name)?;
@@ -144,6 +144,10 @@ pub(super) async fn join(
     let subscribe = Subscribe { pattern: pattern.clone(), ..subscribe.clone() };
     let (subscription, kind) = (subscribe.subscription.clone(), subscribe.kind);
     let (topic, id) = deps.topics.attach(&name, subscribe, start).await?;
+    let warning = match retry {
+        Some(retry) => set_retry_policy(deps, &name, &subscription, *retry).await?,
+        None => None,
+    };
     let OpenedStream { reader, cursor, .. } = topic.open(id, *wire).await?;
     let is_reliable = topic.identity().delivery == Delivery::Reliable;
     let client_kind = match kind {
@@ -158,7 +162,34 @@ pub(super) async fn join(
         attachment: ConsumerAttachment { topics, topic, subscription, id, pattern },
         reader,
         cursor,
+        warning,
     })
+}
+
+/// Applies a worker's retry policy to its subscription. Returns a warning if another policy applies.
+async fn set_retry_policy(
+    deps: &SessionDeps,
+    name: &TopicName,
+    subscription: &SubscriptionName,
+    retry: RetryPolicy,
+) -> Result<Option<String>, Fault> {
+    let view = deps.catalog.view();
+    let why = match view.decide_retry(name, subscription, retry) {
+        RetryDecision::Unchanged => return Ok(None),
+        RetryDecision::Set(_) if view.accepts_level(RESULTS_LEVEL) => {
+            let (topic, subscription) = (deps.topics.id_of(name)?, subscription.clone());
+            deps.catalog.commit_and_wait(UpdateQueue::Retry { topic, subscription, retry }).await?;
+            return Ok(None);
+        }
+        RetryDecision::Set(_) => "the cluster's upgrade has not been finalized".to_owned(),
+        RetryDecision::Overridden(policy) => format!(
+            "an operator has set {} retries and a backoff of {} ms",
+            policy.max_redelivery_count, policy.base_redelivery_delay_ms
+        ),
+    };
+    Ok(Some(format!(
+        "the worker's retry settings do not apply to subscription `{subscription}` of `{name}`: {why}"
+    )))
 }
 
 /// Resolves a start position to an offset within the topic's log. Returns `None` if the topic does
@@ -175,107 +206,4 @@ async fn locate(
     let bounds = log.bounds();
     let offset = scan::locate(&log, position).await?;
     Ok(Some(offset.clamp(bounds.start, bounds.next)))
-}
-
-/// Passes a client's acks, nacks and lease extensions to their topic. The response goes to the
-/// outbox.
-pub(super) async fn settle(outbox: &Arc<Outbox>, request: proto::Settle) {
-    let (queue, id) = (request.queue, request.id);
-    let Some((consumer, attachment)) = outbox.attachment(queue) else {
-        // The consumer is dormant or has left the topic, which the client may not know yet.
-        let stale = parse_settlements(request, ConsumerId(0)).0.into_vec();
-        let has_left = !outbox.has_queue(queue);
-        return outbox.settled(proto::Settled { queue, id, stale, has_left, ..Default::default() });
-    };
-    let (ranges, settlements) = parse_settlements(request, attachment.id);
-    if settlements.is_empty() {
-        return outbox.settled(proto::Settled { queue, id, ..Default::default() });
-    }
-    let pending = PendingSettlement::register(outbox, consumer, queue, id);
-    let done = move |outcomes: Result<Few<SettlementOutcome>, Fault>| {
-        let mut settled = proto::Settled { queue, id, ..Default::default() };
-        match outcomes {
-            Ok(outcomes) => {
-                for (range, outcome) in ranges.into_iter().zip(outcomes) {
-                    add_outcome(&mut settled, range, outcome);
-                }
-            }
-            Err(fault) => settled.failure = fault.message,
-        }
-        pending.complete(settled);
-    };
-    let settled =
-        attachment.topic.settle_then(attachment.subscription.clone(), settlements, Box::new(done));
-    // If the topic has stopped, the dropped guard has already queued a failure response.
-    let _ = settled.await;
-}
-
-/// Converts a `Settle` request into the topic's settlements, with the offset range of each in the
-/// same order.
-fn parse_settlements(
-    request: proto::Settle,
-    consumer: ConsumerId,
-) -> (Few<proto::Range>, Vec<ClientSettlement>) {
-    let (mut ranges, mut settlements) = (Few::new(), Vec::with_capacity(request.acks.len()));
-    let mut add = |range: Option<proto::Range>,
-                   is_single_message: bool,
-                   disposition: ClientDisposition| {
-        let Some(mut range) = range else { return };
-        if is_single_message {
-            range.count = 1;
-        }
-        let (first, number) = (Offset(range.first), range.attempt);
-        let attempt = Some(AttemptId { number, consumer, epoch: range.epoch });
-        let end = first.plus(range.count.into());
-        ranges.push(range);
-        settlements.push(ClientSettlement { first, end, attempt, connection: None, disposition });
-    };
-    for progress in request.reports {
-        let (checkpoint, status) =
-            (progress.checkpoint.map(Into::into), progress.status.as_deref().map(shared_reason));
-        let report = TaskHeartbeat { checkpoint, status, ..TaskHeartbeat::default() };
-        add(progress.range, true, ClientDisposition::Report(Box::new(report)));
-    }
-    for range in request.acks {
-        add(Some(range), false, ClientDisposition::Ack);
-    }
-    for nack in request.nacks {
-        let delay_ms = (nack.delay_ms > 0).then_some(nack.delay_ms);
-        let reason = Some(truncate_reason(&nack.reason).to_owned()).filter(|text| !text.is_empty());
-        add(nack.range, false, ClientDisposition::Nack { delay_ms, reason });
-    }
-    for proto::Extension { range, by_ms } in request.extensions {
-        add(range, false, ClientDisposition::Extend { by_ms });
-    }
-    for park_request in request.parks {
-        add(
-            park_request.range,
-            true,
-            park(&park_request.reason, park_request.timeout_ms, park_request.default_answer),
-        );
-    }
-    add(
-        request.holds_no_other.then(proto::Range::default),
-        true,
-        ClientDisposition::Reclaim(consumer),
-    );
-    (ranges, settlements)
-}
-
-/// Adds the outcome of settling `range` (stale offsets, an extended lease) to the response.
-fn add_outcome(settled: &mut proto::Settled, range: proto::Range, outcome: SettlementOutcome) {
-    for offset in outcome.stale {
-        match settled.stale.last_mut() {
-            Some(last)
-                if last.first + u64::from(last.count) == offset.0
-                    && (last.attempt, last.epoch) == (range.attempt, range.epoch) =>
-            {
-                last.count += 1;
-            }
-            _ => settled.stale.push(proto::Range { first: offset.0, count: 1, ..range }),
-        }
-    }
-    if let Some(by_ms) = outcome.held_ms {
-        settled.extended.push(proto::Extension { range: Some(range), by_ms });
-    }
 }

@@ -15,6 +15,7 @@ mod patterns;
 mod producers;
 mod refusal;
 mod session;
+mod settle;
 
 use crate::dispatch::Dispatcher;
 use crate::dispatch::record_response;

@@ -401,7 +401,7 @@ impl OutboxState {
     }
 
     fn join(&mut self, consumer: u32, topic: String, joined: JoinedTopic, outbox: Weak<Outbox>) {
-        let JoinedTopic { attachment, reader, cursor } = joined;
+        let JoinedTopic { attachment, reader, cursor, warning } = joined;
         let queue = self.last_queue + 1;
         if self.end.is_some() || !self.scheduler.add_queue(consumer, queue) {
             // The consumer has closed meanwhile.
@@ -409,7 +409,8 @@ impl OutboxState {
         }
         self.last_queue = queue;
         let (consumer_id, cursor) = (attachment.id.0, cursor.0);
-        let response = proto::Joined { consumer, queue, topic: topic.clone(), consumer_id, cursor };
+        let response =
+            proto::Joined { consumer, queue, topic: topic.clone(), consumer_id, cursor, warning };
         self.ready.joined.push(response);
         report_revocations(&reader, outbox.clone(), queue);
         let waker = Waker::from(Arc::new(QueueWaker { outbox, queue }));

@@ -97,6 +97,7 @@ impl Patterns {
                 // Patterns never match dead-letter topics; a consumer must join those by name.
                 if !entry.pattern.matches(&base)
                     || topic.is_dead_letter()
+                    || danube_catalog::is_history_topic(topic)
                     || earlier.iter().any(already_matches)
                 {
                     continue;

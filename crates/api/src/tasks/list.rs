@@ -1,23 +1,24 @@
-//! Lists task states: all unfinished tasks, a single task, or a task tree. Each broker reports on
-//! the topics that it owns.
+//! Lists task states: all unfinished tasks, the latest finished ones, a single task, or a task tree.
+//! Each broker reports on the topics that it owns.
 //!
 //! Trees are found by scanning the newest part of each log, because an index would slow every
 //! publish for the sake of an occasional query. Reads are bounded, and the response states what was
 //! omitted.
 
-use super::row;
+use super::{history, row};
 use crate::tasks::deps::TaskDeps;
 use danube_broker_access::guard::Caller;
-use danube_broker_telemetry::Clock;
+use danube_broker_topics::history_search::Detail;
 use danube_broker_topics::scan;
 use danube_broker_topics::topic::{FeatureMark, TaskSelector};
-use danube_catalog::Topic;
 use danube_catalog::access::Permission::ReadPayload;
-use danube_core::task::{STATES, TaskId, attribute, has_ended};
+use danube_catalog::{Topic, is_history_topic};
+use danube_core::task::{FAILED_STATES, STATES, TaskId, attribute, has_ended};
 use danube_core::{Delivery, Fault, Intent, Offset, Position, TopicName, TopicPattern};
 use danube_store::{ReadLimit, TopicLog};
 use danube_wire::proto::task::{ListTasksRequest, ListTasksResponse, Task};
 use danube_wire::record::Record;
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Default number of tasks in a response.
@@ -35,10 +36,10 @@ pub(super) async fn call(
     caller: Caller,
     request: ListTasksRequest,
 ) -> Result<ListTasksResponse, Fault> {
-    if !request.state.is_empty() && !STATES.contains(&request.state.as_str()) {
+    if !STATES.iter().any(|state| selects(&request, state)) {
         let (state, valid) = (request.state.escape_debug(), STATES.join(", "));
         return Err(Fault::invalid(format!(
-            "unknown task state `{state}`; expected one of {valid}"
+            "unknown task state `{state}`; expected one of {valid}, failed"
         )));
     }
     let task_id: Option<TaskId> = Some(&request.task)
@@ -59,8 +60,10 @@ pub(super) async fn call(
         unresponsive
             .map(|broker| format!("broker {broker} did not respond, so its topics are omitted")),
     );
-    for (name, topic) in view.topics().filter(|(_, entry)| {
-        entry.owner == deps.catalog.node() && entry.delivery == Delivery::Reliable
+    for (name, topic) in view.topics().filter(|(name, entry)| {
+        entry.owner == deps.catalog.node()
+            && entry.delivery == Delivery::Reliable
+            && !is_history_topic(name)
     }) {
         let log = deps.topics.log_of(name, topic)?;
         let is_selected = match (&task_id, &pattern) {
@@ -82,13 +85,28 @@ pub(super) async fn call(
     Ok(response)
 }
 
-/// Checks whether a topic is a non-empty task queue. Decides which topics are listed when the
+fn selects(request: &ListTasksRequest, state: &str) -> bool {
+    match request.state.as_str() {
+        "" => true,
+        "failed" => FAILED_STATES.contains(&state),
+        only => only == state,
+    }
+}
+
+/// Returns whether the request asks for the latest of the tasks that have failed or finished.
+fn wants_latest(request: &ListTasksRequest) -> bool {
+    request.task.is_empty()
+        && request.root.is_empty()
+        && (request.state == "failed" || has_ended(&request.state))
+}
+
+/// Checks whether a topic is a task queue that has had a task. Decides which topics are listed when the
 /// request names none.
 fn is_queue(name: &TopicName, topic: &Topic, log: &TopicLog) -> bool {
     let is_declared =
         topic.settings.as_ref().is_some_and(|entry| entry.intent == Intent::TaskQueue)
             || !topic.overrides.queue.is_empty();
-    log.count() > 0
+    log.end() > Offset(0)
         && !name.is_dead_letter()
         && (is_declared || FeatureMark::ALL.iter().any(|mark| mark.is_in(log)))
 }
@@ -137,6 +155,10 @@ impl PartitionTaskQuery<'_> {
                     messages.keys().copied().chain(root_id.map(|id| id.offset)).collect(),
                 )
             }
+            None if wants_latest(request) => TaskSelector::Latest {
+                states: STATES.into_iter().filter(|state| selects(request, state)).collect(),
+                len_max: limit(request),
+            },
             None if topic.subscriptions.is_empty() || deps.topics.has_backlog(name, topic) => {
                 TaskSelector::Unfinished(if request.state.is_empty() {
                     limit(request)
@@ -166,17 +188,24 @@ impl PartitionTaskQuery<'_> {
             .filter(|entry| !messages.contains_key(entry))
             .collect();
         messages.extend(self.read(unread).await?);
-        let now = Clock::wall();
-        for task in inspected.tasks {
-            let message = messages.get(&task.offset).cloned().unwrap_or_default();
-            let task = row::with_state(name, &topic.cancelled, now, message, task);
-            if wants_unfinished && has_ended(&task.state) {
+        let (count, detail) =
+            (inspected.tasks.len(), task_id.map_or(Detail::Summary, |_| Detail::Full));
+        let rows = history::rows(deps, name, topic, inspected.tasks, &messages, detail).await?;
+        if rows.len() < count {
+            response.gaps.push(format!(
+                "the results of {} more subscriptions are too large to include",
+                count - rows.len()
+            ));
+        }
+        for task in rows {
+            let is_forgotten = task.state == "done" && task.priority.is_empty() && task.since == 0;
+            if (wants_unfinished && has_ended(&task.state))
+                || (wants_latest(request) && is_forgotten)
+            {
                 continue;
             }
             *response.states.entry(task.state.clone()).or_default() += 1;
-            response.tasks.extend(
-                Some(task).filter(|entry| request.state.is_empty() || entry.state == request.state),
-            );
+            response.tasks.extend(Some(task).filter(|entry| selects(request, &entry.state)));
         }
         response.topics.push(name.to_string());
         Ok(())
@@ -231,9 +260,16 @@ fn limit(request: &ListTasksRequest) -> usize {
 }
 
 fn sort_and_truncate(request: &ListTasksRequest, response: &mut ListTasksResponse) {
-    response.tasks.sort_by_cached_key(|task| {
-        (STATES.iter().position(|entry| *entry == task.state), task.published)
-    });
+    if wants_latest(request) {
+        let offset = |task: &Task| task.id.parse().ok().map(|id: TaskId| id.offset);
+        response
+            .tasks
+            .sort_by_cached_key(|task| Reverse((task.since.max(task.published), offset(task))));
+    } else {
+        response.tasks.sort_by_cached_key(|task| {
+            (STATES.iter().position(|entry| *entry == task.state), task.published)
+        });
+    }
     response.tasks.truncate(limit(request));
     response.gaps.truncate(GAPS_MAX);
 }

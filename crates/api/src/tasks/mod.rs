@@ -4,9 +4,11 @@
 pub(crate) mod cancel;
 mod create_queue;
 mod deps;
+mod history;
 mod list;
 mod park;
 mod probe;
+mod results;
 mod row;
 mod schedule;
 
@@ -33,6 +35,7 @@ type This = TaskService;
 impl Tasks for TaskService {
     unary!("Tasks", create_queue, create_queue::call, proto::CreateQueueRequest => proto::CreateQueueResponse);
     scatter_gather!("Tasks", list_tasks, list::call, proto::ListTasksRequest => proto::ListTasksResponse, list::keep_request, list::merge);
+    unary!("Tasks", get_results, results::call, proto::GetResultsRequest => proto::GetResultsResponse);
     unary!("Tasks", cancel_tasks, cancel::call, proto::CancelTasksRequest => proto::CancelTasksResponse);
     unary!("Tasks", park_task, park::park, proto::ParkTaskRequest => proto::Changed);
     unary!("Tasks", resume_task, park::resume, proto::ResumeTaskRequest => proto::Changed);

@@ -1,5 +1,7 @@
 //! Publishing and delivery through the client services, on a disk that can fail or stall writes.
 
+mod results;
+
 use crate::options::BrokerOptions;
 use crate::parts::Parts;
 use crate::tests::messages::LocalMessages;

@@ -26,6 +26,9 @@ pub(crate) trait TopicRouter: Send + Sync {
     /// Returns, without waiting, a topic that writes to this broker's log.
     fn local_topic(&self, name: &TopicName) -> Result<TopicHandle, Fault>;
 
+    /// Waits until this broker serves the history topic of `queue`, and creates it if necessary.
+    fn open_history(&self, queue: TopicId) -> BoxFuture<'_, Result<(), Fault>>;
+
     /// Publishes to a topic on whichever broker owns it.
     fn publish(&self, copies: Copies) -> BoxFuture<'_, Result<(), Fault>>;
 

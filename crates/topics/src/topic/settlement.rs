@@ -14,6 +14,7 @@ use danube_core::delivery::{
     AttemptId, EngineEvent, EventOutcome, ParkOptions, REASON_LEN_MAX, TaskHeartbeat,
 };
 use danube_core::{ConsumerId, Fault, Offset};
+use danube_wire::proto::stream::{TaskError, TaskResult};
 use std::sync::Arc;
 
 /// Maximum number of messages that one request may settle.
@@ -39,6 +40,10 @@ pub struct ClientSettlement {
 pub enum ClientDisposition {
     /// The message was processed.
     Ack,
+    /// The task succeeded with this result.
+    Complete(Box<TaskResult>),
+    /// A nack with an error for the task's history.
+    Fail { delay_ms: Option<u64>, reason: Option<String>, error: Box<TaskError> },
     /// Processing of the message failed.
     Nack {
         /// Minimum delay before redelivery, in milliseconds.
@@ -96,6 +101,17 @@ impl ClientSettlement {
         }
     }
 
+    /// Returns the size of the result or error that must be stored with this settlement, if it has one.
+    pub(super) fn history_bytes(&self) -> Option<usize> {
+        match &self.disposition {
+            ClientDisposition::Complete(result) => Some(result.payload.len()),
+            ClientDisposition::Fail { error, .. } => {
+                Some(error.message.len() + error.traceback.len())
+            }
+            _ => None,
+        }
+    }
+
     /// Returns one subscription engine event per message in the range.
     pub(super) fn events(&self) -> impl Iterator<Item = EngineEvent> {
         (self.first.0..self.end.0).map(|offset| self.event(Offset(offset)))
@@ -103,9 +119,23 @@ impl ClientSettlement {
 
     fn event(&self, offset: Offset) -> EngineEvent {
         let attempt = self.attempt;
+        match (&self.disposition, attempt) {
+            (ClientDisposition::Complete(_), Some(attempt)) => {
+                return EngineEvent::Completed { offset, attempt };
+            }
+            (ClientDisposition::Fail { reason, error, .. }, Some(attempt))
+                if error.is_permanent =>
+            {
+                return EngineEvent::Rejected { offset, attempt, reason: reason.clone() };
+            }
+            _ => {}
+        }
         match &self.disposition {
-            ClientDisposition::Ack => EngineEvent::Acked { offset, attempt },
-            ClientDisposition::Nack { delay_ms, reason } => {
+            ClientDisposition::Ack | ClientDisposition::Complete(_) => {
+                EngineEvent::Acked { offset, attempt }
+            }
+            ClientDisposition::Nack { delay_ms, reason }
+            | ClientDisposition::Fail { delay_ms, reason, .. } => {
                 EngineEvent::Nacked { offset, attempt, delay_ms: *delay_ms, reason: reason.clone() }
             }
             ClientDisposition::Extend { by_ms } => {

@@ -11,6 +11,8 @@ use danube_catalog::time_limits::check_task;
 use danube_core::delivery::TaskDeliveryStatus;
 use danube_core::task::{TaskOptions, attribute};
 use danube_core::{Fault, Offset, SubscriptionName};
+use std::sync::Weak;
+use tokio::sync::Notify;
 
 pub(crate) enum TaskCall {
     /// Counts the deliveries that were revoked by cancelling the task tree `root`.
@@ -36,6 +38,13 @@ pub enum TaskSelector {
     At(Vec<Offset>),
     /// Unfinished tasks, up to roughly this many in each state.
     Unfinished(usize),
+    /// The latest tasks in each of these states, which are `blocked` or finished.
+    Latest {
+        states: Vec<&'static str>,
+        len_max: usize,
+    },
+    /// Like `At`, and notifies the call when one of the tasks finishes or becomes blocked.
+    Watch(Vec<Offset>, Weak<Notify>),
 }
 
 #[derive(Default)]

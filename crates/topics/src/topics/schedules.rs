@@ -198,6 +198,10 @@ fn last_fired_record(key: KeyHash, fired: Option<WallMs>) -> ProgressRecord {
 fn message(name: &str, schedule: &Schedule, nominal: WallMs) -> StreamMessage {
     let mut attributes = schedule.attributes.clone();
     attributes.retain(|name, _| !header::is_reserved(name));
+    if attributes.contains_key(attribute::DEDUP_KEY) {
+        // The queue's window would drop the firings that follow a finished one.
+        attributes.entry(attribute::DEDUP_WINDOW.to_owned()).or_insert_with(|| "0".to_owned());
+    }
     attributes.insert(attribute::SCHEDULE.to_owned(), name.to_owned());
     attributes.insert(attribute::SCHEDULED_FOR.to_owned(), nominal.to_string());
     StreamMessage {

@@ -29,6 +29,8 @@ pub const REPLAYED_FROM_DLQ: &str = "x-danube-replayed-from-dlq";
 pub const REPLAYED_SUBSCRIPTION: &str = "x-danube-replayed-subscription";
 /// Attribute with the number of times that the message has been replayed.
 pub const REPLAY_COUNT: &str = "x-replay-count";
+/// Attribute with the task id under which a replayed message failed again.
+pub const REPLAYED_AS: &str = "x-replayed-as";
 /// Attribute of a message that was missing after a failover and was republished from the failed
 /// broker's recovered disk. It holds the original broker and offset, as `BROKER:OFFSET`.
 pub const RECOVERED_FROM: &str = "x-recovered-from";

@@ -50,6 +50,7 @@ pub(super) async fn call(
     let health = health::items(deps, &caller, &view).await;
     let visible = view.topics().filter(|(name, topic)| {
         merge::is_reported_here(deps, &caller, topic)
+            && !danube_catalog::is_history_topic(name)
             && caller.may_see_topic(&deps.access, &view, name)
     });
     let parts: Vec<PartitionSnapshot<'_>> =

@@ -14,7 +14,7 @@ use crate::topic::TopicDeps;
 use crate::topic::{TopicHandle, TopicIdentity};
 use bytes::Bytes;
 use danube_catalog::change::{Change, CreateTopic};
-use danube_catalog::is_audit_topic;
+use danube_catalog::{is_audit_topic, is_history_topic};
 use danube_core::delivery::{ProgressRecord, ProgressStep};
 use danube_core::{
     Delivery, Fault, FaultKind, Offset, ProducerId, SubscriptionId, SubscriptionName, TopicId,
@@ -169,6 +169,10 @@ impl PendingDeadLetter {
         ] {
             attributes.entry(name.to_owned()).or_insert(value);
         }
+        if attributes.contains_key(header::REPLAY_COUNT) {
+            let task = format!("{}@{}", topic.name, self.offset);
+            attributes.insert(header::REPLAYED_AS.to_owned(), task);
+        }
         let failure = [
             (header::ORIGINAL_SUBSCRIPTION, self.name.to_string()),
             (header::POISON_POLICY, "dead_letter".to_owned()),
@@ -202,9 +206,14 @@ async fn create(deps: &TopicDeps, target: &TopicName) -> Fault {
     }
 }
 
-/// Rejects an audit log as the target of dead letters or replays. A catalog written by an earlier
+/// Rejects an audit log or a history topic as the target of dead letters or replays. A catalog written by an earlier
 /// version may name one as a dead-letter topic.
 pub fn check_target(name: &TopicName) -> Result<(), Fault> {
+    if is_history_topic(name) {
+        return Err(Fault::precondition(format!(
+            "`{name}` is the history of a queue and accepts no messages; choose another topic"
+        )));
+    }
     if is_audit_topic(name) {
         return Err(Fault::precondition(format!(
             "`{name}` is an audit log and does not accept dead letters or replays; choose another topic"

@@ -6,6 +6,7 @@
 
 mod bodies;
 mod dead_letter;
+mod history;
 mod outbox;
 mod progress;
 mod stall_detector;
@@ -14,6 +15,7 @@ mod subscription_set;
 mod tasks;
 #[cfg(test)]
 mod tests;
+mod watchers;
 
 use super::describe::SubscriptionDescription;
 use super::dispatch::{AttachRefusal, Dispatch, ReadableRange};
@@ -39,6 +41,7 @@ use danube_core::{
 use danube_store::{ReadBatch, ReadError, TopicLog};
 use dead_letter::PendingDeadLetter;
 pub use dead_letter::check_target;
+use history::{HistoryLink, HistoryWriter};
 use outbox::DeadLetterOutbox;
 use parking_lot::Mutex;
 use progress::ProgressJournal;
@@ -47,6 +50,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use subscription::{ReliableSubscription, Turn};
 use subscription_set::SubscriptionSet;
+use watchers::TaskWatchers;
 
 /// The result of asynchronous work, sent back to the topic actor. The queue is bounded by the work
 /// in progress: one progress rewrite per topic and, per subscription, one fetch, one read of the
@@ -72,6 +76,12 @@ enum Completion {
         subscription: SubscriptionId,
         offset: Offset,
         result: Result<(), Fault>,
+    },
+    /// An attempt to create the history topic, or to move it to this broker, has ended.
+    HistoryOpened(Result<(), Fault>),
+    HistoryWritten {
+        write: u64,
+        is_durable: bool,
     },
     /// A progress record could not be journaled.
     ProgressWriteFailed,
@@ -116,6 +126,8 @@ pub(super) struct ReliableTopic {
     /// The log end offset that was last reported to the subscriptions.
     tail: Offset,
     progress: ProgressJournal,
+    history: HistoryWriter,
+    watchers: TaskWatchers,
     /// Maximum messages per second that each subscription delivers; 0 means no limit.
     dispatch_rate: u32,
     /// Dead letters to write at the end of the current actor iteration.
@@ -153,6 +165,8 @@ impl ReliableTopic {
             subscriptions: SubscriptionSet::default(),
             completions: Completions::new(signals),
             progress: ProgressJournal::default(),
+            history: HistoryWriter::load(deps, topic),
+            watchers: TaskWatchers::default(),
             dispatch_rate: 0,
             dead_letters: Vec::new(),
             outbox: None,
@@ -275,6 +289,7 @@ impl ReliableTopic {
             steps: &mut self.progress.steps,
             waiting: &mut self.progress.waiting,
             dead_letters: &mut self.dead_letters,
+            history: &mut self.history,
         };
         Some(act(sub, turn))
     }
@@ -294,6 +309,7 @@ impl ReliableTopic {
             steps: &mut self.progress.steps,
             waiting: &mut self.progress.waiting,
             dead_letters: &mut self.dead_letters,
+            history: &mut self.history,
         };
         for sub in self.subscriptions.all_mut() {
             act(sub, turn);
@@ -332,6 +348,24 @@ impl ReliableTopic {
             }
             Completion::FirstRead { subscription, from, result } => {
                 self.with_id(now, subscription, |sub, _| sub.first_read(from, result));
+            }
+            Completion::HistoryOpened(opened) => {
+                for request in self.history.on_opened(opened.is_ok()) {
+                    match &opened {
+                        Err(fault) if history::is_needed_by(&request.settlements) => {
+                            (request.done)(Err(fault.clone()))
+                        }
+                        _ => self.settle(
+                            now,
+                            &request.subscription,
+                            request.settlements,
+                            request.done,
+                        ),
+                    }
+                }
+            }
+            Completion::HistoryWritten { write, is_durable } => {
+                self.history.on_written(write, is_durable)
             }
             Completion::ProgressWriteFailed => self.progress.on_write_failed(now, &self.topic),
             Completion::ProgressRestated => self.progress.on_restated(&self.topic),
@@ -415,6 +449,7 @@ impl Dispatch for ReliableTopic {
             self.add_subscription(now, &request.subscription, record);
         }
         self.with_subscription(now, &request.subscription, |sub, turn| {
+            sub.names.insert(consumer, request.consumer.clone());
             sub.attach(turn, consumer, request.kind, request.key_filters.clone());
         });
     }
@@ -449,6 +484,12 @@ impl Dispatch for ReliableTopic {
         if let Err(fault) = self.check_saved(subscription, &settlements) {
             return done(Err(fault));
         }
+        let link =
+            HistoryLink { deps: &self.deps, topic: &self.topic, completions: &self.completions };
+        let Some((settlements, done)) = self.history.admit(&link, subscription, settlements, done)
+        else {
+            return;
+        };
         // First record which deliveries the clients have received, since a settlement refers to one
         // of them.
         self.on_drained(now);
@@ -544,7 +585,10 @@ impl Dispatch for ReliableTopic {
                 .chain(seek_records(log, &self.subscriptions))
                 .collect()
         };
-        self.progress.flush(now, topic, log, &self.completions, restate);
+        self.watchers.on_progress(&self.progress.steps);
+        let link = HistoryLink { deps: &self.deps, topic, completions: &self.completions };
+        let history = |is_rewrite| self.history.take_write(&link, log, is_rewrite);
+        self.progress.flush(now, topic, log, &self.completions, restate, history);
         for pending in self.dead_letters.drain(..) {
             pending.send(&self.deps, topic, log, &self.completions, &mut self.outbox);
         }

@@ -9,11 +9,13 @@
 use super::super::TopicIdentity;
 use super::super::publish::append_fault;
 use super::super::settlement::JournalWaiter;
+use super::history::HistoryWrite;
 use super::{Completion, Completions};
 use crate::Few;
 use danube_core::delivery::{ProgressRecord, ProgressStep};
-use danube_core::{Fault, Offset, SubscriptionId, Tick};
-use danube_store::TopicLog;
+use danube_core::{Fault, Offset, SubscriptionId, Tick, WalSyncMode};
+use danube_store::{TopicLog, WriterWakeup};
+use danube_wire::peer::Copies;
 use std::sync::Arc;
 
 /// Delay before the topic's progress is rewritten after a failed journal write.
@@ -41,7 +43,8 @@ pub(super) struct ProgressJournal {
 
 impl ProgressJournal {
     /// Writes the collected progress to the journal. `restate` returns the topic's complete
-    /// progress, for recovery from a failed write.
+    /// progress, for recovery from a failed write. `history` returns the events that go with a write,
+    /// given whether it is such a rewrite.
     pub(super) fn flush(
         &mut self,
         now: Tick,
@@ -49,11 +52,15 @@ impl ProgressJournal {
         log: &TopicLog,
         completions: &Completions,
         restate: impl FnOnce() -> Vec<ProgressRecord>,
+        mut history: impl FnMut(bool) -> Result<Option<HistoryWrite>, Fault>,
     ) {
         let (steps, waiting) = (std::mem::take(&mut self.steps), std::mem::take(&mut self.waiting));
         let steps = merge_finished_ranges(steps);
         if let ProgressJournalState::InSync = self.journaled {
-            return record(topic, log, completions, steps, waiting);
+            match history(false) {
+                Ok(events) => return record(topic, log, completions, steps, events, waiting),
+                Err(_) => self.on_write_failed(now, topic),
+            }
         }
         // The rewrite will include these steps.
         for waiting in waiting {
@@ -67,14 +74,12 @@ impl ProgressJournal {
             }
             return;
         }
+        let Ok(events) = history(true) else { return self.on_write_failed(now, topic) };
         self.journaled = ProgressJournalState::Restating;
-        let (completions, write) = (completions.clone(), topic.writes.token());
-        log.record(restate(), topic.wal_sync_mode(), move |result| {
-            completions.send(match result {
-                Ok(()) => Completion::ProgressRestated,
-                Err(_) => Completion::ProgressWriteFailed,
-            });
-            drop(write);
+        write(topic, log, completions, restate(), events, |completions, result| {
+            if result.is_ok() {
+                completions.send(Completion::ProgressRestated);
+            }
         });
     }
 
@@ -152,25 +157,57 @@ fn end_run(
     }
 }
 
+/// Journals progress atomically with its history `events`, and reports a failure to the actor.
+fn write(
+    topic: &Arc<TopicIdentity>,
+    log: &TopicLog,
+    completions: &Completions,
+    steps: Vec<ProgressRecord>,
+    events: Option<HistoryWrite>,
+    done: impl FnOnce(&Completions, Result<(), Fault>) + Send + 'static,
+) -> Option<WriterWakeup> {
+    let (topic, completions) = (Arc::clone(topic), completions.clone());
+    let (sync, token) = (topic.wal_sync_mode(), topic.writes.token());
+    let history_write = events.as_ref().map(|events| events.number);
+    let done = move |result: Result<(), Fault>| {
+        if result.is_err() {
+            completions.send(Completion::ProgressWriteFailed);
+        }
+        if let Some(write) = history_write {
+            completions.send(Completion::HistoryWritten { write, is_durable: result.is_ok() });
+        }
+        done(&completions, result);
+        drop(token);
+    };
+    let Some(HistoryWrite { target, records, .. }) = events else {
+        return log.record_soon(steps, sync, move |result| {
+            done(result.map_err(|error| append_fault(&topic, &error)))
+        });
+    };
+    // Wait at least for the write, because a waiting client reads the events next.
+    let sync = sync.max(WalSyncMode::OsCacheFlush);
+    target.write_copies(
+        Copies { records, ..Copies::default() },
+        Some((log.clone(), steps)),
+        sync,
+        done,
+    );
+    None
+}
+
 fn record(
     topic: &Arc<TopicIdentity>,
     log: &TopicLog,
     completions: &Completions,
     steps: Vec<ProgressRecord>,
+    events: Option<HistoryWrite>,
     waiting: Few<JournalWaiter>,
 ) {
-    if steps.is_empty() {
+    if steps.is_empty() && events.is_none() {
         return waiting.into_iter().for_each(|waiting| waiting.complete(Ok(())));
     }
-    let (topic, completions) = (Arc::clone(topic), completions.clone());
-    let (sync, write) = (topic.wal_sync_mode(), topic.writes.token());
-    let wakeup = log.record_soon(steps, sync, move |result| {
-        let outcome = result.map_err(|error| append_fault(&topic, &error));
-        if outcome.is_err() {
-            completions.send(Completion::ProgressWriteFailed);
-        }
+    let wakeup = write(topic, log, completions, steps, events, move |_, outcome| {
         waiting.into_iter().for_each(|waiting| waiting.complete(outcome.clone()));
-        drop(write);
     });
     // One client frame can carry acks for many topics. Yield first, so that their actors share this
     // write.

@@ -4,6 +4,7 @@
 //! The engine makes all delivery decisions and enforces the memory budget. This driver holds the
 //! message bodies and the consumer streams.
 
+mod events;
 mod tasks;
 
 use super::super::TopicIdentity;
@@ -18,6 +19,7 @@ use super::super::stream::{
 };
 use super::bodies::MessageBodies;
 use super::dead_letter::PendingDeadLetter;
+use super::history::HistoryWriter;
 use super::stall_detector::StallDetector;
 use super::{Completion, Completions};
 use crate::Few;
@@ -30,6 +32,7 @@ use danube_core::delivery::{
     DeliveryEngine, DeliveryNotice, DeliveryStats, EngineConfig, EngineEffect, EngineEvent,
     EventOutcome, FetchedMessage, ProgressRecord, ProgressStep, WaitReason,
 };
+use danube_core::name::ConsumerName;
 use danube_core::prefetch::CacheLines;
 use danube_core::receipts;
 use danube_core::small_map::SmallMap;
@@ -73,6 +76,7 @@ pub(super) struct Turn<'a> {
     pub(super) waiting: &'a mut Few<JournalWaiter>,
     /// Dead letters to write after `steps` have been submitted.
     pub(super) dead_letters: &'a mut Vec<PendingDeadLetter>,
+    pub(super) history: &'a mut HistoryWriter,
 }
 
 /// One reliable subscription: its delivery state machine, consumer streams and fetched message
@@ -94,6 +98,8 @@ pub(super) struct ReliableSubscription {
     streams: SmallMap<ConsumerId, ConsumerQueue>,
     /// Attached consumers without an open stream, and the time at which each is detached.
     absent: SmallMap<ConsumerId, Tick>,
+    /// The names of the attached consumers, for the history.
+    pub(super) names: SmallMap<ConsumerId, ConsumerName>,
     bodies: MessageBodies,
     /// A batch that was read from the log's cache and has not yet been passed to the engine.
     cached: Option<ReadBatch>,
@@ -157,6 +163,7 @@ impl ReliableSubscription {
             },
             streams: SmallMap::default(),
             absent: SmallMap::default(),
+            names: SmallMap::default(),
             bodies: MessageBodies::default(),
             cached: None,
             envelope: Arc::new(Envelope::new(&topic.name, deps.broker_url.as_str(), name)),
@@ -320,7 +327,7 @@ impl ReliableSubscription {
             match (&settlement.disposition, &event_outcome) {
                 (_, EventOutcome::Extended { .. }) => extended += 1,
                 (_, EventOutcome::Stale) => {}
-                (ClientDisposition::Ack, _) => {
+                (ClientDisposition::Ack | ClientDisposition::Complete(_), _) => {
                     acked += u64::from(matches!(event_outcome, EventOutcome::Applied));
                     traced.end(offset, "ack");
                 }
@@ -333,6 +340,13 @@ impl ReliableSubscription {
         };
         self.engine.step_all(turn.now, settlement.events(), on_result, &mut effects);
         self.metrics.settled(acked, extended);
+        if settlement.history_bytes().is_some() {
+            let is_own = |effect: &EngineEffect| matches!(effect, EngineEffect::History(entry) if entry.offset == settlement.first);
+            let own = effects.iter().position(is_own).map(|at| effects.remove(at));
+            if let Some(EngineEffect::History(entry)) = own {
+                self.add_to_history(turn, *entry, Some(&settlement.disposition), Clock::wall());
+            }
+        }
         self.perform_all(turn, effects);
         outcome
     }
@@ -532,6 +546,7 @@ impl ReliableSubscription {
             for consumer in expired.collect::<Vec<_>>() {
                 self.absent.remove(&consumer);
                 self.step(turn, EngineEvent::Detached { consumer });
+                self.names.remove(&consumer);
             }
         }
         if self.engine.next_deadline().is_some_and(|deadline| deadline <= turn.now) {
@@ -708,6 +723,9 @@ impl ReliableSubscription {
             EngineEffect::Record(step) => self.record(turn, step),
             EngineEffect::DeadLetter { offset, attempt, reason } => {
                 self.dead_letter(turn, offset, attempt, reason);
+            }
+            EngineEffect::History(entry) => {
+                self.add_to_history(turn, *entry, None, *wall.get_or_insert_with(Clock::wall))
             }
             EngineEffect::Note(note) => self.note(turn, note),
         }

@@ -74,7 +74,17 @@ impl ReliableTopic {
                 self.change_task(now, subscription, &settlement, reply)
             }
             TaskCall::Inspect { selector, reply } => {
-                drop(reply.send(Ok(self.inspect_tasks(now, &selector, name))))
+                if let TaskSelector::Watch(offsets, call) = &selector {
+                    self.watchers.add(offsets, call);
+                }
+                let inspection = self.inspect_tasks(now, &selector, name);
+                // The caller reads the history next, and must find what these states imply.
+                let offsets: BTreeSet<_> =
+                    inspection.tasks.iter().map(|task| task.offset).collect();
+                self.history.when_durable(
+                    |offset| offsets.contains(&offset),
+                    || drop(reply.send(Ok(inspection))),
+                );
             }
         }
     }
@@ -112,11 +122,25 @@ impl ReliableTopic {
     ) -> TaskInspection {
         let mut inspection =
             TaskInspection { consumers: self.connected(), ..TaskInspection::default() };
-        for ReliableSubscription { name: subscription, engine, .. } in self.subscriptions.by_name()
+        for ReliableSubscription { name: subscription, engine, start, .. } in
+            self.subscriptions.by_name()
         {
             inspection.backlog += engine.progress().backlog(self.tail);
             let offsets: BTreeSet<Offset> = match selector {
-                TaskSelector::At(offsets) => offsets.iter().copied().collect(),
+                TaskSelector::Latest { states, len_max } => states
+                    .iter()
+                    .flat_map(|state| {
+                        engine.latest_in(
+                            state,
+                            *start,
+                            &crate::scan::lossy_gaps(&self.log),
+                            *len_max,
+                        )
+                    })
+                    .collect(),
+                TaskSelector::At(offsets) | TaskSelector::Watch(offsets, _) => {
+                    offsets.iter().copied().collect()
+                }
                 TaskSelector::Unfinished(len_max) => engine.unfinished(*len_max).collect(),
             };
             inspection.tasks.extend(offsets.into_iter().map(|offset| {
@@ -132,7 +156,8 @@ impl ReliableTopic {
         if self.subscriptions.all().is_empty() {
             inspection.backlog = self.log.count();
             let offsets = match selector {
-                TaskSelector::At(offsets) => offsets.clone(),
+                TaskSelector::Latest { .. } => Vec::new(),
+                TaskSelector::At(offsets) | TaskSelector::Watch(offsets, _) => offsets.clone(),
                 TaskSelector::Unfinished(len_max) => {
                     (self.range().start.0..self.tail.0).take(*len_max).map(Offset).collect()
                 }

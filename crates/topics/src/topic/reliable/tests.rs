@@ -58,6 +58,7 @@ async fn an_overdue_log_read_is_reported_as_a_stall() {
             steps: &mut steps,
             waiting: &mut crate::Few::new(),
             dead_letters: &mut dead_letters,
+            history: &mut Default::default(),
         };
         act(&mut sub, turn);
         sub.check_stall(turn);

@@ -1,0 +1,187 @@
+//! Passes a session's settlements (acks, nacks and lease extensions) to their topics.
+//!
+//! Invariant: an ack applies only to the delivery attempt that it names, and is confirmed only once
+//! it would survive a restart.
+
+use super::outbox::{Outbox, PendingSettlement};
+use danube_broker_node::CatalogClient;
+use danube_broker_topics::Few;
+use danube_broker_topics::topic::{
+    ClientDisposition, ClientSettlement, SettlementOutcome, park, shared_reason,
+};
+use danube_catalog::RESULTS_LEVEL;
+use danube_core::delivery::{AttemptId, TaskHeartbeat};
+use danube_core::{ConsumerId, Fault, Offset};
+use danube_wire::limit::truncate_reason;
+use danube_wire::proto::stream as proto;
+use danube_wire::task_event::{check_result, shorten};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// Passes a client's acks, nacks and lease extensions to their topic. The response goes to the
+/// outbox.
+pub(super) async fn settle(
+    catalog: &CatalogClient,
+    outbox: &Arc<Outbox>,
+    mut request: proto::Settle,
+) {
+    let has_history = !(request.results.is_empty() && request.errors.is_empty());
+    if has_history && !catalog.view().accepts_level(RESULTS_LEVEL) {
+        // Until an upgrade is finalized, behave like the older brokers.
+        (request.results, request.errors) = Default::default();
+    }
+    let (queue, id) = (request.queue, request.id);
+    let Some((consumer, attachment)) = outbox.attachment(queue) else {
+        // The consumer is dormant or has left the topic, which the client may not know yet.
+        let stale = parse_settlements(request, ConsumerId(0)).0.into_vec();
+        let has_left = !outbox.has_queue(queue);
+        return outbox.settled(proto::Settled { queue, id, stale, has_left, ..Default::default() });
+    };
+    let (ranges, settlements) = parse_settlements(request, attachment.id);
+    if settlements.is_empty() {
+        return outbox.settled(proto::Settled { queue, id, ..Default::default() });
+    }
+    let pending = PendingSettlement::register(outbox, consumer, queue, id);
+    let done = move |outcomes: Result<Few<SettlementOutcome>, Fault>| {
+        let mut settled = proto::Settled { queue, id, ..Default::default() };
+        match outcomes {
+            Ok(outcomes) => {
+                for (range, outcome) in ranges.into_iter().zip(outcomes) {
+                    add_outcome(&mut settled, range, outcome);
+                }
+            }
+            Err(fault) => settled.failure = fault.message,
+        }
+        pending.complete(settled);
+    };
+    let settled =
+        attachment.topic.settle_then(attachment.subscription.clone(), settlements, Box::new(done));
+    // If the topic has stopped, the dropped guard has already queued a failure response.
+    let _ = settled.await;
+}
+
+/// Converts a `Settle` request into the topic's settlements, with the offset range of each in the
+/// same order.
+fn parse_settlements(
+    request: proto::Settle,
+    consumer: ConsumerId,
+) -> (Few<proto::Range>, Vec<ClientSettlement>) {
+    let (mut ranges, mut settlements) = (Few::new(), Vec::with_capacity(request.acks.len()));
+    let mut add = |range: Option<proto::Range>,
+                   is_single_message: bool,
+                   disposition: ClientDisposition| {
+        let Some(mut range) = range else { return };
+        if is_single_message {
+            range.count = 1;
+        }
+        let (first, number) = (Offset(range.first), range.attempt);
+        let attempt = Some(AttemptId { number, consumer, epoch: range.epoch });
+        let end = first.plus(range.count.into());
+        ranges.push(range);
+        settlements.push(ClientSettlement { first, end, attempt, connection: None, disposition });
+    };
+    for progress in request.reports {
+        let (checkpoint, status) =
+            (progress.checkpoint.map(Into::into), progress.status.as_deref().map(shared_reason));
+        let report = TaskHeartbeat { checkpoint, status, ..TaskHeartbeat::default() };
+        add(progress.range, true, ClientDisposition::Report(Box::new(report)));
+    }
+    let (mut results, mut errors) =
+        (BTreeMap::from_iter(request.results), BTreeMap::from_iter(request.errors));
+    for range in request.acks {
+        split(range, &mut results, |range, result| {
+            add(Some(range), false, result.map_or(ClientDisposition::Ack, completion))
+        });
+    }
+    for nack in request.nacks {
+        let delay_ms = (nack.delay_ms > 0).then_some(nack.delay_ms);
+        let reason = Some(truncate_reason(&nack.reason).to_owned()).filter(|text| !text.is_empty());
+        split(nack.range.unwrap_or_default(), &mut errors, |range, error| {
+            let reason = reason.clone();
+            let disposition = match error.map(shorten).map(Box::new) {
+                Some(error) => ClientDisposition::Fail { delay_ms, reason, error },
+                None => ClientDisposition::Nack { delay_ms, reason },
+            };
+            add(Some(range), false, disposition);
+        });
+    }
+    for proto::Extension { range, by_ms } in request.extensions {
+        add(range, false, ClientDisposition::Extend { by_ms });
+    }
+    for park_request in request.parks {
+        add(
+            park_request.range,
+            true,
+            park(&park_request.reason, park_request.timeout_ms, park_request.default_answer),
+        );
+    }
+    add(
+        request.holds_no_other.then(proto::Range::default),
+        true,
+        ClientDisposition::Reclaim(consumer),
+    );
+    (ranges, settlements)
+}
+
+/// Adds the outcome of settling `range` (stale offsets, an extended lease) to the response.
+fn add_outcome(settled: &mut proto::Settled, range: proto::Range, outcome: SettlementOutcome) {
+    for offset in outcome.stale {
+        match settled.stale.last_mut() {
+            Some(last)
+                if last.first + u64::from(last.count) == offset.0
+                    && (last.attempt, last.epoch) == (range.attempt, range.epoch) =>
+            {
+                last.count += 1;
+            }
+            _ => settled.stale.push(proto::Range { first: offset.0, count: 1, ..range }),
+        }
+    }
+    if let Some(by_ms) = outcome.held_ms {
+        settled.extended.push(proto::Extension { range: Some(range), by_ms });
+    }
+}
+
+/// Splits `range` so that each offset with a value is a range of its own, and passes each part to `add`.
+fn split<T>(
+    mut range: proto::Range,
+    values: &mut BTreeMap<u64, T>,
+    mut add: impl FnMut(proto::Range, Option<T>),
+) {
+    let end = range.first.saturating_add(range.count.into());
+    for (offset, value) in values.extract_if(range.first..end, |_, _| true) {
+        if offset > range.first {
+            add(proto::Range { count: (offset - range.first) as u32, ..range }, None);
+        }
+        add(proto::Range { first: offset, count: 1, ..range }, Some(value));
+        (range.first, range.count) = (offset + 1, (end - offset - 1) as u32);
+    }
+    if range.count > 0 {
+        add(range, None);
+    }
+}
+
+fn completion(result: proto::TaskResult) -> ClientDisposition {
+    match check_result(&result) {
+        Ok(()) => ClientDisposition::Complete(Box::new(result)),
+        Err(error) => ClientDisposition::Fail {
+            delay_ms: None,
+            reason: Some(error.message.clone()),
+            error: Box::new(error),
+        },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_result_applies_only_to_its_own_offset_of_a_range() {
+        let (range, mut parts) =
+            (proto::Range { first: 10, count: 6, ..Default::default() }, Vec::new());
+        split(range, &mut [(9, 'a'), (10, 'b'), (13, 'c'), (16, 'd')].into(), |part, value| {
+            parts.push((part.first, part.count, value))
+        });
+        assert_eq!(parts, [(10, 1, Some('b')), (11, 2, None), (13, 1, Some('c')), (14, 2, None)]);
+    }
+}

@@ -1,0 +1,112 @@
+//! Completes the rows of tasks with their attempts, errors and results from the queue's history.
+
+use super::row;
+use crate::tasks::deps::TaskDeps;
+use danube_broker_telemetry::Clock;
+use danube_broker_topics::history_search::{Detail, HistorySearch, TaskHistory};
+use danube_broker_topics::scan;
+use danube_broker_topics::topic::InspectedTask;
+use danube_catalog::Topic;
+use danube_core::delivery::TaskPhase;
+use danube_core::delivery::records::EndReason;
+use danube_core::intent::PoisonPolicy;
+use danube_core::task::{Priority, has_ended};
+use danube_core::{Fault, Offset, SubscriptionId, TopicName};
+use danube_wire::proto::stream::TaskError;
+use danube_wire::proto::task::Task;
+use std::collections::BTreeMap;
+
+/// Returns the rows of `tasks`, given those of their retained `messages`. With full detail, tasks that
+/// do not fit into one response are left out.
+pub(super) async fn rows(
+    deps: &TaskDeps,
+    name: &TopicName,
+    topic: &Topic,
+    tasks: Vec<InspectedTask>,
+    messages: &BTreeMap<Offset, Task>,
+    detail: Detail,
+) -> Result<Vec<Task>, Fault> {
+    let key = |task: &InspectedTask| {
+        let ended_attempts = match task.status.phase {
+            TaskPhase::Finished(_) => 1,
+            TaskPhase::Running { .. } => task.status.attempts.saturating_sub(1),
+            _ => task.status.attempts,
+        };
+        let subscription = task.subscription.as_ref().filter(|_| ended_attempts > 0)?;
+        Some((task.offset, topic.subscriptions.get(subscription)?.id))
+    };
+    let mut search = HistorySearch::new(tasks.iter().filter_map(key), detail);
+    deps.topics.search_history(topic.id, &mut search).await?;
+    let now = Clock::wall();
+    let log = deps.topics.log_of(name, topic)?;
+    let (purged, gaps) =
+        (log.subscription(SubscriptionId::PURGED, Offset(0)).cursor(), scan::lossy_gaps(&log));
+    let row = |task: InspectedTask| {
+        let mut history =
+            key(&task).map_or_else(|| Some(TaskHistory::default()), |key| search.take(key))?;
+        let subscription =
+            task.subscription.as_ref().and_then(|name| topic.subscriptions.get(name));
+        // A task that was purged, skipped or lost must not look like one that returned nothing.
+        history.is_truncated |= subscription
+            .is_some_and(|record| task.offset < record.start.max(purged))
+            || gaps.iter().any(|gap| gap.contains(&task.offset));
+        let policy = subscription.and_then(|record| record.failure_policy.as_ref());
+        if let Some(last) = history.events.first_mut().filter(|last| last.state == "blocked")
+            && policy.is_some_and(|policy| policy.poison_policy == PoisonPolicy::DeadLetter)
+        {
+            // A crash can come between a dead letter and its event.
+            EndReason::DeadLettered.state().clone_into(&mut last.state);
+        }
+        let mut message = messages.get(&task.offset).cloned().unwrap_or_default();
+        message.error = task
+            .status
+            .failure
+            .clone()
+            .map(|message| TaskError { message, ..TaskError::default() });
+        Some(with_history(
+            row::with_state(name, &topic.cancelled, now, message, task),
+            history,
+            detail,
+        ))
+    };
+    Ok(tasks.into_iter().filter_map(row).collect())
+}
+
+fn with_history(mut task: Task, history: TaskHistory, detail: Detail) -> Task {
+    let (TaskHistory { mut events, is_truncated }, is_finished) = (history, has_ended(&task.state));
+    task.is_expired = is_finished && is_truncated && events.is_empty();
+    if let Some(last) = events.first_mut().filter(|_| is_finished) {
+        // The subscription remembers only recent tasks that did not succeed.
+        if task.state == "done" && has_ended(&last.state) {
+            task.state.clone_from(&last.state);
+        }
+        (task.since, task.reported, task.result) = (last.at, last.reported, last.result.take());
+        task.status = std::mem::take(&mut last.status);
+    }
+    for event in events.into_iter().rev() {
+        if task.published == 0 && event.published > 0 {
+            (task.root, task.parent, task.key, task.published) =
+                (event.root, event.parent, event.key, event.published);
+            task.priority = if event.priority.is_empty() {
+                Priority::Normal.as_str().to_owned()
+            } else {
+                event.priority
+            };
+        }
+        task.history.extend(event.attempt);
+    }
+    if let Some(last) = task.history.last() {
+        task.error = last.error.clone().filter(|_| task.state != "done");
+        if is_finished {
+            (task.attempts, task.worker) = (last.number, last.worker.clone());
+        }
+    }
+    if let Some(error) = task.error.as_ref().filter(|_| is_finished && task.detail.is_empty()) {
+        let separator = if error.r#type.is_empty() { "" } else { ": " };
+        task.detail = format!("failed: {}{separator}{}", error.r#type, error.message);
+    }
+    if detail == Detail::Summary {
+        task.history.clear();
+    }
+    task
+}

@@ -1,0 +1,103 @@
+//! Returns the results of tasks, and waits for them.
+
+use super::history;
+use crate::tasks::deps::TaskDeps;
+use danube_broker_topics::history_search::Detail;
+use danube_broker_topics::topic::{InspectedTask, TaskSelector};
+use danube_catalog::{RESULTS_LEVEL, Topic};
+use danube_core::delivery::TaskPhase;
+use danube_core::intent::PoisonPolicy;
+use danube_core::task::TaskId;
+use danube_core::{Fault, Offset, SubscriptionName, TopicName};
+use danube_wire::proto::task::{GetResultsRequest, GetResultsResponse};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::Notify;
+use tokio::time::{Instant, timeout_at};
+
+/// Maximum number of tasks in one request.
+const OFFSETS_MAX: usize = 1_000;
+/// The longest wait of one call. It is below the timeout of a forwarded call.
+const WAIT_MAX: Duration = Duration::from_secs(5);
+
+pub(super) async fn call(
+    deps: &TaskDeps,
+    request: GetResultsRequest,
+) -> Result<GetResultsResponse, Fault> {
+    let name = TopicName::parse(&request.topic)?;
+    let named = Some(&request.subscription).filter(|name| !name.is_empty());
+    let named = named.map(|name| SubscriptionName::parse(name)).transpose()?;
+    if !(1..=OFFSETS_MAX).contains(&request.offsets.len()) {
+        return Err(Fault::invalid(format!(
+            "the request names {} tasks; give 1 to {OFFSETS_MAX}",
+            request.offsets.len()
+        )));
+    }
+    if !deps.catalog.view().accepts_level(RESULTS_LEVEL) {
+        return Err(Fault::precondition(
+            "results are stored only once the cluster's upgrade is complete: danube ctl cluster \
+             finalize-upgrade",
+        ));
+    }
+    let deadline = Instant::now() + WAIT_MAX.min(Duration::from_millis(request.wait_ms));
+    let (waits, changed) = (request.wait_ms > 0, Arc::new(Notify::new()));
+    let deleted = || Fault::not_found(format!("topic `{name}` was deleted"));
+    loop {
+        let (handle, view) = (deps.topics.get(&name).await?, deps.catalog.view());
+        let log = deps.topics.log_of(&name, view.topic(&name).ok_or_else(deleted)?)?;
+        let end = log.end();
+        let (known, unknown): (Vec<_>, Vec<_>) =
+            request.offsets.iter().copied().map(Offset).partition(|offset| *offset < end);
+        let selector = if waits {
+            TaskSelector::Watch(known, Arc::downgrade(&changed))
+        } else {
+            TaskSelector::At(known)
+        };
+        let mut tasks = handle.inspect_tasks(selector).await?.tasks;
+        // Read the catalog again, so that it has every subscription that the topic has reported.
+        let view = deps.catalog.view();
+        let topic = view.topic(&name).ok_or_else(deleted)?;
+        tasks.retain(|task| {
+            is_selected(topic, named.as_ref(), task) && (!waits || has_outcome(&name, topic, task))
+        });
+        if waits
+            && tasks.is_empty()
+            && unknown.is_empty()
+            && timeout_at(deadline, changed.notified()).await.is_ok()
+        {
+            continue;
+        }
+        let tasks =
+            history::rows(deps, &name, topic, tasks, &BTreeMap::new(), Detail::Full).await?;
+        return Ok(GetResultsResponse {
+            tasks,
+            unknown: unknown.iter().map(|offset| offset.0).collect(),
+        });
+    }
+}
+
+/// Returns whether `task` is the state in the subscription that the request names, or else in the
+/// oldest one that has the task.
+fn is_selected(topic: &Topic, named: Option<&SubscriptionName>, task: &InspectedTask) -> bool {
+    let all = topic.subscriptions.iter();
+    let oldest = all.min_by_key(|(_, record)| (record.start > task.offset, record.id));
+    task.subscription.is_none()
+        || task.subscription.as_ref() == named.or(oldest.map(|(name, _)| name))
+}
+
+fn has_outcome(name: &TopicName, topic: &Topic, task: &InspectedTask) -> bool {
+    let policy = task.subscription.as_ref().and_then(|name| topic.failure_policy(name));
+    match task.status.phase {
+        TaskPhase::Finished(_) => true,
+        // Otherwise the task is about to become a dead letter.
+        TaskPhase::Blocked => {
+            policy.is_none_or(|policy| policy.poison_policy == PoisonPolicy::Block)
+        }
+        _ if topic.cancelled.is_empty() => false,
+        _ => topic
+            .cancelled
+            .get(&TaskId { topic: name.clone(), offset: task.offset }.to_string())
+            .is_some(),
+    }
+}

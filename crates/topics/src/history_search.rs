@@ -1,0 +1,213 @@
+//! Finds the events of tasks in a queue's history, from the newest record backwards. No I/O happens
+//! here.
+
+use danube_core::task::history_index::{RunSummary, cover};
+use danube_core::{Offset, SubscriptionId};
+use danube_wire::proto::task::TaskEvent;
+use danube_wire::task_event::StoredEvent;
+use danube_wire::unary::Message;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+/// Maximum number of attempts that a search returns for one task.
+const ATTEMPTS_MAX: usize = 32;
+/// Size of the events of a detailed search beyond which it leaves out further tasks, in bytes.
+const FOUND_BYTES_MAX: usize = 2 << 20;
+/// Length of an error's message in a summary, in bytes.
+const SUMMARY_MESSAGE_LEN: usize = 1_024;
+
+/// A task in one subscription.
+pub type TaskKey = (Offset, SubscriptionId);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Detail {
+    /// The last attempt, without its result or traceback.
+    Summary,
+    Full,
+}
+
+/// What the history has about one task.
+#[derive(Debug, Default)]
+pub struct TaskHistory {
+    /// The newest comes first.
+    pub events: Vec<TaskEvent>,
+    /// Whether the task may have had earlier events that are no longer kept.
+    pub is_truncated: bool,
+}
+
+pub struct HistorySearch {
+    detail: Detail,
+    /// The tasks that may have earlier events.
+    wanted: BTreeSet<TaskKey>,
+    found: BTreeMap<TaskKey, TaskHistory>,
+    /// The tasks that did not fit.
+    omitted: BTreeSet<TaskKey>,
+    bytes: usize,
+}
+
+impl HistorySearch {
+    pub fn new(tasks: impl IntoIterator<Item = TaskKey>, detail: Detail) -> HistorySearch {
+        HistorySearch {
+            detail,
+            wanted: tasks.into_iter().collect(),
+            found: BTreeMap::new(),
+            omitted: BTreeSet::new(),
+            bytes: 0,
+        }
+    }
+
+    /// Returns the history of a task, or `None` if it did not fit and needs another search.
+    pub fn take(&mut self, task: TaskKey) -> Option<TaskHistory> {
+        (!self.omitted.contains(&task)).then(|| self.found.remove(&task).unwrap_or_default())
+    }
+
+    pub(crate) fn is_complete(&self) -> bool {
+        self.wanted.is_empty()
+    }
+
+    pub(crate) fn summarize(records: Range<u64>, events: &[StoredEvent]) -> RunSummary {
+        RunSummary {
+            records,
+            tasks: cover(events.iter().map(|event| event.key.offset).collect()),
+            queue_end: events.first().map_or(u64::MAX, |event| event.key.queue_end),
+            oldest: events.iter().map(|event| event.key.at).min().unwrap_or(u64::MAX),
+        }
+    }
+
+    /// Passes over the next run of records, unless it must be read. Returns whether it did.
+    pub(crate) fn skip(&mut self, run: &RunSummary, kept_from: u64) -> bool {
+        let is_needed = run.oldest < kept_from
+            || run.tasks.iter().any(|tasks| {
+                let next = self.wanted.range((Offset(*tasks.start()), SubscriptionId(0))..).next();
+                next.is_some_and(|(offset, _)| tasks.contains(&offset.0))
+            });
+        if !is_needed {
+            self.end_from(run.queue_end);
+        }
+        !is_needed
+    }
+
+    /// Ends the search for the tasks that had not been published when a record was written.
+    fn end_from(&mut self, queue_end: u64) {
+        while self.wanted.last().is_some_and(|(offset, _)| offset.0 >= queue_end) {
+            self.wanted.pop_last();
+        }
+    }
+
+    /// Ends the search because all earlier records have expired.
+    pub(crate) fn expire_rest(&mut self) {
+        for task in std::mem::take(&mut self.wanted) {
+            self.found.entry(task).or_default().is_truncated = true;
+        }
+    }
+
+    /// Handles the next record. Those from before the time `kept_from` have expired.
+    pub(crate) fn visit(&mut self, stored: &StoredEvent, kept_from: u64) {
+        self.end_from(stored.key.queue_end);
+        if stored.key.at < kept_from {
+            return self.expire_rest();
+        }
+        let task = (Offset(stored.key.offset), SubscriptionId(stored.key.subscription));
+        let Some(mut event) = self.wanted.get(&task).and_then(|_| stored.decode()) else { return };
+        let is_summary = self.detail == Detail::Summary;
+        if is_summary {
+            strip(&mut event);
+        }
+        let events = &mut self.found.entry(task).or_default().events;
+        let number = |event: &TaskEvent| event.attempt.as_ref().map(|attempt| attempt.number);
+        // A write that was reported as failed may have been stored and repeated.
+        if events.iter().any(|later| number(later) == number(&event)) {
+            return;
+        }
+        let is_last = number(&event).is_some_and(|number| number <= 1 || is_summary);
+        self.bytes += event.encoded_len();
+        events.push(event);
+        if is_last || events.iter().filter_map(number).count() == ATTEMPTS_MAX {
+            self.wanted.remove(&task);
+        }
+        while !is_summary
+            && self.bytes > FOUND_BYTES_MAX
+            && self.found.len() > 1
+            && let Some((task, history)) = self.found.pop_last()
+        {
+            self.bytes -= history.events.iter().map(Message::encoded_len).sum::<usize>();
+            self.wanted.remove(&task);
+            self.omitted.insert(task);
+        }
+    }
+}
+
+fn strip(event: &mut TaskEvent) {
+    event.result = None;
+    if let Some(error) = event.attempt.as_mut().and_then(|attempt| attempt.error.as_mut()) {
+        error.traceback = String::new();
+        error.message.truncate(error.message.floor_char_boundary(SUMMARY_MESSAGE_LEN));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use danube_wire::proto::stream::TaskResult;
+    use danube_wire::proto::task::Attempt;
+
+    fn task(offset: u64) -> TaskKey {
+        (Offset(offset), SubscriptionId(1))
+    }
+
+    /// Returns an event whose time is also the end of the queue.
+    fn event(at: u64, offset: u64, number: u32, result_len: usize) -> StoredEvent {
+        let result = Some(TaskResult { payload: vec![0; result_len], ..TaskResult::default() });
+        let attempt = Some(Attempt { number, ..Attempt::default() });
+        let event = TaskEvent {
+            offset,
+            subscription: 1,
+            at,
+            queue_end: at,
+            attempt,
+            result,
+            ..TaskEvent::default()
+        };
+        StoredEvent::parse(danube_wire::task_event::encode(&event)).unwrap()
+    }
+
+    fn search(log: &[StoredEvent], tasks: Range<u64>, kept_from: u64) -> HistorySearch {
+        let mut search = HistorySearch::new(tasks.map(task), Detail::Full);
+        log.iter().rev().for_each(|event| search.visit(event, kept_from));
+        search
+    }
+
+    #[test]
+    fn only_the_run_after_a_seek_is_found_and_each_attempt_once() {
+        let log = [event(1, 0, 1, 0), event(2, 0, 1, 0), event(3, 0, 2, 0), event(4, 0, 2, 0)];
+        let found = search(&log, 0..1, 0).take(task(0)).unwrap();
+        assert_eq!(Vec::from_iter(found.events.iter().map(|event| event.at)), [4, 2]);
+    }
+
+    #[test]
+    fn an_expired_task_differs_from_one_without_events() {
+        let mut search = search(&[event(1, 0, 1, 0), event(9, 2, 1, 0)], 0..3, 5);
+        let found = [0, 1, 2].map(|offset| {
+            search.take(task(offset)).map(|found| (found.events.len(), found.is_truncated)).unwrap()
+        });
+        assert_eq!(found, [(0, true), (0, false), (1, false)]);
+    }
+
+    #[test]
+    fn large_results_are_left_for_another_search() {
+        let mut search = search(&[0, 1, 2].map(|offset| event(9, offset, 1, 900_000)), 0..3, 0);
+        assert_eq!(
+            [0, 1, 2].map(|offset| search.take(task(offset)).is_some()),
+            [true, true, false]
+        );
+    }
+
+    #[test]
+    fn a_run_is_read_only_if_it_may_have_the_task_or_has_begun_to_expire() {
+        let run = HistorySearch::summarize(0..2, &[event(8, 1, 1, 0), event(9, 7, 1, 0)]);
+        let skips = |offset, kept_from| {
+            HistorySearch::new([task(offset)], Detail::Full).skip(&run, kept_from)
+        };
+        assert_eq!([skips(4, 0), skips(7, 0), skips(4, 9)], [true, false, false]);
+    }
+}

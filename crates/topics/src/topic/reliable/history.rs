@@ -1,0 +1,257 @@
+//! Collects the events of a queue's history, which are written to its history topic in the same
+//! journal frame as the queue's progress.
+//!
+//! Invariant: the ack of a task with a result, and a final nack with an error, are never journaled
+//! without that *required* event. Other events are dropped rather than stop the queue.
+
+use super::{Completion, Completions};
+use crate::topic::settlement::SettleCallback;
+use crate::topic::{ClientSettlement, TopicDeps, TopicHandle, TopicIdentity};
+use bytes::Bytes;
+use danube_catalog::{RESULTS_LEVEL, history_topic};
+use danube_core::{Fault, Offset, SubscriptionName};
+use danube_store::TopicLog;
+use danube_wire::proto::task::TaskEvent;
+use danube_wire::task_event;
+use danube_wire::unary::Message;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// Maximum size of a queue's unwritten events and deferred settlements, in bytes.
+const UNWRITTEN_BYTES_MAX: usize = 8 << 20;
+/// Maximum number of replies that wait for events to be written.
+const HELD_REPLIES_MAX: usize = 16_384;
+
+/// A settlement request that waits until this broker serves the history topic.
+pub(super) struct SettleRequest {
+    pub(super) subscription: SubscriptionName,
+    pub(super) settlements: Vec<ClientSettlement>,
+    pub(super) done: SettleCallback,
+}
+
+/// Returns whether any of the settlements has a result or an error.
+pub(super) fn is_needed_by(settlements: &[ClientSettlement]) -> bool {
+    settlements.iter().any(|settlement| settlement.history_bytes().is_some())
+}
+
+fn bytes_of(settlements: &[ClientSettlement]) -> usize {
+    settlements
+        .iter()
+        .map(|settlement| size_of::<TaskEvent>() + settlement.history_bytes().unwrap_or(0))
+        .sum()
+}
+
+/// Events to append together with the queue's progress.
+pub(super) struct HistoryWrite {
+    /// Identifies the write in its [`Completion::HistoryWritten`].
+    pub(super) number: u64,
+    pub(super) target: TopicHandle,
+    pub(super) records: Vec<Bytes>,
+}
+
+struct PendingEvent {
+    event: TaskEvent,
+    is_required: bool,
+    bytes: usize,
+}
+
+/// A reply that must not be sent before the events of its tasks are durable.
+struct HeldReply {
+    /// It waits for the events that were added before it, and are numbered up to this.
+    last_event: u64,
+    send: Box<dyn FnOnce() + Send>,
+}
+
+#[derive(Default)]
+struct Unwritten {
+    /// The events that are not durable, numbered in the order in which they were added.
+    events: BTreeMap<u64, PendingEvent>,
+    next_number: u64,
+    /// The events that are not being written.
+    queued: Vec<u64>,
+    /// The events of each write in flight, by the number of its first.
+    writes: BTreeMap<u64, Vec<u64>>,
+    bytes: usize,
+    held: Vec<HeldReply>,
+    deferred: Vec<SettleRequest>,
+    /// Whether the history topic is being created, or moved to this broker.
+    is_opening: bool,
+}
+
+impl Unwritten {
+    /// Forgets the events with these numbers. Unless they `are_written`, the required ones are queued again.
+    fn finish(&mut self, numbers: Vec<u64>, are_written: bool) {
+        for number in numbers {
+            if !are_written && self.events.get(&number).is_some_and(|event| event.is_required) {
+                self.queued.push(number);
+            } else if let Some(event) = self.events.remove(&number) {
+                self.bytes -= event.bytes;
+            }
+        }
+        self.queued.sort_unstable();
+        let oldest = self.events.keys().next().copied().unwrap_or(u64::MAX);
+        self.held.extract_if(.., |held| held.last_event < oldest).for_each(|held| (held.send)());
+    }
+}
+
+/// The parts of a topic with which it reaches its history topic.
+pub(super) struct HistoryLink<'a> {
+    pub(super) deps: &'a Arc<TopicDeps>,
+    pub(super) topic: &'a TopicIdentity,
+    pub(super) completions: &'a Completions,
+}
+
+impl HistoryLink<'_> {
+    /// Returns the history topic if this broker serves it now, and otherwise begins to open it.
+    fn target(&self, state: &mut Unwritten) -> Result<TopicHandle, Fault> {
+        let (route, queue) = (self.deps.route()?, self.topic.id);
+        route.local_topic(&history_topic(queue)).inspect_err(|_| {
+            if !std::mem::replace(&mut state.is_opening, true) {
+                let completions = self.completions.clone();
+                tokio::spawn(async move {
+                    completions.send(Completion::HistoryOpened(route.open_history(queue).await));
+                });
+            }
+        })
+    }
+}
+
+/// The unwritten history of one queue. It allocates nothing for a queue that has no history.
+#[derive(Default)]
+pub(super) struct HistoryWriter(Option<Box<Unwritten>>);
+
+impl HistoryWriter {
+    pub(super) fn load(deps: &TopicDeps, topic: &TopicIdentity) -> HistoryWriter {
+        HistoryWriter(deps.catalog.view().topic(&history_topic(topic.id)).map(|_| Box::default()))
+    }
+
+    pub(super) fn is_kept(&self) -> bool {
+        self.0.is_some()
+    }
+
+    /// Returns the request if it can be applied now. Otherwise defers it, or fails it.
+    pub(super) fn admit(
+        &mut self,
+        link: &HistoryLink<'_>,
+        subscription: &SubscriptionName,
+        settlements: Vec<ClientSettlement>,
+        done: SettleCallback,
+    ) -> Option<(Vec<ClientSettlement>, SettleCallback)> {
+        let must_keep_order = self.0.as_ref().is_some_and(|state| !state.deferred.is_empty());
+        if !must_keep_order && !is_needed_by(&settlements) {
+            return Some((settlements, done));
+        }
+        let state = self.0.get_or_insert_default();
+        if state.bytes > 0 && state.bytes + bytes_of(&settlements) > UNWRITTEN_BYTES_MAX {
+            let why = format!(
+                "topic `{}`: too many results are waiting for the disk; try again",
+                link.topic.name
+            );
+            done(Err(Fault::exhausted(why)));
+        } else if must_keep_order || link.target(state).is_err() {
+            state.bytes += bytes_of(&settlements);
+            state.deferred.push(SettleRequest {
+                subscription: subscription.clone(),
+                settlements,
+                done,
+            });
+        } else {
+            return Some((settlements, done));
+        }
+        None
+    }
+
+    /// Ends an attempt to open the history topic, and returns the deferred requests.
+    pub(super) fn on_opened(&mut self, is_open: bool) -> Vec<SettleRequest> {
+        let state = self.0.get_or_insert_default();
+        state.is_opening = false;
+        if !is_open {
+            let queued = std::mem::take(&mut state.queued);
+            state.finish(queued, false);
+        }
+        state.bytes -=
+            state.deferred.iter().map(|request| bytes_of(&request.settlements)).sum::<usize>();
+        std::mem::take(&mut state.deferred)
+    }
+
+    pub(super) fn push(&mut self, event: TaskEvent, is_required: bool) {
+        let (state, bytes) =
+            (self.0.get_or_insert_default(), size_of::<TaskEvent>() + event.encoded_len());
+        if is_required || state.bytes < UNWRITTEN_BYTES_MAX {
+            state.events.insert(state.next_number, PendingEvent { event, is_required, bytes });
+            state.queued.push(state.next_number);
+            state.next_number += 1;
+            state.bytes += bytes;
+        }
+    }
+
+    /// Takes the events that can be written now, with new progress or with a rewrite of all of it.
+    ///
+    /// # Errors
+    /// Fails if a required event cannot be written, so that the queue's progress must not be either.
+    pub(super) fn take_write(
+        &mut self,
+        link: &HistoryLink<'_>,
+        queue: &TopicLog,
+        is_rewrite: bool,
+    ) -> Result<Option<HistoryWrite>, Fault> {
+        let Some(state) = &mut self.0 else { return Ok(None) };
+        if is_rewrite && !state.writes.is_empty() {
+            // The rewrite includes the acks of those writes, which may still fail.
+            return Err(Fault::retry("earlier results are still being written"));
+        }
+        if state.queued.is_empty() {
+            return Ok(None);
+        }
+        if !link.deps.catalog.view().accepts_level(RESULTS_LEVEL) {
+            let queued = std::mem::take(&mut state.queued);
+            state.finish(queued, false);
+            return Ok(None);
+        }
+        let target = match link.target(state) {
+            Ok(target) => target,
+            Err(fault) if state.queued.iter().any(|number| state.events[number].is_required) => {
+                return Err(fault);
+            }
+            Err(_) => return Ok(None),
+        };
+        let (numbers, queue_end) = (std::mem::take(&mut state.queued), queue.end());
+        let encode = |number| {
+            let event = &mut state.events.get_mut(number)?.event;
+            event.queue_end = queue_end.0;
+            Some(task_event::encode(event))
+        };
+        let write = HistoryWrite {
+            number: numbers[0],
+            target,
+            records: numbers.iter().filter_map(encode).collect(),
+        };
+        state.writes.insert(write.number, numbers);
+        Ok(Some(write))
+    }
+
+    pub(super) fn on_written(&mut self, write: u64, is_durable: bool) {
+        if let Some(state) = &mut self.0
+            && let Some(numbers) = state.writes.remove(&write)
+        {
+            state.finish(numbers, is_durable);
+        }
+    }
+
+    /// Calls `send` once the events so far of the tasks that `is_selected` accepts are durable. Drops it
+    /// if too many replies are waiting.
+    pub(super) fn when_durable(
+        &mut self,
+        is_selected: impl Fn(Offset) -> bool,
+        send: impl FnOnce() + Send + 'static,
+    ) {
+        let Some(state) = &mut self.0 else { return send() };
+        match state.events.iter().rfind(|(_, pending)| is_selected(Offset(pending.event.offset))) {
+            None => send(),
+            Some(_) if state.held.len() >= HELD_REPLIES_MAX => {}
+            Some((last, _)) => {
+                state.held.push(HeldReply { last_event: *last, send: Box::new(send) })
+            }
+        }
+    }
+}

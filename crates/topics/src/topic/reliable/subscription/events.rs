@@ -1,0 +1,77 @@
+//! Builds the events of a queue's history from the engine's entries and the workers' settlements.
+
+use super::{ReliableSubscription, Turn};
+use crate::topic::ClientDisposition;
+use danube_core::WallMs;
+use danube_core::delivery::history::{Ending, HistoryEntry};
+use danube_core::task::{KEY_LEN_MAX, attribute};
+use danube_wire::proto::stream::TaskError;
+use danube_wire::proto::task::{Attempt, TaskEvent};
+
+impl ReliableSubscription {
+    /// Adds an entry to the history. `cause` is the settlement of its task that led to it, if any.
+    pub(super) fn add_to_history(
+        &self,
+        turn: &mut Turn<'_>,
+        entry: HistoryEntry,
+        cause: Option<&ClientDisposition>,
+        now: WallMs,
+    ) {
+        let HistoryEntry { offset, ending, lease, status } = entry;
+        let state = ending.state().to_owned();
+        let (number, result, error, is_reported) = match (ending, cause) {
+            (Ending::Succeeded { attempt }, Some(ClientDisposition::Complete(result))) => {
+                (Some(attempt), Some((**result).clone()), None, true)
+            }
+            (Ending::Succeeded { attempt }, _) => (Some(attempt), None, None, false),
+            (Ending::Failed { attempt, .. }, Some(ClientDisposition::Fail { error, .. })) => {
+                (Some(attempt), None, Some((**error).clone()), true)
+            }
+            (Ending::Failed { attempt, reason, .. }, _) => (
+                Some(attempt),
+                None,
+                Some(TaskError { message: reason, ..TaskError::default() }),
+                false,
+            ),
+            (Ending::Unacked(_), _) => (None, None, None, false),
+        };
+        // Plain consumers never begin a history.
+        let begins_history = is_reported || (lease.is_some() && number.is_some());
+        if !begins_history && !turn.history.is_kept() {
+            return;
+        }
+        let worker = lease.as_ref().and_then(|lease| self.names.get(&lease.consumer));
+        let attempt = number.map(|number| Attempt {
+            number,
+            worker: worker.map(ToString::to_string).unwrap_or_default(),
+            started: lease.as_ref().map_or(0, |lease| lease.since.0),
+            ended: now.0,
+            error,
+        });
+        let (status, reported) = status.unwrap_or_default();
+        let mut event = TaskEvent {
+            offset: offset.0,
+            subscription: self.id.0,
+            state,
+            at: now.0,
+            attempt,
+            result,
+            status: status.to_string(),
+            reported: reported.0,
+            ..TaskEvent::default()
+        };
+        // The message may be deleted as soon as its task has finished.
+        if let Some(body) = self.bodies.get(offset) {
+            let short = |text: Option<&str>| {
+                text.filter(|text| text.len() <= KEY_LEN_MAX).unwrap_or_default().to_owned()
+            };
+            event.root = short(body.attribute(attribute::ROOT));
+            event.parent = short(body.attribute(attribute::PARENT));
+            event.priority = short(body.attribute(attribute::PRIORITY));
+            event.key = short(Some(body.fairness_key()));
+            event.published = body.publish_time().0;
+        }
+        let is_required = is_reported && event.state != "retrying";
+        turn.history.push(event, is_required);
+    }
+}

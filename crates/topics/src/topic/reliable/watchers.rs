@@ -1,0 +1,61 @@
+//! Wakes the calls that wait for tasks to finish or to become blocked.
+
+use danube_core::Offset;
+use danube_core::delivery::{ProgressRecord, ProgressStep};
+use std::collections::BTreeMap;
+use std::sync::Weak;
+use tokio::sync::Notify;
+
+/// Maximum number of watched tasks per partition. A further call returns only at its timeout.
+const WATCHED_MAX: usize = 1 << 20;
+/// Number of entries up to which those of finished calls are left in place.
+const SWEEP_LEN_MIN: usize = 1_024;
+
+#[derive(Default)]
+pub(super) struct TaskWatchers {
+    /// By the task and the address of the call's notifier.
+    calls: BTreeMap<(Offset, usize), Weak<Notify>>,
+    len_after_sweep: usize,
+}
+
+fn wake(call: &Weak<Notify>) {
+    call.upgrade().inspect(|call| call.notify_one());
+}
+
+impl TaskWatchers {
+    pub(super) fn add(&mut self, offsets: &[Offset], call: &Weak<Notify>) {
+        if self.calls.len() >= (2 * self.len_after_sweep).clamp(SWEEP_LEN_MIN, WATCHED_MAX) {
+            self.calls.retain(|_, call| call.strong_count() > 0);
+            self.len_after_sweep = self.calls.len();
+        }
+        if self.calls.len() < WATCHED_MAX {
+            self.calls.extend(
+                offsets.iter().map(|offset| ((*offset, call.as_ptr().addr()), call.clone())),
+            );
+        }
+    }
+
+    pub(super) fn on_progress(&mut self, records: &[ProgressRecord]) {
+        if self.calls.is_empty() {
+            return;
+        }
+        for record in records {
+            let (first, end) = match record.step {
+                ProgressStep::Finished { first, end } => (first, end),
+                ProgressStep::Failed { offset, blocked: true, .. } => (offset, offset.next()),
+                ProgressStep::Moved { cursor } => (Offset(0), cursor),
+                _ => continue,
+            };
+            self.calls
+                .extract_if((first, 0)..(end, 0), |_, _| true)
+                .for_each(|(_, call)| wake(&call));
+        }
+    }
+}
+
+impl Drop for TaskWatchers {
+    /// Sends the calls on to the topic's next actor or owner.
+    fn drop(&mut self) {
+        self.calls.values().for_each(wake);
+    }
+}

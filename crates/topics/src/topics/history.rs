@@ -1,0 +1,168 @@
+//! Keeps a queue's history topic on the queue's broker, and reads it.
+
+use super::Topics;
+use crate::history_search::HistorySearch;
+use crate::scan;
+use danube_broker_telemetry::Clock;
+use danube_catalog::change::{AssignTopic, UpdateQueue};
+use danube_catalog::history_topic;
+use danube_core::task::history_index::HistoryIndex;
+use danube_core::{Epoch, Fault, Offset, TopicId};
+use danube_store::{ReadLimit, TopicLog};
+use danube_wire::task_event::StoredEvent;
+use parking_lot::Mutex;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout};
+
+const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
+const RETRY_DELAY: Duration = Duration::from_millis(20);
+/// How long a history topic may be on another broker before its queue asks for it. The two move one
+/// after the other.
+const SEPARATION_MAX: Duration = Duration::from_secs(1);
+/// A search reads the log backwards in aligned blocks of this many records.
+const BLOCK_LEN: u64 = 128;
+const READ_BYTES_MAX: usize = 1 << 20;
+
+/// The index of a history log. Another ownership epoch may have other records at the same offsets.
+pub(super) struct EpochIndex {
+    epoch: Epoch,
+    index: Arc<Mutex<HistoryIndex>>,
+}
+
+impl Topics {
+    /// Waits until this broker serves the history topic of `queue`, and creates it if necessary.
+    pub(super) async fn serve_history(&self, queue: TopicId) -> Result<(), Fault> {
+        let (begun, mut cause) = (Instant::now(), Fault::retry("the catalog does not respond"));
+        let attempts = async {
+            while let Err(fault) =
+                self.try_serve_history(queue, begun.elapsed() > SEPARATION_MAX).await
+            {
+                cause = fault;
+                sleep(RETRY_DELAY).await;
+            }
+        };
+        let served = timeout(OPEN_TIMEOUT, attempts).await;
+        served.map_err(|_| {
+            Fault::retry(format!("the queue's history is not available: {}", cause.message))
+        })
+    }
+
+    async fn try_serve_history(&self, queue: TopicId, may_move: bool) -> Result<(), Fault> {
+        let (name, view, node) =
+            (history_topic(queue), self.deps.catalog.view(), self.deps.catalog.node());
+        let stays_here =
+            view.topic_by_id(queue).is_some_and(|(_, queue)| queue.eventual_owner() == node);
+        match view.topic(&name) {
+            None if stays_here => {
+                _ = self.deps.catalog.commit(UpdateQueue::KeepHistory { topic: queue }).await?
+            }
+            Some(history)
+                if may_move
+                    && stays_here
+                    && history.eventual_owner() != node
+                    && !view.is_declared_dead(history.owner) =>
+            {
+                self.deps
+                    .catalog
+                    .commit(AssignTopic {
+                        topic: history.id,
+                        epoch: history.epoch,
+                        to: node,
+                        is_free: false,
+                    })
+                    .await?;
+            }
+            _ => {}
+        }
+        self.load(self.id_of(&name)?, &name).await.map(drop)
+    }
+
+    /// Runs `search` over the history of `queue`, if it has one.
+    ///
+    /// # Errors
+    /// `Retry` if another broker has the history, or the error of reading it.
+    pub async fn search_history(
+        &self,
+        queue: TopicId,
+        search: &mut HistorySearch,
+    ) -> Result<(), Fault> {
+        let (name, node) = (history_topic(queue), self.deps.catalog.node());
+        if search.is_complete() {
+            return Ok(());
+        }
+        if self.deps.catalog.view().topic(&name).is_some_and(|history| history.owner != node) {
+            self.serve_history(queue).await?;
+        }
+        let view = self.deps.catalog.view();
+        let Some(history) = view.topic(&name) else { return Ok(()) };
+        let (log, index) =
+            (self.log_of(&name, history)?, self.history_index(history.id, history.epoch));
+        let kept_from =
+            Clock::wall().0.saturating_sub(history.overrides.retention_time_ms.unwrap_or(u64::MAX));
+        let (bounds, gaps) = (log.bounds(), log.gaps());
+        index.lock().forget_below(bounds.start.0);
+        let mut end = bounds.next.0;
+        while end > bounds.start.0 && !search.is_complete() {
+            tokio::task::consume_budget().await;
+            // A failover skips billions of offsets.
+            if let Some(gap) = gaps.iter().find(|gap| gap.contains(&Offset(end - 1))) {
+                end = gap.start.0;
+                continue;
+            }
+            let known = index
+                .lock()
+                .ending_at(end)
+                .map(|run| (run.records.start, search.skip(run, kept_from)));
+            end = match known {
+                Some((start, true)) => start,
+                _ => {
+                    let start = known.map_or((end - 1) / BLOCK_LEN * BLOCK_LEN, |(start, _)| start);
+                    let (start, events) = read_last_run(&log, start..end, &index).await?;
+                    events.iter().rev().for_each(|event| search.visit(event, kept_from));
+                    start
+                }
+            };
+        }
+        if log.bounds().start > Offset(0) {
+            search.expire_rest();
+        }
+        Ok(())
+    }
+
+    fn history_index(&self, history: TopicId, epoch: Epoch) -> Arc<Mutex<HistoryIndex>> {
+        let (mut indexes, empty) =
+            (self.history_indexes.lock(), || EpochIndex { epoch, index: Arc::default() });
+        let entry = indexes.entry(history).or_insert_with(empty);
+        if entry.epoch != epoch {
+            *entry = empty();
+        }
+        Arc::clone(&entry.index)
+    }
+}
+
+/// Reads `records` in runs of bounded size and indexes them. Returns the last run and its first offset.
+async fn read_last_run(
+    log: &TopicLog,
+    records: Range<u64>,
+    index: &Mutex<HistoryIndex>,
+) -> Result<(u64, Vec<StoredEvent>), Fault> {
+    let mut start = index.lock().first_unknown(&records);
+    loop {
+        let limit =
+            ReadLimit { records_max: (records.end - start) as usize, bytes_max: READ_BYTES_MAX };
+        let batch = scan::read(log, Offset(start), limit).await?;
+        let end = batch.next.0.clamp(start + 1, records.end);
+        let within = batch.records.into_iter().filter(|(offset, _)| offset.0 < end);
+        let events: Vec<_> = within.filter_map(|(_, stored)| StoredEvent::parse(stored)).collect();
+        // The run at the end of the log still grows.
+        if end < records.end || end % BLOCK_LEN == 0 {
+            index.lock().insert(HistorySearch::summarize(start..end, &events));
+        }
+        if end == records.end {
+            return Ok((start, events));
+        }
+        start = end;
+    }
+}
