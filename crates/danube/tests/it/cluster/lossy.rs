@@ -32,6 +32,8 @@ fn a_topic_move_resumes_after_a_connection_reset() {
         !stays
     });
     faults.set(&cluster, owner, Fault::None);
+    // A repeated command may have started a second move.
+    cluster.until_moves_finish();
     assert!(
         cluster.nodes[owner].stderr().contains("cannot move a topic yet"),
         "no connection was reset"

@@ -5,7 +5,7 @@ use super::{Cluster, TIMEOUT};
 use crate::harness::Node;
 use crate::wire::within;
 use danube_sdk::Position;
-use rustix::process::Signal;
+use rustix::process::{Pid, Signal, WaitOptions, waitpid};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -34,6 +34,12 @@ pub(super) fn damage_file(path: &Path, position: usize, truncates: bool) {
         file.write_all_at(&[bytes[at] ^ 4], at as u64)
     };
     damaged.expect("written");
+}
+
+/// Stops a broker and waits for all its threads, which run on until one of them handles the signal.
+fn pause(node: &Node) {
+    node.signal(Signal::STOP);
+    waitpid(Pid::from_raw(node.pid().cast_signed()), WaitOptions::UNTRACED).expect("a child");
 }
 
 fn large(number: usize) -> String {
@@ -119,11 +125,11 @@ async fn without_a_majority_nothing_is_acknowledged_or_delivered() {
     let producer = client.producer(JOBS).timeout(TIMEOUT).open().await.unwrap();
     let consumer = client.consumer(JOBS, "workers").subscribe().await.unwrap();
     cluster.ctl_target = owner;
-    cluster.nodes[followers[0]].signal(Signal::STOP);
+    pause(&cluster.nodes[followers[0]]);
     producer.send("two copies", None).await.unwrap();
     let first = within("a message", consumer.next()).await.unwrap();
 
-    cluster.nodes[followers[1]].signal(Signal::STOP);
+    pause(&cluster.nodes[followers[1]]);
     let pending = tokio::spawn(async move { producer.send("one copy", None).await });
     assert!(tokio::time::timeout(Duration::from_millis(500), consumer.next()).await.is_err());
     // The ack makes the subscription look at the end of the log again.
