@@ -40,8 +40,18 @@ pub fn plan(
     broker: NodeId,
     is_selected: impl Fn(&TopicName) -> bool,
 ) -> Result<Vec<AssignTopic>, Fault> {
-    let selected =
-        || view.topics().filter(|(name, topic)| topic.owner == broker && is_selected(name));
+    // A history topic is selected with its queue and moves next to it, or the queue would ask for it back.
+    let listed_as = |name: &TopicName| {
+        if danube_catalog::is_history_topic(name) {
+            view.placement_group(name)
+        } else {
+            name.clone()
+        }
+    };
+    let owned = view.topics().filter(|(_, topic)| topic.owner == broker);
+    let mut topics: Vec<_> = owned.filter(|(name, _)| is_selected(&listed_as(name))).collect();
+    topics.sort_by_cached_key(|(name, _)| listed_as(name));
+    let selected = || topics.iter().copied();
     let targets =
         view.choose_successors(broker, selected().map(|(name, _)| name)).ok_or_else(|| {
             Fault::precondition(format!(

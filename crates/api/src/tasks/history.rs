@@ -74,7 +74,9 @@ pub(super) async fn rows(
 
 fn with_history(mut task: Task, history: TaskHistory, detail: Detail) -> Task {
     let (TaskHistory { mut events, is_truncated }, is_finished) = (history, has_ended(&task.state));
-    task.is_expired = is_finished && is_truncated && events.is_empty();
+    task.is_expired = is_finished
+        && is_truncated
+        && events.first().is_none_or(|last| task.state == "done" && !has_ended(&last.state));
     if let Some(last) = events.first_mut().filter(|_| is_finished) {
         // The subscription remembers only recent tasks that did not succeed.
         if task.state == "done" && has_ended(&last.state) {

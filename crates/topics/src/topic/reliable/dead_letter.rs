@@ -15,6 +15,7 @@ use crate::topic::{TopicHandle, TopicIdentity};
 use bytes::Bytes;
 use danube_catalog::change::{Change, CreateTopic};
 use danube_catalog::{is_audit_topic, is_history_topic};
+use danube_core::delivery::records::{EndReason, TaskStep};
 use danube_core::delivery::{ProgressRecord, ProgressStep};
 use danube_core::{
     Delivery, Fault, FaultKind, Offset, ProducerId, SubscriptionId, SubscriptionName, TopicId,
@@ -145,12 +146,22 @@ impl PendingDeadLetter {
             ..Copies::default()
         };
         let step = ProgressStep::Finished { first: self.offset, end: self.offset.next() };
-        let end = ProgressRecord { subscription: self.subscription, step };
+        // Without the reason, a crash right after this write would leave the task looking done.
+        let reason = deps
+            .catalog
+            .check_tasks()
+            .ok()
+            .map(|()| TaskStep::Ended(self.offset, EndReason::DeadLettered).into());
+        let end = reason
+            .into_iter()
+            .chain([step])
+            .map(|step| ProgressRecord { subscription: self.subscription, step })
+            .collect();
         // Wait at least for the write: the callback wakes the dead-letter topic, which must find
         // the record.
         let sync = target.wal_sync_mode().max(topic.wal_sync_mode()).max(WalSyncMode::OsCacheFlush);
         let (write, topic) = (topic.writes.token(), Arc::clone(topic));
-        target_handle.write_copies(copies, Some((log.clone(), vec![end])), sync, move |stored| {
+        target_handle.write_copies(copies, Some((log.clone(), end)), sync, move |stored| {
             tracing::debug!(topic = %topic.name, offset = %self.offset, stored = stored.is_ok(), "dead-letter copy");
             complete(stored);
             drop(write);

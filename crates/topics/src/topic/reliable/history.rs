@@ -76,6 +76,8 @@ struct Unwritten {
     deferred: Vec<SettleRequest>,
     /// Whether the history topic is being created, or moved to this broker.
     is_opening: bool,
+    /// Keeps the history topic from being unloaded between a settlement and its write.
+    pinned: Option<TopicHandle>,
 }
 
 impl Unwritten {
@@ -148,15 +150,16 @@ impl HistoryWriter {
                 link.topic.name
             );
             done(Err(Fault::exhausted(why)));
-        } else if must_keep_order || link.target(state).is_err() {
+        } else if !must_keep_order && let Ok(target) = link.target(state) {
+            state.pinned = Some(target);
+            return Some((settlements, done));
+        } else {
             state.bytes += bytes_of(&settlements);
             state.deferred.push(SettleRequest {
                 subscription: subscription.clone(),
                 settlements,
                 done,
             });
-        } else {
-            return Some((settlements, done));
         }
         None
     }
@@ -196,6 +199,7 @@ impl HistoryWriter {
         is_rewrite: bool,
     ) -> Result<Option<HistoryWrite>, Fault> {
         let Some(state) = &mut self.0 else { return Ok(None) };
+        let _pinned = state.pinned.take();
         if is_rewrite && !state.writes.is_empty() {
             // The rewrite includes the acks of those writes, which may still fail.
             return Err(Fault::retry("earlier results are still being written"));

@@ -338,7 +338,16 @@ impl ReliableSubscription {
             outcome.add(offset, event_outcome);
             offset = offset.next();
         };
-        self.engine.step_all(turn.now, settlement.events(), on_result, &mut effects);
+        // Once there is a history, a worker's ack without an event would look expired, or like the
+        // outcome of the task's run before a seek.
+        let records_acks = turn.history.is_kept() && self.engine.lease(settlement.first).is_some();
+        let events = settlement.events().map(|event| match event {
+            EngineEvent::Acked { offset, attempt: Some(attempt) } if records_acks => {
+                EngineEvent::Completed { offset, attempt }
+            }
+            event => event,
+        });
+        self.engine.step_all(turn.now, events, on_result, &mut effects);
         self.metrics.settled(acked, extended);
         if settlement.history_bytes().is_some() {
             let is_own = |effect: &EngineEffect| matches!(effect, EngineEffect::History(entry) if entry.offset == settlement.first);
