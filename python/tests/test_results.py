@@ -1,6 +1,8 @@
 """Stored results, retries, time limits, and every way to leave a handler."""
 
 import asyncio
+import dataclasses
+import json
 import threading
 import time
 from typing import Any
@@ -30,6 +32,20 @@ class ResultCase(Case):
 
 
 class Results(ResultCase):
+    async def test_a_run_after_a_seek_replaces_the_earlier_failure(self) -> None:
+        errors = [PermanentError("not yet fixed")]
+
+        @worker("jobs")
+        def fixed_later(ctx: Context) -> None:
+            if errors:
+                raise errors.pop()
+
+        await self.start(fixed_later)
+        task = (await self.failure()).task
+        self.assertIn("dead_lettered", json.dumps(dataclasses.asdict(await self.client.get(task))))
+        await self.broker.ctl("topics", "seek", JOBS, "-s", "workers", "--to", "earliest", "--yes")
+        self.assertIsNone(await self.client.result(task, timeout=PATIENCE_S))
+
     async def test_a_typed_result_outlasts_its_worker_and_a_crash(self) -> None:
         @worker("jobs")
         def previous(ctx: Context[Order]) -> Order | None:

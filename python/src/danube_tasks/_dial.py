@@ -10,6 +10,8 @@ from contextlib import suppress
 from http.client import HTTPConnection
 from urllib.parse import SplitResult, unquote, urlsplit
 
+import certifi
+
 CONNECT_S = 5.0
 
 
@@ -56,4 +58,5 @@ def tls_context(ca: bytes | None) -> ssl.SSLContext:
         context.load_verify_locations(roots)
     else:
         context.load_default_certs()
+        context.load_verify_locations(certifi.where())
     return context

@@ -11,6 +11,7 @@ import threading
 from collections import deque
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
+from contextvars import copy_context
 from typing import Any, TypeVar
 
 log = logging.getLogger("danube_tasks")
@@ -26,7 +27,7 @@ class Mailbox:
         self._is_scheduled = False
 
     def post(self, function: Callable[..., object], *arguments: Any) -> None:
-        self._posted.append((function, arguments))
+        self._posted.append((copy_context().run, (function, *arguments)))
         if not self._is_scheduled:
             self._is_scheduled = True
             try:
@@ -52,7 +53,7 @@ class Mailbox:
             try:
                 function(*arguments)
             except Exception:
-                log.exception("internal error in %s", function)
+                log.exception("internal error in %s", arguments[0])
 
 
 class _ThreadState(threading.local):

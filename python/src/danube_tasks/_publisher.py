@@ -97,7 +97,8 @@ class Route:
 
     def _forward(self, entry: Entry) -> None:
         message, index = entry.message, 0
-        if self._schema and entry.purpose is not Purpose.REPLY:
+        # Existing workers expect JSON on a queue that does not enforce its schema.
+        if self._schema and entry.purpose is not Purpose.REPLY and (self._schema.is_enforced or entry.purpose is Purpose.MESSAGE):
             try:
                 self._apply_schema(entry, self._schema)
             except Refused as error:

@@ -1,8 +1,9 @@
 """The state, history and result of a task, as the broker reports them."""
 
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from datetime import UTC, datetime
+from functools import cached_property
 from typing import Any
 
 from ._codec import REFUSALS, decode
@@ -44,9 +45,19 @@ class TaskInfo:
     status: str
     root: str
     parent: str
-    error: TaskError | None = None
-    result: Any = field(default=None, hash=False)
-    history: tuple[Attempt, ...] = ()
+
+    # These are not fields, so that `dataclasses.asdict` returns only JSON values.
+    @cached_property
+    def error(self) -> TaskError | None:
+        return None
+
+    @cached_property
+    def result(self) -> Any:
+        return None
+
+    @cached_property
+    def history(self) -> tuple[Attempt, ...]:
+        return ()
 
 
 def info_of(task: Any) -> TaskInfo:
@@ -57,7 +68,9 @@ def info_of(task: Any) -> TaskInfo:
             result = decode(result, task.result.content_type)
     history = [Attempt(past.number, past.worker, _time(past.started), _time(past.ended), _error(past)) for past in task.history]
     copied = ("id", "subscription", "state", "detail", "worker", "attempts", "status", "root", "parent")
-    return TaskInfo(**{name: getattr(task, name) for name in copied}, error=_error(task), result=result, history=tuple(history))
+    info = TaskInfo(**{name: getattr(task, name) for name in copied})
+    vars(info).update(error=_error(task), result=result, history=tuple(history))
+    return info
 
 
 def result_of(task: Any, kind: Any) -> Any:

@@ -70,7 +70,10 @@ impl TaskInfo {
         let TaskInfo { state, detail, .. } = self;
         let error = match (state.as_str(), self.error) {
             ("done", _) if self.is_expired => return Err(Error::ResultExpired { task }),
-            ("done", _) => return Ok(self.result),
+            ("done", _) => match self.result.as_ref().and_then(TaskResult::refusal) {
+                Some(error) => error,
+                None => return Ok(self.result),
+            },
             // The error of an earlier attempt is not why a task was cancelled.
             ("blocked" | "dead_lettered" | "dropped", Some(error)) => error,
             _ if detail.is_empty() => TaskError::new("", "it has no result"),

@@ -197,12 +197,13 @@ impl Task {
     }
 }
 
-/// Returns the command that completes a task with `result`, or fails it if that is too large.
+/// Returns the command that completes a task with `result`, or with the reason why that
+/// is too large. The work is done, so it does not become a dead letter.
 fn store(result: TaskResult) -> TaskCommand {
     let len = result.payload().len();
     if len > RESULT_LEN_MAX {
         let why = too_large("result", len, RESULT_LEN_MAX);
-        return TaskCommand::Nack(TaskError::new("ResultTooLarge", why).permanent());
+        return TaskCommand::AckWithResult(TaskResult::too_large(why).into_proto());
     }
     TaskCommand::AckWithResult(result.into_proto())
 }

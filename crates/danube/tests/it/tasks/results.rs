@@ -172,7 +172,9 @@ async fn many_results_at_the_size_limit_are_stored_and_a_larger_one_is_refused()
         let result = client.result(id, LONG_TIME).await.expect("succeeds").expect("a result");
         assert_eq!(result.payload().len(), RESULT_LEN_MAX);
     }
-    let error = failure(&client, &submit(&client, "1048577").await).await;
+    let refused = client.result(submit(&client, "1048577").await, LONG_TIME).await;
+    let Err(Error::TaskFailed { state, error, .. }) = refused else { panic!("{refused:?}") };
+    assert_eq!(state, "done");
     let reason = "the result has 1048577 bytes; at most 1048576 are allowed";
     assert_eq!(error, TaskError::new("ResultTooLarge", reason).permanent());
     for len in ["4150000", "20000000"] {
