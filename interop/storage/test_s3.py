@@ -22,6 +22,8 @@ DANUBE = os.environ["DANUBE_BIN"]
 WEED = pathlib.Path(sys.executable).with_name("weed")
 PATIENCE = 90
 TOPIC = "/default/ledger"
+# Each is handed out once, because a port stays free until its server has started.
+UNUSED_PORTS = random.SystemRandom().sample(range(12_000, 22_000), 10_000)
 
 
 def free_ports(count):
@@ -31,7 +33,7 @@ def free_ports(count):
         while len(ports) < count:
             held, above = taken.enter_context(socket.socket()), taken.enter_context(socket.socket())
             # Below the ephemeral range, so that no connection takes a port before the server binds it.
-            port = random.SystemRandom().randrange(12_000, 22_000)
+            port = UNUSED_PORTS.pop()
             with contextlib.suppress(OSError):
                 held.bind(("127.0.0.1", port))
                 above.bind(("127.0.0.1", port + 10_000))
