@@ -1,6 +1,6 @@
 """The way to a broker, or to a cluster of them.
 
-Law: every call ends within its time limit; only workers, and calls that were given no limit, wait for as long as it takes.
+Invariant: every call ends within its time limit; only workers and calls without a limit wait indefinitely.
 """
 
 import asyncio

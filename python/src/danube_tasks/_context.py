@@ -95,7 +95,7 @@ class Context(Generic[T]):
     async def park(
         self, reason: str, *, checkpoint: Any = None, timeout: Duration | None = None, default: Any = None
     ) -> NoReturn:
-        """Ends the function. The task waits without a worker until somebody resumes it, or for `timeout`; then the function is
+        """Ends the function. The task waits without a worker until a client resumes it, or for `timeout`; then the function is
         called anew, and `answer` is what was said, or `default`."""
         if checkpoint is not None:
             await self.progress(checkpoint=checkpoint)
