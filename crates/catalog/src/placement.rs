@@ -4,8 +4,7 @@
 //! group of its source topic, or of that topic's partition 0. Every other partition is a group of
 //! its own, and goes to the broker that has the fewest partitions of its topic.
 //!
-//! All partitions form one group below [`SPREAD_LEVEL`], and if their template expires idle topics:
-//! one broker must decide that, while it blocks publishes to all partitions.
+//! Below [`SPREAD_LEVEL`], all partitions of a topic form one group.
 
 #[cfg(test)]
 mod tests;
@@ -52,8 +51,7 @@ impl<'a> PartitionCounts<'a> {
             |base| {
                 let mut counts = BTreeMap::new();
                 for name in catalog.partitions(base).iter().filter(|name| *name != base) {
-                    if let Some(topic) = catalog.topic(name).filter(|topic| catalog.spreads(topic))
-                    {
+                    if let Some(topic) = catalog.topic(name).filter(|_| catalog.spreads()) {
                         let successor = topic.failover.map(|failover| failover.successor);
                         *counts.entry(successor.unwrap_or(topic.eventual_owner())).or_default() +=
                             1;
@@ -66,17 +64,15 @@ impl<'a> PartitionCounts<'a> {
 }
 
 impl Catalog {
-    /// Returns whether `partition` is placed apart from the other partitions of its topic.
-    pub(crate) fn spreads(&self, partition: &Topic) -> bool {
-        let template = partition.template.as_ref().and_then(|pattern| self.template(pattern));
+    /// Returns whether the partitions of a topic are placed apart.
+    fn spreads(&self) -> bool {
         self.level >= SPREAD_LEVEL
-            && template.is_none_or(|template| template.expires_after_idle_ms.is_none())
     }
 
     /// Returns the name that identifies the placement group of a topic or partition.
     pub fn placement_group(&self, name: &TopicName) -> TopicName {
         let name = self.resolve_history(name);
-        if is_later_partition(name) && self.topic(name).is_some_and(|topic| self.spreads(topic)) {
+        if is_later_partition(name) && self.spreads() && self.topic(name).is_some() {
             return name.clone();
         }
         name.placement_group()
@@ -129,7 +125,7 @@ impl Catalog {
             |first| {
                 let topic = self.topic(&first)?;
                 let is_apart =
-                    self.spreads(topic) && (is_later_partition(name) || is_later_partition(&first));
+                    self.spreads() && (is_later_partition(name) || is_later_partition(&first));
                 (!is_apart).then(|| topic.eventual_owner())
             },
         )

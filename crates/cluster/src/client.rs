@@ -7,14 +7,15 @@ pub use links::PeerConnections;
 
 use bytes::Bytes;
 use danube_broker_node::CatalogClient;
-use danube_broker_topics::cluster_hooks::RemotePublisher;
-use danube_core::{Fault, NodeId};
+use danube_broker_topics::cluster_hooks::RemoteTopics;
+use danube_core::{Fault, NodeId, TopicName};
 use danube_wire::connect::Channel;
 use danube_wire::limit::REQUEST_LEN_MAX;
+use danube_wire::peer::partition_call::Operation;
 use danube_wire::peer::peer_client::PeerClient;
-use danube_wire::peer::{Copies, not_here};
+use danube_wire::peer::{Copies, Empty, PartitionCall, not_here};
 use danube_wire::receipt;
-use danube_wire::unary::{Client, Outgoing};
+use danube_wire::unary::{Client, Outgoing, decode};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
@@ -119,10 +120,25 @@ impl Peers {
     }
 }
 
-impl RemotePublisher for Peers {
+impl RemoteTopics for Peers {
     fn publish(&self, owner: NodeId, copies: Copies) -> BoxFuture<'_, Result<(), Fault>> {
         let published = self.call(owner, |mut peer| async move { peer.publish(copies).await });
         published.map(|result| result.map(drop)).boxed()
+    }
+
+    fn time_to_expiry(
+        &self,
+        owner: NodeId,
+        partition: TopicName,
+    ) -> BoxFuture<'_, Result<u64, Fault>> {
+        let operation = Some(Operation::TimeToExpiry(Empty {}));
+        let call = PartitionCall { partition: partition.to_string(), operation };
+        let called = self.call(owner, |mut peer| async move { peer.partition(call).await });
+        called
+            .map(|result| {
+                decode(result?.body).map_err(|status| danube_wire::status::from_status(&status))
+            })
+            .boxed()
     }
 }
 

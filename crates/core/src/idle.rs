@@ -50,6 +50,24 @@ impl IdleTopics {
         }
     }
 
+    /// Makes a topic that [was due](Self::take_due) due again at `due`, unless it has been used since.
+    pub fn postpone(&mut self, template: &TopicPattern, topic: &TopicName, due: Tick) {
+        if let Some(topics) = self.0.get_mut(template) {
+            topics
+                .idle_since
+                .entry(topic.base())
+                .or_insert(Tick(due.0.saturating_sub(topics.timeout_ms)));
+        }
+    }
+
+    /// Returns the time until `topic` is due, or 0 if it is due or not tracked.
+    pub fn remaining_ms(&self, now: Tick, template: &TopicPattern, topic: &TopicName) -> u64 {
+        let due = |topics: &TemplateTopics| {
+            Some(topics.idle_since.get(&topic.base())?.after_ms(topics.timeout_ms))
+        };
+        self.0.get(template).and_then(due).map_or(0, |due| due.0.saturating_sub(now.0))
+    }
+
     /// Removes and returns up to `limit` topics whose idle timeout has elapsed. A returned topic
     /// that the caller keeps is not tracked until it is [marked idle](IdleTopics::mark_idle) again.
     pub fn take_due(&mut self, now: Tick, limit: usize) -> Vec<TopicName> {
@@ -96,6 +114,10 @@ mod tests {
         assert_eq!(idle.take_due(Tick(110), 9), [topic("/a/y")]);
         assert_eq!(idle.take_due(Tick(150), 9), [topic("/a/x")]);
         assert!(idle.take_due(Tick(1_000), 9).is_empty(), "a topic is returned only once");
+        assert_eq!(idle.remaining_ms(Tick(1_000), &all, &topic("/a/x")), 0);
+        idle.postpone(&all, &topic("/a/x"), Tick(1_030));
+        assert_eq!(idle.remaining_ms(Tick(1_000), &all, &topic("/a/x-part-1")), 30);
+        assert_eq!(idle.take_due(Tick(1_030), 9), [topic("/a/x")]);
     }
 
     #[test]

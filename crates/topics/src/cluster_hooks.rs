@@ -1,6 +1,6 @@
 //! The traits through which topics use the cluster. A standalone broker implements none of them.
 
-use danube_core::{Fault, NodeId, TopicId};
+use danube_core::{Fault, NodeId, TopicId, TopicName};
 use danube_wire::peer::Copies;
 use futures::future::BoxFuture;
 use std::sync::Arc;
@@ -15,10 +15,17 @@ pub trait BrokerLease: Send + Sync {
     fn next_renewal(&self) -> OwnedNotified;
 }
 
-/// Publishes dead letters and other copies to a topic that another broker owns.
-pub trait RemotePublisher: Send + Sync {
-    /// Sends `copies` to `owner`, and resolves once they are as durable as their topic promises.
+/// Calls the topics that other brokers own.
+pub trait RemoteTopics: Send + Sync {
+    /// Sends dead letters or other copies to `owner`, and resolves once they are as durable as their topic promises.
     fn publish(&self, owner: NodeId, copies: Copies) -> BoxFuture<'_, Result<(), Fault>>;
+
+    /// Returns [`Topics::time_to_expiry`](crate::Topics::time_to_expiry) at the `owner` of `partition`.
+    fn time_to_expiry(
+        &self,
+        owner: NodeId,
+        partition: TopicName,
+    ) -> BoxFuture<'_, Result<u64, Fault>>;
 }
 
 /// Moves the logs of topics between brokers, on behalf of the reconciler.

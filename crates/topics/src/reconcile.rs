@@ -150,6 +150,7 @@ impl ReconcilePass<'_> {
             && let Some(mover) = mover
         {
             mover.finish_receiving(topic.id);
+            topics.start_idle_timer(name, topic);
         }
         schedules::sync_scheduler(topics, topic);
         if let Some(handle) = topics.if_served(topic.id).await {

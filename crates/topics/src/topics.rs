@@ -17,7 +17,7 @@ mod table;
 #[cfg(test)]
 pub(crate) mod tests;
 
-use crate::cluster_hooks::{BrokerLease, RemotePublisher};
+use crate::cluster_hooks::{BrokerLease, RemoteTopics};
 use crate::topic::{
     AttachedClients, ReadyQueue, TopicDeps, TopicHandle, TopicRouter, VolatileOffsets,
 };
@@ -86,7 +86,7 @@ pub struct Topics {
 
     access: Arc<AccessControl>,
     availability: Arc<Availability>,
-    remote: Option<Arc<dyn RemotePublisher>>,
+    remote: Option<Arc<dyn RemoteTopics>>,
     stopping: CancellationToken,
     auto_create_topics: bool,
     default_intent: Option<Intent>,
@@ -112,7 +112,7 @@ pub struct TopicsConfig {
     /// `None` on a standalone broker.
     pub lease: Option<Arc<dyn BrokerLease>>,
     /// `None` on a standalone broker.
-    pub remote: Option<Arc<dyn RemotePublisher>>,
+    pub remote: Option<Arc<dyn RemoteTopics>>,
     /// Cancelled when the broker begins to stop.
     pub stopping: CancellationToken,
     /// Whether the first producer of an unknown topic creates it.

@@ -1,7 +1,7 @@
 //! Assigns a topic to a broker.
 
 use super::{Outcome, Stamp, TopicRef};
-use crate::{Catalog, Topic};
+use crate::{Catalog, Topic, history_topic};
 use danube_core::fault::Fault;
 use danube_core::ids::{Epoch, NodeId, TopicId, WallMs};
 use danube_core::name::TopicName;
@@ -98,18 +98,16 @@ pub(super) fn assigned(catalog: &Catalog, name: TopicName) -> Outcome {
 }
 
 impl Catalog {
-    /// Returns the moves that bring the partitions of `base` from broker `from` to the owner of the
-    /// first one. They are apart only if their template began to expire topics after their creation.
-    pub fn plan_gather(&self, base: &TopicName, from: NodeId) -> Vec<AssignTopic> {
+    /// Returns the moves that bring the partitions of `base` and their history topics to the owner of
+    /// the first partition. Only a broker that has them all can expire the topic.
+    pub fn plan_gather(&self, base: &TopicName) -> Vec<AssignTopic> {
         let names = self.partitions(base);
-        let mut partitions = names.iter().filter_map(|name| self.topic(name));
-        let first = partitions.next().filter(|first| !self.spreads(first));
-        let accepts = |to: &NodeId| {
-            *to != from && self.broker(*to).is_some_and(|broker| broker.accepts_topics())
-        };
-        let Some(to) = first.map(Topic::eventual_owner).filter(accepts) else { return Vec::new() };
+        let mut partitions = names.iter().filter_map(|name| self.topic(name)).peekable();
+        let Some(to) = partitions.peek().map(|first| first.owner) else { return Vec::new() };
         partitions
-            .filter(|topic| topic.owner == from && topic.moving_to.is_none())
+            .flat_map(|topic| [Some(topic), self.topic(&history_topic(topic.id))])
+            .flatten()
+            .filter(|topic| topic.owner != to)
             .map(|topic| AssignTopic { topic: topic.id, epoch: topic.epoch, to, is_free: false })
             .collect()
     }

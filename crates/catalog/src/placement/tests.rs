@@ -204,22 +204,18 @@ fn create_on_first_use(catalog: &mut Catalog, indexes: impl IntoIterator<Item = 
 }
 
 #[test]
-fn partitions_from_a_template_are_spread_until_it_expires_topics() {
+fn partitions_that_can_expire_are_spread_until_they_are_gathered() {
     let mut catalog = cluster(SPREAD_LEVEL);
-    set_template(&mut catalog, None);
+    set_template(&mut catalog, Some(60_000));
     create_on_first_use(&mut catalog, 0..6);
     assert_eq!(spread(&catalog), [2, 2, 2]);
-    let gather =
-        |catalog: &Catalog| NODES.map(|node| catalog.plan_gather(&name("jobs"), node)).concat();
-    assert_eq!(gather(&catalog), []);
-
-    set_template(&mut catalog, Some(60_000));
-    for assign in gather(&catalog) {
+    let first_owner = topic(&catalog, "jobs-part-0").owner;
+    for assign in catalog.plan_gather(&name("jobs")) {
         apply(&mut catalog, AssignTopic { is_free: true, ..assign });
     }
-    apply(&mut catalog, AddPartitions { topic: name("jobs"), partitions: 9 });
     rebalance(&mut catalog);
-    assert_eq!(catalog.partition_owners(&name("jobs")).len(), 1);
+    assert_eq!(catalog.partition_owners(&name("jobs")), [first_owner].into());
+    assert_eq!(catalog.plan_gather(&name("jobs")), []);
 }
 
 #[test]

@@ -43,6 +43,9 @@ impl Partitions {
                 let (segments, messages) = log()?.storage_counts();
                 BranchSize { segments: segments as u64, messages }.encode_to_vec()
             }
+            Operation::TimeToExpiry(_) => {
+                topics.time_to_expiry(&name.base()).await?.encode_to_vec()
+            }
             Operation::ApplyCancellation(root) => {
                 topics.get(name).await?.interrupted(root.clone()).await?.encode_to_vec()
             }

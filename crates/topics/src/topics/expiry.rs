@@ -1,5 +1,5 @@
 //! Deletes topics that a template created, once they have been idle for the template's expiry time
-//! and have no pending messages.
+//! and have no pending messages or stored results.
 //!
 //! Idle time starts when the topic's actor ends. During the check the topic is held: requests wait,
 //! and then continue with the same topic or recreate it.
@@ -7,7 +7,10 @@
 //! Invariant: nothing can be published between the check and the deletion, and the catalog deletes
 //! a topic only in the state that was checked.
 
+mod spread;
+
 use super::Topics;
+use crate::scan;
 use danube_broker_telemetry::Clock;
 use danube_catalog as catalog;
 use danube_catalog::Catalog;
@@ -15,7 +18,8 @@ use danube_catalog::change::{
     Command, DeleteTopic, EXPIRE_TOPICS_MAX, ExpireTopics, Outcome, UnusedTopic,
 };
 use danube_core::ownership::DrainReason;
-use danube_core::{Fault, Tick, TopicName};
+use danube_core::{Fault, Position, Tick, TopicName, WallMs};
+use futures::future::join_all;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -44,20 +48,18 @@ impl Topics {
             if due.is_empty() {
                 return;
             }
-            self.remove_unused(now, &due).await;
-            self.gather_partitions(&due).await;
+            let view = self.deps.catalog.view();
+            let (whole, spread): (Vec<_>, Vec<_>) =
+                due.into_iter().partition(|name| view.plan_gather(name).is_empty());
+            self.remove_unused(now, &whole).await;
+            join_all(spread.iter().map(|name| self.gather_if_idle(now, name))).await;
         }
     }
 
-    /// Moves this broker's partitions of the topics in `due` to the broker that can expire them.
-    async fn gather_partitions(&self, due: &[TopicName]) {
-        let (view, node) = (self.deps.catalog.view(), self.deps.catalog.node());
-        let due = due.iter().filter(|name| view.expires_after_idle_ms(name).is_some());
-        let moves: Vec<_> = due.flat_map(|name| view.plan_gather(name, node)).collect();
-        for assign in moves {
-            if let Err(fault) = self.deps.catalog.commit(assign).await {
-                tracing::warn!(%fault, "cannot move a partition of an idle topic yet");
-            }
+    /// Starts the idle timer of a topic that this broker has just become the owner of.
+    pub(crate) fn start_idle_timer(&self, name: &TopicName, topic: &catalog::Topic) {
+        if let Some(template) = &topic.template {
+            self.unused.lock().mark_idle(self.deps.clock.now(), template, name);
         }
     }
 
@@ -90,8 +92,12 @@ impl Topics {
         for name in with_dead_letter_topics.flatten() {
             held.add(UnusedTopic::of(&view, &name));
         }
-        let is_finished = |topic: &&UnusedTopic| self.is_finished(&view, &topic.name);
-        let finished: Vec<_> = held.unused.iter().filter(is_finished).cloned().collect();
+        let mut finished = Vec::new();
+        for topic in &held.unused {
+            if self.can_expire(&view, &topic.name).await {
+                finished.push(topic.clone());
+            }
+        }
         if !finished.is_empty() {
             match self.deps.catalog.commit(ExpireTopics { topics: finished }).await {
                 Ok(Outcome::TopicDeleted { deleted }) => {
@@ -137,6 +143,28 @@ impl Topics {
             self.deps.catalog.commit_command(command).await?;
         }
         Ok(is_empty)
+    }
+
+    /// Returns whether the topic is finished, and this broker keeps no results or errors of its tasks.
+    async fn can_expire(&self, view: &Catalog, name: &TopicName) -> bool {
+        if !self.is_finished(view, name) {
+            return false;
+        }
+        for partition in view.partitions(name) {
+            let name = view.topic(&partition).map(|queue| catalog::history_topic(queue.id));
+            let history = name.and_then(|name| view.topic(&name));
+            let Some(history) = history.filter(|history| history.owner == self.deps.catalog.node())
+            else {
+                continue;
+            };
+            let kept_ms = history.overrides.retention_time_ms.unwrap_or(u64::MAX);
+            let kept_from = Position::Time(WallMs(Clock::wall().0.saturating_sub(kept_ms)));
+            let log = self.deps.store.topic(history.id, history.epoch);
+            if !scan::locate(&log, kept_from).await.is_ok_and(|first| first >= log.bounds().next) {
+                return false;
+            }
+        }
+        true
     }
 
     /// Returns whether the topic has no pending messages and no dormant consumer that named it.

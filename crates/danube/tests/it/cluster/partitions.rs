@@ -2,6 +2,7 @@
 
 mod base_name;
 mod dead_letters;
+mod expiry;
 mod growth;
 
 use super::Cluster;
