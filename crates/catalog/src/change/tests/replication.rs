@@ -130,3 +130,37 @@ fn a_dead_broker_is_replaced_after_a_while_or_once_its_address_is_taken() {
     join(&mut catalog, 14, 11);
     assert_eq!(wanted(&catalog, 10, since), [10, 12, 13]);
 }
+
+/// A successor that shares the replicas adopts the backlog by hard links, whatever its size.
+#[test]
+fn every_broker_has_a_successor_that_shares_its_replicas_in_any_layout_of_zones() {
+    // The digits are the numbers of brokers without a zone, and in each of four zones.
+    for layout in 0..4_usize.pow(5) {
+        let zones = [None, Some("a"), Some("b"), Some("c"), Some("d")].into_iter().enumerate();
+        let zones: Vec<_> =
+            zones.flat_map(|(at, name)| vec![name; (layout >> (2 * at)) & 3]).collect();
+        if zones.len() < 3 {
+            continue;
+        }
+        let (mut catalog, nodes) = (cluster(zones.len() as u64), 10..10 + zones.len() as u64);
+        for (node, name) in nodes.clone().zip(&zones) {
+            apply_from(
+                &mut catalog,
+                node,
+                UpdateReplication::Zone { zone: name.map(str::to_owned) },
+            );
+        }
+        for owner in nodes.clone().map(NodeId) {
+            let members = catalog.wanted_replicas(owner, WallMs(0));
+            catalog
+                .replication_mut()
+                .sets
+                .insert(owner, ReplicaSet { members, ..ReplicaSet::default() });
+        }
+        for owner in nodes.clone() {
+            let shares =
+                |other| other != owner && catalog.shares_replicas(NodeId(owner), NodeId(other));
+            assert!(nodes.clone().any(shares), "broker {owner} of {zones:?}");
+        }
+    }
+}
