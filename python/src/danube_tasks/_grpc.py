@@ -6,7 +6,6 @@
 import asyncio
 import os
 from collections.abc import Callable
-from functools import lru_cache
 from http.client import HTTPException
 from typing import Any
 from urllib.parse import unquote, urlsplit
@@ -16,10 +15,10 @@ from h2.config import H2Configuration
 from h2.connection import H2Connection
 from h2.exceptions import H2Error
 from h2.settings import SettingCodes
-from hpack.hpack import Encoder, encode_integer
 
 from ._dial import CONNECT_S, dial, proxy_for, tls_context
 from ._errors import Away, DanubeError, Refused
+from ._headers import CachingDecoder, LiteralEncoder
 from ._io import in_thread, spawn
 
 # A worker has 15 s to claim its tasks from the next broker, so silence is noticed well within that.
@@ -32,6 +31,7 @@ STREAMS_PER_CONNECTION = 100
 CONNECTIONS_MAX = 16
 
 _PREFIX_LEN = 5
+_READ_LEN = 256 << 10
 _CANCEL = 8
 # INVALID_ARGUMENT, NOT_FOUND, ALREADY_EXISTS, PERMISSION_DENIED, FAILED_PRECONDITION, OUT_OF_RANGE, UNIMPLEMENTED and
 # UNAUTHENTICATED. A retry would fail in the same way.
@@ -56,22 +56,6 @@ def _disconnect_after_fork() -> None:
 
 if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=_disconnect_after_fork)
-
-
-class _LiteralEncoder(Encoder):
-    """Encodes headers without compression. The default encoder is slow, and may write the token to the debug log."""
-
-    def encode(self, headers: Any, huffman: bool = True) -> bytes:
-        return _header_block(tuple(headers))
-
-
-@lru_cache(maxsize=64)
-def _header_block(headers: tuple[tuple[bytes, bytes], ...]) -> bytes:
-    # RFC 7541: a dynamic table of size 0 (6.3), then never-indexed literals (6.2.3).
-    block = bytearray(b"\x20")
-    for name, value in headers:
-        block += b"\x10" + encode_integer(len(name), 7) + name + encode_integer(len(value), 7) + value
-    return bytes(block)
 
 
 class Stream:
@@ -110,13 +94,15 @@ class Stream:
             self.on_message(message)
 
 
-class Connection(asyncio.Protocol):
+class Connection(asyncio.BufferedProtocol):
     def __init__(self, url: str) -> None:
         self.streams: dict[int, Stream] = {}
         self.is_closed = False
         self._url = url
         self._h2 = H2Connection(_CONFIGURATION)
-        self._h2.encoder = _LiteralEncoder()
+        self._h2.encoder, self._h2.decoder = LiteralEncoder(), CachingDecoder()
+        # A plain `asyncio.Protocol` allocates 256 KiB for each read, which costs system calls and page faults.
+        self._buffer = memoryview(bytearray(_READ_LEN))
         self._loop = asyncio.get_running_loop()
         # Streams whose data waits for flow-control credit.
         self._blocked: dict[int, Stream] = {}
@@ -179,10 +165,13 @@ class Connection(asyncio.Protocol):
                 self._h2.reset_stream(stream.number, _CANCEL)
                 self._flush_soon()
 
-    def data_received(self, data: bytes) -> None:
+    def get_buffer(self, sizehint: int) -> memoryview:
+        return self._buffer
+
+    def buffer_updated(self, nbytes: int) -> None:
         self._silent_pings = 0
         try:
-            for event in self._h2.receive_data(data):
+            for event in self._h2.receive_data(bytes(self._buffer[:nbytes])):
                 self._handle(event)
             for stream in list(self._blocked.values()):
                 self.send(stream)

@@ -6,13 +6,15 @@ All connections and leases live on this thread, so application code that blocks 
 import asyncio
 import logging
 import os
-import selectors
 import threading
 from collections import deque
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from contextvars import copy_context
+from queue import Empty, SimpleQueue
 from typing import Any, TypeVar
+
+from ._selector import Selector
 
 log = logging.getLogger("danube_tasks")
 T = TypeVar("T")
@@ -31,11 +33,10 @@ class Mailbox:
         if not self._is_scheduled:
             self._is_scheduled = True
             try:
-                # A wake-up hands the GIL over, so the I/O thread completes its burst first.
-                if _local.io_loop:
-                    _local.io_loop.call_soon(self._wake)
+                if _local.io_loop is self.loop:
+                    self.loop.call_soon(self._drain)
                 else:
-                    self._wake()
+                    wake_thread(self._wake)
             except BaseException:
                 # A signal handler has raised.
                 self._wake()
@@ -59,6 +60,7 @@ class Mailbox:
 class _ThreadState(threading.local):
     mailbox: Mailbox | None = None
     io_loop: asyncio.AbstractEventLoop | None = None
+    selector: Selector | None = None
     is_blocking = False
 
 
@@ -75,15 +77,23 @@ def io_thread() -> Mailbox:
     if _io is None:
         with _starting:
             if _io is None:
-                # A forked child would share an epoll instance with its parent. `poll` has no state in the kernel.
-                loop = asyncio.SelectorEventLoop(getattr(selectors, "PollSelector", selectors.SelectSelector)())
-                threading.Thread(target=_serve, args=(loop,), name="danube-io", daemon=True).start()
+                selector = Selector()
+                loop = asyncio.SelectorEventLoop(selector)
+                threading.Thread(target=_serve, args=(loop, selector), name="danube-io", daemon=True).start()
                 _io = Mailbox(loop)
     return _io
 
 
-def _serve(loop: asyncio.AbstractEventLoop) -> None:
-    _local.io_loop = loop
+def wake_thread(wakeup: Callable[[], object]) -> None:
+    """Calls a function that unblocks another thread. The I/O thread defers that until it is about to release the GIL."""
+    if _local.selector:
+        _local.selector.wakeups.append(wakeup)
+    else:
+        wakeup()
+
+
+def _serve(loop: asyncio.AbstractEventLoop, selector: Selector) -> None:
+    _local.io_loop, _local.selector = loop, selector
     loop.run_forever()
 
 
@@ -124,7 +134,7 @@ class Promise:
         self._value: Any = None
         self._error: BaseException | None = None
         self._mailbox = None if _local.is_blocking else own_mailbox()
-        self._waiter: Any = self._mailbox.loop.create_future() if self._mailbox else threading.Event()
+        self._waiter: Any = self._mailbox.loop.create_future() if self._mailbox else SimpleQueue()
 
     def done(self) -> bool:
         return self._is_done
@@ -136,7 +146,7 @@ class Promise:
             if self._mailbox:
                 self._mailbox.post(self._wake)
             else:
-                self._waiter.set()
+                wake_thread(lambda: self._waiter.put(None))
 
     def set_exception(self, error: BaseException) -> None:
         if not self._is_done:
@@ -151,7 +161,8 @@ class Promise:
         timer = None
         try:
             if self._mailbox is None:
-                self._waiter.wait(timeout_s)
+                with suppress(Empty):
+                    self._waiter.get(timeout=timeout_s)
             else:
                 if timeout_s is not None:
                     timer = self._mailbox.loop.call_later(timeout_s, self._wake)
@@ -204,6 +215,11 @@ async def in_thread(function: Callable[[], T]) -> T:
     threading.Thread(target=run, name="danube-blocking", daemon=True).start()
     result: T = await promise.wait()
     return result
+
+
+def is_blocking() -> bool:
+    """Returns whether the caller runs within `block`."""
+    return _local.is_blocking
 
 
 def block(coroutine: Coroutine[Any, Any, T]) -> T:
