@@ -2,14 +2,18 @@
 
 import asyncio
 import os
+import threading
 from contextlib import suppress
+from contextvars import ContextVar
 from unittest import mock
 from urllib.parse import urlsplit
 
 from danube_tasks import Client, DanubeError, _grpc, worker
 from danube_tasks._dial import proxy_for
+from danube_tasks._headers import CachingDecoder
 from danube_tasks.testing import local_broker
-from support import JOBS, Case, soon
+from hpack import Encoder
+from support import JOBS, PATIENCE_S, Case, soon
 
 
 def disguised(url: str) -> str:
@@ -58,6 +62,39 @@ class Connections(Case):
         async with local_broker("--auth-mode", "auto-tls") as secured, Client(secured.url, timeout=2) as client:
             with self.assertRaisesRegex(TimeoutError, "CERTIFICATE_VERIFY_FAILED"):
                 await client.submit("jobs")
+
+    async def test_the_bundled_authorities_are_trusted(self) -> None:
+        async with local_broker("--auth-mode", "auto-tls") as secured:
+            tls = secured.data_dir / "tls"
+            with mock.patch("certifi.where", return_value=tls / "ca.pem"), mock.patch.dict(os.environ, clear=True):
+                async with Client(secured.url, token=(tls / "bootstrap_admin.token").read_text) as client:
+                    self.assertEqual(await client.submit("jobs"), f"{JOBS}@0")
+
+    async def test_a_token_function_sees_the_state_of_its_caller(self) -> None:
+        local, variable = threading.local(), ContextVar[str]("token")
+        local.prefix = "sec"
+        variable.set("ret")
+        async with Client(self.broker.url, token=lambda: local.prefix + variable.get()) as client:
+            async with client.working(worker("jobs")(lambda ctx: ctx.client.get(ctx.id).state)):
+                self.assertEqual(await soon(client.result(await client.submit("jobs"))), "running")
+            del local.prefix
+            with self.assertRaisesRegex(AttributeError, "prefix"):
+                await client.get("jobs@0")
+
+    async def test_a_blocked_event_loop_does_not_withhold_the_token(self) -> None:
+        called = threading.Event()
+        async with Client(self.broker.url, token=lambda: called.set() or "secret") as client:
+            task = await client.submit("jobs")
+            called.clear()
+            getting = asyncio.create_task(client.get(task))
+            await asyncio.sleep(0)
+            self.assertTrue(called.wait(PATIENCE_S))
+            self.assertEqual((await getting).id, task)
+
+    def test_cached_headers_follow_the_header_table(self) -> None:
+        encoder, decoder = Encoder(), CachingDecoder()
+        for status in "00055500":
+            self.assertEqual(decoder.decode(encoder.encode([("grpc-status", status)])), [("grpc-status", status)])
 
     async def test_more_data_than_a_window_and_more_calls_than_a_connection_takes(self) -> None:
         large = os.urandom(3 << 20)

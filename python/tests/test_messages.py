@@ -9,7 +9,7 @@ from datetime import datetime
 from decimal import Decimal
 from uuid import UUID
 
-from danube_tasks import Refused, worker
+from danube_tasks import Context, Refused, worker
 from google.protobuf.wrappers_pb2 import Int64Value
 from support import JOBS, Case, soon
 from test_official import Official
@@ -46,6 +46,18 @@ class Messages(Case):
         for payload in (b'{"a": 1}', b"text", b"\xff"):
             await official.send(payload)
         self.assertEqual(await puppet.take(3), [{"a": 1}, "text", b"\xff"])
+
+    async def test_a_forwarded_or_returned_payload_keeps_its_type(self) -> None:
+        async def forward(ctx: Context) -> bytes:
+            await ctx.client.submit("next", ctx.payload)
+            return ctx.payload
+
+        puppet, values = await self.puppet(topic="next"), [{"a": 1}, "123", b"123"]
+        async with self.client.working(worker("jobs")(forward)):
+            self.assertEqual([await self.client.request("jobs", value) for value in values], values)
+            await Official(self).send(b'{"unlabelled": 1}')
+            self.assertEqual(await puppet.take(4), [*values, {"unlabelled": 1}])
+            self.assertEqual(await soon(self.client.result("jobs@3")), {"unlabelled": 1})
 
     async def test_a_subscription_keeps_order_and_redelivers_after_a_nack_or_a_crash(self) -> None:
         await self.broker.ctl("topics", "create", "events", "--intent", "event_stream")
@@ -98,6 +110,14 @@ class Schemas(Case):
                 await self.client.submit(kind, {"id": "many"})
             with self.assertRaisesRegex(Refused, "cannot have a schema"):
                 await self.client.schedule(kind, "tick", {"id": 1}, every=1)
+
+    async def test_a_task_stays_json_if_its_queue_does_not_enforce_the_schema(self) -> None:
+        await self.register("counts", "avro", '{"type": "record", "name": "C", "fields": [{"name": "n", "type": "int"}]}', "warn")
+        puppet = await self.puppet(topic="counts", concurrency=2)
+        for options, payload in (({}, b'{"n": 25}'), ({"schema": "counts"}, b"2")):
+            await self.client.submit("counts", {"n": 25}, **options)
+            ctx = await puppet.next()
+            self.assertEqual((ctx.payload, ctx.data), (payload, {"n": 25}))
 
     async def test_logical_types_references_and_a_topic_that_only_warns(self) -> None:
         money = {"type": "fixed", "name": "Money", "size": 8, "logicalType": "decimal", "precision": 9, "scale": 2}

@@ -133,6 +133,20 @@ class Failures(ResultCase):
             self.assertIn("in charge", failed.traceback)
             self.assertEqual([attempt.error.message for attempt in (await self.client.get(failed.task)).history], errors)
 
+    async def test_a_request_stores_its_error_and_is_not_retried(self) -> None:
+        await self.start(worker("jobs")(lambda ctx: bytes(ctx.data)))
+        with self.assertRaisesRegex(RequestFailed, "ValueError: negative count"):
+            await self.client.request("jobs", -1)
+        with self.assertRaisesRegex(TaskFailed, "ValueError: negative count") as failed:
+            await soon(self.client.result("jobs@0"))
+        self.assertIn("<lambda>", failed.exception.traceback)
+        info = await self.client.get("jobs@0")
+        self.assertEqual((info.state, info.attempts, info.error.type, info.result), ("done", 1, "ValueError", None))
+        await self.client.request("jobs", 2 << 20)
+        with self.assertRaisesRegex(TaskFailed, "2097152 bytes"):
+            await soon(self.client.result("jobs@1"))
+        self.assertEqual(len(await self.client.tasks("jobs", state="DONE")), 2)
+
     async def test_the_policy_of_an_operator_wins_with_a_warning(self) -> None:
         await self.queue("max_redelivery_count: 1")
         with self.assertLogs("danube_tasks", "WARNING") as logs:

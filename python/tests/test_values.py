@@ -3,18 +3,21 @@
 import inspect
 import pickle
 import unittest
+from collections import Counter, OrderedDict, deque
 from dataclasses import dataclass, field
 from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
 from enum import Enum
-from typing import Any, Generic, Literal, NamedTuple, TypeVar
+from typing import Any, Final, Generic, Literal, NamedTuple, TypeVar
+from unittest import mock
 from uuid import UUID
 
 import danube_tasks
+import pydantic
 from danube_tasks import Client, Context, InvalidPayload, SyncClient, TaskFailed, testing, worker
 from danube_tasks._codec import decode, encode
 from danube_tasks._duration import millis
-from danube_tasks._message import attributes_of
+from danube_tasks._message import attributes_of, topic_name, unix_ms
 from danube_tasks.testing import Parked, TestContext
 from pydantic import BaseModel, Field
 from support import HOME
@@ -88,9 +91,25 @@ class Input(unittest.TestCase):
         ):
             self.assertEqual(list(attributes_of(options).values()), [stored])
 
+    def test_relative_times_and_dates(self) -> None:
+        with mock.patch("time.time", return_value=10_000):
+            for moment, unix in {"now": 10_000, "-1h": 6400, "5 min ago": 9700, "+1s": 10_001, date(1970, 1, 2): 86400}.items():
+                self.assertEqual(unix_ms(moment), 1000 * unix, moment)
+
+    def test_likely_mistakes_are_named(self) -> None:
+        self.assertRaisesRegex(TypeError, "not a time", unix_ms, 1.5)
+        self.assertRaisesRegex(TypeError, "its `topic`", topic_name, worker("jobs")(lambda ctx: None))
+        self.assertRaisesRegex(TypeError, "'n' must be text", attributes_of, {"attributes": {"n": 1}})
+        attributes = {"x-danube-rate": "1/s", "x-danube-priorty": "urgent", "x-danube-deliver-at-ms": "1800000000"}
+        with self.assertLogs("danube_tasks") as logs:
+            for _ in range(2):
+                self.assertEqual(attributes_of({"attributes": attributes}), attributes)
+        self.assertRegex("\n".join(logs.output), "^.*mean 'x-danube-priority'.*\n.*in seconds.*$")
+
     def test_a_wrong_worker_is_refused_where_it_is_defined(self) -> None:
         for name, value in (("retries", -1), ("retries", 1.5), ("timeout", 0), ("backoff", -1), ("concurrency", 0)):
             self.assertRaisesRegex(ValueError, name, worker, "jobs", **{name: value})
+        self.assertRaisesRegex(ValueError, "whole number", worker, "jobs", concurrency="8")
         self.assertRaisesRegex(TypeError, "name of its queue", worker, print)
         self.assertRaisesRegex(TypeError, "one argument", worker("jobs"), lambda x, y: x + y)
         self.assertRaisesRegex(TypeError, "yield", worker("jobs"), lambda ctx: (yield))
@@ -101,6 +120,29 @@ class Codec(unittest.TestCase):
         for value in (ORDER, CUSTOMER, NOON, UUID(int=3), Decimal("1.10"), "123", b"123", None):
             self.assertEqual(decode(*encode(value), type(value)), value)
         self.assertEqual(decode(*encode(Page([NOON])), Page[datetime]), Page([NOON]))
+
+    def test_pydantic_dataclasses_and_other_collections_round_trip(self) -> None:
+        @pydantic.dataclasses.dataclass
+        class Link:
+            url: pydantic.HttpUrl
+
+        for value, kind in (
+            (Link("https://example.org"), Link),
+            (deque([NOON]), deque[datetime]),
+            (Counter([1, 1]), Counter[int]),
+            (OrderedDict(at=NOON), OrderedDict[str, datetime]),
+            (NOON, Final[datetime]),
+        ):
+            self.assertEqual(repr(decode(*encode(value), kind)), repr(value))
+
+    def test_a_value_that_would_not_arrive_intact_is_refused(self) -> None:
+        class Login(BaseModel):
+            passwords: list[pydantic.SecretStr] = []
+            salt: bytes = b"**********"
+
+        for value, text in ((Login(passwords=["pw"]), "asterisks"), (Login(salt=b"\xff"), "base64"), (Login, "an instance")):
+            self.assertRaisesRegex(TypeError, text, encode, value)
+        self.assertEqual(decode(*encode(Login()), Login), Login())
 
     def test_a_mismatch_names_its_place(self) -> None:
         for value, kind, text in (

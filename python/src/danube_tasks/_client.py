@@ -13,12 +13,13 @@ from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Self, TypeVar, Unpack
 
+from ._attributes import checked
 from ._backend import TASKS, Backend
 from ._codec import content_type_of, decode, encode, encode_labelled
 from ._duration import Duration, millis, seconds
 from ._errors import Refused
 from ._io import Mailbox, Promise, io_thread, log, on_io
-from ._message import PARTITION, PREFIX, Options, attributes_of, schedule_attributes, split_task_id, task_id, topic_name
+from ._message import PARTITION, PREFIX, Options, attributes_of, choice, schedule_attributes, split_task_id, task_id, topic_name
 from ._producer import Entry, Purpose
 from ._publisher import new_entry
 from ._results import Source
@@ -105,8 +106,8 @@ class Client:
         schema: str | None = None,
     ) -> str:
         """Publishes a message to a topic of any kind, and returns its id. `key` is the routing key."""
-        labelled = dict(attributes or {})
-        entry = new_entry(Purpose.MESSAGE, data, encode_labelled(data, labelled), labelled, key)
+        labelled = checked(attributes)
+        entry = new_entry(Purpose.MESSAGE, data, encode_labelled(data, labelled), labelled, key if isinstance(key, bytes | None) else str(key))
         return await self._publish(topic_name(topic), schema, entry)
 
     def subscribe(self, topic: str, subscription: str, **options: Unpack[SubscribeOptions]) -> Subscription:
@@ -157,7 +158,7 @@ class Client:
     async def tasks(self, topic: str = "", *, root: str = "", state: str = "", limit: int = 100) -> list[TaskInfo]:
         """Unfinished tasks, or all of a tree. `state` may also be a finished state, or "failed"."""
         root = await self._root(root)
-        return _infos(await self._call("ListTasks", topic=topic and topic_name(topic), root=root, state=state, limit=limit))
+        return _infos(await self._call("ListTasks", topic=topic and topic_name(topic), root=root, state=choice(state or ""), limit=limit))
 
     async def get(self, task: str) -> TaskInfo:
         """How a task stands; of several subscriptions, with the one where most is going on."""
@@ -240,7 +241,9 @@ class Client:
 
     def _backend(self) -> Backend:
         io = io_thread()
-        return self._backends.get(io) or self._backends.setdefault(io, Backend(self._url, self._token, self._ca))
+        backend = self._backends.get(io) or self._backends.setdefault(io, Backend(self._url, self._token, self._ca))
+        backend.cluster.token.use_current_loop()
+        return backend
 
     def _blocking(self) -> "SyncClient":
         # Imported late, because that module builds on this one.

@@ -14,6 +14,7 @@ from ._dial import is_this_machine
 from ._errors import Away, DanubeError, Refused
 from ._grpc import Channel
 from ._session import Session
+from ._token import TokenSource
 from ._wire import SESSION, messages_of
 
 log = logging.getLogger("danube_tasks")
@@ -29,7 +30,7 @@ LOOKUPS_MAX = 64
 
 class Cluster:
     def __init__(self, url: str, token: str | Callable[[], str] | None, ca: bytes | None) -> None:
-        self._token, self._ca = token, ca
+        self.token, self._ca = TokenSource(token), ca
         # The first is asked first; the others are learnt from lookups.
         self._urls = [url if "://" in url else f"{'https' if token or ca else 'http'}://{url}"]
         self._channels: dict[str, Channel] = {}
@@ -61,9 +62,10 @@ class Cluster:
 
     async def call_once(self, name: str, limit_s: float, fields: dict[str, Any]) -> Any:
         """Calls one broker. After `Away`, the next call goes to another."""
+        metadata = await self._metadata()
         url, (asked, answered) = self._urls[0], messages_of(name)
         try:
-            response, headers = await self._channel(url).unary(name, self._metadata(), asked(**fields).SerializeToString(), limit_s)
+            response, headers = await self._channel(url).unary(name, metadata, asked(**fields).SerializeToString(), limit_s)
         except Away:
             if self._urls[0] == url:
                 self._urls.append(self._urls.pop(0))
@@ -104,7 +106,7 @@ class Cluster:
             url, behind = self._urls[0], ""
         session = self._sessions.get((url, behind))
         if session is None or session.error:
-            metadata = self._metadata() + ([("x-danube-broker-url", behind)] if behind else [])
+            metadata = await self._metadata() + ([("x-danube-broker-url", behind)] if behind else [])
             stream = await self._channel(url).open(SESSION, metadata)
             session = self._sessions.get((url, behind))
             if session is None or session.error:
@@ -118,8 +120,8 @@ class Cluster:
         while self._channels:
             self._channels.popitem()[1].close()
 
-    def _metadata(self) -> list[tuple[str, str]]:
-        token = self._token() if callable(self._token) else self._token
+    async def _metadata(self) -> list[tuple[str, str]]:
+        token = await self.token.get()
         if token and not (token.isascii() and token.strip().isprintable()):
             raise Refused("the token has characters that no token contains; pass only the token itself")
         return [("x-danube-native", "1")] + ([("authorization", f"Bearer {token.strip()}")] if token else [])
@@ -129,7 +131,7 @@ class Cluster:
             raise DanubeError("the client was closed")
         if url not in self._channels:
             parts = urlsplit(url)
-            if parts.scheme != "https" and self._token and not is_this_machine(parts.hostname or ""):
+            if parts.scheme != "https" and self.token and not is_this_machine(parts.hostname or ""):
                 raise Refused(f"a token is not sent to {url}, where anybody on the way could read it; use https://")
             self._channels[url] = Channel(url, self._ca)
         return self._channels[url]

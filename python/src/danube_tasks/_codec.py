@@ -3,6 +3,7 @@
 import json
 from collections.abc import Mapping
 from contextlib import suppress
+from contextvars import ContextVar
 from email.message import Message as MimeHeaders
 from typing import Any
 
@@ -23,12 +24,18 @@ BINARY = "application/octet-stream"
 UNENCODABLE = "text/plain; charset=utf-8; error=unencodable"
 TOO_LARGE = "text/plain; charset=utf-8; error=too-large"
 REFUSALS = {UNENCODABLE: "TypeError", TOO_LARGE: "ResultTooLarge"}
+# The type of the stored result of a request whose handler failed. It is `{"error": {"type", "message", "traceback"}}`.
+REQUEST_FAILED = "application/json; error=request-failed"
+
+# The payload of the running task, and its content type, which it keeps if the handler forwards or returns it.
+received: ContextVar[tuple[bytes | None, str]] = ContextVar("received", default=(None, ""))
 
 
 def encode(value: Any) -> tuple[bytes, str]:
     """Returns a payload and its content type. Text is sent as JSON, which workers that ignore content types read correctly."""
     if isinstance(value, (bytes, bytearray, memoryview)):
-        return bytes(value), BINARY
+        payload, content_type = received.get()
+        return bytes(value), content_type if value is payload else BINARY
     if isinstance(value, ProtobufMessage):
         return value.SerializeToString(), BINARY
     return to_json(value), JSON
@@ -37,7 +44,7 @@ def encode(value: Any) -> tuple[bytes, str]:
 def encode_labelled(value: Any, attributes: dict[str, str]) -> bytes:
     """Returns a payload, and records its content type in `attributes`. The application may label bytes itself."""
     payload, content_type = encode(value)
-    if attributes.setdefault(CONTENT_TYPE, content_type) != content_type and content_type == JSON:
+    if content_type and attributes.setdefault(CONTENT_TYPE, content_type) != content_type and content_type == JSON:
         attributes[PAYLOAD_TYPE] = JSON
     return payload
 

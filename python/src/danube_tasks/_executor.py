@@ -10,11 +10,13 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
-from ._codec import REFUSALS
+from ._codec import REFUSALS, content_type_of, received
 from ._context import Context
-from ._io import io_thread, log, own_mailbox
+from ._io import io_thread, log, own_mailbox, wake_thread
 from ._outcome import Failure, Outcome, Success, of_exception, of_return
 from ._worker import Worker
+
+CONTENT_TYPE_LEN_MAX = 256
 
 
 @dataclass(slots=True, eq=False)
@@ -59,7 +61,7 @@ class Executor:
             except RuntimeError as error:
                 return self._io.post(self._on_end, job, self._raised(job, error))
             self._threads += 1
-        self._jobs.put(job)
+        wake_thread(lambda: self._jobs.put(job))
 
     def interrupt(self, job: Job) -> None:
         self._application.post(lambda: job.task and job.task.cancel())
@@ -109,6 +111,11 @@ class Executor:
             self._io.post(self._on_end, job, outcome)
 
     def _begin(self, job: Job) -> bool:
+        ctx = job.ctx
+        content_type = content_type_of(ctx.attributes) or (ctx._schema.format.content_type if ctx._schema else "")
+        # A handler that asks for bytes sends bytes. The broker would refuse a result with a longer content type.
+        is_kept = self._worker.data_type() is not bytes and len(content_type.encode()) <= CONTENT_TYPE_LEN_MAX
+        received.set((ctx.payload if is_kept else None, content_type))
         if self._worker.timeout is not None:
             self._io.post(self._on_start, job)
         return not job.ctx.cancelled

@@ -4,13 +4,14 @@ import json
 import re
 import time
 from collections.abc import Mapping
-from datetime import UTC, datetime
+from datetime import UTC, date, datetime
 from typing import Any, Literal, TypedDict
 
+from ._attributes import PREFIX as PREFIX
+from ._attributes import checked
 from ._duration import Duration, millis, stored_rate
 from ._errors import Refused
 
-PREFIX = "x-danube-"
 PARTITION = re.compile(r"-part-\d+$")
 
 
@@ -26,7 +27,7 @@ class Options(TypedDict, total=False):
     cost: int
     priority: Literal["urgent", "high", "normal", "bulk"]
     delay: Duration
-    at: datetime | str
+    at: date | str
     dedup: str
     """Tasks that have the same are the same job."""
     keep: Literal["first", "latest", "once_more"]
@@ -38,18 +39,24 @@ class Options(TypedDict, total=False):
     """The subject whose latest version encodes the data. The default is the topic's subject."""
 
 
-def unix_ms(moment: datetime | str) -> int:
-    """Converts a time. Without a zone, a `datetime` is local time, and text is UTC."""
+def unix_ms(moment: date | str) -> int:
+    """Converts a time. Without a zone, a `datetime` is local time, and a date or text is UTC."""
+    if not hasattr(moment, "timestamp") and not isinstance(moment, date | str):
+        raise TypeError(f"{moment!r} is not a time; pass a datetime, a date, or text such as 2027-03-01T09:30:00Z or +1h")
+    if isinstance(moment, date) and not isinstance(moment, datetime):
+        moment = moment.isoformat()
     if isinstance(moment, str):
+        if relative := re.fullmatch(r"now|\+(.+)|-(.+)|(.+) ago", moment.strip(), re.IGNORECASE):
+            return max(0, millis(time.time()) + millis(relative[1] or 0) - millis(relative[2] or relative[3] or 0))
         try:
             moment = datetime.fromisoformat(moment.strip().upper())
         except ValueError:
-            raise ValueError(f"{moment!r} is not a time; write for example 2027-03-01T09:30:00Z or 2027-03-01") from None
+            raise ValueError(f"{moment!r} is not a time; write for example 2027-03-01T09:30:00Z, 2027-03-01 or +1h") from None
         moment = moment.replace(tzinfo=moment.tzinfo or UTC)
     return millis(moment.timestamp())
 
 
-def _choice(value: object) -> str:
+def choice(value: object) -> str:
     return re.sub("[- ]", "_", str(value).strip().lower())
 
 
@@ -59,18 +66,18 @@ _ATTRIBUTES: dict[str, tuple[str, Any]] = {
     "concurrency": ("concurrency", str),
     "rate": ("rate", stored_rate),
     "cost": ("compute-cost-units", str),
-    "priority": ("priority", _choice),
+    "priority": ("priority", choice),
     "delay": ("deliver-at-ms", lambda delay: millis(time.time()) + millis(delay)),
     "at": ("deliver-at-ms", unix_ms),
     "dedup": ("dedup-key", str),
-    "keep": ("dedup-keep", _choice),
+    "keep": ("dedup-keep", choice),
     "dedup_window": ("dedup-window-ms", millis),
     "root": ("root-msg-id", str),
 }
 
 
 def attributes_of(options: Options) -> dict[str, str]:
-    attributes = dict(options.get("attributes") or {})
+    attributes = checked(options.get("attributes"))
     for option, value in options.items():
         if option not in Options.__optional_keys__:
             raise TypeError(f"`{option}` is no option of a task; there are {', '.join(Options.__annotations__)}")
@@ -82,6 +89,8 @@ def attributes_of(options: Options) -> dict[str, str]:
 
 def topic_name(topic: str) -> str:
     """`jobs` is `/default/jobs`, as on the command line."""
+    if not isinstance(topic, str):
+        raise TypeError(f"a topic is named by text, not by a {type(topic).__name__}; for a worker, pass its `topic`")
     return topic if topic.startswith("/") else f"/{topic}" if "/" in topic else f"/default/{topic}"
 
 
@@ -92,7 +101,7 @@ def task_id(task: str) -> str:
 
 def split_task_id(task: str) -> tuple[str, int]:
     """Returns the partition and the offset of a task."""
-    topic, _, offset = task.strip().rpartition("@")
+    topic, _, offset = str(task).strip().rpartition("@")
     if not (topic and offset.isascii() and offset.isdigit() and len(offset) < 20):
         raise Refused(f"{task!r} is not a task id, such as jobs@17 or /default/jobs@17")
     return topic_name(topic), int(offset)

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any
 
-from ._codec import TOO_LARGE, UNENCODABLE, encode
+from ._codec import REQUEST_FAILED, TOO_LARGE, UNENCODABLE, encode
 from ._errors import PermanentError
 
 RESULT_LEN_MAX = 1 << 20
@@ -57,12 +57,24 @@ def of_return(value: Any, is_request: bool, store_result: bool) -> Outcome:
             raise
         # The work is done, so it is neither repeated nor dead-lettered. Only a caller that wants the result gets an error.
         return Success(f"its result cannot be encoded: {_text(error)}".encode(), UNENCODABLE, is_stored=True)
-    if len(payload) > RESULT_LEN_MAX:
-        reason = f"its result has {len(payload)} bytes, and at most {RESULT_LEN_MAX} are stored"
-        if not is_request:
-            return Success(f"{reason}; return a reference, or set store_result=False".encode(), TOO_LARGE, is_stored=True)
-        is_stored = False
-    return Success(payload, content_type, is_stored)
+    success = Success(payload, content_type, is_stored)
+    # A reply may be larger than a stored result.
+    return success if is_request else _within_limit(success)
+
+
+def of_reply(reply: Success | Failure, store_result: bool) -> Success:
+    """Returns what is stored for a request. A failed request is acknowledged too, so its error takes the result's place."""
+    if isinstance(reply, Success):
+        return _within_limit(reply)
+    error = {"type": reply.type, "message": reply.message, "traceback": reply.traceback}
+    return Success(encode({"error": error})[0], REQUEST_FAILED, store_result)
+
+
+def _within_limit(success: Success) -> Success:
+    if len(success.payload) <= RESULT_LEN_MAX:
+        return success
+    reason = f"its result has {len(success.payload)} bytes, and at most {RESULT_LEN_MAX} are stored"
+    return Success(f"{reason}; return a reference, or set store_result=False".encode(), TOO_LARGE, success.is_stored)
 
 
 def of_exception(error: BaseException) -> Failure | Parked:

@@ -18,7 +18,7 @@ from ._executor import Executor, Job, log_failure
 from ._io import log, spawn
 from ._lease import Lease, Leases
 from ._message import PREFIX
-from ._outcome import Failure, Outcome, Parked, Success
+from ._outcome import Failure, Outcome, Parked, Success, of_reply
 from ._producer import Purpose
 from ._publisher import new_entry
 from ._worker import Worker
@@ -191,7 +191,7 @@ class Runner:
                 return await self._reply(
                     ctx, Failure("Refused", f"cannot send a result of {len(outcome.payload)} bytes: {error}")
                 )
-        _ack(ctx._lease, outcome if isinstance(outcome, Success) else Success(b"", "", is_stored=False))
+        _ack(ctx._lease, of_reply(outcome, self._worker.store_result))
 
 
 def _ack(lease: Lease, success: Success) -> None:

@@ -3,7 +3,7 @@
 import time
 from collections import deque
 from collections.abc import Callable, Mapping
-from datetime import datetime
+from datetime import date
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, Literal, Self, TypedDict
 
@@ -28,7 +28,7 @@ PREFETCH_MAX = 10_000
 
 class SubscribeOptions(TypedDict, total=False):
     type: Literal["shared", "exclusive", "failover", "key_shared"]
-    start: str | int | datetime
+    start: str | int | date
     """Where a new subscription starts: "earliest", "latest", an offset or a time."""
     data_type: Any
     prefetch: int
@@ -184,7 +184,7 @@ class Subscription:
                 promise.set_result(None)
 
 
-def _position(start: str | int | datetime | None) -> dict[str, int] | None:
+def _position(start: str | int | date | None) -> dict[str, int] | None:
     if start is None:
         return None
     if isinstance(start, int):

@@ -6,7 +6,7 @@ from datetime import UTC, datetime
 from functools import cached_property
 from typing import Any
 
-from ._codec import REFUSALS, decode
+from ._codec import REFUSALS, REQUEST_FAILED, decode
 from ._errors import InvalidPayload, ResultExpired, TaskFailed
 
 UNFINISHED = {"running", "parked", "retrying", "waiting", "delayed"}
@@ -61,15 +61,15 @@ class TaskInfo:
 
 
 def info_of(task: Any) -> TaskInfo:
-    result = None
-    if task.HasField("result") and task.result.content_type not in REFUSALS:
+    result, stored_error = None, _stored_error(task.result)
+    if task.HasField("result") and not stored_error:
         result = task.result.payload
         with suppress(InvalidPayload):
             result = decode(result, task.result.content_type)
     history = [Attempt(past.number, past.worker, _time(past.started), _time(past.ended), _error(past)) for past in task.history]
     copied = ("id", "subscription", "state", "detail", "worker", "attempts", "status", "root", "parent")
     info = TaskInfo(**{name: getattr(task, name) for name in copied})
-    vars(info).update(error=_error(task), result=result, history=tuple(history))
+    vars(info).update(error=stored_error or _error(task), result=result, history=tuple(history))
     return info
 
 
@@ -87,10 +87,21 @@ def result_of(task: Any, kind: Any) -> Any:
     if not task.HasField("result"):
         return None
     result = task.result
-    if result.content_type in REFUSALS:
-        reason = result.payload.decode(errors="replace")
-        raise TaskFailed(f"task {task.id} is done, but {reason}", task.id, task.state, REFUSALS[result.content_type], reason)
+    if error := _stored_error(result):
+        reason = error.message if result.content_type in REFUSALS else f"the request failed: {error.type}: {error.message}"
+        raise TaskFailed(f"task {task.id} is done, but {reason}", task.id, task.state, error.type, error.message, error.traceback)
     return decode(result.payload, result.content_type, kind)
+
+
+def _stored_error(result: Any) -> TaskError | None:
+    """Returns the error that a worker stored in place of a result."""
+    if result.content_type in REFUSALS:
+        return TaskError(REFUSALS[result.content_type], result.payload.decode(errors="replace"), "")
+    if result.content_type == REQUEST_FAILED:
+        with suppress(InvalidPayload, KeyError):
+            error: TaskError = decode(result.payload, result.content_type, dict[str, TaskError])["error"]
+            return error
+    return None
 
 
 def _error(holder: Any) -> TaskError | None:

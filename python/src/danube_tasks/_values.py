@@ -4,21 +4,23 @@ import base64
 import dataclasses
 import inspect
 import json
-from collections import abc
+from collections import Counter, OrderedDict, abc, deque
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
-from functools import lru_cache
+from functools import lru_cache, partial
 from pathlib import PurePath
 from types import NoneType, UnionType
-from typing import Annotated, Any, Literal, TypeVar, Union, get_args, get_origin, get_type_hints, is_typeddict
+from typing import Annotated, Any, Final, Literal, TypeVar, Union, get_args, get_origin, get_type_hints, is_typeddict
 from uuid import UUID
 
 from ._errors import InvalidPayload
 
+# What Pydantic writes in place of a secret.
+_MASK = "**********"
 _SCALARS = (str, int, float, bool, NoneType)
 _COLLECTIONS: dict[Any, Any] = {
-    **{kind: kind for kind in (list, tuple, set, frozenset)},
+    **{kind: kind for kind in (list, tuple, set, frozenset, deque)},
     **dict.fromkeys((abc.Sequence, abc.MutableSequence, abc.Collection, abc.Iterable), list),
     abc.Set: set,
 }
@@ -26,8 +28,12 @@ _COLLECTIONS: dict[Any, Any] = {
 
 def simplify(value: Any) -> Any:
     """Returns the JSON form of a value that `json` does not know. Nested values are left as they are."""
+    if isinstance(value, type):
+        raise TypeError(f"the class {value.__name__} cannot be sent; pass an instance")
     if hasattr(value, "model_dump"):
-        return value.model_dump(mode="json", round_trip=True, **({} if _reads_names(value.__class__) else {"by_alias": True}))
+        return _dump(value.model_dump, **({} if _reads_names(value.__class__) else {"by_alias": True}))
+    if hasattr(value, "__pydantic_serializer__"):
+        return _dump(partial(value.__pydantic_serializer__.to_python, value), by_alias=True)
     if dataclasses.is_dataclass(value):
         return {field.name: getattr(value, field.name) for field in dataclasses.fields(value)}
     if isinstance(value, date | time):
@@ -40,11 +46,30 @@ def simplify(value: Any) -> Any:
         return value.value
     if isinstance(value, bytes | bytearray):
         return base64.b64encode(value).decode()
-    if isinstance(value, abc.Set):
+    if isinstance(value, abc.Set | deque):
         return list(value)
     if isinstance(value, abc.Mapping):
         return dict(value)
     raise TypeError(f"a {type(value).__name__} cannot be sent; use JSON values, bytes, a dataclass or a Pydantic model")
+
+
+def _dump(dump: abc.Callable[..., Any], **options: bool) -> Any:
+    """Calls a Pydantic serializer, and refuses a value that would not arrive intact."""
+    try:
+        dumped = dump(mode="json", round_trip=True, **options)
+    except UnicodeDecodeError:
+        raise TypeError('a model has bytes that are not UTF-8; set its ser_json_bytes and val_json_bytes to "base64"') from None
+    if _MASK in _leaves(dumped) and any(hasattr(leaf, "get_secret_value") for leaf in _leaves(dump())):
+        raise TypeError("a model's secret would arrive as asterisks; exclude the field, or reveal it with a `field_serializer`")
+    return dumped
+
+
+def _leaves(value: Any) -> abc.Iterator[Any]:
+    if isinstance(value, (dict, list, tuple, set, frozenset, deque)):
+        for item in value.values() if isinstance(value, dict) else value:
+            yield from _leaves(item)
+    else:
+        yield value
 
 
 def plain(value: Any, keep: tuple[type, ...] = ()) -> Any:
@@ -55,6 +80,8 @@ def plain(value: Any, keep: tuple[type, ...] = ()) -> Any:
         return {key if isinstance(key, tuple) else plain(key): plain(item, keep) for key, item in value.items()}
     if isinstance(value, list | tuple):
         return [plain(item, keep) for item in value]
+    if keep and dataclasses.is_dataclass(value) and hasattr(value, "__pydantic_serializer__"):
+        return plain(value.__pydantic_serializer__.to_python(value), keep)
     return plain(value.model_dump() if keep and hasattr(value, "model_dump") else simplify(value), keep)
 
 
@@ -94,8 +121,8 @@ def _convert(value: Any, kind: Any, path: str) -> Any:
     origin, arguments = get_origin(kind) or kind, get_args(kind)
     if isinstance(kind, TypeVar):
         return value
-    if origin is Annotated:
-        return convert(value, arguments[0], path)
+    if origin is Annotated or origin is Final:
+        return convert(value, arguments[0] if arguments else Any, path)
     # A `NewType`, or an alias from a `type` statement.
     if underlying := getattr(kind, "__supertype__", None) or getattr(kind, "__value__", None):
         return convert(value, underlying, path)
@@ -107,26 +134,28 @@ def _convert(value: Any, kind: Any, path: str) -> Any:
                 return choice
         raise ValueError(f"expected one of {arguments}")
     if hasattr(kind, "model_validate"):
-        return _model(value, kind)
+        return _model(value, kind.model_validate, kind.model_validate_json, **({"by_name": True} if _reads_names(kind) else {}))
+    if validator := getattr(kind, "__pydantic_validator__", None):
+        return _model(value, validator.validate_python, validator.validate_json)
     if isinstance(value, dict):
         if dataclasses.is_dataclass(origin) or is_typeddict(origin):
             return _record(value, origin, arguments, path)
-        if origin in (dict, abc.Mapping, abc.MutableMapping):
-            keys, items = arguments or (Any, Any)
-            return {_key(key, keys, path): convert(item, items, f"{path}[{key!r}]") for key, item in value.items()}
+        if origin in (dict, abc.Mapping, abc.MutableMapping, OrderedDict, Counter):
+            keys, items = (*arguments, Any, Any)[:2]
+            entries = {_key(key, keys, path): convert(item, items, f"{path}[{key!r}]") for key, item in value.items()}
+            return origin(entries) if origin in (OrderedDict, Counter) else entries
     if isinstance(value, list) and (origin in _COLLECTIONS or hasattr(origin, "_fields")):
         return _collection(value, origin, arguments, path)
     return _scalar(value, origin)
 
 
-def _model(value: Any, model: Any) -> Any:
-    options = {"by_name": True} if _reads_names(model) else {}
+def _model(value: Any, from_python: abc.Callable[..., Any], from_json: abc.Callable[..., Any], **options: bool) -> Any:
     try:
         # A strict model accepts text for a datetime only in JSON mode.
         text = json.dumps(value)
     except TypeError:
-        return model.model_validate(value, **options)
-    return model.model_validate_json(text, **options)
+        return from_python(value, **options)
+    return from_json(text, **options)
 
 
 def _union(value: Any, choices: tuple[Any, ...], path: str) -> Any:

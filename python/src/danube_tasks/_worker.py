@@ -84,8 +84,8 @@ def worker(
 
 
 def _check_options(concurrency: int, retries: int | None, backoff: Duration | None, timeout: Duration | None) -> None:
-    if concurrency < 1:
-        raise ValueError(f"concurrency is {concurrency}; a worker runs 1 task at a time, or more")
+    if not hasattr(concurrency, "__index__") or concurrency < 1:
+        raise ValueError(f"concurrency is {concurrency!r}; a worker runs 1 task at a time, or a larger whole number")
     if retries is not None and (type(retries) is not int or not 0 <= retries < 1 << 32):
         raise ValueError(f"retries is {retries!r}; it counts redeliveries, so it is a whole number from 0")
     for name, duration in (("backoff", backoff), ("timeout", timeout)):
