@@ -102,7 +102,11 @@ impl Evacuation {
             .filter(|(_, topic)| topic.persistence().needs_object_store())
             .map(|(name, _)| view.placement_group(name))
             .collect();
-        let selected = || owned().filter(|(name, _)| groups.contains(&view.placement_group(name)));
+        let mut topics: Vec<_> =
+            owned().filter(|(name, _)| groups.contains(&view.placement_group(name))).collect();
+        // A queue stores no results while its history topic is on another broker.
+        topics.sort_by_cached_key(|(name, _)| view.placement_group(name));
+        let selected = || topics.iter().copied();
         let targets = view.choose_successors(self.node, selected().map(|(name, _)| name));
         selected()
             .zip(targets.unwrap_or_default())
@@ -113,5 +117,54 @@ impl Evacuation {
                 is_free: false,
             })
             .collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use danube_catalog::change::{
+        Command, ConfigureTopic, CreateTopic, LEVEL, RegisterBroker, UpdateQueue,
+    };
+    use danube_catalog::{BrokerAddresses, TopicOverrides, is_history_topic};
+    use danube_core::intent::Persistence;
+    use danube_core::{Delivery, TopicName, WallMs};
+
+    fn apply(view: &mut Catalog, node: u64, change: impl Into<Change>) {
+        view.apply(&Command::new(change.into(), WallMs(1)).from_node(NodeId(node))).unwrap();
+    }
+
+    #[test]
+    fn each_history_topic_moves_right_after_its_queue() {
+        let mut view = Catalog::default();
+        for node in 7..10 {
+            let [broker, admin, http, raft] = Default::default();
+            let at = BrokerAddresses { broker, admin, http, raft, proxy: None };
+            apply(&mut view, node, RegisterBroker { at, level: LEVEL, drained: false });
+        }
+        for number in 0..6 {
+            let name = TopicName::parse(&format!("/default/jobs{number}")).unwrap();
+            let create = CreateTopic {
+                name: name.clone(),
+                partitions: None,
+                intent: Some(danube_core::Intent::TaskQueue),
+                delivery: Delivery::Reliable,
+                schema_subject: None,
+                dead_letter_topic: None,
+                implicit: false,
+            };
+            apply(&mut view, 7, create);
+            let topic = view.topic(&name).unwrap().id;
+            let set = TopicOverrides {
+                persistence: Some(Persistence::Tier),
+                ..TopicOverrides::default()
+            };
+            apply(&mut view, 7, ConfigureTopic { topic: name, set, clear: Vec::new() });
+            apply(&mut view, 7, UpdateQueue::KeepHistory { topic });
+        }
+        let moves = Evacuation::new(NodeId(7)).moves(&view);
+        let names = moves.iter().map(|assign| view.topic_by_id(assign.topic).unwrap().0);
+        let order = names.filter(|name| !name.is_dead_letter()).map(is_history_topic);
+        assert_eq!(order.collect::<Vec<_>>(), [false, true].repeat(2));
     }
 }
