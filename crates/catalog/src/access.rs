@@ -177,7 +177,8 @@ pub const CALLS: &[Access] = &[
     // its own request.
     row("/danube.task.v1.Tasks/ResumeTask", Produce, Topic, Write),
     row("/danube.task.v1.Tasks/ProbeTask", Produce, Topic, Read),
-row("/danube.task.v1.Tasks/GetResults", Produce, Topic, Read),
+    row("/danube.task.v1.Tasks/GetResults", Produce, Topic, Read),
+    row("/danube.task.v1.Tasks/UnblockTask", ManageTopic, Topic, Write),
     row("/danube.task.v1.Tasks/SetSchedule", ManageTopic, Topic, Write),
     row("/danube.task.v1.Tasks/ListSchedules", ManageTopic, Topic, Read),
     row("/danube.Discovery/TopicLookup", Lookup, Topic, Read),

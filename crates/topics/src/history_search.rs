@@ -43,6 +43,8 @@ pub struct HistorySearch {
     /// The tasks that did not fit.
     omitted: BTreeSet<TaskKey>,
     bytes: usize,
+    /// Whether the events that are no longer kept may include results.
+    pub has_expired_results: bool,
 }
 
 impl HistorySearch {
@@ -53,6 +55,7 @@ impl HistorySearch {
             found: BTreeMap::new(),
             omitted: BTreeSet::new(),
             bytes: 0,
+            has_expired_results: false,
         }
     }
 

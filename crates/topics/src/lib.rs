@@ -9,6 +9,7 @@
 pub mod cluster_hooks;
 pub mod history_search;
 pub mod reconcile;
+mod results_mark;
 pub mod scan;
 mod sync;
 pub mod topic;

@@ -292,6 +292,7 @@ resources! {
     task::CancelTasksRequest: |req, _| topic(&req.topic);
     task::CreateQueueRequest: |req, _| topic(&req.topic);
     task::ParkTaskRequest: |req, _| task_topic(&req.task);
+    task::UnblockTaskRequest: |req, _| task_topic(&req.task);
     task::ResumeTaskRequest: |req, _| task_topic(&req.task);
     task::ProbeTaskRequest: |req, _| topic(&req.topic);
     task::GetResultsRequest: |req, _| topic(&req.topic);

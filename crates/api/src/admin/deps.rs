@@ -22,7 +22,7 @@ use danube_store::Store;
 use parking_lot::Mutex;
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::Arc;
-use tokio::sync::Semaphore;
+use tokio::sync::{Notify, Semaphore};
 
 /// The handles and settings that the handlers of the admin services share.
 pub struct AdminDeps {
@@ -55,6 +55,7 @@ pub struct AdminDeps {
 pub struct AdminState {
     /// Dead-letter topics of which a batch is being replayed.
     pub(super) replaying: Mutex<HashSet<TopicId>>,
+    pub(super) replay_ended: Notify,
     /// Allows one manifest to be applied at a time.
     pub(super) applying: Semaphore,
     /// Cache of the publish times of the oldest unacknowledged messages, for overviews.
@@ -67,6 +68,7 @@ impl Default for AdminState {
     fn default() -> AdminState {
         AdminState {
             replaying: Mutex::default(),
+            replay_ended: Notify::new(),
             applying: Semaphore::new(1),
             ages: Mutex::default(),
             deleted_with_source: Mutex::default(),

@@ -33,6 +33,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
+use tokio::time::{Instant, timeout_at};
 
 /// Maximum number of dead letters in one replay batch.
 const BATCH_LEN_MAX: u32 = 100;
@@ -42,6 +43,8 @@ const BATCH_BYTES_MAX: usize = 8 << 20;
 const SCAN_LEN_MAX: u64 = 10_000;
 /// Longest wait for the caller's publish quota, in milliseconds.
 const QUOTA_WAIT_MS_MAX: u64 = 2_000;
+/// How long the replay of a single dead letter waits for other replays of its topic.
+const GUARD_TIMEOUT: Duration = Duration::from_secs(3);
 /// Limits of one log read while scanning dead letters.
 const SCAN_READ_LIMIT: ReadLimit = ReadLimit { records_max: 256, bytes_max: 1 << 20 };
 /// The reserved subscription whose progress records which dead letters have been replayed.
@@ -71,11 +74,28 @@ impl ReplayGuard {
         }
         Ok(ReplayGuard { deps: Arc::clone(deps), topic })
     }
+
+    /// Like [`Self::acquire`], but first waits for the replays in progress.
+    async fn wait(
+        deps: &Arc<AdminDeps>,
+        name: &TopicName,
+        topic: TopicId,
+    ) -> Result<ReplayGuard, Fault> {
+        let deadline = Instant::now() + GUARD_TIMEOUT;
+        loop {
+            let ended = deps.state.replay_ended.notified();
+            let acquired = ReplayGuard::acquire(deps, name, topic);
+            if acquired.is_ok() || timeout_at(deadline, ended).await.is_err() {
+                return acquired;
+            }
+        }
+    }
 }
 
 impl Drop for ReplayGuard {
     fn drop(&mut self) {
         self.deps.state.replaying.lock().remove(&self.topic);
+        self.deps.state.replay_ended.notify_waiters();
     }
 }
 
@@ -180,6 +200,8 @@ struct ReplayPlan {
 struct SingleDeadLetter {
     offset: Offset,
     payload: Option<Bytes>,
+    /// Whether to skip the dead letter if it was already replayed.
+    once: bool,
 }
 
 impl ReplayPlan {
@@ -237,7 +259,11 @@ impl ReplayPlan {
         Ok(ReplayPlan {
             caller,
             discard: request.discard,
-            only: request.offset.map(|offset| SingleDeadLetter { offset: Offset(offset), payload }),
+            only: request.offset.map(|offset| SingleDeadLetter {
+                offset: Offset(offset),
+                payload,
+                once: request.once,
+            }),
             id: topic.id,
             sync: topic.wal_sync_mode(),
             log: deps.topics.log_of(&dlq, topic)?,
@@ -258,6 +284,9 @@ impl ReplayPlan {
     async fn run(self, deps: Arc<AdminDeps>) -> Result<control::ReplayDeadLettersResponse, Fault> {
         let _guard = match self.dry_run {
             true => None,
+            false if self.only.is_some() => {
+                Some(ReplayGuard::wait(&deps, &self.dlq, self.id).await?)
+            }
             false => Some(ReplayGuard::acquire(&deps, &self.dlq, self.id)?),
         };
         if self.close {
@@ -265,6 +294,15 @@ impl ReplayPlan {
             return Ok(control::ReplayDeadLettersResponse::default());
         }
         let mut batch = match &self.only {
+            Some(only)
+                if only.once
+                    && self.log.subscription(REPLAY, Offset(0)).is_finished(only.offset) =>
+            {
+                return Ok(control::ReplayDeadLettersResponse {
+                    replayed_before: 1,
+                    ..Default::default()
+                });
+            }
             Some(only) => self.read_single(&deps, only.offset).await?,
             None => {
                 let (done, end) = self.begin().await?;

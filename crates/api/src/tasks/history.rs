@@ -46,6 +46,8 @@ pub(super) async fn rows(
             key(&task).map_or_else(|| Some(TaskHistory::default()), |key| search.take(key))?;
         let subscription =
             task.subscription.as_ref().and_then(|name| topic.subscriptions.get(name));
+        // The expiry of mere failures says nothing about a task that was acked.
+        history.is_truncated &= search.has_expired_results || !task.status.is_acked;
         // A task that was purged, skipped or lost must not look like one that returned nothing.
         history.is_truncated |= subscription
             .is_some_and(|record| task.offset < record.start.max(purged))

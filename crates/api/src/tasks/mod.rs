@@ -39,6 +39,7 @@ impl Tasks for TaskService {
     unary!("Tasks", cancel_tasks, cancel::call, proto::CancelTasksRequest => proto::CancelTasksResponse);
     unary!("Tasks", park_task, park::park, proto::ParkTaskRequest => proto::Changed);
     unary!("Tasks", resume_task, park::resume, proto::ResumeTaskRequest => proto::Changed);
+    unary!("Tasks", unblock_task, park::unblock, proto::UnblockTaskRequest => proto::Changed);
     unary!("Tasks", probe_task, probe::call, proto::ProbeTaskRequest => proto::ProbeTaskResponse);
     unary_with_caller!("Tasks", set_schedule, schedule::set, proto::SetScheduleRequest => proto::SetScheduleResponse);
     unary!("Tasks", list_schedules, schedule::list, proto::ListSchedulesRequest => proto::ListSchedulesResponse);

@@ -1,4 +1,4 @@
-//! Parks a task until it receives human input, and resumes it.
+//! Parks a task until it receives human input, and lets a parked or blocked task run again.
 
 use super::list::check_exists;
 use crate::tasks::deps::TaskDeps;
@@ -29,6 +29,15 @@ pub(super) async fn resume(
 ) -> Result<proto::Changed, Fault> {
     let disposition = ClientDisposition::Resume(request.answer.into());
     apply_disposition(deps, (&request.task, &request.subscription), disposition, "is not parked")
+        .await
+}
+
+pub(super) async fn unblock(
+    deps: &TaskDeps,
+    request: proto::UnblockTaskRequest,
+) -> Result<proto::Changed, Fault> {
+    let disposition = ClientDisposition::Unblock;
+    apply_disposition(deps, (&request.task, &request.subscription), disposition, "is not blocked")
         .await
 }
 

@@ -89,7 +89,7 @@ fn is_selected(topic: &Topic, named: Option<&SubscriptionName>, task: &Inspected
 fn has_outcome(name: &TopicName, topic: &Topic, task: &InspectedTask) -> bool {
     let policy = task.subscription.as_ref().and_then(|name| topic.failure_policy(name));
     match task.status.phase {
-        TaskPhase::Finished(_) => true,
+        TaskPhase::Finished(_) | TaskPhase::Exhausted => true,
         // Otherwise the task is about to become a dead letter.
         TaskPhase::Blocked => {
             policy.is_none_or(|policy| policy.poison_policy == PoisonPolicy::Block)

@@ -32,18 +32,22 @@ pub(super) fn with_state(
     message: proto::Task,
     inspected: InspectedTask,
 ) -> proto::Task {
-    let TaskDeliveryStatus { phase, attempts, failure, saved } = inspected.status;
+    let TaskDeliveryStatus { phase, attempts, failure, saved, .. } = inspected.status;
     let id = TaskId { topic: topic.clone(), offset: inspected.offset }.to_string();
     let (published, due, never) = (WallMs(message.published), WallMs(message.until), WallMs(0));
     let failed = failure.map(|why| format!("failed: {why}")).unwrap_or_default();
     let waiting = |what: String| ("waiting", format!("for {what}"), published, never);
     let ended = |state| (state, String::new(), never, never);
+    let is_retried = phase == TaskPhase::Finished(Some(EndReason::Replayed));
     let (state, detail, since, until) =
         match (phase, cancelled.get(&message.root).or(cancelled.get(&id))) {
             (TaskPhase::Finished(None), _) => ended("done"),
             (TaskPhase::Finished(Some(EndReason::Duplicate)), _) => ended("duplicate"),
             (TaskPhase::Finished(Some(EndReason::DeadLettered)), _) => ended("dead_lettered"),
             (TaskPhase::Finished(Some(EndReason::Dropped)), _) => ended("dropped"),
+            (TaskPhase::Finished(Some(EndReason::Replayed)), _) => {
+                ("dead_lettered", "retried as a new task".to_owned(), never, never)
+            }
             // A tombstone also cancels tasks that no subscription has read yet.
             (_, Some(tombstone)) => ("cancelled", tombstone.reason.clone(), tombstone.at, never),
             (TaskPhase::Finished(Some(EndReason::Cancelled)), _) => ended("cancelled"),
@@ -56,7 +60,7 @@ pub(super) fn with_state(
             (TaskPhase::Parked(value), _) => {
                 ("parked", value.reason.to_string(), value.since, value.until.unwrap_or(never))
             }
-            (TaskPhase::Blocked, _) => ("blocked", failed, never, never),
+            (TaskPhase::Blocked | TaskPhase::Exhausted, _) => ("blocked", failed, never, never),
             (TaskPhase::Retrying(at), _) => ("retrying", failed, never, at),
             (TaskPhase::Limited(limit), _) => waiting(limit.to_string()),
             (TaskPhase::Following(offset), _) => {
@@ -77,6 +81,7 @@ pub(super) fn with_state(
         status: saved.status.to_string(),
         reported: saved.reported.0,
         checkpoint_bytes: saved.checkpoint.len() as u32,
+        is_retried,
         ..message
     }
 }

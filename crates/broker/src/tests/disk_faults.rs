@@ -36,6 +36,9 @@ use tonic::{Code, Request, Status};
 #[derive(Clone, Default)]
 struct FaultyDisk {
     fails_writes: Arc<AtomicBool>,
+    /// Writes that contain this text fail, and notify `rejected`.
+    rejected_text: Arc<parking_lot::Mutex<Option<&'static str>>>,
+    rejected: Arc<Notify>,
     /// Writes block while this lock is held.
     stall: Arc<parking_lot::Mutex<()>>,
     /// If set, only writes of dead letters block, and each one notifies this before it blocks.
@@ -93,10 +96,14 @@ impl DiskFile for FaultyFile {
     }
 
     fn write_at(&self, at: u64, slices: &mut [IoSlice<'_>]) -> io::Result<()> {
-        let mark = header::POISON_POLICY.as_bytes();
-        let is_dead_letter =
-            || slices.iter().any(|bytes| bytes.windows(mark.len()).any(|bytes| bytes == mark));
-        if self.disk.dead_letter_write.get().is_none_or(|_| is_dead_letter()) {
+        let contains = |text: &str| {
+            slices.iter().any(|bytes| bytes.windows(text.len()).any(|part| part == text.as_bytes()))
+        };
+        if self.disk.rejected_text.lock().is_some_and(contains) {
+            self.disk.rejected.notify_one();
+            return Err(io::Error::from_raw_os_error(28));
+        }
+        if self.disk.dead_letter_write.get().is_none_or(|_| contains(header::POISON_POLICY)) {
             self.disk.dead_letter_write.get().into_iter().for_each(Notify::notify_one);
             drop(self.disk.stall.lock());
         }

@@ -683,3 +683,36 @@ async fn a_message_is_delivered_with_its_attributes_key_and_producer_name() {
     assert_eq!(found, Some(proto::Message { producer_name: "p".to_owned(), ..sent }));
     fixture.broker.stop().await.expect("stops");
 }
+
+#[tokio::test]
+async fn an_oversized_result_fails_its_task_and_no_other() {
+    use danube_core::task::RESULT_LEN_MAX;
+    use danube_wire::proto::task::{GetResultsRequest, tasks_client::TasksClient};
+
+    let fixture = Fixture::open().await;
+    fixture.publisher().await.publish_texts(1, &["fits", "too large"]).await;
+    let mut consumer = fixture.consumer("c", 10).await;
+    consumer.take(2).await;
+    let result = |len| proto::TaskResult { payload: vec![0; len], ..Default::default() };
+    let results = [(0, result(RESULT_LEN_MAX)), (1, result(RESULT_LEN_MAX + 1))].into();
+    let settle = proto::Settle {
+        queue: 1,
+        id: 1,
+        acks: vec![range(0, 2, 1)],
+        results,
+        ..Default::default()
+    };
+    assert_eq!(consumer.settle(settle).await.failure, "");
+
+    let url = format!("http://{}", fixture.broker.addresses().broker);
+    let mut client = TasksClient::new(Connector::default().connect(&url).await.expect("connects"));
+    let request =
+        GetResultsRequest { topic: TOPIC.into(), offsets: vec![0, 1], ..Default::default() };
+    let tasks = client.get_results(request).await.expect("found").into_inner().tasks;
+    let lens = tasks.iter().map(|task| task.result.as_ref().map(|result| result.payload.len()));
+    assert_eq!(lens.collect::<Vec<_>>(), [Some(RESULT_LEN_MAX), None]);
+    let error = tasks[1].error.as_ref().expect("an error");
+    assert_eq!((error.r#type.as_str(), error.is_permanent), ("ResultTooLarge", true));
+    assert!(error.message.contains("1048577 bytes, and at most 1048576"), "{error:?}");
+    fixture.broker.stop().await.expect("stops");
+}

@@ -157,6 +157,10 @@ pub enum EngineEvent {
         /// later deliveries.
         answer: Arc<[u8]>,
     },
+    /// A blocked message is to be delivered again, from its first attempt.
+    Unblocked { offset: Offset },
+    /// The dead letter of a message was published to the topic again.
+    Replayed { offset: Offset },
     /// A task and all its descendants (its task tree) were cancelled. The engine cancels those that
     /// it has already read; the broker must set `is_cancelled` on those that it reads later.
     Cancelled {

@@ -366,6 +366,8 @@ impl DeliveryEngine {
                 return self.on_parked(now, offset, attempt, *park, out);
             }
             EngineEvent::Resumed { offset, answer } => return self.on_resumed(offset, answer, out),
+            EngineEvent::Unblocked { offset } => return self.on_unblocked(offset, out),
+            EngineEvent::Replayed { offset } => self.on_replayed(offset, out),
             EngineEvent::Cancelled { root, offset } => self.on_cancelled(&root, offset, out),
             EngineEvent::Reorders => self.on_reorders(out),
             EngineEvent::UsesLeases => self.on_uses_leases(now, out),

@@ -3,7 +3,8 @@
 //! Invariant: the cursor passes a dead-lettered message only after its copy is durable. A failed
 //! copy is retried with exponential backoff.
 
-use super::records::EndReason;
+use super::event::EventOutcome;
+use super::records::{EndReason, TaskStep};
 use super::slot::{SlotId, SlotState};
 use super::{DeliveryEngine, DeliveryNotice, EngineEffect, ProgressStep};
 use crate::ids::{Offset, Tick};
@@ -57,6 +58,30 @@ impl DeliveryEngine {
             self.set_recorded_block(offset, true, out);
             self.transition(id, SlotState::Blocked { since: now });
             out.push(EngineEffect::Note(DeliveryNotice::Blocked(offset)));
+        }
+    }
+
+    pub(super) fn on_unblocked(
+        &mut self,
+        offset: Offset,
+        out: &mut Vec<EngineEffect>,
+    ) -> EventOutcome {
+        if !self.is_stuck(offset) {
+            return EventOutcome::Stale;
+        }
+        self.record(ProgressStep::Delivered { offset, attempt: 0 }, out);
+        // Attempt numbers repeat, so a late reply to an earlier lease must not match a new one.
+        self.lease_epoch = self.lease_epoch.wrapping_add(1);
+        if let Some(id) = self.slots.find(offset) {
+            self.slots.get_mut(id).attempts = 0;
+            self.transition(id, SlotState::Ready);
+        }
+        EventOutcome::Applied
+    }
+
+    pub(super) fn on_replayed(&mut self, offset: Offset, out: &mut Vec<EngineEffect>) {
+        if self.progress.tasks().end_reasons.get(&offset) == Some(&EndReason::DeadLettered) {
+            self.record(TaskStep::Ended(offset, EndReason::Replayed).into(), out);
         }
     }
 

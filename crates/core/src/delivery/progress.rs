@@ -208,6 +208,7 @@ impl Progress {
             }
             ProgressStep::Delivered { offset, attempt: 0 } => {
                 self.attempts.remove(offset);
+                self.tasks.rejected.remove(offset);
             }
             ProgressStep::Delivered { offset, attempt } => {
                 if !self.is_finished(*offset) {

@@ -101,6 +101,8 @@ pub enum EndReason {
     DeadLettered,
     /// The message exhausted its redeliveries and was discarded by the `drop` policy.
     Dropped,
+    /// The message was dead-lettered, and its dead letter was published to the topic again.
+    Replayed,
 }
 
 impl EndReason {
@@ -109,7 +111,7 @@ impl EndReason {
         match self {
             EndReason::Cancelled => "cancelled",
             EndReason::Duplicate => "duplicate",
-            EndReason::DeadLettered => "dead_lettered",
+            EndReason::DeadLettered | EndReason::Replayed => "dead_lettered",
             EndReason::Dropped => "dropped",
         }
     }
@@ -185,6 +187,13 @@ impl TaskRecords {
             self.end_reasons.iter().map(|(offset, value)| TaskStep::Ended(*offset, *value));
         let rejected = self.rejected.keys().copied().map(TaskStep::Rejected);
         leases.chain(saved).chain(keys).chain(end_reasons).chain(rejected)
+    }
+
+    /// Returns whether the finished task at `offset` has no end reason, and none was forgotten.
+    pub(super) fn is_acked(&self, offset: Offset) -> bool {
+        let reasons = &self.end_reasons;
+        !reasons.contains_key(&offset)
+            && (reasons.len() < END_REASONS_MAX || reasons.range(..offset).next().is_some())
     }
 
     /// Returns since when, until when and why the task at `offset` is parked (suspended), or `None`

@@ -20,6 +20,8 @@ pub struct TaskDeliveryStatus {
     pub failure: Option<String>,
     /// The task's checkpoint, status text and park state.
     pub saved: SavedTaskState,
+    /// Whether the task is known to have been acked, unless a seek or a purge skipped it.
+    pub is_acked: bool,
 }
 
 /// The lifecycle phase of a task in one subscription.
@@ -45,6 +47,9 @@ pub enum TaskPhase {
     Parked(ParkState),
     /// The task has exhausted its redeliveries, and is blocked or being dead-lettered.
     Blocked,
+    /// The task has exhausted its redeliveries, and a restart or a move came before its poison policy.
+    /// That is applied once a consumer connects.
+    Exhausted,
     /// The task has ended, for the given reason. `None` means that it was acknowledged, or that the
     /// reason is no longer on record.
     Finished(Option<EndReason>),
@@ -62,8 +67,17 @@ impl DeliveryEngine {
                 .or(failed.map(|attempts| attempts.count))
                 .unwrap_or(0),
             failure: failed.map(|entry| entry.reason.clone()).filter(|reason| !reason.is_empty()),
+            is_acked: self.progress.is_finished(offset) && self.progress.tasks().is_acked(offset),
             saved: self.progress.tasks().saved.get(&offset).cloned().unwrap_or_default(),
         }
+    }
+
+    /// Returns whether a task is blocked or [exhausted](TaskPhase::Exhausted).
+    pub(super) fn is_stuck(&self, offset: Offset) -> bool {
+        self.progress.attempts(offset).is_some_and(|attempts| {
+            let is_unread = !self.members.any_open() && self.slots.find(offset).is_none();
+            attempts.blocked || (is_unread && self.is_exhausted(offset, attempts.count))
+        })
     }
 
     fn phase(&self, now: Tick, offset: Offset) -> TaskPhase {
@@ -75,6 +89,9 @@ impl DeliveryEngine {
         }
         if self.progress.attempts(offset).is_some_and(|entry| entry.blocked) {
             return TaskPhase::Blocked;
+        }
+        if self.is_stuck(offset) {
+            return TaskPhase::Exhausted;
         }
         let Some(id) = self.slots.find(offset) else {
             let predecessor =
@@ -101,6 +118,7 @@ impl DeliveryEngine {
 
     /// Returns the offsets of the latest `len_max` tasks in `state`, which is `blocked` or a finished
     /// state. Offsets below `start` and those in gaps of the log are not tasks of this subscription.
+    /// A replayed task is left out, because its copy has taken its place.
     pub fn latest_in(
         &self,
         state: &str,
@@ -110,11 +128,14 @@ impl DeliveryEngine {
     ) -> Vec<Offset> {
         let (progress, reasons) = (&self.progress, &self.progress.tasks().end_reasons);
         if state == "blocked" {
-            let blocked = progress.failures().rev().filter(|(_, attempts)| attempts.blocked);
+            let blocked = progress.failures().rev().filter(|(offset, _)| self.is_stuck(*offset));
             return blocked.map(|(offset, _)| offset).take(len_max).collect();
         }
         if state != "done" {
-            let matching = reasons.iter().rev().filter(|(_, reason)| reason.state() == state);
+            let matching = reasons
+                .iter()
+                .rev()
+                .filter(|(_, reason)| reason.state() == state && **reason != EndReason::Replayed);
             return matching.map(|(offset, _)| *offset).take(len_max).collect();
         }
         let before = |end: &Offset| {

@@ -315,3 +315,23 @@ async fn a_branch_is_restored_and_topics_inherit_the_default_persistence() {
         assert!(again.contains("two") && !again.contains("three"), "{again}");
     });
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn results_and_errors_are_restored_with_their_queue() {
+    let (dir, url) = shared();
+    let (mut node, client) = crate::tasks::start().await;
+    use_shared_storage(&node, dir.path());
+    ctl_ok(&node, &["topics", "create", "jobs", "--intent", "task_queue", "--persistence", "tier"]);
+    let mut finished = Vec::new();
+    for _ in 0..2 {
+        wait_until_shipped(&node);
+        finished.push(crate::tasks::results::Finished::run(&client).await);
+        node.kill();
+        let lost = tempfile::tempdir().expect("a directory");
+        node.lose_machine(&lost.path().join("data"), &restore_flags(&url));
+        node.restart();
+        for tasks in &finished {
+            tasks.check(&client).await;
+        }
+    }
+}

@@ -15,7 +15,7 @@ mod tree;
 mod unschedule;
 
 pub use cancel::Cancel;
-pub use danube_core::task::{FAILED_STATES, STATES, has_ended};
+pub use danube_core::task::{FAILED_STATES, RESULT_TOO_LARGE, STATES, has_ended};
 pub use get::Get;
 pub use list::List;
 pub use park::Park;
@@ -111,6 +111,8 @@ pub struct Task {
     depth: usize,
     /// The error of the last failed attempt, unless the task is done.
     error: Option<TaskError>,
+    /// Whether its dead letter was submitted again.
+    is_retried: bool,
 }
 
 impl From<wire::Task> for Task {
@@ -133,6 +135,7 @@ impl From<wire::Task> for Task {
             priority: text(task.priority),
             published: at(task.published),
             depth: 0,
+            is_retried: task.is_retried,
             error: task.error.map(TaskError::from),
         }
     }

@@ -1,4 +1,4 @@
-//! `tasks retry`: replays the dead letter of one task.
+//! `tasks retry`: unblocks one task, or replays its dead letter.
 
 use super::{TaskArg, find_one};
 use crate::channel::{self, call};
@@ -10,7 +10,7 @@ use danube_core::task::TaskId;
 use danube_wire::proto::control::{
     DescribeTopicRequest, PeekMessagesRequest, ReplayDeadLettersRequest, ReplayDeadLettersResponse,
 };
-use danube_wire::proto::task::Task;
+use danube_wire::proto::task::{Task, UnblockTaskRequest};
 use danube_wire::record::header::{ORIGINAL_TOPIC, ORIGINAL_TOPIC_OFFSET, REPLAYED_AS};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -18,7 +18,7 @@ use serde::Serialize;
 /// Number of messages among which the copy of a task is sought.
 const SEARCHED_MESSAGES: u32 = 1_000;
 
-/// Submit a dead-lettered task again; the copy is a new task with its own ID
+/// Run a failed task again: a blocked one under its ID, a dead-lettered one as a new task
 #[derive(Debug, clap::Args)]
 pub struct Retry {
     #[command(flatten)]
@@ -39,7 +39,7 @@ pub struct Retried {
     subscription: String,
     /// The topic that received the copy.
     topic: String,
-    /// The ID of the copy; null if it was not found among the latest messages.
+    /// The ID under which it runs again; null if the copy was not found among the latest messages.
     new_task: Option<String>,
 }
 
@@ -58,29 +58,23 @@ impl Operation for Retry {
         tasks.retain(|task| {
             self.subscription.as_ref().is_none_or(|name| *name == task.subscription)
         });
+        if let Some(task) = tasks.iter().find(|task| task.state == "blocked") {
+            return unblock(session, &id, task).await;
+        }
         // A dead letter can outlive the record of its task's failure, which then reads as `done`.
         for task in
             tasks.iter().filter(|task| matches!(task.state.as_str(), "dead_lettered" | "done"))
         {
             let request = dead_letters_of(&id, task);
             let Some(offset) = find_dead_letter(session, &id, &request).await? else { continue };
-            if !self.again {
-                let pending = ReplayDeadLettersRequest {
-                    dry_run: true,
-                    from: Some(offset),
-                    end: Some(offset + 1),
-                    ..request.clone()
-                };
-                if replay(session, &id, pending).await?.letters.is_empty() {
-                    return Err(refusal(&id, "it was already retried or discarded")
-                        .help("use --again to submit another copy"));
-                }
-            }
             let end = next_offset(session, &id).await?;
-            let request = ReplayDeadLettersRequest { offset: Some(offset), ..request };
-            if let Some(why) =
-                replay(session, &id, request).await?.letters.pop().and_then(|letter| letter.error)
-            {
+            let request =
+                ReplayDeadLettersRequest { offset: Some(offset), once: !self.again, ..request };
+            let Some(letter) = replay(session, &id, request).await?.letters.pop() else {
+                return Err(refusal(&id, "it was already retried or discarded")
+                    .help("use --again to submit another copy"));
+            };
+            if let Some(why) = letter.error {
                 return Err(refusal(&id, &why));
             }
             return Ok(Retried {
@@ -93,11 +87,23 @@ impl Operation for Retry {
         Err(match tasks.first().map(|task| task.state.as_str()) {
             None => refusal(&id, "its topic has no such subscription"),
             Some("dead_lettered") => refusal(&id, "its dead letter is no longer kept"),
-            Some("blocked") => refusal(&id, "it is blocked and has no dead letter")
-                .help(format!("see danube ctl topics why {}", id.topic.base())),
             Some(state) => refusal(&id, &format!("it is {state} and has no dead letter")),
         })
     }
+}
+
+async fn unblock(session: &Session, id: &TaskId, task: &Task) -> Result<Retried, OpError> {
+    let request =
+        UnblockTaskRequest { task: id.to_string(), subscription: task.subscription.clone() };
+    let response = call(session.tasks().await?.unblock_task(request)).await;
+    response
+        .map_err(|status| channel::error(&format!("task `{id}` cannot be retried"), &status))?;
+    Ok(Retried {
+        task: id.to_string(),
+        subscription: task.subscription.clone(),
+        topic: id.topic.to_string(),
+        new_task: Some(id.to_string()),
+    })
 }
 
 fn dead_letters_of(id: &TaskId, task: &Task) -> ReplayDeadLettersRequest {
@@ -186,6 +192,9 @@ fn refusal(id: &TaskId, why: &str) -> OpError {
 
 impl Output for Retried {
     fn text(&self) -> String {
-        format!("retried {} as {}", self.task, self.new_task.as_deref().unwrap_or("a new task"))
+        match self.new_task.as_deref() {
+            Some(same) if same == self.task => format!("retried {same}"),
+            copy => format!("retried {} as {}", self.task, copy.unwrap_or("a new task")),
+        }
     }
 }

@@ -15,8 +15,13 @@ const KEYED: u8 = 8;
 const ENDED: u8 = 9;
 const REJECTED: u8 = 10;
 /// The final outcomes of a task, indexed by their stored code.
-const ENDINGS: [EndReason; 4] =
-    [EndReason::Cancelled, EndReason::Duplicate, EndReason::DeadLettered, EndReason::Dropped];
+const ENDINGS: [EndReason; 5] = [
+    EndReason::Cancelled,
+    EndReason::Duplicate,
+    EndReason::DeadLettered,
+    EndReason::Dropped,
+    EndReason::Replayed,
+];
 
 pub(super) fn encode(step: &TaskStep, out: &mut Vec<u8>) {
     match step {

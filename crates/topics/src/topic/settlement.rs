@@ -60,6 +60,10 @@ pub enum ClientDisposition {
     Park(Box<ParkOptions>),
     /// Resumes a parked task with this response payload.
     Resume(Arc<[u8]>),
+    /// Delivers a blocked task again, from its first attempt.
+    Unblock,
+    /// Records that the task's dead letter was replayed.
+    MarkReplayed,
     /// Signals that the worker has listed every task that it still holds. Applies to no particular
     /// message.
     Reclaim(ConsumerId),
@@ -150,6 +154,8 @@ impl ClientSettlement {
             ClientDisposition::Resume(answer) => {
                 EngineEvent::Resumed { offset, answer: Arc::clone(answer) }
             }
+            ClientDisposition::Unblock => EngineEvent::Unblocked { offset },
+            ClientDisposition::MarkReplayed => EngineEvent::Replayed { offset },
             ClientDisposition::Reclaim(consumer) => {
                 EngineEvent::LeasesReclaimed { consumer: *consumer }
             }

@@ -5,15 +5,16 @@
 //! written.
 
 use super::Topics;
-use crate::topic::TopicHandle;
-use crate::topic::check_target;
+use crate::topic::{ClientDisposition, ClientSettlement, TopicHandle, check_target};
 use bytes::Bytes;
 use danube_broker_registry::TaggedPayload;
+use danube_catalog::RESULTS_LEVEL;
 use danube_catalog::settings::Limit;
 use danube_core::name::ProducerName;
-use danube_core::{Fault, ProducerId, TopicId};
+use danube_core::task::TaskId;
+use danube_core::{Fault, ProducerId, SubscriptionName, TopicId};
 use danube_wire::peer::Copies;
-use danube_wire::record::Record;
+use danube_wire::record::{Record, header};
 
 /// Checks a payload that is new to the topic against its schema and size limit.
 fn check(handle: &TopicHandle, record: &Record) -> Result<(), Fault> {
@@ -29,6 +30,38 @@ fn check(handle: &TopicHandle, record: &Record) -> Result<(), Fault> {
         )));
     }
     Ok(())
+}
+
+/// Returns the failed task that a replayed dead letter stands for, and its subscription.
+fn replayed_task(stored: &Bytes) -> Option<(TaskId, SubscriptionName)> {
+    let record = Record::parse(Bytes::clone(stored)).ok()?;
+    let subscription =
+        SubscriptionName::parse(record.attribute(header::REPLAYED_SUBSCRIPTION)?).ok()?;
+    let task = match record.attribute(header::REPLAYED_AS) {
+        Some(task) => task.to_owned(),
+        None => format!(
+            "{}@{}",
+            record.attribute(header::ORIGINAL_TOPIC)?,
+            record.attribute(header::ORIGINAL_TOPIC_OFFSET)?
+        ),
+    };
+    Some((task.parse().ok()?, subscription))
+}
+
+/// Takes the tasks that `records` replay off the topic's list of failed tasks. An error is only
+/// logged, because the caller would publish the records again.
+async fn mark_replayed(handle: &TopicHandle, records: &[Bytes]) {
+    for stored in records {
+        if let Some((task, subscription)) = replayed_task(stored)
+            && task.topic == handle.identity().name
+            && task.offset.0 < u64::MAX
+        {
+            let mark = ClientSettlement::of(task.offset, ClientDisposition::MarkReplayed);
+            if let Err(fault) = handle.change_task(Some(subscription), mark).await {
+                tracing::warn!(%task, %fault, "cannot record a retry; the task may stay listed as failed");
+            }
+        }
+    }
 }
 
 impl Topics {
@@ -69,6 +102,10 @@ impl Topics {
         }
         let Some(name) = copies.producer else { return handle.append_copies(copies).await };
         let (producer, name) = (ProducerId::derive(id, &name), ProducerName::parse(&name)?);
-        handle.publish(producer, name, &copies.records).await.map(drop)
+        handle.publish(producer, name, &copies.records).await?;
+        if self.deps.catalog.view().accepts_level(RESULTS_LEVEL) {
+            mark_replayed(&handle, &copies.records).await;
+        }
+        Ok(())
     }
 }

@@ -2,12 +2,13 @@
 
 use super::Topics;
 use crate::history_search::HistorySearch;
+use crate::results_mark::ResultsMark;
 use crate::scan;
 use danube_broker_telemetry::Clock;
 use danube_catalog::change::{AssignTopic, UpdateQueue};
 use danube_catalog::history_topic;
 use danube_core::task::history_index::HistoryIndex;
-use danube_core::{Epoch, Fault, Offset, TopicId};
+use danube_core::{Epoch, Fault, Offset, TopicId, WallMs};
 use danube_store::{ReadLimit, TopicLog};
 use danube_wire::task_event::StoredEvent;
 use parking_lot::Mutex;
@@ -125,8 +126,13 @@ impl Topics {
                 }
             };
         }
-        if log.bounds().start > Offset(0) {
+        let first_record = log.bounds().start;
+        if first_record > Offset(0) {
             search.expire_rest();
+        }
+        if let Some((name, queue)) = view.topic_by_id(queue) {
+            search.has_expired_results = ResultsMark::read(&self.log_of(name, queue)?)
+                .is_some_and(|mark| mark.has_expired(WallMs(kept_from), first_record));
         }
         Ok(())
     }

@@ -8,6 +8,7 @@
 //! time fires twice, even after a crash or failover.
 
 use super::Topics;
+use crate::results_mark::ResultsMark;
 use crate::topic::{FeatureMark, TopicHandle, task_keys};
 use bytes::Bytes;
 use danube_broker_access::SecurityOptions;
@@ -117,7 +118,9 @@ async fn fire(
         .collect();
     let (now, fired) = (Clock::wall(), task_keys(&topics.deps.store.topic(id, topic.epoch)));
     let removed = fired.keys().filter(|key| {
-        !FeatureMark::ALL.map(FeatureMark::key).contains(key) && !schedules.contains_key(key)
+        !FeatureMark::ALL.map(FeatureMark::key).contains(key)
+            && **key != ResultsMark::KEY
+            && !schedules.contains_key(key)
     });
     let mut progress: Vec<_> = removed.map(|key| last_fired_record(*key, None)).collect();
     let (mut due, logged) = (Vec::new(), std::mem::take(suspended));

@@ -3,11 +3,15 @@
 use super::*;
 use danube_broker_topics::history_search::{Detail, HistorySearch};
 use danube_broker_topics::topic::{ClientDisposition, ClientSettlement, TaskSelector};
-use danube_core::delivery::AttemptId;
+use danube_core::delivery::records::EndReason;
+use danube_core::delivery::{AttemptId, TaskPhase};
+use danube_core::ownership::DrainReason;
 use danube_core::{ConsumerId, Epoch, Fault, Offset, SubscriptionId, TopicId};
-use danube_wire::proto::stream::TaskResult;
+use danube_wire::proto::stream::{TaskError, TaskResult};
 
 const JOBS: &str = "/default/jobs";
+const DEAD_LETTERS: &str = "/default/jobs-dlq";
+const TRACEBACK: &str = "line 7 of the handler";
 
 /// Returns a task's result. Some are so large that a block of the history takes several reads.
 fn result_of(offset: u64) -> Vec<u8> {
@@ -18,7 +22,12 @@ impl Fixture {
     async fn with_worker() -> (Fixture, ConsumerStream) {
         let fixture = Fixture::open().await;
         fixture.create(JOBS, Some(Intent::TaskQueue)).await;
-        let policy = FailurePolicy { ack_timeout_ms: 3_600_000, ..FailurePolicy::default() };
+        let policy = FailurePolicy {
+            ack_timeout_ms: 3_600_000,
+            poison_policy: PoisonPolicy::DeadLetter,
+            dead_letter_topic: Some(topic(DEAD_LETTERS)),
+            ..FailurePolicy::default()
+        };
         let subscription = SubscriptionName::parse("s").unwrap();
         fixture
             .propose(SetFailurePolicy { topic: topic(JOBS), subscription, policy, by_hand: true })
@@ -38,13 +47,27 @@ impl Fixture {
 
     async fn complete(&self, offset: u64) -> Result<(), Fault> {
         let result = TaskResult { payload: result_of(offset), ..TaskResult::default() };
+        self.settle(offset, ClientDisposition::Complete(Box::new(result))).await
+    }
+
+    /// Fails a task permanently, with [`TRACEBACK`].
+    async fn reject(&self, offset: u64) -> Result<(), Fault> {
+        let error = Box::new(TaskError {
+            traceback: TRACEBACK.into(),
+            is_permanent: true,
+            ..TaskError::default()
+        });
+        self.settle(offset, ClientDisposition::Fail { delay_ms: None, reason: None, error }).await
+    }
+
+    async fn settle(&self, offset: u64, disposition: ClientDisposition) -> Result<(), Fault> {
         let settlement = ClientSettlement {
             attempt: Some(AttemptId {
                 number: 1,
                 consumer: ConsumerId::derive(self.queue(), "s", "c"),
                 epoch: 0,
             }),
-            ..ClientSettlement::of(Offset(offset), ClientDisposition::Complete(Box::new(result)))
+            ..ClientSettlement::of(Offset(offset), disposition)
         };
         let queue = self.parts.topics.get(&topic(JOBS)).await?;
         queue.settle(SubscriptionName::parse("s")?, vec![settlement]).await.map(drop)
@@ -108,4 +131,45 @@ async fn a_queue_without_results_has_no_history() {
     fixture.ack(JOBS, offset).await.unwrap();
     let history = danube_catalog::history_topic(fixture.queue());
     assert_eq!((fixture.stored_cursor(), fixture.parts.catalog.view().topic(&history)), (1, None));
+}
+
+#[tokio::test]
+async fn a_dead_letter_waits_for_its_error_and_is_stored_with_its_end_reason() {
+    let (fixture, mut stream) = Fixture::with_worker().await;
+    let mut dead_letters = fixture.consume(DEAD_LETTERS, "d").await;
+    let offset = fixture.start_task(&mut stream).await;
+    *fixture.disk.rejected_text.lock() = Some(TRACEBACK);
+    fixture.reject(offset).await.expect_err("the error cannot be written");
+    for _ in 0..3 {
+        fixture.disk.rejected.notified().await;
+    }
+    assert_eq!(fixture.stored_cursor(), 0, "another owner would run the task again");
+
+    // The event that follows the dead letter is lost, as in a crash.
+    *fixture.disk.rejected_text.lock() = Some("dead_lettered");
+    next(&mut dead_letters).await;
+    let task = (Offset(offset), SubscriptionId(1));
+    let stored =
+        fixture.parts.store.topic(fixture.queue(), Epoch(1)).subscription(task.1, Offset(0));
+    assert_eq!(stored.tasks().end_reasons.get(&task.0), Some(&EndReason::DeadLettered));
+    let mut search = HistorySearch::new([task], Detail::Full);
+    fixture.parts.topics.search_history(fixture.queue(), &mut search).await.unwrap();
+    let attempt = search.take(task).unwrap().events.pop().unwrap().attempt.unwrap();
+    assert_eq!(attempt.error.unwrap().traceback, TRACEBACK);
+}
+
+#[tokio::test]
+async fn a_task_whose_dead_letter_was_interrupted_has_failed_without_a_worker() {
+    let (fixture, mut stream) = Fixture::with_worker().await;
+    let offset = fixture.start_task(&mut stream).await;
+    *fixture.disk.rejected_text.lock() = Some(header::POISON_POLICY);
+    fixture.reject(offset).await.unwrap();
+    drop(stream);
+    fixture.parts.topics.drain(fixture.queue(), DrainReason::Unload).await;
+    let queue = fixture.parts.topics.get(&topic(JOBS)).await.unwrap();
+    let failed = TaskSelector::Latest { states: vec!["blocked"], len_max: 1 };
+    assert_eq!(
+        queue.inspect_tasks(failed).await.unwrap().tasks[0].status.phase,
+        TaskPhase::Exhausted
+    );
 }

@@ -175,6 +175,8 @@ fn events() -> impl Strategy<Value = EngineEvent> {
                 park: Box::new(ParkOptions { timeout_ms, ..ParkOptions::default() })
             }
         ),
+        offsets().prop_map(|offset| EngineEvent::Unblocked { offset }),
+        offsets().prop_map(|offset| EngineEvent::Replayed { offset }),
         offsets().prop_map(|offset| EngineEvent::Resumed { offset, answer: Arc::default() }),
         prop::option::of(offsets())
             .prop_map(|offset| EngineEvent::Cancelled { root: "r".into(), offset }),

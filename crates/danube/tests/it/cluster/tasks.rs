@@ -88,4 +88,26 @@ async fn results_survive_a_move_and_the_loss_of_their_owner_with_its_disk() {
     for task in [last.trim(), retried["new_task"].as_str().expect("an ID")] {
         assert_eq!(client.task(task).await.expect("found").state, "waiting");
     }
+    assert_eq!(cluster.json("tasks get jobs@1")["tasks"][0]["is_retried"], true);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn results_leave_a_stopping_broker_and_are_in_a_restored_copy_of_the_cluster() {
+    let mut cluster = Cluster::start();
+    cluster.share_storage();
+    cluster.ok(&format!("topics create {JOBS} --intent task_queue --persistence tier"));
+    let owner = cluster.owner(JOBS);
+    let client = cluster.client((owner + 1) % 3);
+    let before = Finished::run(&client).await;
+    cluster.nodes[owner].terminate();
+    cluster.avoid(owner);
+    before.check(&client).await;
+    let after = Finished::run(&client).await;
+
+    let url = cluster.storage_url();
+    let copy =
+        crate::harness::Node::start_with(&["--restore-from", &url, "--restore-owner", "stays"]);
+    let client = danube_sdk::Client::connect(&copy.addresses().broker).await.expect("connects");
+    before.check(&client).await;
+    after.check(&client).await;
 }

@@ -1,8 +1,8 @@
 //! The commands of `danube ctl tasks` that submit, await, inspect and retry tasks.
 
 use super::results::{Finished, worker};
-use super::{ctl, ctl_ok, start};
-use crate::harness::Node;
+use super::{LONG_TIME, ctl, ctl_ok, start};
+use crate::harness::{Node, danube};
 use serde_json::{Value, json};
 
 #[track_caller]
@@ -112,4 +112,71 @@ fn schedules_are_listed_once_across_topics() {
     assert_eq!(topics("tasks schedules"), json!(["/default/a", "/default/b"]));
     assert_eq!(topics("tasks schedules b"), json!(["/default/b"]));
     assert_fails(&node, "tasks schedules c", 1, "/default/c");
+}
+
+fn failed(node: &Node) -> Value {
+    column(&read(node, "tasks list --state failed")["tasks"], "id")
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn simultaneous_retries_make_one_copy_of_each_task() {
+    let (node, client) = start().await;
+    Finished::run(&client).await;
+    Finished::run(&client).await;
+    let admin = node.addresses().admin.as_str();
+    let retry = |task| danube(&["ctl", "tasks", "retry", task, "--endpoint", admin]);
+    let runs = std::thread::scope(|scope| {
+        ["jobs@1", "jobs@3", "jobs@1", "jobs@3", "jobs@1", "jobs@3"]
+            .map(|task| scope.spawn(move || retry(task)))
+            .map(|thread| thread.join().expect("no panic"))
+    });
+    let refused = runs.iter().filter(|run| run.stderr.contains("already retried"));
+    assert_eq!(refused.count(), 4, "{runs:?}");
+    assert_eq!(read(&node, "tasks list")["states"]["waiting"], 2);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_retried_task_keeps_its_error_and_is_no_longer_listed_as_failed() {
+    let (mut node, client) = start().await;
+    let first = Finished::run(&client).await;
+    ctl_ok(&node, "tasks retry jobs@1");
+    node.kill();
+    node.restart();
+    assert_eq!(failed(&node), json!([]));
+    assert_eq!(read(&node, "tasks get jobs@1")["tasks"][0]["is_retried"], true);
+    first.check(&client).await;
+
+    let worker = worker(&client).await;
+    assert_fails(&node, "tasks result jobs@2 --wait 60s", 1, "Gone");
+    worker.close(LONG_TIME).await;
+    assert_eq!(failed(&node), json!(["/default/jobs@2"]));
+    ctl_ok(&node, "topics replay-dlq jobs");
+    assert_eq!(failed(&node), json!([]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_blocked_task_is_retried_under_its_own_id_with_all_its_retries() {
+    for restarts in [false, true] {
+        let (mut node, client) = start().await;
+        ctl_ok(&node, "topics create jobs --intent task_queue");
+        let first = worker(&client).await;
+        ctl_ok(&node, "topics set-failure-policy jobs -s workers --poison-policy block");
+        assert_fails(&node, "tasks submit jobs -m permanent --wait 60s", 1, "Gone");
+        first.close(LONG_TIME).await;
+        if restarts {
+            node.kill();
+            node.restart();
+        }
+        assert_eq!(ctl_ok(&node, "tasks retry jobs@0"), "retried /default/jobs@0\n");
+        if restarts {
+            node.kill();
+            node.restart();
+        }
+        assert_fails(&node, "tasks retry jobs@0", 1, "it is waiting");
+        assert_eq!(failed(&node), json!([]));
+        let mut scripted = super::ScriptedWorker::start(&client, super::JOBS).await;
+        drop(scripted.next().await);
+        assert_eq!(scripted.end(danube_sdk::Outcome::Reply("fixed".into())).await.attempt(), 2);
+        assert_eq!(ctl_ok(&node, "tasks result jobs@0 --wait 60s").trim(), "fixed");
+    }
 }

@@ -65,6 +65,15 @@ async fn failure(client: &Client, id: &MessageId) -> TaskError {
     }
 }
 
+async fn until_expired(client: &Client, id: &MessageId) {
+    let expiry = async {
+        while !client.task(id).await.expect("found").is_expired {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    };
+    within("the result to expire", expiry).await;
+}
+
 /// A task that succeeded at its second attempt, and one that failed permanently.
 pub struct Finished {
     done: MessageId,
@@ -206,14 +215,8 @@ async fn results_expire_after_keep_finished() {
     let (node, client) = start().await;
     let Finished { done, dead } = Finished::run(&client).await;
     ctl_ok(&node, "topics configure jobs --queue keep_finished=1s");
-    let expiry = async {
-        for id in [&done, &dead] {
-            while !client.task(id).await.expect("found").is_expired {
-                tokio::time::sleep(Duration::from_millis(100)).await;
-            }
-        }
-    };
-    within("the results to expire", expiry).await;
+    until_expired(&client, &done).await;
+    until_expired(&client, &dead).await;
     assert_eq!(
         client.result(&done, LONG_TIME).await,
         Err(Error::ResultExpired { task: done.to_string() })
@@ -311,4 +314,75 @@ async fn results_and_schedules_are_hidden_from_other_namespaces() {
     ctl(&outsider, "tasks schedule other/jobs mine --every 1d");
     let listed = ctl(&outsider, "tasks schedules");
     assert!(listed.contains("mine") && !listed.contains("theirs"), "{listed}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_task_that_runs_again_after_a_seek_has_only_its_new_outcome() {
+    let (node, client) = start().await;
+    ctl_ok(&node, "topics create jobs --intent task_queue");
+    ctl_ok(&node, "topics configure jobs --queue keep_finished=1h");
+    let Finished { done, dead } = Finished::run(&client).await;
+    ctl_ok(&node, "topics seek jobs -s workers --to earliest --yes");
+    let _worker = builder(&client).start(|_| async { Ok(Outcome::Done) }).await.expect("starts");
+    for id in [done, dead] {
+        assert_eq!(client.result(&id, LONG_TIME).await, Ok(None));
+        assert_eq!(client.task(&id).await.expect("found").history.len(), 1);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_purged_task_does_not_look_successful() {
+    let (node, client) = start().await;
+    let worker = builder(&client).backoff(10 * LONG_TIME).start(obey).await.expect("starts");
+    let retrying = submit(&client, "fail").await;
+    let first_failure = async {
+        while client.task(&retrying).await.expect("found").history.is_empty() {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    within("the first attempt to fail", first_failure).await;
+    worker.close(LONG_TIME).await;
+    let waiting = submit(&client, "never run").await;
+    ctl_ok(&node, "topics purge jobs --yes");
+    for id in [retrying, waiting] {
+        assert_eq!(
+            client.result(&id, LONG_TIME).await,
+            Err(Error::ResultExpired { task: id.to_string() })
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn acks_are_recorded_from_the_first_result_and_not_from_the_first_failure() {
+    let (mut node, client) = start().await;
+    let _worker = worker(&client).await;
+    let recorded_attempts = async || {
+        let id = submit(&client, "nothing").await;
+        assert_eq!(client.result(&id, LONG_TIME).await, Ok(None));
+        client.task(&id).await.expect("found").history.len()
+    };
+    assert_eq!(recorded_attempts().await, 0);
+    let dead = submit(&client, "permanent").await;
+    failure(&client, &dead).await;
+    assert_eq!(recorded_attempts().await, 0);
+    ctl_ok(&node, "topics configure jobs --queue keep_finished=1s");
+    until_expired(&client, &dead).await;
+    assert_eq!(client.result("/default/jobs@0", LONG_TIME).await, Ok(None));
+
+    ctl_ok(&node, "topics configure jobs --queue keep_finished=1h");
+    let done = submit(&client, "first").await;
+    assert_eq!(echoed(&client, &done).await, "first");
+    // A schedule rewrites the entries beside which the first result is noted.
+    ctl_ok(&node, "tasks schedule jobs tick --every 1s -m nothing");
+    let firing = async {
+        while client.task("/default/jobs@4").await.is_err() {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    };
+    within("the schedule to fire", firing).await;
+    node.kill();
+    node.restart();
+    assert_eq!(recorded_attempts().await, 1);
+    ctl_ok(&node, "topics configure jobs --queue keep_finished=1s");
+    until_expired(&client, &done).await;
 }

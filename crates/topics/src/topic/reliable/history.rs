@@ -5,16 +5,19 @@
 //! without that *required* event. Other events are dropped rather than stop the queue.
 
 use super::{Completion, Completions};
+use crate::results_mark::ResultsMark;
 use crate::topic::settlement::SettleCallback;
-use crate::topic::{ClientSettlement, TopicDeps, TopicHandle, TopicIdentity};
+use crate::topic::{ClientDisposition, ClientSettlement, TopicDeps, TopicHandle, TopicIdentity};
 use bytes::Bytes;
+use danube_broker_telemetry::Clock;
 use danube_catalog::{RESULTS_LEVEL, history_topic};
+use danube_core::delivery::ProgressRecord;
 use danube_core::{Fault, Offset, SubscriptionName};
 use danube_store::TopicLog;
 use danube_wire::proto::task::TaskEvent;
 use danube_wire::task_event;
 use danube_wire::unary::Message;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// Maximum size of a queue's unwritten events and deferred settlements, in bytes.
@@ -78,6 +81,9 @@ struct Unwritten {
     is_opening: bool,
     /// Keeps the history topic from being unloaded between a settlement and its write.
     pinned: Option<TopicHandle>,
+    mark: Option<ResultsMark>,
+    /// The mark that was last seen in the queue's log.
+    stored_mark: Option<ResultsMark>,
 }
 
 impl Unwritten {
@@ -123,8 +129,39 @@ impl HistoryLink<'_> {
 pub(super) struct HistoryWriter(Option<Box<Unwritten>>);
 
 impl HistoryWriter {
-    pub(super) fn load(deps: &TopicDeps, topic: &TopicIdentity) -> HistoryWriter {
-        HistoryWriter(deps.catalog.view().topic(&history_topic(topic.id)).map(|_| Box::default()))
+    pub(super) fn load(deps: &TopicDeps, topic: &TopicIdentity, queue: &TopicLog) -> HistoryWriter {
+        let load =
+            || Box::new(Unwritten { mark: ResultsMark::read(queue), ..Unwritten::default() });
+        HistoryWriter(deps.catalog.view().topic(&history_topic(topic.id)).is_some().then(load))
+    }
+
+    /// Returns whether an ack without a result needs an event too.
+    pub(super) fn records_acks(&self) -> bool {
+        self.0.as_ref().is_some_and(|state| state.mark.is_some())
+    }
+
+    /// Gives every worker's ack an event from now on, if there is a history.
+    pub(super) fn begin_recording_acks(&mut self, deps: &TopicDeps, topic: &TopicIdentity) {
+        let Some(state) = self.0.as_mut().filter(|state| state.mark.is_none()) else { return };
+        let history = deps.route().and_then(|route| route.local_topic(&history_topic(topic.id)));
+        let record = history.map_or(Offset(0), |history| {
+            deps.store.topic(history.identity().id, history.identity().epoch).end()
+        });
+        state.mark = Some(ResultsMark { at: Clock::wall(), record });
+    }
+
+    /// Makes the history the only source of outcomes, because a seek forgets which tasks failed.
+    pub(super) fn on_seek(&mut self) {
+        if let Some(state) = &mut self.0 {
+            state.mark = Some(ResultsMark::default());
+        }
+    }
+
+    /// Returns the mark until the queue's log has it. Every write of progress must include it.
+    pub(super) fn unwritten_mark(&mut self, queue: &TopicLog) -> Option<ProgressRecord> {
+        let state = self.0.as_mut().filter(|state| state.mark != state.stored_mark)?;
+        state.stored_mark = ResultsMark::read(queue);
+        state.mark.filter(|_| state.mark != state.stored_mark).map(ResultsMark::to_progress)
     }
 
     pub(super) fn is_kept(&self) -> bool {
@@ -152,6 +189,12 @@ impl HistoryWriter {
             done(Err(Fault::exhausted(why)));
         } else if !must_keep_order && let Ok(target) = link.target(state) {
             state.pinned = Some(target);
+            if settlements
+                .iter()
+                .any(|settlement| matches!(settlement.disposition, ClientDisposition::Complete(_)))
+            {
+                self.begin_recording_acks(link.deps, link.topic);
+            }
             return Some((settlements, done));
         } else {
             state.bytes += bytes_of(&settlements);
@@ -240,6 +283,12 @@ impl HistoryWriter {
         {
             state.finish(numbers, is_durable);
         }
+    }
+
+    /// Returns the tasks with events that are not yet durable.
+    pub(super) fn unwritten_tasks(&self) -> BTreeSet<Offset> {
+        let events = self.0.iter().flat_map(|state| state.events.values());
+        events.map(|pending| Offset(pending.event.offset)).collect()
     }
 
     /// Calls `send` once the events so far of the tasks that `is_selected` accepts are durable. Drops it

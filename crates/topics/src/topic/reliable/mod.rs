@@ -130,7 +130,7 @@ pub(super) struct ReliableTopic {
     watchers: TaskWatchers,
     /// Maximum messages per second that each subscription delivers; 0 means no limit.
     dispatch_rate: u32,
-    /// Dead letters to write at the end of the current actor iteration.
+    /// Dead letters to write once the history has their errors, at most one per message in flight.
     dead_letters: Vec<PendingDeadLetter>,
     /// Created by the first dead letter for another broker.
     outbox: Option<DeadLetterOutbox>,
@@ -159,13 +159,13 @@ impl ReliableTopic {
             marks: FeatureMark::ALL.map(|mark| mark.is_in(&log)),
             cancelled: record.cancelled.clone(),
             interrupted: VecDeque::new(),
+            history: HistoryWriter::load(deps, topic, &log),
             log,
             metrics: Arc::clone(metrics),
             signals: Arc::clone(signals),
             subscriptions: SubscriptionSet::default(),
             completions: Completions::new(signals),
             progress: ProgressJournal::default(),
-            history: HistoryWriter::load(deps, topic),
             watchers: TaskWatchers::default(),
             dispatch_rate: 0,
             dead_letters: Vec::new(),
@@ -330,6 +330,26 @@ impl ReliableTopic {
     fn on_drained(&mut self, now: Tick) {
         for key in self.signals.take_drained() {
             self.with_id(now, key.subscription, |sub, turn| sub.drained(turn, key));
+        }
+    }
+
+    /// Writes the pending dead letters in order, up to the first whose error is not yet durable. A
+    /// dead letter finishes its task, so the next owner would never record that error.
+    fn send_dead_letters(&mut self) {
+        // A purge or a cancellation may have overtaken a dead letter that had to wait.
+        self.dead_letters.retain(|pending| {
+            self.subscriptions.get(&pending.name).is_some_and(|sub| {
+                sub.id == pending.subscription && !sub.engine.progress().is_finished(pending.offset)
+            })
+        });
+        let unwritten = self.history.unwritten_tasks();
+        let ready = self
+            .dead_letters
+            .iter()
+            .take_while(|pending| !unwritten.contains(&pending.offset))
+            .count();
+        for pending in self.dead_letters.drain(..ready) {
+            pending.send(&self.deps, &self.topic, &self.log, &self.completions, &mut self.outbox);
         }
     }
 
@@ -515,6 +535,9 @@ impl Dispatch for ReliableTopic {
                 sub.seek_generation =
                     receipts::next_seek_generation(sub.seek_generation, Clock::wall());
             }
+            // A dead letter that is written after the seek would finish its message again.
+            turn.dead_letters.retain(|pending| pending.subscription != sub.id);
+            turn.history.on_seek();
             sub.seek(turn, to)
         });
         self.progress.steps.extend(seek_records(&self.log, &self.subscriptions));
@@ -578,19 +601,24 @@ impl Dispatch for ReliableTopic {
 
     fn flush(&mut self, now: Tick) {
         let (topic, log) = (&self.topic, &self.log);
+        let mark = self.history.unwritten_mark(log);
+        if !self.progress.steps.is_empty() {
+            self.progress.steps.extend(mark.clone());
+        }
         let restate = || {
             let subscriptions = self.subscriptions.all().iter();
             subscriptions
                 .flat_map(ReliableSubscription::restate)
                 .chain(seek_records(log, &self.subscriptions))
+                .chain(mark)
                 .collect()
         };
         self.watchers.on_progress(&self.progress.steps);
         let link = HistoryLink { deps: &self.deps, topic, completions: &self.completions };
         let history = |is_rewrite| self.history.take_write(&link, log, is_rewrite);
         self.progress.flush(now, topic, log, &self.completions, restate, history);
-        for pending in self.dead_letters.drain(..) {
-            pending.send(&self.deps, topic, log, &self.completions, &mut self.outbox);
+        if !self.dead_letters.is_empty() {
+            self.send_dead_letters();
         }
     }
 

@@ -110,6 +110,10 @@ impl ReliableTopic {
             self.with_subscription(now, name, |sub, turn| sub.settle(turn, settlement))
                 .is_some_and(|outcome| outcome.stale.is_empty())
         });
+        if settlement.disposition == ClientDisposition::Unblock && !names.is_empty() {
+            // Otherwise the task's last event would remain its failure.
+            self.history.begin_recording_acks(&self.deps, &self.topic);
+        }
         let done = move |result: Result<_, _>| drop(reply.send(result.map(|_| names)));
         self.progress.waiting.push(JournalWaiter::Settled(Box::new(done), Few::new()));
     }

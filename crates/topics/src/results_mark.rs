@@ -1,0 +1,57 @@
+//! Records where a queue's history begins to have results, and an event for every worker's ack.
+//!
+//! Before that point a plain ack writes no event, so a queue that has only had failures does not pay
+//! for its successes. After it, a done task without an event may have had a result that has expired.
+//!
+//! Invariant: the mark is in the queue's log no later than the ack of its first result.
+
+use danube_core::delivery::ProgressRecord;
+use danube_core::delivery::records::{DedupEntry, TaskStep};
+use danube_core::task::KeyHash;
+use danube_core::{Offset, SubscriptionId, WallMs};
+use danube_store::TopicLog;
+
+/// A point in a queue's history. The default is its very beginning.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct ResultsMark {
+    pub(crate) at: WallMs,
+    /// The end of the history log at that time.
+    pub(crate) record: Offset,
+}
+
+impl ResultsMark {
+    /// Follows the keys of the feature marks.
+    pub(crate) const KEY: KeyHash = KeyHash([3; 16]);
+
+    pub(crate) fn read(queue: &TopicLog) -> Option<ResultsMark> {
+        let entry =
+            queue.read_entries(SubscriptionId::TASKS, |stored| stored.get(&Self::KEY).copied())?;
+        Some(ResultsMark { at: entry.until, record: entry.offset })
+    }
+
+    pub(crate) fn to_progress(self) -> ProgressRecord {
+        let entry = DedupEntry { offset: self.record, after: None, until: self.at };
+        let step = TaskStep::Dedup(Self::KEY, Some(entry)).into();
+        ProgressRecord { subscription: SubscriptionId::TASKS, step }
+    }
+
+    /// Returns whether a history that is kept from this time and this record on may have lost results.
+    pub(crate) fn has_expired(self, kept_from: WallMs, first_record: Offset) -> bool {
+        self.at < kept_from || self.record < first_record
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn results_expire_by_age_and_stay_deleted_if_the_retention_is_raised() {
+        let mark = ResultsMark { at: WallMs(50), record: Offset(3) };
+        let has_expired = |at, record| mark.has_expired(WallMs(at), Offset(record));
+        assert_eq!(
+            [has_expired(50, 3), has_expired(51, 0), has_expired(0, 4)],
+            [false, true, true]
+        );
+    }
+}

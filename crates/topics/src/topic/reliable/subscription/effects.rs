@@ -1,0 +1,150 @@
+//! Performs the effects that a subscription's engine returns.
+
+use super::{EFFECTS, ReliableSubscription, Turn, tasks};
+use crate::topic::reliable::Completion;
+use crate::topic::reliable::dead_letter::PendingDeadLetter;
+use crate::topic::settlement::JournalWaiter;
+use danube_broker_telemetry::Clock;
+use danube_core::delivery::{DeliveryNotice, EngineEffect, ProgressRecord, ProgressStep};
+use danube_core::{ConsumerId, Fault, Offset, WallMs};
+use danube_wire::record::Record;
+use danube_wire::stream::Delivered;
+
+impl ReliableSubscription {
+    pub(super) fn perform_all(&mut self, turn: &mut Turn<'_>, mut effects: Vec<EngineEffect>) {
+        let mut wall = None;
+        for effect in effects.drain(..) {
+            self.perform(turn, effect, &mut wall);
+        }
+        EFFECTS.set(effects);
+        self.push_filled(turn);
+    }
+
+    /// Pushes each consumer's staged deliveries to its stream as one batch.
+    fn push_filled(&mut self, turn: &mut Turn<'_>) {
+        for consumer in std::mem::take(&mut self.filled) {
+            let Some(queue) = self.streams.get_mut(&consumer) else { continue };
+            let granted = queue.hold_back(|offset| Some(self.engine.lease(offset)?.epoch));
+            turn.waiting.extend(granted.map(JournalWaiter::Granted));
+            let (count, bytes) = queue.push_staged();
+            self.metrics.delivered(count, bytes);
+        }
+    }
+
+    /// Performs one engine effect. `wall` caches the wall-clock time, which is read on first use.
+    fn perform(&mut self, turn: &mut Turn<'_>, effect: EngineEffect, wall: &mut Option<WallMs>) {
+        match effect {
+            EngineEffect::Fetch { from, max } => self.fetch(turn, from, max),
+            EngineEffect::Refetch { from, max } => self.refetch(turn, from, max),
+            EngineEffect::Deliver { consumer, offset, attempt, ticket } => {
+                self.deliver(turn, consumer, (offset, attempt), ticket);
+                if attempt == 1 {
+                    let now = *wall.get_or_insert_with(Clock::wall);
+                    self.metrics.delivery_latency(self.publish_time(offset), now, 1);
+                }
+            }
+            EngineEffect::CancelQueued { consumer, ticket } => {
+                // The delivery to cancel may still be staged.
+                self.push_filled(turn);
+                if let Some(queue) = self.streams.get(&consumer) {
+                    queue.cancel_delivery(ticket);
+                }
+            }
+            EngineEffect::Revoke { offset, attempt } => {
+                self.traced.end(offset, "revoked");
+                if let Some(queue) = self.streams.get(&attempt.consumer) {
+                    queue.revoke(offset, attempt);
+                }
+            }
+            EngineEffect::Release { offset } | EngineEffect::Evict { offset } => {
+                self.bodies.remove(offset);
+            }
+            EngineEffect::Record(step) => self.record(turn, step),
+            EngineEffect::DeadLetter { offset, attempt, reason } => {
+                self.dead_letter(turn, offset, attempt, reason);
+            }
+            EngineEffect::History(entry) => {
+                self.add_to_history(turn, *entry, None, *wall.get_or_insert_with(Clock::wall))
+            }
+            EngineEffect::Note(note) => self.note(turn, note),
+        }
+    }
+
+    fn deliver(
+        &mut self,
+        turn: &Turn<'_>,
+        consumer: ConsumerId,
+        (offset, attempt): (Offset, u32),
+        ticket: u64,
+    ) {
+        let (Some(body), Some(queue)) = (self.bodies.get(offset), self.streams.get_mut(&consumer))
+        else {
+            tracing::error!(topic = %turn.topic.name, subscription = %self.name, %offset, %consumer, "a delivery has no message or no stream, which is a defect of the broker; please report it. Unload the topic to have the message delivered");
+            return;
+        };
+        self.traced.begin(&turn.topic.name, &self.name, (offset, attempt), body);
+        let saved = self.engine.progress().tasks().saved.get(&offset);
+        let record = saved.map_or_else(
+            || body.clone(),
+            |saved| tasks::with_saved(turn.topic, offset, body, saved),
+        );
+        if queue.stage(ticket, Delivered { offset, attempt, record }) {
+            self.filled.push(consumer);
+        }
+    }
+
+    fn publish_time(&self, offset: Offset) -> WallMs {
+        self.bodies.get(offset).map_or(WallMs(0), Record::publish_time)
+    }
+
+    fn record(&self, turn: &mut Turn<'_>, step: ProgressStep) {
+        turn.steps.push(ProgressRecord { subscription: self.id, step });
+    }
+
+    fn dead_letter(
+        &self,
+        turn: &mut Turn<'_>,
+        offset: Offset,
+        attempt: u32,
+        reason: Option<String>,
+    ) {
+        let Some(body) = self.bodies.get(offset) else {
+            let result = Err(Fault::internal("the message to copy is not in memory"));
+            let subscription = self.id;
+            return turn.completions.send(Completion::DeadLettered {
+                subscription,
+                offset,
+                result,
+            });
+        };
+        turn.dead_letters.push(PendingDeadLetter {
+            subscription: self.id,
+            name: self.name.clone(),
+            offset,
+            cursor: self.cursor(),
+            seek_generation: self.seek_generation,
+            attempt,
+            reason,
+            target: self.policy.dead_letter_topic.clone(),
+            body: body.clone(),
+        });
+    }
+
+    fn note(&mut self, turn: &Turn<'_>, note: DeliveryNotice) {
+        let (topic, subscription) = (&turn.topic.name, &self.name);
+        match note {
+            DeliveryNotice::Unmatched(_) => {
+                tracing::debug!(%topic, %subscription, "skipped a message that matches no consumer's key filter");
+            }
+            DeliveryNotice::Nack(offset) => self.traced.end(offset, "nack"),
+            DeliveryNotice::AckTimeout(offset) => self.traced.end(offset, "ack_timeout"),
+            DeliveryNotice::ConsumerGone(offset) => self.traced.end(offset, "consumer_gone"),
+            DeliveryNotice::Gap { first, end } => {
+                tracing::warn!(%topic, %subscription, %first, %end, "unacknowledged messages are missing from the log because of retention or a \
+                     power loss; delivery continues after them");
+            }
+            _ => {}
+        }
+        self.metrics.note(note);
+    }
+}

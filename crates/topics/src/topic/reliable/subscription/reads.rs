@@ -1,0 +1,133 @@
+//! Reads a subscription's messages from the log and passes them to its engine.
+
+use super::{ReliableSubscription, Turn};
+use crate::Few;
+use crate::topic::FeatureMark;
+use crate::topic::reliable::Completion;
+use danube_core::delivery::{EngineEvent, FetchedMessage};
+use danube_core::{Offset, SubscriptionType};
+use danube_store::{ReadBatch, ReadError, ReadLimit};
+use danube_wire::record::Record;
+use std::ops::Range;
+use std::sync::Arc;
+
+/// Maximum size of one log read, in bytes.
+const FETCH_BYTES_MAX: usize = 1 << 20;
+
+impl ReliableSubscription {
+    pub(super) fn fetch(&mut self, turn: &Turn<'_>, from: Offset, max: u32) {
+        self.cached = turn.log.read_deliverable_cached(from, limit(max));
+        if self.cached.is_some() {
+            return;
+        }
+        let (completions, subscription) = (turn.completions.clone(), self.id);
+        let done = move |result| completions.send(Completion::Fetched { subscription, result });
+        self.awaits_replication = turn.log.read_deliverable(from, limit(max), Box::new(done));
+    }
+
+    pub(super) fn refetch(&self, turn: &Turn<'_>, from: Offset, max: u32) {
+        let (completions, subscription) = (turn.completions.clone(), self.id);
+        turn.log.read(from, limit(max), move |result| {
+            completions.send(Completion::Refetched { subscription, from, result });
+        });
+    }
+
+    pub(in crate::topic::reliable) fn fetched(
+        &mut self,
+        turn: &mut Turn<'_>,
+        result: Result<ReadBatch, ReadError>,
+    ) {
+        self.awaits_replication = false;
+        let event = match self.load_batch(turn, result) {
+            Some((items, next)) => EngineEvent::Fetched { items, next },
+            None => EngineEvent::FetchFailed,
+        };
+        self.step(turn, event);
+    }
+
+    /// Passes a pending cached read to the engine. Returns whether there was one.
+    pub(in crate::topic::reliable) fn take_cached(&mut self, turn: &mut Turn<'_>) -> bool {
+        self.cached.take().map(|batch| self.fetched(turn, Ok(batch))).is_some()
+    }
+
+    pub(in crate::topic::reliable) fn refetched(
+        &mut self,
+        turn: &mut Turn<'_>,
+        from: Offset,
+        result: Result<ReadBatch, ReadError>,
+    ) {
+        let event = match self.load_batch(turn, result) {
+            Some((items, next)) => EngineEvent::Refetched { from, items, next },
+            None => EngineEvent::RefetchFailed { from },
+        };
+        self.step(turn, event);
+    }
+
+    /// Parses a batch from the log and stores its bodies. Returns the engine's items and the next
+    /// offset, or `None` if the read or the parsing failed.
+    fn load_batch(
+        &mut self,
+        turn: &mut Turn<'_>,
+        result: Result<ReadBatch, ReadError>,
+    ) -> Option<(Vec<FetchedMessage>, Offset)> {
+        let batch = match result {
+            Ok(batch) => batch,
+            Err(error) => {
+                tracing::warn!(topic = %turn.topic.name, subscription = %self.name, %error, "cannot read the log");
+                return None;
+            }
+        };
+        // Consecutive messages with the same key share one allocation.
+        let (by_key, is_fair) = (self.kind == SubscriptionType::KeyShared, self.engine.is_fair());
+        let (mut key, mut reorders, mut has_trees) = (Arc::<str>::default(), false, false);
+        let mut items = Vec::with_capacity(batch.records.len());
+        let mut bodies = Few::with_capacity(batch.records.len());
+        for (offset, bytes) in batch.records {
+            match Record::parse(bytes) {
+                Ok(record) => {
+                    let len = u32::try_from(record.bytes().len()).unwrap_or(u32::MAX);
+                    if by_key || is_fair {
+                        let record_key = if by_key { record.key() } else { record.fairness_key() };
+                        if record_key != &*key {
+                            key = record_key.into();
+                        }
+                    }
+                    let task = self.task(&record);
+                    reorders |= task.as_ref().is_some_and(|task| task.reorders);
+                    has_trees |= task.as_ref().is_some_and(|task| task.root.is_some());
+                    items.push(FetchedMessage { offset, key: Arc::clone(&key), len, task });
+                    bodies.push((offset, record));
+                }
+                // The checksum was valid, so the record has an unknown format version.
+                Err(error) => {
+                    tracing::error!(topic = %turn.topic.name, %offset, %error, "cannot read a record of the log; delivery stops before it");
+                    return None;
+                }
+            }
+        }
+        if has_trees && self.engine.config().records_end_reasons {
+            turn.signals.mark(FeatureMark::Trees);
+        }
+        if reorders && !self.reorders {
+            // The message bypassed this topic's admission checks: it was replayed, or the topic is
+            // a branch.
+            turn.signals.mark(FeatureMark::Reorders);
+            self.apply_queue_policy(turn);
+        }
+        self.bodies.extend(bodies);
+        Some((items, batch.next))
+    }
+
+    /// Reports to the engine the offset ranges at or after `from` that contain no messages.
+    pub(in crate::topic::reliable) fn report_gaps(&mut self, turn: &mut Turn<'_>, from: Offset) {
+        for Range { start: first, end } in turn.log.gaps() {
+            if end > from {
+                self.step(turn, EngineEvent::Gap { first, end });
+            }
+        }
+    }
+}
+
+pub(super) fn limit(records: u32) -> ReadLimit {
+    ReadLimit { records_max: records as usize, bytes_max: FETCH_BYTES_MAX }
+}
