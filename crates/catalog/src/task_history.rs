@@ -13,7 +13,7 @@ use danube_core::task::QueuePolicy;
 pub const RESULTS_LEVEL: u32 = 18;
 const PREFIX: &str = "/system/tasks/";
 /// How long the history of a queue without `keep_finished` is kept.
-const KEPT_BY_DEFAULT_MS: u64 = 24 * 3_600_000;
+pub const KEPT_BY_DEFAULT_MS: u64 = 24 * 3_600_000;
 /// The shortest time for which a history is kept, so that a waiting client gets its result.
 const KEPT_MS_MIN: u64 = 1_000;
 

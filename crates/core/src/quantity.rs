@@ -92,11 +92,11 @@ fn finite_size(text: &str) -> Result<u64, Fault> {
         prefix.strip_suffix('i').map_or((prefix, 1_000_u64), |letter| (letter, 1_024));
     let power = match letter {
         "" if prefix.is_empty() && number.scale == 1 => 0,
-        "k" => 1,
-        "m" => 2,
-        "g" => 3,
-        "t" => 4,
-        "p" => 5,
+        "k" | "kilo" => 1,
+        "m" | "mega" => 2,
+        "g" | "giga" => 3,
+        "t" | "tera" => 4,
+        "p" | "peta" => 5,
         _ => return Err(malformed()),
     };
     // Rounding down could give 0, which means unlimited.

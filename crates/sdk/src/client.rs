@@ -3,6 +3,7 @@
 use crate::connection::{ClientOptions, ErrorCallback};
 use crate::consumer::ConsumerBuilder;
 use crate::error::Error;
+use crate::names::qualified;
 use crate::producer::ProducerBuilder;
 use crate::schema::Schema;
 use crate::session::cluster::ClusterConnections;
@@ -149,7 +150,7 @@ impl Client {
     /// # }
     /// ```
     pub fn producer(&self, topic: &str) -> ProducerBuilder {
-        ProducerBuilder::new(Arc::clone(&self.cluster), topic)
+        ProducerBuilder::new(Arc::clone(&self.cluster), &qualified(topic))
     }
 
     /// Returns a builder for a consumer of `subscription` on `topic`.
@@ -164,7 +165,7 @@ impl Client {
     /// # }
     /// ```
     pub fn consumer(&self, topic: &str, subscription: &str) -> ConsumerBuilder {
-        ConsumerBuilder::new(Arc::clone(&self.cluster), topic, subscription)
+        ConsumerBuilder::new(Arc::clone(&self.cluster), &qualified(topic), subscription)
     }
 
     /// Returns the partition names of `topic` in index order. The result is the topic's own name if
@@ -182,7 +183,7 @@ impl Client {
     /// # }
     /// ```
     pub async fn partitions(&self, topic: &str) -> Result<Vec<String>, Error> {
-        self.cluster.partitions(topic).await
+        self.cluster.partitions(&qualified(topic)).await
     }
 }
 

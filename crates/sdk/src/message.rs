@@ -3,6 +3,8 @@
 use crate::trace_context;
 use bytes::Bytes;
 use danube_core::WallMs;
+use danube_core::input::attribute_value;
+use danube_core::task::attribute;
 use danube_wire::stream;
 use std::collections::HashMap;
 use std::fmt;
@@ -26,6 +28,14 @@ pub struct NewMessage {
     schema: Option<(u64, u32)>,
 }
 
+/// Converts a task attribute from a typed form, such as the rate `10/min`, to its stored form.
+fn stored_attribute((name, mut value): (String, String)) -> (String, String) {
+    if name.starts_with(attribute::PREFIX) {
+        value = attribute_value(&name, &value, Some(WallMs(now_ms())));
+    }
+    (name, value)
+}
+
 impl NewMessage {
     /// Creates a message with the given payload and no metadata.
     ///
@@ -43,7 +53,7 @@ impl NewMessage {
     /// ```
     #[must_use]
     pub fn attribute(mut self, name: impl Into<String>, value: impl Into<String>) -> NewMessage {
-        self.attributes.push((name.into(), value.into()));
+        self.attributes.push(stored_attribute((name.into(), value.into())));
         self
     }
 
@@ -57,7 +67,7 @@ impl NewMessage {
     /// ```
     #[must_use]
     pub fn attributes(mut self, pairs: impl IntoIterator<Item = (String, String)>) -> NewMessage {
-        self.attributes.extend(pairs);
+        self.attributes.extend(pairs.into_iter().map(stored_attribute));
         self
     }
 

@@ -94,6 +94,7 @@ fn read_with(
     let mut reader = Reader {
         parser: Parser::new_from_iter(chars),
         file: file.into(),
+        text,
         lookahead: &lookahead,
         line: 1,
         nodes_left,
@@ -124,9 +125,23 @@ fn with_document_start(text: &str) -> [&str; 3] {
     }
 }
 
+/// Finds what copying from a web page or a chat may have added to invalid YAML. Returns the end of an
+/// error message.
+fn pasting_mistake(text: &str) -> Option<String> {
+    text.lines().zip(1_usize..).find_map(|(line, number)| {
+        if line.starts_with("```") {
+            return Some(format!(" (remove the Markdown code fence on line {number})"));
+        }
+        let is_syntax =
+            line.contains(":\u{a0}") || line.trim_start_matches([' ', '-']).starts_with('\u{a0}');
+        is_syntax.then(|| format!(" (replace the no-break space on line {number} with a space)"))
+    })
+}
+
 struct Reader<'a, I: Iterator<Item = char> + 'a> {
     parser: Parser<'a, BufferedInput<I>>,
     file: Arc<str>,
+    text: &'a str,
     lookahead: &'a Cell<usize>,
     /// Line on which the last parser event ended.
     line: usize,
@@ -163,7 +178,8 @@ impl<'a, I: Iterator<Item = char> + 'a> Reader<'a, I> {
                 Ok((event, span))
             }
             Some(Err(error)) => {
-                let why = format!("invalid YAML: {}", error.info());
+                let cause = pasting_mistake(self.text).unwrap_or_default();
+                let why = format!("invalid YAML: {}{cause}", error.info());
                 Err(self.problem(error.marker().line(), why))
             }
             None => Ok((Event::StreamEnd, Span::default())),

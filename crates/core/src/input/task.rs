@@ -63,7 +63,9 @@ pub fn attribute_value(name: &str, text: &str, now: Option<WallMs>) -> String {
         attribute::DEDUP_WINDOW => {
             Unit::Milliseconds.parse::<u64>(text).ok().map(|ms| ms.to_string())
         }
-        attribute::DELIVER_AT => time(text, now).ok().map(|at| at.0.to_string()),
+        attribute::DELIVER_AT | attribute::DEADLINE => {
+            time(text, now).ok().map(|at| at.0.to_string())
+        }
         _ => None,
     };
     converted.unwrap_or_else(|| text.to_owned())

@@ -18,6 +18,9 @@ fn times_parse_as_people_type_them() {
         ("2026-11-30 17:30:00 +0530", NOON),
         ("2026-11-30T07:00-05", NOON),
         ("2026-11-30", NOON - 43_200_000),
+        ("2026-11-30 9:00 -03:00", NOON),
+        ("2026-11-30 13:00:00 +0100 CET", NOON),
+        ("1 Hour Ago", NOON - 3_600_000),
         ("-1h", NOON - 3_600_000),
         ("time:5 min ago", NOON - 300_000),
         ("+1s", NOON + 1_000),
@@ -78,6 +81,7 @@ fn an_attribute_is_accepted_only_after_conversion() {
         assert!(TaskOptions::default().apply_attribute(name, typed).is_err(), "{typed}");
         assert_eq!(TaskOptions::default().apply_attribute(name, stored), Ok(()));
     }
+    assert_eq!(attribute_value(attribute::DEADLINE, "+1s", NOW), "1796040001000");
     assert_eq!(attribute_value("priority", "URGENT", NOW), "URGENT");
 }
 

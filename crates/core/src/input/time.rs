@@ -49,7 +49,8 @@ fn parse(text: &str, now: Option<WallMs>) -> Result<WallMs, String> {
         let ms = finite_duration_ms(text).map(i128::from);
         ms.map_err(|fault| format!("is not a time: {}", fault.message))
     };
-    let shift = if let Some(past) = text.strip_prefix('-').or_else(|| text.strip_suffix(" ago")) {
+    let ago = text.rsplit_once(' ').filter(|(_, word)| choice::matches(word, "ago"));
+    let shift = if let Some(past) = text.strip_prefix('-').or(ago.map(|(past, _)| past)) {
         -span(past)?
     } else if let Some(future) = text.strip_prefix('+') {
         span(future)?
@@ -82,6 +83,18 @@ fn absolute(text: &str) -> Result<WallMs, &'static str> {
     }
     let end = rest.find(|c| !matches!(c, '0'..='9' | ':' | '.')).unwrap_or(rest.len());
     let (clock, zone) = (&rest[..end], rest[end..].trim());
+    let clock = if clock.find(':') == Some(1) { format!("0{clock}") } else { clock.to_owned() };
+    // Go prints the zone's name after its offset.
+    let zone = match zone.split_once(' ') {
+        Some((offset, name))
+            if offset.starts_with(['+', '-'])
+                && name.len() > 2
+                && name.chars().all(char::is_alphabetic) =>
+        {
+            offset
+        }
+        _ => zone,
+    };
     let seconds = if clock.len() == "12:00".len() { ":00" } else { "" };
     let zone = match zone.split_at_checked(3) {
         Some(("UTC" | "GMT", "")) => "Z".to_owned(),

@@ -73,6 +73,8 @@ fn sum_terms(mut rest: &str) -> Result<u64, &'static str> {
         if rest.is_empty() {
             return u64::try_from(total).map_err(|_| TOO_LARGE);
         }
+        rest = rest.strip_prefix(',').unwrap_or(rest).trim_start();
+        rest = rest.strip_prefix("and ").unwrap_or(rest);
     }
 }
 

@@ -24,6 +24,8 @@ use std::sync::Arc;
 pub const CHECKPOINT_LEN_MAX: usize = 64 << 10;
 /// Maximum size of the result of a task, in bytes.
 pub const RESULT_LEN_MAX: usize = 1 << 20;
+/// The content type of a text that stands in for a result above the size limit.
+pub const RESULT_TOO_LARGE: &str = "text/plain; charset=utf-8; error=too-large";
 /// Maximum length of a fairness key, and of the root id of a cancellable task tree, in bytes.
 pub const KEY_LEN_MAX: usize = 512;
 /// Name prefix of the temporary subscriptions on which request-reply clients receive their replies.

@@ -2,7 +2,7 @@
 
 use super::Consumer;
 use crate::error::Error;
-use crate::names::unique_name;
+use crate::names::{qualified, unique_name};
 use crate::session::cluster::{ClusterConnections, is_pattern};
 use crate::session::consumer::{ConsumerSpec, ConsumerSupervisor, WorkerLeases};
 use crate::session::growth::FollowedTopic;
@@ -128,7 +128,8 @@ impl ConsumerBuilder {
     /// # }
     /// ```
     pub fn and(mut self, topic: impl Into<String>) -> ConsumerBuilder {
-        self.topics.push(topic.into());
+        let topic: String = topic.into();
+        self.topics.push(qualified(&topic).into_owned());
         self
     }
 

@@ -3,6 +3,7 @@
 use super::proto;
 use super::result::TaskResult;
 use crate::message::millis;
+use crate::names::qualified;
 use crate::task_error::TaskError;
 use crate::{Client, Error, FaultKind};
 use danube_core::task::TaskId;
@@ -154,7 +155,9 @@ impl Client {
 }
 
 fn parse_id(text: &str) -> Result<TaskId, Error> {
-    text.parse::<TaskId>().map_err(|fault| Error::refused(fault.kind, "task id", fault.message))
+    qualified(text)
+        .parse::<TaskId>()
+        .map_err(|fault| Error::refused(fault.kind, "task id", fault.message))
 }
 
 fn no_such_task(id: &TaskId) -> Error {

@@ -15,9 +15,11 @@ pub use result::TaskResult;
 pub use worker::{Outcome, Park, Task, Worker, WorkerBuilder};
 
 use crate::message::millis;
+use crate::names::qualified;
 use crate::session::cluster::is_pattern;
 use crate::topic_cache::CachedProducer;
 use crate::{Client, Error, FaultKind, MessageId, NewMessage};
+use danube_core::task::TaskId;
 use danube_wire::proto::task as proto;
 use danube_wire::proto::task::tasks_client::TasksClient;
 use parking_lot::Mutex;
@@ -69,7 +71,7 @@ impl Client {
     /// # }
     /// ```
     pub async fn submit(&self, topic: &str, message: NewMessage) -> Result<MessageId, Error> {
-        let cached = self.task_producer(topic).await?;
+        let cached = self.task_producer(&qualified(topic)).await?;
         self.check_stores_tasks(&cached)?;
         let id = self.send(&cached, message).await?;
         // The producer may have reopened meanwhile, on a new topic of the same name.
@@ -100,9 +102,13 @@ impl Client {
         root: &str,
         reason: Option<&str>,
     ) -> Result<u32, Error> {
+        let topic = &*qualified(topic);
+        // A root name may look like a short id, so only an id on this topic is completed.
+        let id = qualified(root).parse::<TaskId>().ok();
+        let id = id.filter(|id| id.topic.as_str() == topic || id.topic.base().as_str() == topic);
         let request = proto::CancelTasksRequest {
             topic: topic.into(),
-            root: root.into(),
+            root: id.map_or_else(|| root.to_owned(), |id| id.to_string()),
             reason: reason.unwrap_or_default().into(),
         };
         Ok(self
@@ -116,6 +122,7 @@ impl Client {
     /// Resumes a parked (suspended) task, given by an id such as `/default/jobs@17`. The worker
     /// receives `answer` when it runs the task again.
     pub async fn resume(&self, task: &str, answer: impl Into<Vec<u8>>) -> Result<(), Error> {
+        let task = &*qualified(task);
         let topic = task.split('@').next().unwrap_or_default();
         let request = proto::ResumeTaskRequest {
             task: task.into(),
@@ -138,6 +145,7 @@ impl Client {
         when: Schedule,
         message: NewMessage,
     ) -> Result<(), Error> {
+        let topic = &*qualified(topic);
         let (payload, key, attributes) = message.into_parts();
         let not_utf8 = |_| {
             Error::refused(
@@ -164,7 +172,7 @@ impl Client {
     /// Removes the schedule `name` from `topic`, so that the broker stops publishing its recurring
     /// message.
     pub async fn unschedule(&self, topic: &str, name: &str) -> Result<(), Error> {
-        self.set_schedule(topic, name, None).await
+        self.set_schedule(&qualified(topic), name, None).await
     }
 
     async fn set_schedule(

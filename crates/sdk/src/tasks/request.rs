@@ -6,7 +6,7 @@
 
 use super::proto;
 use crate::message::{millis, now_ms};
-use crate::names::unique_name;
+use crate::names::{qualified, unique_name};
 use crate::topic_cache::ReplySubscription;
 use crate::{Attributes, Client, Error, FaultKind, Message, MessageId, NewMessage};
 use bytes::Bytes;
@@ -71,6 +71,7 @@ impl Client {
         request: NewMessage,
         timeout: Duration,
     ) -> Result<Message, Error> {
+        let (topic, reply_topic) = (&*qualified(topic), &*qualified(reply_topic));
         let request = request
             .attribute(attribute::DEADLINE, now_ms().saturating_add(millis(timeout)).to_string());
         let timed_out =

@@ -3,12 +3,10 @@
 use crate::Error;
 use crate::task_error::TaskError;
 use bytes::Bytes;
+use danube_core::task::RESULT_TOO_LARGE;
 use danube_wire::proto::stream as proto;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-
-/// The content type of a text that stands in for a result above the size limit.
-const TOO_LARGE: &str = "text/plain; charset=utf-8; error=too-large";
 
 /// The return value of a task. A worker sets it with [`Task::set_result`](crate::Task::set_result),
 /// and [`Client::result`](crate::Client::result) returns it.
@@ -58,12 +56,12 @@ impl TaskResult {
     }
 
     pub(super) fn too_large(why: String) -> TaskResult {
-        TaskResult { payload: why.into(), content_type: TOO_LARGE.into() }
+        TaskResult { payload: why.into(), content_type: RESULT_TOO_LARGE.into() }
     }
 
     /// Returns the error that this result stands for, if the real one was too large.
     pub(super) fn refusal(&self) -> Option<TaskError> {
-        (self.content_type == TOO_LARGE).then(|| {
+        (self.content_type == RESULT_TOO_LARGE).then(|| {
             TaskError::new("ResultTooLarge", String::from_utf8_lossy(&self.payload).into_owned())
                 .permanent()
         })

@@ -5,6 +5,7 @@
 
 use super::result::TaskResult;
 use crate::message::millis;
+use crate::names::qualified;
 use crate::session::consumer::{TaskCommand, TaskLease, WorkerLeases};
 use crate::task_error::TaskError;
 use crate::{Client, Consumer, ConsumerBuilder, Error, FaultKind, Message, MessageId, NewMessage};
@@ -111,7 +112,8 @@ impl Task {
     }
 
     /// Sets the result that is stored when the handler returns [`Outcome::Done`]. A result above
-    /// 1 MiB fails the task permanently. The result of a request is sent as its reply instead.
+    /// 1 MiB is not stored: the task is not retried, and [`Client::result`] returns the error
+    /// `ResultTooLarge`. The result of a request is sent as its reply instead.
     pub fn set_result(&self, result: TaskResult) {
         *self.result.lock() = Some(result);
     }
@@ -265,7 +267,7 @@ impl Client {
     pub fn worker(&self, topic: &str, subscription: &str) -> WorkerBuilder {
         WorkerBuilder {
             client: self.clone(),
-            topic: topic.to_owned(),
+            topic: qualified(topic).into_owned(),
             consumer: self.consumer(topic, subscription),
             concurrency: 1,
             retry: None,

@@ -334,7 +334,7 @@ async fn open_and_send_time_out() {
 #[tokio::test]
 async fn an_invalid_topic_name_is_rejected_locally() {
     let client = danube_sdk::Client::builder("127.0.0.1:1").build().expect("a URL");
-    let refused = client.producer("orders").open().await.expect_err("no namespace");
+    let refused = client.producer("/orders").open().await.expect_err("no namespace");
     assert!(matches!(refused, Error::Refused { kind: FaultKind::Invalid, .. }), "{refused}");
 }
 
