@@ -164,9 +164,32 @@ pub(crate) fn queue_settings(given: &[KeyValueArg]) -> Result<HashMap<String, St
     pairs(&given.iter().map(convert).collect::<Result<Vec<_>, OpError>>()?)
 }
 
+/// Returns the broker's name for a setting to reset, which may be spelled like its flag or as
+/// `topics explain` shows it.
+pub(crate) fn setting_name(text: &str) -> String {
+    let bare = text.strip_prefix("queue.").unwrap_or(text);
+    if let Some((name, ..)) = QUEUE_SETTINGS.iter().find(|(name, ..)| choice::matches(bare, name)) {
+        return format!("queue.{name}");
+    }
+    match text.to_ascii_lowercase().replace('-', "_").as_str() {
+        // The keys of labels and the names of schedules are the user's own.
+        _ if text.contains('.') => text.to_owned(),
+        "retention_time" => "retention_time_ms".to_owned(),
+        name => name.to_owned(),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_setting_to_reset_may_be_spelled_like_its_flag() {
+        assert_eq!(
+            ["retention-time", "WAL-sync-mode", "keep-finished", "labels.My-Key"].map(setting_name),
+            ["retention_time_ms", "wal_sync_mode", "queue.keep_finished", "labels.My-Key"]
+        );
+    }
 
     #[test]
     fn a_topic_may_be_named_in_three_ways() {

@@ -1,15 +1,27 @@
 //! Prepares the message attributes that a user gave as arguments.
 
 use crate::flags::now;
-use danube_core::input::{attribute_value, attribute_warning};
+use danube_core::Fault;
+use danube_core::input::{attribute_value, attribute_warning, time};
+use danube_core::task::attribute::DELIVER_AT;
 use danube_core::text::excerpt;
 use std::collections::BTreeMap;
 
 /// Converts the values of task attributes to the form in which they are published.
-pub fn converted(given: impl IntoIterator<Item = (String, String)>) -> BTreeMap<String, String> {
-    let convert = |(name, value): (String, String)| {
+///
+/// # Errors
+/// As [`time`], for a malformed or ambiguous delivery time.
+pub fn converted(
+    given: impl IntoIterator<Item = (String, String)>,
+) -> Result<BTreeMap<String, String>, Fault> {
+    let convert = |(name, value): (String, String)| -> Result<_, Fault> {
+        if name == DELIVER_AT && value.trim().parse::<u64>().is_err() {
+            time(&value, Some(now())).map_err(|fault| {
+                Fault::invalid(format!("attribute `{name}`: {}", fault.message))
+            })?;
+        }
         let value = attribute_value(&name, &value, Some(now()));
-        (name, value)
+        Ok((name, value))
     };
     given.into_iter().map(convert).collect()
 }

@@ -16,6 +16,11 @@ use std::error::Error;
 /// The argument that carries a manifest's text. On the command line it is a file instead.
 const MANIFEST: &str = "manifest";
 
+/// The repeatable `KEY=VALUE` arguments that may also be given as one object. None holds a secret.
+const MAPS: [&str; 4] = ["attribute", "label", "limit", "queue"];
+/// The arguments whose value is a payload, in which an array is JSON and not a repetition.
+const PAYLOADS: [&str; 3] = ["message", "answer", "default"];
+
 /// Longest value that a displayed command spells out, in bytes.
 const VALUE_LEN_MAX: usize = 4_096;
 
@@ -110,7 +115,7 @@ pub(crate) fn cli_arguments<'a>(
             argument.get_default_values().first().is_some_and(|default| default == value)
         };
         let is_switch = matches!(argument.get_action(), ArgAction::SetTrue);
-        for value in value_strings(value).into_iter().filter(|value| !is_default(value)) {
+        for value in argument_values(id, value).into_iter().filter(|value| !is_default(value)) {
             match value.as_str() {
                 "true" if is_switch => words.push((argument.get_long(), None)),
                 "false" if is_switch => {}
@@ -119,6 +124,22 @@ pub(crate) fn cli_arguments<'a>(
         }
     }
     words
+}
+
+fn argument_values(id: &str, value: &Value) -> Vec<String> {
+    match value {
+        Value::Array(_) if PAYLOADS.contains(&id) => vec![value.to_string()],
+        Value::Object(pairs)
+            if MAPS.contains(&id) && !pairs.keys().any(|key| key.contains('=')) =>
+        {
+            let pair = |(key, value): (&String, &Value)| match value {
+                Value::String(text) => format!("{key}={text}"),
+                other => format!("{key}={other}"),
+            };
+            pairs.iter().map(pair).collect()
+        }
+        _ => value_strings(value),
+    }
 }
 
 /// Returns the values of a JSON argument as strings, flattening arrays.

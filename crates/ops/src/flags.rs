@@ -96,12 +96,14 @@ impl TypedValueParser for Timeout {
         value: &OsStr,
     ) -> Result<Duration, clap::Error> {
         let positive = quantity(Unit::Milliseconds, clap::value_parser!(u64).range(1..));
-        let number = positive.parse_ref(command, argument, value)?;
-        Ok(if is_bare_number(value) {
-            Duration::from_secs(number)
-        } else {
-            Duration::from_millis(number)
-        })
+        if is_bare_number(value) {
+            return positive.parse_ref(command, argument, value).map(Duration::from_secs);
+        }
+        let mut value = value.to_owned();
+        if value.to_string_lossy().parse::<f64>().is_ok_and(f64::is_finite) {
+            value.push("s");
+        }
+        positive.parse_ref(command, argument, &value).map(Duration::from_millis)
     }
 }
 

@@ -188,7 +188,8 @@ impl ToolAccess {
             ToolAccess::Default => {
                 "You may read, create, set policies and cancel tasks. Tools that destroy or move \
                  data (delete, unsubscribe, seek, replay, prune) or change permissions are not \
-                 offered; the operator can allow them with --allow-destructive."
+                 offered; the operator can allow them with --allow-destructive. Ask the user before \
+                 you change the cluster's members, storage or topic placement."
             }
             ToolAccess::Destructive => {
                 "You may do everything. Tools that destroy or move data, or change \
@@ -412,12 +413,6 @@ impl Tool {
                 .find(|(op_name, shown)| [*op_name, *shown].contains(&argument.as_str()));
             if CONFIRM.contains(&argument.as_str()) {
                 is_confirmed |= value == Value::Bool(true);
-            } else if is_known
-                && value.is_array()
-                && (name.as_str(), argument.as_str()) == ("submit_task", "message")
-            {
-                // This array is a JSON payload, not a repeated argument.
-                op_arguments.insert(argument, value.to_string().into());
             } else if is_known || renamed.is_some() {
                 op_arguments
                     .insert(renamed.map_or(argument, |(op_name, _)| (*op_name).to_owned()), value);

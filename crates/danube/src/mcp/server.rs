@@ -71,7 +71,7 @@ impl Server {
         match self.toolset {
             Toolset::All => listed.with_raw_output_schema(Arc::new(tool.op.output_schema())),
             // Output schemas are optional, and would more than double the size of the list.
-            Toolset::Tasks => listed,
+            Toolset::Tasks | Toolset::Topics => listed,
         }
     }
 
@@ -128,8 +128,10 @@ impl Server {
         // Other calls end soon by themselves, and a change should not be left half done.
         let waits = arguments.contains_key("wait") && tool.returns_payloads();
         let reply = tokio::select! {
-        reply = call.run(session) => reply,
-        () = context.ct.cancelled(), if waits => Err(OpError::refused("the client stopped waiting")),
+            reply = call.run(session) => reply,
+            () = context.ct.cancelled(), if waits => {
+                Err(OpError::refused("the client stopped waiting"))
+            }
         };
         match reply {
             Ok(reply) => {
@@ -215,7 +217,7 @@ impl ServerHandler for Server {
         let capabilities = ServerCapabilities::builder().enable_tools().enable_tasks();
         let capabilities = match self.toolset {
             Toolset::All => capabilities.enable_prompts().enable_resources().build(),
-            Toolset::Tasks => capabilities.build(),
+            Toolset::Tasks | Toolset::Topics => capabilities.build(),
         };
         let mut info = ServerConfig::new(capabilities);
         info.server_info = Implementation::new("danube", env!("CARGO_PKG_VERSION"));

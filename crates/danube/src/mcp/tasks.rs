@@ -2,6 +2,7 @@
 //!
 //! An MCP task's id is the Danube task's id, so the server keeps no state and a handle outlives it.
 
+use danube_core::task::RESULT_TOO_LARGE;
 use danube_ops::view::time;
 use rmcp::model::{
     CallToolResult, DetailedTask, ErrorData, InputResponses, Task, TaskPayload, TaskStatus,
@@ -45,7 +46,9 @@ pub(super) fn detailed(mut result: CallToolResult) -> Result<DetailedTask, Error
             }
         }
         state if outcome["is_finished"] == true => {
-            result.is_error = Some(state != Some("done") || outcome["is_expired"] == true);
+            let is_lost = outcome["is_expired"] == true
+                || outcome["result"]["content_type"] == RESULT_TOO_LARGE;
+            result.is_error = Some(state != Some("done") || is_lost);
             TaskPayload::Completed {
                 result: serde_json::from_value(json!(result)).map_err(malformed)?,
             }

@@ -24,7 +24,7 @@ const LINE_LEN_MAX: u64 = 64 << 20;
 #[group(id = "content", multiple = false)]
 pub struct Content {
     /// The text to publish; JSON where an Avro or Protobuf schema encodes it
-    #[arg(short, long, value_name = "TEXT")]
+    #[arg(short, long, value_name = "TEXT", allow_negative_numbers = true)]
     message: Option<String>,
     /// The file to publish, as it is; with an Avro, Protobuf or JSON schema, each JSON document in it
     /// is a message.
@@ -150,9 +150,33 @@ fn unreadable(error: &std::io::Error) -> Failure {
     Failure::refused(format!("standard input cannot be read: {error}"))
 }
 
+/// Reads the lines of `input`. UTF-16, as Windows PowerShell saves it, is converted as a whole first.
+fn read(mut input: BufReader<impl Read>, outgoing: &mpsc::Sender<std::io::Result<LineBatch>>) {
+    match input.fill_buf() {
+        Ok([]) => return,
+        Ok([0xFF, 0xFE, rest @ ..] | [0xFE, 0xFF, rest @ ..]) if rest.contains(&0) => {}
+        _ => return read_lines(input, outgoing),
+    }
+    let mut text = Vec::new();
+    let error = match input.take(LINE_LEN_MAX + 1).read_to_end(&mut text) {
+        Ok(len) if len as u64 <= LINE_LEN_MAX => {
+            let text = danube_schema::utf16_to_utf8(text);
+            return read_lines(BufReader::new(text.as_slice()), outgoing);
+        }
+        Ok(_) => std::io::Error::other(format!(
+            "it is UTF-16 of more than {LINE_LEN_MAX} bytes; convert it to UTF-8"
+        )),
+        Err(error) => error,
+    };
+    let _ = outgoing.blocking_send(Err(error));
+}
+
 /// Reads lines until EOF or until the receiver closes. Lines that are already buffered are sent as
 /// one batch, without waiting for more.
-fn read(mut input: BufReader<impl Read>, outgoing: &mpsc::Sender<std::io::Result<LineBatch>>) {
+fn read_lines(
+    mut input: BufReader<impl Read>,
+    outgoing: &mpsc::Sender<std::io::Result<LineBatch>>,
+) {
     let mut batch = LineBatch::new();
     let mut follows_json = false;
     for number in 1.. {
@@ -232,6 +256,9 @@ mod tests {
             [(1, b"one"), (3, b"two"), (4, b"\xff"), (6, b" "), (7, b"last")];
         let expected = expected.map(|(number, line)| (number, Bytes::from(line)));
         assert_eq!(lines(b"one\r\n\ntwo\n\xff\n\n \nlast"), expected);
+        for utf16 in [b"\xff\xfea\0\r\0\n\0\xe9\0", b"\xfe\xff\0a\0\r\0\n\0\xe9"] {
+            assert_eq!(lines(utf16), [(1, Bytes::from("a")), (2, Bytes::from("é"))]);
+        }
         assert!(lines(b"").is_empty() && lines(b"\n\n").is_empty());
     }
 }

@@ -53,7 +53,7 @@ pub struct Arguments {
     content: Content,
     #[command(flatten)]
     schema: SchemaArguments,
-    /// Attributes, such as `source=app-1,priority=high`; repeatable
+    /// Attribute, such as `source=app-1`; repeatable. A comma starts another
     #[arg(short, long, alias = "attribute", value_name = "KEY=VALUE,…", value_parser = parse_attributes)]
     attributes: Vec<BTreeMap<String, String>>,
     /// The routing key: messages with the same key go to one partition, in order
@@ -108,11 +108,29 @@ fn parse_attributes(text: &str) -> Result<BTreeMap<String, String>, String> {
         .collect()
 }
 
+/// Merges the `-a` flags, and warns about those that may not do what the user meant.
+fn merge_attributes(
+    given: &[BTreeMap<String, String>],
+) -> Result<BTreeMap<String, String>, Failure> {
+    for count in given.iter().map(BTreeMap::len).filter(|count| *count > 1) {
+        eprint_line!(
+            "warning: one -a was split at its commas into {count} attributes, which `ctl topics \
+             publish` does not do; to set several attributes, repeat -a"
+        );
+    }
+    let attributes = attributes::converted(given.iter().flat_map(BTreeMap::clone))?;
+    for warning in attributes::warnings(&attributes) {
+        eprint_line!("warning: {warning}");
+    }
+    Ok(attributes)
+}
+
 /// Publishes until all messages are acknowledged or one is rejected. A failure after some were
 /// acknowledged exits with [`Exit::Partial`].
 pub async fn run(arguments: Arguments) -> Result<(), Failure> {
     let broker = arguments.broker.target()?;
     let topic = topic_name(&arguments.topic)?;
+    let attributes = merge_attributes(&arguments.attributes)?;
     let input = Input::open(&arguments.content, arguments.count.unwrap_or(1)).await?;
     let codec = arguments.schema.resolve(&broker, &topic).await?;
     let mut input = match codec.as_ref().filter(|codec| codec.reads_payloads()) {
@@ -128,7 +146,7 @@ pub async fn run(arguments: Arguments) -> Result<(), Failure> {
 
     let started = Instant::now();
     let mut sent = Total::default();
-    let published = publish(&arguments, &mut input, &mut publisher, &mut sent).await;
+    let published = publish(&arguments, &attributes, &mut input, &mut publisher, &mut sent).await;
     published.map_err(|failure| partial_failure(sent.count, input.total(), failure))?;
     let partitions = match publisher.partition_count() {
         1 => String::new(),
@@ -157,6 +175,7 @@ struct Total {
 /// sent.
 async fn publish(
     arguments: &Arguments,
+    attributes: &BTreeMap<String, String>,
     input: &mut Input,
     publisher: &mut Publisher,
     sent: &mut Total,
@@ -167,10 +186,6 @@ async fn publish(
         (None, None) => Duration::ZERO,
     };
     let pending_max = if pause.is_zero() { PENDING_MAX } else { 1 };
-    let attributes = attributes::converted(arguments.attributes.iter().flat_map(BTreeMap::clone));
-    for warning in attributes::warnings(&attributes) {
-        eprint_line!("warning: {warning}");
-    }
     let bar = progress_bar(input.total());
     let (mut due, mut is_over, mut ended) = (tokio::time::Instant::now(), false, Ok(()));
     loop {

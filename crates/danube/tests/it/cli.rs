@@ -152,7 +152,8 @@ fn help_of_produce() {
                                               as their underlying types (`underlying`), or the JSON encoding of
                                               the specification (`spec`) [default: natural] [possible values:
                                               natural, underlying, spec]
-              -a, --attributes <KEY=VALUE,…>  Attributes, such as `source=app-1,priority=high`; repeatable
+              -a, --attributes <KEY=VALUE,…>  Attribute, such as `source=app-1`; repeatable. A comma starts
+                                              another
               -k, --key <KEY>                 The routing key: messages with the same key go to one partition,
                                               in order
               -p, --partitions <N>            Number of partitions to publish to [default: all of the topic's]

@@ -117,3 +117,26 @@ fn a_tenant_publishes_to_its_own_namespace_and_gets_the_task_id() {
     }
     assert!(!ok("ctl topics list --namespace shop").contains("missing"));
 }
+
+#[test]
+fn a_producer_learns_the_delivery_and_the_schema_before_it_publishes() {
+    let secured = Secured::start();
+    let at = &secured.node.addresses().broker;
+    let (ca, token) = (secured.file("ca.pem"), secured.file("bootstrap_admin.token"));
+    let ok = |line: &str| secured.ok(line, &[]);
+    ok(&format!("ctl context set home {at} --ca {ca} --token-file {token}"));
+    ok(r#"ctl schemas register count --schema-type avro --schema {"type":"long"}"#);
+    ok("ctl topics create typed --intent task_queue");
+    ok("ctl topics configure-schema typed --subject count --validation-policy enforce");
+    ok("ctl topics create volatile");
+    // A publish would be refused for its size, so the other refusal shows that none was sent.
+    ok("ctl topics configure volatile --limit max_message_size=1");
+    ok("ctl security bindings create app --principal-type service_account --principal-name app \
+        --roles producer --scope namespace --resource default");
+    let token = ok("ctl security tokens issue --subject app");
+    let published = ok(&format!("ctl topics publish typed -m 25 --token {token}"));
+    assert!(published.contains("published 1 bytes"), "{published}");
+    assert!(ok(&format!("ctl tasks submit typed -m 25 --token {token}")).contains("typed@1"));
+    let refused = secured.run(&format!("ctl tasks submit volatile -m lost --token {token}"), &[]);
+    assert!(refused.code == 1 && refused.stderr.contains("keeps nothing"), "{refused:?}");
+}

@@ -1,9 +1,12 @@
 //! Tests that commands and files accept values as people type them, and warn about likely mistakes.
 
 use crate::harness::{Node, Run, command, danube, danube_ok};
+use crate::tasks::{ScriptedWorker, start};
+use danube_sdk::{NewMessage, Outcome, Park, Schedule};
 use serde_json::{Value, json};
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, Stdio};
+use std::time::Duration;
 
 fn spawn(node: &Node, line: &str) -> Child {
     let mut command = command();
@@ -27,6 +30,13 @@ fn finish(mut child: Child, input: &str) -> Run {
 #[track_caller]
 fn ok(node: &Node, line: &str) -> Run {
     finish(spawn(node, line), "")
+}
+
+#[track_caller]
+fn usage_error(node: &Node, line: &str) -> String {
+    let run = Run::from(spawn(node, line).wait_with_output().expect("the command ends"));
+    assert_eq!(run.code, 2, "{run:?}");
+    run.stderr
 }
 
 fn node_with_queue() -> Node {
@@ -134,7 +144,10 @@ fn attributes_repeat_and_likely_mistakes_get_a_warning() {
     let two = json!({"a": "1", "b": "2"});
     assert_eq!(stored(&node, 3, "attributes"), [two.clone(), two, json!({"a": "1,b=2"})]);
 
-    for command in ["produce -t jobs", "ctl topics publish jobs"] {
+    for command in ["produce -t jobs", "ctl topics publish jobs", "ctl tasks submit jobs"] {
+        assert_contains(&ok(&node, &format!("{command} -m -1 -a a=1,b=2")).stderr, &["repeat -a"]);
+        let local_time = format!("{command} -m x -a x-danube-deliver-at-ms=2026-11-30T12:00");
+        assert_contains(&usage_error(&node, &local_time), &["without its zone"]);
         let mistakes = "-a x-danube-priorty=urgent -a x-danube-deliver-at-ms=1796040000";
         let run = ok(&node, &format!("{command} -m x -a x-danube-rate=10/min {mistakes}"));
         assert_contains(&run.stderr, &["`x-danube-priority`?", "1796040000000?"]);
@@ -155,7 +168,7 @@ fn a_second_client_does_not_end_the_first() {
     let mut consumer = spawn(&node, &format!("{consume} -l 3 --timeout 1m"));
     let lines = BufReader::new(consumer.stderr.as_mut().expect("piped")).lines();
     assert!(lines.map_while(Result::ok).any(|line| line.starts_with("subscribed")));
-    ok(&node, &format!("{consume} --timeout 50ms"));
+    ok(&node, &format!("{consume} --timeout 0.05"));
 
     let mut producer = spawn(&node, "produce -t jobs");
     write(&mut producer, "one\n");
@@ -186,4 +199,66 @@ fn help_is_short_and_keeps_connection_flags_apart() {
     let (own, shared) = help.split_once("Connection:").expect("a heading");
     assert!(own.contains("--if-not-exists") && shared.contains("--endpoint"), "{help}");
     assert!(help.lines().count() <= 50, "{help}");
+}
+
+#[test]
+fn a_delay_of_forever_is_refused() {
+    let error = usage_error(&node_with_queue(), "ctl topics publish jobs -m x --delay forever");
+    assert_contains(&error, &["not a duration"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_sdk_and_the_command_route_a_fairness_key_to_the_same_partition() {
+    let (node, client) = start().await;
+    ok(&node, "ctl topics create jobs --intent task_queue --partitions 4");
+    for key in ["a", "b", "c"] {
+        let id =
+            client.submit("jobs", NewMessage::new("x").fairness_key(key)).await.expect("stored");
+        let run = ok(&node, &format!("ctl tasks submit jobs -m x -a x-danube-fairness-key={key}"));
+        assert_contains(&run.stdout, &[id.topic()]);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_sdk_takes_short_names_and_typed_attributes() {
+    let (_node, client) = start().await;
+    let minute = Duration::from_secs(60);
+    let job = || NewMessage::new("x").fairness_key("a").attribute("x-danube-rate", "10/min");
+    for topic in ["jobs", "default/jobs"] {
+        assert_eq!(client.submit(topic, job()).await.expect("stored").topic(), "/default/jobs");
+    }
+    client.cancel_task_tree("jobs", "jobs@0", None).await.expect("cancelled");
+    let mut worker = ScriptedWorker::start(&client, "jobs").await;
+    let task = worker.end(Outcome::Park(Park::new("may I?"))).await;
+    assert_eq!((task.offset(), task.attribute("x-danube-rate")), (1, Some("10/1m")));
+    let parked = async {
+        while client.task("jobs@1").await.expect("known").state != "parked" {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    crate::wire::within("the task is parked", parked).await;
+    client.resume("jobs@1", "yes").await.expect("resumed");
+    worker.end(Outcome::Reply("done".into())).await;
+    let result = client.result("jobs@1", minute).await.expect("succeeds").expect("a result");
+    assert_eq!(result.payload(), "done");
+
+    let request = client.request("jobs", "replies", NewMessage::new("ping"), minute);
+    let (reply, _) = tokio::join!(request, worker.end(Outcome::Reply("pong".into())));
+    assert_eq!(reply.expect("a reply").topic(), "/default/replies");
+    client.schedule("jobs", "tick", Schedule::every(minute), job()).await.expect("set");
+    client.unschedule("jobs", "tick").await.expect("removed");
+}
+
+#[test]
+fn pasted_yaml_is_refused_with_the_cause() {
+    let node = Node::start();
+    for (manifest, cause) in [
+        ("```yaml\ntopics: []\n```\n", "code fence on line 1"),
+        ("topics:\n  - name:\u{a0}jobs\n    intent: task_queue\n", "no-break space on line 2"),
+    ] {
+        let mut apply = spawn(&node, "ctl apply -f -");
+        write(&mut apply, manifest);
+        let run = Run::from(apply.wait_with_output().expect("the command ends"));
+        assert_contains(&run.stderr, &[cause]);
+    }
 }

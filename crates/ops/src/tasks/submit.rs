@@ -6,15 +6,12 @@ use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Spec};
 use crate::session::Session;
-use crate::topics::Publish;
+use crate::topics::{Destination, Publish};
 use danube_catalog::access::{self, Effect};
 use danube_core::TopicName;
-use danube_core::quantity::finite_duration_ms;
-use danube_core::task::TaskId;
-use danube_wire::proto::control::DescribeTopicRequest;
+use danube_core::task::{TaskId, attribute};
 use danube_wire::proto::task::CreateQueueRequest;
 use serde::de::IgnoredAny;
-use tonic::Code;
 
 const CONTENT_TYPE: &str = "content-type";
 
@@ -40,19 +37,24 @@ impl Operation for Submit {
     async fn run(self, session: &Session) -> Result<TaskOutcome, OpError> {
         let Submit { mut publish, wait } = self;
         // Parse the arguments first, so that a typo creates no queue.
-        let (topic, waits) = (publish.topic.name()?, wait.limit()?.is_some());
-        publish.delay.as_deref().map(finite_duration_ms).transpose()?;
-        let is_typed = pairs(&publish.attribute)?.contains_key(CONTENT_TYPE)
-            || publish.schema_subject.is_some();
-        let enforces_schema = prepare_queue(session, &topic).await?;
-        if !is_typed && !enforces_schema {
+        let (topic, waits) = (publish.check()?, wait.limit()?.is_some());
+        let mut attributes = pairs(&publish.attribute)?;
+        create_queue(session, &topic).await?;
+        let queue = Destination::find(&topic, session).await?;
+        if queue.is_volatile {
+            return Err(keeps_nothing(&topic));
+        }
+        // A key's limits hold within one partition, so route by it as the client libraries do.
+        publish.key = publish.key.or(attributes.remove(attribute::FAIRNESS_KEY));
+        let has_schema = publish.schema_subject.is_some() || queue.enforced_subject.is_some();
+        if !has_schema && !attributes.contains_key(CONTENT_TYPE) {
             let value = match serde_json::from_str::<IgnoredAny>(&publish.message) {
                 Ok(_) => "application/json",
                 Err(_) => "text/plain; charset=utf-8",
             };
             publish.attribute.push(KeyValueArg { key: CONTENT_TYPE.into(), value: value.into() });
         }
-        let published = publish.run(session).await?;
+        let published = publish.send(queue, session).await?;
         let id: TaskId = match published.task {
             Some(task) => task.parse()?,
             None if published.survives == crate::topics::SURVIVES_NOTHING => {
@@ -76,26 +78,12 @@ impl Operation for Submit {
     }
 }
 
-/// Creates the queue if it is missing, and refuses a topic that keeps nothing. Returns whether the
-/// topic enforces a schema.
-async fn prepare_queue(session: &Session, topic: &TopicName) -> Result<bool, OpError> {
+/// Creates the queue if it is missing.
+async fn create_queue(session: &Session, topic: &TopicName) -> Result<(), OpError> {
     let context = format!("the task cannot be submitted to `{topic}`");
     let request = session.request(CreateQueueRequest { topic: topic.to_string() });
     let created = call(session.tasks().await?.create_queue(request)).await;
-    created.map_err(|status| channel::error(&context, &status))?;
-    let request = DescribeTopicRequest { name: topic.to_string() };
-    match call(session.control().await?.describe_topic(request)).await {
-        Ok(queue) if queue.delivery != "Reliable" => Err(keeps_nothing(topic)),
-        Ok(queue) => {
-            Ok(queue.schema_subject.is_some()
-                && queue.validation_policy.as_deref() == Some("enforce"))
-        }
-        // A mere producer learns from the response to its publish that nothing was stored.
-        Err(status) if matches!(status.code(), Code::PermissionDenied | Code::Unimplemented) => {
-            Ok(false)
-        }
-        Err(status) => Err(channel::error(&context, &status)),
-    }
+    created.map(drop).map_err(|status| channel::error(&context, &status))
 }
 
 fn keeps_nothing(topic: &TopicName) -> OpError {

@@ -1,23 +1,26 @@
-//! Requires confirmation for a tool call that shortens the retention of a topic with messages.
+//! Requires confirmation for a tool call that shortens the retention of stored messages or results.
 //!
 //! Unlike the other guards, this one depends on the broker's state: the same arguments may lengthen
 //! the retention of another topic.
 
 use super::{CONFIRM, Tool};
-use crate::args::topic_name;
+use crate::args::{setting_name, topic_name};
 use crate::channel::{self, call};
 use crate::command_line::cli_arguments;
 use crate::error::OpError;
 use crate::session::Session;
-use danube_catalog::DEFAULT_NAMESPACE;
+use danube_catalog::{DEFAULT_NAMESPACE, KEPT_BY_DEFAULT_MS};
 use danube_core::input::qualified_topic;
-use danube_core::quantity::{duration_ms, size};
+use danube_core::quantity::{duration_ms, finite_duration_ms, size};
 use danube_core::{NamespaceName, TopicName};
 use danube_wire::proto::control::{DescribeTopicRequest, ExplainTopicRequest, ExplainedSetting};
+use danube_wire::proto::task::ListTasksRequest;
 use serde_json::{Map, Value};
 
 const TIME: &str = "retention_time_ms";
 const BYTES: &str = "retention_bytes";
+const FINISHED: &str = "keep_finished";
+const FINISHED_PATH: &str = "queue.keep_finished";
 const CONFIGURE: (&str, &str) = ("topics", "configure");
 const APPLY: (&str, &str) = ("", "apply");
 
@@ -54,8 +57,8 @@ impl Tool {
             if change.may_delete_messages(session).await? {
                 let RetentionChange { topic, setting, .. } = change;
                 return Err(OpError::usage(format!(
-                    "`{}` lowers or resets {setting} of `{topic}`, which can delete its messages, \
-                     and was not confirmed",
+                    "`{}` lowers or resets {setting} of `{topic}`, which can delete its messages \
+                     or results, and was not confirmed",
                     self.name()
                 ))
                 .help(format!("ask the user, then call it again with `{}: true`", CONFIRM[0])));
@@ -78,8 +81,19 @@ impl Tool {
                 Some("namespace") => namespace = value,
                 Some("retention-time") => limits.push((TIME, Some(duration_ms(&value)?))),
                 Some("retention-bytes") => limits.push((BYTES, Some(size(&value)?))),
-                Some("unset") if value == TIME => limits.push((TIME, None)),
-                Some("unset") if value == BYTES => limits.push((BYTES, None)),
+                Some("queue") => {
+                    if let Some((name, time)) = value.split_once('=')
+                        && setting_name(name) == FINISHED_PATH
+                    {
+                        limits.push((FINISHED, Some(finished_ms(time)?)));
+                    }
+                }
+                Some("unset") => match setting_name(&value).as_str() {
+                    TIME => limits.push((TIME, None)),
+                    BYTES => limits.push((BYTES, None)),
+                    FINISHED_PATH => limits.push((FINISHED, None)),
+                    _ => {}
+                },
                 _ => {}
             }
         }
@@ -103,17 +117,24 @@ impl Tool {
         let mut changes = Vec::new();
         for step in steps.filter(|step| step["kind"] == "topic" && step["action"] == "update") {
             for field in step["fields"].as_array().into_iter().flatten() {
-                let setting = match field["field"].as_str() {
-                    Some("retention.time_ms") => TIME,
-                    Some("retention.bytes") => BYTES,
+                let new = &field["new"];
+                let (setting, limit) = match field["field"].as_str() {
+                    Some("retention.time_ms") => (TIME, new.as_u64()),
+                    Some("retention.bytes") => (BYTES, new.as_u64()),
+                    Some(FINISHED_PATH) => (FINISHED, new.as_str().map(finished_ms).transpose()?),
                     _ => continue,
                 };
                 let topic = topic_name(step["name"].as_str().unwrap_or_default())?;
-                changes.push(RetentionChange { topic, setting, limit: field["new"].as_u64() });
+                changes.push(RetentionChange { topic, setting, limit });
             }
         }
         Ok(changes)
     }
+}
+
+/// Parses `keep_finished` as a limit. Unlike in the other settings, 0 keeps nothing.
+fn finished_ms(text: &str) -> Result<u64, OpError> {
+    Ok(finite_duration_ms(text)?.max(1))
 }
 
 impl RetentionChange {
@@ -124,7 +145,18 @@ impl RetentionChange {
         let explained =
             call(control.explain_topic(ExplainTopicRequest { name: name.clone() })).await;
         let explained = explained.map_err(|status| channel::error(&context, &status))?;
-        if !explained.settings.iter().any(|present| self.may_lower(present)) {
+        let present = explained.settings.iter().find(|present| present.name == self.setting);
+        let lowers = present.is_some_and(|present| self.may_lower(present));
+        // Results outlive their tasks' messages, and are kept without any setting.
+        let lowers_default =
+            present.is_none() && self.limit.is_some_and(|ms| ms < KEPT_BY_DEFAULT_MS);
+        if self.setting == FINISHED
+            && (lowers || lowers_default)
+            && self.may_have_results(session).await?
+        {
+            return Ok(true);
+        }
+        if !lowers {
             return Ok(false);
         }
         let described = call(control.describe_topic(DescribeTopicRequest { name })).await;
@@ -132,13 +164,28 @@ impl RetentionChange {
         Ok(described.partitions.iter().any(|part| part.start_offset < part.next_offset))
     }
 
-    fn may_lower(&self, present: &ExplainedSetting) -> bool {
-        present.name == self.setting
-            && match self.limit {
-                None => present.origin == "override",
-                Some(0) => false,
-                // An unlimited setting is explained in words.
-                Some(limit) => limit < present.value.parse().unwrap_or(u64::MAX),
+    async fn may_have_results(&self, session: &Session) -> Result<bool, OpError> {
+        let mut tasks = session.tasks().await?;
+        for state in ["done", "failed"] {
+            let (topic, state) = (self.topic.to_string(), state.to_owned());
+            let request = ListTasksRequest { topic, state, limit: 1, ..Default::default() };
+            let listed = call(tasks.list_tasks(request)).await;
+            if !listed.is_ok_and(|listed| listed.tasks.is_empty() && listed.gaps.is_empty()) {
+                return Ok(true);
             }
+        }
+        Ok(false)
+    }
+
+    fn may_lower(&self, present: &ExplainedSetting) -> bool {
+        match self.limit {
+            None => present.origin == "override",
+            Some(0) => false,
+            Some(limit) if self.setting == FINISHED => {
+                limit < finished_ms(&present.value).unwrap_or(u64::MAX)
+            }
+            // An unlimited setting is explained in words.
+            Some(limit) => limit < present.value.parse().unwrap_or(u64::MAX),
+        }
     }
 }

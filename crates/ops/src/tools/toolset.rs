@@ -9,12 +9,22 @@ pub enum Toolset {
     All,
     /// Submit, await, answer, retry, cancel and schedule tasks
     Tasks,
+    /// Topics, tasks, schemas and namespaces, but nothing that changes brokers or the cluster
+    Topics,
 }
 
 impl Toolset {
     pub fn contains(self, tool: &Tool) -> bool {
-        // An agent finds the queues by listing topics.
-        self == Toolset::All || matches!(tool.op.spec.path, ("tasks", _) | ("topics", "list"))
+        let (noun, verb) = tool.op.spec.path;
+        match self {
+            Toolset::All => true,
+            // An agent finds the queues by listing topics.
+            Toolset::Tasks => noun == "tasks" || (noun, verb) == ("topics", "list"),
+            Toolset::Topics => {
+                matches!(noun, "topics" | "tasks" | "templates" | "schemas" | "namespaces")
+                    && !matches!(verb, "unload" | "force-move")
+            }
+        }
     }
 
     /// Returns a description of this toolset for the MCP client.
@@ -22,6 +32,10 @@ impl Toolset {
         match self {
             Toolset::All => {
                 "Operates a Danube message broker: topics, subscriptions, tasks, schemas, manifests."
+            }
+            Toolset::Topics => {
+                "Manages topics, tasks and schemas on a Danube broker; only the toolset `topics` is \
+                 offered."
             }
             Toolset::Tasks => {
                 "Runs tasks on a Danube broker; only the toolset `tasks` is offered. submit_task \

@@ -1,7 +1,7 @@
 //! `topics configure`: changes the durability, retention, limits, labels and partition count of a
 //! topic.
 
-use crate::args::{KeyValueArg, TopicArg, limits, pairs, queue_settings, topic_name};
+use crate::args::{KeyValueArg, TopicArg, limits, pairs, queue_settings, setting_name, topic_name};
 use crate::channel::{self, call};
 use crate::choices;
 use crate::error::OpError;
@@ -97,7 +97,7 @@ impl Operation for Configure {
             dead_letter_topic: dead_letter_topic.map(String::from),
             labels: pairs(&change.label)?,
             queue: queue_settings(&change.queue)?,
-            clear: change.unset,
+            clear: change.unset.iter().map(|name| setting_name(name)).collect(),
             partitions: change.partitions,
         };
         let mut control = session.control().await?;

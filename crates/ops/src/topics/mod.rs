@@ -48,6 +48,7 @@ pub use get_schema_config::GetSchemaConfig;
 pub use infer_schema::InferSchema;
 pub use list::List;
 pub use peek::Peek;
+pub(crate) use publish::Destination;
 pub use publish::Publish;
 pub use purge::Purge;
 pub use replay_dlq::ReplayDlq;

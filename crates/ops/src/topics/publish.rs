@@ -1,7 +1,7 @@
 //! `topics publish`: publishes one message.
 //!
-//! It needs only `Lookup` and `Produce`. A caller that may also describe the topic gets its enforced
-//! schema applied, and learns what the message survives.
+//! It needs only `Lookup` and `Produce`. A caller that may also describe the topic learns
+//! what the message survives.
 
 use super::codec::{ClientPort, avro_json};
 use crate::args::{KeyValueArg, TopicArg, pairs};
@@ -11,7 +11,7 @@ use crate::operation::{Operation, Output, Spec};
 use crate::session::Session;
 use crate::{attributes, choices, flags};
 use danube_catalog::access::{self, Effect};
-use danube_core::quantity::duration_ms;
+use danube_core::quantity::finite_duration_ms;
 use danube_core::task::TaskId;
 use danube_core::task::attribute::DELIVER_AT;
 use danube_core::{Offset, SubjectName, TopicName};
@@ -33,19 +33,19 @@ const PRODUCER: &str = "danube-ctl";
 #[derive(Debug, clap::Args)]
 pub struct Publish {
     #[command(flatten)]
-    pub(crate) topic: TopicArg,
+    topic: TopicArg,
     /// Message payload, as text; give JSON if an Avro or Protobuf schema encodes it
-    #[arg(short, long, value_name = "TEXT")]
+    #[arg(short, long, value_name = "TEXT", allow_negative_numbers = true)]
     pub(crate) message: String,
     /// Routing key, which also selects the partition
     #[arg(short, long, value_name = "KEY")]
-    key: Option<String>,
+    pub(crate) key: Option<String>,
     /// Message attribute; repeatable
     #[arg(short, long, value_name = "KEY=VALUE")]
     pub(crate) attribute: Vec<KeyValueArg>,
     /// Delay delivery by at least this long, such as 500ms, 30s or 12h
     #[arg(long, value_name = "DURATION")]
-    pub(crate) delay: Option<String>,
+    delay: Option<String>,
     /// Schema subject used to encode or validate the message [default: the topic's subject, if its
     /// validation policy is `enforce`]
     #[arg(long, value_name = "SUBJECT")]
@@ -85,13 +85,33 @@ impl Operation for Publish {
     };
 
     async fn run(self, session: &Session) -> Result<Published, OpError> {
-        let topic = self.topic.name()?;
-        let mut attributes = attributes::converted(pairs(&self.attribute)?);
+        let topic = self.check()?;
+        self.send(Destination::find(&topic, session).await?, session).await
+    }
+}
+
+impl Publish {
+    /// Checks the arguments without the broker, and returns the topic.
+    pub(crate) fn check(&self) -> Result<TopicName, OpError> {
+        attributes::converted(pairs(&self.attribute)?)?;
+        self.delay_ms()?;
+        self.topic.name()
+    }
+
+    fn delay_ms(&self) -> Result<Option<u64>, OpError> {
+        Ok(self.delay.as_deref().map(finite_duration_ms).transpose()?)
+    }
+
+    pub(crate) async fn send(
+        self,
+        destination: Destination,
+        session: &Session,
+    ) -> Result<Published, OpError> {
+        let (topic, delay_ms) = (self.topic.name()?, self.delay_ms()?);
+        let mut attributes = attributes::converted(pairs(&self.attribute)?)?;
         let warnings = attributes::warnings(&attributes);
-        let delay_ms = self.delay.as_deref().map(duration_ms).transpose()?;
-        let context = format!("message to `{topic}` cannot be published");
-        let Destination { port, partitions, enforced_subject, survives } =
-            Destination::find(&topic, session, &context).await?;
+        let context = error_context(&topic);
+        let Destination { port, partitions, enforced_subject, survives, .. } = destination;
         let partition = choose_partition(&topic, &partitions, self.key.as_deref())?;
         let codec = match self.schema_subject.or(enforced_subject) {
             Some(subject) => {
@@ -140,7 +160,7 @@ impl Operation for Publish {
         // `call` unwraps one `Response`, and the receipt is in the headers of this one.
         let sent = call(async { producers.send_message(request).await.map(Response::new) }).await;
         let sent = sent.map_err(|status| channel::error(&context, &status))?;
-        let receipt = sent.metadata().get(receipt::HEADER).and_then(|value| value.to_str().ok());
+        let receipt = header(&sent, receipt::HEADER);
         let offset = receipt.and_then(|receipt| receipt.parse::<u64>().ok());
         Ok(Published {
             topic: partition.to_string(),
@@ -158,20 +178,19 @@ impl Operation for Publish {
 }
 
 /// What a publish needs to know about its topic.
-struct Destination {
+pub(crate) struct Destination {
     port: ClientPort,
     partitions: Vec<String>,
     /// The subject whose schema id every message must carry.
-    enforced_subject: Option<String>,
+    pub(crate) enforced_subject: Option<String>,
+    /// Whether the topic stores no messages.
+    pub(crate) is_volatile: bool,
     survives: String,
 }
 
 impl Destination {
-    async fn find(
-        topic: &TopicName,
-        session: &Session,
-        context: &str,
-    ) -> Result<Destination, OpError> {
+    pub(crate) async fn find(topic: &TopicName, session: &Session) -> Result<Destination, OpError> {
+        let context = &error_context(topic);
         let request = DescribeTopicRequest { name: topic.to_string() };
         let described = match call(session.control().await?.describe_topic(request)).await {
             Err(status)
@@ -184,6 +203,7 @@ impl Destination {
         let enforces = described.validation_policy.as_deref() == Some("enforce");
         Ok(Destination {
             port: ClientPort::connect(&described, session, context).await?,
+            is_volatile: described.delivery != "Reliable",
             survives: super::survives(&described),
             partitions: described.partitions.into_iter().map(|partition| partition.name).collect(),
             enforced_subject: described.schema_subject.filter(|_| enforces),
@@ -197,17 +217,31 @@ impl Destination {
         context: &str,
     ) -> Result<Destination, OpError> {
         let port = ClientPort::of_session(session).await?;
-        let request = TopicLookupRequest { request_id: 0, topic: topic.to_string() };
+        let mut request =
+            session.request(TopicLookupRequest { request_id: 0, topic: topic.to_string() });
+        request.metadata_mut().insert(receipt::HEADER, AsciiMetadataValue::from_static("1"));
+        let mut discovery = DiscoveryClient::new(port.channel.clone());
         let found =
-            call(DiscoveryClient::new(port.channel.clone()).topic_partitions(request)).await;
-        let partitions = found.map_err(|status| client_error(context, &status))?.partitions;
+            call(async { discovery.topic_partitions(request).await.map(Response::new) }).await;
+        let found = found.map_err(|status| client_error(context, &status))?;
+        let is_volatile = header(&found, receipt::HEADER) == Some(receipt::VOLATILE);
+        let enforced_subject = header(&found, receipt::ENFORCED_SUBJECT).map(str::to_owned);
+        let partitions = found.into_inner().partitions;
         if partitions.is_empty() {
             return Err(channel::error(context, &Status::not_found("the topic does not exist")));
         }
         let survives =
             "what the topic's settings guarantee, which this caller cannot read".to_owned();
-        Ok(Destination { port, partitions, enforced_subject: None, survives })
+        Ok(Destination { port, partitions, enforced_subject, is_volatile, survives })
     }
+}
+
+fn error_context(topic: &TopicName) -> String {
+    format!("message to `{topic}` cannot be published")
+}
+
+fn header<'a, T>(response: &'a Response<T>, name: &str) -> Option<&'a str> {
+    response.metadata().get(name)?.to_str().ok()
 }
 
 /// Converts the failure of a client RPC, which a separate admin address does not serve.

@@ -2,6 +2,8 @@
 
 use super::Mcp;
 use crate::harness::Node;
+use crate::tasks::{ScriptedWorker, start};
+use danube_sdk::Outcome;
 use serde_json::{Value, json};
 
 #[test]
@@ -61,4 +63,57 @@ fn resources_are_paged_and_an_outage_is_not_a_missing_resource() {
     node.kill();
     assert_eq!(mcp.request("resources/read", missing)["code"], -32603);
     assert_eq!(mcp.request("resources/list", json!({}))["code"], -32603);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn keeping_stored_results_for_less_time_needs_confirmation() {
+    let (node, client) = start().await;
+    let mut mcp = Mcp::start(&node, &[]);
+    let keep = |time: &str| json!({"topic": "jobs", "queue": {"keep-finished": time}});
+    let reset = json!({"topic": "jobs", "unset": ["keep_finished"]});
+    mcp.ok("create_topic", &json!({"name": "jobs", "intent": "task_queue", "partitions": 2}));
+    mcp.ok("configure_topic", &keep("1h"));
+    mcp.ok("configure_topic", &reset);
+    let submitted = mcp.ok("submit_task", &json!({"topic": "jobs", "message": "x"}));
+    let mut worker = ScriptedWorker::start(&client, "jobs").await;
+    worker.end(Outcome::Reply("kept".into())).await;
+    mcp.ok("get_task_result", &json!({"task": submitted["task"], "wait": "1m"}));
+    let manifest =
+        "topics: [{name: jobs, intent: task_queue, partitions: 2, queue: {keep_finished: 1h}}]";
+    for (tool, mut arguments) in [
+        ("configure_topic", keep("3h")),
+        ("configure_topic", keep("2 hours")),
+        ("apply_desired_state", json!({ "manifest": manifest })),
+        ("configure_topic", reset),
+    ] {
+        let refused = mcp.call(tool, &arguments);
+        assert!(refused.to_string().contains("was not confirmed"), "{arguments}: {refused}");
+        arguments["confirm_destructive"] = true.into();
+        mcp.ok(tool, &arguments);
+    }
+    mcp.ok("configure_topic", &keep("2d"));
+    mcp.ok("configure_topic", &keep("1w"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_array_stays_a_payload_and_an_object_gives_attributes() {
+    let (node, client) = start().await;
+    let mut worker = ScriptedWorker::start(&client, "jobs").await;
+    let arguments = json!({"topic": "jobs", "message": [1], "attribute": {"a": "x", "b": 2}});
+    Mcp::start(&node, &[]).ok("publish_message", &arguments);
+    let task = worker.end(Outcome::Done).await;
+    assert_eq!(task.payload().to_vec(), b"[1]");
+    assert_eq!((task.attribute("a"), task.attribute("b")), (Some("x"), Some("2")));
+}
+
+#[test]
+fn the_toolset_topics_cannot_change_the_cluster() {
+    let node = Node::start();
+    let mut mcp = Mcp::start(&node, &["--toolset", "topics", "--allow-destructive"]);
+    mcp.ok("create_topic", &json!({"name": "events"}));
+    let listed = mcp.names("tools/list", "tools");
+    for tool in ["add_node", "unload_broker", "unload_topic", "apply_desired_state"] {
+        assert!(!listed.contains(tool), "{tool}");
+        assert!(mcp.call(tool, &json!({})).to_string().contains("--toolset all"), "{tool}");
+    }
 }

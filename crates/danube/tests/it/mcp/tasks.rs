@@ -81,6 +81,10 @@ async fn a_task_handle_outlives_its_server_and_is_answered_or_cancelled() {
     let task = submit(&mut mcp, "permanent");
     let failed = poll(&mut mcp, &task).await;
     assert!(failed["status"] == "completed" && failed["result"]["isError"] == true, "{failed}");
+    let task = submit(&mut mcp, "2000000");
+    let too_large = poll(&mut mcp, &task).await;
+    assert_eq!(too_large["result"]["isError"], true, "{too_large}");
+    assert!(too_large.to_string().contains("ResultTooLarge"), "{too_large}");
     let task = submit(&mut mcp, "hang");
     mcp.request("tasks/cancel", task.clone());
     assert_eq!(poll(&mut mcp, &task).await["status"], "cancelled");
