@@ -47,6 +47,13 @@ class BrowserCase(unittest.IsolatedAsyncioTestCase):
         await self.page.get_by_role("link", name=link, exact=True).first.click()
         await self.page.wait_for_load_state()
 
+    def tab(self, name: str) -> Locator:
+        return self.page.locator(".tabs a", has_text=name)
+
+    async def open_tab(self, name: str) -> None:
+        await self.tab(name).click()
+        await self.page.wait_for_load_state()
+
     async def press(self, button: str) -> None:
         await self.page.get_by_role("button", name=button).click()
         await self.page.wait_for_load_state()

@@ -52,9 +52,10 @@ class Tasks(BrowserCase):
         errors = [f"no customer {number}" for number in range(4)] + [HOSTILE]
         tasks = [await self.client.submit("emails", {"to": "ann@example.com", "error": error}) for error in errors]
         await self.page.goto("/tasks")
-        await self.follow("Failed")
+        await self.open_tab("Failed")
         await expect(self.row("dead-lettered")).to_have_count(5)
         await expect(self.row(tasks[0])).to_contain_text("ValueError: no customer 0")
+        await expect(self.tab("Failed")).to_have_text("Failed 5")
         await self.inspect("tasks-failed")
         await self.follow(tasks[4])
         await expect(self.page.locator(".timeline strong")).to_have_text(
@@ -75,7 +76,8 @@ class Tasks(BrowserCase):
         await self.page.goto("/tasks?state=failed")
         await self.row(tasks[4]).get_by_role("button", name="Retry").click()
         await expect(self.page.locator(".notice.good")).to_contain_text(f"Retried {tasks[4]}")
-        await self.follow("Done")
+        await expect(self.tab("Failed")).to_have_text("Failed 0")
+        await self.open_tab("Done")
         await expect(self.row("done")).to_have_count(5)
         await self.inspect("tasks-done")
         await self.follow("/default/emails@9")
@@ -88,6 +90,18 @@ class Tasks(BrowserCase):
         await expect(self.main).to_contain_text("The payload is no longer stored")
         await self.page.goto(f"/tasks?id={tasks[2]}")
         await expect(self.main).to_contain_text('"error": "no customer 2"')
+        await expect(self.main).to_contain_text("retried as a new task")
+        await expect(self.page.get_by_role("button", name="Retry")).to_have_count(0)
+
+    async def test_a_blocked_task_is_retried(self) -> None:
+        policy = ("--max-redelivery-count", "0", "--poison-policy", "block")
+        await self.ctl("topics", "set-failure-policy", "emails", "-s", "workers", *policy)
+        task = await self.client.submit("emails", {"error": "no customer"})
+        await self.page.goto(f"/tasks?id={task}")
+        await expect(self.page.locator(".because")).to_contain_text("blocked")
+        self.is_fixed = True
+        await self.press("Retry")
+        await expect(self.main).to_contain_text('"receipt"')
 
     async def test_tasks_are_searched_watched_and_cancelled(self) -> None:
         running, waiting = [await self.client.submit("videos", {"file": name}) for name in ("a.mp4", "b.mp4")]
@@ -114,7 +128,7 @@ class Tasks(BrowserCase):
         await expect(self.page.locator("tbody th a")).to_have_text([running, waiting])
         await self.row(waiting).get_by_role("button", name="Cancel").click()
         await self.press("Confirm")
-        await self.follow("Cancelled")
+        await self.open_tab("Cancelled")
         await expect(self.page.locator("tbody th a")).to_have_text([waiting])
 
         await self.page.get_by_label("Task ID").fill(" videos@0 ")
@@ -126,6 +140,32 @@ class Tasks(BrowserCase):
         await expect(self.main).to_contain_text("encoded")
         for query, status in [("queue=videos&id=0", 200), ("id=videos@99", 404), ("id=videos@x", 400), ("state=x", 400)]:
             self.assertEqual((await self.page.request.get(f"/tasks?{query}")).status, status, query)
+
+    async def test_tabs_count_tasks_and_follow_changes(self) -> None:
+        counts = self.page.locator(".tabs .count")
+        await self.page.goto("/tasks?queue=videos")
+        await expect(counts).to_have_text(["0"] * 9 + [""])
+        await self.follow("Submit a task")
+        await self.page.get_by_label("Message").fill('{"file": "a.mp4"}')
+        await self.press("Submit")
+        await self.client.submit("refunds", "in another queue")
+        await self.client.submit("videos", "later", delay=3600)
+        await expect(counts).to_have_text(["2", "1", "0", "1", "0", "0", "0", "0", "0", ""])
+        await asyncio.gather(*(self.client.submit("videos", number) for number in range(150)))
+        await expect(counts).to_have_text(["100+", "1", "100+", "1+", "", "0", "0", "0", "0", ""])
+        self.release.set()
+        await expect(counts).to_have_text(["1", "0", "0", "1", "0", "0", "0", "100+", "0", ""])
+
+    async def test_an_inexact_search_leads_on(self) -> None:
+        await self.client.submit("videos", {"file": "a.mp4"})
+        for query, text in [
+            ("queue=videos@0", "a.mp4"),
+            ("queue=vid*", "/default/videos"),
+            ("id=0", "task ID is a queue and an offset"),
+            ("id=videos@9", "if the queue has partitions"),
+        ]:
+            await self.page.goto(f"/tasks?{query}")
+            await expect(self.main).to_contain_text(text)
 
     async def test_parked_tasks_are_answered(self) -> None:
         tasks = [await self.client.submit("refunds", {"order": order}) for order in range(3)]

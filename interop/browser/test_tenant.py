@@ -54,6 +54,16 @@ class Tenant(BrowserCase):
         await self.press("Resume")
         await expect(self.page.get_by_role("alert")).to_contain_text("lacks Produce")
 
+        await self.follow("Tasks")
+        await expect(self.tab("Parked")).to_have_text("Parked 1")
+        await expect(self.page.locator("footer a")).to_have_text(["health"])
+        await self.open_tab("Schedules")
+        await self.follow("Add a schedule")
+        for label, value in [("Topic", "jobs"), ("Name", "digest"), ("Cron", "0 0 2 7 *")]:
+            await self.page.get_by_label(label).fill(value)
+        await self.press("Schedule")
+        await expect(self.row("digest")).to_contain_text("/shop/jobs")
+
         await self.page.goto("/tasks?id=jobs@0")
         await self.press("Approve")
         await expect(self.page.locator(".because")).to_contain_text("waiting")

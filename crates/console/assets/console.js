@@ -48,6 +48,10 @@
   const show = (markup) => {
     const open = [...part.querySelectorAll("details[open][id]")].map((details) => details.id);
     part.innerHTML = markup;
+    const counts = document.querySelectorAll(".tabs .count");
+    part.querySelectorAll("#tab-counts span").forEach((count, index) => {
+      counts[index].textContent = count.textContent;
+    });
     for (const id of open) {
       const details = document.getElementById(id);
       if (details) details.open = true;

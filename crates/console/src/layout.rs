@@ -65,6 +65,13 @@ pub(crate) struct Tab {
     pub(crate) name: &'static str,
     pub(crate) path: String,
     pub(crate) is_current: bool,
+    /// The number of items behind the tab. Empty if it is unknown.
+    pub(crate) count: String,
+}
+
+/// Renders the counts of `tabs` for a live section, from which the script copies them to the tabs.
+pub(crate) fn live_tab_counts(tabs: &[Tab]) -> Markup {
+    html! { div #tab-counts hidden { @for tab in tabs { span { (tab.count) } } } }
 }
 
 /// The selectable colour themes. `auto` follows the system setting.
@@ -142,7 +149,7 @@ pub(crate) fn document(page: &ConsolePage, shared: &ConsoleState, request: &Page
                     @if !page.tabs.is_empty() {
                         nav.tabs aria-label={ "Pages of " (page.title) } {
                             ul { @for tab in &page.tabs { li {
-                                a href=(tab.path) aria-current=[tab.is_current.then_some("page")] { (tab.name) }
+                                a href=(tab.path) aria-current=[tab.is_current.then_some("page")] { (tab.name) " " span.count { (tab.count) } }
                             } } }
                         }
                     }
@@ -156,7 +163,9 @@ pub(crate) fn document(page: &ConsolePage, shared: &ConsoleState, request: &Page
                 }
                 footer {
                     p { "Danube " (env!("CARGO_PKG_VERSION")) " · times are UTC · "
-                        a href="/metrics" { "metrics" } " · " a href="/healthz" { "health" } }
+                        // The session cookie does not authenticate a request for the metrics.
+                        @if !shared.requires_sign_in { a href="/metrics" { "metrics" } " · " }
+                        a href="/healthz" { "health" } }
                     (themes(shared, request, theme))
                 }
             }

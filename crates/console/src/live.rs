@@ -20,6 +20,8 @@ use tokio::sync::OwnedSemaphorePermit;
 pub(crate) const VIEWERS_MAX: usize = 32;
 /// Interval at which the auto-updating section of an open page is rendered again.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
+/// A slow page waits this many times as long as it took to render, to limit its load on the broker.
+const BACKOFF_FACTOR: u32 = 4;
 
 /// The state of one server-sent event stream that updates an open page in a browser.
 struct Viewer {
@@ -27,6 +29,7 @@ struct Viewer {
     request: PageRequest,
     last_sent: String,
     has_ended: bool,
+    interval: Duration,
     _permit: OwnedSemaphorePermit,
 }
 
@@ -50,8 +53,14 @@ pub(crate) async fn stream_updates(
     if page.live.is_none() && !page.is_final {
         return Err(ConsoleError::not_found("this page has no live updates"));
     }
-    let viewer =
-        Viewer { shared, request, last_sent: String::new(), has_ended: false, _permit: permit };
+    let viewer = Viewer {
+        shared,
+        request,
+        last_sent: String::new(),
+        has_ended: false,
+        interval: REFRESH_INTERVAL,
+        _permit: permit,
+    };
     let events = stream::unfold(viewer, Viewer::next);
     Ok(Sse::new(events)
         .keep_alive(KeepAlive::new().interval(Duration::from_secs(15)))
@@ -68,8 +77,9 @@ impl Viewer {
         // Sleep first: the browser already has a recent rendering.
         tokio::select! {
             () = self.shared.stopping.cancelled() => return None,
-            () = tokio::time::sleep(REFRESH_INTERVAL) => {}
+            () = tokio::time::sleep(self.interval) => {}
         }
+        let started = tokio::time::Instant::now();
         let event = match crate::pages::show(&self.shared, &self.request).await {
             Ok(page) if page.is_final => {
                 self.has_ended = true;
@@ -81,6 +91,7 @@ impl Viewer {
                 Event::default().event("over").data(problem.message.replace(['\r', '\n'], " "))
             }
         };
+        self.interval = REFRESH_INTERVAL.max(started.elapsed() * BACKOFF_FACTOR);
         Some((Ok(event), self))
     }
 

@@ -532,6 +532,8 @@ pub(crate) struct Task {
     pub(crate) priority: Option<String>,
     pub(crate) published: Option<u64>,
     pub(crate) error: Option<TaskError>,
+    #[serde(default)]
+    pub(crate) is_retried: bool,
     /// Only `tasks get` returns this field and the following ones.
     pub(crate) result: Option<TaskResult>,
     #[serde(default)]

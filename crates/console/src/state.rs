@@ -58,13 +58,17 @@ impl ConsoleState {
         })
     }
 
-    /// Returns the namespace for names that have none: a tenant's first, or else `default`.
+    /// Returns the namespace for names that have none: `default`, or the first namespace of a tenant
+    /// that has no binding there.
     pub(crate) fn namespace(&self) -> &str {
         let grants =
             self.identity.iter().filter(|_| self.is_tenant()).flat_map(|user| &user.grants);
-        let mut names =
+        let names =
             grants.filter_map(|grant| grant.resource.split('/').find(|part| !part.is_empty()));
-        names.find(|name| !name.contains('*')).unwrap_or("default")
+        names
+            .filter(|name| !name.contains('*'))
+            .min_by_key(|name| *name != "default")
+            .unwrap_or("default")
     }
 
     /// Puts a topic name or task ID that has no namespace into the user's.

@@ -70,6 +70,7 @@ async fn run_operation(
     if let Some(id) = request.field(HELD_SECRETS_FIELD) {
         arguments.extend(shared.held.find(op, id)?);
     }
+    qualify_names(shared, &mut arguments);
     let is_dry = arguments.get("dry_run") == Some(&Value::Bool(true));
     let changes = op.spec.effect != Effect::Read && !is_dry;
     if shared.access != Access::On && changes {
@@ -114,6 +115,20 @@ async fn run_operation(
         Some(path) => append_param(&path, OUTCOME_PARAM, &number.to_string()),
         None => format!("/outcomes/{number}"),
     }))
+}
+
+/// Puts the topic or task that a tenant named without a namespace into the tenant's own.
+fn qualify_names(shared: &ConsoleState, arguments: &mut Map<String, Value>) {
+    if !shared.is_tenant() || arguments.contains_key("namespace") {
+        return;
+    }
+    for (name, value) in arguments {
+        if let Value::String(text) = value
+            && (name == "topic" || name == "task")
+        {
+            *text = shared.qualify(text);
+        }
+    }
 }
 
 /// Returns `arguments` with message content (payloads, keys, attributes and task answers) redacted,

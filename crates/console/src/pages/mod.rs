@@ -143,7 +143,8 @@ impl<'a> TopicTabs<'a> {
             ("Settings", Some(tab_path(&["settings"]))),
         ];
         let tabs = tabs.into_iter().filter_map(|(name, path)| Some((name, path?)));
-        tabs.map(|(name, path)| Tab { name, path, is_current: name == here }).collect()
+        tabs.map(|(name, path)| Tab { name, path, is_current: name == here, count: String::new() })
+            .collect()
     }
 }
 

@@ -218,6 +218,13 @@ impl TopicLog {
         self.topic.state.lock().subscription(id, start)
     }
 
+    /// Counts the parked tasks of subscription `id` without copying its progress.
+    pub fn parked_count(&self, id: SubscriptionId) -> usize {
+        self.topic.state.lock().progress.get(&id).map_or(0, |tracked| {
+            tracked.progress.tasks().saved.values().filter(|saved| saved.parked.is_some()).count()
+        })
+    }
+
     /// Passes the deduplication entries of subscription `id` to `read` without copying them. The
     /// topic is locked meanwhile, so `read` must not use the log.
     pub fn read_entries<T>(&self, id: SubscriptionId, read: impl FnOnce(&StoredEntries) -> T) -> T {

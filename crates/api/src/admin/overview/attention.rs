@@ -73,10 +73,11 @@ pub(super) fn keep_most_urgent(items: &mut Vec<Attention>) {
 /// which need `ReadPayload`.
 fn parked_tasks(part: &PartitionSnapshot<'_>) -> Option<Attention> {
     let log = part.log.as_ref().filter(|_| part.gauges.sums.backlog > 0)?;
-    let per_subscription = part.topic.subscriptions.values().map(|subscription| {
-        let progress = log.subscription(subscription.id, subscription.start);
-        progress.tasks().saved.values().filter(|saved| saved.parked.is_some()).count() as u64
-    });
+    let per_subscription = part
+        .topic
+        .subscriptions
+        .values()
+        .map(|subscription| log.parked_count(subscription.id) as u64);
     let count: u64 = per_subscription.sum();
     let why = match count {
         0 => return None,

@@ -2,6 +2,7 @@
 
 use crate::access::Access;
 use crate::admin::expect_op;
+use crate::display::{StatusLevel, chip};
 use crate::form::{self, button};
 use crate::model::Task;
 use crate::request::topic_path;
@@ -23,12 +24,14 @@ pub(super) fn buttons(shared: &ConsoleState, task: &Task, here: &str) -> Markup 
         fields.push(("answer", answer));
         button(shared, expect_op(("tasks", "resume")), &fields, here, label)
     };
+    let retry = || button(shared, expect_op(("tasks", "retry")), &selector(task), here, "Retry");
     let is_unfinished = !has_ended(&task.state);
     html! {
         @if task.state == "parked" { (answer("yes", "Approve")) (answer("no", "Reject")) }
-        @else if task.state == "dead_lettered" { (button(shared, expect_op(("tasks", "retry")), &selector(task), here, "Retry")) }
+        @else if task.is_retried { (chip(StatusLevel::Info, "retried as a new task")) }
+        @else if task.state == "dead_lettered" { (retry()) }
         @else if let Some(subscription) = &task.subscription {
-            @if task.state == "blocked" { a.action href=(topic_path(task.topic(), &["subscriptions", subscription])) { "Resolve" } }
+            @if task.state == "blocked" { (retry()) a.action href=(topic_path(task.topic(), &["subscriptions", subscription])) { "Resolve" } }
             @if is_unfinished { (form::link(expect_op(("tasks", "park")), &selector(task), here, "Park …")) }
         }
         @if is_unfinished { (button(shared, expect_op(("tasks", "cancel")), &[("root", &task.id)], here, "Cancel …")) }

@@ -1,7 +1,7 @@
 //! The page of one task: its state, payload, result or error, and timeline.
 
 use super::navigation::{SECTION, list_path, tree_path};
-use super::status::state_chip;
+use super::status::{short_detail, state_chip};
 use super::{actions, timeline};
 use crate::admin::OpResult;
 use crate::display::{bytes, time};
@@ -13,23 +13,21 @@ use crate::payload::PayloadView;
 use crate::problem::ConsoleError;
 use crate::state::ConsoleState;
 use axum::http::StatusCode;
-use danube_ops::tasks::has_ended;
+use danube_ops::tasks::{RESULT_TOO_LARGE, has_ended};
 use maud::{Markup, html};
 use serde_json::json;
 
 pub(super) async fn show(shared: &ConsoleState, id: &str) -> Result<ConsolePage, ConsoleError> {
     let OpResult::<TaskDetails> { data, command } =
-        shared.admin.read(("tasks", "get"), json!({"task": id})).await?;
+        shared.admin.read(("tasks", "get"), json!({"task": id})).await.map_err(explain_id)?;
     let first =
         data.tasks.first().ok_or_else(|| ConsoleError::not_found("there is no such task"))?;
     let payload = payload(shared, first).await?;
     let content = html! {
-        @for task in &data.tasks { (summary(shared, task)) }
+        @for task in &data.tasks { (summary(shared, task)) (outcome(task)) }
         div.columns {
             div { @for task in &data.tasks {
-                @if data.tasks.len() > 1 { h2 { "Subscription " (task.subscription.as_deref().unwrap_or_default()) } }
-                (outcome(task))
-                h2 { "Timeline" }
+                h2 { "Timeline" @if data.tasks.len() > 1 { " in " (task.subscription.as_deref().unwrap_or_default()) } }
                 (timeline::render(task))
             } }
             div { (payload) }
@@ -54,10 +52,23 @@ pub(super) async fn show(shared: &ConsoleState, id: &str) -> Result<ConsolePage,
     Ok(ConsolePage { live: Some(content), skips_reload, ..page })
 }
 
+fn explain_id(problem: ConsoleError) -> ConsoleError {
+    if problem.status != StatusCode::NOT_FOUND {
+        return problem;
+    }
+    problem.with_remedy(
+        "a task ID is a queue and an offset, such as `emails@17`, or `emails-part-0@17` if the queue \
+         has partitions",
+    )
+}
+
 /// Renders the question and payload of the task `id`, for the generic form that resumes it.
 pub(in crate::pages) async fn question(shared: &ConsoleState, id: &str) -> Option<Markup> {
-    let found =
-        shared.admin.read::<TaskDetails>(("tasks", "get"), json!({"task": id})).await.ok()?;
+    let found = shared
+        .admin
+        .read::<TaskDetails>(("tasks", "get"), json!({"task": shared.qualify(id)}))
+        .await
+        .ok()?;
     let task = found.data.tasks.iter().find(|task| task.state == "parked")?;
     let payload = payload(shared, task).await.ok()?;
     Some(html! { @if let Some(question) = &task.detail { p.notice.warn { (question) } } (payload) })
@@ -111,7 +122,7 @@ fn summary(shared: &ConsoleState, task: &Task) -> Markup {
     };
     html! {
         div.why {
-            p.because { (state_chip(&task.state)) @if let Some(detail) = &task.detail { " " (detail) } }
+            p.because { (state_chip(&task.state)) @if let Some(detail) = short_detail(task) { " " (detail) } }
             dl.facts {
                 @if let Some(name) = &task.subscription { div { dt { "Subscription" } dd { (links::subscription(task.topic(), name)) } } }
                 @if let Some(worker) = &task.worker { div { dt { "Worker" } dd { (worker) } } }
@@ -132,7 +143,10 @@ fn summary(shared: &ConsoleState, task: &Task) -> Markup {
 
 fn outcome(task: &Task) -> Markup {
     html! {
-        @if let Some(result) = &task.result {
+        @if let Some(refusal) = task.result.as_ref().filter(|result| result.content_type == RESULT_TOO_LARGE) {
+            h2 { "Result" }
+            p.notice.warn { "The result was not stored: " (refusal.payload) }
+        } @else if let Some(result) = &task.result {
             h2 { "Result" }
             (PayloadView::decode(&json!(result.payload), &result.encoding).render_full())
             p.quiet {

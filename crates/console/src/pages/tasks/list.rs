@@ -1,12 +1,13 @@
 //! Tables of tasks: those in one state, or those of one tree.
 
 use super::actions;
+use super::counts::{self, TabCounts};
 use super::navigation::{SECTION, list_path, tabs, tree_path};
-use super::status::{label, level, state_chip};
+use super::status::{label, level, short_detail, state_chip};
 use crate::admin::{OpResult, expect_op};
 use crate::display::{chip, number, table_time};
-use crate::form::button;
-use crate::layout::{ConsolePage, error_notice};
+use crate::form::{self, button};
+use crate::layout::{ConsolePage, error_notice, live_tab_counts};
 use crate::links::{table_header, task_path};
 use crate::model::{BrokerOverview, Task, Tasks};
 use crate::problem::ConsoleError;
@@ -14,15 +15,12 @@ use crate::request::{PageRequest, append_param};
 use crate::state::ConsoleState;
 use axum::http::StatusCode;
 use danube_ops::tasks::{STATES, has_ended};
-use danube_ops::text::excerpt;
 use maud::{Markup, html};
 use serde_json::json;
 
 /// Number of tasks in a list until the user asks for more.
 const ROWS_DEFAULT: usize = 50;
 const ROWS_MAX: usize = 1_000;
-/// Maximum number of bytes of an error shown in a row.
-const ERROR_LEN_MAX: usize = 200;
 /// Number of topics considered as suggestions when a search names no queue.
 const SUGGESTIONS: u32 = 20;
 
@@ -39,7 +37,7 @@ pub(super) async fn by_state(
     let page = ConsolePage {
         title: "Tasks".to_owned(),
         section: SECTION,
-        tabs: tabs(&path, queue),
+        tabs: tabs(&path, queue, &TabCounts::new()),
         top: search_form(state, queue),
         ..ConsolePage::default()
     };
@@ -58,13 +56,19 @@ pub(super) async fn by_state(
         }
         (listed, _) => listed?,
     };
+    let tabs = tabs(&path, queue, &counts::read(shared, topic.as_deref()).await);
+    let single_queue = topic.as_deref().filter(|topic| !topic.contains('*'));
+    let fields = single_queue.map(|topic| ("topic", topic));
+    let body = html! {
+        div.actions { (form::link(expect_op(("tasks", "submit")), fields.as_slice(), &path, "Submit a task")) }
+    };
     let live = html! {
-        @if state.is_none() { (counts(&data)) }
+        (live_tab_counts(&tabs))
         (table(shared, &data, &with_limit(limit)))
         @if data.tasks.len() >= ROWS_MAX { p.quiet { "Only " (number(ROWS_MAX as u64)) " tasks are shown. Search by queue or task ID to find others." } }
         @else if data.tasks.len() >= limit { div.actions { a.action href=(with_limit(limit * 4)) { "Show more" } } }
     };
-    Ok(ConsolePage { live: Some(live), commands: vec![command], ..page })
+    Ok(ConsolePage { tabs, live: Some(live), body, commands: vec![command], ..page })
 }
 
 fn search_form(state: Option<&str>, queue: Option<&str>) -> Markup {
@@ -86,12 +90,12 @@ fn search_form(state: Option<&str>, queue: Option<&str>) -> Markup {
 
 /// Renders links to the queues whose name contains `text`, if there are any.
 async fn similar_queues(shared: &ConsoleState, state: Option<&str>, text: &str) -> Option<Markup> {
-    let arguments = json!({"search": text, "sort": "name", "limit": SUGGESTIONS});
+    let arguments = json!({"search": text.trim_matches('*'), "sort": "name", "limit": SUGGESTIONS});
     let mut rows =
         shared.admin.read::<BrokerOverview>(("", "overview"), arguments).await.ok()?.data.rows;
     rows.retain(|row| row.delivery == "Reliable" && row.topic != shared.qualify(text));
     let links = html! {
-        p { "Queues whose name contains " q { (text) } ":" }
+        p { "Queues whose name contains " q { (text.trim_matches('*')) } ":" }
         ul { @for row in &rows { li { a href=(list_path(state, Some(&row.topic))) { (row.topic) } } } }
     };
     (!rows.is_empty()).then_some(links)
@@ -102,8 +106,9 @@ pub(super) async fn tree(shared: &ConsoleState, root: &str) -> Result<ConsolePag
         shared.admin.read(("tasks", "tree"), json!({"root": root})).await?;
     let here = tree_path(root);
     let live = html! {
-        (counts(&data))
+        (state_counts(&data))
         (table(shared, &data, &here))
+        @if data.tasks.is_empty() { p { "A task ID is a queue and an offset, such as " code { "emails@17" } ". Other text is the name of a tree." } }
         @if data.states.keys().any(|state| !has_ended(state)) {
             div.actions { (button(shared, expect_op(("tasks", "cancel")), &[("root", root)], &here, "Cancel this tree …")) }
         }
@@ -112,13 +117,14 @@ pub(super) async fn tree(shared: &ConsoleState, root: &str) -> Result<ConsolePag
         title: format!("Tree {root}"),
         section: SECTION,
         breadcrumbs: vec![("Tasks".to_owned(), SECTION.to_owned())],
+        top: if data.tasks.is_empty() { search_form(None, None) } else { Markup::default() },
         live: Some(live),
         commands: vec![command],
         ..ConsolePage::default()
     })
 }
 
-fn counts(tasks: &Tasks) -> Markup {
+fn state_counts(tasks: &Tasks) -> Markup {
     let counts = STATES.iter().filter_map(|state| Some((*state, *tasks.states.get(*state)?)));
     html! {
         p { @for (state, count) in counts { (chip(level(state), &format!("{} {}", number(count), label(state)))) " " } }
@@ -127,7 +133,7 @@ fn counts(tasks: &Tasks) -> Markup {
 
 fn table(shared: &ConsoleState, tasks: &Tasks, here: &str) -> Markup {
     html! {
-        @if tasks.tasks.is_empty() { p.notice { "No matching tasks. A task is a message in a topic with the intent task_queue." } }
+        @if tasks.tasks.is_empty() { p.notice { "No matching tasks." } }
         @else {
             table.cards.tasks {
                 (table_header("Tasks", &["Task", "State", "Worker", "Since (UTC)", "Progress", "Actions"]))
@@ -149,10 +155,7 @@ fn row(shared: &ConsoleState, task: &Task, here: &str) -> Markup {
             }
             td.chips data-label="State" {
                 (state_chip(&task.state))
-                @if let Some(detail) = &task.detail {
-                    // A question is shown in full, because it can be approved from this row.
-                    span.under { @if task.state == "parked" { (detail) } @else { (excerpt(detail, ERROR_LEN_MAX)) } }
-                }
+                @if let Some(detail) = short_detail(task) { span.under { (detail) } }
                 @if let (Some(until), None) = (task.until, &task.worker) { span.under { "until " (table_time(until)) } }
             }
             td.none[task.worker.is_none()] data-label="Worker" {

@@ -1,6 +1,7 @@
 //! The Tasks section: lists by state, a page per task, task trees and schedules.
 
 mod actions;
+mod counts;
 pub(super) mod detail;
 mod list;
 mod navigation;
@@ -14,7 +15,7 @@ use crate::request::PageRequest;
 use crate::state::ConsoleState;
 
 /// Builds the page that the query selects. The search field `id` takes a task ID, an offset in the
-/// selected queue, or the name of a tree.
+/// selected queue, or the name of a tree. The field `queue` takes a task ID too.
 pub(super) async fn show(
     shared: &ConsoleState,
     request: &PageRequest,
@@ -24,7 +25,9 @@ pub(super) async fn show(
     }
     let searched = |name| request.query(name).map(str::trim).filter(|text| !text.is_empty());
     let queue = searched("queue");
-    let Some(id) = searched("id") else { return list::by_state(shared, request, queue).await };
+    let Some(id) = searched("id").or(queue.filter(|text| text.contains('@'))) else {
+        return list::by_state(shared, request, queue).await;
+    };
     match queue {
         _ if id.contains('@') => detail::show(shared, &shared.qualify(id)).await,
         Some(queue) if id.parse::<u64>().is_ok() => {

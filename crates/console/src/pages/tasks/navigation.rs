@@ -1,5 +1,6 @@
 //! The addresses and tabs of the Tasks section.
 
+use super::counts::TabCounts;
 use crate::layout::Tab;
 use crate::request::with_query;
 
@@ -30,8 +31,10 @@ pub(super) fn tree_path(root: &str) -> String {
 }
 
 /// Returns the tabs, of which the one with the path `here` is current. The lists keep `queue`.
-pub(super) fn tabs(here: &str, queue: Option<&str>) -> Vec<Tab> {
-    let lists = LISTS.into_iter().map(|(name, state)| (name, list_path(state, queue)));
-    let all = lists.chain([("Schedules", SCHEDULES.to_owned())]);
-    all.map(|(name, path)| Tab { name, is_current: path == here, path }).collect()
+pub(super) fn tabs(here: &str, queue: Option<&str>, counts: &TabCounts) -> Vec<Tab> {
+    let lists = LISTS.into_iter().map(|(name, state)| {
+        (name, list_path(state, queue), counts.get(&state).cloned().unwrap_or_default())
+    });
+    let all = lists.chain([("Schedules", SCHEDULES.to_owned(), String::new())]);
+    all.map(|(name, path, count)| Tab { name, is_current: path == here, path, count }).collect()
 }

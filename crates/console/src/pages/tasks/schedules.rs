@@ -1,5 +1,6 @@
 //! The page that lists the schedules of all queues.
 
+use super::counts;
 use super::navigation::{SCHEDULES, SECTION, list_path, tabs};
 use crate::admin::{OpResult, expect_op};
 use crate::display::{sentence, table_time};
@@ -16,6 +17,7 @@ use serde_json::json;
 pub(in crate::pages) async fn show(shared: &ConsoleState) -> Result<ConsolePage, ConsoleError> {
     let OpResult::<Schedules> { data, command } =
         shared.admin.read(("tasks", "schedules"), json!({})).await?;
+    let counts = counts::read(shared, None).await;
     let body = html! {
         @if data.schedules.is_empty() { p.notice { "No schedules. A schedule submits a task at a fixed interval or by a cron expression." } }
         @else {
@@ -39,7 +41,7 @@ pub(in crate::pages) async fn show(shared: &ConsoleState) -> Result<ConsolePage,
     Ok(ConsolePage {
         title: "Tasks".to_owned(),
         section: SECTION,
-        tabs: tabs(SCHEDULES, None),
+        tabs: tabs(SCHEDULES, None, &counts),
         body,
         commands: vec![command],
         ..ConsolePage::default()

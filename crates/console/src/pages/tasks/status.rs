@@ -1,7 +1,21 @@
 //! The labels and severities of task states.
 
 use crate::display::{StatusLevel, chip};
-use maud::Markup;
+use crate::model::Task;
+use danube_ops::text::excerpt;
+use maud::{Markup, html};
+
+/// Maximum number of bytes of an error shown beside a state.
+const ERROR_LEN_MAX: usize = 200;
+
+/// Renders why the task is in its state. A question is not shortened, because it can be approved
+/// where it is shown.
+pub(super) fn short_detail(task: &Task) -> Option<Markup> {
+    let detail = task.detail.as_ref()?;
+    Some(
+        html! { @if task.state == "parked" { (detail) } @else { (excerpt(detail, ERROR_LEN_MAX)) } },
+    )
+}
 
 pub(super) fn state_chip(state: &str) -> Markup {
     chip(level(state), &label(state))
