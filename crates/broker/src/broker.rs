@@ -18,6 +18,7 @@ use crate::open_log::{self, OpenedLog};
 use crate::options::BrokerOptions;
 use crate::parts::{Opened, Parts};
 use crate::serve::Servers;
+use crate::start_commit::{commit, retry};
 use danube_broker_access::connections::{self};
 use danube_broker_cluster::{drain, register};
 use danube_broker_node::Addresses;
@@ -99,7 +100,7 @@ impl Broker {
         if let (Some(cluster), Some(membership)) = (&options.cluster, &membership) {
             let raft = membership.raft_address.clone();
             let advertised = cluster::advertised_addresses(&options, addresses, &broker_url, raft);
-            register(&meta, cluster, advertised).await?;
+            retry(&meta, || register(&meta, cluster, advertised.clone())).await?;
         }
         for namespace in &options.bootstrap_namespaces {
             create_namespace(&meta, namespace).await?;
@@ -107,7 +108,7 @@ impl Broker {
         // Record the start in the log before the catalog, so that a crash in between is not
         // mistaken for a mismatch.
         StartMarker { incarnation, accepted: false }.write(&OsDisk, &log_dir)?;
-        meta.propose(OpenLog { incarnation }, Clock::wall()).await?;
+        commit(&meta, OpenLog { incarnation }).await?;
         if options.cluster.is_none() && meta.view().level() < TASKS_LEVEL {
             meta.propose(UseTasks {}, Clock::wall()).await?;
         }
@@ -231,7 +232,7 @@ fn broker_url(options: &BrokerOptions, bound: SocketAddr) -> String {
 async fn create_namespace(meta: &Meta, name: &str) -> Result<(), StartError> {
     let name = NamespaceName::parse(name)?;
     let change = Change::CreateNamespace(CreateNamespace { name });
-    match meta.propose(change, Clock::wall()).await {
+    match commit(meta, change).await {
         Err(fault) if fault.kind != FaultKind::AlreadyExists => Err(fault.into()),
         _ => Ok(()),
     }

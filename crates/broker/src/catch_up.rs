@@ -42,20 +42,20 @@ pub(crate) struct RemoteLog {
 }
 
 impl RemoteLog {
-    /// Finds this broker's log in remote storage. Returns `None` if there is none, if it belongs to
-    /// another broker or cluster, or if it cannot be read now.
+    /// Finds this broker's log in remote storage. Returns `None` if there is none or it belongs to
+    /// another broker or cluster, and the reason if it cannot be read now.
     pub(crate) async fn find(
         meta: &Meta,
         replicas: Option<&Replicas>,
         dir: &Path,
-    ) -> Option<RemoteLog> {
+    ) -> Result<Option<RemoteLog>, String> {
         let found =
             tokio::time::timeout(SURVEY_TIMEOUT, RemoteLog::survey(meta, replicas, dir)).await;
-        found.unwrap_or_else(|elapsed| Err(elapsed.into())).unwrap_or_else(|error| {
+        found.unwrap_or_else(|elapsed| Err(elapsed.into())).map_err(|error| {
             let why =
                 Destination::of(&meta.view(), meta.node()).map(|at| at.redact(&error.to_string()));
             tracing::warn!(why, "cannot compare the local log with remote storage yet");
-            None
+            why.unwrap_or_default()
         })
     }
 

@@ -22,6 +22,7 @@ mod options;
 mod parts;
 mod restore;
 mod serve;
+mod start_commit;
 #[cfg(test)]
 mod tests;
 

@@ -3,6 +3,7 @@
 use crate::catch_up::RemoteLog;
 use crate::error::StartError;
 use crate::options::BrokerOptions;
+use crate::start_commit::{RETRY_DELAY, commit};
 use danube_broker_node::data_dir;
 use danube_broker_node::storage::Destination;
 use danube_broker_telemetry::Clock;
@@ -17,6 +18,11 @@ use danube_store::{OpenError, RecoveryProgress, Store, StoreOptions};
 use danube_tier::{OwnershipError, TieredDisk};
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// How long a broker whose log is unusable waits for a majority of its replicas.
+const REPLICAS_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A log that is open, and that the catalog does not record as opened yet.
 pub(crate) struct OpenedLog {
@@ -34,9 +40,29 @@ pub(crate) async fn open(
     replicas: Option<&Replicas>,
     progress: &mut (impl FnMut(String) + Send),
 ) -> Result<OpenedLog, StartError> {
+    let begun = Instant::now();
+    loop {
+        let found = RemoteLog::find(meta, replicas, &options.log_dir()).await;
+        let may_wait = meta.view().replicates() && begun.elapsed() < REPLICAS_TIMEOUT;
+        let unreadable = found.as_ref().err().filter(|_| may_wait).cloned();
+        match (open_with(options, meta, found.unwrap_or_default(), progress).await, unreadable) {
+            (Err(error), Some(why)) => progress(format!(
+                "waiting for the replicas of the log ({why}), which may repair this: {error}"
+            )),
+            (opened, _) => return opened,
+        }
+        tokio::time::sleep(RETRY_DELAY).await;
+    }
+}
+
+async fn open_with(
+    options: &BrokerOptions,
+    meta: &Meta,
+    remote: Option<RemoteLog>,
+    progress: &mut (impl FnMut(String) + Send),
+) -> Result<OpenedLog, StartError> {
     let (dir, view) = (options.log_dir(), meta.view());
     let recorded_start = view.log_opened_by(meta.node());
-    let remote = RemoteLog::find(meta, replicas, &dir).await;
     // Only replicas are known to be intact when the local log is not.
     let is_complete = view.replicates() && !view.recorded_replica_set(meta.node()).is_incomplete;
     let mut intact_copy = remote.as_ref().filter(|_| is_complete);
@@ -85,7 +111,7 @@ pub(crate) async fn open(
             Effect::Open { accept } => {
                 if let Some(last_start) = accept {
                     let change = AcceptLog { last_start, is_empty: last_start.0 == 0 };
-                    meta.propose(change, Clock::wall()).await?;
+                    commit(meta, change).await?;
                 }
                 data_dir::create_private(&dir)
                     .map_err(|error| StartError::LogDir { path: dir.clone(), error })?;
@@ -158,7 +184,7 @@ fn behind_catalog(dir: &Path) -> StartError {
 
 async fn start_incarnation(meta: &Meta) -> Result<Incarnation, StartError> {
     let change = Change::StartIncarnation(StartIncarnation {});
-    match meta.propose(change, Clock::wall()).await? {
+    match commit(meta, change).await? {
         Outcome::IncarnationStarted { incarnation } => Ok(incarnation),
         other => Err(StartError::Refused(Fault::internal(format!(
             "unexpected catalog response to the request for an incarnation: {other:?}"

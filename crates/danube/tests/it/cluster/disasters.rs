@@ -89,6 +89,30 @@ fn no_disaster_loses_an_acknowledged_message() {
     }
 }
 
+#[test]
+fn a_broker_with_a_damaged_log_waits_for_its_replicas() {
+    let (mut cluster, topic) = (Cluster::start(), TOPICS[0].0);
+    cluster.ok(&format!("topics create {topic} --intent task_queue"));
+    cluster.ok(&format!("topics publish {topic} -m kept"));
+    cluster.until_healthy();
+    let owner = cluster.owner(topic);
+    cluster.kill_all();
+    let data = cluster.nodes[owner].data_dir().to_owned();
+    std::fs::write(data.join("wal/started"), "damaged").unwrap();
+    std::fs::remove_dir_all(data.join("replicas")).unwrap();
+    // Two brokers are a majority of the catalog, but have only one replica of the log.
+    std::thread::scope(|scope| {
+        for (at, node) in cluster.nodes.iter_mut().enumerate() {
+            scope.spawn(move || {
+                last_for(if at == (owner + 1) % 3 { 15_000 } else { 0 });
+                node.restart();
+            });
+        }
+    });
+    cluster.until_healthy();
+    assert_eq!(cluster.payloads(topic), ["kept"]);
+}
+
 #[expect(clippy::disallowed_methods, reason = "the duration is part of the fault")]
 fn last_for(ms: u64) {
     std::thread::sleep(Duration::from_millis(ms));
