@@ -26,6 +26,18 @@ pub const CHECKPOINT_LEN_MAX: usize = 64 << 10;
 pub const RESULT_LEN_MAX: usize = 1 << 20;
 /// The content type of a text that stands in for a result above the size limit.
 pub const RESULT_TOO_LARGE: &str = "text/plain; charset=utf-8; error=too-large";
+
+/// Returns the type of the error that a result of this content type stands in for, if it is not the
+/// task's return value.
+pub fn result_error_type(content_type: &str) -> Option<&'static str> {
+    match content_type.rsplit_once("; error=")?.1 {
+        "too-large" => Some("ResultTooLarge"),
+        "unencodable" => Some("TypeError"),
+        "request-failed" => Some("RequestFailed"),
+        _ => None,
+    }
+}
+
 /// Maximum length of a fairness key, and of the root id of a cancellable task tree, in bytes.
 pub const KEY_LEN_MAX: usize = 512;
 /// Name prefix of the temporary subscriptions on which request-reply clients receive their replies.

@@ -2,7 +2,7 @@
 //!
 //! An MCP task's id is the Danube task's id, so the server keeps no state and a handle outlives it.
 
-use danube_core::task::RESULT_TOO_LARGE;
+use danube_core::task::result_error_type;
 use danube_ops::view::time;
 use rmcp::model::{
     CallToolResult, DetailedTask, ErrorData, InputResponses, Task, TaskPayload, TaskStatus,
@@ -47,7 +47,7 @@ pub(super) fn detailed(mut result: CallToolResult) -> Result<DetailedTask, Error
         }
         state if outcome["is_finished"] == true => {
             let is_lost = outcome["is_expired"] == true
-                || outcome["result"]["content_type"] == RESULT_TOO_LARGE;
+                || outcome["result"]["content_type"].as_str().and_then(result_error_type).is_some();
             result.is_error = Some(state != Some("done") || is_lost);
             TaskPayload::Completed {
                 result: serde_json::from_value(json!(result)).map_err(malformed)?,

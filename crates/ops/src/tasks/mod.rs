@@ -15,7 +15,7 @@ mod tree;
 mod unschedule;
 
 pub use cancel::Cancel;
-pub use danube_core::task::{FAILED_STATES, RESULT_TOO_LARGE, STATES, has_ended};
+pub use danube_core::task::{FAILED_STATES, STATES, has_ended, result_error_type};
 pub use get::Get;
 pub use list::List;
 pub use park::Park;

@@ -9,7 +9,7 @@ use crate::session::Session;
 use crate::view::one_line;
 use danube_catalog::access::{self, Effect};
 use danube_core::quantity::finite_duration_ms;
-use danube_core::task::{FAILED_STATES, RESULT_TOO_LARGE, TaskId, has_ended};
+use danube_core::task::{FAILED_STATES, TaskId, has_ended, result_error_type};
 use danube_wire::proto::task::{self as wire, GetResultsRequest};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -177,7 +177,7 @@ impl From<wire::Task> for TaskOutcome {
 impl Output for TaskOutcome {
     fn text(&self) -> String {
         match &self.result {
-            Some(result) if result.content_type == RESULT_TOO_LARGE => String::new(),
+            Some(result) if result_error_type(&result.content_type).is_some() => String::new(),
             Some(result) => result.payload.clone(),
             None if self.state == SUBMITTED => self.task.clone(),
             None => String::new(),
@@ -211,12 +211,10 @@ impl Output for TaskOutcome {
     }
 
     fn refused(&self) -> Option<String> {
-        if let Some(why) = self.result.as_ref().filter(|why| why.content_type == RESULT_TOO_LARGE) {
-            return Some(format!(
-                "{}, but ResultTooLarge: {}",
-                self.summary(),
-                one_line(&why.payload)
-            ));
+        if let Some(why) = &self.result
+            && let Some(error) = result_error_type(&why.content_type)
+        {
+            return Some(format!("{}, but {error}: {}", self.summary(), one_line(&why.payload)));
         }
         if self.is_expired {
             return Some(format!(

@@ -3,7 +3,7 @@
 use crate::Error;
 use crate::task_error::TaskError;
 use bytes::Bytes;
-use danube_core::task::RESULT_TOO_LARGE;
+use danube_core::task::{RESULT_TOO_LARGE, result_error_type};
 use danube_wire::proto::stream as proto;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -59,11 +59,10 @@ impl TaskResult {
         TaskResult { payload: why.into(), content_type: RESULT_TOO_LARGE.into() }
     }
 
-    /// Returns the error that this result stands for, if the real one was too large.
+    /// Returns the error that this result stands for, if it is not the return value.
     pub(super) fn refusal(&self) -> Option<TaskError> {
-        (self.content_type == RESULT_TOO_LARGE).then(|| {
-            TaskError::new("ResultTooLarge", String::from_utf8_lossy(&self.payload).into_owned())
-                .permanent()
+        result_error_type(&self.content_type).map(|kind| {
+            TaskError::new(kind, String::from_utf8_lossy(&self.payload).into_owned()).permanent()
         })
     }
 
@@ -78,4 +77,21 @@ impl TaskResult {
 
 fn json_error(doing: &'static str, error: &serde_json::Error) -> Error {
     Error::Payload { of: "a task's result".to_owned(), doing, why: error.to_string() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_a_python_worker_stores_in_place_of_a_result_is_an_error() {
+        for (content_type, kind) in [
+            ("text/plain; charset=utf-8; error=unencodable", "TypeError"),
+            ("application/json; error=request-failed", "RequestFailed"),
+        ] {
+            let stored = TaskResult { payload: "why".into(), content_type: content_type.into() };
+            assert_eq!(stored.refusal(), Some(TaskError::new(kind, "why").permanent()));
+        }
+        assert_eq!(TaskResult::text("error=too-large").refusal(), None);
+    }
 }

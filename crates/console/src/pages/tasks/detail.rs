@@ -13,7 +13,7 @@ use crate::payload::PayloadView;
 use crate::problem::ConsoleError;
 use crate::state::ConsoleState;
 use axum::http::StatusCode;
-use danube_ops::tasks::{RESULT_TOO_LARGE, has_ended};
+use danube_ops::tasks::{has_ended, result_error_type};
 use maud::{Markup, html};
 use serde_json::json;
 
@@ -143,9 +143,9 @@ fn summary(shared: &ConsoleState, task: &Task) -> Markup {
 
 fn outcome(task: &Task) -> Markup {
     html! {
-        @if let Some(refusal) = task.result.as_ref().filter(|result| result.content_type == RESULT_TOO_LARGE) {
+        @if let Some(refusal) = task.result.as_ref().filter(|result| result_error_type(&result.content_type).is_some()) {
             h2 { "Result" }
-            p.notice.warn { "The result was not stored: " (refusal.payload) }
+            p.notice.warn { "The task has no result:  " (refusal.payload) }
         } @else if let Some(result) = &task.result {
             h2 { "Result" }
             (PayloadView::decode(&json!(result.payload), &result.encoding).render_full())

@@ -386,3 +386,11 @@ async fn acks_are_recorded_from_the_first_result_and_not_from_the_first_failure(
     ctl_ok(&node, "topics configure jobs --queue keep_finished=1s");
     until_expired(&client, &done).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_task_that_is_cancelled_before_the_first_worker_is_listed() {
+    let (node, client) = start().await;
+    let id = submit(&client, "unwanted").await.to_string();
+    client.cancel_task_tree(JOBS, &id, None).await.expect("cancelled");
+    assert!(ctl_ok(&node, "tasks list --state cancelled").contains(&id));
+}

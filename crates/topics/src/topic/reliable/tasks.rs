@@ -16,7 +16,7 @@ use danube_broker_telemetry::Clock;
 use danube_catalog::Tombstones;
 use danube_core::delivery::records::SavedTaskState;
 use danube_core::delivery::{TaskDeliveryStatus, TaskPhase};
-use danube_core::task::CHECKPOINT_LEN_MAX;
+use danube_core::task::{CHECKPOINT_LEN_MAX, TaskId};
 use danube_core::{ConsumerId, Fault, Offset, SubscriptionName, Tick};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -160,6 +160,19 @@ impl ReliableTopic {
         if self.subscriptions.all().is_empty() {
             inspection.backlog = self.log.count();
             let offsets = match selector {
+                TaskSelector::Latest { states, len_max } if states.contains(&"cancelled") => {
+                    let roots = self
+                        .cancelled
+                        .since(&Tombstones::default())
+                        .filter_map(|tombstone| tombstone.root.parse::<TaskId>().ok());
+                    let own =
+                        roots.filter(|id| id.topic == self.topic.name && id.offset < self.tail);
+                    BTreeSet::from_iter(own.map(|id| id.offset))
+                        .into_iter()
+                        .rev()
+                        .take(*len_max)
+                        .collect()
+                }
                 TaskSelector::Latest { .. } => Vec::new(),
                 TaskSelector::At(offsets) | TaskSelector::Watch(offsets, _) => offsets.clone(),
                 TaskSelector::Unfinished(len_max) => {
