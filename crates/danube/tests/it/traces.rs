@@ -2,6 +2,7 @@
 //! one connected trace from publish to ack, and an untraced message yields no spans.
 
 use crate::harness::Node;
+use crate::publish_read::{Queues, batch};
 use crate::wire::{Control, Wire, message, within};
 use danube_sdk::{Client, NewMessage};
 use opentelemetry::trace::{SpanKind, TraceContextExt, Tracer, TracerProvider};
@@ -314,4 +315,21 @@ async fn unusable_otel_variables_disable_tracing_but_not_startup() {
         assert!(log.contains(warning.unwrap_or_default()), "{variables:?}: {log}");
         assert_eq!(receiver.spans().len(), 0, "{variables:?}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_publish_without_a_stream_continues_the_trace_of_its_request() {
+    let receiver = Receiver::default();
+    let endpoint = receiver.listen().await;
+    let mut node = block_in_place(|| Node::start_with(&["--otlp-endpoint", &endpoint]));
+    let mut queues = Queues::connect(&node).await;
+    queues.store(batch(TOPIC, &["untraced"])).await;
+    let mut request = Request::new(batch(TOPIC, &["a", "b"]));
+    let parent = format!("00-{}-{}-01", "11".repeat(16), "22".repeat(8));
+    request.metadata_mut().insert("traceparent", parent.parse().expect("text"));
+    queues.0.publish(request).await.expect("stored");
+    assert!(block_in_place(|| node.terminate()).success());
+    let parents: Vec<_> =
+        receiver.spans().into_iter().map(|(_, span)| span.parent_span_id).collect();
+    assert_eq!(parents, [[0x22; 8]; 2]);
 }

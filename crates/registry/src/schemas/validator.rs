@@ -147,6 +147,14 @@ impl TopicValidator {
         self.snapshot().check(schemas, message)
     }
 
+    /// Returns the schema id and the latest version of the subject that the topic enforces, if any.
+    pub fn enforced_version(&self) -> Option<(u64, u32)> {
+        let rules = self.rules.load();
+        let rules = rules.as_deref().filter(|rules| rules.policy == ValidationPolicy::Enforce)?;
+        let subject = rules.validator.as_deref()?;
+        Some((subject.id.0, subject.versions.last()?.number))
+    }
+
     /// Takes a snapshot of the current rules, to validate a batch of messages consistently.
     pub fn snapshot(&self) -> ValidatorSnapshot<'_> {
         ValidatorSnapshot { validator: self, rules: self.rules.load() }

@@ -8,6 +8,13 @@ use super::message::AccessMode;
 use danube_core::name::ProducerName;
 use danube_core::small_map::SmallMap;
 use danube_core::{Fault, ProducerId, Tick, TopicId};
+use std::sync::LazyLock;
+
+/// Stands for all clients that publish without a producer. No derived id is as large.
+pub(super) const ANONYMOUS: ProducerId = ProducerId(u64::MAX);
+/// Names those clients in logs and histories. Their messages have no producer name.
+pub static ANONYMOUS_NAME: LazyLock<ProducerName> =
+    LazyLock::new(|| ProducerName::parse("anonymous").expect("a valid name"));
 
 /// Inactivity timeout after which a producer counts as gone and an exclusive producer can be
 /// replaced. Equals three health check intervals of the upstream clients.
@@ -33,11 +40,21 @@ pub(super) struct Producers {
     by_id: SmallMap<ProducerId, Producer>,
     /// Maximum number of attached producers; 0 means unlimited.
     limit: u32,
+    /// The producer that last attached exclusively.
+    exclusive: Option<ProducerId>,
+    /// Until when the last anonymous publish keeps the topic loaded.
+    anonymous_until: Tick,
 }
 
 impl Producers {
     pub(super) fn new(topic: TopicId, limit: u32) -> Producers {
-        Producers { topic, by_id: SmallMap::default(), limit }
+        Producers {
+            topic,
+            by_id: SmallMap::default(),
+            limit,
+            exclusive: None,
+            anonymous_until: Tick(0),
+        }
     }
 
     /// Sets the maximum number of producers. Producers that are already attached stay attached.
@@ -88,6 +105,7 @@ impl Producers {
             }
             self.evict_one_if_full();
         }
+        self.exclusive = exclusive.then_some(id).or(self.exclusive);
         self.by_id.insert(id, Producer { name, exclusive, is_streaming: false, last_active: now });
         Ok(id)
     }
@@ -113,6 +131,9 @@ impl Producers {
             producer.last_active = now;
             return Ok(());
         }
+        if id == ANONYMOUS {
+            return self.record_anonymous(now);
+        }
         if ProducerId::derive(self.topic, name.as_str()) != id {
             return Err(Fault::invalid(format!(
                 "producer id {id} does not belong to producer `{name}` on this topic; \
@@ -120,6 +141,20 @@ impl Producers {
             )));
         }
         self.attach(now, name.clone(), AccessMode::Shared).map(|_| ())
+    }
+
+    fn record_anonymous(&mut self, now: Tick) -> Result<(), Fault> {
+        let active = self.exclusive.filter(|id| self.is_active(now, *id));
+        if let Some(holder) =
+            active.and_then(|id| self.by_id.get(&id)).filter(|holder| holder.exclusive)
+        {
+            return Err(Fault::precondition(format!(
+                "cannot publish: producer `{}` is attached exclusively, until it has been inactive for {INACTIVITY_MAX_MS} ms",
+                holder.name
+            )));
+        }
+        self.anonymous_until = now.after_ms(INACTIVITY_MAX_MS);
+        Ok(())
     }
 
     /// Records activity by producer `id`. Returns whether the producer is attached.
@@ -151,6 +186,9 @@ impl Producers {
     /// Returns whether every producer's inactivity timeout has expired. The caller must check
     /// separately for open streams.
     pub(super) fn all_inactive(&self, now: Tick) -> bool {
+        if now < self.anonymous_until {
+            return false;
+        }
         self.by_id.values().all(|producer| {
             let has_short_timeout = producer.is_streaming && !producer.exclusive;
             let timeout_ms =
@@ -197,6 +235,16 @@ mod tests {
         assert!(producers.record_activity(Tick(10_000), id));
         assert!(producers.attach(Tick(20_000), name("b"), AccessMode::Shared).is_err());
         assert!(producers.attach(Tick(25_000), name("b"), AccessMode::Shared).is_ok());
+    }
+
+    #[test]
+    fn anonymous_publishes_take_no_place_and_yield_to_an_exclusive_producer() {
+        let mut producers = Producers::new(TopicId(3), 1);
+        assert_eq!(producers.record_publish(Tick(0), ANONYMOUS, &ANONYMOUS_NAME), Ok(()));
+        assert_eq!([1, 15_000].map(|now| producers.all_inactive(Tick(now))), [false, true]);
+        producers.attach(Tick(0), name("a"), AccessMode::Exclusive).expect("no conflict");
+        let publish = |now| producers.record_publish(Tick(now), ANONYMOUS, &ANONYMOUS_NAME).is_ok();
+        assert_eq!([14_999, 15_000].map(publish), [false, true]);
     }
 
     #[test]

@@ -9,6 +9,7 @@
 
 use super::admission::PublishAdmitError;
 use super::message::{BatchFault, PublishBatch, TopicMessage};
+use super::producers::{ANONYMOUS, ANONYMOUS_NAME};
 use super::{TopicHandle, TopicIdentity};
 use bytes::{BufMut, Bytes};
 use danube_broker_telemetry::Clock;
@@ -72,6 +73,12 @@ impl TopicHandle {
             Ok(())
         };
         self.await_response(sent, response).await
+    }
+
+    /// Like [`publish`](Self::publish), for a client that has no producer. It takes no place under
+    /// `max_producers_per_topic`, but an exclusive producer still excludes it.
+    pub async fn publish_anonymously(&self, records: &[Bytes]) -> Result<Offset, Fault> {
+        self.publish(ANONYMOUS, ANONYMOUS_NAME.clone(), records).await
     }
 
     /// Submits a batch for publishing. For a reliable topic it joins the log writes in `appends`;
@@ -234,6 +241,7 @@ impl TopicHandle {
             let unwritten_log = shared.log.as_ref().filter(|_| is_unwritten).cloned();
             let wake_actor = move || {
                 pinned.0.deps.ready_queue.add(&pinned.0.signals, now);
+                pinned.0.signals.followers.notify_waiters();
                 drop((write, pinned));
             };
             match unwritten_log {

@@ -29,6 +29,7 @@ use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, Waker};
+use tokio::sync::Notify;
 use tonic::Status;
 
 /// The protocol of the client that reads a delivery queue.
@@ -144,6 +145,10 @@ pub(super) struct ActorSignals {
     wakes_on_append: AtomicBool,
     /// The topic's state in the ready queue of topics with new messages.
     pub(super) ready_slot: ReadyQueueSlot,
+    /// Wakes the reads without a subscription when the log grows or the actor must stop.
+    pub(super) followers: Notify,
+    /// The number of such reads that the log has not completed.
+    pub(super) pending_reads: AtomicU32,
     /// Whether the actor is between turns and must be woken when background work completes.
     waits: AtomicBool,
     /// Whether background work has completed since the actor last checked.
@@ -184,6 +189,7 @@ impl ActorSignals {
     pub(super) fn stop(&self, why: DrainReason) {
         // Keep the first reason; it is the one reported to clients.
         let _ = self.stop.set(why);
+        self.followers.notify_waiters();
         self.wake();
     }
 

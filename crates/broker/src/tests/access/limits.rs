@@ -6,6 +6,7 @@ use danube_catalog::settings::Limit;
 use danube_catalog::time_limits::DURATION_MS_MAX;
 use danube_core::task::attribute;
 use danube_wire::proto::danube_admin::namespace_admin_client::NamespaceAdminClient;
+use danube_wire::proto::queue::{PublishRequest, queues_client::QueuesClient};
 use danube_wire::proto::task::{self, tasks_client::TasksClient};
 
 const QUEUE: &str = "/a/plain";
@@ -269,5 +270,26 @@ async fn durations_beyond_the_limit_are_refused_by_the_calls_that_take_them() {
         let status = result.expect_err("more than 100 years");
         assert_eq!(status.code(), Code::InvalidArgument, "{status:?}");
         assert!(status.message().contains("100 years"), "{status:?}");
+    }
+}
+
+#[tokio::test]
+async fn each_message_of_a_publish_without_a_stream_counts_against_the_quota() {
+    let quota = Quota { max_publish_rate: 2, ..Quota::default() };
+    let fixture = Fixture::with_quota(quota).await.add_tenants().await;
+    let mut queues = QueuesClient::new(fixture.channel.clone());
+    for (who, count, expected) in [
+        ("nobody", 1, Err(Code::PermissionDenied)),
+        ("ann", 1_000, Ok(())),
+        ("ann", 1, Err(Code::ResourceExhausted)),
+        ("root", 1, Ok(())),
+    ] {
+        let request = PublishRequest {
+            topic: QUEUE.into(),
+            messages: vec![Default::default(); count],
+            ..Default::default()
+        };
+        let response = queues.publish(fixture.request(who, request)).await;
+        assert_eq!(response.map(drop).map_err(|status| status.code()), expected, "{who}");
     }
 }

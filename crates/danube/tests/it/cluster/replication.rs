@@ -3,8 +3,10 @@
 use super::operator_errors::{JOBS, assert_has, put_back};
 use super::{Cluster, TIMEOUT};
 use crate::harness::Node;
+use crate::publish_read::{Queues, texts};
 use crate::wire::within;
 use danube_sdk::Position;
+use danube_wire::proto::stream::position::At;
 use rustix::process::{Pid, Signal, WaitOptions, waitpid};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -135,6 +137,9 @@ async fn without_a_majority_nothing_is_acknowledged_or_delivered() {
     // The ack makes the subscription look at the end of the log again.
     drop(consumer.ack(&first));
     assert!(tokio::time::timeout(Duration::from_millis(500), consumer.next()).await.is_err());
+    let queues = Queues::connect(&cluster.nodes[owner]).await;
+    let read = queues.read(JOBS, At::Earliest(true), 0).await.unwrap();
+    assert_eq!((texts(&read), read.next), (vec!["two copies"], 1));
     cluster.until_status_says("no majority of the replicas is available");
     cluster.refused(&format!("topics publish {JOBS} -m refused"), "no majority of the replicas");
     assert!(!pending.is_finished());

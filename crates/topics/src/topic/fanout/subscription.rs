@@ -219,7 +219,7 @@ impl FanoutSubscription {
         let has_capacity = |consumer: ConsumerId| {
             consumers.get(&consumer).is_some_and(|attached| attached.queue.has_fanout_capacity(len))
         };
-        match self.members.pick(self.kind, delivery.record.key(), has_capacity) {
+        match self.members.pick(self.kind, &delivery.record.key_at(delivery.offset), has_capacity) {
             ConsumerPick::To(consumer) | ConsumerPick::Full(consumer) => {
                 self.push(consumer, std::slice::from_ref(delivery));
             }

@@ -87,8 +87,12 @@ impl ReliableSubscription {
                 Ok(record) => {
                     let len = u32::try_from(record.bytes().len()).unwrap_or(u32::MAX);
                     if by_key || is_fair {
-                        let record_key = if by_key { record.key() } else { record.fairness_key() };
-                        if record_key != &*key {
+                        let record_key = if by_key {
+                            record.key_at(offset)
+                        } else {
+                            record.fairness_key().into()
+                        };
+                        if *record_key != *key {
                             key = record_key.into();
                         }
                     }

@@ -1,0 +1,118 @@
+//! Reads for clients that follow a topic's log without a subscription. They bypass the actor.
+//!
+//! Invariant: a message is returned only once a consumer could receive it.
+
+use super::TopicHandle;
+use crate::scan;
+use bytes::Bytes;
+use danube_broker_node::CALL_TIMEOUT;
+use danube_core::{Fault, Offset, Position};
+use danube_store::{ReadBatch, ReadError, ReadLimit, TopicLog};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+use tokio::sync::oneshot;
+use tokio::time::timeout;
+
+/// Maximum number of reads of one topic that the log holds, including those whose caller has left.
+const PENDING_READS_MAX: u32 = 65_536;
+/// How long a read of the available messages waits for the replication of the first one.
+const REPLICATION_TIMEOUT: Duration = Duration::from_secs(1);
+
+pub struct FollowedBatch {
+    pub records: Vec<(Offset, Bytes)>,
+    /// The offset from which to continue.
+    pub next: Offset,
+}
+
+impl TopicHandle {
+    /// Returns the messages from `from` on, which may be none.
+    ///
+    /// # Errors
+    /// `Precondition` if the topic stores no messages, or the error of the log.
+    pub async fn read_available(
+        &self,
+        from: Position,
+        limit: ReadLimit,
+    ) -> Result<FollowedBatch, Fault> {
+        let read = timeout(CALL_TIMEOUT, self.read(from, limit, REPLICATION_TIMEOUT)).await;
+        read.map_err(|_| {
+            Fault::retry(format!(
+                "topic `{}` could not be read in time; try again",
+                self.0.topic.name
+            ))
+        })?
+    }
+
+    /// Waits, without a timeout, for at least one message. Returns `None` if the topic is unloaded first.
+    ///
+    /// # Errors
+    /// As [`read_available`](Self::read_available).
+    pub async fn read_next(
+        &self,
+        from: Position,
+        limit: ReadLimit,
+    ) -> Result<Option<FollowedBatch>, Fault> {
+        loop {
+            // Register before reading, so that no append is missed.
+            let changed = self.0.signals.followers.notified();
+            if self.0.signals.stopping().is_some() {
+                return Ok(None);
+            }
+            let batch = self.read(from, limit, Duration::MAX).await?;
+            if !batch.records.is_empty() {
+                return Ok(Some(batch));
+            }
+            changed.await;
+        }
+    }
+
+    async fn read(
+        &self,
+        from: Position,
+        limit: ReadLimit,
+        replication_timeout: Duration,
+    ) -> Result<FollowedBatch, Fault> {
+        let name = &self.0.topic.name;
+        let log = self.0.log.as_ref().ok_or_else(|| {
+            Fault::precondition(format!("topic `{name}` keeps no messages: it is NonReliable, so they go only to connected consumers"))
+        })?;
+        let mut next = scan::locate(log, from).await?;
+        // A read may end in a gap of the offsets without having found a message.
+        while next < log.bounds().next
+            && let Some(batch) = self.read_once(log, next, limit, replication_timeout).await?
+        {
+            if !batch.records.is_empty() || batch.next <= next {
+                return Ok(FollowedBatch { records: batch.records, next: batch.next.max(next) });
+            }
+            next = batch.next;
+        }
+        Ok(FollowedBatch { records: Vec::new(), next })
+    }
+
+    /// Returns `None` if the message at `from` is not replicated in time.
+    async fn read_once(
+        &self,
+        log: &TopicLog,
+        from: Offset,
+        limit: ReadLimit,
+        replication_timeout: Duration,
+    ) -> Result<Option<ReadBatch>, Fault> {
+        let (signals, (reply, response)) = (Arc::clone(&self.0.signals), oneshot::channel());
+        if signals.pending_reads.load(Relaxed) >= PENDING_READS_MAX {
+            return Err(Fault::exhausted(format!(
+                "topic `{}`: too many reads are waiting for its log; try again later",
+                self.0.topic.name
+            )));
+        }
+        signals.pending_reads.fetch_add(1, Relaxed);
+        let done = move |read: Result<ReadBatch, ReadError>| {
+            signals.pending_reads.fetch_sub(1, Relaxed);
+            drop(reply.send(read));
+        };
+        let awaits_replication = log.read_deliverable(from, limit, Box::new(done));
+        let wait = if awaits_replication { replication_timeout } else { Duration::MAX };
+        let Ok(read) = timeout(wait, response).await else { return Ok(None) };
+        Ok(Some(read.map_err(|_| Fault::retry("the log is closing; try again"))??))
+    }
+}
