@@ -14,6 +14,7 @@ use danube_wire::proto::danube_admin::namespace_admin_client::NamespaceAdminClie
 use danube_wire::proto::danube_admin::security_admin_client::SecurityAdminClient;
 use danube_wire::proto::danube_admin::topic_admin_client::TopicAdminClient;
 use danube_wire::proto::danube_schema::schema_registry_client::SchemaRegistryClient;
+use danube_wire::proto::queue::queues_client::QueuesClient;
 use danube_wire::proto::task::tasks_client::TasksClient;
 use std::sync::OnceLock;
 use tokio::sync::OnceCell;
@@ -123,6 +124,11 @@ impl Session {
     /// As [`channel::connect`].
     pub async fn control(&self) -> Result<ControlClient, OpError> {
         Ok(ControlClient::new(self.channel().await?).max_decoding_message_size(RESPONSE_LEN_MAX))
+    }
+
+    /// Returns a client for the queue service.
+    pub async fn queues(&self) -> Result<QueuesClient, OpError> {
+        Ok(QueuesClient::new(self.channel().await?).max_decoding_message_size(RESPONSE_LEN_MAX))
     }
 
     /// Returns a client for the task service.

@@ -1,7 +1,7 @@
-//! Follows a topic from a position by polling, without a subscription, so it leaves no state on the
-//! broker.
+//! Follows a topic from a position without a subscription, so it leaves no state on the broker.
 //!
-//! Each partition's messages are returned once and in order.
+//! Each partition has one waiting `Queues/Read`. Where that call is not served, as on an older broker
+//! or a separate admin port, the partition is polled instead. Its messages are returned once and in order.
 
 use crate::channel::{self, Target, call};
 use crate::compat::GROWTH_CHECK_INTERVAL;
@@ -9,68 +9,90 @@ use crate::failure::Failure;
 use danube_core::{Offset, Position};
 use danube_wire::proto::control::control_client::ControlClient;
 use danube_wire::proto::control::{DescribeTopicRequest, PeekMessagesRequest, PeekedMessage};
-use std::collections::VecDeque;
-use std::time::{Duration, Instant};
+use danube_wire::proto::queue::queues_client::QueuesClient;
+use danube_wire::proto::queue::{ReadRequest, Stored};
+use danube_wire::proto::stream::{self, position::At};
+use std::collections::{BTreeSet, VecDeque};
+use std::time::Duration;
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+use tonic::{Code, Status};
 
 /// Maximum number of messages per read request.
 const READ_BATCH_MAX: u32 = 500;
-/// Delay before polling again after empty or failed reads.
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// Maximum number of messages that the reads of all partitions ask for, if each can have one.
+const BUFFERED_MAX: u32 = 4_096;
+/// How long one read waits at the broker. It is below the timeout of a call.
+const WAIT_MS: u64 = 10_000;
+/// Delay after an empty poll or a failed read.
+const RETRY_DELAY: Duration = Duration::from_millis(250);
 /// Maximum consecutive retries of a failed read; enough to outlast a broker restart.
 const FAILURES_MAX: u32 = 120;
 
-/// Polls the partitions of a topic in round-robin order, tracking a position in each.
-#[derive(Debug)]
-pub struct PollingReader {
-    control: ControlClient,
+/// Reads all partitions of a topic concurrently.
+pub struct LogReader {
+    clients: Clients,
     topic: String,
-    /// When the reader last looked for added partitions.
-    checked_at: Instant,
-    /// Partitions in polling order; the front one is next.
-    partitions: VecDeque<Partition>,
+    partitions: BTreeSet<String>,
+    /// One read of each partition, and the search for added partitions.
+    pending: JoinSet<Result<Completion, Failure>>,
     /// Messages fetched from one partition and not yet returned.
     ready: VecDeque<PeekedMessage>,
-    /// Number of consecutive polls that returned no messages.
-    empty_polls: usize,
-    failures: u32,
 }
 
-#[derive(Debug)]
+#[derive(Clone)]
+struct Clients {
+    control: ControlClient,
+    queues: QueuesClient,
+}
+
+enum Completion {
+    Read(Partition, Vec<PeekedMessage>),
+    /// The names of the topic's partitions.
+    Described(Vec<String>),
+}
+
 struct Partition {
     name: String,
     from: Position,
+    /// The id that the first response gave. A topic that is created again has another.
+    topic_id: Option<u32>,
+    is_polled: bool,
 }
 
-impl PollingReader {
+impl LogReader {
     /// Looks up the topic's partitions and positions the reader at `from`.
-    pub async fn open(
-        broker: &Target,
-        topic: &str,
-        from: Position,
-    ) -> Result<PollingReader, Failure> {
-        let mut control = broker.session().control().await?;
+    pub async fn open(broker: &Target, topic: &str, from: Position) -> Result<LogReader, Failure> {
+        let session = broker.session();
+        let mut clients =
+            Clients { control: session.control().await?, queues: session.queues().await? };
         let request = DescribeTopicRequest { name: topic.to_owned() };
-        let described = call(control.describe_topic(request)).await.map_err(|status| {
+        let described = call(clients.control.describe_topic(request)).await.map_err(|status| {
             channel::failure(&format!("topic `{topic}` cannot be read"), &status)
         })?;
-        let partitions = described.partitions.into_iter().map(|partition| Partition {
-            name: partition.name,
-            from: match from {
-                // Pin `latest` to the current end, so that messages between polls are not skipped.
+        let mut reader = LogReader {
+            clients,
+            topic: topic.to_owned(),
+            partitions: described
+                .partitions
+                .iter()
+                .map(|partition| partition.name.clone())
+                .collect(),
+            pending: JoinSet::new(),
+            ready: VecDeque::new(),
+        };
+        for partition in described.partitions {
+            let from = match from {
+                // Pin `latest` to the current end, so that messages between reads are not skipped.
                 Position::Latest => Position::Offset(Offset(partition.next_offset)),
                 from => from,
-            },
-        });
-        let partitions = partitions.collect();
-        Ok(PollingReader {
-            control,
-            topic: topic.to_owned(),
-            checked_at: Instant::now(),
-            partitions,
-            ready: VecDeque::new(),
-            empty_polls: 0,
-            failures: 0,
-        })
+            };
+            reader.start_read(Partition::new(partition.name, from));
+        }
+        if reader.partitions.iter().any(|name| name != topic) {
+            reader.start_describe();
+        }
+        Ok(reader)
     }
 
     /// Waits for the next message. Cancel safe. Fails if the topic is deleted or the broker stays
@@ -80,60 +102,135 @@ impl PollingReader {
             if let Some(message) = self.ready.pop_front() {
                 return Ok(message);
             }
-            if self.empty_polls >= self.partitions.len() {
-                tokio::time::sleep(POLL_INTERVAL).await;
-                self.empty_polls = 0;
-            }
-            self.add_new_partitions().await;
-            let Some(partition) = self.partitions.front() else {
+            let Some(joined) = self.pending.join_next().await else {
                 return Err(Failure::refused("the topic has no partitions"));
             };
-            let request = PeekMessagesRequest {
-                name: partition.name.clone(),
-                position: Some(partition.from.to_string()),
-                subscription: None,
-                limit: READ_BATCH_MAX,
+            match joined.map_err(|error| Failure::refused(format!("a read failed: {error}")))?? {
+                Completion::Read(partition, messages) => {
+                    self.ready = messages.into();
+                    self.start_read(partition);
+                }
+                Completion::Described(names) => {
+                    for name in names {
+                        if self.partitions.insert(name.clone()) {
+                            self.start_read(Partition::new(name, Position::Earliest));
+                        }
+                    }
+                    self.start_describe();
+                }
+            }
+        }
+    }
+
+    fn start_read(&mut self, partition: Partition) {
+        let max = (BUFFERED_MAX / self.partitions.len() as u32).clamp(1, READ_BATCH_MAX);
+        self.pending.spawn(partition.next_batch(self.clients.clone(), max));
+    }
+
+    /// Looks for added partitions after a pause. A failed lookup finds none.
+    fn start_describe(&mut self) {
+        let (mut control, request) =
+            (self.clients.control.clone(), DescribeTopicRequest { name: self.topic.clone() });
+        self.pending.spawn(async move {
+            sleep(GROWTH_CHECK_INTERVAL).await;
+            let described = call(control.describe_topic(request)).await.unwrap_or_default();
+            Ok(Completion::Described(
+                described.partitions.into_iter().map(|partition| partition.name).collect(),
+            ))
+        });
+    }
+}
+
+impl Partition {
+    fn new(name: String, from: Position) -> Partition {
+        Partition { name, from, topic_id: None, is_polled: false }
+    }
+
+    async fn next_batch(mut self, mut clients: Clients, max: u32) -> Result<Completion, Failure> {
+        let mut failures = 0;
+        let messages = loop {
+            let read = match self.is_polled {
+                true => self.poll(&mut clients.control, max).await,
+                false => self.read(&mut clients.queues, max).await,
             };
-            match call(self.control.peek_messages(request)).await {
-                Ok(response) => self.buffer_messages(response.messages),
-                Err(status) if channel::is_retryable(&status) && self.failures < FAILURES_MAX => {
-                    self.failures += 1;
-                    self.empty_polls = self.partitions.len();
+            match read {
+                Ok(messages) => break messages,
+                Err(status) if status.code() == Code::Unimplemented && !self.is_polled => {
+                    self.is_polled = true
+                }
+                Err(status) if channel::is_retryable(&status) && failures < FAILURES_MAX => {
+                    failures += 1;
+                    sleep(RETRY_DELAY).await;
                 }
                 Err(status) => {
-                    let context = format!("topic `{}` cannot be read", partition.name);
-                    return Err(channel::failure(&context, &status));
+                    return Err(channel::failure(
+                        &format!("topic `{}` cannot be read", self.name),
+                        &status,
+                    ));
                 }
             }
+        };
+        if let Some(last) = messages.last() {
+            self.from = Position::Offset(Offset(last.offset).next());
         }
+        Ok(Completion::Read(self, messages))
     }
 
-    /// Starts reading added partitions from their first message. A failed lookup is repeated later.
-    async fn add_new_partitions(&mut self) {
-        let is_partitioned = self.partitions.front().is_some_and(|first| first.name != self.topic);
-        if !is_partitioned || self.checked_at.elapsed() < GROWTH_CHECK_INTERVAL {
-            return;
+    async fn read(
+        &mut self,
+        queues: &mut QueuesClient,
+        max: u32,
+    ) -> Result<Vec<PeekedMessage>, Status> {
+        let at = match self.from {
+            Position::Earliest => At::Earliest(true),
+            Position::Latest => At::Latest(true),
+            Position::Offset(offset) => At::Offset(offset.0),
+            Position::Time(time) => At::Time(time.0),
+        };
+        let request = ReadRequest {
+            topic: self.name.clone(),
+            from: Some(stream::Position { at: Some(at) }),
+            max,
+            wait_ms: WAIT_MS,
+        };
+        let response = call(queues.read(request)).await?;
+        if *self.topic_id.get_or_insert(response.topic_id) != response.topic_id {
+            return Err(Status::not_found("it was deleted and created again"));
         }
-        let request = DescribeTopicRequest { name: self.topic.clone() };
-        let described = call(self.control.describe_topic(request)).await.unwrap_or_default();
-        self.checked_at = Instant::now();
-        for found in described.partitions {
-            if self.partitions.iter().all(|partition| partition.name != found.name) {
-                self.partitions.push_back(Partition { name: found.name, from: Position::Earliest });
-            }
-        }
+        Ok(response.messages.into_iter().map(|stored| peeked(&self.name, stored)).collect())
     }
 
-    /// Buffers the messages read from the front partition and moves that partition to the back.
-    fn buffer_messages(&mut self, messages: Vec<PeekedMessage>) {
-        self.failures = 0;
-        self.empty_polls = if messages.is_empty() { self.empty_polls + 1 } else { 0 };
-        if let Some(mut partition) = self.partitions.pop_front() {
-            if let Some(last) = messages.last() {
-                partition.from = Position::Offset(Offset(last.offset).next());
-            }
-            self.partitions.push_back(partition);
+    async fn poll(
+        &self,
+        control: &mut ControlClient,
+        limit: u32,
+    ) -> Result<Vec<PeekedMessage>, Status> {
+        let request = PeekMessagesRequest {
+            name: self.name.clone(),
+            position: Some(self.from.to_string()),
+            subscription: None,
+            limit,
+        };
+        let messages = call(control.peek_messages(request)).await?.messages;
+        if messages.is_empty() {
+            sleep(RETRY_DELAY).await;
         }
-        self.ready = messages.into();
+        Ok(messages)
+    }
+}
+
+fn peeked(partition: &str, stored: Stored) -> PeekedMessage {
+    let message = stored.message.unwrap_or_default();
+    PeekedMessage {
+        topic: partition.to_owned(),
+        offset: stored.offset,
+        key: message.routing_key,
+        attributes: message.attributes.into_iter().collect(),
+        payload: message.payload.into(),
+        publish_time: message.publish_time,
+        producer_name: message.producer_name,
+        schema_id: message.schema_id,
+        schema_version: message.schema_version,
+        ..PeekedMessage::default()
     }
 }

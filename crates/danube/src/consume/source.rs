@@ -6,7 +6,7 @@
 
 use super::Arguments;
 use super::print::PrintableMessage;
-use super::reader::PollingReader;
+use super::reader::LogReader;
 use crate::channel::Target;
 use crate::compat::{self, Cluster, ConsumerSpec, SubscriptionType};
 use crate::failure::Failure;
@@ -33,7 +33,7 @@ pub enum MessageSource {
     /// A consumer on the compatible API.
     Compatible(Box<compat::Consumer>),
     /// A reader without a subscription.
-    Log(Box<PollingReader>),
+    Log(Box<LogReader>),
 }
 
 /// A received message that has not been acked or nacked.
@@ -117,10 +117,7 @@ impl MessageSource {
         if let Some((_, option)) = subscription_only.into_iter().find(|(is_given, _)| *is_given) {
             return Err(Failure::usage(format!("{option} needs --subscription")));
         }
-        PollingReader::open(broker, topic.as_str(), from)
-            .await
-            .map(Box::new)
-            .map(MessageSource::Log)
+        LogReader::open(broker, topic.as_str(), from).await.map(Box::new).map(MessageSource::Log)
     }
 
     /// Waits for the next message. An error is permanent.
