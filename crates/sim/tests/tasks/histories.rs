@@ -1,13 +1,13 @@
 //! Model-based tests with workers that freeze, crash or use another worker's lease, a slow disk,
-//! and broker restarts between any two steps. A failing history shrinks to a minimal one.
+//! pulls, and restarts and failovers between any two steps. A failing history shrinks to a minimal one.
 //!
-//! G1 to G7 label the guarantees for which a bug is injected, in the order of the `Fault` variants.
+//! G1 to G8 label the guarantees for which a bug is injected, in the order of the `Fault` variants.
 
 use super::model::{Entry, Model, State};
 use super::{Driver, LEASE_MS, RETRY_MS};
-use danube_core::delivery::records::EndReason;
+use danube_core::delivery::records::{EndReason, Lease, TaskStep};
 use danube_core::delivery::{
-    DeliveryEngine, EngineEvent, EventOutcome, ParkOptions, Progress, ProgressStep, WaitReason,
+    EngineEvent, EventOutcome, ParkOptions, Progress, ProgressStep, WaitReason,
 };
 use danube_core::task::{Priority, QueuePolicy};
 use danube_core::{ConsumerId, Offset, SubscriptionType};
@@ -16,6 +16,9 @@ use proptest::sample::{select, subsequence};
 use proptest::strategy::ValueTree;
 use proptest::test_runner::TestRunner;
 use std::collections::BTreeSet;
+
+/// A pulled lease that outlasts an outage and the grace period of workers.
+const LONG_LEASE_MS: u64 = 100_000;
 
 #[derive(Debug, Clone)]
 enum Action {
@@ -32,6 +35,12 @@ enum Action {
     /// Advances the clock by this many milliseconds, during which no worker renews a lease.
     Wait(u64),
     Restart(u64),
+    /// Pulls up to this many messages, with this lease.
+    Pull(u32, u64),
+    /// Detaches the consumer that the pulls are.
+    StopPulling,
+    /// Restarts from a replica that lacks the leases of the old owner's last pull.
+    Failover(u64),
     SlowDisk(bool),
 }
 
@@ -54,6 +63,7 @@ enum Fault {
     CountsReleases,
     ForgetsLimits,
     ForgetsPriorities,
+    ForgetsDeadlines,
 }
 
 fn actions() -> impl Strategy<Value = Vec<Action>> {
@@ -91,7 +101,12 @@ fn actions() -> impl Strategy<Value = Vec<Action>> {
         2 => select(vec![0, 60_000]).prop_map(Action::Restart),
         2 => prop::bool::weighted(0.3).prop_map(Action::SlowDisk),
     ];
-    prop::collection::vec(action, 0..120)
+    let pull = prop_oneof![
+        6 => (1..5_u32, select(vec![600, LEASE_MS, LONG_LEASE_MS])).prop_map(|(max, lease_ms)| Action::Pull(max, lease_ms)),
+        1 => Just(Action::StopPulling),
+        1 => select(vec![0, 5_000, 60_000]).prop_map(Action::Failover),
+    ];
+    prop::collection::vec(prop_oneof![5 => action, 1 => pull], 0..140)
 }
 
 struct History {
@@ -192,12 +207,37 @@ impl History {
                 }
             }
             Action::Restart(outage_ms) => self.restart(outage_ms),
+            Action::Pull(max, lease_ms) => self.pull(max, lease_ms)?,
+            Action::StopPulling => {
+                self.model.has_pulls = false;
+                self.driver.send([EngineEvent::Detached { consumer: ConsumerId::PULL }]);
+            }
+            Action::Failover(outage_ms) => {
+                let replicated = self.driver.journal.clone();
+                self.driver.pull(2, LEASE_MS);
+                // Later requests use these receipts too, which must stay stale.
+                self.model.deliveries.extend(self.driver.delivered.drain(..));
+                self.driver.recover_from(replicated);
+                self.restart(outage_ms);
+            }
             Action::SlowDisk(is_slow) => {
                 self.driver.is_slow = is_slow;
                 self.driver.send([]);
             }
         }
         self.check_invariants()
+    }
+
+    fn pull(&mut self, max: u32, lease_ms: u64) -> Verdict {
+        self.model.has_pulls = true;
+        (self.model.pull_capacity, self.model.pull_lease_ms) = (max, lease_ms);
+        let has_leased = self.driver.pull(max, lease_ms);
+        self.check_invariants()?;
+        self.model.pull_capacity = 0;
+        let is_served = has_leased
+            || self.driver.is_slow
+            || self.model.ready(self.driver.wall).next().is_none();
+        is_served.then_some(()).ok_or("a pull gets a message while one is ready")
     }
 
     fn held_by(&mut self, worker: u64) -> impl Iterator<Item = &mut Entry> {
@@ -214,7 +254,7 @@ impl History {
                 task.root.as_ref().is_some_and(|root| self.driver.cancelled.contains(root));
             let state = if is_cancelled { State::Cancelled } else { State::Waiting { from: 0 } };
             // Messages published while no worker is connected are read before any delivery.
-            let is_read = self.model.workers.is_empty() && task.deliver_at.is_none();
+            let is_read = !self.model.has_consumers() && task.deliver_at.is_none();
             self.model.list.push(Entry {
                 key,
                 task,
@@ -230,7 +270,7 @@ impl History {
         let Some(&(offset, mut by)) = self.model.deliveries.iter().nth_back(back) else {
             return Ok(());
         };
-        by.consumer.0 += 10 * u64::from(wrong_worker);
+        by.consumer.0 ^= 16 * u64::from(wrong_worker);
         let attempt = Some(by).filter(|_| self.fault != Some(Fault::AcceptsStaleRequests));
         let nack = EngineEvent::Nacked { offset, attempt, delay_ms: None, reason: None };
         let (now, before) = (self.driver.wall, self.driver.journal.clone());
@@ -290,7 +330,9 @@ impl History {
             inject(&mut self.driver, fault);
         }
         self.driver.restart(outage_ms);
+        self.driver.wait(0);
         self.model.workers.clear();
+        self.model.has_pulls = false;
         for entry in &mut self.model.list {
             entry.disconnect(self.driver.wall, true);
             entry.is_read &= entry.task.deliver_at.is_none() && !entry.has_failed;
@@ -314,6 +356,13 @@ impl History {
             entry.state = State::Ended;
         }
         driver.delivered.drain(..).try_for_each(|held| model.deliver(driver.wall, held))?;
+        for (entry, offset) in model.list.iter().zip(0..) {
+            let is_pulled = entry.holder().is_some_and(|by| by.consumer == ConsumerId::PULL);
+            let lease = driver.engine.lease(Offset(offset));
+            if is_pulled != lease.is_some_and(|lease| lease.consumer == ConsumerId::PULL) {
+                return Err("G8: a pulled lease ends at its deadline, neither earlier nor later");
+            }
+        }
         let is_over = |entry: &Entry| matches!(entry.state, State::Ended | State::Cancelled);
         if model
             .list
@@ -338,7 +387,12 @@ impl History {
         let resumes = (0..self.model.list.len()).map(Action::Resume);
         let recovery = (1..4).map(|worker| Action::Leave(worker, true)).chain(resumes);
         recovery
-            .chain([Action::SlowDisk(false), Action::Wait(60_000), Action::Join(1, 1)])
+            .chain([
+                Action::SlowDisk(false),
+                Action::StopPulling,
+                Action::Wait(2 * LONG_LEASE_MS),
+                Action::Join(1, 1),
+            ])
             .try_for_each(|action| self.apply(&action))?;
         while self.held_by(1).next().is_some() {
             self.apply(&Action::Request(0, WorkerRequest::Ack, false))?;
@@ -362,11 +416,16 @@ fn inject(driver: &mut Driver, fault: Fault) {
         Fault::ForgetsPriorities => {
             driver.log.iter_mut().for_each(|(_, task)| task.priority = Priority::Normal)
         }
+        Fault::ForgetsDeadlines => {
+            for (offset, lease) in driver.journal.tasks().leases.clone() {
+                steps.push(TaskStep::Leased(offset, Lease { until: lease.since, ..lease }).into());
+            }
+        }
         Fault::AcceptsStaleRequests | Fault::CountsReleases => {}
     }
-    driver.journal = Progress::default();
-    steps.iter().for_each(|step| driver.journal.apply(step));
-    driver.engine = DeliveryEngine::new(driver.config.clone(), driver.journal.clone(), Offset(0));
+    let mut journal = Progress::default();
+    steps.iter().for_each(|step| journal.apply(step));
+    driver.recover_from(journal);
 }
 
 proptest! {
@@ -397,6 +456,7 @@ fn each_guarantee_detects_its_injected_bug() {
         CountsReleases,
         ForgetsLimits,
         ForgetsPriorities,
+        ForgetsDeadlines,
     ];
     for (fault, number) in faults.into_iter().zip(1..) {
         let (mut runner, mut found) = (TestRunner::deterministic(), BTreeSet::new());

@@ -9,7 +9,7 @@ mod model;
 
 use danube_core::delivery::{
     AttemptId, DeliveryEngine, EngineConfig, EngineEffect, EngineEvent, EventOutcome,
-    FetchedMessage, Progress, WaitReason,
+    FetchedMessage, Progress, PullDemand, WaitReason,
 };
 use danube_core::task::{QueuePolicy, TaskOptions, attribute};
 use danube_core::{
@@ -127,6 +127,31 @@ impl Driver {
         ]);
     }
 
+    /// Pulls as the broker does: again after each log read, until there are messages. Returns whether
+    /// there were any.
+    fn pull(&mut self, messages: u32, lease_ms: u64) -> bool {
+        for _ in 0..1_000 {
+            self.step(vec![EngineEvent::Pulled(PullDemand {
+                messages,
+                bytes: u32::MAX,
+                lease_ms,
+            })]);
+            let has_leased = self.delivered.iter().any(|(_, by)| by.consumer == ConsumerId::PULL);
+            let is_answered = has_leased || self.is_slow || !self.engine.is_reading();
+            self.send([]);
+            if is_answered {
+                return has_leased;
+            }
+        }
+        panic!("a pull keeps reading the log");
+    }
+
+    /// Discards all state but `journal`, for the next restart.
+    fn recover_from(&mut self, journal: Progress) {
+        self.engine = DeliveryEngine::new(self.config.clone(), journal.clone(), Offset(0));
+        self.journal = journal;
+    }
+
     fn ack(&mut self, (offset, attempt): Held) -> EventOutcome {
         self.send([EngineEvent::Acked { offset, attempt: Some(attempt) }])
     }
@@ -197,7 +222,9 @@ impl Driver {
                     let epoch =
                         self.journal.tasks().leases.get(&offset).map_or(0, |lease| lease.epoch);
                     self.delivered.push_back((offset, AttemptId { number, consumer, epoch }));
-                    taken.push(EngineEvent::Drained { consumer, count: 1 });
+                    if consumer != ConsumerId::PULL {
+                        taken.push(EngineEvent::Drained { consumer, count: 1 });
+                    }
                 }
                 EngineEffect::Fetch { .. } | EngineEffect::Refetch { .. } => {
                     self.reads.push_back(effect)

@@ -2,6 +2,7 @@
 //! own deadlines, and learns from the engine only which duplicates it dropped and its deliveries.
 
 use super::{ATTEMPTS_MAX, Held, LEASE_MS, RETRY_MS};
+use danube_core::ConsumerId;
 use danube_core::delivery::{AttemptId, RECONNECT_GRACE_MS_MAX};
 use danube_core::task::TaskOptions;
 use std::collections::BTreeMap;
@@ -33,6 +34,11 @@ pub(super) struct Model {
     pub(super) list: Vec<Entry>,
     /// The concurrency of each connected worker, by worker ID.
     pub(super) workers: BTreeMap<u64, usize>,
+    /// Whether pulls count as a consumer, so that the engine reads the log.
+    pub(super) has_pulls: bool,
+    /// How many more messages the current pull may get, and for how long.
+    pub(super) pull_capacity: u32,
+    pub(super) pull_lease_ms: u64,
     pub(super) per_key: usize,
     pub(super) is_shared: bool,
     /// Every delivery so far.
@@ -57,9 +63,14 @@ impl Entry {
         self.state = state;
     }
 
-    /// Marks the task's worker as disconnected and limits the lease to the reconnect grace period.
+    /// Marks the task's worker as disconnected and limits the lease to the reconnect grace period. A
+    /// pulled lease keeps its deadline, or expires now if that has passed during an outage.
     pub(super) fn disconnect(&mut self, now: u64, is_restart: bool) {
-        if let State::Running { until, is_disconnected, .. } = &mut self.state {
+        if let State::Running { by, until, is_disconnected, .. } = &mut self.state {
+            if by.consumer == ConsumerId::PULL {
+                *until = now.max(*until);
+                return;
+            }
             *until = if is_restart { u64::MAX } else { *until }.min(now + RECONNECT_GRACE_MS_MAX);
             *is_disconnected = true;
         }
@@ -95,14 +106,21 @@ impl Model {
         self.running(|other, _| other.key == entry.key) < self.per_key
     }
 
+    pub(super) fn has_consumers(&self) -> bool {
+        self.has_pulls || !self.workers.is_empty()
+    }
+
     fn has_capacity(&self, worker: u64) -> bool {
+        if worker == ConsumerId::PULL.0 {
+            return self.pull_capacity > 0;
+        }
         self.workers
             .get(&worker)
             .is_some_and(|max| self.running(|_, by| by.consumer.0 == worker) < *max)
     }
 
     /// Returns the tasks that the engine must consider deliverable at `now`.
-    fn ready(&self, now: u64) -> impl Iterator<Item = &Entry> {
+    pub(super) fn ready(&self, now: u64) -> impl Iterator<Item = &Entry> {
         let is_plain =
             |entry: &Entry| self.is_shared && entry.is_read && entry.task.dedup_key.is_none();
         self.list.iter().filter(move |entry| {
@@ -135,10 +153,13 @@ impl Model {
             return Err(violation);
         }
         self.deliveries.push((offset, by));
+        let is_pulled = by.consumer == ConsumerId::PULL;
+        self.pull_capacity -= u32::from(is_pulled);
+        let lease_ms = if is_pulled { self.pull_lease_ms } else { LEASE_MS };
         let entry = &mut self.list[offset.0 as usize];
         (entry.attempts, entry.state) = (
             by.number,
-            State::Running { by, until: now + LEASE_MS, promised: 0, is_disconnected: false },
+            State::Running { by, until: now + lease_ms, promised: 0, is_disconnected: false },
         );
         Ok(())
     }
@@ -150,9 +171,8 @@ impl Model {
         now: u64,
         since_start: u64,
     ) -> Result<(), &'static str> {
-        for entry in
-            self.list.iter_mut().filter(|entry| entry.is_due(now) && !self.workers.is_empty())
-        {
+        let has_consumers = self.has_consumers();
+        for entry in self.list.iter_mut().filter(|entry| entry.is_due(now) && has_consumers) {
             entry.is_read |= !entry.has_failed || since_start >= RETRY_MS;
         }
         let is_idle = self.workers.keys().any(|worker| self.has_capacity(*worker));

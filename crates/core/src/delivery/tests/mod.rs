@@ -8,6 +8,7 @@ mod evicting;
 mod failures;
 mod leases;
 mod modes;
+mod pulls;
 mod random;
 mod robust;
 mod script;

@@ -81,7 +81,7 @@ fn offsets() -> impl Strategy<Value = Offset> {
 }
 
 fn consumers() -> impl Strategy<Value = ConsumerId> {
-    prop_oneof![(0_u64..4).prop_map(ConsumerId), any::<u64>().prop_map(ConsumerId)]
+    prop_oneof![3 => (0_u64..4).prop_map(ConsumerId), 2 => any::<u64>().prop_map(ConsumerId), 1 => Just(ConsumerId::PULL)]
 }
 
 fn tasks() -> impl Strategy<Value = Box<TaskOptions>> {
@@ -154,6 +154,13 @@ fn events() -> impl Strategy<Value = EngineEvent> {
         offsets().prop_map(|offset| EngineEvent::DeadLettered { offset }),
         offsets()
             .prop_map(|offset| EngineEvent::DeadLetterFailed { offset, reason: "no".to_owned() }),
+        (number.clone(), number.clone(), prop_oneof![0_u64..3_000, Just(u64::MAX)]).prop_map(
+            |(messages, bytes, lease_ms)| EngineEvent::Pulled(PullDemand {
+                messages,
+                bytes,
+                lease_ms
+            })
+        ),
         Just(EngineEvent::Reorders),
         Just(EngineEvent::UsesLeases),
         consumers().prop_map(|consumer| EngineEvent::WorkerBusy { consumer }),

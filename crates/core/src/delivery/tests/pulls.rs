@@ -1,0 +1,161 @@
+//! Tests of pulls: their limits, and the deadlines of their leases.
+
+use super::super::*;
+use super::script::config;
+use proptest::prelude::*;
+
+const POLICY: &str = "5,30000,0,0,block";
+const STARTED: WallMs = WallMs(1_000_000);
+const ALL: PullDemand = PullDemand { messages: u32::MAX, bytes: u32::MAX, lease_ms: 0 };
+
+/// An engine on a log whose messages have 100 bytes and alternate between two keys.
+struct Queue(DeliveryEngine);
+
+impl Queue {
+    fn new(kind: &str, options: &str, len: u64) -> Queue {
+        let config = config(&format!("{kind} {POLICY} {options}"));
+        Queue(DeliveryEngine::new(config, Progress::default(), Offset(len))).restart(STARTED)
+    }
+
+    /// Returns a new engine with this one's progress, whose tick 0 is at `wall`.
+    fn restart(&self, wall: WallMs) -> Queue {
+        let mut queue = Queue(DeliveryEngine::new(
+            self.0.config().clone(),
+            self.0.progress().clone(),
+            self.0.tail,
+        ));
+        queue.0.set_clock(Tick(0), wall);
+        assert!(queue.pull(0, PullDemand::default()).is_empty());
+        queue
+    }
+
+    /// Handles an event and the reads that it causes. Returns the delivered offsets.
+    fn send(&mut self, now: u64, event: EngineEvent) -> Vec<u64> {
+        let (mut effects, mut delivered) = (Vec::new(), Vec::new());
+        self.0.step(Tick(now), event, &mut effects);
+        let read = |from: Offset, max: u32| {
+            let item = |at: u64| FetchedMessage {
+                offset: Offset(at),
+                key: (at % 2).to_string().into(),
+                len: 100,
+                task: None,
+            };
+            let next = from.plus(max.into());
+            ((from.0..next.0).map(item).collect::<Vec<_>>(), next)
+        };
+        for effect in effects {
+            match effect {
+                EngineEffect::Deliver { offset, .. } => delivered.push(offset.0),
+                EngineEffect::Fetch { from, max } => {
+                    let (items, next) = read(from, max);
+                    delivered.extend(self.send(now, EngineEvent::Fetched { items, next }));
+                }
+                EngineEffect::Refetch { from, max } => {
+                    let (items, next) = read(from, max);
+                    delivered.extend(self.send(now, EngineEvent::Refetched { from, items, next }));
+                }
+                _ => {}
+            }
+        }
+        delivered
+    }
+
+    fn pull(&mut self, now: u64, demand: PullDemand) -> Vec<u64> {
+        self.send(now, EngineEvent::Pulled(demand))
+    }
+
+    /// Pulls until two pulls in a row get nothing, since the first may only have read the log.
+    fn drain(&mut self, now: u64) -> Vec<u64> {
+        let twice = || [self.pull(now, ALL), self.pull(now, ALL)].concat();
+        std::iter::repeat_with(twice).take_while(|offsets| !offsets.is_empty()).flatten().collect()
+    }
+
+    fn ack_of(&self, offset: u64) -> EngineEvent {
+        let lease = self.0.lease(Offset(offset)).expect("leased");
+        let attempt =
+            AttemptId { number: lease.attempt, consumer: ConsumerId::PULL, epoch: lease.epoch };
+        EngineEvent::Acked { offset: Offset(offset), attempt: Some(attempt) }
+    }
+}
+
+#[test]
+fn a_pull_ends_at_its_count_or_size_and_leaves_no_demand() {
+    let mut queue = Queue::new("shared", "", 6);
+    assert_eq!(queue.pull(0, PullDemand { messages: 2, ..ALL }), [0, 1]);
+    assert_eq!(queue.pull(0, PullDemand { bytes: 1, ..ALL }), [2]);
+    assert_eq!(queue.pull(0, PullDemand { bytes: 200, ..ALL }), [3, 4]);
+    assert_eq!(queue.pull(0, ALL), [5]);
+    assert!(!queue.0.has_pullable());
+    assert!(queue.send(0, EngineEvent::Tail { next: Offset(7) }).is_empty());
+    assert!(queue.0.has_pullable());
+}
+
+#[test]
+fn a_lease_is_limited_by_the_queue_but_never_to_less_than_the_ack_timeout() {
+    for (options, lease_ms, granted_ms) in [
+        ("", 0, 30_000),
+        ("", 5, 5),
+        ("lease=60000", u64::MAX, 60_000),
+        ("total=40000", 50_000, 40_000),
+        ("lease=10", 50_000, 30_000),
+    ] {
+        let mut queue = Queue::new("shared", options, 1);
+        queue.pull(0, PullDemand { lease_ms, ..ALL });
+        assert_eq!(queue.0.next_deadline(), Some(Tick(granted_ms)), "{options} {lease_ms}");
+    }
+}
+
+#[test]
+fn pulls_pause_at_the_limit_on_leases() {
+    let max = u64::from(PULLED_LEASES_MAX);
+    let mut queue = Queue::new("shared", "window=20000 lookahead=20000", max + 5);
+    assert_eq!(queue.drain(0).len() as u64, max);
+    assert!(!queue.0.has_pullable());
+    queue.send(0, queue.ack_of(7));
+    assert_eq!(queue.drain(0), [max]);
+}
+
+#[test]
+fn a_key_has_one_lease_at_a_time_also_after_a_restart() {
+    let mut queue = Queue::new("keyshared", "", 6);
+    assert_eq!(queue.drain(0), [0, 1]);
+    let (ack, mut queue) = (queue.ack_of(1), queue.restart(WallMs(STARTED.0 + 1)));
+    assert!(queue.drain(0).is_empty());
+    queue.send(0, ack);
+    assert_eq!(queue.drain(0), [3]);
+}
+
+#[test]
+fn a_receipt_from_before_a_seek_is_stale() {
+    let mut queue = Queue::new("shared", "", 1);
+    queue.drain(0);
+    let ack = queue.ack_of(0);
+    queue.send(0, EngineEvent::Seek { to: Offset(0) });
+    assert_eq!(queue.drain(0), [0]);
+    assert_eq!(queue.0.step(Tick(0), ack, &mut Vec::new()), EventOutcome::Stale);
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
+
+    /// A negative outage is a clock that was set back, which must not lengthen the lease.
+    #[test]
+    fn a_lease_ends_exactly_at_its_deadline_after_a_restart(
+        kind in prop::sample::select(vec!["exclusive", "failover", "shared", "keyshared"]),
+        lease_ms in 1_u64..90_000,
+        outage_ms in -50_000_i64..100_000,
+    ) {
+        let mut queue = Queue::new(kind, "", 1);
+        prop_assert_eq!(queue.pull(0, PullDemand { lease_ms, ..ALL }), [0]);
+        let mut queue = queue.restart(WallMs(STARTED.0.saturating_add_signed(outage_ms)));
+        queue.send(0, EngineEvent::Detached { consumer: ConsumerId::PULL });
+        let left_ms = lease_ms.saturating_sub(outage_ms.max(0) as u64);
+        if let Some(before) = left_ms.checked_sub(1) {
+            queue.send(before, EngineEvent::Deadline);
+            prop_assert!(queue.drain(before).is_empty());
+        }
+        queue.send(left_ms, EngineEvent::Deadline);
+        prop_assert_eq!(queue.drain(left_ms), [0]);
+        prop_assert_eq!(queue.0.lease(Offset(0)).map(|lease| lease.attempt), Some(2));
+    }
+}
