@@ -82,6 +82,10 @@ impl DeferredMessages {
         self.by_time.len() + self.overdue.len()
     }
 
+    pub fn due_after(&self, time: WallMs) -> impl Iterator<Item = Offset> {
+        self.by_time.iter().filter_map(move |Reverse((at, offset))| (time < *at).then_some(*offset))
+    }
+
     /// Returns the due time and offset of the earliest deferred message.
     pub fn first(&self) -> Option<(WallMs, Offset)> {
         let overdue = self.overdue.front().map(|offset| (WallMs(0), *offset));
