@@ -140,6 +140,13 @@ impl CatalogClient {
     /// have been created.
     pub async fn catch_up_if_missing(&self, name: &TopicName) {
         if self.in_cluster() && self.view().partitions(name).is_empty() {
+            self.catch_up().await;
+        }
+    }
+
+    /// Waits briefly for the changes that were made through other brokers.
+    pub async fn catch_up(&self) {
+        if self.in_cluster() {
             let _ = tokio::time::timeout(CATCH_UP_TIMEOUT, self.meta().catch_up()).await;
         }
     }

@@ -1,0 +1,72 @@
+//! Parses queue names, URLs and ARNs, and the credential scope of a signed request.
+
+use super::error::{ErrorCode, SqsError, invalid};
+use danube_core::TopicName;
+
+/// The account of every queue. A request may name any other.
+pub(super) const ACCOUNT: &str = "000000000000";
+/// Maximum length of a queue's name and of the id of a batch entry.
+pub(super) const SQS_NAME_LEN_MAX: usize = 80;
+
+pub(super) fn is_identifier(text: &str) -> bool {
+    (1..=SQS_NAME_LEN_MAX).contains(&text.len())
+        && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
+}
+
+pub(super) fn is_queue_name(name: &str) -> bool {
+    name.len() <= SQS_NAME_LEN_MAX && is_identifier(name.strip_suffix(".fifo").unwrap_or(name))
+}
+
+pub(super) fn is_fifo(topic: &TopicName) -> bool {
+    topic.as_str().ends_with(".fifo")
+}
+
+pub(super) fn topic_of_name(namespace: &str, name: &str) -> Result<TopicName, SqsError> {
+    if !is_queue_name(name) {
+        return Err(invalid(format!(
+            "`{name}` is not a queue name; use 1 to {SQS_NAME_LEN_MAX} letters, digits, `-` and `_`, \
+             and end that of a FIFO queue in `.fifo`"
+        )));
+    }
+    let topic = TopicName::parse(&format!("/{namespace}/{name}"))?;
+    if topic.partition().is_some() {
+        return Err(invalid(format!(
+            "`{name}` is not a queue name: `-part-<number>` denotes a partition"
+        )));
+    }
+    Ok(topic)
+}
+
+/// Uses only the last segment, so that a URL of another broker or of Amazon works, and a bare name too.
+pub(super) fn topic_of_url(namespace: &str, url: &str) -> Result<TopicName, SqsError> {
+    let name = url.trim_end_matches('/').rsplit('/').next().unwrap_or_default();
+    topic_of_name(namespace, name)
+        .map_err(|error| SqsError { code: ErrorCode::QueueDoesNotExist, ..error })
+}
+
+pub(super) fn topic_of_arn(namespace: &str, arn: &str) -> Result<TopicName, SqsError> {
+    match arn.splitn(6, ':').collect::<Vec<_>>()[..] {
+        ["arn", _, "sqs", _, _, name] => topic_of_name(namespace, name),
+        _ => {
+            Err(invalid(format!("`{arn}` is not the ARN of a queue; use its attribute `QueueArn`")))
+        }
+    }
+}
+
+pub(super) fn arn(region: &str, topic: &TopicName) -> String {
+    format!("arn:aws:sqs:{region}:{ACCOUNT}:{}", topic.topic())
+}
+
+/// The parts of an AWS `Authorization` header that are used. The signature is not among them.
+pub(super) struct CredentialScope<'a> {
+    pub access_key: &'a str,
+    pub region: &'a str,
+}
+
+impl CredentialScope<'_> {
+    pub(super) fn parse(header: &str) -> Option<CredentialScope<'_>> {
+        let (_, rest) = header.strip_prefix("AWS4-")?.split_once("Credential=")?;
+        let mut parts = rest.split(',').next()?.split('/');
+        Some(CredentialScope { access_key: parts.next()?, region: parts.nth(1)? })
+    }
+}

@@ -1,0 +1,124 @@
+//! One request's caller, and its access to the queues in the catalog.
+//!
+//! Invariant: a queue is looked up only after the caller is authorized for it, so that no error reveals
+//! another tenant's queue.
+
+use super::address::{ACCOUNT, CredentialScope, is_identifier, topic_of_url};
+use super::error::{ErrorCode, SqsError};
+use super::params::Params;
+use super::queue::Queue;
+use crate::backend::{Backend, Credentials};
+use axum::http::request::Parts;
+use axum::http::uri::Authority;
+use danube_broker_access::guard::{AuthRequest, Caller, admit};
+use danube_broker_access::peer::Peer;
+use danube_catalog::access::{Access, of_method};
+use danube_core::TopicName;
+use danube_wire::proto::control::ListTopicsRequest;
+use danube_wire::proto::queue::CountRequest;
+
+/// The access rule for finding a queue and reading its attributes.
+pub(super) const LOOKUP: &Access = &of_method("Queues", "count");
+/// The longest host name, with a port.
+const AUTHORITY_LEN: usize = 260;
+
+pub(super) struct Call<'a> {
+    pub backend: &'a Backend,
+    pub credentials: Credentials,
+    pub namespace: &'a str,
+    /// The region that the client has signed for. It only appears in ARNs.
+    pub region: &'a str,
+    head: &'a Parts,
+}
+
+fn header<'a>(head: &'a Parts, name: &str) -> Option<&'a str> {
+    head.headers.get(name)?.to_str().ok().filter(|value| !value.is_empty())
+}
+
+impl<'a> Call<'a> {
+    pub(super) fn new(backend: &'a Backend, head: &'a Parts) -> Result<Call<'a>, SqsError> {
+        let scope = header(head, "authorization").and_then(CredentialScope::parse);
+        let access_key = scope.as_ref().map(|scope| scope.access_key);
+        let credentials = match header(head, "x-amz-security-token").or(access_key) {
+            Some(token) => Credentials::of(head).with_token(token)?,
+            None => Credentials::of(head),
+        };
+        let region = scope.map(|scope| scope.region).filter(|region| is_identifier(region));
+        let namespace = backend.options.sqs_namespace.as_str();
+        Ok(Call { backend, credentials, namespace, region: region.unwrap_or("us-east-1"), head })
+    }
+
+    pub(super) fn header(&self, name: &str) -> Option<&'a str> {
+        header(self.head, name)
+    }
+
+    /// Returns a queue's URL at the address that the client has used.
+    pub(super) fn url(&self, topic: &TopicName) -> String {
+        let is_plaintext = self.head.extensions.get().is_some_and(Peer::is_unexpected_plaintext);
+        let is_tls = (self.backend.access.security().tokens.is_some() && !is_plaintext)
+            || self.header("x-forwarded-proto").is_some_and(|scheme| scheme.starts_with("https"));
+        let host = self.head.uri.authority().map(Authority::as_str).or(self.header("host"));
+        let host = host.filter(|host| host.len() <= AUTHORITY_LEN).unwrap_or("localhost");
+        format!("{}://{host}/{ACCOUNT}/{}", if is_tls { "https" } else { "http" }, topic.topic())
+    }
+
+    /// Applies an RPC's access rule without making the call. A denial is audited.
+    pub(super) async fn authorize(
+        &self,
+        rule: &'static Access,
+        topic: &TopicName,
+    ) -> Result<(), SqsError> {
+        let about = CountRequest { topic: topic.to_string(), ..Default::default() };
+        let (access, request) = (&self.backend.access, self.credentials.request(about));
+        admit(access, rule, AuthRequest::of(access, &request)).await?;
+        Ok(())
+    }
+
+    /// Admits a caller that may look up any topic, and returns it for checks on single ones.
+    pub(super) async fn identify(&self) -> Result<Caller, SqsError> {
+        const LIST: &Access = &of_method("Control", "list_topics");
+        let about = ListTopicsRequest::default();
+        let (access, request) = (&self.backend.access, self.credentials.request(about));
+        let admitted = admit(access, LIST, AuthRequest::of(access, &request)).await?;
+        Ok(Caller::of(&request, admitted.claims))
+    }
+
+    /// Returns the queue that `QueueUrl` names. Its settings may lag a change made through another broker.
+    pub(super) async fn queue(
+        &self,
+        rule: &'static Access,
+        params: &mut Params,
+    ) -> Result<Queue, SqsError> {
+        let topic = topic_of_url(self.namespace, &params.required("QueueUrl")?)?;
+        self.authorize(rule, &topic).await?;
+        match Queue::find(self.backend.catalog.view(), &topic) {
+            Some(queue) => Ok(queue),
+            None => self.find_latest(rule, &topic).await?.ok_or_else(|| no_queue(&topic)),
+        }
+    }
+
+    /// Like [`queue`](Self::queue), with all changes that were complete before the request.
+    pub(super) async fn latest_queue(
+        &self,
+        rule: &'static Access,
+        params: &mut Params,
+    ) -> Result<Queue, SqsError> {
+        let topic = topic_of_url(self.namespace, &params.required("QueueUrl")?)?;
+        self.find_latest(rule, &topic).await?.ok_or_else(|| no_queue(&topic))
+    }
+
+    pub(super) async fn find_latest(
+        &self,
+        rule: &'static Access,
+        topic: &TopicName,
+    ) -> Result<Option<Queue>, SqsError> {
+        self.authorize(rule, topic).await?;
+        self.backend.catalog.catch_up().await;
+        Ok(Queue::find(self.backend.catalog.view(), topic))
+    }
+}
+
+pub(super) fn no_queue(topic: &TopicName) -> SqsError {
+    ErrorCode::QueueDoesNotExist
+        .because(format!("queue `{}` does not exist; create it with CreateQueue", topic.topic()))
+}

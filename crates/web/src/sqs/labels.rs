@@ -1,0 +1,74 @@
+//! Stores a queue's tags and attributes as the labels of its topic.
+//!
+//! A tag is the label of the same name. An attribute is the label `sqs.NAME`, and a long one continues
+//! in `sqs.NAME.1`, `sqs.NAME.2` and so on.
+
+use super::error::{SqsError, invalid};
+use super::params::TextMap;
+use danube_catalog::{LABELS_MAX, TOPIC_LABEL_LEN_MAX};
+
+const PREFIX: &str = "sqs.";
+
+fn key(name: &str, index: usize) -> String {
+    if index == 0 { [PREFIX, name].concat() } else { format!("{PREFIX}{name}.{index}") }
+}
+
+pub(super) fn attribute(labels: &TextMap, name: &str) -> Option<String> {
+    let parts = (0..LABELS_MAX).map_while(|index| labels.get(&key(name, index)));
+    Some(parts.map(String::as_str).collect::<String>()).filter(|value| !value.is_empty())
+}
+
+pub(super) fn is_tag(key: &str) -> bool {
+    !key.starts_with(PREFIX)
+}
+
+#[derive(Debug, Default)]
+pub(super) struct LabelChange {
+    pub set: TextMap,
+    pub remove: Vec<String>,
+}
+
+impl LabelChange {
+    /// Replaces an attribute of the `current` labels. An empty value removes it.
+    pub(super) fn set_attribute(&mut self, current: &TextMap, name: &str, mut value: &str) {
+        // One part more than fits, so that `check` refuses a value instead of truncating it.
+        for key in (0..=LABELS_MAX).map(|index| key(name, index)) {
+            let (part, rest) = value.split_at(value.floor_char_boundary(TOPIC_LABEL_LEN_MAX));
+            value = rest;
+            if !part.is_empty() {
+                self.set.insert(key, part.to_owned());
+            } else if current.contains_key(&key) {
+                self.remove.push(key);
+            }
+        }
+    }
+
+    pub(super) fn of_tags(tags: TextMap) -> Result<LabelChange, SqsError> {
+        for (key, value) in &tags {
+            if key.is_empty() || !is_tag(key) {
+                return Err(invalid(format!(
+                    "a tag's key must not be empty or begin with `{PREFIX}`"
+                )));
+            }
+            if key.len().max(value.len()) > TOPIC_LABEL_LEN_MAX {
+                return Err(invalid(format!(
+                    "the key and the value of tag `{key}` may have {TOPIC_LABEL_LEN_MAX} bytes each"
+                )));
+            }
+        }
+        Ok(LabelChange { set: tags, remove: Vec::new() })
+    }
+
+    /// Checks that the result fits, so that an action of several catalog changes does not fail halfway.
+    pub(super) fn check(&self, current: &TextMap) -> Result<(), SqsError> {
+        let kept =
+            current.keys().filter(|key| !self.set.contains_key(*key) && !self.remove.contains(key));
+        if kept.count() + self.set.len() > LABELS_MAX {
+            return Err(invalid(format!(
+                "a queue's tags and attributes must fit into {LABELS_MAX} labels of \
+                 {TOPIC_LABEL_LEN_MAX} bytes; remove tags or shorten its policies"
+            )));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,201 @@
+//! The actions that create, change and delete queues.
+
+use super::address::{is_fifo, topic_of_name};
+use super::call::{Call, LOOKUP};
+use super::error::{ErrorCode, SqsError, invalid, missing};
+use super::labels::{LabelChange, is_tag};
+use super::params::{Params, TextMap};
+use super::queue::SUBSCRIPTION;
+use super::queue_attributes::{AttributeChange, LAST_MODIFIED, default_policy, fifo_mismatch};
+use crate::backend::reply;
+use danube_broker_telemetry::Clock;
+use danube_catalog::TopicOverrides;
+use danube_catalog::access::{Access, of_method};
+use danube_core::{FailurePolicy, Fault, FaultKind, SubscriptionType, TopicName};
+use danube_wire::convert::to_admin_failure_policy;
+use danube_wire::proto::control::{
+    ConfigureTopicRequest, CreateSubscriptionRequest, CreateTopicRequest, PurgeTopicRequest,
+};
+use danube_wire::proto::danube_admin::{SetSubscriptionFailurePolicyRequest, TopicRequest};
+use serde_json::{Value, json};
+
+const CONFIGURE: &Access = &of_method("Control", "configure_topic");
+const PURGE: &Access = &of_method("Control", "purge_topic");
+const DELETE: &Access = &of_method("TopicAdmin", "delete_topic");
+
+/// Needs only `Lookup` if the queue exists, because many applications call it at each start.
+pub(super) async fn create(call: &Call<'_>, mut params: Params) -> Result<Value, SqsError> {
+    let topic = topic_of_name(call.namespace, &params.required("QueueName")?)?;
+    let given = params.text_map("Attributes")?;
+    let tags = LabelChange::of_tags(params.text_map("tags")?)?;
+    if let Some(queue) = call.find_latest(LOOKUP, &topic).await? {
+        let change = AttributeChange::parse(&topic, queue.policy().clone(), &given)?;
+        if let Some(name) = change.difference(&queue) {
+            return Err(ErrorCode::QueueNameExists.because(format!(
+                "queue `{}` exists with another `{name}`; change it with SetQueueAttributes",
+                topic.topic()
+            )));
+        }
+    } else if is_fifo(&topic) && !given.contains_key("FifoQueue") {
+        return Err(fifo_mismatch());
+    } else {
+        create_missing(
+            call,
+            &topic,
+            AttributeChange::parse(&topic, default_policy(), &given)?,
+            tags,
+        )
+        .await?;
+    }
+    Ok(json!({ "QueueUrl": call.url(&topic) }))
+}
+
+/// Creates the subscription last, so that the queue appears with all its settings. A repeated request
+/// completes an interrupted one.
+async fn create_missing(
+    call: &Call<'_>,
+    topic: &TopicName,
+    change: AttributeChange,
+    mut labels: LabelChange,
+) -> Result<(), SqsError> {
+    let (control, view) = (&call.backend.control, call.backend.catalog.view());
+    let adopted = view.partitions(topic).first().and_then(|first| view.topic(first));
+    let current = adopted.map_or_else(TopicOverrides::default, |topic| topic.overrides.clone());
+    for (name, value) in &change.stored {
+        labels.set_attribute(&current.labels, name, value);
+    }
+    labels.check(&current.labels)?;
+    check_redrive_target(call, &change.policy).await?;
+    if adopted.is_none() {
+        let request = CreateTopicRequest {
+            name: topic.to_string(),
+            intent: Some("task_queue".to_owned()),
+            ..Default::default()
+        };
+        created(reply(control.create_topic(call.credentials.request(request)).await).map(drop))?;
+    }
+    set_policy(call, topic, &change.policy).await?;
+    let mut settings = TextMap::from([("lease_max".to_owned(), "12h".to_owned())]);
+    let mut kind = SubscriptionType::Shared;
+    if is_fifo(topic) {
+        settings.insert("dedup_window".to_owned(), "5m".to_owned());
+        kind = SubscriptionType::KeyShared;
+    }
+    settings.retain(|name, _| !current.queue.contains_key(name));
+    configure(call, topic, labels, settings).await?;
+    let request = CreateSubscriptionRequest {
+        topic: topic.to_string(),
+        subscription: SUBSCRIPTION.to_string(),
+        r#type: Some(kind.as_str().to_owned()),
+        ..Default::default()
+    };
+    created(reply(control.create_subscription(call.credentials.request(request)).await).map(drop))
+}
+
+/// Accepts that a concurrent request was first, and does not report a missing namespace as a missing queue.
+fn created(result: Result<(), Fault>) -> Result<(), SqsError> {
+    match result {
+        Err(fault) if fault.kind == FaultKind::AlreadyExists => Ok(()),
+        Err(fault) if fault.kind == FaultKind::NotFound => Err(invalid(fault.message)),
+        result => Ok(result?),
+    }
+}
+
+pub(super) async fn set_attributes(call: &Call<'_>, mut params: Params) -> Result<Value, SqsError> {
+    let queue = call.latest_queue(CONFIGURE, &mut params).await?;
+    let given = params.text_map("Attributes")?;
+    let change = AttributeChange::parse(&queue.topic, queue.policy().clone(), &given)?;
+    let mut labels = LabelChange::default();
+    for (name, value) in &change.stored {
+        labels.set_attribute(queue.labels(), name, value);
+    }
+    labels.set_attribute(queue.labels(), LAST_MODIFIED, &(Clock::wall().0 / 1_000).to_string());
+    labels.check(queue.labels())?;
+    if given.contains_key("RedrivePolicy") {
+        check_redrive_target(call, &change.policy).await?;
+    }
+    if change.policy != *queue.policy() {
+        set_policy(call, &queue.topic, &change.policy).await?;
+    }
+    configure(call, &queue.topic, labels, TextMap::new()).await?;
+    // The client's next send through this broker must see the change.
+    call.backend.catalog.catch_up().await;
+    Ok(json!({}))
+}
+
+pub(super) async fn tag(call: &Call<'_>, mut params: Params) -> Result<Value, SqsError> {
+    let queue = call.latest_queue(CONFIGURE, &mut params).await?;
+    let labels = LabelChange::of_tags(params.text_map("Tags")?)?;
+    if labels.set.is_empty() {
+        return Err(missing("Tags"));
+    }
+    labels.check(queue.labels())?;
+    configure(call, &queue.topic, labels, TextMap::new()).await?;
+    Ok(json!({}))
+}
+
+pub(super) async fn untag(call: &Call<'_>, mut params: Params) -> Result<Value, SqsError> {
+    let queue = call.latest_queue(CONFIGURE, &mut params).await?;
+    let mut remove = params.names("TagKeys")?;
+    remove.retain(|key| is_tag(key) && queue.labels().contains_key(key));
+    configure(call, &queue.topic, LabelChange { set: TextMap::new(), remove }, TextMap::new())
+        .await?;
+    Ok(json!({}))
+}
+
+pub(super) async fn purge(call: &Call<'_>, mut params: Params) -> Result<Value, SqsError> {
+    let queue = call.latest_queue(PURGE, &mut params).await?;
+    let request = PurgeTopicRequest { name: queue.topic.to_string(), ..Default::default() };
+    let purged = reply(call.backend.control.purge_topic(call.credentials.request(request)).await)?;
+    match purged.partitions.into_iter().find_map(|partition| partition.error) {
+        Some(error) => Err(ErrorCode::ServiceUnavailable.because(error)),
+        None => Ok(json!({})),
+    }
+}
+
+pub(super) async fn delete(call: &Call<'_>, mut params: Params) -> Result<Value, SqsError> {
+    let queue = call.latest_queue(DELETE, &mut params).await?;
+    let request = TopicRequest { name: queue.topic.to_string() };
+    reply(call.backend.topic_admin.delete_topic(call.credentials.request(request)).await)?;
+    Ok(json!({}))
+}
+
+async fn check_redrive_target(call: &Call<'_>, policy: &FailurePolicy) -> Result<(), SqsError> {
+    let Some(target) = &policy.dead_letter_topic else { return Ok(()) };
+    match call.find_latest(LOOKUP, target).await? {
+        Some(_) => Ok(()),
+        None => Err(invalid(format!(
+            "attribute `RedrivePolicy`: queue `{}` does not exist; create it first",
+            target.topic()
+        ))),
+    }
+}
+
+async fn set_policy(
+    call: &Call<'_>,
+    topic: &TopicName,
+    policy: &FailurePolicy,
+) -> Result<(), Fault> {
+    let request = call.credentials.request(SetSubscriptionFailurePolicyRequest {
+        topic: topic.to_string(),
+        subscription: SUBSCRIPTION.to_string(),
+        failure_policy: Some(to_admin_failure_policy(policy)?),
+    });
+    reply(call.backend.topic_admin.set_subscription_failure_policy(request).await).map(drop)
+}
+
+async fn configure(
+    call: &Call<'_>,
+    topic: &TopicName,
+    labels: LabelChange,
+    queue_settings: TextMap,
+) -> Result<(), Fault> {
+    let request = call.credentials.request(ConfigureTopicRequest {
+        topic: topic.to_string(),
+        labels: labels.set.into_iter().collect(),
+        clear: labels.remove.iter().map(|key| format!("labels.{key}")).collect(),
+        queue: queue_settings.into_iter().collect(),
+        ..Default::default()
+    });
+    reply(call.backend.control.configure_topic(request).await).map(drop)
+}

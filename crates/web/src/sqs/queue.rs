@@ -1,0 +1,86 @@
+//! A queue as one revision of the catalog describes it, and the ids of its messages.
+
+use super::address::is_queue_name;
+use super::params::TextMap;
+use danube_catalog::{Catalog, Topic};
+use danube_core::delivery::LeaseReceipt;
+use danube_core::{FailurePolicy, PoisonPolicy, SubscriptionName, TopicName};
+use md5::{Digest, Md5};
+use std::sync::{Arc, LazyLock};
+
+pub(super) static SUBSCRIPTION: LazyLock<SubscriptionName> =
+    LazyLock::new(|| SubscriptionName::parse("sqs").expect("a valid name"));
+
+pub(super) struct Queue {
+    pub view: Arc<Catalog>,
+    pub topic: TopicName,
+    /// The topic itself or its first partition, whose settings stand for all.
+    first: TopicName,
+    created_ms: u64,
+}
+
+impl Queue {
+    pub(super) fn find(view: Arc<Catalog>, topic: &TopicName) -> Option<Queue> {
+        let first = if view.topic(topic).is_some() {
+            topic.clone()
+        } else {
+            topic.with_partition(0).ok()?
+        };
+        let record = view.topic(&first).filter(|_| is_queue_name(topic.topic()))?;
+        record.subscriptions.get(&*SUBSCRIPTION)?.failure_policy.as_ref()?;
+        let created_ms = record.created_at.0;
+        Some(Queue { view, topic: topic.clone(), first, created_ms })
+    }
+
+    fn record(&self) -> &Topic {
+        self.view.topic(&self.first).expect("it was found in this revision")
+    }
+
+    pub(super) fn created_ms(&self) -> u64 {
+        self.created_ms
+    }
+
+    pub(super) fn labels(&self) -> &TextMap {
+        &self.record().overrides.labels
+    }
+
+    pub(super) fn policy(&self) -> &FailurePolicy {
+        self.record().failure_policy(&SUBSCRIPTION).expect("it was found in this revision")
+    }
+
+    /// Returns the topic that gets the dead letters, if an ARN can name it.
+    pub(super) fn redrive_target(&self) -> Option<&TopicName> {
+        let policy = self.policy();
+        policy.dead_letter_topic.as_ref().filter(|target| {
+            policy.poison_policy == PoisonPolicy::DeadLetter
+                && target.namespace() == self.topic.namespace()
+        })
+    }
+
+    pub(super) fn has_issued(&self, receipt: LeaseReceipt) -> bool {
+        self.view.topic_by_id(receipt.topic).is_some_and(|(name, topic)| {
+            (*name == self.topic || name.base() == self.topic)
+                && topic
+                    .subscriptions
+                    .get(&*SUBSCRIPTION)
+                    .is_some_and(|own| own.id == receipt.subscription)
+        })
+    }
+
+    /// Returns a UUID. The creation time keeps the ids of different clusters apart.
+    pub(super) fn message_id(&self, topic_id: u32, offset: u64) -> String {
+        let parts = [self.created_ms, topic_id.into(), offset].map(u64::to_be_bytes);
+        let hex = md5_hex(parts.as_flattened());
+        [&hex[..8], "-", &hex[8..12], "-4", &hex[13..16], "-8", &hex[17..20], "-", &hex[20..]]
+            .concat()
+    }
+}
+
+/// Returns a number of 20 digits, so that it sorts as text too.
+pub(super) fn sequence_number(offset: u64) -> String {
+    (10_u128.pow(19) + u128::from(offset)).to_string()
+}
+
+pub(super) fn md5_hex(bytes: &[u8]) -> String {
+    format!("{:032x}", u128::from_be_bytes(Md5::digest(bytes).into()))
+}

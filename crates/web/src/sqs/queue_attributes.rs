@@ -1,0 +1,240 @@
+//! Validates and reports queue attributes.
+//!
+//! `VisibilityTimeout` and `RedrivePolicy` are the subscription's failure policy, and `FifoQueue` follows
+//! from the name. The others are [labels](super::labels).
+
+use super::address::{arn, is_fifo, topic_of_arn};
+use super::error::{ErrorCode, SqsError, invalid};
+use super::labels;
+use super::params::{Params, TextMap};
+use super::queue::Queue;
+use crate::body::parse_json;
+use danube_core::{Backoff, FailurePolicy, PoisonPolicy, TopicName};
+use serde_json::{Map, Value, json};
+
+/// Maximum size of a message's body and attributes, and of all messages of a batch.
+pub(super) const SQS_MESSAGE_LEN_MAX: u64 = 1 << 20;
+pub(super) const VISIBILITY_SECONDS_MAX: u64 = 43_200;
+pub(super) const WAIT_SECONDS_MAX: u64 = 20;
+/// The largest integer of the protocol.
+pub(super) const DELAY_SECONDS_MAX: u64 = (1 << 31) - 1;
+/// Stands for a visibility timeout of 0, which neither a lease nor an ack timeout can be.
+pub(super) const SHORTEST_LEASE_MS: u64 = 1;
+pub(super) const LAST_MODIFIED: &str = "LastModifiedTimestamp";
+
+#[derive(Clone, Copy)]
+enum Kind {
+    Number(u64, u64),
+    OneOf(&'static [&'static str]),
+    Json,
+    Text,
+}
+
+const BOOLEAN: Kind = Kind::OneOf(&["true", "false"]);
+
+impl Kind {
+    /// Returns the value in the form in which it is reported.
+    fn normalize(self, name: &str, value: &str) -> Result<String, SqsError> {
+        let refuse = |expected: String| {
+            ErrorCode::InvalidAttributeValue
+                .because(format!("attribute `{name}` must be {expected}"))
+        };
+        match self {
+            Kind::Number(min, max) => match value.parse::<u64>() {
+                Ok(number) if (min..=max).contains(&number) => Ok(number.to_string()),
+                _ => Err(refuse(format!("a whole number from {min} to {max}"))),
+            },
+            Kind::OneOf(choices) => {
+                let choice = choices.iter().find(|choice| choice.eq_ignore_ascii_case(value));
+                choice.map(ToString::to_string).ok_or_else(|| refuse(choices.join(" or ")))
+            }
+            Kind::Json
+                if !value.is_empty()
+                    && parse_json::<Map<String, Value>>(value.as_bytes()).is_err() =>
+            {
+                Err(refuse("a JSON object".to_owned()))
+            }
+            Kind::Json | Kind::Text => Ok(value.to_owned()),
+        }
+    }
+}
+
+/// An attribute that is kept in labels.
+pub(super) struct StoredAttribute {
+    name: &'static str,
+    kind: Kind,
+    /// Empty if the attribute is reported only when it is set.
+    default: &'static str,
+}
+
+const fn stored(name: &'static str, kind: Kind, default: &'static str) -> StoredAttribute {
+    StoredAttribute { name, kind, default }
+}
+
+pub(super) const DELAY: StoredAttribute =
+    stored("DelaySeconds", Kind::Number(0, DELAY_SECONDS_MAX), "0");
+pub(super) const MESSAGE_SIZE: StoredAttribute =
+    stored("MaximumMessageSize", Kind::Number(1_024, SQS_MESSAGE_LEN_MAX), "1048576");
+pub(super) const WAIT: StoredAttribute =
+    stored("ReceiveMessageWaitTimeSeconds", Kind::Number(0, WAIT_SECONDS_MAX), "0");
+pub(super) const CONTENT_DEDUP: StoredAttribute =
+    stored("ContentBasedDeduplication", BOOLEAN, "false");
+pub(super) const DEDUP_SCOPE: StoredAttribute =
+    stored("DeduplicationScope", Kind::OneOf(&["queue", "messageGroup"]), "queue");
+
+const OF_ALL_QUEUES: &[StoredAttribute] = &[
+    DELAY,
+    MESSAGE_SIZE,
+    WAIT,
+    stored("MessageRetentionPeriod", Kind::Number(60, 1_209_600), "345600"),
+    stored("Policy", Kind::Json, ""),
+    stored("RedriveAllowPolicy", Kind::Json, ""),
+    stored("KmsMasterKeyId", Kind::Text, ""),
+    stored("KmsDataKeyReusePeriodSeconds", Kind::Number(60, 86_400), ""),
+    stored("SqsManagedSseEnabled", BOOLEAN, "false"),
+];
+const OF_FIFO_QUEUES: &[StoredAttribute] = &[
+    CONTENT_DEDUP,
+    DEDUP_SCOPE,
+    stored("FifoThroughputLimit", Kind::OneOf(&["perQueue", "perMessageGroupId"]), "perQueue"),
+];
+
+fn stored_attributes(is_fifo: bool) -> impl Iterator<Item = &'static StoredAttribute> {
+    OF_ALL_QUEUES.iter().chain(OF_FIFO_QUEUES.iter().filter(move |_| is_fifo))
+}
+
+impl StoredAttribute {
+    /// Returns the value, or the default if an operator has put an invalid one into the label.
+    pub(super) fn text(&self, labels: &TextMap) -> String {
+        labels::attribute(labels, self.name)
+            .and_then(|value| self.kind.normalize(self.name, &value).ok())
+            .unwrap_or_else(|| self.default.to_owned())
+    }
+
+    pub(super) fn number(&self, labels: &TextMap) -> u64 {
+        self.text(labels).parse().unwrap_or(0)
+    }
+}
+
+/// Returns all attributes except the message counts. One that is not set is empty.
+pub(super) fn report(queue: &Queue, region: &str) -> TextMap {
+    let (labels, policy, is_fifo) = (queue.labels(), queue.policy(), is_fifo(&queue.topic));
+    let mut all = TextMap::new();
+    let mut add = |name: &str, value: String| drop(all.insert(name.to_owned(), value));
+    OF_FIFO_QUEUES.iter().for_each(|attribute| add(attribute.name, String::new()));
+    stored_attributes(is_fifo).for_each(|attribute| add(attribute.name, attribute.text(labels)));
+    let created = (queue.created_ms() / 1_000).to_string();
+    let redrive = queue.redrive_target().map(|target| {
+        let count = u64::from(policy.max_redelivery_count) + 1;
+        json!({ "deadLetterTargetArn": arn(region, target), "maxReceiveCount": count }).to_string()
+    });
+    add("QueueArn", arn(region, &queue.topic));
+    add("FifoQueue", if is_fifo { "true" } else { "" }.to_owned());
+    add("VisibilityTimeout", (policy.ack_timeout_ms / 1_000).to_string());
+    add("RedrivePolicy", redrive.unwrap_or_default());
+    add("CreatedTimestamp", created.clone());
+    add(LAST_MODIFIED, labels::attribute(labels, LAST_MODIFIED).unwrap_or(created));
+    all
+}
+
+/// Returns the failure policy of a new queue: unlimited attempts, without backoff.
+pub(super) fn default_policy() -> FailurePolicy {
+    FailurePolicy {
+        max_redelivery_count: u32::MAX,
+        ack_timeout_ms: 30_000,
+        base_redelivery_delay_ms: 0,
+        backoff_strategy: Backoff::Fixed,
+        poison_policy: PoisonPolicy::Block,
+        ..FailurePolicy::default()
+    }
+}
+
+/// The validated attributes of a request.
+#[derive(Debug)]
+pub(super) struct AttributeChange {
+    pub policy: FailurePolicy,
+    pub stored: TextMap,
+}
+
+impl AttributeChange {
+    /// Applies `given` to a queue whose failure policy is `policy`.
+    pub(super) fn parse(
+        topic: &TopicName,
+        mut policy: FailurePolicy,
+        given: &TextMap,
+    ) -> Result<AttributeChange, SqsError> {
+        let mut stored = TextMap::new();
+        for (name, value) in given {
+            match name.as_str() {
+                "VisibilityTimeout" => {
+                    let seconds = Kind::Number(0, VISIBILITY_SECONDS_MAX).normalize(name, value)?;
+                    policy.ack_timeout_ms = lease_ms(seconds.parse().unwrap_or(0));
+                }
+                "RedrivePolicy" => set_redrive(&mut policy, topic, value).map_err(|error| {
+                    invalid(format!("attribute `RedrivePolicy`: {}", error.message))
+                })?,
+                "FifoQueue" if (BOOLEAN.normalize(name, value)? == "true") == is_fifo(topic) => {}
+                "FifoQueue" => return Err(fifo_mismatch()),
+                _ => {
+                    let attribute =
+                        stored_attributes(is_fifo(topic)).find(|attribute| attribute.name == name);
+                    let attribute = attribute.ok_or_else(|| {
+                        ErrorCode::InvalidAttributeName.because(format!(
+                            "`{name}` is not an attribute that can be set on this type of queue"
+                        ))
+                    })?;
+                    stored.insert(name.clone(), attribute.kind.normalize(name, value)?);
+                }
+            }
+        }
+        Ok(AttributeChange { policy, stored })
+    }
+
+    /// Returns the name of an attribute whose value this would change.
+    pub(super) fn difference(&self, queue: &Queue) -> Option<&'static str> {
+        if self.policy.ack_timeout_ms != queue.policy().ack_timeout_ms {
+            return Some("VisibilityTimeout");
+        }
+        if self.policy != *queue.policy() {
+            return Some("RedrivePolicy");
+        }
+        stored_attributes(true)
+            .find(|attribute| {
+                self.stored
+                    .get(attribute.name)
+                    .is_some_and(|value| *value != attribute.text(queue.labels()))
+            })
+            .map(|attribute| attribute.name)
+    }
+}
+
+pub(super) fn lease_ms(visibility_seconds: u64) -> u64 {
+    (visibility_seconds * 1_000).max(SHORTEST_LEASE_MS)
+}
+
+pub(super) fn fifo_mismatch() -> SqsError {
+    invalid(
+        "a FIFO queue needs both a name that ends in `.fifo` and the attribute `FifoQueue=true`",
+    )
+}
+
+fn set_redrive(policy: &mut FailurePolicy, source: &TopicName, text: &str) -> Result<(), SqsError> {
+    if text.is_empty() {
+        policy.max_redelivery_count = u32::MAX;
+        policy.poison_policy = PoisonPolicy::Block;
+        policy.dead_letter_topic = None;
+        return Ok(());
+    }
+    let mut fields =
+        Params(parse_json(text.as_bytes()).map_err(|_| invalid("it must be a JSON object"))?);
+    let target =
+        topic_of_arn(source.namespace().as_str(), &fields.required("deadLetterTargetArn")?)?;
+    if target == *source || is_fifo(&target) != is_fifo(source) {
+        return Err(invalid("the target must be another queue of the same type, standard or FIFO"));
+    }
+    policy.max_redelivery_count =
+        fields.number("maxReceiveCount", 1..=1_000)?.unwrap_or(10) as u32 - 1;
+    policy.poison_policy = PoisonPolicy::DeadLetter;
+    policy.dead_letter_topic = Some(target);
+    Ok(())
+}

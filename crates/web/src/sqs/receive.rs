@@ -1,0 +1,159 @@
+//! `ReceiveMessage`, as a pull.
+
+use super::address::{ACCOUNT, arn, is_fifo};
+use super::batch::SQS_BATCH_LEN_MAX;
+use super::call::Call;
+use super::error::SqsError;
+use super::message_attributes::{MessageAttributes, TRACE_HEADER, is_selected};
+use super::params::{Params, TextMap};
+use super::queue::{Queue, SUBSCRIPTION, md5_hex, sequence_number};
+use super::queue_attributes::{
+    SHORTEST_LEASE_MS, VISIBILITY_SECONDS_MAX, WAIT, WAIT_SECONDS_MAX, lease_ms,
+};
+use super::settle::visibility;
+use crate::backend::reply;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use danube_broker_telemetry::Clock;
+use danube_catalog::access::{Access, of_method};
+use danube_core::TopicName;
+use danube_core::task::attribute::{DEDUP_KEY, FAIRNESS_KEY};
+use danube_wire::proto::queue::{Leased, PullRequest, SettleRequest, Settlement};
+use danube_wire::proto::stream::Message;
+use danube_wire::record::header::{ORIGINAL_TOPIC, ORIGINAL_TOPIC_OFFSET};
+use serde_json::{Value, json};
+use std::sync::Arc;
+
+const PULL: &Access = &of_method("Queues", "pull");
+/// Marks a payload that was published through another API and is not UTF-8.
+const BODY_ENCODING: &str = "x-danube-body-encoding";
+
+pub(super) async fn messages(call: &Call<'_>, mut params: Params) -> Result<Value, SqsError> {
+    let queue = call.queue(PULL, &mut params).await?;
+    let wait_seconds = params.number("WaitTimeSeconds", 0..=WAIT_SECONDS_MAX)?;
+    let request = PullRequest {
+        topic: queue.topic.to_string(),
+        subscription: SUBSCRIPTION.to_string(),
+        max: params.number("MaxNumberOfMessages", 1..=SQS_BATCH_LEN_MAX as u64)?.unwrap_or(1)
+            as u32,
+        wait_ms: wait_seconds.unwrap_or_else(|| WAIT.number(queue.labels())) * 1_000,
+        lease_ms: params
+            .number("VisibilityTimeout", 0..=VISIBILITY_SECONDS_MAX)?
+            .map_or(0, lease_ms),
+        must_exist: true,
+        ..Default::default()
+    };
+    let system_names =
+        [params.names("AttributeNames")?, params.names("MessageSystemAttributeNames")?].concat();
+    let attribute_names = params.names("MessageAttributeNames")?;
+    drop(params);
+    let pulled = reply(call.backend.queues.pull(call.credentials.request(request)).await)?.messages;
+    let mut response = json!({});
+    if !pulled.is_empty() {
+        end_shortest_leases(call, &pulled).await;
+        // The source of a dead letter may have been created during the wait.
+        let queue = Queue::find(call.backend.catalog.view(), &queue.topic).unwrap_or(queue);
+        let renderer =
+            MessageRenderer { queue, region: call.region, system_names, attribute_names };
+        response["Messages"] = pulled.into_iter().map(|leased| renderer.render(leased)).collect();
+    }
+    Ok(response)
+}
+
+/// Makes messages with a visibility timeout of 0 visible before the client's next request.
+async fn end_shortest_leases(call: &Call<'_>, pulled: &[Leased]) {
+    let settlements: Vec<_> = pulled
+        .iter()
+        .filter(|leased| leased.lease_ms <= SHORTEST_LEASE_MS)
+        .map(|leased| Settlement { receipt: leased.receipt.clone(), action: Some(visibility(0)) })
+        .collect();
+    if !settlements.is_empty() {
+        // After an error the leases expire by themselves.
+        let _ = call
+            .backend
+            .queues
+            .settle(call.credentials.request(SettleRequest { settlements }))
+            .await;
+    }
+}
+
+struct MessageRenderer<'a> {
+    queue: Queue,
+    region: &'a str,
+    system_names: Vec<String>,
+    attribute_names: Vec<String>,
+}
+
+impl MessageRenderer<'_> {
+    fn render(&self, leased: Leased) -> Value {
+        let (id, mut message) = (leased.id.unwrap_or_default(), leased.message.unwrap_or_default());
+        let body = match std::str::from_utf8(&message.payload) {
+            Ok(text) => text.to_owned(),
+            Err(_) => {
+                message.attributes.insert(BODY_ENCODING.to_owned(), "base64".to_owned());
+                BASE64.encode(&message.payload)
+            }
+        };
+        let message_id = self
+            .original_id(&message)
+            .unwrap_or_else(|| self.queue.message_id(id.topic_id, id.offset));
+        let mut rendered = json!({});
+        rendered["MessageId"] = message_id.into();
+        rendered["ReceiptHandle"] = leased.receipt.into();
+        rendered["MD5OfBody"] = md5_hex(body.as_bytes()).into();
+        rendered["Body"] = body.into();
+        if !self.system_names.is_empty() {
+            rendered["Attributes"] =
+                json!(self.system_attributes(&message, leased.attempt, id.offset));
+        }
+        let attributes = MessageAttributes::load(&message.attributes, &self.attribute_names);
+        if let Some(sum) = attributes.md5() {
+            rendered["MD5OfMessageAttributes"] = sum.into();
+            rendered["MessageAttributes"] = attributes.into_json();
+        }
+        rendered
+    }
+
+    /// Returns the id that a dead letter had in its source queue, unless that has been deleted since.
+    fn original_id(&self, message: &Message) -> Option<String> {
+        let (partition, view) = (source_partition(message)?, &self.queue.view);
+        let source = Queue::find(Arc::clone(view), &partition.base())
+            .filter(|source| source.created_ms() <= message.publish_time)?;
+        let offset = message.attributes.get(ORIGINAL_TOPIC_OFFSET)?.parse().ok()?;
+        Some(source.message_id(view.topic(&partition)?.id.0, offset))
+    }
+
+    fn system_attributes(&self, message: &Message, attempt: u32, offset: u64) -> TextMap {
+        let mut selected = TextMap::new();
+        let mut add = |name: &str, value: Option<String>| {
+            if let Some(value) = value.filter(|_| is_selected(&self.system_names, name)) {
+                selected.insert(name.to_owned(), value);
+            }
+        };
+        let stored = |name: &str| message.attributes.get(name).cloned();
+        // The time of an earlier delivery is not kept.
+        let first_received = if attempt == 1 { Clock::wall().0 } else { message.publish_time };
+        add("SenderId", Some(ACCOUNT.to_owned()));
+        add("SentTimestamp", Some(message.publish_time.to_string()));
+        add("ApproximateReceiveCount", Some(attempt.to_string()));
+        add("ApproximateFirstReceiveTimestamp", Some(first_received.to_string()));
+        add("AWSTraceHeader", stored(TRACE_HEADER));
+        add("MessageGroupId", message.routing_key.clone().or_else(|| stored(FAIRNESS_KEY)));
+        add(
+            "DeadLetterQueueSourceArn",
+            source_partition(message).map(|source| arn(self.region, &source.base())),
+        );
+        if is_fifo(&self.queue.topic) {
+            add("SequenceNumber", Some(sequence_number(offset)));
+            add(
+                "MessageDeduplicationId",
+                stored(DEDUP_KEY).and_then(|key| key.rsplit(' ').next().map(str::to_owned)),
+            );
+        }
+        selected
+    }
+}
+
+fn source_partition(message: &Message) -> Option<TopicName> {
+    TopicName::parse(message.attributes.get(ORIGINAL_TOPIC)?).ok()
+}

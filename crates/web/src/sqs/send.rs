@@ -1,0 +1,218 @@
+//! `SendMessage` and `SendMessageBatch`, as a publish.
+
+use super::address::is_fifo;
+use super::batch::{self, Outcome};
+use super::call::Call;
+use super::error::{ErrorCode, SqsError, invalid, missing};
+use super::message_attributes::{MessageAttributes, TRACE_HEADER, forbidden_char};
+use super::params::{Params, TextMap};
+use super::queue::{Queue, md5_hex, sequence_number};
+use super::queue_attributes::{
+    CONTENT_DEDUP, DEDUP_SCOPE, DELAY, DELAY_SECONDS_MAX, MESSAGE_SIZE, SQS_MESSAGE_LEN_MAX,
+};
+use crate::backend::reply;
+use danube_broker_telemetry::Clock;
+use danube_catalog::access::{Access, of_method};
+use danube_core::WallMs;
+use danube_core::task::attribute::{DEDUP_KEY, DELIVER_AT, FAIRNESS_KEY};
+use danube_wire::proto::queue::PublishRequest;
+use danube_wire::proto::stream::Message;
+use danube_wire::status::from_status;
+use ring::digest::{SHA256, digest};
+use serde_json::{Value, json};
+use tonic::{Code, Status};
+
+const PUBLISH: &Access = &of_method("Queues", "publish");
+/// Maximum length of a group id and of a deduplication id.
+const SQS_ID_LEN_MAX: usize = 128;
+
+pub(super) async fn one(call: &Call<'_>, mut params: Params) -> Result<Value, SqsError> {
+    let queue = call.queue(PUBLISH, &mut params).await?;
+    publish(call, &queue, vec![params]).await?.remove(0)
+}
+
+pub(super) async fn batch(call: &Call<'_>, mut params: Params) -> Result<Value, SqsError> {
+    let queue = call.queue(PUBLISH, &mut params).await?;
+    let (ids, entries) = batch::entries(&mut params)?;
+    Ok(batch::response(ids, publish(call, &queue, entries).await?))
+}
+
+/// Returns one outcome for each entry.
+async fn publish(
+    call: &Call<'_>,
+    queue: &Queue,
+    entries: Vec<Params>,
+) -> Result<Vec<Outcome>, SqsError> {
+    let rules = SendRules::new(is_fifo(&queue.topic), queue.labels(), Clock::wall());
+    let (mut messages, mut outcomes, mut size) = (Vec::with_capacity(entries.len()), Vec::new(), 0);
+    for entry in entries {
+        outcomes.push(rules.parse(entry).map(|parsed| {
+            size += parsed.size;
+            messages.push(parsed.message);
+            parsed.checksums
+        }));
+    }
+    if size > SQS_MESSAGE_LEN_MAX {
+        return Err(ErrorCode::BatchRequestTooLong.because(format!(
+            "the messages have {size} bytes together; at most {SQS_MESSAGE_LEN_MAX} are allowed"
+        )));
+    }
+    if messages.is_empty() {
+        return Ok(outcomes);
+    }
+    let request = PublishRequest {
+        topic: queue.topic.to_string(),
+        messages,
+        must_exist: true,
+        must_store: true,
+        ..Default::default()
+    };
+    let published = reply(call.backend.queues.publish(call.credentials.request(request)).await)?;
+    let mut results = published.results.into_iter();
+    let complete = |outcome: Outcome| -> Outcome {
+        let mut response = outcome?;
+        let result = results.next().unwrap_or_default();
+        let id = result
+            .id
+            .ok_or_else(|| from_status(&Status::new(Code::from(result.code), result.error)))?;
+        response["MessageId"] = queue.message_id(id.topic_id, id.offset).into();
+        if rules.is_fifo {
+            response["SequenceNumber"] = sequence_number(id.offset).into();
+        }
+        Ok(response)
+    };
+    Ok(outcomes.into_iter().map(complete).collect())
+}
+
+/// The queue's attributes that apply to new messages.
+pub(super) struct SendRules {
+    is_fifo: bool,
+    dedups_by_content: bool,
+    dedups_per_group: bool,
+    delay_seconds: u64,
+    size_max: u64,
+    now: WallMs,
+}
+
+pub(super) struct ParsedMessage {
+    pub message: Message,
+    size: u64,
+    /// The response's fields that are known before the publish.
+    checksums: Value,
+}
+
+impl SendRules {
+    pub(super) fn new(is_fifo: bool, labels: &TextMap, now: WallMs) -> SendRules {
+        SendRules {
+            is_fifo,
+            dedups_by_content: is_fifo && CONTENT_DEDUP.text(labels) == "true",
+            dedups_per_group: is_fifo && DEDUP_SCOPE.text(labels) == "messageGroup",
+            delay_seconds: DELAY.number(labels),
+            size_max: MESSAGE_SIZE.number(labels),
+            now,
+        }
+    }
+
+    pub(super) fn parse(&self, mut entry: Params) -> Result<ParsedMessage, SqsError> {
+        let body = entry.required("MessageBody")?;
+        let attributes = MessageAttributes::parse(entry.object("MessageAttributes")?)?;
+        let system = MessageAttributes::parse(entry.object("MessageSystemAttributes")?)?;
+        let size = (body.len() + attributes.size()) as u64;
+        if size > self.size_max {
+            return Err(invalid(format!(
+                "the message has {size} bytes; the queue allows at most {}",
+                self.size_max
+            )));
+        }
+        if let Some(found) = forbidden_char(&body) {
+            return Err(ErrorCode::InvalidMessageContents.because(format!(
+                "the body has the character U+{:04X}, which SQS does not allow; encode binary data as base64",
+                u32::from(found)
+            )));
+        }
+        let mut checksums = json!({});
+        checksums["MD5OfMessageBody"] = md5_hex(body.as_bytes()).into();
+        if let Some(sum) = attributes.md5() {
+            checksums["MD5OfMessageAttributes"] = sum.into();
+        }
+        if let Some(sum) = system.md5() {
+            checksums["MD5OfMessageSystemAttributes"] = sum.into();
+        }
+        let mut message = Message {
+            payload: body.into(),
+            publish_time: self.now.0,
+            attributes: attributes.into_stored(),
+            ..Default::default()
+        };
+        for (name, value) in system.into_stored() {
+            if name != "AWSTraceHeader" {
+                return Err(invalid(
+                    "the only system attribute that can be sent is the String `AWSTraceHeader`",
+                ));
+            }
+            message.attributes.insert(TRACE_HEADER.to_owned(), value);
+        }
+        self.add_delay(&mut entry, &mut message)?;
+        self.add_keys(&mut entry, &mut message)?;
+        Ok(ParsedMessage { message, size, checksums })
+    }
+
+    fn add_delay(&self, entry: &mut Params, message: &mut Message) -> Result<(), SqsError> {
+        let seconds = match entry.number("DelaySeconds", 0..=DELAY_SECONDS_MAX)? {
+            Some(seconds) if !self.is_fifo => seconds,
+            None | Some(0) => self.delay_seconds,
+            Some(_) => {
+                return Err(invalid(
+                    "a message of a FIFO queue cannot have `DelaySeconds`; set it on the queue",
+                ));
+            }
+        };
+        if seconds > 0 {
+            message
+                .attributes
+                .insert(DELIVER_AT.to_owned(), (self.now.0 + seconds * 1_000).to_string());
+        }
+        Ok(())
+    }
+
+    fn add_keys(&self, entry: &mut Params, message: &mut Message) -> Result<(), SqsError> {
+        let group = take_id(entry, "MessageGroupId")?;
+        let dedup_id = take_id(entry, "MessageDeduplicationId")?;
+        if !self.is_fifo {
+            message.attributes.extend(group.map(|group| (FAIRNESS_KEY.to_owned(), group)));
+            return dedup_id.map_or(Ok(()), |_| {
+                Err(invalid("only FIFO queues take a `MessageDeduplicationId`"))
+            });
+        }
+        let group = group.ok_or_else(|| missing("MessageGroupId"))?;
+        let dedup_id = match dedup_id {
+            Some(id) => id,
+            None if self.dedups_by_content => digest(&SHA256, &message.payload)
+                .as_ref()
+                .iter()
+                .map(|byte| format!("{byte:02x}"))
+                .collect(),
+            None => {
+                return Err(invalid(
+                    "the message needs a `MessageDeduplicationId`, or the queue `ContentBasedDeduplication`",
+                ));
+            }
+        };
+        // Neither id can contain a space.
+        let key = if self.dedups_per_group { format!("{group} {dedup_id}") } else { dedup_id };
+        message.attributes.insert(DEDUP_KEY.to_owned(), key);
+        message.routing_key = Some(group);
+        Ok(())
+    }
+}
+
+fn take_id(entry: &mut Params, name: &str) -> Result<Option<String>, SqsError> {
+    let Some(id) = entry.text(name)? else { return Ok(None) };
+    if !(1..=SQS_ID_LEN_MAX).contains(&id.len()) || !id.bytes().all(|byte| byte.is_ascii_graphic())
+    {
+        return Err(invalid(format!(
+            "`{name}` must have 1 to {SQS_ID_LEN_MAX} ASCII letters, digits and punctuation marks"
+        )));
+    }
+    Ok(Some(id))
+}
