@@ -1,0 +1,57 @@
+"""Runs a Celery producer and a worker on Celery's SQS transport."""
+
+import os
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import certifi
+from servers import TIMEOUT_S, running, temporary_directory, until
+from sqs_case import SecuredCluster, Standalone
+
+
+class CeleryScenario:
+    def run_tasks(self, queue: str) -> list[str]:
+        home, here = temporary_directory(), Path(__file__).parent
+        results, log = home / "results", home / "log"
+        results.touch()
+        if self.deployment.ca:
+            # A worker trusts only certifi's bundle, so it gets a copy of that package with the cluster's CA.
+            shutil.copytree(Path(certifi.__file__).parent, home / "certifi")
+            shutil.copy(self.deployment.ca, home / "certifi/cacert.pem")
+
+        def environment(role: str) -> dict[str, str]:
+            return {
+                "PYTHONPATH": f"{home}{os.pathsep}{here}",
+                "SQS_ENDPOINT": next(self.endpoints),
+                "SQS_TOKEN": self.token(role, queue),
+                "SQS_QUEUE": queue,
+                "SQS_RESULTS": str(results),
+            }
+
+        command = [sys.executable, "-m", "celery", "--app", "celery_app", "worker", "--pool", "solo"]
+        with running(command, log, **environment("consumer")) as worker:
+            producer = os.environ | environment("producer")
+            subprocess.run([sys.executable, "-m", "celery_app"], env=producer, check=True, timeout=TIMEOUT_S)
+            until("the tasks have run", lambda: len(results.read_text().split()) >= 6 or worker.poll() is not None)
+            self.assertIsNone(worker.poll(), log.read_text())
+            self.expect_counts(queue)
+        ran = results.read_text().split()
+        self.assertCountEqual(ran, ["a", "b", "c", "later", "rejected", "redelivered"], log.read_text())
+        return ran
+
+
+class OnStandalone(CeleryScenario, Standalone):
+    def test_celery_creates_its_queue(self) -> None:
+        self.run_tasks(self.name)
+        self.assertEqual(self.attributes(self.name)["VisibilityTimeout"], "1800")
+
+    def test_a_fifo_queue_runs_tasks_in_order(self) -> None:
+        self.assertEqual(self.run_tasks(f"{self.name}.fifo")[:3], ["a", "b", "c"])
+
+
+class OnSecuredCluster(CeleryScenario, SecuredCluster):
+    def test_the_producer_and_consumer_roles_are_enough(self) -> None:
+        self.queue()
+        self.run_tasks(self.name)

@@ -1,0 +1,223 @@
+"""Behaviour that moto cannot confirm: the mapping to topics, durability, permissions and stricter validation."""
+
+import json
+import subprocess
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from urllib.error import HTTPError
+from urllib.request import Request, urlopen
+
+from servers import TIMEOUT_S, Broker, Deployment
+from sqs_case import NO_QUEUE, SecuredCluster, Standalone, bodies, text
+
+
+def redrive_to(name: str) -> dict[str, str]:
+    return {"RedrivePolicy": json.dumps({"deadLetterTargetArn": f"arn:aws:sqs:any:1:{name}", "maxReceiveCount": "1"})}
+
+
+class DanubeBehaviour:
+    def test_a_stale_or_foreign_receipt_changes_nothing(self) -> None:
+        url = self.queue()
+        self.send(url)
+        [stale] = self.receive(url, VisibilityTimeout=0)
+        self.delete(url, stale)
+        [live] = self.receive(url)
+        self.delete(url, stale)
+        for seconds in (0, 5):
+            with self.refused("AWS.SimpleQueueService.MessageNotInflight"):
+                self.hide(url, stale, seconds)
+        with self.refused("ReceiptHandleIsInvalid"):
+            self.delete(self.queue("-other"), live)
+        self.hide(url, live, 600)
+        self.expect_counts(url, in_flight=1)
+
+    def test_an_existing_topic_is_adopted_with_its_messages(self) -> None:
+        topic = f"/default/{self.name}"
+        self.deployment.ctl("topics", "create", topic, "--intent", "task_queue", "--partitions", "3")
+        self.deployment.ctl("topics", "publish", topic, "-m", "native", "-a", "from=ctl")
+        self.assertNotIn("QueueUrls", self.sqs.list_queues(QueueNamePrefix=self.name))
+        with self.refused(NO_QUEUE):
+            self.sqs.delete_queue(QueueUrl=self.name)
+        url = self.queue()
+        self.assertEqual(len(self.sqs.list_queues(QueueNamePrefix=self.name)["QueueUrls"]), 1)
+        self.assertEqual(self.receive(url)[0]["MessageAttributes"], {"from": text("ctl")})
+        sent = {self.send(url)["MessageId"] for _ in range(6)}
+        self.expect_counts(url, visible=6, in_flight=1)
+        for message in self.receive(url, 6):
+            sent.remove(message["MessageId"])
+            self.delete(url, message)
+        self.expect_counts(url, in_flight=1)
+
+    def test_applications_that_start_together_all_get_the_queue(self) -> None:
+        clients = [self.sqs for _ in range(6)]
+        with ThreadPoolExecutor(6) as pool:
+            urls = list(pool.map(lambda sqs: sqs.create_queue(QueueName=self.name)["QueueUrl"], clients))
+        for url in urls:
+            self.send(url)
+        self.expect_counts(urls[0], visible=6)
+
+    def test_a_dead_letter_queue_can_be_added_removed_and_outlives_its_source(self) -> None:
+        url, dead = self.queue(), self.queue("-dlq")
+        self.sqs.set_queue_attributes(QueueUrl=url, Attributes=redrive_to(f"{self.name}-dlq"))
+        self.send(url)
+        self.receive(url, VisibilityTimeout=1)
+        [message] = self.receive(dead)
+        self.assertEqual(message["Attributes"]["DeadLetterQueueSourceArn"], self.attributes(url)["QueueArn"])
+        self.delete(dead, message)
+        self.sqs.set_queue_attributes(QueueUrl=url, Attributes={"RedrivePolicy": ""})
+        self.assertNotIn("RedrivePolicy", self.attributes(url))
+        self.sqs.delete_queue(QueueUrl=url)
+        self.expect_counts(dead)
+
+    def test_duplicates_are_dropped_per_group_and_after_a_delete(self) -> None:
+        url = self.queue(".fifo", DeduplicationScope="messageGroup")
+        for group in "ab":
+            sent = self.send(url, group, MessageGroupId=group, MessageDeduplicationId="same")
+            [message] = self.receive(url)
+            expected = {"MessageDeduplicationId": "same", "SequenceNumber": sent["SequenceNumber"]}
+            self.assertLessEqual(expected.items(), message["Attributes"].items())
+            self.delete(url, message)
+        for name in ("same", "new"):
+            self.send(url, name, MessageGroupId="a", MessageDeduplicationId=name)
+        self.assertEqual(bodies(self.receive(url)), ["new"])
+
+    def test_each_entry_of_a_batch_has_its_own_outcome(self) -> None:
+        url = self.queue()
+        entries = [
+            {"Id": "nul", "MessageBody": "\0"},
+            {"Id": "priority", "MessageBody": "b", "MessageAttributes": {"x-danube-priority": text("?")}},
+            {"Id": "week", "MessageBody": "b", "DelaySeconds": 604_800},
+            {"Id": "large", "MessageBody": "b" * 1_000_000, "MessageGroupId": "tenant"},
+        ]
+        sent = self.sqs.send_message_batch(QueueUrl=url, Entries=entries)
+        failed = {entry["Id"]: entry["Code"] for entry in sent["Failed"] if entry["SenderFault"]}
+        self.assertEqual(failed, {"nul": "InvalidMessageContents", "priority": "InvalidParameterValue"})
+        [message] = self.receive(url)
+        self.assertEqual(message["MessageId"], sent["Successful"][1]["MessageId"])
+        self.assertEqual(message["Attributes"]["MessageGroupId"], "tenant")
+        self.assertNotIn("MessageAttributes", message)
+        self.expect_counts(url, in_flight=1, delayed=1)
+
+
+class OnStandalone(DanubeBehaviour, Standalone):
+    def test_bad_names_and_attributes_change_nothing(self) -> None:
+        url = self.queue()
+        before = self.attributes(url)
+        for code, attributes in [
+            ("InvalidAttributeName", {"ContentBasedDeduplication": "true"}),
+            ("InvalidAttributeValue", {"VisibilityTimeout": "43201"}),
+            ("InvalidAttributeValue", {"Policy": "{"}),
+            ("InvalidParameterValue", {"Policy": json.dumps({"Id": "x" * 20_000})}),
+            ("InvalidParameterValue", {"FifoQueue": "true"}),
+            ("InvalidParameterValue", redrive_to("missing")),
+        ]:
+            with self.refused(code):
+                self.queue("-bad", **attributes)
+            with self.refused(code):
+                self.sqs.set_queue_attributes(
+                    QueueUrl=url, Attributes={"VisibilityTimeout": "5", "DelaySeconds": "5"} | attributes
+                )
+        for suffix in ("-part-1", ".fifo", "/a", "*", "x" * 80):
+            with self.refused("InvalidParameterValue"):
+                self.sqs.create_queue(QueueName=f"{self.name}-bad{suffix}")
+        with self.refused("InvalidParameterValue"):
+            self.sqs.tag_queue(QueueUrl=url, Tags={"sqs.DelaySeconds": "5"})
+        with self.refused("AWS.SimpleQueueService.UnsupportedOperation"):
+            self.sqs.remove_permission(QueueUrl=url, Label="a")
+        self.assertEqual(self.attributes(url), before)
+        self.assertNotIn(f"{self.name}-bad", self.deployment.ctl("topics", "list"))
+
+    def test_malformed_requests_get_sqs_errors(self) -> None:
+        for code, body, headers in [
+            ("InvalidParameterValue", b"{", {}),
+            ("InvalidParameterValue", b'{"QueueUrl": 1}', {}),
+            ("MissingParameter", b"{}", {}),
+            ("AccessDenied", b"{}", {"Origin": "https://app.example"}),
+        ]:
+            request = Request(self.deployment.endpoints[0], body, {"X-Amz-Target": "AmazonSQS.SendMessage"} | headers)
+            with self.assertRaises(HTTPError) as caught:
+                urlopen(request, timeout=TIMEOUT_S)
+            with caught.exception as response:
+                self.assertEqual(response.headers["x-amzn-query-error"], f"{code};Sender")
+
+    def test_a_binary_payload_arrives_as_base64(self) -> None:
+        url = self.queue()
+        urlopen(f"{self.deployment.endpoints[0]}/v1/topics/default/{self.name}:publish", b"\xff\x00", TIMEOUT_S).close()
+        [message] = self.receive(url, MessageAttributeNames=["x-danube.*"])
+        self.assertEqual((message["Body"], message["MessageAttributes"]), ("/wA=", {"x-danube-body-encoding": text("base64")}))
+
+    def test_listings_have_pages(self) -> None:
+        urls = [self.queue(suffix) for suffix in ("", "-a", ".fifo", "_")]
+        pages = self.sqs.get_paginator("list_queues").paginate(QueueNamePrefix=self.name, PaginationConfig={"PageSize": 2})
+        self.assertEqual([page["QueueUrls"] for page in pages], [urls[:2], urls[2:]])
+
+    def test_a_queue_in_another_namespace_survives_a_crash_with_its_receipts(self) -> None:
+        broker = Broker(DANUBE_SQS__NAMESPACE="shop")
+        self.addCleanup(broker.kill)
+        self.use(Deployment.of(broker))
+        with self.refused("InvalidParameterValue"):
+            self.queue()
+        self.deployment.ctl("namespaces", "create", "shop")
+        url = self.queue(MessageRetentionPeriod="60")
+        self.send(url, "running")
+        [running] = self.receive(url)
+        self.send(url, "waiting")
+        before = self.attributes(url)
+        broker.kill()
+        broker.start()
+        self.use(Deployment.of(broker))
+        self.assertEqual(self.attributes(url), before)
+        self.assertEqual(bodies(self.receive(url)), ["waiting"])
+        self.delete(url, running)
+        self.expect_counts(url, in_flight=1)
+
+    def test_the_example_of_the_manual(self) -> None:
+        page = (Path(__file__).parents[2] / "docs/sqs.md").read_text()
+        before, after = page.split("```")[1].split("\n", 1)[1].split("http://127.0.0.1:8080")
+        command = [sys.executable, "-c", before + self.deployment.endpoints[0] + after]
+        self.assertEqual(subprocess.check_output(command, text=True, timeout=TIMEOUT_S), "resize a.png\n")
+
+
+class OnSecuredCluster(DanubeBehaviour, SecuredCluster):
+    def test_producers_and_consumers_can_do_their_part_and_no_more(self) -> None:
+        url, other = self.queue(), self.queue("-other")
+        producer, consumer = (self.client_with(self.token(role, self.name)) for role in ("producer", "consumer"))
+        producer.send_message(QueueUrl=url, MessageBody="body")
+        for sqs in (producer, consumer):
+            found = sqs.get_queue_url(QueueName=self.name)["QueueUrl"]
+            self.assertEqual(sqs.list_queues()["QueueUrls"], [found])
+            self.assertEqual(sqs.create_queue(QueueName=self.name)["QueueUrl"], found)
+            attributes = sqs.get_queue_attributes(QueueUrl=found, AttributeNames=["All"])["Attributes"]
+            self.assertEqual(attributes["ApproximateNumberOfMessages"], "1")
+            for action, options in [
+                (sqs.purge_queue, {}),
+                (sqs.delete_queue, {}),
+                (sqs.tag_queue, {"Tags": {"a": "b"}}),
+                (sqs.set_queue_attributes, {"Attributes": {"DelaySeconds": "1"}}),
+            ]:
+                with self.refused("AccessDenied"):
+                    action(QueueUrl=url, **options)
+            # Another tenant's queue and a missing one look the same.
+            for hidden in (other, f"{url}-missing"):
+                for action in (sqs.list_queue_tags, sqs.get_queue_attributes, sqs.receive_message):
+                    with self.refused("AccessDenied"):
+                        action(QueueUrl=hidden)
+                with self.refused("AccessDenied"):
+                    sqs.create_queue(QueueName=hidden.split("/")[-1])
+        with self.refused("AccessDenied"):
+            consumer.send_message(QueueUrl=url, MessageBody="body")
+        with self.refused("AccessDenied"):
+            producer.receive_message(QueueUrl=url)
+        [message] = consumer.receive_message(QueueUrl=url, WaitTimeSeconds=20)["Messages"]
+        with self.refused("AccessDenied"):
+            producer.delete_message(QueueUrl=url, ReceiptHandle=message["ReceiptHandle"])
+        consumer.delete_message(QueueUrl=url, ReceiptHandle=message["ReceiptHandle"])
+        self.expect_counts(url)
+
+    def test_a_client_without_a_valid_token_is_refused(self) -> None:
+        for token in (None, self.deployment.admin_token[:-4]):
+            with self.refused("InvalidClientTokenId"):
+                self.client_with(token).list_queues()
+            with self.refused("InvalidClientTokenId"):
+                self.client_with(token).send_message(QueueUrl=self.name, MessageBody="body")
