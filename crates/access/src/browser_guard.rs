@@ -67,16 +67,25 @@ impl BrowserGuard {
         }))
     }
 
-    fn check(&self, request: &Request) -> Result<(), &'static str> {
-        let text = |name| request.headers().get(name).map(|value| value.to_str().unwrap_or("?"));
+    /// Checks only `Host` and returns it, for routes that have their own rule for `Origin`.
+    ///
+    /// # Errors
+    /// The reason of the refusal.
+    pub fn check_host<'a>(&self, request: &'a Request) -> Result<Option<&'a str>, &'static str> {
         // HTTP/2 has the host in the URI. Health checks in HTTP/1.0 send none; browsers always do.
-        let host = request.uri().authority().map(Authority::as_str).or(text(header::HOST));
+        let host =
+            request.uri().authority().map(Authority::as_str).or(header_text(request, header::HOST));
         if self.is_loopback
             && host.is_some_and(|host| !host.is_empty() && !self.is_allowed_host(host))
         {
             return Err(FOREIGN_HOST);
         }
-        let Some(origin) = text(header::ORIGIN) else { return Ok(()) };
+        Ok(host)
+    }
+
+    fn check(&self, request: &Request) -> Result<(), &'static str> {
+        let host = self.check_host(request)?;
+        let Some(origin) = header_text(request, header::ORIGIN) else { return Ok(()) };
         match (origin.split_once("://"), host) {
             (Some(("http" | "https", origin)), Some(host)) if origin.eq_ignore_ascii_case(host) => {
                 Ok(())
@@ -93,6 +102,10 @@ impl BrowserGuard {
                 || self.names.iter().any(|allowed| allowed.eq_ignore_ascii_case(&name))
         })
     }
+}
+
+fn header_text(request: &Request, name: header::HeaderName) -> Option<&str> {
+    request.headers().get(name).map(|value| value.to_str().unwrap_or("?"))
 }
 
 /// Returns the host of `host:port` in lower case, without the brackets of an IPv6 address.

@@ -3,7 +3,7 @@
 //! The process's file descriptors are divided among files, HTTP (probes and console), the admin
 //! listener if there is one, and clients. A connection over its listener's limit is closed at once,
 //! so the client can retry. A connection is also closed if it does not send its first bytes, or a
-//! required token, in time.
+//! required token, in time. A connection that uses the HTTP or SQS API moves to the clients' share.
 //!
 //! Invariant: clients cannot use up the descriptors reserved for the log or for probes, and
 //! unauthenticated connections from one network hold only a fraction of the slots.
@@ -172,6 +172,22 @@ impl ConnectionSlots {
         })
     }
 
+    /// Returns whether a connection counts against this limit.
+    pub fn holds(&self, peer: &Peer) -> bool {
+        peer.slot().lock().as_ref().is_some_and(|slot| Arc::ptr_eq(slot.semaphore(), &self.free))
+    }
+
+    /// Counts a connection against this limit instead of its listener's. Returns `false` at the limit.
+    pub fn adopt(&self, peer: &Peer) -> bool {
+        if !self.holds(peer) {
+            let Some(adopted) = self.take() else { return false };
+            if let Some(slot) = peer.slot().lock().as_mut() {
+                *slot = adopted;
+            }
+        }
+        true
+    }
+
     fn take(&self) -> Option<OwnedSemaphorePermit> {
         let slot = Arc::clone(&self.free).try_acquire_owned().ok();
         // Log only the first refusal, because refused clients keep retrying.
@@ -323,7 +339,12 @@ pub struct AcceptedConnection {
     /// Present until the connection has sent its first bytes and, if required, authenticated.
     setup: Option<ConnectionSetup>,
     registration: PeerRegistration,
-    _slot: OwnedSemaphorePermit,
+}
+
+impl Drop for AcceptedConnection {
+    fn drop(&mut self) {
+        *self.registration.peer.slot().lock() = None;
+    }
 }
 
 /// What a new connection must still send before its deadline.
@@ -342,18 +363,14 @@ impl AcceptedConnection {
         unauthenticated: UnauthenticatedGuard,
         slot: OwnedSemaphorePermit,
     ) -> AcceptedConnection {
+        *peer.slot().lock() = Some(slot);
         let slots = Arc::clone(&unauthenticated.slots);
         let setup = ConnectionSetup {
             missing: PREFACE_LEN,
             unauthenticated: Some(unauthenticated).filter(|_| slots.requires_token),
             until: Box::pin(tokio::time::sleep(PREFACE_TIMEOUT)),
         };
-        AcceptedConnection {
-            stream,
-            setup: Some(setup),
-            registration: slots.peers.register(peer),
-            _slot: slot,
-        }
+        AcceptedConnection { stream, setup: Some(setup), registration: slots.peers.register(peer) }
     }
 }
 

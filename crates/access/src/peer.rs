@@ -16,6 +16,7 @@ use std::hash::{BuildHasher, RandomState};
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock, Weak};
+use tokio::sync::OwnedSemaphorePermit;
 use tonic::codegen::http::{HeaderMap, Request, Uri, header};
 
 /// Maximum number of compatible-API producers remembered per connection.
@@ -124,6 +125,8 @@ struct PeerState {
     /// The principal of the first authenticated call on this connection.
     principal: OnceLock<ConnectionQuotaGuard>,
     open: Mutex<OpenRoles>,
+    /// The connection's share of a connection limit; `None` once it has closed.
+    slot: Mutex<Option<OwnedSemaphorePermit>>,
 }
 
 #[derive(Default)]
@@ -161,6 +164,7 @@ impl Peer {
             dialled: OnceLock::new(),
             principal: OnceLock::new(),
             open: Mutex::default(),
+            slot: Mutex::default(),
         }))
     }
 
@@ -172,8 +176,12 @@ impl Peer {
         self.0.connection
     }
 
+    pub(crate) fn slot(&self) -> &Mutex<Option<OwnedSemaphorePermit>> {
+        &self.0.slot
+    }
+
     /// Returns whether this is a plaintext connection to a TLS listener.
-    pub(crate) fn is_unexpected_plaintext(&self) -> bool {
+    pub fn is_unexpected_plaintext(&self) -> bool {
         self.0.is_unexpected_plaintext
     }
 
