@@ -187,7 +187,7 @@ impl PartitionTaskQuery<'_> {
             .map(|entry| entry.offset)
             .filter(|entry| !messages.contains_key(entry))
             .collect();
-        messages.extend(self.read(unread).await?);
+        messages.extend(read_messages(&self.log, unread).await?);
         let (count, detail) =
             (inspected.tasks.len(), task_id.map_or(Detail::Summary, |_| Detail::Full));
         let rows = history::rows(deps, name, topic, inspected.tasks, &messages, detail).await?;
@@ -233,26 +233,26 @@ impl PartitionTaskQuery<'_> {
         }
         Ok(found)
     }
+}
 
-    /// Reads the tasks at `offsets`, skipping messages that are no longer retained.
-    async fn read(&self, mut offsets: BTreeSet<Offset>) -> Result<Vec<(Offset, Task)>, Fault> {
-        let mut found = Vec::new();
-        while let Some(&from) = offsets.first() {
-            let consecutive =
-                offsets.iter().zip(from.0..).take_while(|(offset, next)| offset.0 == *next).count();
-            let batch = scan::read(
-                &self.log,
-                from,
-                ReadLimit { records_max: consecutive, ..SCAN_READ_LIMIT },
-            )
-            .await?;
-            offsets = offsets.split_off(&batch.next.max(from.next()));
-            let parse_task =
-                |(offset, stored)| Some((offset, row::from_message(&Record::parse(stored).ok()?)));
-            found.extend(batch.records.into_iter().filter_map(parse_task));
-        }
-        Ok(found)
+/// Reads the tasks at `offsets`, skipping messages that are no longer retained.
+pub(super) async fn read_messages(
+    log: &TopicLog,
+    mut offsets: BTreeSet<Offset>,
+) -> Result<Vec<(Offset, Task)>, Fault> {
+    let mut found = Vec::new();
+    while let Some(&from) = offsets.first() {
+        let consecutive =
+            offsets.iter().zip(from.0..).take_while(|(offset, next)| offset.0 == *next).count();
+        let batch =
+            scan::read(log, from, ReadLimit { records_max: consecutive, ..SCAN_READ_LIMIT })
+                .await?;
+        offsets = offsets.split_off(&batch.next.max(from.next()));
+        let parse_task =
+            |(offset, stored)| Some((offset, row::from_message(&Record::parse(stored).ok()?)));
+        found.extend(batch.records.into_iter().filter_map(parse_task));
     }
+    Ok(found)
 }
 
 fn limit(request: &ListTasksRequest) -> usize {

@@ -1,6 +1,7 @@
 //! Returns the results of tasks, and waits for them.
 
 use super::history;
+use super::list::read_messages;
 use crate::tasks::deps::TaskDeps;
 use danube_broker_topics::history_search::Detail;
 use danube_broker_topics::topic::{InspectedTask, TaskSelector};
@@ -10,7 +11,6 @@ use danube_core::intent::PoisonPolicy;
 use danube_core::task::TaskId;
 use danube_core::{Fault, Offset, SubscriptionName, TopicName};
 use danube_wire::proto::task::{GetResultsRequest, GetResultsResponse};
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
@@ -68,8 +68,11 @@ pub(super) async fn call(
         {
             continue;
         }
-        let tasks =
-            history::rows(deps, &name, topic, tasks, &BTreeMap::new(), Detail::Full).await?;
+        // Only its message says that an unfinished task is delayed, and when it was published.
+        let unfinished = tasks.iter().filter(|task| !has_outcome(&name, topic, task));
+        let offsets = unfinished.map(|task| task.offset).collect();
+        let messages = read_messages(&log, offsets).await?.into_iter().collect();
+        let tasks = history::rows(deps, &name, topic, tasks, &messages, Detail::Full).await?;
         return Ok(GetResultsResponse {
             tasks,
             unknown: unknown.iter().map(|offset| offset.0).collect(),
