@@ -27,6 +27,7 @@ mod start_commit;
 mod tests;
 
 pub use broker::Broker;
+pub use danube_broker_access::push::PushHost;
 pub use danube_broker_access::{BrowserGuard, Quota, SecurityOptions};
 pub use danube_broker_api::ConfigFiles;
 pub use danube_broker_cluster::{ClusterOptions, Recovery};
@@ -34,6 +35,7 @@ pub use danube_broker_node::{Addresses, StorageOptions};
 pub use danube_broker_telemetry::logs::{LogLine, Logs};
 pub use danube_broker_telemetry::metrics::{MetricsOptions, metrics_contract, metrics_page};
 pub use danube_meta::{CONSENSUS_LOG_QUIET, CONSENSUS_LOG_TARGET, FILE_NAME as CATALOG_FILE_NAME};
+pub use danube_web::{ApiMode, WebOptions, parse_origin};
 pub use error::{StartError, StopError};
 pub use inside::Inside;
 pub use options::{BrokerOptions, DispatchOptions, Policies};

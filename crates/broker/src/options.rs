@@ -11,6 +11,7 @@ use danube_broker_telemetry::logs::Logs;
 use danube_broker_telemetry::metrics::MetricsOptions;
 use danube_catalog::settings::{BrokerDefaults, Limit};
 use danube_core::Intent;
+use danube_web::WebOptions;
 use danube_wire::limit::MESSAGE_LEN_MAX;
 use opentelemetry::global::BoxedTracer;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -32,7 +33,7 @@ pub struct BrokerOptions {
     /// A second listen address with the same services as `broker_addr`, for admin tools that expect
     /// port 50051. It is not used if the port is taken or `admin_addr` is set.
     pub extra_admin_addr: Option<SocketAddr>,
-    /// The HTTP listen address for the console and metrics. Port 0 picks a free port.
+    /// The HTTP listen address for the console, metrics and the HTTP API. Port 0 picks a free port.
     pub http_addr: SocketAddr,
     /// The `host:port` at which clients reach `broker_addr`. Defaults to the bound address.
     pub advertised_addr: Option<String>,
@@ -57,6 +58,8 @@ pub struct BrokerOptions {
     pub policies: Policies,
     /// TLS, authentication and authorization settings.
     pub security: SecurityOptions,
+    /// Settings of the HTTP API, the SQS API and webhooks.
+    pub web: WebOptions,
     /// Cardinality limits for `/metrics`.
     pub metrics: MetricsOptions,
     /// The OpenTelemetry tracer for messages with a sampled trace context; `None` disables spans.
@@ -179,6 +182,7 @@ impl Default for BrokerOptions {
             storage: StorageOptions::default(),
             policies: Policies::default(),
             security: SecurityOptions::default(),
+            web: WebOptions::default(),
             metrics: MetricsOptions::default(),
             tracer: None,
             logs: Logs::default(),

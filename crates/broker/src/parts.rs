@@ -7,11 +7,13 @@ use crate::options::BrokerOptions;
 use danube_broker_access::AccessControl;
 use danube_broker_access::audit::Audit;
 use danube_broker_access::connections::Connections;
+use danube_broker_access::push::PushPolicy;
 use danube_broker_api::admin::{Admin, AdminDeps, AdminState};
+use danube_broker_api::queues::{QueueDeps, QueueService};
 use danube_broker_api::rpc::{Rpc, RpcDeps};
 use danube_broker_api::schemas::{NativeSchemas, Registry};
 use danube_broker_api::stream::{self, SessionDeps};
-use danube_broker_api::tasks::TaskDeps;
+use danube_broker_api::tasks::{TaskDeps, TaskService};
 use danube_broker_api::{BrokerStatus, Dispatcher};
 use danube_broker_cluster::gateway::Gateway;
 use danube_broker_cluster::{
@@ -31,6 +33,7 @@ use danube_core::Incarnation;
 use danube_meta::Meta;
 use danube_store::Store;
 use danube_tier::TieredDisk;
+use danube_web::{Backend, BodyMemory, CatalogReader, WebOptions};
 use std::sync::Arc;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
@@ -64,6 +67,7 @@ pub(crate) struct Parts {
     pub(crate) incarnation: Incarnation,
     pub(crate) connections: Arc<Connections>,
     pub(crate) access: Arc<AccessControl>,
+    pub(crate) push_policy: Arc<PushPolicy>,
     pub(crate) schemas: Arc<Schemas>,
     pub(crate) topics: Arc<Topics>,
     pub(crate) transfers: Arc<Transfers>,
@@ -73,6 +77,7 @@ pub(crate) struct Parts {
     pub(crate) status: Arc<BrokerStatus>,
     pub(crate) dispatcher: Dispatcher,
     pub(crate) task_deps: Arc<TaskDeps>,
+    pub(crate) queues: QueueService,
     pub(crate) session_deps: Arc<SessionDeps>,
     /// Cancelled when shutdown begins, which ends all open client streams.
     pub(crate) stopping: CancellationToken,
@@ -207,7 +212,9 @@ impl Parts {
             clock,
             stopping: stopping.clone(),
         });
+        let push_policy = Arc::new(PushPolicy::new(&options.web.push_hosts, security));
         let partitions = Arc::new(Partitions {
+            push_policy: push_policy.clone(),
             catalog: catalog.clone(),
             topics: topics.clone(),
             gateway: gateway.clone(),
@@ -239,7 +246,7 @@ impl Parts {
             schemas: schemas.clone(),
             availability: availability.clone(),
             gateway: gateway.clone(),
-            traces,
+            traces: traces.clone(),
             clock,
             stopping: stopping.clone(),
             publish_memory,
@@ -259,6 +266,7 @@ impl Parts {
             connections: connections.clone(),
             inspector: inspector.clone(),
             partitions,
+            push_policy: push_policy.clone(),
             load: load.clone(),
             storage_checks: storage_checks.clone(),
             status: status.clone(),
@@ -272,6 +280,20 @@ impl Parts {
             state: AdminState::default(),
         });
         let dispatcher = Dispatcher { gateway, access: access.clone(), metrics };
+
+        let queue_deps = QueueDeps {
+            catalog: catalog.clone(),
+            topics: topics.clone(),
+            access: access.clone(),
+            stopping: stopping.clone(),
+            schemas: schemas.clone(),
+            traces,
+            clock,
+            round_robin: Default::default(),
+            waiting: Default::default(),
+            turns: Default::default(),
+        };
+        let queues = QueueService { dispatcher: dispatcher.clone(), deps: Arc::new(queue_deps) };
 
         let mover = catalog.in_cluster().then(|| transfers.clone() as Arc<dyn TopicMover>);
         reconcile::start(&topics, mover.as_ref());
@@ -290,6 +312,7 @@ impl Parts {
             incarnation,
             connections,
             access,
+            push_policy,
             schemas,
             topics,
             transfers,
@@ -298,6 +321,7 @@ impl Parts {
             status,
             dispatcher,
             task_deps,
+            queues,
             session_deps,
             stopping,
             rpc_deps,
@@ -368,6 +392,26 @@ impl Parts {
 
     pub(crate) fn admin(&self) -> Admin {
         Admin::new(self.dispatcher.clone(), self.admin_deps.clone())
+    }
+
+    pub(crate) fn web_backend(&self, options: WebOptions) -> Arc<Backend> {
+        let Connections([client_slots, ..]) = &*self.connections;
+        let admin = Arc::new(self.admin());
+        let tasks =
+            TaskService { dispatcher: self.dispatcher.clone(), deps: self.task_deps.clone() };
+        Arc::new(Backend {
+            queues: Arc::new(self.queues.clone()),
+            tasks: Arc::new(tasks),
+            control: admin.clone(),
+            topic_admin: admin,
+            catalog: CatalogReader::new(self.catalog.clone()),
+            access: self.access.clone(),
+            node: self.catalog.node(),
+            options,
+            client_slots: client_slots.clone(),
+            body_memory: BodyMemory::default(),
+            stopping: self.stopping.clone(),
+        })
     }
 
     pub(crate) fn registry(&self) -> Registry {

@@ -12,6 +12,7 @@ use danube_broker_access::server;
 use danube_broker_api::{Services, http, tasks};
 use danube_broker_node::Addresses;
 use danube_keys::TlsServer;
+use danube_web::WebServer;
 use danube_wire::limit::REQUEST_LEN_MAX;
 use danube_wire::proto::control::control_server::ControlServer;
 use danube_wire::proto::danube::consumer_service_server::ConsumerServiceServer;
@@ -25,6 +26,7 @@ use danube_wire::proto::danube_admin::namespace_admin_server::NamespaceAdminServ
 use danube_wire::proto::danube_admin::security_admin_server::SecurityAdminServer;
 use danube_wire::proto::danube_admin::topic_admin_server::TopicAdminServer;
 use danube_wire::proto::danube_schema::schema_registry_server::SchemaRegistryServer;
+use danube_wire::proto::queue::queues_server::QueuesServer;
 use danube_wire::proto::stream::schemas_server::SchemasServer;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -65,6 +67,9 @@ impl Servers<'_> {
             .add_service(HealthCheckServer::new(rpc.clone()))
             .add_service(StorageServiceServer::new(rpc))
             .add_service(parts.sessions())
+            .add_service(
+                QueuesServer::new(parts.queues.clone()).max_decoding_message_size(REQUEST_LEN_MAX),
+            )
             .add_service(SchemasServer::new(parts.native_schemas()))
             .add_service(task_server())
             .add_service(registry.clone());
@@ -97,7 +102,10 @@ impl Servers<'_> {
             }
         }
         let router = http::router(parts.status.clone(), parts.access.clone()).merge(pages);
-        let router = self.options.browser_guard(addresses.http).protect(router);
+        let backend = parts.web_backend(self.options.web.clone());
+        let guard = self.options.browser_guard(addresses.http);
+        let web = WebServer::new(backend, addresses.http, guard.clone());
+        let router = web.in_front_of(guard.protect(router));
         self.serve_at(
             misdirected::reject_grpc(router, addresses),
             misdirected::plaintext_exemptions(self.options.security.open_metrics),

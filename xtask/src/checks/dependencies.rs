@@ -182,6 +182,19 @@ const ALLOWED: &[Allowed] = &[
         external: None,
     },
     Allowed {
+        name: "danube-web",
+        internal: &[
+            "danube-broker-access",
+            "danube-broker-node",
+            "danube-broker-telemetry",
+            "danube-broker-topics",
+            "danube-catalog",
+            "danube-core",
+            "danube-wire",
+        ],
+        external: None,
+    },
+    Allowed {
         name: "danube-broker",
         internal: &[
             "danube-broker-access",
@@ -200,6 +213,7 @@ const ALLOWED: &[Allowed] = &[
             "danube-schema",
             "danube-store",
             "danube-tier",
+            "danube-web",
             "danube-wire",
         ],
         external: None,

@@ -21,8 +21,8 @@ use std::sync::Arc;
 
 #[derive(Clone)]
 pub struct TaskService {
-    dispatcher: Dispatcher,
-    deps: Arc<TaskDeps>,
+    pub dispatcher: Dispatcher,
+    pub deps: Arc<TaskDeps>,
 }
 
 pub fn server(dispatcher: Dispatcher, deps: &Arc<TaskDeps>) -> TasksServer<TaskService> {

@@ -91,7 +91,8 @@ pub const KEYS: &[Key] = &[
     key(
         "http_addr",
         Kind::Text,
-        "Listen address for `/healthz`, `/readyz`, `/metrics` and the console.",
+        "Listen address for `/healthz`, `/readyz`, `/metrics`, the console, and the HTTP and \
+         SQS APIs.",
     ),
     key(
         "advertised_addr",
@@ -303,6 +304,24 @@ pub const KEYS: &[Key] = &[
         Kind::Number,
         "Maximum messages per second delivered by one subscription.",
     ),
+    key(
+        "http.api",
+        Kind::Text,
+        "Whether the [HTTP API](../http.md) and the SQS API are served: `on`, `off` or `auto`. \
+         `auto` is `on` with authentication or on a loopback address, otherwise `off`.",
+    ),
+    key(
+        "http.allowed_origins",
+        Kind::List,
+        "Origins whose web pages may call the HTTP and SQS APIs, such as \
+         `https://app.example.com`.",
+    ),
+    key(
+        "http.push_hosts",
+        Kind::List,
+        "Hosts that [webhooks](../webhooks.md) may call, each `host` or `host:port`.",
+    ),
+    key("sqs.namespace", Kind::Text, "Namespace of the queues of the [SQS API](../sqs.md)."),
     key(
         "metrics.topics_max",
         Kind::Number,

@@ -63,6 +63,8 @@ pub struct Layer {
     pub storage: StorageLayer,
     pub policies: PoliciesLayer,
     pub metrics: MetricsLayer,
+    pub http: HttpLayer,
+    pub sqs: SqsLayer,
 }
 
 impl Layer {
@@ -171,6 +173,21 @@ section! {
     }
 }
 
+section! {
+    /// Section `http`.
+    HttpLayer {
+        api: String,
+        allowed_origins: Vec<String>,
+        push_hosts: Vec<String>,
+    }
+}
+section! {
+    /// Section `sqs`.
+    SqsLayer {
+        namespace: String,
+    }
+}
+
 /// A configuration layer and the name of its origin, for error messages.
 #[derive(Debug)]
 pub struct Source {
@@ -239,6 +256,12 @@ impl Source {
                 max_publish_rate: Some(policies.max_publish_rate),
                 max_subscription_dispatch_rate: Some(policies.max_subscription_dispatch_rate),
             },
+            http: HttpLayer {
+                api: Some("auto".into()),
+                allowed_origins: Some(options.web.allowed_origins.clone()),
+                push_hosts: Some(options.web.push_hosts.clone()),
+            },
+            sqs: SqsLayer { namespace: Some(options.web.sqs_namespace.clone()) },
             metrics: MetricsLayer {
                 topics_max: Some(options.metrics.topics_max),
                 subscriptions_max: Some(options.metrics.subscriptions_max),

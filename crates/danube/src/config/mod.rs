@@ -20,6 +20,7 @@ mod recovery;
 mod reference;
 mod resolve;
 mod unsupported;
+mod web;
 
 pub use auth::{Auth, TokenSecret};
 pub use hidden::Hidden;

@@ -2,7 +2,7 @@
 
 use super::auth::Auth;
 use super::layer::Layer;
-use super::{LogFormat, Settings, auth};
+use super::{LogFormat, Settings, auth, web};
 use crate::failure::Failure;
 use danube_broker::{
     BrokerOptions, CONSENSUS_LOG_TARGET, ClusterOptions, DispatchOptions, Logs, MetricsOptions,
@@ -136,6 +136,7 @@ pub fn resolve(figment: &Figment) -> Result<Settings, Failure> {
         policies,
         bootstrap_namespaces: namespaces,
         security,
+        web: web::resolve(&check, layer.http, layer.sqs)?,
         tracer: None,
         logs: Logs::default(),
         config_files,
@@ -158,7 +159,7 @@ pub fn resolve(figment: &Figment) -> Result<Settings, Failure> {
 }
 
 /// Unwraps the value of a key that has a default.
-fn defaulted<T>(value: Option<T>) -> T {
+pub fn defaulted<T>(value: Option<T>) -> T {
     value.expect("this key has a default")
 }
 

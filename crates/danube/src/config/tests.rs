@@ -140,7 +140,7 @@ fn file_errors_name_the_key_and_line() {
     assert_file_rejected(
         "data_dir: d\ndata_dirs: d\n",
         expect![[r#"
-            config file `FILE`: unknown field `data_dirs`, expected one of `mode`, `raft_addr`, `seed_nodes`, `join`, `zone`, `data_dir`, `wal_dir`, `broker_addr`, `admin_addr`, `extra_admin_addr`, `http_addr`, `advertised_addr`, `connect_url`, `auto_create_topics`, `default_intent`, `bootstrap_namespaces`, `console`, `log_format`, `log_level`, `cluster_secret`, `otlp_endpoint`, `auth`, `dispatch`, `storage`, `policies`, `metrics` at line 2
+            config file `FILE`: unknown field `data_dirs`, expected one of `mode`, `raft_addr`, `seed_nodes`, `join`, `zone`, `data_dir`, `wal_dir`, `broker_addr`, `admin_addr`, `extra_admin_addr`, `http_addr`, `advertised_addr`, `connect_url`, `auto_create_topics`, `default_intent`, `bootstrap_namespaces`, `console`, `log_format`, `log_level`, `cluster_secret`, `otlp_endpoint`, `auth`, `dispatch`, `storage`, `policies`, `metrics`, `http`, `sqs` at line 2
             help: fix or remove the key; the keys of a section are indented under its name"#]],
     );
     assert_file_rejected(

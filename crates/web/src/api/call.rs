@@ -1,0 +1,41 @@
+//! A request that has been matched to its route.
+
+use super::url::Query;
+use crate::backend::{Backend, Credentials};
+use crate::body::RequestBody;
+use axum::http::HeaderMap;
+use danube_core::Fault;
+use std::sync::Arc;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+/// Maximum number of event streams and waits for results at one broker.
+const WATCHERS_MAX: usize = 10_000;
+
+pub(super) struct Call {
+    pub backend: Arc<Backend>,
+    pub watchers: Watchers,
+    pub credentials: Credentials,
+    /// The topic, pattern or task id in the path. It is not validated.
+    pub name: String,
+    pub query: Query,
+    pub headers: HeaderMap,
+    pub body: RequestBody,
+}
+
+/// Bounds the requests that stay open outside the queue service, which has its own limit.
+#[derive(Clone)]
+pub(crate) struct Watchers(Arc<Semaphore>);
+
+impl Default for Watchers {
+    fn default() -> Watchers {
+        Watchers(Arc::new(Semaphore::new(WATCHERS_MAX)))
+    }
+}
+
+impl Watchers {
+    pub(super) fn enter(&self) -> Result<OwnedSemaphorePermit, Fault> {
+        Arc::clone(&self.0).try_acquire_owned().map_err(|_| {
+            Fault::exhausted(format!("{WATCHERS_MAX} requests are waiting for events or results at this broker; try again later"))
+        })
+    }
+}

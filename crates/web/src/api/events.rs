@@ -1,0 +1,149 @@
+//! `:events`: one partition as server-sent events.
+//!
+//! The next `Read` starts only when the client has taken the last one, and is authorized anew.
+//!
+//! Invariant: a client that resumes with `Last-Event-ID` sees no gap and no repeat.
+
+use super::call::Call;
+use super::json::error::ErrorResponse;
+use super::json::messages::Message;
+use super::response::{EVENT_STREAM, is_transient, json_line, response};
+use crate::backend::reply;
+use axum::body::Body;
+use axum::http::{HeaderValue, header};
+use axum::response::Response;
+use danube_core::Fault;
+use danube_wire::proto::queue::{ReadRequest, ReadResponse, Stored};
+use danube_wire::proto::stream::Position;
+use danube_wire::proto::stream::position::At;
+use futures::{StreamExt as _, stream};
+use std::convert::Infallible;
+use tokio::sync::OwnedSemaphorePermit;
+
+/// The interval of comments on an idle stream, which keep proxies from closing it.
+const KEEPALIVE_MS: u64 = 15_000;
+/// Tells clients to reconnect after one second.
+const RECONNECT: &str = "retry: 1000\n\n";
+
+pub(super) async fn follow(mut call: Call) -> Result<Response, Fault> {
+    if let Some(token) = call.query.get("access_token") {
+        if call.headers.contains_key(header::AUTHORIZATION) {
+            return Err(Fault::invalid(
+                "give the token in `Authorization` or in `access_token`, not in both",
+            ));
+        }
+        call.credentials = call.credentials.with_token(token)?;
+    }
+    let last_id = call.headers.get("last-event-id").filter(|id| !id.is_empty());
+    let last_id = last_id.map(|id| String::from_utf8_lossy(id.as_bytes()).into_owned());
+    let from = start(call.query.get("from"), last_id.as_deref())?;
+    let body = match open(call, from).await {
+        Ok(body) => body,
+        // An `EventSource` never reconnects after an error status.
+        Err(fault) if last_id.is_some() && is_transient(&fault) => error_event(fault).into(),
+        Err(fault) => return Err(fault),
+    };
+    let mut response = response(EVENT_STREAM, body);
+    response.headers_mut().insert("x-accel-buffering", HeaderValue::from_static("no"));
+    Ok(response)
+}
+
+pub(super) fn start(from: Option<&str>, last_id: Option<&str>) -> Result<At, Fault> {
+    let from = match from {
+        None | Some("latest") => At::Latest(true),
+        Some("earliest") => At::Earliest(true),
+        Some(offset) => At::Offset(
+            offset
+                .parse()
+                .map_err(|_| Fault::invalid("`from` must be `earliest`, `latest` or an offset"))?,
+        ),
+    };
+    let Some(id) = last_id else { return Ok(from) };
+    let next = id.parse::<i128>().ok().and_then(|id| u64::try_from(id.checked_add(1)?).ok());
+    next.map(At::Offset).ok_or_else(|| {
+        Fault::invalid(format!("`Last-Event-ID` is `{id}`, which is not the id of an event"))
+    })
+}
+
+async fn open(call: Call, from: At) -> Result<Body, Fault> {
+    let first = read(&call, from, 0).await?;
+    // A token in the URL has not been verified until now.
+    call.backend.count_as_client(&call.credentials)?;
+    if let At::Offset(offset) = from
+        && first.messages.is_empty()
+    {
+        let end = read(&call, At::Latest(true), 0).await?.next;
+        if offset > end {
+            return Err(Fault::precondition(format!(
+                "offset {offset} is beyond the end of topic `{}`, which is {end}; if the topic was recreated, start from `earliest`",
+                call.name
+            )));
+        }
+    }
+    let events = match from {
+        At::Latest(_) if first.messages.is_empty() => position_event(first.next),
+        _ => message_events(&call.name, first.messages),
+    };
+    let follower = Follower {
+        _permit: call.watchers.enter()?,
+        call,
+        next: first.next,
+        topic_id: first.topic_id,
+    };
+    let rest = stream::unfold(Some(follower), |follower| async move {
+        let mut follower = follower?;
+        Some(match follower.next_events().await {
+            Ok(events) => (events, Some(follower)),
+            Err(fault) => (error_event(fault), None),
+        })
+    });
+    let chunks = stream::iter([RECONNECT.to_owned(), events]).chain(rest);
+    Ok(Body::from_stream(chunks.map(Ok::<_, Infallible>)))
+}
+
+async fn read(call: &Call, from: At, wait_ms: u64) -> Result<ReadResponse, Fault> {
+    let from = Some(Position { at: Some(from) });
+    let request = ReadRequest { topic: call.name.clone(), from, wait_ms, ..ReadRequest::default() };
+    reply(call.backend.queues.read(call.credentials.request(request)).await)
+}
+
+struct Follower {
+    call: Call,
+    next: u64,
+    topic_id: u32,
+    _permit: OwnedSemaphorePermit,
+}
+
+impl Follower {
+    async fn next_events(&mut self) -> Result<String, Fault> {
+        let reading = read(&self.call, At::Offset(self.next), KEEPALIVE_MS);
+        let page = self.call.backend.unless_stopping(reading).await?;
+        if page.topic_id != self.topic_id {
+            return Err(Fault::not_found(format!("topic `{}` was deleted", self.call.name)));
+        }
+        self.next = page.next;
+        Ok(message_events(&self.call.name, page.messages))
+    }
+}
+
+/// Encodes messages, or a comment if there are none. JSON escapes line breaks, so a payload cannot end
+/// its event.
+pub(super) fn message_events(topic: &str, messages: Vec<Stored>) -> String {
+    if messages.is_empty() {
+        return ":\n\n".to_owned();
+    }
+    let event = |Stored { offset, message }| {
+        let data = json_line(&Message::new(topic, offset, message.unwrap_or_default()));
+        format!("id: {offset}\ndata: {data}\n")
+    };
+    messages.into_iter().map(event).collect()
+}
+
+/// Gives a client an id to resume from before its first message. Some clients ignore an id without data.
+pub(super) fn position_event(next: u64) -> String {
+    format!("id: {}\nevent: position\ndata: {{\"next\":{next}}}\n\n", i128::from(next) - 1)
+}
+
+fn error_event(fault: Fault) -> String {
+    format!("event: error\ndata: {}\n", json_line(&ErrorResponse { error: fault.into() }))
+}

@@ -1,0 +1,40 @@
+//! The body and the HTTP status of an error.
+
+use axum::http::StatusCode;
+use danube_core::{Fault, FaultKind};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct ErrorResponse {
+    pub error: Error,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct Error {
+    /// `invalid`, `unauthenticated`, `denied`, `not_found`, `already_exists`, `precondition`,
+    /// `exhausted`, `internal`, `unsupported` or `retry`. Try again after `exhausted` and `retry`.
+    #[schemars(with = "String")]
+    kind: FaultKind,
+    message: String,
+}
+
+impl From<Fault> for Error {
+    fn from(Fault { kind, message }: Fault) -> Error {
+        Error { kind, message }
+    }
+}
+
+pub(crate) fn status_of(kind: FaultKind) -> StatusCode {
+    match kind {
+        FaultKind::Invalid => StatusCode::BAD_REQUEST,
+        FaultKind::Unauthenticated => StatusCode::UNAUTHORIZED,
+        FaultKind::Denied => StatusCode::FORBIDDEN,
+        FaultKind::NotFound => StatusCode::NOT_FOUND,
+        FaultKind::AlreadyExists | FaultKind::Precondition => StatusCode::CONFLICT,
+        FaultKind::Exhausted => StatusCode::TOO_MANY_REQUESTS,
+        FaultKind::Internal => StatusCode::INTERNAL_SERVER_ERROR,
+        FaultKind::Unsupported => StatusCode::NOT_IMPLEMENTED,
+        FaultKind::Retry => StatusCode::SERVICE_UNAVAILABLE,
+    }
+}

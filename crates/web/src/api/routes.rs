@@ -1,0 +1,247 @@
+//! The table of routes.
+
+use super::call::Call;
+use super::json::{messages, settle, tasks as task_json};
+use super::url::Target;
+use super::{events, leases, openapi, publish, setup, tasks};
+use axum::response::Response;
+use danube_catalog::time_limits::DURATION_MS_MAX;
+use danube_core::Fault;
+use futures::future::BoxFuture;
+use schemars::{JsonSchema, Schema, SchemaGenerator};
+use std::ops::RangeInclusive;
+
+pub(super) struct Route {
+    /// The method's name in generated clients.
+    pub id: &'static str,
+    pub target: Target<'static>,
+    pub description: &'static str,
+    pub query: &'static [Parameter],
+    pub headers: &'static [Parameter],
+    pub request: Content,
+    pub response: Content,
+    pub handler: fn(Call) -> BoxFuture<'static, Result<Response, Fault>>,
+}
+
+impl Route {
+    pub(super) fn method(&self) -> &'static str {
+        if matches!(self.request, Content::None) { "GET" } else { "POST" }
+    }
+}
+
+/// The type of a body.
+pub(super) enum Content {
+    None,
+    Bytes,
+    Json(fn(&mut SchemaGenerator) -> Schema),
+    /// Server-sent events, with the schema of their data.
+    Events(fn(&mut SchemaGenerator) -> Schema),
+}
+
+pub(super) fn schema<T: JsonSchema>(generator: &mut SchemaGenerator) -> Schema {
+    generator.subschema_for::<T>()
+}
+
+pub(super) struct Parameter {
+    pub name: &'static str,
+    /// `None` for text.
+    pub range: Option<RangeInclusive<u64>>,
+    pub description: &'static str,
+}
+
+const fn text(name: &'static str, description: &'static str) -> Parameter {
+    Parameter { name, range: None, description }
+}
+
+const fn number(
+    name: &'static str,
+    range: RangeInclusive<u64>,
+    description: &'static str,
+) -> Parameter {
+    Parameter { name, range: Some(range), description }
+}
+
+pub(super) static ROUTES: &[Route] = &[
+    Route {
+        id: "publish",
+        target: Target::Topic("publish"),
+        description: "Stores the body as one message. The headers `Danube-Attr-NAME`, \
+                      `Content-Type` and `ce-*` become attributes. Needs `Produce`.",
+        query: &[],
+        headers: &[
+            text("Danube-Key", "The routing key."),
+            number("Danube-Delay-Ms", 0..=DURATION_MS_MAX, "Deliver only after this time."),
+            text("Danube-Schema", "Tag the message with the latest schema of this subject."),
+            text("Idempotency-Key", "The deduplication key. A duplicate has an id of its own."),
+        ],
+        request: Content::Bytes,
+        response: Content::Json(schema::<messages::PublishResponse>),
+        handler: |call| Box::pin(publish::one(call)),
+    },
+    Route {
+        id: "batch",
+        target: Target::Topic("batch"),
+        description: "Stores several messages. Needs `Produce`.",
+        query: &[],
+        headers: &[],
+        request: Content::Json(schema::<messages::BatchRequest>),
+        response: Content::Json(schema::<messages::BatchResponse>),
+        handler: |call| Box::pin(publish::batch(call)),
+    },
+    Route {
+        id: "pull",
+        target: Target::Topic("pull"),
+        description: "Leases messages of a topic or a pattern. Needs `Consume`.",
+        query: &[],
+        headers: &[],
+        request: Content::Json(schema::<messages::PullRequest>),
+        response: Content::Json(schema::<messages::PullResponse>),
+        handler: |call| Box::pin(leases::pull(call)),
+    },
+    Route {
+        id: "settle",
+        target: Target::Fixed("/v1/settle"),
+        description: "Ends or extends leases of any topics. Needs `Consume`.",
+        query: &[],
+        headers: &[],
+        request: Content::Json(schema::<settle::SettleRequest>),
+        response: Content::Json(schema::<settle::SettleResponse>),
+        handler: |call| Box::pin(leases::settle(call)),
+    },
+    Route {
+        id: "events",
+        target: Target::Topic("events"),
+        description: "Follows one partition without a subscription. Needs `ReadPayload`.",
+        query: &[
+            text("from", "`earliest`, `latest` (the default) or an offset."),
+            text("access_token", "The token, for a client that cannot set headers."),
+        ],
+        headers: &[text("Last-Event-ID", "Resume after this event, whatever `from` says.")],
+        request: Content::None,
+        response: Content::Events(schema::<messages::Message>),
+        handler: |call| Box::pin(events::follow(call)),
+    },
+    Route {
+        id: "getTask",
+        target: Target::Task,
+        description: "Returns a task's state, attempts and result. Needs `Produce`.",
+        query: &[
+            number(
+                "wait_ms",
+                tasks::WAIT_MS,
+                "How long to wait until the task is finished or blocked.",
+            ),
+            text("subscription", "By default the oldest one that has the task."),
+        ],
+        headers: &[],
+        request: Content::None,
+        response: Content::Json(schema::<task_json::Task>),
+        handler: |call| Box::pin(tasks::get(call)),
+    },
+    Route {
+        id: "getResults",
+        target: Target::Topic("results"),
+        description: "Returns several tasks of one partition. Needs `Produce`.",
+        query: &[],
+        headers: &[],
+        request: Content::Json(schema::<task_json::ResultsRequest>),
+        response: Content::Json(schema::<task_json::ResultsResponse>),
+        handler: |call| Box::pin(tasks::results(call)),
+    },
+    Route {
+        id: "listTasks",
+        target: Target::Fixed("/v1/tasks"),
+        description: "Lists tasks, by default the unfinished ones. Needs `ReadPayload`.",
+        query: &[
+            text("topic", "A topic or a pattern; by default all task queues."),
+            text("task", "Only the task with this id."),
+            text("root", "Only the tasks of this tree."),
+            text("state", "Only the tasks in this state, or the `failed` ones."),
+            number("limit", tasks::LIMIT, "The most tasks to return; 100 by default."),
+        ],
+        headers: &[],
+        request: Content::None,
+        response: Content::Json(schema::<task_json::TaskList>),
+        handler: |call| Box::pin(tasks::list(call)),
+    },
+    Route {
+        id: "cancel",
+        target: Target::Topic("cancel"),
+        description: "Cancels a task or a tree of tasks. Needs `Consume`.",
+        query: &[],
+        headers: &[],
+        request: Content::Json(schema::<task_json::CancelRequest>),
+        response: Content::Json(schema::<task_json::CancelResponse>),
+        handler: |call| Box::pin(tasks::cancel(call)),
+    },
+    Route {
+        id: "resume",
+        target: Target::Topic("resume"),
+        description: "Resumes a parked task. Needs `Produce`.",
+        query: &[],
+        headers: &[],
+        request: Content::Json(schema::<task_json::ResumeRequest>),
+        response: Content::Json(schema::<task_json::ResumeResponse>),
+        handler: |call| Box::pin(tasks::resume(call)),
+    },
+    Route {
+        id: "setSchedule",
+        target: Target::Topic("schedule"),
+        description: "Sets or removes a schedule. Needs `ManageTopic`.",
+        query: &[],
+        headers: &[],
+        request: Content::Json(schema::<task_json::ScheduleRequest>),
+        response: Content::Json(schema::<task_json::ScheduleResponse>),
+        handler: |call| Box::pin(tasks::set_schedule(call)),
+    },
+    Route {
+        id: "listSchedules",
+        target: Target::Topic("schedules"),
+        description: "Lists the schedules of a topic. Needs `ManageTopic`.",
+        query: &[],
+        headers: &[],
+        request: Content::None,
+        response: Content::Json(schema::<task_json::ScheduleList>),
+        handler: |call| Box::pin(tasks::list_schedules(call)),
+    },
+    Route {
+        id: "createQueue",
+        target: Target::Topic("create"),
+        description: "Creates a task queue, unless the topic exists. Needs `Produce`.",
+        query: &[],
+        headers: &[],
+        request: Content::Json(schema::<setup::Empty>),
+        response: Content::Json(schema::<setup::Empty>),
+        handler: |call| Box::pin(setup::create(call)),
+    },
+    Route {
+        id: "subscribe",
+        target: Target::Topic("subscribe"),
+        description: "Creates a subscription, unless it exists. Needs `ManageTopic`.",
+        query: &[],
+        headers: &[],
+        request: Content::Json(schema::<setup::SubscribeRequest>),
+        response: Content::Json(schema::<setup::SubscribeResponse>),
+        handler: |call| Box::pin(setup::subscribe(call)),
+    },
+    Route {
+        id: "probe",
+        target: Target::Topic("probe"),
+        description: "Reports whether a topic has a consumer. Needs `Produce`.",
+        query: &[],
+        headers: &[],
+        request: Content::None,
+        response: Content::Json(schema::<setup::ProbeResponse>),
+        handler: |call| Box::pin(setup::probe(call)),
+    },
+    Route {
+        id: "openapi",
+        target: Target::Fixed("/v1/openapi.json"),
+        description: "Returns this document. Needs no token.",
+        query: &[],
+        headers: &[],
+        request: Content::None,
+        response: Content::Json(schema::<serde_json::Map<String, serde_json::Value>>),
+        handler: |call| Box::pin(openapi::serve(call)),
+    },
+];

@@ -1,0 +1,60 @@
+//! `:create`, `:subscribe` and `:probe`: what a client does before it publishes or pulls.
+
+use super::call::Call;
+use super::response::json_response;
+use crate::backend::reply;
+use axum::response::Response;
+use danube_core::{Fault, FaultKind};
+use danube_wire::proto::control::CreateSubscriptionRequest;
+use danube_wire::proto::task::{CreateQueueRequest, ProbeTaskRequest};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Empty {}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct SubscribeRequest {
+    #[schemars(length(min = 1, max = 255), extend("examples" = ["workers"]))]
+    subscription: String,
+    /// `shared` (the default), `key_shared`, `exclusive` or `failover`.
+    r#type: Option<String>,
+    /// `earliest`, `latest`, an offset or a time.
+    position: Option<String>,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(super) struct SubscribeResponse {
+    /// False if the subscription existed, and was left unchanged.
+    created: bool,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(super) struct ProbeResponse {
+    /// A client that pulls counts while it holds a lease, and for 30 s after its last pull.
+    has_consumers: bool,
+}
+
+pub(super) async fn create(call: Call) -> Result<Response, Fault> {
+    call.body.json::<Empty>()?;
+    let request = call.credentials.request(CreateQueueRequest { topic: call.name });
+    reply(call.backend.tasks.create_queue(request).await)?;
+    Ok(json_response(&Empty {}))
+}
+
+pub(super) async fn subscribe(call: Call) -> Result<Response, Fault> {
+    let SubscribeRequest { subscription, r#type, position } = call.body.json()?;
+    let create = CreateSubscriptionRequest { topic: call.name, subscription, r#type, position };
+    match reply(call.backend.control.create_subscription(call.credentials.request(create)).await) {
+        Err(fault) if fault.kind != FaultKind::AlreadyExists => Err(fault),
+        result => Ok(json_response(&SubscribeResponse { created: result.is_ok() })),
+    }
+}
+
+pub(super) async fn probe(call: Call) -> Result<Response, Fault> {
+    let request = call.credentials.request(ProbeTaskRequest { topic: call.name, offset: None });
+    let has_consumers = reply(call.backend.tasks.probe_task(request).await)?.has_consumers;
+    Ok(json_response(&ProbeResponse { has_consumers }))
+}

@@ -1,0 +1,136 @@
+//! The routes that inspect and control tasks and schedules.
+
+use super::call::Call;
+use super::json::tasks as json;
+use super::response::json_response;
+use crate::backend::reply;
+use axum::response::Response;
+use danube_core::task::TaskId;
+use danube_core::{Fault, TopicName};
+use danube_wire::proto::task as proto;
+use std::ops::RangeInclusive;
+use std::time::Duration;
+use tokio::time::Instant;
+
+pub(super) const WAIT_MS: RangeInclusive<u64> = 0..=60_000;
+pub(super) const LIMIT: RangeInclusive<u64> = 1..=1_000;
+
+/// Returns a task when it has ended or the wait is over. One RPC waits for only a few seconds.
+pub(super) async fn get(call: Call) -> Result<Response, Fault> {
+    let id: TaskId = call.name.parse()?;
+    let deadline = Instant::now() + Duration::from_millis(call.query.number("wait_ms", WAIT_MS)?);
+    let subscription = call.query.text("subscription");
+    loop {
+        let wait_ms = deadline.saturating_duration_since(Instant::now()).as_millis() as u64;
+        let request = proto::GetResultsRequest {
+            topic: id.topic.to_string(),
+            offsets: vec![id.offset.0],
+            subscription: subscription.clone(),
+            wait_ms,
+        };
+        let mut found = get_results(&call, request).await?;
+        if let Some(task) = found.tasks.pop() {
+            return Ok(json_response(&json::Task::from(task)));
+        }
+        if !found.unknown.is_empty() {
+            return Err(Fault::not_found(format!("task `{id}` does not exist")));
+        }
+        if wait_ms == 0 {
+            return Err(Fault::not_found(format!(
+                "task `{id}` is not in subscription `{subscription}`"
+            )));
+        }
+    }
+}
+
+pub(super) async fn results(call: Call) -> Result<Response, Fault> {
+    let json::ResultsRequest { offsets, subscription, wait_ms } = call.body.json()?;
+    let request = proto::GetResultsRequest {
+        topic: call.name.clone(),
+        offsets,
+        subscription: subscription.unwrap_or_default(),
+        wait_ms: wait_ms.unwrap_or(0),
+    };
+    let found = get_results(&call, request).await?;
+    let tasks = found.tasks.into_iter().map(json::Task::from).collect();
+    Ok(json_response(&json::ResultsResponse { tasks, unknown: found.unknown }))
+}
+
+async fn get_results(
+    call: &Call,
+    request: proto::GetResultsRequest,
+) -> Result<proto::GetResultsResponse, Fault> {
+    let _permit = (request.wait_ms > 0).then(|| call.watchers.enter()).transpose()?;
+    let response = call.backend.tasks.get_results(call.credentials.request(request));
+    call.backend.unless_stopping(async { reply(response.await) }).await
+}
+
+pub(super) async fn list(call: Call) -> Result<Response, Fault> {
+    let request = call.credentials.request(proto::ListTasksRequest {
+        topic: call.query.text("topic"),
+        task: call.query.text("task"),
+        root: call.query.text("root"),
+        state: call.query.text("state"),
+        limit: call.query.number("limit", LIMIT)? as u32,
+    });
+    let listed = reply(call.backend.tasks.list_tasks(request).await)?;
+    Ok(json_response(&json::TaskList {
+        tasks: listed.tasks.into_iter().map(json::Task::from).collect(),
+        states: listed.states.into_iter().collect(),
+        topics: listed.topics,
+        gaps: listed.gaps,
+    }))
+}
+
+pub(super) async fn cancel(call: Call) -> Result<Response, Fault> {
+    let json::CancelRequest { root, reason } = call.body.json()?;
+    let request = call.credentials.request(proto::CancelTasksRequest {
+        topic: call.name,
+        root,
+        reason: reason.unwrap_or_default(),
+    });
+    let interrupted = reply(call.backend.tasks.cancel_tasks(request).await)?.interrupted;
+    Ok(json_response(&json::CancelResponse { interrupted }))
+}
+
+pub(super) async fn resume(call: Call) -> Result<Response, Fault> {
+    let json::ResumeRequest { task, subscription, answer } = call.body.json()?;
+    let (topic, id) = (TopicName::parse(&call.name)?, task.parse::<TaskId>()?);
+    if id.topic != topic && id.topic.base() != topic {
+        return Err(Fault::invalid(format!("task `{id}` is not in topic `{topic}`")));
+    }
+    let request = call.credentials.request(proto::ResumeTaskRequest {
+        task,
+        subscription: subscription.unwrap_or_default(),
+        answer: answer.unwrap_or_default().0,
+    });
+    let subscriptions = reply(call.backend.tasks.resume_task(request).await)?.subscriptions;
+    Ok(json_response(&json::ResumeResponse { subscriptions }))
+}
+
+pub(super) async fn set_schedule(call: Call) -> Result<Response, Fault> {
+    let json::ScheduleRequest { name, schedule } = call.body.json()?;
+    let schedule = schedule.map(|schedule| proto::Schedule {
+        cron: schedule.cron,
+        every: schedule.every,
+        timezone: schedule.timezone,
+        message: schedule.message.unwrap_or_default(),
+        key: schedule.key,
+        attributes: schedule.attributes.unwrap_or_default(),
+    });
+    let request =
+        call.credentials.request(proto::SetScheduleRequest { topic: call.name, name, schedule });
+    let next = reply(call.backend.tasks.set_schedule(request).await)?.next;
+    Ok(json_response(&json::ScheduleResponse { next }))
+}
+
+pub(super) async fn list_schedules(call: Call) -> Result<Response, Fault> {
+    let request = call.credentials.request(proto::ListSchedulesRequest { topic: call.name });
+    let listed = reply(call.backend.tasks.list_schedules(request).await)?.schedules.into_iter();
+    let schedules = listed.map(|proto::ListedSchedule { name, when, next }| json::ListedSchedule {
+        name,
+        when,
+        next,
+    });
+    Ok(json_response(&json::ScheduleList { schedules: schedules.collect() }))
+}

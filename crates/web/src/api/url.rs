@@ -1,0 +1,92 @@
+//! Parses the path and the query of a request.
+
+use danube_core::Fault;
+use percent_encoding::percent_decode_str;
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+
+/// The part of a path that selects a route.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Target<'a> {
+    /// `/v1/topics/NAMESPACE/TOPIC:VERB`, with the verb.
+    Topic(&'a str),
+    /// `/v1/tasks/NAMESPACE/TOPIC@OFFSET`.
+    Task,
+    Fixed(&'a str),
+}
+
+impl Target<'_> {
+    /// Splits a decoded path into its target and the topic or task that it names.
+    pub(super) fn parse(path: &str) -> (Target<'_>, &str) {
+        if let Some((name, verb)) =
+            name_after(path, "/v1/topics").and_then(|rest| rest.rsplit_once(':'))
+        {
+            return (Target::Topic(verb), name);
+        }
+        name_after(path, "/v1/tasks").map_or((Target::Fixed(path), ""), |id| (Target::Task, id))
+    }
+}
+
+/// Returns the name that follows `prefix`. A name begins with a slash, so `PREFIX/$NAME` has two.
+fn name_after<'a>(path: &'a str, prefix: &str) -> Option<&'a str> {
+    let rest = path.strip_prefix(prefix)?;
+    rest.strip_prefix('/').map(|name| if name.starts_with('/') { name } else { rest })
+}
+
+pub(super) fn decode_path(path: &str) -> Result<Cow<'_, str>, Fault> {
+    percent_decode_str(path).decode_utf8().map_err(|_| Fault::invalid("the path is not UTF-8"))
+}
+
+pub(super) struct Query(BTreeMap<&'static str, String>);
+
+impl Query {
+    /// Refuses unknown and repeated parameters. Errors quote nothing of the query, which may hold a token.
+    pub(super) fn parse(query: &str, allowed: &[&'static str]) -> Result<Query, Fault> {
+        let mut values = BTreeMap::new();
+        for (given, value) in form_urlencoded::parse(query.as_bytes()) {
+            let name =
+                allowed.iter().copied().find(|name| *name == given).ok_or_else(
+                    || match allowed {
+                        [] => Fault::invalid("this route takes no query parameters"),
+                        _ => Fault::invalid(format!(
+                            "unknown query parameter; this route takes `{}`",
+                            allowed.join("`, `")
+                        )),
+                    },
+                )?;
+            if values.insert(name, value.into_owned()).is_some() {
+                return Err(Fault::invalid(format!("query parameter `{name}` is given twice")));
+            }
+        }
+        Ok(Query(values))
+    }
+
+    pub(super) fn get(&self, name: &str) -> Option<&str> {
+        self.0.get(name).map(String::as_str)
+    }
+
+    /// Returns a parameter, or the empty string that stands for its absence in an RPC.
+    pub(super) fn text(&self, name: &str) -> String {
+        self.get(name).unwrap_or_default().to_owned()
+    }
+
+    /// Returns a parameter, or the 0 that stands for its absence in an RPC.
+    pub(super) fn number(&self, name: &str, range: RangeInclusive<u64>) -> Result<u64, Fault> {
+        self.get(name).map_or(Ok(0), |text| parse_number(name, text, range))
+    }
+}
+
+pub(super) fn parse_number(
+    name: &str,
+    text: &str,
+    range: RangeInclusive<u64>,
+) -> Result<u64, Fault> {
+    text.parse().ok().filter(|number| range.contains(number)).ok_or_else(|| {
+        Fault::invalid(format!(
+            "`{name}` is `{text}`; give a whole number from {} to {}",
+            range.start(),
+            range.end()
+        ))
+    })
+}

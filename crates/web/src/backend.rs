@@ -1,0 +1,165 @@
+//! The broker as this crate sees it: its gRPC services, called without serialisation.
+
+use crate::body::{BodyMemory, RequestBody};
+use crate::options::WebOptions;
+use axum::body::Body;
+use axum::http::header::AUTHORIZATION;
+use axum::http::request::Parts;
+use axum::http::{HeaderMap, HeaderValue};
+use danube_broker_access::AccessControl;
+use danube_broker_access::connections::ConnectionSlots;
+use danube_broker_access::guard::is_authenticated;
+use danube_broker_access::peer::Peer;
+use danube_broker_node::CatalogClient;
+use danube_catalog::Catalog;
+use danube_core::{Fault, FaultKind, NodeId, TopicName};
+use danube_wire::proto::control::control_server::Control;
+use danube_wire::proto::danube_admin::topic_admin_server::TopicAdmin;
+use danube_wire::proto::queue::queues_server::Queues;
+use danube_wire::proto::task::tasks_server::Tasks;
+use danube_wire::status::from_status;
+use std::sync::Arc;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+use tonic::metadata::MetadataMap;
+use tonic::{Extensions, Request, Response, Status};
+
+/// The services of one broker. Each call is authorized, audited and forwarded like one over gRPC.
+pub struct Backend {
+    pub queues: Arc<dyn Queues>,
+    pub tasks: Arc<dyn Tasks>,
+    pub control: Arc<dyn Control>,
+    pub topic_admin: Arc<dyn TopicAdmin>,
+    pub catalog: CatalogReader,
+    pub access: Arc<AccessControl>,
+    pub node: NodeId,
+    pub options: WebOptions,
+    pub body_memory: BodyMemory,
+    /// The connection limit of the gRPC clients, which the callers of these APIs share.
+    pub client_slots: Arc<ConnectionSlots>,
+    /// Cancelled when shutdown begins.
+    pub stopping: CancellationToken,
+}
+
+impl Backend {
+    /// Returns whether the caller has a valid token or needs none.
+    pub(crate) fn is_authenticated(&self, credentials: &Credentials) -> bool {
+        let request = credentials.request(());
+        is_authenticated(&self.access, request.metadata(), request.extensions())
+    }
+
+    /// Runs a call that waits, and fails with `Retry` if the broker stops first.
+    pub(crate) async fn unless_stopping<T>(
+        &self,
+        call: impl Future<Output = Result<T, Fault>>,
+    ) -> Result<T, Fault> {
+        let result = self.stopping.run_until_cancelled(call).await;
+        result.unwrap_or_else(|| Err(Fault::retry("the broker is stopping; try again")))
+    }
+
+    /// Reads a request body. Keep the result for as long as the data parsed from it.
+    ///
+    /// An authenticated connection counts as a client's from then on, so that long polls cannot use up
+    /// the few connections of probes and the console.
+    ///
+    /// # Errors
+    /// `Invalid` if it is too large, incomplete or late; `Exhausted` without memory or a connection slot.
+    pub(crate) async fn read_body(
+        &self,
+        credentials: &Credentials,
+        body: Body,
+    ) -> Result<RequestBody, Fault> {
+        let is_authenticated = self.access.security().tokens.is_none()
+            || credentials.peer.as_ref().is_some_and(|peer| !peer.principal().is_empty())
+            || self.is_authenticated(credentials);
+        let counted = if is_authenticated { self.count_as_client(credentials) } else { Ok(()) };
+        let body = self.body_memory.read(body, is_authenticated).await?;
+        counted.map(|()| body)
+    }
+
+    /// Moves an authenticated caller's connection to the clients' connection limit.
+    pub(crate) fn count_as_client(&self, credentials: &Credentials) -> Result<(), Fault> {
+        if credentials.peer.as_ref().is_none_or(|peer| self.client_slots.adopt(peer)) {
+            return Ok(());
+        }
+        Err(Fault::exhausted("this broker is at its limit of client connections; try again later"))
+    }
+}
+
+/// Read access to this broker's replica of the catalog. It checks no rights: reveal its contents only
+/// to a caller that an RPC has authorized.
+#[derive(Clone)]
+pub struct CatalogReader(CatalogClient);
+
+impl CatalogReader {
+    pub fn new(client: CatalogClient) -> CatalogReader {
+        CatalogReader(client)
+    }
+
+    pub fn view(&self) -> Arc<Catalog> {
+        self.0.view()
+    }
+
+    /// Returns a channel that reports each new revision.
+    pub fn watch(&self) -> watch::Receiver<u64> {
+        self.0.watch()
+    }
+
+    /// Waits briefly for the changes that were made through other brokers.
+    pub async fn catch_up(&self) {
+        self.0.catch_up().await;
+    }
+
+    /// Waits briefly for a topic that another broker may have just created.
+    pub async fn catch_up_if_missing(&self, name: &TopicName) {
+        self.0.catch_up_if_missing(name).await;
+    }
+}
+
+/// The parts of an HTTP request that its RPCs carry. Other headers are left out, because some have a
+/// meaning between brokers.
+#[derive(Clone, Default)]
+pub(crate) struct Credentials {
+    headers: HeaderMap,
+    peer: Option<Peer>,
+}
+
+impl Credentials {
+    /// Takes the `Authorization` header, the trace context and the connection of `request`.
+    pub(crate) fn of(request: &Parts) -> Credentials {
+        let mut headers = HeaderMap::new();
+        for (name, value) in &request.headers {
+            if matches!(name.as_str(), "authorization" | "traceparent" | "tracestate") {
+                headers.append(name, value.clone());
+            }
+        }
+        Credentials { headers, peer: request.extensions.get().cloned() }
+    }
+
+    /// Replaces the `Authorization` header with a token that the request carried elsewhere.
+    ///
+    /// # Errors
+    /// `Unauthenticated` if it has control characters.
+    pub(crate) fn with_token(mut self, token: &str) -> Result<Credentials, Fault> {
+        let mut value = HeaderValue::try_from(format!("Bearer {token}")).map_err(|_| {
+            Fault::new(FaultKind::Unauthenticated, "the token contains control characters")
+        })?;
+        value.set_sensitive(true);
+        self.headers.insert(AUTHORIZATION, value);
+        Ok(self)
+    }
+
+    /// Builds an RPC request on behalf of the caller.
+    pub(crate) fn request<T>(&self, message: T) -> Request<T> {
+        let mut extensions = Extensions::new();
+        if let Some(peer) = &self.peer {
+            extensions.insert(peer.clone());
+        }
+        Request::from_parts(MetadataMap::from_headers(self.headers.clone()), extensions, message)
+    }
+}
+
+/// Returns the message or the error of an RPC.
+pub(crate) fn reply<T>(result: Result<Response<T>, Status>) -> Result<T, Fault> {
+    result.map(Response::into_inner).map_err(|status| from_status(&status))
+}

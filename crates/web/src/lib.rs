@@ -1,0 +1,21 @@
+//! Queues without gRPC: the HTTP API, the Amazon SQS API and webhooks.
+//!
+//! Invariant: these only translate to the RPCs of a [`Backend`]. Delivery decisions, authorization,
+//! quotas, auditing and forwarding all happen behind those RPCs.
+
+// The print macros panic if stdout or stderr cannot be written.
+#![cfg_attr(not(test), warn(clippy::print_stdout, clippy::print_stderr))]
+
+mod api;
+mod backend;
+mod body;
+mod cors;
+mod options;
+mod server;
+mod sqs;
+pub mod webhooks;
+
+pub use backend::{Backend, CatalogReader};
+pub use body::BodyMemory;
+pub use options::{ApiMode, WebOptions, parse_origin};
+pub use server::WebServer;

@@ -1,0 +1,111 @@
+//! Takes the requests of the HTTP and SQS APIs from the HTTP listener, and applies their common checks.
+
+use crate::backend::Backend;
+use crate::{api, cors, sqs};
+use axum::Router;
+use axum::extract::Request;
+use axum::http::{HeaderValue, Version, header};
+use axum::middleware::{Next, from_fn};
+use axum::response::Response;
+use danube_broker_access::BrowserGuard;
+use danube_broker_access::peer::Peer;
+use danube_core::{Fault, FaultKind};
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+const AMZ_TARGET: &str = "x-amz-target";
+const DISABLED: &str = "the HTTP and SQS APIs are off at this broker; set `http.api` to `on`, or leave it at `auto` and enable authentication";
+
+/// The HTTP and SQS APIs of one listener.
+pub struct WebServer {
+    backend: Arc<Backend>,
+    guard: BrowserGuard,
+    is_on: bool,
+    watchers: api::Watchers,
+}
+
+#[derive(Clone, Copy)]
+enum Protocol {
+    Http,
+    Sqs,
+}
+
+impl WebServer {
+    /// Creates the APIs of a listener that is bound to `address`.
+    pub fn new(backend: Arc<Backend>, address: SocketAddr, guard: BrowserGuard) -> WebServer {
+        let is_on = backend.options.api.is_on(address, backend.access.security().tokens.is_some());
+        WebServer { backend, guard, is_on, watchers: api::Watchers::default() }
+    }
+
+    /// Serves the APIs, and passes every other request to `others`.
+    pub fn in_front_of(self, others: Router) -> Router {
+        let server = Arc::new(self);
+        others.layer(from_fn(move |request: Request, next: Next| {
+            let server = Arc::clone(&server);
+            async move {
+                match Protocol::of(&request) {
+                    Some(protocol) => server.handle(protocol, request).await,
+                    None => next.run(request).await,
+                }
+            }
+        }))
+    }
+
+    async fn handle(&self, protocol: Protocol, request: Request) -> Response {
+        let origin = match self.admit(&request) {
+            Ok(origin) => origin,
+            Err(fault) => return protocol.denial(fault),
+        };
+        let is_preflight = cors::is_preflight(&request);
+        let http1_peer = request
+            .extensions()
+            .get::<Peer>()
+            .filter(|_| request.version() < Version::HTTP_2)
+            .cloned();
+        let mut response = match protocol {
+            _ if is_preflight => cors::preflight_response(request.headers()),
+            Protocol::Http => api::handle(&self.backend, &self.watchers, request).await,
+            Protocol::Sqs => Box::pin(sqs::handle(&self.backend, request)).await,
+        };
+        // A refused client that keeps retrying must not hold a connection slot of the probes.
+        if !is_preflight && http1_peer.is_some_and(|peer| !self.backend.client_slots.holds(&peer)) {
+            response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+        }
+        if let Some(origin) = origin {
+            cors::share(response.headers_mut(), origin);
+        }
+        response
+    }
+
+    /// Returns the origin of an admitted request, if it has one.
+    fn admit(&self, request: &Request) -> Result<Option<HeaderValue>, Fault> {
+        let denied = |reason: &str| Fault::new(FaultKind::Denied, reason.trim_end());
+        self.guard.check_host(request).map_err(denied)?;
+        if !self.is_on {
+            return Err(denied(DISABLED));
+        }
+        cors::check_origin(request.headers(), &self.backend.options.allowed_origins)
+    }
+}
+
+impl Protocol {
+    fn of(request: &Request) -> Option<Protocol> {
+        let text = |name: &str| {
+            request.headers().get(name).and_then(|value| value.to_str().ok()).unwrap_or_default()
+        };
+        if request.uri().path().starts_with(api::PREFIX) {
+            return Some(Protocol::Http);
+        }
+        let is_sqs = text(AMZ_TARGET).starts_with("AmazonSQS.")
+            || (cors::is_preflight(request)
+                && text("access-control-request-headers").contains(AMZ_TARGET));
+        is_sqs.then_some(Protocol::Sqs)
+    }
+
+    fn denial(self, fault: Fault) -> Response {
+        match self {
+            Protocol::Http => api::error_response(fault),
+            Protocol::Sqs => sqs::refusal(fault),
+        }
+    }
+}
