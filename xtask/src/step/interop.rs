@@ -112,7 +112,9 @@ fn mcp_suite(workspace: &Workspace) -> Result<PythonSuite> {
     let suite = PythonSuite::new(workspace, "mcp")?;
     let home = workspace.target.join("interop-mcp");
     let inspector = "node_modules/@modelcontextprotocol/inspector/clients/launcher/build/index.js";
-    suite.shell.set_var("NODE", tools::node(&suite.shell, &home, &suite.python)?);
+    let node = tools::node(workspace)?;
+    node.install(&suite.shell, &home)?;
+    suite.shell.set_var("NODE", node.program);
     suite.shell.set_var("MCP_INSPECTOR", home.join(inspector));
     Ok(suite)
 }
@@ -123,6 +125,40 @@ pub fn setup_mcp_client(workspace: &Workspace) -> Result<()> {
 
 pub fn mcp_client(workspace: &Workspace) -> Result<()> {
     mcp_suite(workspace)?.run()
+}
+
+fn http_suite(workspace: &Workspace) -> Result<PythonSuite> {
+    let suite = PythonSuite::new(workspace, "http")?;
+    let (node, home) = (tools::node(workspace)?, workspace.target.join("interop-http"));
+    node.install(&suite.shell, &home)?;
+    node.add_to_path(&suite.shell)?;
+    suite.shell.set_var("NPM_HOME", home);
+    Ok(suite)
+}
+
+pub fn setup_http(workspace: &Workspace) -> Result<()> {
+    http_suite(workspace).map(drop)
+}
+
+pub fn http(workspace: &Workspace) -> Result<()> {
+    http_suite(workspace)?.run()
+}
+
+fn sqs_suite(workspace: &Workspace) -> Result<PythonSuite> {
+    let suite = PythonSuite::new(workspace, "sqs")?;
+    let (home, node) = (workspace.target.join("interop-sqs"), tools::node(workspace)?);
+    node.install(&suite.shell, &home)?;
+    suite.shell.set_var("NODE", node.program);
+    suite.shell.set_var("NODE_PATH", home.join("node_modules"));
+    Ok(suite)
+}
+
+pub fn setup_sqs(workspace: &Workspace) -> Result<()> {
+    sqs_suite(workspace).map(drop)
+}
+
+pub fn sqs(workspace: &Workspace) -> Result<()> {
+    sqs_suite(workspace)?.run()
 }
 
 fn browser_suite(workspace: &Workspace) -> Result<PythonSuite> {

@@ -10,6 +10,7 @@ mod newcomer;
 mod package;
 mod soak;
 mod tools;
+mod typescript;
 pub mod wheel;
 
 use crate::runner::Phase::{Build, Check, Test};
@@ -73,8 +74,17 @@ pub const VERIFY: Suite = Suite {
         Step::new(Test, "python-tasks", "the danube-tasks Python package", interop::python_tasks)
             .setup(interop::setup_python_tasks)
             .needs(BINARY),
+        Step::new(Test, "typescript", "the danube-tasks TypeScript package", typescript::run)
+            .setup(typescript::setup)
+            .needs(BINARY),
+        Step::new(Test, "http", "the HTTP API and its OpenAPI document", interop::http)
+            .setup(interop::setup_http)
+            .needs(BINARY),
         Step::new(Test, "deploy", "Helm chart, Dockerfile and systemd unit", interop::deploy)
             .setup(interop::setup_deploy)
+            .needs(BINARY),
+        Step::new(Test, "sqs", "boto3, Celery and the JavaScript clients of SQS", interop::sqs)
+            .setup(interop::setup_sqs)
             .needs(BINARY),
         Step::new(Test, "mcp-client", "the official MCP clients", interop::mcp_client)
             .setup(interop::setup_mcp_client)

@@ -1,0 +1,97 @@
+"""An HTTP client, and a test case with a broker."""
+
+import json
+import socket
+import time
+import unittest
+from collections.abc import Callable, Iterator
+from typing import Any
+
+import requests
+from broker import TIMEOUT_S, Broker
+
+
+class Api(requests.Session):
+    """Takes paths below `/v1`."""
+
+    def __init__(self, broker: Broker, token: str | None = None) -> None:
+        super().__init__()
+        self.broker = broker
+        self.trust_env = False
+        self.verify = str(broker.ca)
+        if token:
+            self.headers["Authorization"] = f"Bearer {token}"
+
+    def request(self, method: str, url: str, **options: Any) -> requests.Response:
+        return super().request(method, f"{self.broker.url}/v1{url}", timeout=2 * TIMEOUT_S, **options)
+
+    def call(self, path: str, **body: Any) -> Any:
+        return ok(self.post(path, json=body))
+
+    def publish(self, topic: str, payload: bytes = b"job", headers: dict[str, Any] | None = None) -> str:
+        return ok(self.post(f"/topics{topic}:publish", data=payload, headers=headers))["id"]
+
+    def pull(self, topic: str, wait_ms: int = 60_000, **options: Any) -> list[Any]:
+        return self.call(f"/topics{topic}:pull", subscription="workers", wait_ms=wait_ms, **options)["messages"]
+
+    def task(self, task_id: str, **query: Any) -> Any:
+        return ok(self.get(f"/tasks{task_id}", params=query))
+
+    def abandon_pull(self, topic: str) -> None:
+        """Starts the first pull of an empty topic, and disconnects while it waits."""
+        body = json.dumps({"subscription": "workers", "wait_ms": 60_000})
+        headers = {**self.headers, "Host": self.broker.http, "Content-Length": len(body)}
+        lines = [f"POST /v1/topics{topic}:pull HTTP/1.1", *(f"{name}: {value}" for name, value in headers.items()), "", body]
+        host, port = self.broker.http.split(":")
+        with socket.create_connection((host, int(port)), TIMEOUT_S) as connection:
+            connection.sendall("\r\n".join(lines).encode())
+            wait_until(lambda: "workers" in self.broker.ctl("topics", "describe", topic))
+            connection.shutdown(socket.SHUT_WR)
+            assert connection.recv(1024) == b"", "the broker closes the connection without a response"
+
+
+def ok(response: requests.Response) -> Any:
+    assert response.status_code == 200, response.text
+    return response.json()
+
+
+def events(response: requests.Response) -> Iterator[dict[str, str]]:
+    """Yields the fields of each server-sent event that has data."""
+    assert response.status_code == 200, response.text
+    fields: dict[str, str] = {}
+    for line in response.iter_lines(chunk_size=None):
+        name, _, value = line.decode().partition(": ")
+        fields[name] = value
+        if name == "data":
+            yield fields
+            fields = {}
+
+
+def wait_until(condition: Callable[[], bool]) -> None:
+    deadline = time.monotonic() + TIMEOUT_S
+    while not condition():
+        assert time.monotonic() < deadline, "timed out"
+        time.sleep(0.05)
+
+
+class BrokerCase(unittest.TestCase):
+    """The tests of a class share a broker, and each has a topic of its own."""
+
+    settings: dict[str, str] = {}
+    broker: Broker
+
+    @classmethod
+    def setUpClass(cls) -> None:
+        cls.broker = cls.enterClassContext(Broker(**cls.settings)).ready()
+
+    def setUp(self) -> None:
+        self.api = self.enterContext(Api(self.broker))
+        self.topic = f"/default/{self._testMethodName}"
+        self.path = f"/topics{self.topic}"
+
+    def create_topic(self, *options: str) -> None:
+        self.broker.ctl("topics", "create", self.topic, "--intent", "task_queue", *options)
+
+    def assert_error(self, response: requests.Response, status: int, text: str) -> None:
+        self.assertEqual(response.status_code, status, response.ok or response.text)
+        self.assertIn(text, response.json()["error"]["message"])

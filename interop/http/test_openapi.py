@@ -1,0 +1,29 @@
+"""Runs Schemathesis against the OpenAPI document that the broker serves."""
+
+import subprocess
+import sys
+from pathlib import Path
+
+from harness import BrokerCase
+
+
+class OpenApi(BrokerCase):
+    def test_the_broker_conforms_to_its_document(self) -> None:
+        self.api.call("/topics/default/jobs:batch", messages=[{"text": "a", "key": "k"}, {"base64": "/w=="}] * 20)
+        [done], [failed] = self.api.pull("/default/jobs"), self.api.pull("/default/jobs")
+        ack = {"receipt": done["receipt"], "result": {"text": "7"}}
+        self.api.call("/settle", ack=[ack], nack=[{"receipt": failed["receipt"], "error": {"type": "Busy"}}])
+        command = [Path(sys.executable).with_name("schemathesis"), "run", f"{self.broker.url}/v1/openapi.json"]
+        command += ["--url", self.broker.url, "--max-redirects", "0", "--request-timeout", "60", "--suppress-health-check", "all"]
+        command += ["--phases", "examples,coverage,fuzzing", "--max-examples", "25", "--generation-deterministic"]
+        # A schema cannot say which receipts, names and cron expressions are valid.
+        command += ["--checks", "all", "--exclude-checks", "positive_data_acceptance"]
+        # Its response never ends.
+        command += ["--exclude-operation-id", "events"]
+        # Like any HTTP server, the broker ignores headers that it does not know.
+        (self.broker.home / "schemathesis.toml").write_text("generation.allow-extra-parameters = false")
+        environment = {"PYTHONPATH": str(Path(__file__).parent), "SCHEMATHESIS_HOOKS": "schemathesis_hooks"}
+        run = subprocess.run(command, cwd=self.broker.home, env=environment, capture_output=True, text=True, timeout=900)
+        self.assertEqual(run.returncode, 0, run.stdout + run.stderr)
+        self.assertIn("Tested: 14", run.stdout)
+        self.assertNotIn("panicked", self.broker.log.read_text())

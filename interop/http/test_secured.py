@@ -1,0 +1,163 @@
+"""Compares permissions, quotas and audit entries with gRPC's, at a cluster member that owns no queue."""
+
+import json
+import time
+import unittest
+from collections import Counter
+from typing import Any
+
+import grpc
+from broker import TIMEOUT_S, Broker, free_address
+from google.protobuf import descriptor_pool, json_format, message_factory
+from grpc_reflection.v1alpha.proto_reflection_descriptor_database import ProtoReflectionDescriptorDatabase
+from harness import Api, events
+
+PERMISSIONS = ["Produce", "Consume", "ReadPayload", "ManageTopic"]
+STATUSES = dict(INVALID_ARGUMENT=400, UNAUTHENTICATED=401, PERMISSION_DENIED=403, FAILED_PRECONDITION=409, RESOURCE_EXHAUSTED=429)
+QUEUES, TASKS = "danube.queue.v1.Queues", "danube.task.v1.Tasks"
+SETTINGS = {"auth__mode": "auto-tls", "cluster_secret": "a-secret-for-the-http-tests-0123456789"}
+# A broker records only 20 denials a second.
+DENIAL_INTERVAL_S = 0.06
+
+
+class Grpc:
+    """Calls methods by name, through server reflection."""
+
+    def __init__(self, test: unittest.TestCase, broker: Broker) -> None:
+        credentials = grpc.ssl_channel_credentials(broker.ca.read_bytes())
+        options = [("grpc.enable_http_proxy", 0), ("grpc.use_local_subchannel_pool", 1)]
+        self.channel = test.enterContext(grpc.secure_channel(broker.grpc, credentials, options))
+        self.pool = descriptor_pool.DescriptorPool(ProtoReflectionDescriptorDatabase(self.channel))
+
+    def call(self, method: str, fields: dict[str, Any], token: str | None) -> tuple[int, str]:
+        """Returns the equivalent HTTP status and the error message."""
+        service, name = method.split("/")
+        kind = message_factory.GetMessageClass(self.pool.FindServiceByName(service).methods_by_name[name].input_type)
+        request = json_format.ParseDict(fields, kind()).SerializeToString()
+        try:
+            self.channel.unary_unary(f"/{method}")(request, TIMEOUT_S, [("authorization", f"Bearer {token}")] if token else [])
+        except grpc.RpcError as error:
+            return STATUSES[error.code().name], error.details()
+        return 200, ""
+
+
+def grant(broker: Broker, name: str, permissions: str, topic: str = "/default/**") -> str:
+    """Returns the token of a new principal."""
+    broker.ctl("security", "roles", "create", name, "--permissions", permissions)
+    principal = ["--principal-type", "service_account", "--principal-name", name]
+    broker.ctl("security", "bindings", "create", name, *principal, "--roles", name, "--scope", "topic", "--resource", topic)
+    return broker.ctl("security", "tokens", "issue", "--subject", name, "--ttl", "1h")
+
+
+class SecuredCluster(unittest.TestCase):
+    maxDiff = None
+
+    @classmethod
+    def setUpClass(cls) -> None:
+        seeds = [free_address() for _ in range(3)]
+        settings = SETTINGS | {"seed_nodes": ",".join(seeds), "log_level": "info,danube_broker=debug,danube_web=trace"}
+        settings |= {"auth__max_publish_rate": "10", "auth__max_connections": "8"}
+        cls.brokers = [cls.enterClassContext(Broker(raft_addr=seed, **settings)) for seed in seeds]
+        cls.gateway, *_ = [broker.ready() for broker in cls.brokers]
+        listed = cls.gateway.ctl("brokers", "list").splitlines()
+        node = next(line.split()[0] for line in listed if cls.gateway.grpc in line)
+        cls.gateway.ctl("brokers", "unload", "--broker-id", node)
+        cls.token = grant(cls.gateway, "everything", ",".join(PERMISSIONS))
+
+    def setUp(self) -> None:
+        self.api = self.enterContext(Api(self.gateway, self.token))
+        self.topic = f"/default/{self._testMethodName}"
+        self.gateway.ctl("topics", "create", self.topic, "--intent", "task_queue")
+
+    def audit_entries(self) -> list[tuple[Any, ...]]:
+        """Returns the entries of all brokers, without their times and positions."""
+        logs = [broker.ctl("security", "audit", "tail", "-n", "500", "--output", "json") for broker in self.brokers]
+        keys = ("who", "from", "call", "on", "outcome", "why")
+        return [(*map(entry.get, keys), broker) for broker, log in enumerate(logs) for entry in json.loads(log)]
+
+    def test_every_route_is_authorized_and_audited_like_its_rpc(self) -> None:
+        task = self.api.publish(self.topic)
+        receipt = self.api.pull(self.topic)[0]["receipt"]
+        path, topic = f"/topics{self.topic}", {"topic": self.topic}
+        schedule = {"name": "yearly", "schedule": {"every": "365d"}}
+        routes = [
+            ("Produce", f"{path}:publish", {}, f"{QUEUES}/Publish", topic | {"messages": [{}]}),
+            ("Produce", f"{path}:batch", {"messages": [{"text": ""}]}, f"{QUEUES}/Publish", topic | {"messages": [{}]}),
+            ("Consume", f"{path}:pull", {"subscription": "s"}, f"{QUEUES}/Pull", topic | {"subscription": "s"}),
+            ("Consume", "/settle", {"ack": [receipt]}, f"{QUEUES}/Settle", {"settlements": [{"receipt": receipt, "ack": {}}]}),
+            ("ReadPayload", f"{path}:events", None, f"{QUEUES}/Read", topic),
+            ("ReadPayload", "/tasks", None, f"{TASKS}/ListTasks", {}),
+            ("Produce", f"/tasks{task}", None, f"{TASKS}/GetResults", topic | {"offsets": [0]}),
+            ("Produce", f"{path}:results", {"offsets": [0]}, f"{TASKS}/GetResults", topic | {"offsets": [0]}),
+            ("Consume", f"{path}:cancel", {"root": "tree"}, f"{TASKS}/CancelTasks", topic | {"root": "tree"}),
+            ("Produce", f"{path}:resume", {"task": task}, f"{TASKS}/ResumeTask", {"task": task}),
+            ("ManageTopic Produce", f"{path}:schedule", schedule, f"{TASKS}/SetSchedule", topic | schedule),
+            ("ManageTopic", f"{path}:schedules", None, f"{TASKS}/ListSchedules", topic),
+            ("Produce", f"{path}:create", {}, f"{TASKS}/CreateQueue", topic),
+            ("Produce", f"{path}:probe", None, f"{TASKS}/ProbeTask", topic),
+            # An invalid name has the same outcome at each call.
+            ("ManageTopic", f"{path}:subscribe", {"subscription": ""}, "danube.control.v1.Control/CreateSubscription", topic),
+        ]
+        self.assertEqual(len(routes) + 1, len(self.api.get("/openapi.json").json()["paths"]))
+        callers = [({name}, grant(self.gateway, name, name)) for name in PERMISSIONS]
+        callers += [(set(PERMISSIONS), self.token), (set(), None)]
+        callers += [(set(), grant(self.gateway, "elsewhere", "Produce,Consume,ManageTopic", "/default/other"))]
+        client, before = Grpc(self, self.gateway), Counter(self.audit_entries())
+        outcomes = {}
+        for granted, token in callers:
+            for needed, route, body, _, _ in routes:
+                method = "GET" if body is None else "POST"
+                with Api(self.gateway, token) as api, api.request(method, route, json=body, stream=True) as response:
+                    outcome = response.status_code, "" if response.ok else response.json()["error"]["message"]
+                outcomes[token, route] = outcome
+                with self.subTest(route=route, granted=granted):
+                    admitted = {"resume": 409, "subscribe": 400}.get(route.partition(":")[2], 200)
+                    self.assertEqual(outcome[0], admitted if granted >= set(needed.split()) else 403 if token else 401, outcome)
+                time.sleep(DENIAL_INTERVAL_S)
+        between = Counter(self.audit_entries())
+        for _, token in callers:
+            for _, route, _, method, fields in routes:
+                self.assertEqual(client.call(method, fields, token), outcomes[token, route], route)
+                time.sleep(DENIAL_INTERVAL_S)
+        self.assertEqual(Counter(self.audit_entries()) - between, between - before)
+        self.assertLessEqual({"ok", "permission_denied", "unauthenticated"}, {entry[4] for entry in between - before})
+
+    def test_both_protocols_share_the_publish_quota(self) -> None:
+        token = grant(self.gateway, "busy", "Produce")
+        api = self.enterContext(Api(self.gateway, token))
+        # Overdraws the quota by more than a minute.
+        api.call(f"/topics{self.topic}:batch", messages=[{"text": ""}] * 1000)
+        refused = api.post(f"/topics{self.topic}:publish")
+        self.assertEqual((refused.status_code, refused.headers["Retry-After"]), (429, "1"))
+        status, message = Grpc(self, self.gateway).call(f"{QUEUES}/Publish", {"topic": self.topic, "messages": [{}]}, token)
+        self.assertEqual((status, message.split(";")[0]), (429, refused.json()["error"]["message"].split(";")[0]))
+        self.assertEqual(self.api.publish(self.topic), f"{self.topic}@1000")
+
+    def test_both_protocols_share_the_connection_quota(self) -> None:
+        token = grant(self.gateway, "many", "ReadPayload")
+        api = self.enterContext(Api(self.gateway, token))
+        streams = [self.enterContext(api.get(f"/topics{self.topic}:events", stream=True)) for _ in range(9)]
+        self.assertEqual([stream.status_code for stream in streams], [200] * 8 + [429])
+        self.assertEqual(Grpc(self, self.gateway).call(f"{QUEUES}/Read", {"topic": self.topic}, token)[0], 429)
+
+    def test_a_token_in_the_url_is_not_logged_and_can_be_revoked(self) -> None:
+        token = grant(self.gateway, "page", "ReadPayload")
+        api = self.enterContext(Api(self.gateway))
+        url = f"/topics{self.topic}:events?from=0&access_token={token}"
+        stream = events(self.enterContext(api.get(url, stream=True)))
+        self.api.publish(self.topic, b"hello")
+        self.assertEqual(json.loads(next(stream)["data"])["text"], "hello")
+        self.gateway.ctl("security", "tokens", "revoke", "--subject", "page")
+        [last] = stream
+        self.assertIn("revoked", json.loads(last["data"])["error"]["message"])
+        refused = api.get(url, stream=True)
+        self.assertEqual((refused.status_code, refused.headers["WWW-Authenticate"]), (401, "Bearer"))
+        for text in [refused.text, str(self.audit_entries()), *(broker.log.read_text() for broker in self.brokers)]:
+            self.assertNotIn(token, text)
+
+    def test_a_forwarded_pull_whose_caller_has_left_takes_nothing(self) -> None:
+        self.api.abandon_pull(self.topic)
+        # A round trip to the owner, behind the cancellation.
+        self.assertEqual(self.api.pull(self.topic, wait_ms=500), [])
+        self.api.publish(self.topic)
+        self.assertEqual([message["attempt"] for message in self.api.pull(self.topic)], [1])

@@ -1,0 +1,329 @@
+"""Webhooks, received by loopback servers that verify them with the `standardwebhooks` package."""
+
+import base64
+import json
+import queue
+import ssl
+import subprocess
+import threading
+import time
+import unittest
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import suppress
+from dataclasses import dataclass, field
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from typing import Any
+
+import grpc
+from broker import TIMEOUT_S, Broker, free_address
+from harness import Api, wait_until
+from standardwebhooks import Webhook, WebhookVerificationError
+from test_secured import grant
+
+TOPIC = "/default/jobs"
+SECRET = "whsec_" + base64.b64encode(bytes(range(32))).decode()
+NEXT_SECRET = base64.b64encode(bytes(range(100, 164))).decode()
+
+
+@dataclass
+class Call:
+    """A request that waits until the test responds."""
+
+    path: str
+    headers: dict[str, str]
+    body: bytes
+    response: Future[tuple[int, dict[str, str]]] = field(default_factory=Future)
+
+    def respond(self, status: int = 200, **headers: str) -> "Call":
+        self.response.set_result((status, headers))
+        return self
+
+
+class Handler(BaseHTTPRequestHandler):
+    server: "Endpoint"
+
+    def do_POST(self) -> None:
+        call = Call(self.path, dict(self.headers), self.rfile.read(int(self.headers.get("content-length", 0))))
+        self.server.calls.put(call)
+        with suppress(OSError):
+            status, headers = call.response.result(TIMEOUT_S)
+            self.send_response_only(status)
+            for name, value in headers.items():
+                self.send_header(name.replace("_", "-"), value)
+            self.end_headers()
+
+
+class Endpoint(ThreadingHTTPServer):
+    request_queue_size = 128
+
+    def __init__(self, test: unittest.TestCase, tls: ssl.SSLContext | None = None) -> None:
+        super().__init__(("127.0.0.1", 0), Handler)
+        if tls:
+            self.socket = tls.wrap_socket(self.socket, server_side=True)
+        self.calls: queue.Queue[Call] = queue.Queue()
+        self.host = f"127.0.0.1:{self.server_port}"
+        self.url = f"{'https' if tls else 'http'}://{self.host}/in"
+        threading.Thread(target=self.serve_forever, args=(0.02,), daemon=True).start()
+        test.addCleanup(self.server_close)
+        test.addCleanup(self.shutdown)
+
+    def next(self, secret: str = SECRET) -> Call:
+        call = self.calls.get(timeout=TIMEOUT_S)
+        Webhook(secret).verify(call.body, call.headers, json_parse=False)
+        return call
+
+    def accept(self, ids: set[str]) -> None:
+        """Acks requests, which may repeat, until all of `ids` have arrived."""
+        while ids:
+            ids = ids - {self.next().respond().headers["webhook-id"]}
+
+
+class WebhookCase(unittest.TestCase):
+    def setUp(self) -> None:
+        self.endpoint = Endpoint(self)
+
+    def launch(self, **settings: str) -> Broker:
+        return self.enterContext(Broker(http__push_hosts=self.endpoint.host, **settings))
+
+    def use(self, broker: Broker, *topic_options: str) -> None:
+        self.broker = broker
+        self.api = self.enterContext(Api(broker))
+        broker.ctl("topics", "create", TOPIC, "--intent", "task_queue", *topic_options)
+
+    def file(self, text: str) -> str:
+        path = self.broker.home / "argument.yaml"
+        path.write_text(text + "\n")
+        return str(path)
+
+    def ctl(self, verb: str, *options: str) -> str:
+        return self.broker.ctl("topics", verb, TOPIC, "-s", "workers", *options)
+
+    def subscribe(self, *options: str, url: str = "", secret: str = SECRET) -> None:
+        self.ctl("create-subscription", "--push-url", url or self.endpoint.url, "--push-secret-file", self.file(secret), *options)
+
+    def retry_quickly(self, *options: str) -> None:
+        self.ctl("set-failure-policy", "--max-redelivery-count", "1000", "--backoff-strategy", "fixed", *options)
+
+    def publish(self, count: int) -> set[str]:
+        messages = [{"text": str(number), "key": str(number)} for number in range(count)]
+        return {result["id"] for result in self.api.call(f"/topics{TOPIC}:batch", messages=messages)["results"]}
+
+    def subscriptions(self) -> list[Any]:
+        return json.loads(self.broker.ctl("topics", "describe", TOPIC, "--output", "json"))["subscriptions"]
+
+    def until_described(self, text: str) -> None:
+        wait_until(lambda: text in self.broker.ctl("topics", "describe", TOPIC))
+
+    def until_drained(self) -> None:
+        wait_until(lambda: not any(subscription["backlog"] for subscription in self.subscriptions()))
+
+    def restart(self, **environment: str) -> None:
+        self.broker.environment |= environment
+        self.broker.restart()
+
+
+class Standalone(WebhookCase):
+    def setUp(self) -> None:
+        super().setUp()
+        self.use(self.launch().ready())
+
+    def test_payloads_arrive_signed_with_their_metadata(self) -> None:
+        self.subscribe(url=f"{self.endpoint.url}?token=hidden")
+        self.until_described(f"posts to {self.endpoint.url}?<redacted>")
+        attributes = {"host": "h", "ce-type": "made", "broken": "a\r\nx: y", "bad name": "v", "long": "x" * 5000}
+        attributes |= {f"z{number}": "1" for number in range(200)}
+        self.api.call(f"/topics{TOPIC}:batch", messages=[{"text": '{"a": 1}', "key": "k", "attributes": attributes}])
+        call = self.endpoint.next().respond(204)
+        self.assertEqual((call.path, Webhook(SECRET).verify(call.body, call.headers)), ("/in?token=hidden", {"a": 1}))
+        self.assertRaises(WebhookVerificationError, Webhook(NEXT_SECRET).verify, call.body, call.headers)
+        expected = {"webhook-id": f"{TOPIC}@0", "content-type": "application/json", "danube-key": "k", "danube-attempt": "1"}
+        expected |= {"host": self.endpoint.host, "danube-attr-host": "h", "ce-type": "made", "x": None, "danube-attr-long": None}
+        self.assertEqual({name: call.headers.get(name) for name in expected}, expected)
+        for payload in [b"", bytes(range(256)) * 2000]:
+            self.api.publish(TOPIC, payload, {"Content-Type": "image/png", "Content-Encoding": "br"})
+            call = self.endpoint.next().respond()
+            self.assertEqual((call.body, call.headers["content-type"]), (payload, "image/png"))
+            self.assertEqual((call.headers["content-length"], call.headers["content-encoding"]), (str(len(payload)), "br"))
+        self.until_drained()
+
+    def test_the_subscription_type_limits_concurrent_requests(self) -> None:
+        ids = self.publish(40)
+        for kind, limit in [("shared", 16), ("key_shared", 16), ("exclusive", 1)]:
+            self.subscribe("--type", kind, "--start", "earliest")
+            calls = [self.endpoint.next() for _ in range(limit)]
+            self.assertEqual(self.subscriptions()[0]["in_flight"], limit)
+            # The other requests stay open, and must not hold up the backlog.
+            calls[0].respond()
+            self.endpoint.accept(ids - {call.headers["webhook-id"] for call in calls})
+            self.ctl("unsubscribe")
+
+    def test_delayed_and_rate_limited_messages_arrive(self) -> None:
+        self.broker.ctl("topics", "configure", TOPIC, "--limit", "max_subscription_dispatch_rate=10")
+        self.subscribe()
+        self.endpoint.accept(self.publish(20))
+        self.endpoint.accept({self.api.publish(TOPIC, headers={"Danube-Delay-Ms": "500"})})
+
+    def test_failures_end_as_dead_letters_and_reach_no_proxy_or_redirect(self) -> None:
+        other = Endpoint(self)
+        self.restart(**dict.fromkeys(["http_proxy", "HTTP_PROXY", "ALL_PROXY"], f"http://{other.host}"))
+        self.subscribe()
+        self.ctl("set-failure-policy", "--max-redelivery-count", "1", "--base-redelivery-delay-ms", "10")
+        self.publish(1)
+        self.endpoint.next().respond(500)
+        self.assertEqual(self.endpoint.next().respond(307, location=other.url).headers["danube-attempt"], "2")
+        self.until_drained()
+        dead_letters = self.broker.ctl("topics", "peek", f"{TOPIC}-dlq", "--output", "json")
+        self.assertIn("307 Temporary Redirect; redirects are not followed", dead_letters)
+        self.assertTrue(other.calls.empty())
+
+    def test_retry_after_delays_the_message(self) -> None:
+        self.subscribe()
+        self.publish(1)
+        self.endpoint.next().respond(429, retry_after="1800")
+        self.until_described("the webhook responded with 429 Too Many Requests")
+        self.assertAlmostEqual(self.subscriptions()[0]["failing"][0]["due_at"] / 1000, time.time() + 1800, delta=600)
+
+    def test_a_silent_endpoint_times_out_and_a_restart_resumes(self) -> None:
+        self.subscribe()
+        self.retry_quickly("--ack-timeout-ms", "2000")
+        ids = self.publish(1)
+        self.until_described("the webhook did not respond within 1800 ms")
+        self.broker.kill()
+        self.endpoint.calls = queue.Queue()
+        self.restart()
+        self.endpoint.accept(ids)
+
+    def test_the_url_and_the_secret_change_without_losing_the_backlog(self) -> None:
+        self.subscribe()
+        self.publish(1)
+        call = self.endpoint.next()
+        self.ctl("set-webhook", "--push-url", f"{self.endpoint.url}/v2")
+        self.ctl("set-webhook", "--push-secret-file", self.file(NEXT_SECRET))
+        call.respond(404)
+        self.assertEqual(self.endpoint.next(NEXT_SECRET).respond().path, "/in/v2")
+        self.until_drained()
+        self.ctl("set-webhook", "--remove")
+        ids = self.publish(2) - {self.api.pull(TOPIC)[0]["id"]}
+        self.assertTrue(self.endpoint.calls.empty())
+        self.ctl("set-webhook", "--push-url", self.endpoint.url, "--push-secret-file", self.file(SECRET))
+        self.endpoint.accept(ids)
+
+    def test_a_recreated_topic_has_no_webhook(self) -> None:
+        self.subscribe()
+        self.publish(1)
+        call = self.endpoint.next()
+        self.broker.ctl("topics", "delete", TOPIC)
+        self.publish(1)
+        call.respond()
+        self.assertEqual(self.api.pull(TOPIC)[0]["attempt"], 1)
+        self.assertTrue(self.endpoint.calls.empty())
+
+    def test_bad_input_creates_nothing(self) -> None:
+        self.assertRaisesRegex(AssertionError, "not in `http.push_hosts`", self.subscribe, url=Endpoint(self).url)
+        self.assertRaisesRegex(AssertionError, "must begin with http", self.subscribe, url=self.endpoint.host)
+        self.assertRaisesRegex(AssertionError, "24 to 64 bytes", self.subscribe, secret="c2hvcnQ=")
+        self.assertRaisesRegex(AssertionError, "needs both", self.ctl, "create-subscription", "--push-url", self.endpoint.url)
+        self.assertEqual(self.subscriptions(), [])
+
+    def test_a_broker_without_webhooks_creates_nothing(self) -> None:
+        older = grpc.server(self.enterContext(ThreadPoolExecutor(1)))
+        methods = dict.fromkeys(["WhoAmI", "CreateSubscription"], grpc.unary_unary_rpc_method_handler(lambda *_: b""))
+        older.add_generic_rpc_handlers([grpc.method_handlers_generic_handler("danube.control.v1.Control", methods)])
+        self.broker.grpc = f"127.0.0.1:{older.add_insecure_port('127.0.0.1:0')}"
+        older.start()
+        self.addCleanup(older.stop, None)
+        self.assertRaisesRegex(AssertionError, "has no webhooks; upgrade it", self.subscribe)
+
+    def test_a_host_that_leaves_the_list_suspends_its_webhook(self) -> None:
+        self.subscribe()
+        self.restart(DANUBE_HTTP__PUSH_HOSTS=Endpoint(self).host)
+        self.publish(1)
+        self.until_described(f"suspended: host `{self.endpoint.host}` is not in `http.push_hosts`")
+        self.assertTrue(self.endpoint.calls.empty())
+        self.restart(DANUBE_HTTP__PUSH_HOSTS=self.endpoint.host)
+        self.assertEqual(self.endpoint.next().respond().headers["danube-attempt"], "1")
+
+    def test_https_needs_a_trusted_certificate(self) -> None:
+        generate = "openssl req -x509 -nodes -newkey ec -pkeyopt ec_paramgen_curve:P-256 -keyout key.pem -out cert.pem"
+        subject = "-subj /CN=test -addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=critical,CA:FALSE"
+        subprocess.run([*generate.split(), *subject.split()], cwd=self.broker.home, check=True, capture_output=True)
+        tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        tls.load_cert_chain(self.broker.home / "cert.pem", self.broker.home / "key.pem")
+        endpoint = Endpoint(self, tls)
+        self.restart(DANUBE_HTTP__PUSH_HOSTS=endpoint.host, DANUBE_LOG_LEVEL="trace", SSL_CERT_FILE="/dev/null")
+        self.subscribe(url=f"{endpoint.url}?token=hidden")
+        self.retry_quickly("--ack-timeout-ms", "3000")
+        ids = self.publish(1)
+        self.until_described("cannot connect to the webhook: invalid peer certificate")
+        self.restart(SSL_CERT_FILE=str(self.broker.home / "cert.pem"))
+        endpoint.accept(ids)
+        log = self.broker.log.read_text().splitlines()
+        self.assertEqual([line for line in log if "hidden" in line or SECRET[6:30] in line], [])
+
+    def test_a_manifest_removes_a_webhook_only_by_force(self) -> None:
+        self.subscribe()
+        exported = self.broker.ctl("export")
+        self.assertIn(f"# Not exported: the webhook {self.endpoint.url}", exported)
+        self.broker.ctl("apply", "-f", self.file(exported.replace("type: shared", "type: key_shared")), "--prune")
+        prune = ["apply", "-f", self.file(exported.split("    subscriptions:")[0]), "--prune"]
+        self.assertRaises(AssertionError, self.broker.ctl, *prune)
+        self.assertEqual(
+            [(found["type"], found["push_url"]) for found in self.subscriptions()], [("key_shared", self.endpoint.url)]
+        )
+        self.endpoint.accept(self.publish(3))
+        self.broker.ctl(*prune, "--force")
+        self.assertEqual(self.subscriptions(), [])
+
+
+class Secured(WebhookCase):
+    def test_a_webhook_needs_and_keeps_needing_consume(self) -> None:
+        self.use(self.launch(auth__mode="auto-tls").ready())
+        token_file = self.broker.ca.with_name("bootstrap_admin.token")
+        admin = token_file.read_text()
+        manager, reader = grant(self.broker, "manager", "ManageTopic"), grant(self.broker, "reader", "ManageTopic,Consume")
+        token_file.write_text(manager)
+        self.assertRaisesRegex(AssertionError, "Consume", self.subscribe)
+        token_file.write_text(reader)
+        self.subscribe()
+        token_file.write_text(manager)
+        self.assertRaisesRegex(AssertionError, "Consume", self.ctl, "set-webhook", "--push-url", self.endpoint.url)
+        token_file.write_text(admin)
+        self.api.headers["Authorization"] = f"Bearer {admin.strip()}"
+        self.endpoint.accept(self.publish(1))
+
+        self.broker.ctl("security", "bindings", "delete", "reader", "--scope", "topic", "--resource", "/default/**")
+        ids = self.publish(1)
+        self.until_described("lacks Consume")
+        self.assertTrue(self.endpoint.calls.empty())
+        self.ctl("set-webhook", "--push-url", self.endpoint.url)
+        self.endpoint.accept(ids)
+
+
+class Cluster(WebhookCase):
+    def owners(self) -> list[str]:
+        described = json.loads(self.broker.ctl("topics", "describe", TOPIC, "--output", "json"))
+        return [partition["broker_id"] for partition in described["partitions"]]
+
+    def test_a_webhook_follows_added_partitions_moves_and_a_failover(self) -> None:
+        seeds = [free_address() for _ in range(3)]
+        brokers = [self.launch(raft_addr=seed, seed_nodes=",".join(seeds)) for seed in seeds]
+        self.use([broker.ready() for broker in brokers][0], "--partitions", "2")
+        self.subscribe()
+        self.retry_quickly("--ack-timeout-ms", "3000")
+        self.broker.ctl("apply", "-f", self.file(f"topics: [{{name: {TOPIC}, intent: task_queue, partitions: 4}}]"))
+        ids = self.publish(24)
+        self.assertEqual(len({task_id.split("@")[0] for task_id in ids}), 4)
+        self.endpoint.accept(ids)
+
+        before = self.owners()
+        self.broker.ctl("topics", "unload", TOPIC)
+        wait_until(lambda: self.owners()[0] != before[0])
+        self.endpoint.accept(self.publish(24))
+
+        owner = self.owners()[0]
+        listed = next(line for line in self.broker.ctl("brokers", "list").splitlines() if line.startswith(owner))
+        ids = {task_id for task_id in self.publish(24) if "-part-0@" in task_id}
+        wait_until(lambda: self.endpoint.next().headers["webhook-id"] in ids)
+        next(broker for broker in brokers if f"{broker.grpc} " in listed).kill()
+        self.endpoint.calls = queue.Queue()
+        self.endpoint.accept(ids)
