@@ -51,14 +51,7 @@ fn run_page(
     blocks: Vec<Block>,
 ) -> Result<()> {
     let mut environment = free_addresses()?;
-    let ports: Vec<(&str, String)> = environment
-        .iter()
-        .filter_map(|(variable, address)| match *variable {
-            "DANUBE_BROKER_ADDR" => Some(("127.0.0.1:6650", address.clone())),
-            "DANUBE_HTTP_ADDR" => Some(("127.0.0.1:8080", address.clone())),
-            _ => None,
-        })
-        .collect();
+    let ports = port_replacements(&environment);
     // Environment variables would override a CLI context that the page saves.
     let saves_context = |block: &Block| match &block.action {
         Action::Run { script, .. } => script.contains("context set mine https://127.0.0.1:6650"),
@@ -98,7 +91,19 @@ fn with_broker(mut blocks: Vec<Block>) -> Vec<Block> {
     blocks
 }
 
-fn replace_ports(block: Block, ports: &[(&str, String)]) -> Block {
+/// Pairs each default address with the free one that `environment` gives the broker.
+pub fn port_replacements(environment: &[(&str, String)]) -> Vec<(&'static str, String)> {
+    environment
+        .iter()
+        .filter_map(|(variable, address)| match *variable {
+            "DANUBE_BROKER_ADDR" => Some(("127.0.0.1:6650", address.clone())),
+            "DANUBE_HTTP_ADDR" => Some(("127.0.0.1:8080", address.clone())),
+            _ => None,
+        })
+        .collect()
+}
+
+pub fn replace_ports(block: Block, ports: &[(&str, String)]) -> Block {
     let action = match block.action {
         Action::Run { mut script, until } => {
             for (default, free) in ports {

@@ -3,6 +3,7 @@
 //! The commands run exactly as written. Environment variables move the broker to free ports, in
 //! case a developer's own broker has the default ones, and turn optimisation off in `verify`.
 
+use super::book::{port_replacements, replace_ports};
 use crate::terminal::{PageRunner, free_addresses};
 use crate::tour;
 use crate::workspace::Workspace;
@@ -55,6 +56,8 @@ pub fn run(workspace: &Workspace, optimisation: Optimisation) -> Result<()> {
         bail!("README.md has no code blocks marked `tour`");
     }
     let mut environment = free_addresses()?;
+    let ports = port_replacements(&environment);
+    let blocks: Vec<_> = blocks.into_iter().map(|block| replace_ports(block, &ports)).collect();
     environment.extend(optimisation.variables());
     PageRunner::new("README.md", &clone.root, &clone.target, environment).run(&blocks)
 }
