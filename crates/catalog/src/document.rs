@@ -161,6 +161,10 @@ fn documents_of(name: &TopicName, topic: &Topic, found: &mut Vec<(String, Value)
             let config = json!({ "max_unacked_messages": max });
             found.push((format!("{root}/dispatch_config"), config));
         }
+        if let Some(webhook) = &record.webhook {
+            let shown = json!({ "url": webhook.shown_url(), "creator": webhook.creator });
+            found.push((format!("{root}/webhook"), shown));
+        }
         found.push((root, subscription_document(subscription.as_str(), record)));
     }
     for (subscription, policy) in topic.pending_policies.iter() {

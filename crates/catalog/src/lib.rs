@@ -53,6 +53,7 @@ mod tests;
 mod tombstones;
 mod topic;
 mod wal;
+mod webhook;
 mod write_buffer;
 
 pub use applied::{
@@ -81,6 +82,7 @@ pub use topic::{
     Topic, TopicSchema, TopicSchemaRecord,
 };
 pub use wal::Wal;
+pub use webhook::{WEBHOOK_LEVEL, Webhook};
 pub use write_buffer::{OnWaitTimeout, WriteBuffer};
 
 use applied::Applied;
@@ -437,7 +439,7 @@ impl Catalog {
 
     /// Returns the topics whose name begins with `prefix`. The scan starts at `prefix` + `seek`,
     /// which must form a valid topic name.
-    fn topics_with_prefix(
+    pub fn topics_with_prefix(
         &self,
         prefix: String,
         seek: &str,

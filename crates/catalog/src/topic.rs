@@ -5,7 +5,7 @@
 //! clients can grow has a size limit.
 
 use super::subject::push_history;
-use super::{Catalog, Map, Tombstones, TopicOverrides};
+use super::{Catalog, Map, Tombstones, TopicOverrides, Webhook};
 use danube_core::fault::{Fault, FaultKind};
 use danube_core::ids::{Epoch, NodeId, Offset, SubscriptionId, TopicId, WallMs};
 use danube_core::intent::{Delivery, Persistence, StreamSettings, WalSyncMode};
@@ -14,6 +14,7 @@ use danube_core::pattern::TopicPattern;
 use danube_core::policy::{FailurePolicy, SubscriptionType};
 use danube_core::schema::ValidationPolicy;
 use serde::{Deserialize, Serialize};
+use std::sync::Arc;
 
 /// Maximum number of consumers recorded per subscription; the one that attached longest ago is
 /// evicted first.
@@ -275,6 +276,7 @@ impl Topic {
             failure_policy: self.inherited_policy(topic, name),
             policy_set_manually: level >= 5 && self.pending_policies.contains_key(name),
             max_unacked_messages: None,
+            webhook: None,
             consumers: Map::new_sync(),
         };
         self.pending_policies.remove_mut(name);
@@ -412,6 +414,9 @@ pub struct Subscription {
     /// Maximum number of in-flight (delivered but unacknowledged) messages; `None` selects the
     /// broker's default.
     pub max_unacked_messages: Option<u32>,
+    /// Where the topic's owner posts the messages. Needs format level 19.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub webhook: Option<Arc<Webhook>>,
     /// The [`CONSUMERS_MAX`] consumers that attached most recently.
     pub consumers: Map<ConsumerName, Consumer>,
 }

@@ -41,7 +41,7 @@ impl Caller {
     }
 
     /// Authorizes `change` and builds its command, which records the scope of the caller's rights
-    /// and the creator of new schedules.
+    /// and the creator of new schedules and webhooks.
     ///
     /// # Errors
     /// As [`Caller::authorize_change`] and [`Catalog::check_ceilings`].
@@ -61,7 +61,7 @@ impl Caller {
             false => view.authority(&claims.principal, &change),
         };
         view.check_ceilings(&change, authority, control.catalog.defaults())?;
-        change.set_schedule_creator(&Creator {
+        change.set_creator(&Creator {
             principal: claims.principal.clone(),
             subject: claims.subject.clone(),
             issued_at: claims.issued_at,

@@ -62,6 +62,9 @@ impl Catalog {
                 }
                 Ok(())
             }
+            Change::SetWebhook(change) if change.set.is_some() => {
+                self.check_subscription_count(&change.topic, &change.subscription, broker)
+            }
             Change::CreateSubscription(change) => {
                 self.check_subscription_count(&change.topic, &change.subscription, broker)
             }

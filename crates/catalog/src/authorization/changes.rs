@@ -2,7 +2,7 @@
 //! carries it. They are derived from the change itself, so they are the same whether it comes from
 //! a command, a manifest or any other route.
 
-use crate::access::Permission::{ManageNamespace, ManageTopic, Produce, ReadPayload};
+use crate::access::Permission::{Consume, ManageNamespace, ManageTopic, Produce, ReadPayload};
 use crate::change::Change;
 use crate::limits::Authority;
 use crate::security::{OwnedTarget, Principal, Requirement, Target};
@@ -64,6 +64,10 @@ impl Catalog {
                 let inherited = source.and_then(|topic| topic.overrides.dead_letter_topic.as_ref());
                 required.extend(inherited.map(produce_requirement));
             }
+            Change::SetWebhook(change) if change.set.is_some() => {
+                let topic = OwnedTarget::Topic(change.topic.clone());
+                required.push(Requirement::Permission(Consume, topic));
+            }
             Change::ConfigureTopicSchema(configure) => {
                 required.push(Requirement::Subject(configure.subject.to_string()));
             }
@@ -82,6 +86,7 @@ impl Catalog {
             Change::BranchTopic(change) => (ManageTopic, change.target.namespace()),
             Change::ConfigureTopic(change) => (ManageTopic, change.topic.namespace()),
             Change::CreateSubscription(change) => (ManageTopic, change.topic.namespace()),
+            Change::SetWebhook(change) => (ManageTopic, change.topic.namespace()),
             Change::DeleteTopic(change) => (ManageTopic, change.name.namespace()),
             _ => return Authority::default(),
         };

@@ -1,8 +1,8 @@
-//! Checks that the creator of a schedule may still publish to its topic.
+//! Checks that the creator of a schedule or webhook still has the permission that it needs.
 
 use crate::Catalog;
 use crate::access::Permission;
-use crate::security::Target;
+use crate::security::{Creator, Target};
 use danube_core::name::{PrincipalName, TopicName};
 
 impl Catalog {
@@ -15,13 +15,24 @@ impl Catalog {
         super_admins: &[PrincipalName],
     ) -> Option<String> {
         let creator = self.first_partition(topic)?.overrides.schedule_creators.get(name)?;
+        self.lost_permission(creator, Permission::Produce, topic, super_admins)
+    }
+
+    /// Returns why `creator` no longer has `permission` on `topic`, or `None` if it still has.
+    pub fn lost_permission(
+        &self,
+        creator: &Creator,
+        permission: Permission,
+        topic: &TopicName,
+        super_admins: &[PrincipalName],
+    ) -> Option<String> {
         let principal = &creator.principal;
         if self.is_revoked(&creator.subject, creator.issued_at) {
             return Some(format!("the token of its creator `{principal}` was revoked"));
         }
-        let may_publish = super_admins.contains(&creator.subject)
-            || self.allows(principal, Permission::Produce, Target::Topic(topic));
-        (!may_publish)
-            .then(|| format!("its creator `{principal}` lacks Produce on topic `{topic}`"))
+        let is_allowed = super_admins.contains(&creator.subject)
+            || self.allows(principal, permission, Target::Topic(topic));
+        (!is_allowed)
+            .then(|| format!("its creator `{principal}` lacks {permission:?} on topic `{topic}`"))
     }
 }

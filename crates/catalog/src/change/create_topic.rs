@@ -136,6 +136,7 @@ impl CreateTopic {
                 topic
             })?);
         }
+        super::set_webhook::inherit(catalog, &self.name, stamp)?;
         let first = created.first().and_then(|topic| catalog.topic(&topic.name));
         let target = first.and_then(|topic| topic.dead_letter_topic(&self.name));
         let dead_letter = match target {

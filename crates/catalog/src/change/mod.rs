@@ -54,6 +54,7 @@ mod set_intent;
 mod set_namespace_policies;
 mod set_template;
 mod set_validation_policy;
+mod set_webhook;
 mod start_incarnation;
 mod take_over;
 #[cfg(test)]
@@ -109,6 +110,7 @@ pub use set_intent::SetIntent;
 pub use set_namespace_policies::SetNamespacePolicies;
 pub use set_template::SetTemplate;
 pub use set_validation_policy::SetValidationPolicy;
+pub use set_webhook::{NewSubscription, SetWebhook, WebhookUpdate};
 pub use start_incarnation::StartIncarnation;
 pub use take_over::{CopiedTopic, TakeOver};
 pub use update_queue::{RetryDecision, RetryPolicy, UpdateQueue};
@@ -284,6 +286,7 @@ pub enum Change {
     RecordLogEnd(RecordLogEnd),
     UpdateReplication(UpdateReplication),
     UpdateQueue(UpdateQueue),
+    SetWebhook(SetWebhook),
 }
 
 impl Change {
@@ -292,16 +295,19 @@ impl Change {
         if self.introduces_extended_name() { self.own_level().max(6) } else { self.own_level() }
     }
 
-    /// Records `creator` for each schedule that this change sets.
-    pub fn set_schedule_creator(&mut self, creator: &Creator) {
+    /// Records `creator` for each schedule or webhook that this change sets.
+    pub fn set_creator(&mut self, creator: &Creator) {
         match self {
             Change::ConfigureTopic(ConfigureTopic { set, .. }) => {
                 let names = set.schedules.keys();
                 set.schedule_creators = names.map(|name| (name.clone(), creator.clone())).collect();
             }
+            Change::SetWebhook(SetWebhook { set: Some(update), .. }) => {
+                update.creator = Some(creator.clone());
+            }
             Change::ApplySteps(apply) => {
                 let changes = apply.steps.iter_mut().flat_map(|step| &mut step.changes);
-                changes.for_each(|change| change.set_schedule_creator(creator));
+                changes.for_each(|change| change.set_creator(creator));
             }
             _ => {}
         }
@@ -389,6 +395,7 @@ impl Change {
             Change::RecordLogEnd(_) => LOG_END_LEVEL,
             Change::UpdateReplication(_) => crate::REPLICATION_LEVEL,
             Change::UpdateQueue(_) => crate::RESULTS_LEVEL,
+            Change::SetWebhook(_) => crate::WEBHOOK_LEVEL,
             Change::CancelTree(change) if change.keeps_expired => 14,
             Change::UseTasks(_) | Change::CancelTree(_) => TASKS_LEVEL,
         }
@@ -423,6 +430,7 @@ impl Change {
             Change::RecordLogEnd(_) => record_log_end::OUTCOMES,
             Change::UpdateReplication(_) => update_replication::OUTCOMES,
             Change::UpdateQueue(_) => update_queue::OUTCOMES,
+            Change::SetWebhook(_) => set_webhook::OUTCOMES,
             Change::AssignTopic(_) => assign_topic::OUTCOMES,
             Change::ReleaseTopic(_) => release_topic::OUTCOMES,
             Change::SetTemplate(_) => set_template::OUTCOMES,
@@ -484,6 +492,7 @@ impl Change {
             Change::SetFailurePolicy(change) => subscription(&change.topic, &change.subscription),
             Change::SetDispatchConfig(change) => subscription(&change.topic, &change.subscription),
             Change::CreateSubscription(change) => subscription(&change.topic, &change.subscription),
+            Change::SetWebhook(change) => subscription(&change.topic, &change.subscription),
             Change::RegisterSchema(change) => Some(ObjectKey::Schema(change.subject.clone())),
             Change::DeleteSchema(change) => Some(ObjectKey::Schema(change.subject.clone())),
             Change::SetCompatibility(change) => Some(ObjectKey::Schema(change.subject.clone())),
@@ -560,6 +569,7 @@ impl Change {
             Change::RecordLogEnd(change) => change.apply(catalog, stamp),
             Change::UpdateReplication(change) => change.apply(catalog, stamp),
             Change::UpdateQueue(change) => change.apply(catalog, stamp),
+            Change::SetWebhook(change) => change.apply(catalog, stamp),
             Change::AssignTopic(change) => change.apply(catalog, stamp),
             Change::ReleaseTopic(change) => change.apply(catalog, stamp),
             Change::SetTemplate(change) => change.apply(catalog, stamp),
@@ -656,6 +666,7 @@ change_from!(
     UseTasks,
     UpdateReplication,
     UpdateQueue,
+    SetWebhook,
     ConfigureWal,
     RemoveBroker
 );
@@ -742,8 +753,8 @@ pub enum Outcome {
         /// The affected topic, or its partitions in order.
         topics: Vec<TopicRef>,
     },
-    /// A subscription's in-flight limit was set on a topic, or on each partition that has the
-    /// subscription.
+    /// A subscription's in-flight limit or webhook was set on a topic, or on each partition that
+    /// has the subscription.
     DispatchConfigSet {
         /// The affected topic, or the affected partitions in order.
         topics: Vec<TopicRef>,

@@ -204,6 +204,13 @@ fn subscriptions(catalog: &Catalog, text: &mut String, name: &TopicName) {
         // Omit values that the subscription inherits from its topic.
         fields.retain(|field, value| inherited.get(field) != Some(value));
         let _ = writeln!(text, "      - name: {}", scalar(&subscription.as_str().into()));
+        if let Some(webhook) = catalog.webhook(name, subscription) {
+            let url = webhook.shown_url();
+            let _ = writeln!(
+                text,
+                "        # Not exported: the webhook {url} (danube ctl topics set-webhook)"
+            );
+        }
         if let Some(kind) = fields.get("type") {
             write_line(text, 4, "type", Some(kind));
         }

@@ -1,4 +1,4 @@
-//! The principal on whose behalf a schedule publishes.
+//! The principal on whose behalf a schedule publishes or a webhook consumes.
 
 use super::Principal;
 use danube_core::ids::WallMs;

@@ -195,7 +195,7 @@ fn the_stored_form_of_level_16_is_pinned() {
     let hourly = Schedule { every: Some("1h".into()), ..Schedule::default() };
     let set = TopicOverrides { schedules: [("s".into(), hourly)].into(), ..Default::default() };
     let mut scheduling = Change::from(ConfigureTopic { topic: topic(T), set, clear: vec![] });
-    scheduling.set_schedule_creator(&creator);
+    scheduling.set_creator(&creator);
     let set = TopicOverrides { limits: rate(Some(7)), ..TopicOverrides::default() };
     let changes = [
         (Cluster, policy(Some(100))),

@@ -203,7 +203,7 @@ impl<'a> Planner<'a> {
         difference: &ObjectDiff<'_>,
     ) -> Result<PlannedChanges, Fault> {
         let declared = difference.declared;
-        if let (Some(why), false) = (self.busy.get(&declared.key), self.options.force) {
+        if let (Some(why), false) = (self.in_use(&declared.key), self.options.force) {
             return Err(Fault::precondition(format!(
                 "{why}, which would be lost; give --force to replace it anyway"
             )));
@@ -284,7 +284,7 @@ impl<'a> Planner<'a> {
 
     pub(super) fn prune(&mut self, key: ObjectKey) -> PlanItem {
         let expects = revision(&self.scratch, &key);
-        let busy = self.busy.get(&key).cloned().or_else(|| self.subscribed(&key));
+        let busy = self.in_use(&key).or_else(|| self.subscribed(&key));
         let is_built_in = match &key {
             ObjectKey::Namespace(name) => BUILT_IN_NAMESPACES.contains(&name.as_str()),
             ObjectKey::Role(name) => BUILT_IN_ROLES.iter().any(|(own, _)| *own == name.as_str()),
@@ -326,6 +326,22 @@ impl<'a> Planner<'a> {
             warnings,
             step,
             start: None,
+        }
+    }
+
+    /// Returns why deleting an object needs `--force`. No manifest could bring a webhook back.
+    fn in_use(&self, key: &ObjectKey) -> Option<String> {
+        let has_webhook = match key {
+            ObjectKey::Subscription(topic, name) => self.scratch.webhook(topic, name).is_some(),
+            ObjectKey::Topic(name) => first(&self.scratch, name).is_some_and(|topic| {
+                topic.subscriptions.values().any(|record| record.webhook.is_some())
+            }),
+            _ => false,
+        };
+        let webhook = has_webhook.then(|| "it has a webhook".to_owned());
+        match (self.busy.get(key), webhook) {
+            (Some(busy), Some(webhook)) => Some(format!("{webhook}, and {busy}")),
+            (busy, webhook) => busy.cloned().or(webhook),
         }
     }
 

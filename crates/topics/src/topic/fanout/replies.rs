@@ -26,6 +26,7 @@ pub(crate) fn ephemeral(topic: &TopicIdentity, request: &Subscribe) -> Option<Su
         failure_policy: None,
         policy_set_manually: false,
         max_unacked_messages: None,
+        webhook: None,
         consumers: Default::default(),
     })
 }
