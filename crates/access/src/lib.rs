@@ -13,6 +13,7 @@ pub mod health;
 pub mod misdirected;
 mod options;
 pub mod peer;
+pub mod push;
 pub mod quota;
 pub mod rights;
 mod server;

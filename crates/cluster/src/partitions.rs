@@ -8,6 +8,7 @@ mod describe;
 mod local;
 
 use crate::gateway::{Gateway, owners};
+use danube_broker_access::push::PushPolicy;
 use danube_broker_node::CatalogClient;
 use danube_broker_topics::{Topics, reconcile};
 use danube_core::{Fault, Offset, Position, SubscriptionName, TopicName};
@@ -36,6 +37,7 @@ pub struct Partitions {
     pub catalog: CatalogClient,
     pub topics: Arc<Topics>,
     pub gateway: Arc<Gateway>,
+    pub push_policy: Arc<PushPolicy>,
 }
 
 impl Partitions {

@@ -81,6 +81,11 @@ pub(crate) fn describe_status(code: &str) -> StatusDescription {
             "Messages are kept until a consumer connects. Start a consumer for this \
              subscription, or remove the subscription if it is no longer needed.",
         ),
+        "webhook_suspended" => (
+            StatusLevel::Warn,
+            "Webhook suspended",
+            "Messages are kept, and use up no attempts, until the webhook may be called again.",
+        ),
         "no_consumer_for_key" => (
             StatusLevel::Warn,
             "Key without consumer",

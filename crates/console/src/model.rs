@@ -138,6 +138,7 @@ pub(crate) struct Subscription {
     pub(crate) unmatched: u64,
     pub(crate) dropped: u64,
     pub(crate) max_unacked_messages: u32,
+    pub(crate) push_url: Option<String>,
     pub(crate) why: String,
     pub(crate) why_code: String,
     pub(crate) failing: Vec<FailingMessage>,

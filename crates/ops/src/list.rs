@@ -48,6 +48,7 @@ pub static OPS: &[Op] = &[
     Op::of::<topics::SetFailurePolicy>(),
     Op::of::<topics::GetDispatchConfig>(),
     Op::of::<topics::SetDispatchConfig>(),
+    Op::of::<topics::SetWebhook>(),
     Op::of::<topics::Publish>(),
     Op::of::<topics::Peek>(),
     Op::of::<topics::InferSchema>(),

@@ -199,7 +199,8 @@ mod tests {
                 let names = argument.get_value_names().unwrap_or_default();
                 let label = format!("{} {names:?}", argument.get_id()).to_lowercase();
                 let words = ["url", "endpoint", "secret", "password", "token", "credential"];
-                let looks_secret = words.iter().any(|word| label.contains(word));
+                let is_path = argument.get_id().as_str().ends_with("_file");
+                let looks_secret = !is_path && words.iter().any(|word| label.contains(word));
                 assert!(!looks_secret || is_secret(argument), "{}: {label}", op.name());
             }
         }

@@ -41,6 +41,7 @@ const TOOL_NAMES: &[ToolName] = &[
     (("topics", "set-failure-policy"), "set_subscription_failure_policy", &[]),
     (("topics", "get-dispatch-config"), "get_subscription_dispatch_config", &[]),
     (("topics", "set-dispatch-config"), "set_subscription_dispatch_config", &[]),
+    (("topics", "set-webhook"), "set_subscription_webhook", &[]),
     (("topics", "publish"), "publish_message", &[]),
     (("topics", "peek"), "peek_messages", &[]),
     (("topics", "infer-schema"), "infer_topic_schema", &[]),

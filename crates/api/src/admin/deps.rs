@@ -4,6 +4,7 @@ use super::config::ConfigFiles;
 use crate::status::BrokerStatus;
 use danube_broker_access::AccessControl;
 use danube_broker_access::connections::Connections;
+use danube_broker_access::push::PushPolicy;
 use danube_broker_cluster::Inspector;
 use danube_broker_cluster::LoadManager;
 use danube_broker_cluster::Partitions;
@@ -30,6 +31,7 @@ pub struct AdminDeps {
     pub topics: Arc<Topics>,
     pub partitions: Arc<Partitions>,
     pub access: Arc<AccessControl>,
+    pub push_policy: Arc<PushPolicy>,
     pub schemas: Arc<Schemas>,
     pub store: Arc<Store>,
     pub storage: Arc<RemoteStorage>,

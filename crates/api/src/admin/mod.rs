@@ -40,6 +40,7 @@ mod subscriptions;
 mod templates;
 mod topic_replication;
 mod unload_topic;
+mod webhooks;
 mod write_buffer;
 
 use crate::dispatch::Dispatcher;
@@ -170,6 +171,7 @@ impl Control for Admin {
     unary!("Control", get_namespace_policies, namespace_policies::get, control::GetNamespacePoliciesRequest => control::GetNamespacePoliciesResponse);
     unary_with_caller!("Control", set_namespace_policies, namespace_policies::set, control::SetNamespacePoliciesRequest => control::GetNamespacePoliciesResponse);
     unary_with_caller!("Control", create_subscription, subscriptions::create, control::CreateSubscriptionRequest => control::CreateSubscriptionResponse);
+    unary_with_caller!("Control", set_webhook, webhooks::set, control::SetWebhookRequest => control::SetWebhookResponse);
     unary_with_caller!("Control", apply_manifest, apply::call, control::ApplyManifestRequest => control::ApplyManifestResponse);
     unary!("Control", export_manifest, manifests::export, control::ExportManifestRequest => control::ExportManifestResponse);
     unary!("Control", list_templates, templates::list, control::ListTemplatesRequest => control::ListTemplatesResponse);

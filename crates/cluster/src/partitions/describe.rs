@@ -1,11 +1,12 @@
 //! Describes a partition that this broker owns: its offsets and the state of its subscriptions.
 
+use danube_broker_access::push::PushPolicy;
 use danube_broker_telemetry::Clock;
 use danube_broker_topics::Topics;
 use danube_broker_topics::topic::SubscriptionDescription;
 use danube_catalog as catalog;
 use danube_core::delivery::FailingMessage;
-use danube_core::{Fault, SubscriptionType, TopicName};
+use danube_core::{Fault, SubscriptionName, SubscriptionType, TopicName};
 use danube_wire::convert;
 use danube_wire::proto::control;
 
@@ -75,6 +76,23 @@ fn subscription(
         dropped: described.dropped,
         max_unacked_messages: described.window_max,
         name: described.name.to_string(),
+        push_url: None,
+    }
+}
+
+/// Adds the URL of a subscription's webhook, and the reason if this broker may not call it.
+pub(super) fn add_webhook(
+    described: &mut control::Subscription,
+    view: &catalog::Catalog,
+    partition: &TopicName,
+    policy: &PushPolicy,
+) {
+    let name = SubscriptionName::parse(&described.name).ok();
+    let Some(webhook) = name.and_then(|name| view.webhook(partition, &name)) else { return };
+    described.push_url = Some(webhook.shown_url());
+    if let Err(fault) = policy.endpoint(view, partition, webhook) {
+        described.why = format!("the webhook is suspended: {}", fault.message);
+        described.why_code = "webhook_suspended".to_owned();
     }
 }
 

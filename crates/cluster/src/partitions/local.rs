@@ -24,7 +24,11 @@ impl Partitions {
         let log = || topics.log_of(name, topic);
         let body = match operation {
             Operation::Describe(_) => {
-                describe::partition(topics, name, topic).await?.encode_to_vec()
+                let mut described = describe::partition(topics, name, topic).await?;
+                for subscription in &mut described.subscriptions {
+                    describe::add_webhook(subscription, &view, name, &self.push_policy);
+                }
+                described.encode_to_vec()
             }
             Operation::Locate(position) => locate(&log()?, topic, position).await?.encode_to_vec(),
             Operation::Read(request) => read(&log()?, topic, request).await?.encode_to_vec(),

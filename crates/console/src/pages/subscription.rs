@@ -49,6 +49,7 @@ pub(super) async fn show(
     let to = DeadLetterTarget { name: &dead_letter_topic, exists: target_exists };
     let live = html! {
         @for subscription in partitions_to_report(&per_partition) { (status_panel(shared, topic, subscription, &to, now)) }
+        @if let Some(url) = &first.push_url { p { "Messages are posted to " code { (url) } "." } }
         (stat_tiles(&per_partition))
         @if per_partition.len() > 1 { (partitions(&per_partition)) }
         @if per_partition.iter().any(|subscription| !subscription.failing.is_empty()) { (failing(&per_partition, now)) }
@@ -378,6 +379,7 @@ fn actions(shared: &ConsoleState, topic: &str, subscription: &Subscription) -> M
             @if let Some(dead_letter_topic) = dead_letter_topic { a.action href=(topic_path(dead_letter_topic, &["dead-letters"])) { "Dead letters" } }
             a.action href=(topic_path(topic, &["subscriptions", &subscription.name, "seek"])) { "Seek …" }
             (form::link(expect_op(("topics", "set-dispatch-config")), &names, &here, "Change the in-flight limit"))
+            @if subscription.push_url.is_some() { (form::link(expect_op(("topics", "set-webhook")), &names, &here, "Change the webhook")) }
             (button(shared, expect_op(("topics", "unsubscribe")), &names, &back, "Remove the subscription …"))
         }
     }

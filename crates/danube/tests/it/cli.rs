@@ -339,6 +339,7 @@ fn help_of_ctl() {
                                      subscription
               set-dispatch-config    Set the maximum number of delivered but unacknowledged messages for a
                                      subscription
+              set-webhook            Set or remove the webhook of a subscription, which keeps its backlog
               publish                Publish one message to an existing topic
               peek                   Print messages of a topic without consuming them; no subscription is
                                      created or changed

@@ -1,5 +1,6 @@
 //! `topics create-subscription`: creates a subscription ahead of its first consumer.
 
+use super::set_webhook::{PushArgs, explain_unimplemented};
 use crate::args::SubscriptionArg;
 use crate::channel::{self, call};
 use crate::choices;
@@ -9,7 +10,7 @@ use crate::operation::{Operation, Output, Spec};
 use crate::session::Session;
 use danube_catalog::access::{self, Effect};
 use danube_core::Position;
-use danube_wire::proto::control::CreateSubscriptionRequest;
+use danube_wire::proto::control::{CreateSubscriptionRequest, NewSubscription, SetWebhookRequest};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -34,6 +35,8 @@ pub struct CreateSubscription {
     /// Succeed without changes if the subscription already exists, whatever its settings
     #[arg(long)]
     if_not_exists: bool,
+    #[command(flatten)]
+    push: PushArgs,
 }
 
 /// The result of creating a subscription.
@@ -55,17 +58,23 @@ impl Operation for CreateSubscription {
 
     async fn run(self, session: &Session) -> Result<Created, OpError> {
         let (topic, subscription) = self.subscription.names()?;
-        let request = CreateSubscriptionRequest {
-            topic: topic.to_string(),
-            subscription: subscription.to_string(),
-            r#type: self.r#type,
-            position: self.start.map(String::from),
-        };
+        let (r#type, position) = (self.r#type, self.start.map(String::from));
         let mut control = session.control().await?;
-        let response = call(control.create_subscription(session.request(request))).await;
+        let response = if self.push.is_empty() {
+            let (topic, subscription) = (topic.to_string(), subscription.to_string());
+            let request = CreateSubscriptionRequest { topic, subscription, r#type, position };
+            let response = call(control.create_subscription(session.request(request))).await;
+            response.map(|created| created.topics)
+        } else {
+            // An older broker refuses this RPC, whereas it would ignore new fields of the other.
+            let create = Some(NewSubscription { r#type, position });
+            let request = SetWebhookRequest { create, ..self.push.request(&self.subscription)? };
+            let response = call(control.set_webhook(session.request(request))).await;
+            response.map(|created| created.topics).map_err(explain_unimplemented)
+        };
         let context = format!("subscription `{subscription}` of `{topic}` cannot be created");
         let outcome = channel::created_unless_exists(&context, self.if_not_exists, response)?;
-        let topics = outcome.map(|response| response.topics).unwrap_or_default();
+        let topics = outcome.unwrap_or_default();
         Ok(Created { subscription: subscription.to_string(), topics })
     }
 }

@@ -112,6 +112,9 @@ struct DescribedSubscription {
     unmatched: u64,
     dropped: u64,
     max_unacked_messages: u32,
+    /// The URL of the subscription's webhook, with its query redacted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    push_url: Option<String>,
     why: String,
     /// Machine-readable reason why delivery is stalled, such as `key_blocked`.
     why_code: String,
@@ -232,6 +235,7 @@ impl From<control::Subscription> for DescribedSubscription {
             unmatched: wire.unmatched,
             dropped: wire.dropped,
             max_unacked_messages: wire.max_unacked_messages,
+            push_url: wire.push_url,
             why: wire.why,
             why_code: wire.why_code,
             failing: wire.failing.into_iter().map(Into::into).collect(),
@@ -384,6 +388,14 @@ fn remarks(subscription: &DescribedSubscription) -> Vec<String> {
     let mut add_remark = |remark: String| {
         remarks.push(format!("  {} on {}: {remark}", subscription.name, subscription.topic));
     };
+    if let Some(url) = &subscription.push_url {
+        add_remark(format!("posts to {url}"));
+        if let Some(FailedDelivery { offset, attempts, reason, .. }) = subscription.failing.first()
+        {
+            let reason = danube_core::text::message(reason);
+            add_remark(format!("attempt {attempts} of offset {offset} failed: {reason}"));
+        }
+    }
     if subscription.unmatched > 0 {
         add_remark(format!("{} skipped, no key filter matches their key", subscription.unmatched));
     }

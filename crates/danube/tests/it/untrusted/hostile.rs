@@ -163,6 +163,8 @@ impl Fixture {
             ("cluster_write_buffer_enable", "endpoints") => {
                 vec![json!([format!("redis://{valkey}/{text}")])]
             }
+            (_, "push_url") => vec![format!("http://{s3}/{text}").into()],
+            (_, "push_secret") => vec![text.into()],
             ("cluster_add_node", "node_addr") => vec![format!("{s3}/{text}").into()],
             _ => return None,
         })
@@ -179,6 +181,10 @@ impl Fixture {
                 .iter()
                 .any(|word| kind.contains(word));
             match (name, self.confined(op, name, "plain")) {
+                // This broker allows no webhooks, so it would create no subscription.
+                ("push_url" | "push_secret", _) if op.name() == "topics_create_subscription" => {
+                    None
+                }
                 (_, Some(mut values)) => base.insert(name.into(), values.remove(0)),
                 ("manifest", _) => {
                     base.insert(name.into(), manifests_with("plain")[4].clone().into())

@@ -4,7 +4,7 @@
 //! [`plantings`] says how to call it.
 
 use super::interfaces::{
-    Arguments, Browser, Direct, Mcp, ctl, ctl_operation, example, object, operation, start_broker,
+    Arguments, Browser, Direct, Mcp, ctl, ctl_operation, example, object, operation,
 };
 use super::mocks::{BUCKET, Mocks};
 use crate::harness::{Node, danube};
@@ -13,6 +13,17 @@ use serde_json::{Value, json};
 
 /// Every planted secret contains this.
 const MARKER: &str = "Pl4nted";
+const HOOKED: &str = "/default/hooked";
+
+/// Starts a broker with the topic [`HOOKED`], whose webhooks may call only the mock.
+async fn start_with_webhooks(mocks: &Mocks, flags: &[&str]) -> Node {
+    let hosts = format!("DANUBE_HTTP__PUSH_HOSTS={}", mocks.s3);
+    let node = Node::start_under(&["env", "-i", &hosts], flags);
+    Direct::connect(&node)
+        .run_ok("topics_create", json!({"topic": HOOKED, "intent": "task_queue"}))
+        .await;
+    node
+}
 
 /// Returns store options with a distinct secret in each field. The secrets differ per `round`.
 fn store_options(mocks: &Mocks, round: usize) -> Arguments {
@@ -73,6 +84,22 @@ fn plantings(op: &Op, argument: &str, mocks: &Mocks, round: usize) -> Vec<Value>
                 json!({"manifest": manifest(BUCKET), "prune": true}),
             ]
         }
+        (name, "push_url" | "push_secret") => {
+            let call = |url: &str, secret: &str| {
+                let mut call = json!({"topic": HOOKED, "subscription": "s", "push_url": url, "push_secret": secret});
+                if name == "topics_create_subscription" {
+                    call["if_not_exists"] = true.into();
+                }
+                call
+            };
+            let (url, secret) =
+                (format!("http://{}/in?token={MARKER}", mocks.s3), MARKER.repeat(8));
+            vec![
+                call(&format!("http://ann:{MARKER}@{}", mocks.s3), &secret),
+                call(&url, MARKER),
+                call(&url, &secret),
+            ]
+        }
         (name, _) => panic!("add the secret argument `{argument}` of {name} to `plantings`"),
     }
 }
@@ -104,6 +131,7 @@ async fn assert_views_clean(node: &Node) {
     for op in OPS.iter().filter(|op| op.spec.effect == Effect::Read) {
         let everything = match op.name().as_str() {
             "brokers_logs" => json!({"limit": 5_000}),
+            "topics_describe" | "topics_explain" => json!({"topic": HOOKED}),
             "metadata_get" => json!({"key": "/cluster/config/storage"}),
             _ => json!({}),
         };
@@ -127,7 +155,8 @@ async fn assert_views_clean(node: &Node) {
 async fn a_planted_secret_appears_in_no_log_and_no_output() {
     let mocks = Mocks::start().await;
     let collector = format!("http://ann:{MARKER}Collector@{}", mocks.s3);
-    let mut node = start_broker(&["--log-level", "debug", "--otlp-endpoint", &collector]);
+    let mut node =
+        start_with_webhooks(&mocks, &["--log-level", "debug", "--otlp-endpoint", &collector]).await;
     let browser = Browser::open(&node);
     let mut servers = ["--allow-destructive", "--read-only"].map(|level| Mcp::start(&node, level));
     for (round, (op, argument)) in secret_arguments().into_iter().enumerate() {
@@ -187,7 +216,7 @@ async fn a_planted_secret_appears_in_no_log_and_no_output() {
 async fn a_planted_secret_is_not_in_the_audit_log_or_the_json_log() {
     let mocks = Mocks::start().await;
     let flags = ["--auth-mode", "auto-tls", "--log-format", "json", "--log-level", "debug"];
-    let mut node = start_broker(&flags);
+    let mut node = start_with_webhooks(&mocks, &flags).await;
     let direct = Direct::connect(&node);
     for (op, argument) in secret_arguments() {
         for arguments in plantings(op, &argument, &mocks, 0).into_iter().map(object) {

@@ -1,0 +1,103 @@
+//! Parses the URL and the signing secret of a webhook. No error quotes either.
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD_NO_PAD;
+use danube_core::Fault;
+use url::Url;
+
+/// Longest URL of a webhook, in bytes after normalization.
+const URL_LEN_MAX: usize = 2_048;
+/// Shortest signing key that Standard Webhooks allows, in bytes.
+const KEY_LEN_MIN: usize = 24;
+/// Longest signing key that Standard Webhooks allows, in bytes.
+const KEY_LEN_MAX: usize = 64;
+
+/// An allowed URL, and the key that signs the requests to it.
+pub struct PushEndpoint {
+    pub url: Url,
+    pub key: Vec<u8>,
+}
+
+pub(super) fn parse_url(text: &str) -> Result<Url, Fault> {
+    let invalid = |why: &str| Fault::invalid(format!("the webhook's URL {why}"));
+    let too_long = || invalid(&format!("is longer than {URL_LEN_MAX} bytes"));
+    if text.len() > URL_LEN_MAX {
+        return Err(too_long());
+    }
+    let scheme = text.split_once("://").map(|(scheme, _)| scheme.to_ascii_lowercase());
+    if !matches!(scheme.as_deref(), Some("http" | "https")) {
+        return Err(invalid("must begin with http:// or https://"));
+    }
+    // The parser would silently drop or reinterpret these.
+    if text.contains(|c: char| c.is_whitespace() || c.is_control() || c == '\\' || c == '#') {
+        return Err(invalid("has a space, control character, backslash or `#`; percent-encode it"));
+    }
+    let url = Url::parse(text).map_err(|error| invalid(&format!("is malformed: {error}")))?;
+    if !url.username().is_empty() || url.password().is_some() {
+        return Err(invalid("must have no user or password; verify the signature instead"));
+    }
+    if url.as_str().len() > URL_LEN_MAX { Err(too_long()) } else { Ok(url) }
+}
+
+/// Returns the key of a secret: base64, with or without the prefix `whsec_`. Line breaks are ignored.
+///
+/// # Errors
+/// `Invalid`.
+pub fn parse_secret(text: &str) -> Result<Vec<u8>, Fault> {
+    let decode = |text: &str| {
+        let encoded = text.strip_prefix("whsec_").unwrap_or(text).replace(['\r', '\n'], "");
+        STANDARD_NO_PAD.decode(encoded.trim_end_matches('=')).ok()
+    };
+    let key =
+        Some(text).filter(|text| text.len() <= 2 * KEY_LEN_MAX).map(str::trim).and_then(decode);
+    key.filter(|key| (KEY_LEN_MIN..=KEY_LEN_MAX).contains(&key.len())).ok_or_else(|| {
+        Fault::invalid(format!(
+            "the webhook's secret must be {KEY_LEN_MIN} to {KEY_LEN_MAX} bytes in base64, optionally \
+             after `whsec_`; make one with `openssl rand -base64 32`"
+        ))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use base64::engine::general_purpose::STANDARD;
+    use proptest::prelude::*;
+
+    #[test]
+    fn ambiguous_urls_are_refused_without_being_quoted() {
+        for text in [
+            "a.example/hidden",
+            "ftp://a.example/hidden",
+            "http://hidden@a.example",
+            "http://:hidden@a.example",
+            "http://a.example\\@hidden.example",
+            "http://a.example#hidden",
+            "http://a.exa\nmple/hidden",
+            "http://a.example:65536/hidden",
+            &format!("http://a.example/{}", "ä".repeat(500)),
+        ] {
+            assert!(!parse_url(text).expect_err(text).message.contains("hidden"));
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn an_accepted_url_keeps_its_meaning_when_stored(text in r"https?://[a-cX0-9.:@/?%ä\[\]-]{0,16}|\PC{0,30}") {
+            if let Ok(url) = parse_url(&text) {
+                prop_assert!(url.has_host() && !url.authority().contains('@'));
+                prop_assert_eq!(parse_url(url.as_str()), Ok(url));
+            }
+        }
+
+        #[test]
+        fn a_secret_of_an_allowed_length_gives_its_key(
+            key in prop::collection::vec(any::<u8>(), 0..100),
+            prefix in "(whsec_)?",
+            end in "(\r?\n)?",
+        ) {
+            let parsed = parse_secret(&format!("{prefix}{}{end}", STANDARD.encode(&key)));
+            prop_assert_eq!(parsed.ok(), (24..=64).contains(&key.len()).then_some(key));
+        }
+    }
+}
