@@ -1,0 +1,51 @@
+//! Webhooks: the owner of a partition pulls the messages of a subscription and posts them to its URL.
+//!
+//! The response becomes an ack or a nack. Retries and dead letters are left to the subscription's
+//! failure policy. A request that a stop or a move interrupts is repeated when its lease expires.
+
+mod client;
+mod headers;
+mod pusher;
+mod retry_after;
+
+use danube_broker_access::push::PushPolicy;
+use danube_broker_node::CatalogClient;
+use danube_broker_topics::Topics;
+use danube_core::{SubscriptionId, TopicId};
+use pusher::Pusher;
+use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
+use tokio_util::task::AbortOnDropHandle;
+
+/// Keeps one task running for each webhook of each partition that this broker owns. Dropping the
+/// future stops them all.
+pub async fn run(catalog: CatalogClient, topics: Arc<Topics>, policy: Arc<PushPolicy>) {
+    let pusher = Arc::new(Pusher::new(catalog.clone(), topics, policy));
+    let mut running: HashMap<TopicId, HashMap<SubscriptionId, AbortOnDropHandle<()>>> =
+        HashMap::new();
+    let mut revisions = catalog.watch();
+    let mut view = catalog.view();
+    let mut affected: BTreeSet<TopicId> = view.topics().map(|(_, topic)| topic.id).collect();
+    loop {
+        for id in affected {
+            let mut before = running.remove(&id).unwrap_or_default();
+            let owned = view.topic_by_id(id).filter(|(_, topic)| topic.owner == catalog.node());
+            let Some((name, topic)) = owned else { continue };
+            for (subscription, record) in
+                topic.subscriptions.iter().filter(|(_, record)| record.webhook.is_some())
+            {
+                let task = before.remove(&record.id).unwrap_or_else(|| {
+                    AbortOnDropHandle::new(tokio::spawn(
+                        pusher.clone().run(name.clone(), subscription.clone()),
+                    ))
+                });
+                running.entry(id).or_default().insert(record.id, task);
+            }
+        }
+        if revisions.changed().await.is_err() {
+            return;
+        }
+        let before = std::mem::replace(&mut view, catalog.view());
+        affected = view.affected_since(&before);
+    }
+}

@@ -1,0 +1,225 @@
+//! Pulls, posts and settles the messages of one subscription on one partition.
+//!
+//! Invariant: a message is leased only when its request can start, and the webhook is read from the
+//! catalog and authorized again for each request.
+
+use super::client::{Failure, WebhookClient};
+use super::headers;
+use danube_broker_access::push::{PushEndpoint, PushPolicy};
+use danube_broker_node::{CALL_TIMEOUT, CatalogClient};
+use danube_broker_telemetry::Clock;
+use danube_broker_topics::Topics;
+use danube_broker_topics::topic::{ClientDisposition, ClientSettlement, PulledMessage};
+use danube_core::delivery::{LeaseReceipt, PullDemand};
+use danube_core::task::TaskId;
+use danube_core::{Fault, FaultKind, SubscriptionName, SubscriptionType, TopicName};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+/// Maximum number of concurrent requests for one subscription of one partition.
+const PARTITION_REQUESTS_MAX: usize = 16;
+/// Maximum number of concurrent requests of one broker. Half are reserved for subscriptions that have
+/// no request in progress, so that a few slow endpoints do not hold up the others.
+const BROKER_REQUESTS_MAX: usize = 512;
+/// Delay after a failed pull, and between the checks of a suspended webhook.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// The handles and limits that all webhooks of a broker share.
+pub(super) struct Pusher {
+    catalog: CatalogClient,
+    topics: Arc<Topics>,
+    policy: Arc<PushPolicy>,
+    client: WebhookClient,
+    first_requests: Arc<Semaphore>,
+    further_requests: Arc<Semaphore>,
+}
+
+/// The subscription and partition whose messages are posted.
+#[derive(Clone)]
+struct Source {
+    topic: TopicName,
+    subscription: SubscriptionName,
+}
+
+struct Destination {
+    endpoint: PushEndpoint,
+    concurrency: usize,
+}
+
+impl Pusher {
+    pub(super) fn new(
+        catalog: CatalogClient,
+        topics: Arc<Topics>,
+        policy: Arc<PushPolicy>,
+    ) -> Pusher {
+        let half = || Arc::new(Semaphore::new(BROKER_REQUESTS_MAX / 2));
+        Pusher {
+            catalog,
+            topics,
+            policy,
+            client: WebhookClient::default(),
+            first_requests: half(),
+            further_requests: half(),
+        }
+    }
+
+    /// Posts messages until the future is dropped, which also ends the requests in progress.
+    pub(super) async fn run(self: Arc<Self>, topic: TopicName, subscription: SubscriptionName) {
+        let source = Source { topic, subscription };
+        let (mut requests, mut logged) = (JoinSet::new(), None);
+        loop {
+            let fault = self.start_requests(&source, &mut requests).await.err();
+            if let Some(fault) = &fault {
+                let is_routine = matches!(fault.kind, FaultKind::Retry | FaultKind::NotFound);
+                if !is_routine && logged.as_ref() != Some(fault) {
+                    tracing::warn!(topic = %source.topic, subscription = %source.subscription, %fault, "webhook is suspended");
+                }
+                sleep(RETRY_DELAY).await;
+            }
+            logged = fault;
+        }
+    }
+
+    async fn start_requests(
+        self: &Arc<Self>,
+        source: &Source,
+        requests: &mut JoinSet<()>,
+    ) -> Result<(), Fault> {
+        let Source { topic, subscription } = source;
+        // A suspended webhook must not keep its topic loaded.
+        self.destination(source)?;
+        self.topics.until_ready(topic, subscription, true).await?;
+        self.client.get().await?;
+        let mut permits = self.reserve(self.destination(source)?.concurrency, requests).await;
+        let demand =
+            |count: usize| PullDemand { messages: count as u32, bytes: u32::MAX, lease_ms: 0 };
+        let mut messages =
+            self.topics.pull(topic, subscription, demand(permits.len()), false).await?;
+        if messages.is_empty() {
+            // A rate limit holds the message back, or another consumer has taken it.
+            permits.truncate(1);
+            let next = self.topics.pull(topic, subscription, demand(1), true);
+            messages = timeout(CALL_TIMEOUT, next).await.unwrap_or(Ok(Vec::new()))?;
+        }
+        for (message, permit) in messages.into_iter().zip(permits) {
+            requests.spawn(self.clone().deliver(source.clone(), message, permit));
+        }
+        Ok(())
+    }
+
+    /// Waits until at least one more request may start, and returns a permit for each that may.
+    async fn reserve(
+        &self,
+        concurrency: usize,
+        requests: &mut JoinSet<()>,
+    ) -> Vec<OwnedSemaphorePermit> {
+        let mut permits = Vec::new();
+        loop {
+            while requests.try_join_next().is_some() {}
+            if requests.is_empty() {
+                permits.push(
+                    self.first_requests.clone().acquire_owned().await.expect("it is never closed"),
+                );
+            }
+            while requests.len() + permits.len() < concurrency
+                && let Ok(permit) = self.further_requests.clone().try_acquire_owned()
+            {
+                permits.push(permit);
+            }
+            if !permits.is_empty() {
+                return permits;
+            }
+            requests.join_next().await;
+        }
+    }
+
+    fn destination(&self, source: &Source) -> Result<Destination, Fault> {
+        let (view, removed) = (self.catalog.view(), || Fault::not_found("the webhook was removed"));
+        let record = view
+            .topic(&source.topic)
+            .and_then(|topic| topic.subscriptions.get(&source.subscription))
+            .ok_or_else(removed)?;
+        let webhook = record.webhook.as_deref().ok_or_else(removed)?;
+        let concurrency = match record.kind {
+            // Concurrent requests could arrive out of order.
+            SubscriptionType::Exclusive | SubscriptionType::Failover => 1,
+            SubscriptionType::Shared | SubscriptionType::KeyShared => PARTITION_REQUESTS_MAX,
+        };
+        Ok(Destination {
+            endpoint: self.policy.endpoint(&view, &source.topic, webhook)?,
+            concurrency,
+        })
+    }
+
+    /// Returns false if the topic or the subscription was deleted, even if its name is in use again.
+    fn is_current(&self, source: &Source, receipt: LeaseReceipt) -> bool {
+        let view = self.catalog.view();
+        let record = view
+            .topic_by_id(receipt.topic)
+            .and_then(|(_, topic)| topic.subscriptions.get(&source.subscription));
+        record.is_some_and(|record| record.id == receipt.subscription)
+    }
+
+    async fn deliver(
+        self: Arc<Self>,
+        source: Source,
+        message: PulledMessage,
+        permit: OwnedSemaphorePermit,
+    ) {
+        let receipt = message.receipt;
+        let disposition = match self.destination(&source) {
+            Ok(Destination { endpoint, .. }) if self.is_current(&source, receipt) => {
+                self.post(&source, endpoint, message).await
+            }
+            _ => ClientDisposition::Extend { by_ms: 0 },
+        };
+        drop(permit);
+        if let Err(fault) = self.settle(&source, receipt, disposition).await {
+            tracing::debug!(topic = %source.topic, %fault, "cannot record a webhook's response; the message will be posted again");
+        }
+    }
+
+    async fn post(
+        &self,
+        source: &Source,
+        endpoint: PushEndpoint,
+        message: PulledMessage,
+    ) -> ClientDisposition {
+        let PulledMessage { receipt, lease_ms, record } = message;
+        let id = TaskId { topic: source.topic.clone(), offset: receipt.offset };
+        let mut headers = headers::metadata(&record, receipt.attempt);
+        headers::sign(
+            &mut headers,
+            &endpoint.key,
+            &id.to_string(),
+            Clock::wall(),
+            &record.payload(),
+        );
+        // The request ends before the lease does, so that the nack can record the reason.
+        let limit = Duration::from_millis(lease_ms - lease_ms / 10);
+        match self.client.post(endpoint.url, headers, record.payload(), limit).await {
+            Ok(()) => ClientDisposition::Ack,
+            Err(Failure { reason, delay_ms }) => {
+                ClientDisposition::Nack { delay_ms, reason: Some(reason) }
+            }
+        }
+    }
+
+    async fn settle(
+        &self,
+        source: &Source,
+        receipt: LeaseReceipt,
+        disposition: ClientDisposition,
+    ) -> Result<(), Fault> {
+        let topic = self.topics.get_by_id(receipt.topic).await?;
+        let Some(topic) = topic.filter(|_| self.is_current(source, receipt)) else { return Ok(()) };
+        let settlement = ClientSettlement {
+            attempt: Some(receipt.attempt_id()),
+            ..ClientSettlement::of(receipt.offset, disposition)
+        };
+        topic.settle(source.subscription.clone(), vec![settlement]).await.map(drop)
+    }
+}
