@@ -133,6 +133,13 @@ impl Broker {
         let (mut servers, stop) = (JoinSet::new(), CancellationToken::new());
         let topics = Arc::clone(&parts.topics);
         servers.spawn(async move { topics.load_backlogged().await });
+        let webhooks = danube_web::webhooks::run(
+            parts.catalog.clone(),
+            parts.topics.clone(),
+            parts.push_policy.clone(),
+        );
+        let stopping = parts.stopping.clone();
+        servers.spawn(async move { _ = stopping.run_until_cancelled(webhooks).await });
         let (channel, in_process) = inside::pair();
         let pages = pages(Inside { addresses, stopping: parts.stopping.clone(), channel });
         Servers { options: &options, parts: &parts, addresses, tasks: &mut servers, stop: &stop }
