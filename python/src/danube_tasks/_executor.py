@@ -25,6 +25,7 @@ class Job:
 
     ctx: Context[Any]
     is_request: bool
+    store_result: bool
     task: asyncio.Task[Any] | None = None
     timer: asyncio.TimerHandle | None = None
 
@@ -121,7 +122,7 @@ class Executor:
         return not job.ctx.cancelled
 
     def _returned(self, job: Job, value: Any) -> Outcome:
-        outcome = of_return(value, job.is_request, self._worker.store_result)
+        outcome = of_return(value, job.is_request, job.store_result)
         if isinstance(outcome, Failure):
             log_failure(job.ctx, outcome)
         elif isinstance(outcome, Success) and outcome.content_type in REFUSALS:

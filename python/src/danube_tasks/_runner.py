@@ -30,6 +30,8 @@ if TYPE_CHECKING:
 OVERDUE_MAX = 32
 _DRAIN_POLL_S = 0.01
 _REPLY_TO, _CORRELATION_ID = PREFIX + "reply-to", PREFIX + "correlation-id"
+# Marks a request whose caller reads the stored result, because it cannot listen on a reply topic.
+_REPLY_AS_RESULT = "x-reply-as-result"
 
 
 class Runner:
@@ -91,7 +93,8 @@ class Runner:
 
     def _delivered(self, lease: Lease) -> None:
         ctx: Context[Any] = Context(self._client, lease)
-        self._waiting.append(Job(ctx, _REPLY_TO in ctx.attributes and _CORRELATION_ID in ctx.attributes))
+        as_result = _REPLY_AS_RESULT in ctx.attributes
+        self._waiting.append(Job(ctx, as_result or _has_reply_topic(ctx), as_result or self._worker.store_result))
         self._start_waiting()
 
     def _start_waiting(self) -> None:
@@ -157,8 +160,10 @@ class Runner:
     def _settle(self, job: Job, outcome: Outcome) -> None:
         if isinstance(outcome, Parked):
             spawn(self._park(job, outcome))
-        elif job.is_request:
+        elif job.is_request and _has_reply_topic(job.ctx):
             spawn(self._reply(job.ctx, outcome))
+        elif job.is_request:
+            _ack(job.ctx._lease, of_reply(outcome, job.store_result))
         elif isinstance(outcome, Failure):
             _nack(job.ctx._lease, outcome)
         else:
@@ -192,6 +197,10 @@ class Runner:
                     ctx, Failure("Refused", f"cannot send a result of {len(outcome.payload)} bytes: {error}")
                 )
         _ack(ctx._lease, of_reply(outcome, self._worker.store_result))
+
+
+def _has_reply_topic(ctx: Context[Any]) -> bool:
+    return _REPLY_TO in ctx.attributes and _CORRELATION_ID in ctx.attributes
 
 
 def _ack(lease: Lease, success: Success) -> None:
