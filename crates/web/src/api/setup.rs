@@ -21,7 +21,7 @@ pub(super) struct SubscribeRequest {
     subscription: String,
     /// `shared` (the default), `key_shared`, `exclusive` or `failover`.
     r#type: Option<String>,
-    /// `earliest`, `latest`, an offset or a time.
+    /// `earliest`, `latest`, `offset:17` or `time:2027-03-01T09:30:00Z`.
     position: Option<String>,
 }
 

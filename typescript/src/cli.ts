@@ -1,0 +1,98 @@
+#!/usr/bin/env node
+// The `danube-tasks` command.
+
+import { readFileSync, statSync } from "node:fs";
+import { pathToFileURL } from "node:url";
+import { parseArgs } from "node:util";
+import { Client } from "./client.js";
+import { millis } from "./duration.js";
+import { asError, DanubeError } from "./errors.js";
+import { run } from "./run.js";
+import type { Logger } from "./transport.js";
+import { isWorker, worker, type Worker } from "./worker.js";
+
+const HELP = `Usage: danube-tasks worker [OPTIONS] FILE...
+
+Runs the workers that the modules export. tasks.js:send selects one.
+
+      --url ADDRESS      the brokers' HTTP addresses, with commas (default: $DANUBE_HTTP_ADDR, or 127.0.0.1:8080)
+      --token-file FILE  a file with the token, which may be replaced (default: $DANUBE_TOKEN)
+  -c, --concurrency N    override the concurrency of each worker
+      --grace DURATION   how long a shutdown waits for running tasks (default: 10s)
+  -l, --log-level LEVEL  info (default), warning or error
+
+NODE_EXTRA_CA_CERTS names the certificate of the brokers' authority.
+
+On Ctrl-C or SIGTERM, no new task starts, and running tasks have --grace to finish. The rest return to the
+queue without using an attempt. A second Ctrl-C ends the wait.`;
+const LEVELS = ["debug", "info", "warning", "error"];
+const FLAGS = {
+  url: { type: "string" },
+  "token-file": { type: "string" },
+  concurrency: { type: "string", short: "c" },
+  grace: { type: "string", default: "10s" },
+  "log-level": { type: "string", short: "l", default: "info" },
+  help: { type: "boolean", short: "h" },
+} as const;
+
+/** An error that is reported without a stack trace. */
+class UsageError extends Error {}
+
+function checkUsage<T>(parse: () => T): T {
+  try {
+    return parse();
+  } catch (error) {
+    throw new UsageError(asError(error).message);
+  }
+}
+
+function loggerAt(lowest: string): Logger {
+  const shown = LEVELS.findIndex((level) => level.startsWith(lowest.toLowerCase()));
+  if (shown < 0) throw new UsageError(`"${lowest}" is not a log level; there are info, warning and error`);
+  const at = (level: string) => (message: string) => {
+    if (LEVELS.indexOf(level) >= shown) console.error(`${new Date().toISOString()} ${level.toUpperCase()} ${message}`);
+  };
+  return { info: at("info"), warn: at("warning"), error: at("error") };
+}
+
+async function load(target: string): Promise<Worker[]> {
+  const [, file = target, selected] = /^(.+):([\w$]+)$/.exec(target) ?? [];
+  if (!statSync(file, { throwIfNoEntry: false })?.isFile()) throw new UsageError(`there is no file ${file}`);
+  const module = (await import(pathToFileURL(file).href)) as { default?: object };
+  // The exports of a CommonJS module are its default export.
+  const exported: Record<string, unknown> = { ...module.default, ...module };
+  const workers = (selected ? [exported[selected]] : Object.values(exported)).filter(isWorker);
+  if (!workers.length) throw new UsageError(`${target} names no worker; export a result of \`worker()\``);
+  return workers;
+}
+
+async function main(): Promise<void> {
+  const { values, positionals } = checkUsage(() => parseArgs({ options: FLAGS, allowPositionals: true }));
+  const { url, concurrency, grace, "token-file": tokenFile } = values;
+  const [command, ...targets] = positionals;
+  if (values.help) {
+    console.log(HELP);
+    return;
+  }
+  if (command !== "worker" || !targets.length) throw new UsageError("write `danube-tasks worker FILE`, or see --help");
+  checkUsage(() => millis(grace));
+  let workers = [...new Set((await Promise.all(targets.map(load))).flat())];
+  if (concurrency !== undefined) {
+    const override = (each: Worker) => worker(each.topic, { ...each.options, concurrency: Number(concurrency) }, each);
+    workers = checkUsage(() => workers.map(override));
+  }
+  const token = tokenFile ? () => readFileSync(tokenFile, "utf8") : process.env.DANUBE_TOKEN;
+  if (typeof token === "function" && !checkUsage(token).trim()) throw new UsageError("the token file is empty");
+  const client = checkUsage(() => new Client(url, { token, logger: loggerAt(values["log-level"]) }));
+  await run(workers, { client, grace });
+}
+
+try {
+  await main();
+} catch (error) {
+  if (!(error instanceof UsageError || error instanceof DanubeError)) throw error;
+  console.error(`error: ${error.message}`);
+  process.exitCode = error instanceof UsageError ? 2 : 1;
+}
+// A handler that ignores its signal, or a module's connection pool, would keep the process alive.
+process.exit();

@@ -1,0 +1,218 @@
+// The client: the public methods, and their options.
+
+import { onAbort } from "./async.js";
+import { Backend } from "./backend.js";
+import { convert, type DataType, encodeLabelled, textOf, toBase64 } from "./codec.js";
+import { bounded } from "./context.js";
+import { type Duration, millis } from "./duration.js";
+import { Refused, TimeoutError } from "./errors.js";
+import { events, type EventsOptions } from "./events.js";
+import type { StoredMessage } from "./message.js";
+import { parseTaskId, topicName, topicPath } from "./names.js";
+import {
+  type Attributes,
+  attributesOf,
+  checkNames,
+  checkText,
+  choice,
+  type Optional,
+  type Options,
+  PREFIX,
+} from "./options.js";
+import { request, type RequestOptions } from "./requests.js";
+import { noTask } from "./results.js";
+import { type SubscribeOptions, Subscription } from "./subscription.js";
+import { hasEnded, infoOf, resultOf, type TaskInfo, type TaskState } from "./task.js";
+import { baseUrl, type Logger, type Settings, type Token } from "./transport.js";
+import { cancelTree, fullRoot, listTasks } from "./trees.js";
+import { type Workers, Working } from "./working.js";
+
+export type ClientOptions = Optional<{
+  /** A function is called for each request, so it can return a renewed token. */
+  token: Token;
+  /** The limit of each call, outages included. The default is 30 seconds. */
+  timeout: Duration;
+  /** Replaces the global `fetch`, for example to use a proxy. */
+  fetch: typeof fetch;
+  /** The default writes warnings and errors to the console. */
+  logger: Logger;
+}>;
+
+export type ResultOptions<R = unknown> = Optional<{
+  /** The default is no limit, and 0 checks once. */
+  timeout: Duration;
+  resultType: DataType<R>;
+  subscription: string;
+  signal: AbortSignal;
+}>;
+
+export type PublishOptions = Optional<{ key: string; attributes: Attributes; schema: string }>;
+
+export type ScheduleOptions = Omit<Options, "delay" | "at" | "schema"> &
+  Optional<{ cron: string; timezone: string; every: Duration }>;
+
+const DEFAULT_LOGGER: Logger = {
+  info: () => undefined,
+  warn: (message) => console.warn(`danube-tasks: ${message}`),
+  error: (message) => console.error(`danube-tasks: ${message}`),
+};
+
+/** Submits tasks and runs workers. It connects on first use, and batches concurrent calls. */
+export class Client implements AsyncDisposable {
+  readonly #settings: Settings;
+  #backend: Backend;
+
+  /** `url` is the HTTP address of a broker, or those of several. The default is DANUBE_HTTP_ADDR, or 127.0.0.1:8080. */
+  constructor(url?: string | readonly string[], options: ClientOptions = {}) {
+    checkNames(options, ["token", "timeout", "fetch", "logger"]);
+    const { token, timeout = 30, fetch, logger = DEFAULT_LOGGER } = options;
+    const given = url ?? ((typeof process === "object" && process.env.DANUBE_HTTP_ADDR) || "127.0.0.1:8080");
+    const urls = String(given)
+      .split(",")
+      .map((address) => baseUrl(address, Boolean(token)));
+    this.#settings = { urls, token, timeoutMs: millis(timeout), fetch, logger };
+    this.#backend = new Backend(this.#settings);
+  }
+
+  /** Submits a task, and returns its id once it is stored. A missing topic is created as a task queue. */
+  async submit(topic: string, data?: unknown, options: Options = {}): Promise<string> {
+    return this.#backend.prepare(topic, data, options)();
+  }
+
+  /** Waits for a task, and returns what its handler returned. Throws `TaskFailed`, `ResultExpired` or `TimeoutError`. */
+  async result<R = unknown>(task: string, options: ResultOptions<R> = {}): Promise<R> {
+    checkNames(options, ["timeout", "resultType", "subscription", "signal"]);
+    const { timeout, resultType, subscription = "", signal } = options;
+    const { results } = this.#backend;
+    const id = parseTaskId(task);
+    const timeoutMs = timeout === undefined ? Infinity : millis(timeout);
+    const found = await (timeoutMs
+      ? results.watch(id, subscription, { timeoutMs, signal })
+      : results.check(id, subscription, { signal }));
+    if (!hasEnded(found)) throw new TimeoutError(`task ${found.id} has not ended`);
+    return convert(resultOf(found), resultType);
+  }
+
+  /** Calls a live worker. Throws `NoResponder`, `ResponderLost`, `RequestFailed` or `TimeoutError`. */
+  async request<R = unknown>(topic: string, data?: unknown, options: RequestOptions<R> = {}): Promise<R> {
+    return request(this.#backend, topicName(topic), data, options);
+  }
+
+  /** Publishes a message to a topic of any kind, and returns its id. `key` is the routing key. */
+  async publish(topic: string, data?: unknown, options: PublishOptions = {}): Promise<string> {
+    checkNames(options, ["key", "attributes", "schema"]);
+    const { key, schema } = options;
+    checkText("key", key ?? "");
+    const attributes = attributesOf({ attributes: options.attributes });
+    return this.#backend.publisher.send(
+      topicName(topic),
+      { ...encodeLabelled(data, attributes), key, attributes },
+      { schema },
+    );
+  }
+
+  /** Returns a consumer of a topic or a pattern, once its subscription exists. */
+  async subscribe<T = unknown>(
+    topic: string,
+    subscription: string,
+    options: SubscribeOptions<T> = {},
+  ): Promise<Subscription<T>> {
+    return Subscription.open(this.#backend, topicName(topic), subscription, options);
+  }
+
+  /** Follows one partition without a subscription. It connects when the iteration begins. */
+  events<T = unknown>(topic: string, options: EventsOptions<T> = {}): AsyncGenerator<StoredMessage<T>, void> {
+    return events(this.#backend.transport, topicName(topic), options);
+  }
+
+  /** Cancels a task or a tree, on `topics` or wherever it has tasks. Returns how many running tasks it interrupted. */
+  async cancel(root: string, options: Optional<{ topics: readonly string[]; reason: string }> = {}): Promise<number> {
+    checkNames(options, ["topics", "reason"]);
+    return cancelTree(
+      this.#backend.transport,
+      root,
+      [options.topics ?? []].flat().map(topicName),
+      options.reason ?? "",
+    );
+  }
+
+  /** Resumes a parked task. The first answer counts, and a second one is refused. */
+  async resume(task: string, answer?: unknown): Promise<void> {
+    const { id, partition } = parseTaskId(task);
+    await this.#backend.transport.call(topicPath(partition, "resume"), { task: id, answer: toBase64(bounded(answer)) });
+  }
+
+  /** Returns a task's state, attempts and result. */
+  async get(task: string): Promise<TaskInfo> {
+    const { id } = parseTaskId(task);
+    const { tasks, gaps } = await listTasks(this.#backend.transport, { task: id });
+    if (!tasks[0]) throw gaps.length ? new Refused(gaps.join("; ")) : noTask(id);
+    return infoOf(tasks[0]);
+  }
+
+  /** Lists unfinished tasks, those of a tree, or those in a state. */
+  async tasks(
+    topic = "",
+    options: Optional<{ root: string; state: TaskState | "failed"; limit: number }> = {},
+  ): Promise<TaskInfo[]> {
+    checkNames(options, ["root", "state", "limit"]);
+    const { transport } = this.#backend;
+    const { tasks } = await listTasks(transport, {
+      topic: topic && topicName(topic),
+      root: await fullRoot(transport, options.root ?? ""),
+      state: choice(options.state ?? ""),
+      limit: String(options.limit ?? ""),
+    });
+    return tasks.map(infoOf);
+  }
+
+  /** Has the broker submit a task by `cron`, or `every` so often. Repeating the call changes nothing. */
+  async schedule(topic: string, name: string, data: unknown, options: ScheduleOptions): Promise<void> {
+    const { cron, timezone, every, ...rest } = { ...options };
+    if ((cron === undefined) === (every === undefined)) throw new Refused("a schedule needs either `cron` or `every`");
+    const attributes = attributesOf(rest);
+    if (`${PREFIX}deliver-at-ms` in attributes || "schema" in rest)
+      throw new Refused("a schedule takes no `delay`, `at` or `schema`");
+    const message = textOf(encodeLabelled(data, attributes));
+    const when = { cron, timezone, every: every === undefined ? undefined : `${millis(every)}ms` };
+    await this.#backend.configure(topic, "schedule", {
+      name,
+      schedule: { ...when, message, key: rest.key, attributes },
+    });
+  }
+
+  async unschedule(topic: string, name: string): Promise<void> {
+    await this.#backend.transport.call(topicPath(topic, "schedule"), { name });
+  }
+
+  /** Starts workers, and returns once they receive tasks. Closing the result gives running tasks `grace` to finish. */
+  async working(workers: Workers, options: Optional<{ grace: Duration }> = {}): Promise<Working> {
+    checkNames(options, ["grace"]);
+    const working = this.prepareWorkers(workers, options.grace);
+    await working.start();
+    return working;
+  }
+
+  /** Runs workers until `signal` is aborted or the client is closed. Throws `Refused` if the broker refuses one. */
+  async serve(workers: Workers, options: Optional<{ grace: Duration; signal: AbortSignal }> = {}): Promise<void> {
+    checkNames(options, ["grace", "signal"]);
+    const working = this.prepareWorkers(workers, options.grace);
+    await Promise.all([working.start(), working.ended]).finally(onAbort(options.signal, () => void working.close()));
+  }
+
+  /** @internal */
+  prepareWorkers(workers: Workers, grace: Duration | undefined): Working {
+    return new Working(this, this.#backend, workers, grace);
+  }
+
+  /** Closes the client's workers and subscriptions, and then fails its waiting calls. A later call reconnects. */
+  async close(): Promise<void> {
+    await Promise.all([...this.#backend.consumers].map((consumer) => consumer.close()));
+    this.#backend.transport.close();
+    this.#backend = new Backend(this.#settings);
+  }
+
+  [Symbol.asyncDispose](): Promise<void> {
+    return this.close();
+  }
+}

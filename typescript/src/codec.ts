@@ -1,0 +1,137 @@
+// Encodes values as payloads with a content type, and decodes them, by the rules of the Python package.
+
+import { asError, InvalidPayload } from "./errors.js";
+import type { Attributes } from "./options.js";
+import type { Body, Content } from "./wire.js";
+
+export const CONTENT_TYPE = "content-type";
+/** Holds the real content type if the application uses `content-type` for something else. */
+const PAYLOAD_TYPE = "x-payload-type";
+const JSON_TYPE = "application/json";
+const CONTENT_TYPE_LEN_MAX = 256;
+
+/** Checks and converts a decoded value, or throws. A Zod schema is one. */
+export type DataType<T> = ((value: unknown) => T) | { parse(value: unknown): T };
+
+/** The content types of received payloads, which they keep if a handler forwards or returns them. */
+const received = new WeakMap<object, string>();
+const encoder = new TextEncoder();
+const hasBuffer = typeof Buffer === "function";
+
+export function toBase64(bytes: Uint8Array): string {
+  if (hasBuffer) return Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length).toString("base64");
+  return btoa(Array.from(bytes, (byte) => String.fromCharCode(byte)).join(""));
+}
+
+export function bytesOf({ text, base64 = "" }: Body): Uint8Array {
+  if (text !== undefined) return encoder.encode(text);
+  if (hasBuffer) return new Uint8Array(Buffer.from(base64, "base64"));
+  return Uint8Array.from(atob(base64), (character) => character.charCodeAt(0));
+}
+
+export function receivedBytes(body: Body, contentType: string): Uint8Array {
+  const bytes = bytesOf(body);
+  if (!exceeds({ text: contentType }, CONTENT_TYPE_LEN_MAX)) received.set(bytes, contentType);
+  return bytes;
+}
+
+/** Returns whether a payload has more than `max` bytes, without encoding a short one. */
+export function exceeds(body: Body, max: number): boolean {
+  return 3 * (body.text ?? body.base64 ?? "").length > max && bytesOf(body).length > max;
+}
+
+export function textOf(body: Body, charset = "utf-8"): string {
+  return (
+    (charset === "utf-8" ? body.text : undefined) ?? new TextDecoder(charset, { fatal: true }).decode(bytesOf(body))
+  );
+}
+
+/** Cuts text, and replaces lone surrogates, which UTF-8 cannot carry. */
+export function shortened(text: unknown, length: number): string {
+  return String(text)
+    .slice(0, length)
+    .replace(/\p{Surrogate}/gu, "\ufffd");
+}
+
+function asBytes(value: unknown): Uint8Array | undefined {
+  if (value instanceof ArrayBuffer) return new Uint8Array(value);
+  return ArrayBuffer.isView(value) && !isNumberArray(value)
+    ? new Uint8Array(value.buffer, value.byteOffset, value.byteLength)
+    : undefined;
+}
+
+function isNumberArray(value: unknown): value is Iterable<number> {
+  return ArrayBuffer.isView(value) && "BYTES_PER_ELEMENT" in value && value.BYTES_PER_ELEMENT !== 1;
+}
+
+/** Converts or refuses the values whose content `JSON.stringify` would silently lose. */
+function replacer(this: Record<string, unknown>, key: string, value: unknown): unknown {
+  if (typeof value === "number" && !Number.isFinite(value)) throw new TypeError(`JSON cannot hold ${value}`);
+  if (typeof value !== "object") return value;
+  if (value instanceof Promise) throw new TypeError("JSON cannot hold a promise; await it");
+  if (value instanceof Set || isNumberArray(value)) return [...value];
+  if (value instanceof Map) return Object.fromEntries(value);
+  // `value` is already the result of a Buffer's `toJSON`.
+  const bytes = asBytes(this[key]);
+  return bytes ? toBase64(bytes) : value;
+}
+
+export function encode(value: unknown): Content {
+  const bytes = asBytes(value);
+  if (bytes)
+    return { base64: toBase64(bytes), content_type: received.get(value as object) ?? "application/octet-stream" };
+  const text = JSON.stringify(value ?? null, replacer) as string | undefined;
+  if (text === undefined) throw new TypeError(`JSON cannot hold a ${typeof value}`);
+  return { text, content_type: JSON_TYPE };
+}
+
+/** Returns a payload, and records its content type in `attributes`. The application may label bytes itself. */
+export function encodeLabelled(value: unknown, attributes: Attributes): Body {
+  const { content_type: type, ...body } = encode(value);
+  if (type && (attributes[CONTENT_TYPE] ??= type) !== type && type === JSON_TYPE) attributes[PAYLOAD_TYPE] = type;
+  return body;
+}
+
+export function contentTypeOf(attributes: Attributes): string {
+  return attributes[PAYLOAD_TYPE] ?? attributes[CONTENT_TYPE] ?? "";
+}
+
+/** Returns a payload's value. Throws `InvalidPayload`. */
+export function decode(body: Body, contentType: string): unknown {
+  if (!contentType) return decodeUnlabelled(body);
+  try {
+    if (/^\s*(application\/|[^;]*\+)json\s*(;|$)/i.test(contentType))
+      return JSON.parse(textOf(body).replace(/^\ufeff/, ""));
+    if (/^\s*text\//i.test(contentType)) return textOf(body, /;\s*charset="?([\w-]+)/i.exec(contentType)?.[1]);
+  } catch (error) {
+    throw new InvalidPayload(`the payload is not valid ${contentType}: ${asError(error).message}`);
+  }
+  return bytesOf(body);
+}
+
+/** Returns JSON if it is valid, else text, else bytes. */
+function decodeUnlabelled(body: Body): unknown {
+  let text: string | undefined;
+  try {
+    text = textOf(body);
+    return JSON.parse(text);
+  } catch {
+    return text ?? bytesOf(body);
+  }
+}
+
+export function convert<T>(value: unknown, type: DataType<T> | undefined): T {
+  if (!type) return value as T;
+  try {
+    return "parse" in type ? type.parse(value) : type(value);
+  } catch (error) {
+    throw new InvalidPayload(`the data does not have the requested type: ${asError(error).message}`, { cause: error });
+  }
+}
+
+/** Throws for a bad `dataType`, which would otherwise fail every task permanently. */
+export function checkDataType(type: unknown): void {
+  if (type && typeof type !== "function" && typeof (type as { parse?: unknown }).parse !== "function") {
+    throw new TypeError("`dataType` is a function, or an object with a `parse` method");
+  }
+}

@@ -1,0 +1,163 @@
+// What a handler sees of its task.
+
+import type { Client } from "./client.js";
+import { bytesOf, decode, encode, shortened, toBase64 } from "./codec.js";
+import { type Duration, millis } from "./duration.js";
+import { Parked } from "./errors.js";
+import { StoredMessage } from "./message.js";
+import { checkNames, type Optional, type Options, PREFIX } from "./options.js";
+import type { RequestOptions } from "./requests.js";
+import type { Stored } from "./wire.js";
+
+const CHECKPOINT_LEN_MAX = 64 << 10;
+export const REASON_LEN_MAX = 1024;
+
+export type ParkOptions = Optional<{ checkpoint: unknown; timeout: Duration; default: unknown }>;
+
+interface Delivery {
+  message: Stored & { attempt: number };
+  report(progress: Optional<{ status: string; checkpoint: string }>): Promise<void>;
+}
+
+export class Context<T = unknown> extends StoredMessage<T> {
+  /** Counts from 1. Parking uses none. */
+  readonly attempt: number;
+  /** @internal */
+  parked: Parked | undefined;
+  readonly #delivery: Delivery;
+  readonly #client: Client;
+  #checkpoint: string | undefined;
+  #abort: AbortController | undefined;
+
+  constructor(client: Client, delivery: Delivery) {
+    super(delivery.message);
+    this.attempt = delivery.message.attempt;
+    this.#client = client;
+    this.#delivery = delivery;
+    this.#checkpoint = delivery.message.checkpoint;
+  }
+
+  get client(): Client {
+    return this.#client;
+  }
+
+  /** Aborted with `LeaseLost` or `TimeoutError` when the attempt has ended without the handler. */
+  get signal(): AbortSignal {
+    return (this.#abort ??= new AbortController()).signal;
+  }
+
+  get cancelled(): boolean {
+    return this.#abort?.signal.aborted ?? false;
+  }
+
+  /** The task's tree, which has the task's id unless it was submitted into one. */
+  get root(): string {
+    return this.attributes[`${PREFIX}root-msg-id`] ?? this.id;
+  }
+
+  /** The last checkpoint of this or an earlier attempt. Read a binary one from `checkpointBytes`. */
+  get checkpoint(): unknown {
+    return savedValue(this.#checkpoint);
+  }
+
+  get checkpointBytes(): Uint8Array | undefined {
+    return savedBytes(this.#checkpoint);
+  }
+
+  /** Whether the task has been parked and resumed. */
+  get resumed(): boolean {
+    return this.#delivery.message.answer !== undefined;
+  }
+
+  /** The value with which the task was last resumed. */
+  get answer(): unknown {
+    return savedValue(this.#delivery.message.answer);
+  }
+
+  get answerBytes(): Uint8Array | undefined {
+    return savedBytes(this.#delivery.message.answer);
+  }
+
+  /** Reports a status, and saves up to 64 KiB for the next attempt. Resolves once that is as durable as the task. */
+  progress(status?: string | number, options: { checkpoint?: unknown } = {}): Promise<void> {
+    return handled(this.#report(status, options));
+  }
+
+  /**
+   * Leaves the handler by throwing `Parked`. The task waits without a worker until a client resumes it, or for `timeout`.
+   * Then the handler is called again, with the client's answer or `default` in `answer`.
+   */
+  park(reason: string, options: ParkOptions = {}): Promise<never> {
+    checkNames(options, ["checkpoint", "timeout", "default"]);
+    const timeoutMs = options.timeout === undefined ? 0 : Math.max(1, millis(options.timeout));
+    const parked = new Parked(shortened(reason, REASON_LEN_MAX), timeoutMs, bounded(options.default));
+    const saved =
+      options.checkpoint === undefined
+        ? Promise.resolve()
+        : this.#report(undefined, { checkpoint: bounded(options.checkpoint) });
+    this.parked = parked;
+    return handled(
+      saved.then(
+        () => Promise.reject(parked),
+        (error: unknown) => {
+          this.parked = undefined;
+          throw error;
+        },
+      ),
+    );
+  }
+
+  /** Submits a task below this one, in its tree. */
+  submit(topic: string, data?: unknown, options: Options = {}): Promise<string> {
+    return this.client.submit(topic, data, this.#below(options));
+  }
+
+  /** Sends a request below this task, in its tree. */
+  request<R = unknown>(topic: string, data?: unknown, options: RequestOptions<R> = {}): Promise<R> {
+    return this.client.request(topic, data, this.#below({ ...options, signal: options.signal ?? this.signal }));
+  }
+
+  /** @internal */
+  abort(reason: Error): void {
+    (this.#abort ??= new AbortController()).abort(reason);
+  }
+
+  async #report(status: string | number | undefined, options: { checkpoint?: unknown }): Promise<void> {
+    checkNames(options, ["checkpoint"]);
+    this.#abort?.signal.throwIfAborted();
+    const checkpoint = options.checkpoint === undefined ? undefined : toBase64(bounded(options.checkpoint));
+    await this.#delivery.report({
+      status: status == undefined ? undefined : shortened(status, REASON_LEN_MAX),
+      checkpoint,
+    });
+    this.#checkpoint = checkpoint ?? this.#checkpoint;
+  }
+
+  #below<O extends Options>(options: O): O {
+    const attributes = { [`${PREFIX}parent-msg-id`]: this.id, ...options.attributes };
+    return { ...options, root: options.root ?? this.root, attributes };
+  }
+}
+
+/** Keeps the rejection of a promise that the handler does not await from ending the process. */
+function handled<T>(promise: Promise<T>): Promise<T> {
+  promise.catch(() => undefined);
+  return promise;
+}
+
+function savedValue(base64: string | undefined): unknown {
+  return base64 === undefined ? undefined : decode({ base64 }, "");
+}
+
+function savedBytes(base64: string | undefined): Uint8Array | undefined {
+  return base64 === undefined ? undefined : bytesOf({ base64 });
+}
+
+/** Encodes a checkpoint or an answer. */
+export function bounded(value: unknown): Uint8Array {
+  const bytes = bytesOf(encode(value));
+  if (bytes.length > CHECKPOINT_LEN_MAX) {
+    throw new RangeError(`a checkpoint or answer has ${bytes.length} bytes; at most ${CHECKPOINT_LEN_MAX} are kept`);
+  }
+  return bytes;
+}

@@ -1,0 +1,103 @@
+// The package's errors. Their names are spelled out, because minifiers rename classes.
+
+export class DanubeError extends Error {
+  override name = "DanubeError";
+}
+
+/** The call is invalid or not allowed, and would be refused again. `kind` is that of the HTTP API. */
+export class Refused extends DanubeError {
+  override name = "Refused";
+
+  constructor(
+    message: string,
+    readonly kind = "invalid",
+  ) {
+    super(message);
+  }
+}
+
+/** A transient failure, after which the package retries. */
+export class Unavailable extends DanubeError {
+  override name = "Unavailable";
+}
+
+export class TimeoutError extends DanubeError {
+  override name = "TimeoutError";
+}
+
+/** The task no longer belongs to this attempt. */
+export class LeaseLost extends DanubeError {
+  override name = "LeaseLost";
+}
+
+/** The topic has no consumer, so the request was not published. */
+export class NoResponder extends DanubeError {
+  override name = "NoResponder";
+}
+
+/** The request was cancelled, or its lease ended. It may still run. */
+export class ResponderLost extends DanubeError {
+  override name = "ResponderLost";
+}
+
+/** The handler of a request threw an error. */
+export class RequestFailed extends DanubeError {
+  override name = "RequestFailed";
+}
+
+/** Thrown by a handler to fail its task without a retry. */
+export class PermanentError extends DanubeError {
+  override name = "PermanentError";
+}
+
+/** A payload does not match its content type or the requested type. */
+export class InvalidPayload extends PermanentError {
+  override name = "InvalidPayload";
+}
+
+/** The error with which an attempt failed. `type` is empty if no worker reported one. */
+export interface TaskError {
+  type: string;
+  message: string;
+  traceback: string;
+}
+
+/** The task ended without a result. */
+export class TaskFailed extends DanubeError {
+  override name = "TaskFailed";
+  readonly type: string;
+  readonly traceback: string;
+
+  constructor(
+    message: string,
+    readonly task: string,
+    readonly state: string,
+    override readonly cause: TaskError,
+  ) {
+    super(message);
+    this.type = cause.type;
+    this.traceback = cause.traceback;
+  }
+}
+
+/** The task has finished, and its result is no longer kept. */
+export class ResultExpired extends DanubeError {
+  override name = "ResultExpired";
+}
+
+/** Thrown by `ctx.park` to leave the handler. The task is parked even if the handler catches it. */
+export class Parked extends Error {
+  override name = "Parked";
+
+  constructor(
+    readonly reason: string,
+    readonly timeoutMs: number,
+    readonly defaultAnswer: Uint8Array,
+  ) {
+    super(reason);
+  }
+}
+
+export function asError(thrown: unknown): Error {
+  return thrown instanceof Error ? thrown : new Error(String(thrown), { cause: thrown });
+}

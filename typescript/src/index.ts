@@ -1,0 +1,35 @@
+// Durable tasks on the Danube message broker. `danube-tasks/testing` has a context and a broker for tests.
+
+/// <reference lib="esnext.disposable" preserve="true" />
+
+export { Client } from "./client.js";
+export type { ClientOptions, PublishOptions, ResultOptions, ScheduleOptions } from "./client.js";
+export type { DataType } from "./codec.js";
+export type { Context, ParkOptions } from "./context.js";
+export type { Duration, Time } from "./duration.js";
+export {
+  DanubeError,
+  InvalidPayload,
+  LeaseLost,
+  NoResponder,
+  Parked,
+  PermanentError,
+  Refused,
+  RequestFailed,
+  ResponderLost,
+  ResultExpired,
+  TaskFailed,
+  TimeoutError,
+} from "./errors.js";
+export type { TaskError } from "./errors.js";
+export type { EventsOptions } from "./events.js";
+export type { StoredMessage } from "./message.js";
+export type { Options } from "./options.js";
+export type { RequestOptions } from "./requests.js";
+export { run } from "./run.js";
+export type { Message, SubscribeOptions, Subscription } from "./subscription.js";
+export type { Attempt, TaskInfo, TaskState } from "./task.js";
+export type { Logger } from "./transport.js";
+export { worker } from "./worker.js";
+export type { Worker, WorkerOptions } from "./worker.js";
+export type { Working } from "./working.js";

@@ -1,0 +1,112 @@
+// Holds one delivery: renews its lease, settles it, and notices its loss.
+//
+// Invariant: a lease is given up only when the broker calls it stale, or after its last confirmed deadline.
+
+import { after } from "./async.js";
+import { LeaseLost } from "./errors.js";
+import type { Settler } from "./settler.js";
+import type { Actions, Leased } from "./wire.js";
+
+/** A worker learns of a cancellation only from a renewal, so long leases are renewed this often too. */
+const RENEWAL_MS_MAX = 2_000;
+const RENEWAL_MS_MIN = 10;
+
+export class Lease {
+  hasEnded = false;
+  /** Called if the lease is lost before `finish`. */
+  onLost: ((error: LeaseLost) => void) | undefined;
+  #isRenewed = true;
+  #cancelTimer: (() => void) | undefined;
+  #last: Promise<unknown> = Promise.resolve();
+  #unsent: { fields: Actions["extend"]; isApplied: Promise<boolean> } | undefined;
+  #finished: Promise<boolean> | undefined;
+
+  constructor(
+    readonly message: Leased,
+    private readonly settler: Settler,
+    private readonly onEnd: (lease: Lease) => void,
+  ) {
+    this.#granted(message.lease_ms);
+  }
+
+  /** Extends the lease, with a progress report. Reports that wait to be sent are merged. Throws `LeaseLost`. */
+  async report({ status, checkpoint }: Omit<Actions["extend"], "lease_ms"> = {}): Promise<void> {
+    const fields = this.#unsent?.fields ?? { lease_ms: this.message.lease_ms };
+    fields.status = status ?? fields.status;
+    fields.checkpoint = checkpoint ?? fields.checkpoint;
+    this.#unsent ??= { fields, isApplied: this.#send("extend", fields) };
+    if (!(await this.#unsent.isApplied)) throw this.#lostError();
+  }
+
+  /** Lets the lease run out unless it is settled. */
+  stopRenewing(): void {
+    this.#isRenewed = false;
+  }
+
+  /** Ends the delivery. Returns false if it had ended otherwise. Only the first call that is not refused counts. */
+  finish<A extends keyof Actions>(action: A, fields: Actions[A]): Promise<boolean> {
+    this.onLost = undefined;
+    this.stopRenewing();
+    return (this.#finished ??= this.#send(action, fields).then(
+      (isApplied) => {
+        this.end();
+        return isApplied;
+      },
+      (error: unknown) => {
+        this.#finished = undefined;
+        throw error;
+      },
+    ));
+  }
+
+  /** Returns the message to its queue without using an attempt, unless it is being settled. */
+  release(): void {
+    this.onLost?.(new LeaseLost(`task ${this.message.id} returns to its queue, because the worker stops`));
+    if (this.#finished) return;
+    this.finish("extend", { lease_ms: 0 }).catch(() => this.end());
+    this.#finished = Promise.resolve(false);
+  }
+
+  end(): void {
+    if (this.hasEnded) return;
+    this.hasEnded = true;
+    this.#cancelTimer?.();
+    this.onLost?.(this.#lostError());
+    this.onEnd(this);
+  }
+
+  #lostError(): LeaseLost {
+    return new LeaseLost(`task ${this.message.id} was cancelled or parked, or its lease ran out`);
+  }
+
+  #send<A extends keyof Actions>(action: A, fields: Actions[A]): Promise<boolean> {
+    const send = async () => {
+      if (this.#unsent?.fields === fields) this.#unsent = undefined;
+      const { isStale, leaseMs } = await this.settler.send(this, action, fields);
+      if (isStale) this.end();
+      else if (leaseMs && !this.hasEnded) this.#granted(leaseMs);
+      return !isStale;
+    };
+    const sent = this.#last.then(send, send);
+    this.#last = sent;
+    return sent;
+  }
+
+  #granted(leaseMs: number): void {
+    const deadline = performance.now() + leaseMs;
+    const intervalMs = Math.max(RENEWAL_MS_MIN, Math.min(RENEWAL_MS_MAX, Math.floor(leaseMs / 3)));
+    let isRenewing = false;
+    const tick = () => {
+      const leftMs = deadline - performance.now();
+      // The last interval lets a response be read that arrived while the event loop was blocked.
+      this.#cancelTimer =
+        leftMs > 0 ? after(Math.min(intervalMs, leftMs), tick) : after(RENEWAL_MS_MIN, () => this.end());
+      if (!this.#isRenewed || isRenewing) return;
+      isRenewing = true;
+      // After a refusal, such as that of an expired token, the next tick tries again.
+      this.report().catch(() => (isRenewing = false));
+    };
+    this.#cancelTimer?.();
+    this.#cancelTimer = after(intervalMs, tick);
+  }
+}

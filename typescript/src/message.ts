@@ -1,0 +1,56 @@
+// A received message, whose payload is decoded on first use.
+
+import { contentTypeOf, convert, type DataType, decode, receivedBytes } from "./codec.js";
+import { parseTaskId } from "./names.js";
+import type { Attributes } from "./options.js";
+import type { Stored } from "./wire.js";
+
+export class StoredMessage<T = unknown> {
+  /** For example `/default/jobs@17`. */
+  readonly id: string;
+  /** The routing key. */
+  readonly key: string | undefined;
+  readonly attributes: Readonly<Attributes>;
+  readonly #stored: Stored;
+  #dataType: DataType<T> | undefined;
+  #decoded: { data: T } | undefined;
+  #payload: Uint8Array | undefined;
+
+  constructor(stored: Stored, dataType?: DataType<T>) {
+    this.id = stored.id;
+    this.key = stored.key;
+    this.attributes = stored.attributes;
+    this.#stored = stored;
+    this.#dataType = dataType;
+  }
+
+  /** The topic, or its partition. */
+  get topic(): string {
+    return parseTaskId(this.id).partition;
+  }
+
+  get offset(): number {
+    return parseTaskId(this.id).offset;
+  }
+
+  get publishTime(): Date {
+    return new Date(this.#stored.publish_time);
+  }
+
+  get payload(): Uint8Array {
+    return (this.#payload ??= receivedBytes(this.#stored, contentTypeOf(this.attributes)));
+  }
+
+  /** The payload, decoded by its content type. Throws `InvalidPayload`. */
+  get data(): T {
+    this.#decoded ??= { data: convert(decode(this.#stored, contentTypeOf(this.attributes)), this.#dataType) };
+    return this.#decoded.data;
+  }
+
+  /** @internal */
+  decodeAs(dataType: DataType<T>): T {
+    this.#dataType = dataType;
+    this.#decoded = undefined;
+    return this.data;
+  }
+}

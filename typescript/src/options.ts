@@ -1,0 +1,85 @@
+// Checks options, and converts those of a task to the attributes that any client could set.
+
+import { type Duration, millis, storedRate, type Time, unixMs } from "./duration.js";
+
+export const PREFIX = "x-danube-";
+
+export type Attributes = Record<string, string>;
+/** Like `Partial`, but a property may also be given as `undefined`. */
+export type Optional<T> = { [Name in keyof T]?: T[Name] | undefined };
+
+/** How the queue treats a task. */
+export type Options = Optional<{
+  /** The fairness key. Keys take turns, and `weight`, `concurrency` and `rate` apply to the key. */
+  key: string;
+  weight: number;
+  concurrency: number;
+  /** Cost units that may start, such as "10/s" or "1/5m". */
+  rate: string;
+  cost: number;
+  priority: "urgent" | "high" | "normal" | "bulk";
+  delay: Duration;
+  at: Time;
+  /** Tasks with the same value are duplicates. */
+  dedup: string;
+  keep: "first" | "latest" | "once_more";
+  dedupWindow: Duration;
+  /** The tree with which the task is cancelled. */
+  root: string;
+  attributes: Attributes;
+  /** The subject whose latest version the data follows. */
+  schema: string;
+}>;
+
+const CONVERSIONS: Record<string, [attribute: string, convert: (value: never) => string | number]> = {
+  key: ["fairness-key", String],
+  weight: ["fairness-weight", String],
+  concurrency: ["concurrency", String],
+  rate: ["rate", (rate: unknown) => storedRate(String(rate))],
+  cost: ["compute-cost-units", String],
+  priority: ["priority", choice],
+  delay: ["deliver-at-ms", (delay: Duration) => Date.now() + millis(delay)],
+  at: ["deliver-at-ms", unixMs],
+  dedup: ["dedup-key", String],
+  keep: ["dedup-keep", choice],
+  dedupWindow: ["dedup-window-ms", millis],
+  root: ["root-msg-id", String],
+};
+const NAMES = [...Object.keys(CONVERSIONS), "attributes", "schema"];
+
+export function choice(value: unknown): string {
+  return String(value).trim().toLowerCase().replace(/[- ]/g, "_");
+}
+
+/** Throws for a misspelt option, which plain JavaScript would ignore. */
+export function checkNames(options: unknown, names: readonly string[]): void {
+  if (typeof options !== "object" || !options) throw new TypeError(`options are an object with ${names.join(", ")}`);
+  const unknown = Object.keys(options).find((name) => !names.includes(name));
+  if (unknown !== undefined) throw new TypeError(`\`${unknown}\` is not an option; there are ${names.join(", ")}`);
+}
+
+export function checkWhole(name: string, value: number, min: number, max: number): void {
+  if (!Number.isInteger(value) || value < min || value > max) {
+    throw new RangeError(`${name} is ${value}; it must be a whole number from ${min} to ${max}`);
+  }
+}
+
+/** Throws for anything but Unicode text, for which the broker would refuse a whole batch. */
+export function checkText(name: string, value: unknown): void {
+  if (typeof value !== "string" || /\p{Surrogate}/u.test(value))
+    throw new TypeError(`${name} must be well-formed text`);
+}
+
+export function attributesOf(options: Options): Attributes {
+  checkNames(options, NAMES);
+  const attributes = { ...options.attributes };
+  for (const [option, value] of Object.entries<unknown>(options)) {
+    const [name, convert] = CONVERSIONS[option] ?? [];
+    if (name && convert && value != null) attributes[PREFIX + name] = String(convert(value as never));
+  }
+  for (const [name, value] of Object.entries(attributes)) {
+    checkText("the name of an attribute", name);
+    checkText(`attribute \`${name}\``, value);
+  }
+  return attributes;
+}

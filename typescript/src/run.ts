@@ -1,0 +1,28 @@
+// Runs workers until the process gets a signal.
+
+import { Client } from "./client.js";
+import type { Duration } from "./duration.js";
+import { checkNames, type Optional } from "./options.js";
+import type { Workers } from "./working.js";
+
+const SIGNALS = ["SIGINT", "SIGTERM"];
+
+/** Runs workers until Ctrl-C or SIGTERM, and closes the client. A second signal ends the grace period. */
+export async function run(
+  workers: Workers,
+  options: Optional<{ client: Client; grace: Duration }> = {},
+): Promise<void> {
+  checkNames(options, ["client", "grace"]);
+  const client = options.client ?? new Client();
+  const working = client.prepareWorkers(workers, options.grace);
+  let received = 0;
+  const stop = () => void (received++ ? working.interrupt() : working.close());
+  for (const signal of SIGNALS) process.on(signal, stop);
+  try {
+    await working.start();
+    await working.ended;
+  } finally {
+    for (const signal of SIGNALS) process.off(signal, stop);
+    await client.close();
+  }
+}

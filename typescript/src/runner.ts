@@ -1,0 +1,155 @@
+// Runs one worker: calls its handler for each delivery, enforces the time limit, and settles the outcome.
+//
+// Invariant: every attempt whose lease is still held is settled exactly once.
+
+import { after } from "./async.js";
+import type { Backend } from "./backend.js";
+import type { Client } from "./client.js";
+import { toBase64 } from "./codec.js";
+import { Context } from "./context.js";
+import { millis } from "./duration.js";
+import { asError, type Parked, TimeoutError } from "./errors.js";
+import type { Lease } from "./lease.js";
+import { failureOf, reasonOf, REFUSALS, storedFailure, storedResult } from "./outcome.js";
+import { Puller, type Receiver } from "./puller.js";
+import { isRequest, type Outcome, reply, REPLY_AS_RESULT } from "./requests.js";
+import type { Logger } from "./transport.js";
+import type { Failure } from "./wire.js";
+import type { Worker } from "./worker.js";
+
+/** Handlers that may outlive their time limit without counting against the concurrency. */
+const OVERDUE_MAX = 32;
+/** A slot takes its next task while the last is being settled, up to this many leases. */
+const LEASES_PER_SLOT = 3;
+/** How long closing waits for aborted handlers to clean up. */
+const CLEANUP_MS = 1_000;
+
+export class Runner implements Receiver {
+  readonly #puller: Puller;
+  readonly #logger: Logger;
+  readonly #concurrency: number;
+  readonly #timeoutMs: number;
+  readonly #overdue = new Set<Context>();
+  #running = 0;
+  #isInterrupted = false;
+
+  constructor(
+    private readonly client: Client,
+    private readonly backend: Backend,
+    private readonly worker: Worker,
+    readonly fail: (error: Error) => void,
+  ) {
+    const { concurrency = 1, subscription = "workers", retries, backoff, timeout, lease } = worker.options;
+    const [backoff_ms, lease_ms, timeoutMs] = [backoff, lease, timeout].map((given) =>
+      given === undefined ? undefined : millis(given),
+    );
+    this.#logger = backend.transport.logger;
+    this.#concurrency = concurrency;
+    this.#timeoutMs = timeoutMs ?? Infinity;
+    const source = { topic: worker.topic, subscription, retries, backoff_ms, lease_ms };
+    this.#puller = new Puller(backend.transport, backend.settler, source, this);
+  }
+
+  start(): Promise<void> {
+    return this.#puller.start();
+  }
+
+  /** Starts no more tasks, waits up to `graceMs` for the running ones, and returns the rest to the queue. */
+  async close(graceMs: number): Promise<void> {
+    const { changed, leases } = this.#puller;
+    this.#puller.stop();
+    await changed.until(() => !leases.size || this.#isInterrupted, graceMs);
+    await this.#puller.close();
+    await changed.until(() => !this.#running, CLEANUP_MS);
+  }
+
+  /** Ends the grace period. */
+  interrupt(): void {
+    this.#isInterrupted = true;
+    this.#puller.changed.notify();
+  }
+
+  capacity(): number {
+    const free = this.#concurrency - this.#running + Math.min(OVERDUE_MAX, this.#overdue.size);
+    return Math.min(free, LEASES_PER_SLOT * this.#concurrency - this.#puller.leases.size);
+  }
+
+  deliver(lease: Lease): void {
+    void this.#run(new Context(this.client, lease), lease);
+  }
+
+  async #run(ctx: Context, lease: Lease): Promise<void> {
+    this.#running++;
+    lease.onLost = (error) => {
+      this.#logger.warn(error.message);
+      ctx.abort(error);
+    };
+    const cancelTimer = after(this.#timeoutMs, () => this.#timeOut(ctx, lease));
+    let outcome: Outcome;
+    try {
+      outcome = { value: await this.worker(ctx) };
+    } catch (error) {
+      outcome = { failure: failureOf(error) };
+    }
+    cancelTimer();
+    if (!ctx.cancelled) void this.#settle(lease, outcome, ctx.parked);
+    this.#running--;
+    this.#overdue.delete(ctx);
+    this.#puller.changed.notify();
+  }
+
+  #timeOut(ctx: Context, lease: Lease): void {
+    if (!ctx.cancelled) {
+      const error = new TimeoutError(`the handler exceeded its time limit of ${this.#timeoutMs / 1000} s`);
+      ctx.abort(error);
+      void this.#settle(lease, { failure: { ...failureOf(error), traceback: "" } });
+    }
+    if (this.#overdue.add(ctx).size > OVERDUE_MAX) {
+      this.#logger.error(`task ${ctx.id} keeps its slot, because ${OVERDUE_MAX} timed-out handlers are still running`);
+    }
+    this.#puller.changed.notify();
+  }
+
+  async #settle(lease: Lease, outcome: Outcome, parked?: Parked): Promise<void> {
+    lease.onLost = undefined;
+    try {
+      if (!(await (parked ? this.#park(lease, parked) : this.#complete(lease, outcome)))) {
+        this.#logger.warn(
+          `the lease of task ${lease.message.id} ended before its outcome was confirmed; it may run again`,
+        );
+      }
+    } catch (error) {
+      this.#logger.error(`cannot settle task ${lease.message.id}: ${asError(error).message}`);
+      lease.end();
+    }
+  }
+
+  #park(lease: Lease, { reason, timeoutMs, defaultAnswer }: Parked): Promise<boolean> {
+    return lease
+      .finish("park", { reason, timeout_ms: timeoutMs, default_answer: toBase64(defaultAnswer) })
+      .catch((error: unknown) => this.#complete(lease, { failure: failureOf(error) }));
+  }
+
+  async #complete(lease: Lease, outcome: Outcome): Promise<boolean> {
+    const { id, attributes } = lease.message;
+    const { value, failure } = outcome;
+    if (failure) this.#logFailure(lease, failure);
+    // A failed request is acknowledged too, because its caller decides about a retry.
+    if (isRequest(attributes)) await reply(this.backend, lease.message, outcome);
+    else if (failure) return lease.finish("nack", { reason: reasonOf(failure), error: failure });
+    const isStored = (this.worker.options.storeResult ?? true) || REPLY_AS_RESULT in attributes;
+    if (!isStored || (!failure && value == null)) return lease.finish("ack", {});
+    const result = failure ? storedFailure(failure) : storedResult(value);
+    if (REFUSALS.has(result.content_type)) this.#logger.warn(`task ${id} is done, but ${JSON.stringify(result.text)}`);
+    return lease.finish("ack", { result });
+  }
+
+  #logFailure({ message: { id, attempt } }: Lease, failure: Failure): void {
+    const suffix = failure.permanent ? ", and will not be retried" : "";
+    // The message may quote a task's data, so it is escaped.
+    const frames = failure.traceback.match(/\n {4}at \P{Cc}*/gu)?.join("") ?? "";
+    this.#logger.error(
+      `task ${id} failed at attempt ${attempt}${suffix}: ${JSON.stringify(reasonOf(failure))}${frames}`,
+    );
+  }
+}

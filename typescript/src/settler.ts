@@ -1,0 +1,89 @@
+// Sends the settlements of one turn of the event loop together, and retries them through outages.
+
+import { backoffMs, Deferred, nextTurn, sleep } from "./async.js";
+import { groupBy, jsonArray, takeBatch } from "./batch.js";
+import { Refused, Unavailable } from "./errors.js";
+import { parseTaskId } from "./names.js";
+import type { Transport } from "./transport.js";
+import type { Actions, Leased } from "./wire.js";
+
+const FIRST_RESPONSE_MS_MAX = 5_000;
+
+export interface Settled {
+  isStale: boolean;
+  /** The duration that an extension was granted. */
+  leaseMs?: number | undefined;
+}
+
+interface Holder {
+  message: Leased;
+  hasEnded: boolean;
+}
+
+interface Entry {
+  holder: Holder;
+  action: keyof Actions;
+  json: string;
+  settled: Deferred<Settled>;
+}
+
+export class Settler {
+  readonly #waiting: Entry[] = [];
+
+  constructor(private readonly transport: Transport) {}
+
+  /** Sends a settlement until it is confirmed or its lease has ended. A lease may have only one under way. */
+  send<A extends keyof Actions>(holder: Holder, action: A, fields: Actions[A]): Promise<Settled> {
+    const settled = new Deferred<Settled>();
+    const json = JSON.stringify({ receipt: holder.message.receipt, ...fields });
+    if (this.#waiting.push({ holder, action, json, settled }) === 1) void this.#flush();
+    return settled.promise;
+  }
+
+  async #flush(): Promise<void> {
+    await nextTurn();
+    while (this.#waiting.length) void this.#deliver(takeBatch(this.#waiting), 0);
+  }
+
+  async #deliver(entries: Entry[], failures: number): Promise<void> {
+    for (const { holder, settled } of entries) if (holder.hasEnded) settled.resolve({ isStale: true });
+    const batch = entries.filter(({ settled }) => !settled.isDone);
+    try {
+      if (batch.length) await this.#post(batch, responseMs(batch, failures));
+    } catch (error) {
+      if (error instanceof Unavailable) {
+        await sleep(backoffMs(failures), this.transport.closed);
+        // An unavailable partition must not hold up the others.
+        const groups = groupBy(batch, ({ holder }) => parseTaskId(holder.message.id).partition);
+        for (const group of groups.values()) void this.#deliver(group, failures + 1);
+      } else if (error instanceof Refused && batch.length > 1) {
+        // One bad settlement fails the whole request.
+        await this.#deliver(batch.splice(0, batch.length >> 1), failures);
+        await this.#deliver(batch, failures);
+      } else for (const { settled } of batch) settled.reject(error);
+    }
+  }
+
+  async #post(batch: Entry[], timeoutMs: number): Promise<void> {
+    const lists = [...groupBy(batch, ({ action }) => action)].map(
+      ([action, items]) => `"${action}":${jsonArray(items)}`,
+    );
+    const answer = await this.transport.once<{ stale: string[]; extended?: { receipt: string; lease_ms: number }[] }>(
+      "/v1/settle",
+      `{${lists.join()}}`,
+      { timeoutMs },
+    );
+    const stale = new Set(answer.stale);
+    const granted = new Map(answer.extended?.map(({ receipt, lease_ms }) => [receipt, lease_ms]));
+    for (const { holder, settled } of batch) {
+      const { receipt } = holder.message;
+      settled.resolve({ isStale: stale.has(receipt), leaseMs: granted.get(receipt) });
+    }
+  }
+}
+
+/** Returns a request's timeout. The first leaves time to retry within every lease, if a broker or a partition stalls. */
+function responseMs(batch: Entry[], failures: number): number {
+  const first = Math.min(FIRST_RESPONSE_MS_MAX, ...batch.map(({ holder }) => Math.ceil(holder.message.lease_ms / 4)));
+  return first * Math.min(4, 1 + failures);
+}

@@ -1,0 +1,97 @@
+// The state, history and result of a task, as the broker reports them.
+
+import { bytesOf, decode } from "./codec.js";
+import { ResultExpired, type TaskError, TaskFailed } from "./errors.js";
+import { reasonOf, REFUSALS, REQUEST_FAILED } from "./outcome.js";
+import type { Content, Task } from "./wire.js";
+
+const UNFINISHED = ["running", "parked", "retrying", "waiting", "delayed"] as const;
+
+export type TaskState =
+  (typeof UNFINISHED)[number] | "blocked" | "dead_lettered" | "dropped" | "cancelled" | "duplicate" | "done";
+
+/** A delivery that has ended. */
+export interface Attempt {
+  number: number;
+  worker: string;
+  started: Date | undefined;
+  ended: Date | undefined;
+  error: TaskError | undefined;
+}
+
+/** The state of a task in one subscription. Only `Client.get` fills `result` and `history`. */
+export interface TaskInfo {
+  id: string;
+  subscription: string;
+  state: TaskState;
+  detail: string;
+  worker: string;
+  attempts: number;
+  status: string;
+  root: string;
+  parent: string;
+  error: TaskError | undefined;
+  result: unknown;
+  history: Attempt[];
+}
+
+export function hasEnded(task: Task): boolean {
+  return !UNFINISHED.some((state) => state === task.state);
+}
+
+export function infoOf(task: Task): TaskInfo {
+  const { id, subscription, detail, worker, attempts, status, root, parent } = task;
+  const stored = storedError(task);
+  const time = (unixMs: number) => (unixMs ? new Date(unixMs) : undefined);
+  return {
+    id,
+    subscription,
+    state: task.state as TaskState,
+    detail,
+    worker,
+    attempts,
+    status,
+    root,
+    parent,
+    error: stored ?? task.error,
+    result: task.result && !stored ? valueOrBytes(task.result) : null,
+    history: task.history.map((past) => ({
+      ...past,
+      started: time(past.started),
+      ended: time(past.ended),
+      error: past.error,
+    })),
+  };
+}
+
+/** Returns the result of a task that has ended, or throws why it has none. */
+export function resultOf(task: Task): unknown {
+  const { id, state, detail, result } = task;
+  if (state !== "done") {
+    const error = task.error ?? { type: "", message: detail, traceback: "" };
+    const reason = state === "cancelled" || state === "duplicate" ? detail : reasonOf(error);
+    throw new TaskFailed(`task ${id} ended as ${state}${reason && `: ${reason}`}`, id, state, error);
+  }
+  if (task.is_expired)
+    throw new ResultExpired(`the result of task ${id} is no longer kept; raise the queue's \`keep_finished\``);
+  if (!result) return null;
+  const error = storedError(task);
+  if (!error) return decode(result, result.content_type);
+  const reason = REFUSALS.has(result.content_type) ? error.message : `the request failed: ${reasonOf(error)}`;
+  throw new TaskFailed(`task ${id} is done, but ${reason}`, id, state, error);
+}
+
+/** Returns the error that a worker stored in place of a result. */
+export function storedError({ result }: Task): TaskError | undefined {
+  if (result?.content_type === REQUEST_FAILED) return (valueOrBytes(result) as { error?: TaskError } | null)?.error;
+  const type = result && REFUSALS.get(result.content_type);
+  return type ? { type, message: result.text ?? "", traceback: "" } : undefined;
+}
+
+function valueOrBytes(result: Content): unknown {
+  try {
+    return decode(result, result.content_type);
+  } catch {
+    return bytesOf(result);
+  }
+}

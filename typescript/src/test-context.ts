@@ -1,0 +1,77 @@
+// A context for calling a handler in a unit test, without a broker.
+
+import type { Client } from "./client.js";
+import { convert, decode, encode, encodeLabelled, toBase64 } from "./codec.js";
+import { bounded, Context } from "./context.js";
+import { LeaseLost, NoResponder } from "./errors.js";
+import { topicName } from "./names.js";
+import { type Attributes, attributesOf, checkNames, type Optional, type Options } from "./options.js";
+import type { RequestOptions } from "./requests.js";
+
+/** A task that the handler submitted or requested. */
+export interface Submitted {
+  topic: string;
+  data: unknown;
+  options: Options;
+}
+
+export type TestContextOptions = Optional<{
+  id: string;
+  attempt: number;
+  attributes: Attributes;
+  checkpoint: unknown;
+  answer: unknown;
+  cancelled: boolean;
+  /** The result of `ctx.request`, or its error, by topic. */
+  replies: Record<string, unknown>;
+  /** Becomes `ctx.client`. */
+  client: Partial<Client>;
+}>;
+
+/** Encodes and decodes `data` as a delivery would, and records the handler's calls in `statuses` and `submitted`. */
+export class TestContext<T = unknown> extends Context<T> {
+  readonly statuses: string[] = [];
+  readonly submitted: Submitted[] = [];
+  readonly #replies: Map<string, unknown>;
+
+  constructor(data?: T, options: TestContextOptions = {}) {
+    checkNames(options, ["id", "attempt", "attributes", "checkpoint", "answer", "cancelled", "replies", "client"]);
+    const { id = "/default/test@0", attempt = 1, checkpoint, answer, replies = {} } = options;
+    const attributes = { ...options.attributes };
+    super(options.client as Client, {
+      message: {
+        id,
+        attempt,
+        attributes,
+        publish_time: Date.now(),
+        ...encodeLabelled(data, attributes),
+        ...(checkpoint !== undefined && { checkpoint: toBase64(bounded(checkpoint)) }),
+        ...(answer !== undefined && { answer: toBase64(bounded(answer)) }),
+      },
+      report: ({ status }) => {
+        if (status !== undefined) this.statuses.push(status);
+        return Promise.resolve();
+      },
+    });
+    this.#replies = new Map(Object.entries(replies).map(([topic, reply]) => [topicName(topic), reply]));
+    if (options.cancelled) this.abort(new LeaseLost(`task ${id} was cancelled`));
+  }
+
+  override async submit(topic: string, data?: unknown, options: Options = {}): Promise<string> {
+    encodeLabelled(data, attributesOf(options));
+    return Promise.resolve(`${topicName(topic)}@${this.submitted.push({ topic, data, options }) - 1}`);
+  }
+
+  override async request<R = unknown>(topic: string, data?: unknown, given: RequestOptions<R> = {}): Promise<R> {
+    const { resultType, signal = this.signal, ...options } = given;
+    delete options.timeout;
+    signal.throwIfAborted();
+    await this.submit(topic, data, options);
+    if (!this.#replies.has(topicName(topic)))
+      throw new NoResponder(`the test context has no entry for "${topic}" in \`replies\``);
+    const reply = this.#replies.get(topicName(topic));
+    if (reply instanceof Error) throw reply;
+    const content = encode(reply);
+    return convert(decode(content, content.content_type), resultType);
+  }
+}

@@ -1,0 +1,166 @@
+// Sends HTTP requests to any of the brokers, classifies their failures, and retries the transient ones.
+
+import { after, backoffMs, Deferred, onAbort, sleep, unlessAborted } from "./async.js";
+import { asError, DanubeError, Refused, TimeoutError, Unavailable } from "./errors.js";
+import type { Optional } from "./options.js";
+import type { Fault } from "./wire.js";
+
+/** How long a broker may take to respond, beyond the wait that the request asks for. */
+export const RESPONSE_MS = 20_000;
+const TRANSIENT = ["retry", "exhausted", "internal"];
+
+/** `console` is one. */
+export type Logger = Record<"info" | "warn" | "error", (message: string) => void>;
+export type Token = string | (() => string | Promise<string>);
+export type Limits = Optional<{ timeoutMs: number; signal: AbortSignal }>;
+
+export interface Settings {
+  urls: string[];
+  token: Token | undefined;
+  timeoutMs: number;
+  fetch: typeof fetch | undefined;
+  logger: Logger;
+}
+
+export function errorOf({ kind, message }: Fault): DanubeError {
+  return TRANSIENT.includes(kind) ? new Unavailable(message) : new Refused(message, kind);
+}
+
+/** Completes an address. With a token, the default scheme is HTTPS. */
+export function baseUrl(address: string, hasToken: boolean): string {
+  const text = address.includes("://") ? address : `${hasToken ? "https" : "http"}://${address.trim()}`;
+  const url = URL.canParse(text) ? new URL(text) : undefined;
+  if (!url || !/^https?:$/.test(url.protocol) || url.username || url.password || url.search) {
+    throw new TypeError("the broker's address must be like http://127.0.0.1:8080, without credentials or a query");
+  }
+  return url.origin + url.pathname.replace(/\/$/, "");
+}
+
+export class Transport {
+  readonly logger: Logger;
+  readonly timeoutMs: number;
+  /** The last transient failure, which a timeout reports as its cause. */
+  lastFailure: Error | undefined;
+  readonly #settings: Settings;
+  readonly #closing = new AbortController();
+  readonly closed: AbortSignal = this.#closing.signal;
+  #broker = 0;
+
+  constructor(settings: Settings) {
+    this.#settings = settings;
+    this.logger = settings.logger;
+    this.timeoutMs = settings.timeoutMs;
+  }
+
+  close(): void {
+    this.#closing.abort(new DanubeError("the client was closed"));
+  }
+
+  /** Returns a promise that is rejected at its limits, or when the client is closed. */
+  defer<T>(doing: string, { timeoutMs = this.timeoutMs, signal }: Limits = {}): Deferred<T> {
+    const before = this.lastFailure;
+    const timedOut = () => {
+      const why = this.lastFailure && this.lastFailure !== before ? `; ${this.lastFailure.message}` : "";
+      return new TimeoutError(`${doing} has not ended after ${timeoutMs / 1000} s, and may still take effect${why}`);
+    };
+    return new Deferred<T>().limit(timeoutMs, timedOut, signal, this.closed);
+  }
+
+  /** Runs `work` within `limits`. Its signal is aborted when the returned promise is settled. */
+  within<T>(doing: string, limits: Limits, work: (signal: AbortSignal) => Promise<T>): Promise<T> {
+    const done = this.defer<T>(doing, limits);
+    const ended = new AbortController();
+    done.onEnd(() => ended.abort());
+    work(ended.signal).then(
+      (value) => done.resolve(value),
+      (error: unknown) => done.reject(error),
+    );
+    return done.promise;
+  }
+
+  /** Posts `body`, or else gets `path`, and retries transient failures. */
+  call<T>(path: string, body?: object, limits: Limits = {}): Promise<T> {
+    return this.within(path, limits, async (signal) => {
+      for (let failures = 0; ; failures++) {
+        try {
+          return await this.once<T>(path, body && JSON.stringify(body), { signal });
+        } catch (error) {
+          if (!(error instanceof Unavailable)) throw error;
+          await sleep(backoffMs(failures), signal);
+        }
+      }
+    });
+  }
+
+  /** Sends one request. Throws `Unavailable` if it may be retried. */
+  once<T>(path: string, body: string | undefined, limits: Limits = {}): Promise<T> {
+    return this.exchange(path, body, limits, (response) => response.json() as Promise<T>);
+  }
+
+  /** Sends one request, and has `read` take a successful response. The limits end when `read` returns. */
+  async exchange<T>(
+    path: string,
+    body: string | undefined,
+    { timeoutMs = RESPONSE_MS, signal }: Limits,
+    read: (response: Response) => T | Promise<T>,
+  ): Promise<T> {
+    const { urls, fetch: send = fetch } = this.#settings;
+    const broker = this.#broker;
+    const url = urls[broker % urls.length] ?? "";
+    const request = new AbortController();
+    const abort = (reason: Error) => request.abort(reason);
+    const cleanups = [
+      onAbort(signal, abort),
+      onAbort(this.closed, abort),
+      after(timeoutMs, () => abort(new Error(`no response within ${timeoutMs / 1000} s`))),
+    ];
+    try {
+      request.signal.throwIfAborted();
+      const headers = await this.#headers(body !== undefined, request.signal);
+      const method = body === undefined ? "GET" : "POST";
+      const response = await send(url + path, {
+        method,
+        headers,
+        body: body ?? null,
+        redirect: "manual",
+        signal: request.signal,
+      });
+      if (!response.ok) throw await failureOf(url, response);
+      return await read(response);
+    } catch (thrown) {
+      signal?.throwIfAborted();
+      this.closed.throwIfAborted();
+      if (thrown instanceof Refused) throw thrown;
+      if (this.#broker === broker) this.#broker++;
+      const cause = asError(asError(thrown).cause ?? thrown);
+      const hint = /HTTP\/1/.test(cause.message) ? "; is this the broker's HTTP address?" : "";
+      this.lastFailure = new Unavailable(`broker at ${url}: ${cause.message || "cannot connect"}${hint}`, { cause });
+      throw this.lastFailure;
+    } finally {
+      for (const cleanup of cleanups) cleanup();
+    }
+  }
+
+  async #headers(hasBody: boolean, signal: AbortSignal): Promise<Record<string, string>> {
+    const headers: Record<string, string> = hasBody ? { "content-type": "application/json" } : {};
+    let { token } = this.#settings;
+    try {
+      token = (typeof token === "function" ? await unlessAborted(token(), signal) : token)?.trim();
+    } catch (cause) {
+      throw new Unavailable(`the token function failed: ${asError(cause).message}`);
+    }
+    if (!token) return headers;
+    // The error of `fetch` would quote the token.
+    if (/[^!-~]/.test(token)) throw new Refused("the token has spaces or unprintable characters", "unauthenticated");
+    return { ...headers, authorization: `Bearer ${token}` };
+  }
+}
+
+async function failureOf(url: string, response: Response): Promise<DanubeError> {
+  const answer = (await response.json().catch(() => null)) as { error?: Fault } | null;
+  if (answer?.error?.kind) return errorOf(answer.error);
+  // A proxy has responded, or a broker that is starting.
+  const { status } = response;
+  if (status >= 500 || status === 408 || status === 429) return new Unavailable(`HTTP status ${status}`);
+  return new Refused(`${url} responded with status ${status}; check that it is the broker's HTTP address and scheme`);
+}

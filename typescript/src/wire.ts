@@ -1,0 +1,70 @@
+// The JSON of the HTTP API, as far as this package uses it.
+
+import type { TaskError } from "./errors.js";
+import type { Attributes } from "./options.js";
+
+export interface Body {
+  text?: string;
+  base64?: string;
+}
+
+export interface Content extends Body {
+  content_type: string;
+}
+
+export interface Fault {
+  kind: string;
+  message: string;
+}
+
+export interface NewMessage extends Body {
+  key?: string | undefined;
+  attributes: Attributes;
+}
+
+export interface Stored extends NewMessage {
+  id: string;
+  publish_time: number;
+  checkpoint?: string;
+  answer?: string;
+}
+
+export interface Leased extends Stored {
+  receipt: string;
+  attempt: number;
+  lease_ms: number;
+}
+
+export interface Failure extends TaskError {
+  permanent: boolean;
+}
+
+/** The fields of each kind of settlement, without the receipt. */
+export interface Actions {
+  ack: { result?: Content | undefined };
+  nack: { reason: string; delay_ms?: number; error?: Failure };
+  extend: { lease_ms: number; status?: string | undefined; checkpoint?: string | undefined };
+  park: { reason: string; timeout_ms: number; default_answer: string };
+}
+
+export interface Task {
+  id: string;
+  subscription: string;
+  state: string;
+  detail: string;
+  worker: string;
+  attempts: number;
+  status: string;
+  root: string;
+  parent: string;
+  error?: TaskError;
+  result?: Content;
+  history: { number: number; worker: string; started: number; ended: number; error?: TaskError }[];
+  is_expired: boolean;
+}
+
+export interface TaskList {
+  tasks: Task[];
+  topics: string[];
+  gaps: string[];
+}

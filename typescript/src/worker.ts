@@ -1,0 +1,86 @@
+// The definition of a worker: a handler, its queue and its options.
+
+import { checkDataType, type DataType } from "./codec.js";
+import type { Context } from "./context.js";
+import { type Duration, millis } from "./duration.js";
+import { topicName } from "./names.js";
+import { checkNames, checkWhole, type Optional } from "./options.js";
+
+/** The broker's limit on the leases of a subscription. */
+export const LEASES_MAX = 10_000;
+
+export type WorkerOptions<T = unknown> = Optional<{
+  /** Tasks that run at a time in this process. The default is 1. */
+  concurrency: number;
+  /** Workers with the same subscription share the tasks. The default is "workers". */
+  subscription: string;
+  /** Redeliveries after the first attempt. An operator's failure policy overrides this and `backoff`. */
+  retries: number;
+  /** The delay before the first redelivery, which then doubles. */
+  backoff: Duration;
+  /** The time limit of one attempt. */
+  timeout: Duration;
+  /** How long a task stays with this worker without a renewal. The default is the subscription's ack timeout. */
+  lease: Duration;
+  storeResult: boolean;
+  /** Checks the data before the handler runs. A mismatch fails the task without a retry. */
+  dataType: DataType<T>;
+}>;
+
+/** Calling a worker with a context calls its handler. */
+export interface Worker<R = unknown> {
+  (ctx: Context): Promise<R>;
+  readonly topic: string;
+  readonly options: Readonly<WorkerOptions>;
+}
+
+type Handler<T, R> = (ctx: Context<T>) => R | Promise<R>;
+
+/**
+ * Makes a function the worker of a topic or a pattern. Its return value is the task's result. An exception fails the
+ * attempt; for a request it is the reply instead.
+ */
+export function worker<T = unknown, R = unknown>(topic: string, handler: Handler<T, R>): Worker<R>;
+export function worker<T = unknown, R = unknown>(
+  topic: string,
+  options: WorkerOptions<T>,
+  handler: Handler<T, R>,
+): Worker<R>;
+export function worker<T, R>(topic: string, ...rest: [Handler<T, R>] | [WorkerOptions<T>, Handler<T, R>]): Worker<R> {
+  const [options, handler]: [WorkerOptions<T>, Handler<T, R>] = rest.length === 1 ? [{}, rest[0]] : rest;
+  if (typeof handler !== "function" || handler.constructor.name.includes("Generator")) {
+    throw new TypeError("a handler is a function without `yield`: write worker(topic, options, (ctx) => ...)");
+  }
+  checkOptions(options);
+  const call = async (ctx: Context) => {
+    if (options.dataType) ctx.decodeAs(options.dataType);
+    return handler(ctx as Context<T>);
+  };
+  return Object.assign(call, { topic: topicName(topic), options: { ...options } });
+}
+
+export function isWorker(value: unknown): value is Worker {
+  return typeof value === "function" && "topic" in value && "options" in value;
+}
+
+function checkOptions(options: WorkerOptions): void {
+  checkNames(options, [
+    "concurrency",
+    "subscription",
+    "retries",
+    "backoff",
+    "timeout",
+    "lease",
+    "storeResult",
+    "dataType",
+  ]);
+  checkWhole("concurrency", options.concurrency ?? 1, 1, LEASES_MAX);
+  checkWhole("retries", options.retries ?? 0, 0, 2 ** 32 - 1);
+  checkDataType(options.dataType);
+  for (const name of ["backoff", "timeout", "lease"] as const) {
+    const duration = options[name];
+    if (duration !== undefined && !millis(duration) && (name !== "backoff" || Number(duration) < 0)) {
+      throw new RangeError(`${name} is ${duration}; give a positive duration, or leave it out`);
+    }
+  }
+}

@@ -1,0 +1,73 @@
+// A group of workers that start and stop together.
+
+import { Deferred } from "./async.js";
+import type { Backend } from "./backend.js";
+import type { Client } from "./client.js";
+import { type Duration, millis } from "./duration.js";
+import { Runner } from "./runner.js";
+import { isWorker, type Worker } from "./worker.js";
+
+export type Workers = Worker | readonly Worker[];
+
+export class Working implements AsyncDisposable {
+  readonly #ended = new Deferred<undefined>();
+  /** Resolves when the workers have stopped. Rejects if the broker has refused one of them, which stops all. */
+  readonly ended: Promise<void> = this.#ended.promise;
+  readonly #backend: Backend;
+  readonly #workers: Worker[];
+  readonly #runners: Runner[];
+  readonly #graceMs: number;
+  #closing: Promise<void> | undefined;
+  #error: Error | undefined;
+
+  /** @internal */
+  constructor(client: Client, backend: Backend, workers: Workers, grace: Duration = 10) {
+    this.#workers = [workers].flat();
+    if (!this.#workers.length || !this.#workers.every(isWorker))
+      throw new TypeError("pass a result of `worker()`, or an array of them");
+    this.#backend = backend;
+    this.#graceMs = millis(grace);
+    this.#runners = this.#workers.map(
+      (worker) => new Runner(client, backend, worker, (error) => this.#fail(worker, error)),
+    );
+    // The error is logged, so the application need not await `ended`.
+    this.ended.catch(() => undefined);
+    backend.consumers.add(this);
+  }
+
+  /** @internal */
+  async start(): Promise<void> {
+    await Promise.all(this.#runners.map((runner) => runner.start()));
+    if (this.#closing) return this.ended;
+    for (const { topic, options } of this.#workers) {
+      this.#backend.transport.logger.info(`worker started on ${topic}, concurrency ${options.concurrency ?? 1}`);
+    }
+  }
+
+  /** Starts no more tasks. Those that outlast the grace period return to the queue without using an attempt. */
+  close(): Promise<void> {
+    if (!this.#closing)
+      this.#backend.transport.logger.info(`shutting down: running tasks have ${this.#graceMs / 1000} s to finish`);
+    return (this.#closing ??= Promise.all(this.#runners.map((runner) => runner.close(this.#graceMs))).then(() => {
+      this.#backend.consumers.delete(this);
+      if (this.#error) this.#ended.reject(this.#error);
+      else this.#ended.resolve(undefined);
+    }));
+  }
+
+  /** Closes without a grace period, or ends the one that has begun. */
+  interrupt(): Promise<void> {
+    for (const runner of this.#runners) runner.interrupt();
+    return this.close();
+  }
+
+  [Symbol.asyncDispose](): Promise<void> {
+    return this.close();
+  }
+
+  #fail(worker: Worker, error: Error): void {
+    this.#backend.transport.logger.error(`the worker on ${worker.topic} has ended: ${error.message}`);
+    this.#error ??= error;
+    void this.close();
+  }
+}

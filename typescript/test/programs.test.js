@@ -1,0 +1,85 @@
+// Whole programs: the code of the guide and the README, and the `danube-tasks` command.
+
+import assert from "node:assert/strict";
+import { readFileSync, writeFileSync } from "node:fs";
+import { join } from "node:path";
+import { test } from "node:test";
+import { localBroker } from "danube-tasks/testing";
+import { CLI, connect, launch, puppet, sharedBroker } from "./support.js";
+
+const broker = await sharedBroker();
+const source = (path) => join(process.env.PACKAGE_SOURCE, path);
+
+writeFileSync(
+  "hang.cjs",
+  `const { worker } = require("danube-tasks");
+  module.exports = { hang: worker("hang", () => new Promise(() => console.log("hanging"))) };`,
+);
+
+test("the examples in the docs compile strictly and print what they show", async (t) => {
+  const pages = ["README.md", "../docs/clients/typescript.md"]
+    .map((page) => readFileSync(source(page), "utf8"))
+    .join("");
+  const blocks = pages.matchAll(/^```ts(?: file=(\w+)\.ts)?\n(.*?)^```\n(?:\n```text\n(.*?)^```)?/gms);
+  const examples = [...blocks].map(([, module, code, output], index) => ({
+    name: module ?? `example${index}`,
+    module,
+    code,
+    output,
+  }));
+  assert.equal(examples.length, pages.split("```ts").length - 1);
+  for (const { name, code } of examples)
+    writeFileSync(`${name}.ts`, code.replaceAll("http://127.0.0.1:8080", broker.url));
+  const flags =
+    "--strict --module nodenext --target es2022 --rewriteRelativeImportExtensions --skipDefaultLibCheck".split(" ");
+  const tsc = launch(t, [
+    source("node_modules/typescript/bin/tsc"),
+    ...flags,
+    ...examples.map(({ name }) => `${name}.ts`),
+  ]);
+  assert.deepEqual(await tsc.ended, { code: 0, output: "" });
+  for (const { name, module, output } of examples) {
+    const file = `${name}.${process.features.typescript ? "ts" : "js"}`;
+    if (module) await launch(t, [CLI, "worker", file, "--url", broker.url]).prints("worker started");
+    else assert.deepEqual(await launch(t, [file]).ended, { code: 0, output });
+  }
+});
+
+test("a second signal ends the grace period, and the task returns to its queue", async (t) => {
+  const client = connect(t, broker);
+  await client.submit("hang");
+  const command = launch(t, [CLI, "worker", "hang.cjs:hang", "-c", "3", "--grace", "1h", "--url", broker.url]);
+  await command.prints("concurrency 3");
+  await command.prints("hanging");
+  command.child.kill("SIGTERM");
+  await command.prints("shutting down");
+  command.child.kill("SIGINT");
+  assert.equal((await command.ended).code, 0);
+  assert.equal((await (await puppet(client, "hang")).next()).attempt, 1);
+});
+
+test("the command reports a usage error in one line", async (t) => {
+  for (const args of [
+    [],
+    ["missing.js"],
+    ["hang.cjs:other"],
+    ["hang.cjs", "-c", "0"],
+    ["hang.cjs", "--grace", "soon"],
+  ]) {
+    const { code, output } = await launch(t, [CLI, "worker", ...args, "--url", broker.url]).ended;
+    assert.match(`${code} ${output}`, /^2 error: .*\n$/);
+  }
+});
+
+test("a secured broker takes a worker with a token, and refuses one without", async (t) => {
+  const secured = await localBroker("--auth-mode", "auto-tls");
+  t.after(() => secured.close());
+  const env = { NODE_EXTRA_CA_CERTS: join(secured.dataDir, "tls/ca.pem"), DANUBE_TOKEN: "" };
+  const args = [CLI, "worker", "hang.cjs", "--url", secured.url];
+  await launch(t, [...args, "--token-file", join(secured.dataDir, "tls/bootstrap_admin.token")], { env }).prints(
+    "worker started",
+  );
+  const { code, output } = await launch(t, args, { env }).ended;
+  assert.equal(code, 1);
+  assert.match(output, /^error: .*token/m);
+});

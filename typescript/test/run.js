@@ -1,0 +1,30 @@
+// Installs the built package from `npm pack` into an empty project, and runs the tests there. Arguments select files.
+// DANUBE_BIN names the broker, and PYTHON an interpreter that can import `danube_tasks`.
+
+import { execFileSync, spawnSync } from "node:child_process";
+import { cpSync, mkdtempSync, readdirSync, rmSync, writeFileSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { dirname, join } from "node:path";
+
+const source = dirname(import.meta.dirname);
+const project = mkdtempSync(join(tmpdir(), "danube-tasks-"));
+const npm = (cwd, ...args) =>
+  execFileSync(
+    process.execPath,
+    [process.env.npm_execpath, ...args, "--offline", "--ignore-scripts", "--loglevel=error"],
+    { cwd, encoding: "utf8" },
+  );
+try {
+  writeFileSync(join(project, "package.json"), '{"private": true, "type": "module"}');
+  npm(project, "install", "--no-audit", `./${npm(source, "pack", "--pack-destination", project).trim()}`);
+  cpSync(import.meta.dirname, project, { recursive: true });
+  const files = process.argv[2]
+    ? process.argv.slice(2)
+    : readdirSync(project).filter((name) => name.endsWith(".test.js"));
+  const flags = ["--test", "--test-reporter=spec", "--test-concurrency=2", "--test-timeout=240000"];
+  const env = { ...process.env, PACKAGE_SOURCE: source };
+  process.exitCode =
+    spawnSync(process.execPath, [...flags, ...files], { cwd: project, env, stdio: "inherit" }).status ?? 1;
+} finally {
+  rmSync(project, { recursive: true });
+}
