@@ -4,6 +4,7 @@
 
 mod checks;
 mod fix;
+mod node;
 mod report;
 mod runner;
 mod step;

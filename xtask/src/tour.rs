@@ -51,9 +51,21 @@ pub fn parse_readme(readme: &str) -> Result<Vec<Block>> {
     parse_blocks(readme, marked)
 }
 
-/// Languages of code blocks that the docs may contain and that are never executed.
-const DISPLAY_ONLY: [&str; 11] =
-    ["text", "json", "yaml", "yml", "toml", "ini", "promql", "proto", "rust", "", "dockerfile"];
+/// Languages of code blocks that the docs may contain and that the `book` step does not run.
+const DISPLAY_ONLY: [&str; 12] = [
+    "text",
+    "json",
+    "yaml",
+    "yml",
+    "toml",
+    "ini",
+    "promql",
+    "proto",
+    "rust",
+    "ts",
+    "",
+    "dockerfile",
+];
 
 /// Returns the runnable code blocks of a documentation page, and their expected output.
 pub fn parse_page(page: &str) -> Result<Vec<Block>> {
