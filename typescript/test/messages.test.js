@@ -77,3 +77,12 @@ test("the broker checks data against an enforced JSON Schema", async (t) => {
   await assert.rejects(client.publish("orders", {}), Refused);
   assert.equal(await client.publish("orders", { id: 2 }), "/default/orders@1");
 });
+
+test("a pattern may have a wildcard at any level", async (t) => {
+  const client = connect(t, broker);
+  const id = await client.publish("/default/deep/down");
+  for (const [index, pattern] of ["/default/deep/**", "/default/*/down", "/*/deep/down"].entries()) {
+    const messages = await client.subscribe(pattern, `pattern${index}`);
+    assert.equal((await messages.receive({ timeout: 60 })).id, id);
+  }
+});
