@@ -13,13 +13,14 @@ use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 use tonic_prost_build::FileDescriptorSet;
 
-const PROTOS: [&str; 6] = [
+const PROTOS: [&str; 7] = [
     "danube/api.proto",
     "danube/schema.proto",
     "danube/admin.proto",
     "danube/control.proto",
     "danube/stream.proto",
     "danube/task.proto",
+    "danube/queue.proto",
 ];
 
 /// Messages of `danube.stream.v1` that are written by hand, in `src/proto/consume.rs`.
@@ -60,9 +61,10 @@ fn main() -> Result<(), Box<dyn Error>> {
         .out_dir(&out)
         .compile_fds_with_config(contract, config)?;
     // prost expects one module per part of a package's name, but `proto` has one per package.
-    let tasks = out.join("danube.task.v1.rs");
-    let generated = std::fs::read_to_string(&tasks)?;
-    std::fs::write(tasks, generated.replace("super::super::stream::v1::", "super::stream::"))?;
+    for file in ["danube.task.v1.rs", "danube.queue.v1.rs"].map(|name| out.join(name)) {
+        let generated = std::fs::read_to_string(&file)?;
+        std::fs::write(file, generated.replace("super::super::stream::v1::", "super::stream::"))?;
+    }
     compile_peer_protocol(&out.join("peer"))
 }
 

@@ -9,7 +9,9 @@
 pub mod admin;
 mod dispatch;
 pub mod http;
+pub mod queues;
 mod replication_report;
+mod retry_policy;
 pub mod rpc;
 pub mod schemas;
 mod services;

@@ -163,6 +163,9 @@ fn topic_scoped_id(topic: TopicId, parts: &[&str]) -> u64 {
 }
 
 impl ConsumerId {
+    /// The one consumer that all pulls of a subscription are. No derived id is as large.
+    pub const PULL: ConsumerId = ConsumerId(u64::MAX);
+
     /// Derives the stable id of `consumer` on `subscription` of `topic`.
     pub fn derive(topic: TopicId, subscription: &str, consumer: &str) -> ConsumerId {
         ConsumerId(topic_scoped_id(topic, &["consumer", subscription, consumer]))

@@ -16,7 +16,7 @@ pub mod topic;
 mod topics;
 
 pub use topics::{
-    DormantRegistration, Suspended, Topics, TopicsConfig, key_filters, owner_down,
+    DormantRegistration, IfMissing, Suspended, Topics, TopicsConfig, key_filters, owner_down,
     retry_if_not_found, schedules,
 };
 

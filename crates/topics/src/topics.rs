@@ -12,6 +12,7 @@ mod expiry;
 mod handover;
 mod history;
 mod idle;
+mod pull;
 pub mod schedules;
 mod table;
 #[cfg(test)]
@@ -49,6 +50,7 @@ use futures::FutureExt;
 use futures::future::{BoxFuture, lazy};
 pub use handover::Suspended;
 use parking_lot::Mutex;
+pub use pull::IfMissing;
 use schedules::Schedules;
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::{Arc, Weak};

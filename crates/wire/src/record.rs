@@ -14,6 +14,7 @@ use bytes::Bytes;
 use danube_core::task::attribute::PREFIX;
 use danube_core::{Offset, ProducerId, SubscriptionName, TopicName, WallMs};
 use prost::Message;
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use thiserror::Error;
@@ -225,6 +226,15 @@ impl Record {
         self.routing_key().unwrap_or_else(|| self.producer_name())
     }
 
+    /// Returns the [`key`](Self::key) of this record at `offset`. A message with neither a routing key
+    /// nor a producer has no order to keep, so it gets a key of its own.
+    pub fn key_at(&self, offset: Offset) -> Cow<'_, str> {
+        match self.key() {
+            "" if self.routing_key.is_none() => format!("@{offset}").into(),
+            key => key.into(),
+        }
+    }
+
     /// Returns the id of the payload's schema, if the producer set one.
     pub fn schema_id(&self) -> Option<u64> {
         self.schema_id
@@ -254,6 +264,19 @@ impl Record {
     /// `subscription_name`.
     pub fn body(&self) -> &[u8] {
         &self.bytes[self.body as usize..]
+    }
+
+    /// Decodes the record into a message of the native protocol, without copying its payload.
+    pub fn to_native(&self) -> crate::proto::stream::Message {
+        crate::proto::stream::Message {
+            payload: self.payload(),
+            publish_time: self.publish_time().0,
+            producer_name: self.producer_name().to_owned(),
+            attributes: self.attributes(),
+            schema_id: self.schema_id(),
+            schema_version: self.schema_version(),
+            routing_key: self.routing_key().map(str::to_owned),
+        }
     }
 
     /// Returns the whole record as it was passed to [`Record::parse`].

@@ -6,6 +6,7 @@ use danube_catalog::access::Access;
 use danube_catalog::access::Permission::{self, ManageTopic, Produce};
 use danube_catalog::security::Target;
 use danube_catalog::{Catalog, is_audit_topic};
+use danube_core::delivery::LeaseReceipt;
 use danube_core::name::{PrincipalName, RoleName};
 use danube_core::task::TaskId;
 use danube_core::{
@@ -14,7 +15,7 @@ use danube_core::{
 };
 use danube_wire::proto::danube::health_check_request::ClientType;
 use danube_wire::proto::{
-    control, danube, danube_admin as admin, danube_schema as schema, stream, task,
+    control, danube, danube_admin as admin, danube_schema as schema, queue, stream, task,
 };
 use std::fmt;
 
@@ -174,6 +175,15 @@ fn client_topic(view: &Catalog, id: u64, topic: Option<TopicId>) -> Result<AuthR
     Ok(AuthResource::ById { kind: "the topic of client", id, found: Box::new(found) })
 }
 
+fn receipt_topic(view: &Catalog, first: Option<&queue::Settlement>) -> Result<AuthResource, Fault> {
+    let Some(first) = first else { return Ok(AuthResource::Unknown) };
+    let id = first.receipt.parse::<LeaseReceipt>()?.topic;
+    let found = view
+        .topic_by_id(id)
+        .map_or(AuthResource::Unknown, |(name, _)| AuthResource::Topic(name.clone()));
+    Ok(AuthResource::ById { kind: "topic id", id: id.0.into(), found: Box::new(found) })
+}
+
 fn schema_by_id(view: &Catalog, id: u64) -> Result<AuthResource, Fault> {
     let entry = view.subject_by_id(SchemaId(id));
     // Only a caller with rights on all subjects learns that an id is unused.
@@ -288,6 +298,15 @@ resources! {
     });
     danube::ListSegmentDescriptorsRequest: |req, _| topic(&req.topic);
 
+    queue::PublishRequest: |req, _| topic(&req.topic);
+    queue::PullRequest: |req, _| {
+        if req.topic.contains('*') { Ok(AuthResource::Unknown) } else { topic(&req.topic) }
+    };
+    // The handler rejects receipts of other topics, and checks each further topic of a list.
+    queue::SettleRequest: |req, view| receipt_topic(view, req.settlements.first());
+    queue::FindReadyRequest: |req, _| topic(req.topics.first().map_or("", String::as_str));
+    queue::CountRequest: |req, _| topic(&req.topic);
+    queue::ReadRequest: |req, _| topic(&req.topic);
     task::ListTasksRequest: |_req, _| Ok(AuthResource::Unknown);
     task::CancelTasksRequest: |req, _| topic(&req.topic);
     task::CreateQueueRequest: |req, _| topic(&req.topic);
@@ -386,6 +405,7 @@ resources! {
         req.dead_letter_topic.as_deref(),
     );
     control::CreateSubscriptionRequest: |req, _| topic(&req.topic);
+    control::SetWebhookRequest: |req, _| topic(&req.topic);
     control::GetNamespacePoliciesRequest: |req, _| namespace(&req.namespace);
     control::SetNamespacePoliciesRequest: |req, _| namespace(&req.namespace);
     control::CheckSchemaRequest: |req, _| subject(&req.subject);

@@ -3,15 +3,14 @@
 use crate::stream::deps::SessionDeps;
 use danube_broker_access::guard::StreamAuthorization;
 
+use crate::retry_policy;
 use danube_broker_topics::scan;
 use danube_broker_topics::topic::{
     ClientHandle, ConsumerProtocol, OpenedStream, QueueReader, Subscribe, TopicClientKind,
 };
 use danube_broker_topics::{DormantRegistration, Topics};
-use danube_catalog::RESULTS_LEVEL;
 use danube_catalog::access::Permission;
-use danube_catalog::change::{CreateSubscription, RetryDecision, RetryPolicy, UpdateQueue};
-use danube_catalog::time_limits::check_duration;
+use danube_catalog::change::{CreateSubscription, RetryPolicy};
 use danube_core::name::ConsumerName;
 use danube_core::prefetch::CacheLines;
 use danube_core::{
@@ -52,10 +51,7 @@ impl ConsumerOptions {
             in_flight_max: NonZeroU32::new(request.in_flight_max),
             concurrency: NonZeroU32::new(request.concurrency),
         };
-        let retry = request
-            .retry
-            .map(|retry| RetryPolicy { retries: retry.retries, backoff_ms: retry.backoff_ms });
-        check_duration("backoff_ms", retry.and_then(|retry| retry.backoff_ms).unwrap_or(0))?;
+        let retry = request.retry.map(retry_policy::parse).transpose()?;
         Ok(ConsumerOptions { subscribe, start, wire, retry })
     }
 
@@ -145,7 +141,10 @@ pub(super) async fn join(
     let (subscription, kind) = (subscribe.subscription.clone(), subscribe.kind);
     let (topic, id) = deps.topics.attach(&name, subscribe, start).await?;
     let warning = match retry {
-        Some(retry) => set_retry_policy(deps, &name, &subscription, *retry).await?,
+        Some(retry) => {
+            retry_policy::apply(&deps.catalog, topic.identity().id, &name, &subscription, *retry)
+                .await?
+        }
         None => None,
     };
     let OpenedStream { reader, cursor, .. } = topic.open(id, *wire).await?;
@@ -164,32 +163,6 @@ pub(super) async fn join(
         cursor,
         warning,
     })
-}
-
-/// Applies a worker's retry policy to its subscription. Returns a warning if another policy applies.
-async fn set_retry_policy(
-    deps: &SessionDeps,
-    name: &TopicName,
-    subscription: &SubscriptionName,
-    retry: RetryPolicy,
-) -> Result<Option<String>, Fault> {
-    let view = deps.catalog.view();
-    let why = match view.decide_retry(name, subscription, retry) {
-        RetryDecision::Unchanged => return Ok(None),
-        RetryDecision::Set(_) if view.accepts_level(RESULTS_LEVEL) => {
-            let (topic, subscription) = (deps.topics.id_of(name)?, subscription.clone());
-            deps.catalog.commit_and_wait(UpdateQueue::Retry { topic, subscription, retry }).await?;
-            return Ok(None);
-        }
-        RetryDecision::Set(_) => "the cluster's upgrade has not been finalized".to_owned(),
-        RetryDecision::Overridden(policy) => format!(
-            "an operator has set {} retries and a backoff of {} ms",
-            policy.max_redelivery_count, policy.base_redelivery_delay_ms
-        ),
-    };
-    Ok(Some(format!(
-        "the worker's retry settings do not apply to subscription `{subscription}` of `{name}`: {why}"
-    )))
 }
 
 /// Resolves a start position to an offset within the topic's log. Returns `None` if the topic does

@@ -9,7 +9,7 @@
 use super::event::{AttemptId, EventOutcome, TaskHeartbeat};
 use super::on_extend::saturating_ms;
 use super::records::{Lease, TaskStep};
-use super::slot::{DISCONNECTED, SlotId, SlotState, StreamId};
+use super::slot::{DISCONNECTED, PULLED, SlotId, SlotState, StreamId};
 use super::{DeliveryEngine, EngineEffect};
 use crate::ids::{ConsumerId, Offset, Tick, WallMs};
 use crate::policy::SubscriptionType;
@@ -33,22 +33,16 @@ impl DeliveryEngine {
         // epochs.
         self.lease_epoch = (self.clock.1.0 as u32).wrapping_mul(0x9e37_79b1);
         for (offset, lease) in self.progress.tasks().leases.clone() {
-            self.roots.extend(lease.root.map(|root| (offset, root)));
+            self.roots.extend(lease.root.clone().map(|root| (offset, root)));
             let key = self.dispatcher.key_id(&lease.key);
             let id = self.slots.insert(offset, key, lease.attempt, 0);
             self.dispatcher.insert(&mut self.slots, id, None);
-            self.transition(
-                id,
-                SlotState::InFlight {
-                    stream: DISCONNECTED,
-                    until: now.after_ms(RECONNECT_GRACE_MS_MAX),
-                },
-            );
-            let held_ms = self
-                .wall(now)
-                .0
-                .saturating_sub(lease.since.0)
-                .saturating_add(RECONNECT_GRACE_MS_MAX);
+            let (stream, left_ms) = match lease.consumer {
+                ConsumerId::PULL => (PULLED, self.pulled_lease_left_ms(now, &lease)),
+                _ => (DISCONNECTED, RECONNECT_GRACE_MS_MAX),
+            };
+            self.transition(id, SlotState::InFlight { stream, until: now.after_ms(left_ms) });
+            let held_ms = self.wall(now).0.saturating_sub(lease.since.0).saturating_add(left_ms);
             let slot = self.slots.get_mut(id);
             (slot.has_body, slot.held_ms) = (false, saturating_ms(held_ms));
         }
@@ -93,7 +87,7 @@ impl DeliveryEngine {
         self.record_lease(id, holder, since, until, out);
     }
 
-    fn record_lease(
+    pub(super) fn record_lease(
         &mut self,
         id: SlotId,
         AttemptId { number: attempt, consumer, epoch }: AttemptId,
@@ -116,6 +110,9 @@ impl DeliveryEngine {
     /// proxy may send a request over another consumer's connection.
     pub fn is_superseded(&self, offset: Offset, is_own: impl Fn(ConsumerId) -> bool) -> bool {
         let Some(lease) = self.lease(offset) else { return false };
+        if lease.consumer == ConsumerId::PULL {
+            return true;
+        }
         // A holder without a stream may be about to open one on that connection.
         let Some(holder) = self.streams.of(lease.consumer) else { return false };
         let is_redelivery = lease.attempt > 1
@@ -168,6 +165,9 @@ impl DeliveryEngine {
 
     /// Moves a reconnected consumer's existing leases to its new stream.
     pub(super) fn reattach_leases(&mut self, now: Tick, consumer: ConsumerId, number: StreamId) {
+        if consumer == ConsumerId::PULL {
+            return;
+        }
         let own =
             self.progress.tasks().leases.iter().filter(|(_, lease)| lease.consumer == consumer);
         let own: Vec<_> = own.map(|(offset, lease)| (*offset, lease.until)).collect();

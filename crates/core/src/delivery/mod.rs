@@ -18,13 +18,14 @@
 //! - Reading the log: [`fetch`], [`bodies`].
 //! - Event handlers: the `on_*` modules.
 //! - Journaled state: [`progress`], [`records`].
-//! - Tasks: [`lease`], [`deferred`], [`dedup`], [`fair`].
+//! - Tasks: [`lease`], [`pull`], [`deferred`], [`dedup`], [`fair`].
 //! - Diagnostics: [`wait_reason`], [`stall`], [`failing`], [`task_status`].
 //!
 //! Invariant: every finished message and every counted failure is journaled. A step takes time
 //! logarithmic in the number of tracked messages, except for cancellations and changes of consumers
 //! or policy.
 
+mod backlog_counts;
 mod bodies;
 mod dedup;
 mod deferred;
@@ -38,6 +39,7 @@ pub mod glob;
 pub mod history;
 mod index;
 mod lease;
+mod lease_receipt;
 mod list;
 pub mod members;
 mod on_ack;
@@ -50,6 +52,7 @@ mod on_task;
 mod per_key;
 mod poison;
 pub mod progress;
+mod pull;
 pub mod records;
 pub mod ring;
 mod slot;
@@ -61,6 +64,7 @@ mod tests;
 mod timers;
 mod wait_reason;
 
+pub use backlog_counts::BacklogCounts;
 pub use dedup::DEDUP_KEYS_MAX;
 pub use effect::{DeliveryNotice, EngineEffect};
 pub use event::{AttemptId, EngineEvent, EventOutcome, FetchedMessage, ParkOptions, TaskHeartbeat};
@@ -68,9 +72,11 @@ pub use failing::FailingMessage;
 pub use fair::KeyLimit;
 pub use fetch::LOOKAHEAD_MAX;
 pub use lease::RECONNECT_GRACE_MS_MAX;
+pub use lease_receipt::LeaseReceipt;
 pub use members::{ConsumerPick, ConsumerSet, ExclusiveConflict};
 pub use on_nack::REASON_LEN_MAX;
 pub use progress::{Attempts, Progress, ProgressRecord, ProgressStep};
+pub use pull::{PULLED_LEASES_MAX, PullDemand};
 pub use stall::OVERDUE_MS;
 pub use task_status::{TaskDeliveryStatus, TaskPhase};
 pub use timers::DELAYED_MAX;
@@ -211,6 +217,8 @@ pub struct DeliveryEngine {
     /// Whether deliveries to prefetching clients are journaled as leases; see
     /// [`EngineEvent::UsesLeases`].
     uses_leases: bool,
+    /// What the pull of the current step still asks for.
+    pull: PullDemand,
     deferred: DeferredMessages,
     /// Maps each pending task that has been read to the id of its root task, for cancelling a whole
     /// task tree.
@@ -255,6 +263,7 @@ impl DeliveryEngine {
             catch_up_end: Offset(0),
             lease_epoch: 0,
             uses_leases: false,
+            pull: PullDemand::default(),
             deferred: DeferredMessages::default(),
             roots: BTreeMap::new(),
         }
@@ -311,6 +320,9 @@ impl DeliveryEngine {
         self.recall(now);
         self.read_bodies(now, out);
         self.fetch(now, out);
+        if self.pull.messages > 0 {
+            self.set_pull_demand(PullDemand::default());
+        }
     }
 
     fn handle_event(
@@ -335,6 +347,7 @@ impl DeliveryEngine {
             EngineEvent::Opened { consumer, capacity } => {
                 self.on_opened(now, consumer, capacity, out)
             }
+            EngineEvent::Pulled(demand) => self.on_pulled(now, demand, out),
             EngineEvent::ReadsAhead { consumer } => self.on_reads_ahead(consumer),
             EngineEvent::WorkerOpened { consumer, concurrency } => {
                 self.on_worker_opened(consumer, concurrency)
@@ -459,6 +472,7 @@ impl DeliveryEngine {
                 return;
             }
             match self.dispatcher.next(&self.slots, &mut self.members, &self.streams) {
+                DispatchDecision::Send(id, ConsumerId::PULL) => self.deliver_pulled(now, id, out),
                 DispatchDecision::Send(id, consumer) => self.deliver(now, id, consumer, out),
                 DispatchDecision::Unmatched(id) => {
                     out.push(EngineEffect::Note(DeliveryNotice::Unmatched(

@@ -29,6 +29,9 @@ pub(super) type KeyId = u32;
 pub(super) const NIL: SlotId = SlotId::MAX;
 /// The placeholder stream id of a leased message whose consumer is disconnected.
 pub(super) const DISCONNECTED: StreamId = StreamId::MAX;
+
+/// The stream id of a message that is leased to a pull, and so to no stream.
+pub(super) const PULLED: StreamId = StreamId::MAX - 1;
 /// Number of per-message state entries (slots) in each separately allocated chunk.
 const CHUNK_LEN: usize = 256;
 /// Number of per-message state entries (slots) that stay allocated when a subscription has no

@@ -39,6 +39,11 @@ impl ConsumerStream {
             && self.concurrency.is_none_or(|max| !self.is_busy && self.held() < u64::from(max))
     }
 
+    /// Sets the capacity of a stream that has no send queue.
+    pub fn set_capacity(&mut self, capacity: u32) {
+        self.capacity = capacity;
+    }
+
     pub fn push(&mut self, id: SlotId, ticket: u64) {
         self.capacity = self.capacity.saturating_sub(1);
         self.queue.push_back((id, ticket));

@@ -7,7 +7,7 @@ use super::DeliveryEngine;
 use super::deferred::DEFERRED_MAX;
 use super::dispatcher::Dispatcher;
 use super::fair::KeyLimit;
-use super::slot::{Slot, SlotState};
+use super::slot::{PULLED, Slot, SlotState};
 use crate::ids::{ConsumerId, Offset, Tick};
 use crate::policy::SubscriptionType;
 use std::fmt;
@@ -241,6 +241,11 @@ impl fmt::Display for WaitReason {
                 "offset {offset} is queued for consumer `{consumer}`, whose connection is \
                  not reading"
             ),
+            WaitReason::AwaitingAck { offset, consumer: ConsumerId::PULL, in_ms } => write!(
+                f,
+                "offset {offset} was pulled; its lease expires in {}",
+                DisplaySeconds(*in_ms)
+            ),
             WaitReason::AwaitingAck { offset, consumer, in_ms } => write!(
                 f,
                 "offset {offset} is in flight to consumer `{consumer}`; its ack timeout \
@@ -447,7 +452,10 @@ impl DeliveryEngine {
 
     fn slot_wait_reason(&self, now: Tick, slot: &Slot) -> WaitReason {
         let offset = slot.offset;
-        let consumer = |stream| self.streams.get(stream).map_or(ConsumerId(0), |s| s.consumer);
+        let consumer = |stream| match stream {
+            PULLED => ConsumerId::PULL,
+            _ => self.streams.get(stream).map_or(ConsumerId(0), |s| s.consumer),
+        };
         match slot.state() {
             SlotState::Ready if self.config.kind == SubscriptionType::KeyShared => {
                 WaitReason::NoConsumerForKey { key: self.dispatcher.key(slot.key), offset }

@@ -33,6 +33,8 @@ mod mcp;
 mod messages;
 mod official;
 mod platform;
+mod publish_read;
+mod pull;
 mod retention;
 mod schemas;
 mod sdk;

@@ -273,7 +273,16 @@ impl TopicActor {
             // not arrived yet.
             self.apply_catalog(now);
         }
-        let name = |id| self.consumers.get(&id).map(|consumer| consumer.name.to_string());
+        if let TaskCall::Pull { subscription, .. } = &call
+            && !self.dispatch.has_subscription(subscription)
+        {
+            // The subscription may be newer than the last catalog change notification.
+            self.apply_catalog(now);
+        }
+        let name = |id| match id {
+            ConsumerId::PULL => Some(super::pull::PULL_NAME.to_owned()),
+            id => self.consumers.get(&id).map(|consumer| consumer.name.to_string()),
+        };
         self.dispatch.tasks(now, call, &|id| {
             name(id).unwrap_or_else(|| format!("consumer {id} (detached)"))
         });

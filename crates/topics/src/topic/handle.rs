@@ -315,7 +315,7 @@ impl TopicHandle {
     }
 
     /// Queues a message for the topic's current actor, following reloads of the topic.
-    async fn send(&self, message: TopicMessage) -> Result<(), Fault> {
+    pub(super) async fn send(&self, message: TopicMessage) -> Result<(), Fault> {
         let mut sent = self.0.enqueue(message).await;
         let mut last: Option<TopicHandle> = None;
         while let Err(unsent) = sent {
@@ -461,6 +461,7 @@ impl TopicHandle {
 
     /// Wakes the actor after messages were appended to the topic's log from outside the actor.
     pub fn log_grew(&self) {
+        self.0.signals.followers.notify_waiters();
         self.0.signals.wake();
     }
 

@@ -14,6 +14,7 @@ mod describe;
 mod dispatch;
 mod fanout;
 mod feature_marks;
+mod follow;
 mod gauges;
 mod handle;
 mod mailbox;
@@ -21,6 +22,7 @@ mod message;
 mod ownership;
 mod producers;
 mod publish;
+mod pull;
 mod ready_queue;
 mod receipts;
 mod reliable;
@@ -32,15 +34,20 @@ pub(crate) use deps::{TopicDeps, TopicRouter};
 pub use describe::{SubscriptionDescription, TopicDescription};
 pub(crate) use fanout::{VolatileOffsets, ephemeral};
 pub use feature_marks::{FeatureMark, retention, task_keys};
+pub use follow::FollowedBatch;
 pub use gauges::TopicGaugeSnapshot;
 pub use handle::{AttachedClients, ClientHandle, TopicClientKind, TopicHandle};
 pub use message::{AccessMode, BatchFault, OpenedProducer, OpenedStream, PublishBatch, Subscribe};
+pub use producers::ANONYMOUS_NAME;
+pub use pull::PulledMessage;
 pub(crate) use ready_queue::ReadyQueue;
 pub use receipts::StoredOrigins;
-pub use settlement::{ClientDisposition, ClientSettlement, SettlementOutcome, park, shared_reason};
+pub use settlement::{
+    ClientDisposition, ClientSettlement, SETTLED_LEN_MAX, SettlementOutcome, park, shared_reason,
+};
 pub use stream::{ConsumerProtocol, DeliveryTerms, QueueReader, StreamEndReason};
 pub use stream::{ConsumerStream, FANOUT_LEN_MAX};
-pub use tasks::{InspectedTask, TaskSelector};
+pub use tasks::{InspectedTask, TaskSelector, parse_task};
 
 use arc_swap::ArcSwap;
 use danube_catalog as catalog;

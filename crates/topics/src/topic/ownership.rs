@@ -38,6 +38,11 @@ impl OwnershipCheck {
         })
     }
 
+    /// Returns whether the last check found the topic moved or deleted.
+    pub(crate) fn has_left(&self) -> bool {
+        self.persistence.is_none()
+    }
+
     /// Returns whether this broker certainly owns the topic. If not, `cx` is woken at the next
     /// renewal of the broker's lease.
     pub(crate) fn is_confirmed(&mut self, cx: &mut Context<'_>) -> bool {

@@ -7,6 +7,7 @@
 //! Invariant: an outcome is reported only after it is journaled.
 
 use super::message::Reply;
+use super::pull::PulledBatch;
 use super::stream::PendingGrant;
 use crate::Few;
 use danube_broker_access::peer::Connection;
@@ -18,7 +19,7 @@ use danube_wire::proto::stream::{TaskError, TaskResult};
 use std::sync::Arc;
 
 /// Maximum number of messages that one request may settle.
-pub(crate) const SETTLED_LEN_MAX: u64 = 10_000;
+pub const SETTLED_LEN_MAX: u64 = 10_000;
 
 /// A client's ack, nack or other disposition for a contiguous range of delivered messages.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -201,6 +202,8 @@ pub(super) enum JournalWaiter {
     Settled(SettleCallback, Few<SettlementOutcome>),
     /// Deliveries whose leases were granted to a worker.
     Granted(PendingGrant),
+    /// The response to a pull, which gets its messages only if their leases are journaled.
+    Pulled(Reply<Option<PulledBatch>>, Box<PulledBatch>),
 }
 
 impl JournalWaiter {
@@ -208,6 +211,7 @@ impl JournalWaiter {
     pub(super) fn complete(self, result: Result<(), Fault>) {
         // The caller may have dropped the receiver.
         match self {
+            JournalWaiter::Pulled(reply, batch) => drop(reply.send(result.map(|()| Some(*batch)))),
             JournalWaiter::CursorMoved(reply) => drop(reply.send(result)),
             JournalWaiter::Settled(done, outcomes) => done(result.map(|()| outcomes)),
             // Release even if the write failed, so that workers can drain a queue when the disk is

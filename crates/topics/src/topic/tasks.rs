@@ -8,13 +8,17 @@ use super::settlement::ClientSettlement;
 use super::{FeatureMark, TopicHandle};
 use danube_broker_telemetry::Clock;
 use danube_catalog::time_limits::check_task;
-use danube_core::delivery::TaskDeliveryStatus;
+use danube_core::delivery::{BacklogCounts, TaskDeliveryStatus};
 use danube_core::task::{TaskOptions, attribute};
-use danube_core::{Fault, Offset, SubscriptionName};
+use danube_core::{Fault, Offset, SubscriptionName, TopicName};
 use std::sync::Weak;
 use tokio::sync::Notify;
 
 pub(crate) enum TaskCall {
+    Pull {
+        subscription: SubscriptionName,
+        call: super::pull::PullCall,
+    },
     /// Counts the deliveries that were revoked by cancelling the task tree `root`.
     Interrupted {
         root: String,
@@ -26,6 +30,10 @@ pub(crate) enum TaskCall {
         subscription: Option<SubscriptionName>,
         settlement: ClientSettlement,
         reply: Reply<Vec<SubscriptionName>>,
+    },
+    Count {
+        subscription: SubscriptionName,
+        reply: Reply<BacklogCounts>,
     },
     Inspect {
         selector: TaskSelector,
@@ -65,6 +73,22 @@ pub struct InspectedTask {
     pub worker: Option<String>,
 }
 
+/// Parses the task attributes of a message for `topic`, which need not exist.
+///
+/// # Errors
+/// `Invalid`, naming the offending attribute.
+pub fn parse_task<'a>(
+    topic: &TopicName,
+    mut attributes: impl Iterator<Item = (&'a str, &'a str)>,
+) -> Result<TaskOptions, Fault> {
+    let mut task = TaskOptions::default();
+    attributes
+        .try_for_each(|(name, value)| task.apply_attribute(name, value))
+        .and_then(|()| check_task(&task))
+        .map_err(|fault| Fault::invalid(format!("topic `{topic}`: {}", fault.message)))?;
+    Ok(task)
+}
+
 impl TopicHandle {
     /// Validates the task attributes of a message before it is published.
     ///
@@ -72,14 +96,10 @@ impl TopicHandle {
     /// `Invalid`, naming the offending attribute.
     pub fn admit_task<'a>(
         &self,
-        mut attributes: impl Iterator<Item = (&'a str, &'a str)>,
+        attributes: impl Iterator<Item = (&'a str, &'a str)>,
     ) -> Result<(), Fault> {
         let refuse = |why: String| Fault::invalid(format!("topic `{}`: {why}", self.0.topic.name));
-        let mut task = TaskOptions::default();
-        attributes
-            .try_for_each(|(name, value)| task.apply_attribute(name, value))
-            .and_then(|()| check_task(&task))
-            .map_err(|fault| refuse(fault.message))?;
+        let task = parse_task(&self.0.topic.name, attributes)?;
         if self.0.log.is_none() && task.deliver_at.is_some_and(|at| Clock::wall() < at) {
             return Err(refuse(format!(
                 "the topic does not store messages, so no task can wait for `{}`; use a \
@@ -110,6 +130,14 @@ impl TopicHandle {
             TopicMessage::Tasks(Box::new(TaskCall::Change { subscription, settlement, reply }))
         })
         .await
+    }
+
+    pub async fn count_tasks(
+        &self,
+        subscription: SubscriptionName,
+    ) -> Result<BacklogCounts, Fault> {
+        self.call(|reply| TopicMessage::Tasks(Box::new(TaskCall::Count { subscription, reply })))
+            .await
     }
 
     pub async fn inspect_tasks(&self, selector: TaskSelector) -> Result<TaskInspection, Fault> {

@@ -23,6 +23,8 @@ mod partitions;
 #[cfg(target_os = "linux")]
 mod power;
 mod publish_consume;
+mod publish_read;
+mod pull;
 mod replication;
 mod replication_reports;
 mod restore;

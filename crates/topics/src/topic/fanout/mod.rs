@@ -240,8 +240,10 @@ impl Dispatch for FanoutTopic {
     /// Replies with empty results, because a non-reliable topic tracks no tasks.
     fn tasks(&mut self, _: Tick, call: TaskCall, _: &dyn Fn(ConsumerId) -> String) {
         match call {
+            TaskCall::Pull { call, .. } => drop(call.reply.send(Ok(None))),
             TaskCall::Interrupted { reply, .. } => drop(reply.send(Ok(0))),
             TaskCall::Change { reply, .. } => drop(reply.send(Ok(Vec::new()))),
+            TaskCall::Count { reply, .. } => drop(reply.send(Ok(Default::default()))),
             TaskCall::Inspect { reply, .. } => drop(reply.send(Ok(TaskInspection {
                 consumers: self.connected(),
                 ..TaskInspection::default()

@@ -31,7 +31,7 @@ use danube_broker_telemetry::Clock;
 use danube_broker_telemetry::metrics::TopicMetrics;
 use danube_catalog as catalog;
 use danube_catalog::settings::Limit;
-use danube_core::delivery::{EngineEvent, ProgressRecord, ProgressStep};
+use danube_core::delivery::{EngineEvent, LeaseReceipt, ProgressRecord, ProgressStep};
 use danube_core::intent::Persistence;
 use danube_core::prefetch::CacheLines;
 use danube_core::receipts;
@@ -82,6 +82,11 @@ enum Completion {
     HistoryWritten {
         write: u64,
         is_durable: bool,
+    },
+    /// The messages of a pull have not reached its client.
+    PullAbandoned {
+        subscription: SubscriptionId,
+        receipts: Vec<LeaseReceipt>,
     },
     /// A progress record could not be journaled.
     ProgressWriteFailed,
@@ -387,6 +392,9 @@ impl ReliableTopic {
             Completion::HistoryWritten { write, is_durable } => {
                 self.history.on_written(write, is_durable)
             }
+            Completion::PullAbandoned { subscription, receipts } => {
+                self.with_id(now, subscription, |sub, turn| sub.release_pulled(turn, &receipts));
+            }
             Completion::ProgressWriteFailed => self.progress.on_write_failed(now, &self.topic),
             Completion::ProgressRestated => self.progress.on_restated(&self.topic),
         }
@@ -593,7 +601,9 @@ impl Dispatch for ReliableTopic {
                 self.on_completion(now, completion);
                 has_more = true;
             }
-            self.with_each(now, |sub, turn| has_more |= sub.take_cached(turn));
+            self.with_each(now, |sub, turn| {
+                has_more |= sub.take_cached(turn) || sub.serve_pulls(turn)
+            });
         }
         self.with_each(now, |sub, turn| sub.check_stall(turn));
         Vec::new()

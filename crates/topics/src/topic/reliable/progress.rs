@@ -83,6 +83,14 @@ impl ProgressJournal {
         });
     }
 
+    /// Fails while a rewrite is pending, which further progress would put off.
+    pub(super) fn check_in_sync(&self, topic: &TopicIdentity) -> Result<(), Fault> {
+        match self.journaled {
+            ProgressJournalState::InSync => Ok(()),
+            _ => Err(journal_behind_fault(topic)),
+        }
+    }
+
     /// Handles a failed journal write by scheduling a rewrite of all progress.
     pub(super) fn on_write_failed(&mut self, now: Tick, topic: &TopicIdentity) {
         tracing::error!(topic = %topic.name, "cannot write subscription progress to the journal; acks are refused until it is \

@@ -7,6 +7,7 @@
 mod consumers;
 mod effects;
 mod events;
+mod pulls;
 mod reads;
 mod status;
 mod tasks;
@@ -109,6 +110,8 @@ pub(super) struct ReliableSubscription {
     /// Deliveries queued for busy workers, as (consumer, ticket), and the time at which they are
     /// reassigned.
     stranded: Option<(Tick, Vec<(ConsumerId, u64)>)>,
+    /// Created by the first pull.
+    pulls: Option<Box<pulls::Pulls>>,
 }
 
 impl ReliableSubscription {
@@ -164,6 +167,7 @@ impl ReliableSubscription {
             cancelled: Tombstones::default(),
             reorders: false,
             stranded: None,
+            pulls: None,
         }
     }
 
@@ -235,12 +239,16 @@ impl ReliableSubscription {
         }
     }
 
-    /// Applies the failure policy and the in-flight limit from the catalog record.
+    /// Applies the type, the failure policy and the in-flight limit from the catalog record.
     pub(super) fn apply_catalog(
         &mut self,
         turn: &mut Turn<'_>,
         record: &danube_catalog::Subscription,
     ) {
+        // Pulls attach no consumer that would bring the new type.
+        if record.kind != self.kind && !self.engine.has_live_consumers(turn.now) {
+            self.change_kind(turn, record.kind);
+        }
         if let Some(policy) = &record.failure_policy
             && *policy != self.policy
         {
@@ -295,6 +303,7 @@ impl ReliableSubscription {
         deadlines
             .chain(self.stranded.as_ref().map(|stranded| stranded.0))
             .chain(self.absent.values().copied())
+            .chain(self.pulls.as_ref().and_then(|pulls| pulls.detach_at))
             .min()
     }
 

@@ -65,6 +65,15 @@ impl ReliableTopic {
         self.on_tail(now);
         self.on_drained(now);
         match call {
+            TaskCall::Pull { subscription, call } if self.has_subscription(&subscription) => {
+                if let Err(fault) = self.progress.check_in_sync(&self.topic) {
+                    return drop(call.reply.send(Err(fault)));
+                }
+                self.with_subscription(now, &subscription, |sub, turn| sub.add_pull(turn, call));
+            }
+            TaskCall::Pull { subscription, call } => {
+                drop(call.reply.send(Err(self.topic.no_subscription(&subscription))))
+            }
             TaskCall::Interrupted { root, reply } => {
                 let matching = self.interrupted.iter().filter(|(tree, _)| **tree == root);
                 let _ = reply.send(Ok(matching.map(|(_, count)| count).sum()));
@@ -72,6 +81,11 @@ impl ReliableTopic {
             }
             TaskCall::Change { subscription, settlement, reply } => {
                 self.change_task(now, subscription, &settlement, reply)
+            }
+            TaskCall::Count { subscription, reply } => {
+                let counts = self
+                    .with_subscription(now, &subscription, |sub, _| sub.engine.backlog_counts(now));
+                drop(reply.send(counts.ok_or_else(|| self.topic.no_subscription(&subscription))));
             }
             TaskCall::Inspect { selector, reply } => {
                 if let TaskSelector::Watch(offsets, call) = &selector {
@@ -129,6 +143,11 @@ impl ReliableTopic {
         for ReliableSubscription { name: subscription, engine, start, .. } in
             self.subscriptions.by_name()
         {
+            // A worker whose slots are all busy has stopped pulling, but still takes requests later.
+            let mut leases = engine.progress().tasks().leases.values();
+            if inspection.consumers == 0 && leases.any(|lease| lease.consumer == ConsumerId::PULL) {
+                inspection.consumers = 1;
+            }
             inspection.backlog += engine.progress().backlog(self.tail);
             let offsets: BTreeSet<Offset> = match selector {
                 TaskSelector::Latest { states, len_max } => states

@@ -6,6 +6,7 @@ use crate::topic::stream::{
     ConsumerProtocol, ConsumerQueue, DeliveryTerms, QueueReader, StreamEndReason, StreamKey,
 };
 use danube_broker_telemetry::Clock;
+use danube_catalog::settings::Limit;
 use danube_core::delivery::{DeliveryEngine, EngineConfig, EngineEvent};
 use danube_core::{ConsumerId, Fault, SubscriptionType, Tick};
 use std::sync::Arc;
@@ -49,7 +50,7 @@ impl ReliableSubscription {
     }
 
     /// Restarts the engine with another subscription type. No consumer may be connected.
-    fn change_kind(&mut self, turn: &mut Turn<'_>, kind: SubscriptionType) {
+    pub(super) fn change_kind(&mut self, turn: &mut Turn<'_>, kind: SubscriptionType) {
         self.kind = kind;
         self.bodies.clear();
         let EngineConfig { queue, records_end_reasons, .. } = self.engine.config().clone();
@@ -63,6 +64,10 @@ impl ReliableSubscription {
         self.engine.set_clock(turn.now, Clock::wall());
         self.reorders = false;
         self.apply_queue_policy(turn);
+        let rate = turn.topic.limit(Limit::MaxSubscriptionDispatchRate);
+        self.set_rate(turn, rate);
+        let cancelled = std::mem::take(&mut self.cancelled);
+        self.cancel(turn, &cancelled, |_, _| ());
     }
 
     /// Opens a delivery stream for the consumer and ends its previous stream, if any.
@@ -162,5 +167,6 @@ impl ReliableSubscription {
     /// Returns the number of consumers with an open stream.
     pub(in crate::topic::reliable) fn connected(&self) -> u64 {
         self.streams.len() as u64
+            + u64::from(self.pulls.as_ref().is_some_and(|pulls| pulls.is_active()))
     }
 }

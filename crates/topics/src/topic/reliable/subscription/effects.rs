@@ -77,8 +77,8 @@ impl ReliableSubscription {
         (offset, attempt): (Offset, u32),
         ticket: u64,
     ) {
-        let (Some(body), Some(queue)) = (self.bodies.get(offset), self.streams.get_mut(&consumer))
-        else {
+        let (queue, is_pull) = (self.streams.get_mut(&consumer), consumer == ConsumerId::PULL);
+        let Some(body) = self.bodies.get(offset).filter(|_| is_pull || queue.is_some()) else {
             tracing::error!(topic = %turn.topic.name, subscription = %self.name, %offset, %consumer, "a delivery has no message or no stream, which is a defect of the broker; please report it. Unload the topic to have the message delivered");
             return;
         };
@@ -88,6 +88,7 @@ impl ReliableSubscription {
             || body.clone(),
             |saved| tasks::with_saved(turn.topic, offset, body, saved),
         );
+        let Some(queue) = queue else { return self.stage_pulled(turn, offset, record) };
         if queue.stage(ticket, Delivered { offset, attempt, record }) {
             self.filled.push(consumer);
         }

@@ -1,0 +1,118 @@
+//! The parts of the broker that the queue service uses, and its limits on waiting.
+
+use danube_broker_access::AccessControl;
+use danube_broker_access::guard::StreamAuthorization;
+use danube_broker_node::CatalogClient;
+use danube_broker_registry::Schemas;
+use danube_broker_telemetry::Clock;
+use danube_broker_telemetry::traces::Traces;
+use danube_broker_topics::Topics;
+use danube_core::{Fault, TopicId};
+use parking_lot::Mutex;
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::time::{Instant, timeout_at};
+use tokio_util::sync::CancellationToken;
+
+/// Maximum number of pulls and reads that wait at one broker.
+const WAITING_CALLS_MAX: usize = 10_000;
+/// A call that waits at several topics counts once for each this many.
+const TOPICS_PER_PERMIT: usize = 25;
+/// The longest that one call waits for a message.
+const WAIT_MS_MAX: u64 = 60_000;
+/// The number of round-robin counters at which all start over, which drops those of deleted topics.
+const COUNTERS_MAX: usize = 65_536;
+
+/// The handles that the handlers of the queue service share.
+pub struct QueueDeps {
+    pub catalog: CatalogClient,
+    pub topics: Arc<Topics>,
+    pub access: Arc<AccessControl>,
+    pub schemas: Arc<Schemas>,
+    pub traces: Traces,
+    pub clock: Clock,
+    pub round_robin: RoundRobin,
+    pub stopping: CancellationToken,
+    pub waiting: WaitingCalls,
+    /// Counts the calls that have chosen among partitions.
+    pub turns: AtomicU64,
+}
+
+/// Counts the messages without a key of each partitioned topic, by the id of its first partition.
+#[derive(Default)]
+pub struct RoundRobin(Mutex<HashMap<TopicId, usize>>);
+
+impl RoundRobin {
+    pub(super) fn next(&self, topic: TopicId) -> usize {
+        let mut counters = self.0.lock();
+        if counters.len() >= COUNTERS_MAX {
+            counters.clear();
+        }
+        *counters.entry(topic).and_modify(|turn| *turn = turn.wrapping_add(1)).or_default()
+    }
+}
+
+/// Bounds the calls that wait for messages.
+pub struct WaitingCalls(Semaphore);
+
+impl Default for WaitingCalls {
+    fn default() -> WaitingCalls {
+        WaitingCalls(Semaphore::new(WAITING_CALLS_MAX))
+    }
+}
+
+impl WaitingCalls {
+    /// Returns the permit that a call must hold if it may wait.
+    pub(super) fn enter(&self, wait_ms: u64) -> Result<SemaphorePermit<'_>, Fault> {
+        self.enter_many(wait_ms, 1)
+    }
+
+    /// Like [`enter`](Self::enter), for a call that waits at this many topics.
+    pub(super) fn enter_many(
+        &self,
+        wait_ms: u64,
+        topics: usize,
+    ) -> Result<SemaphorePermit<'_>, Fault> {
+        let permits = if wait_ms > 0 { topics.div_ceil(TOPICS_PER_PERMIT) } else { 0 };
+        self.0.try_acquire_many(permits as u32).map_err(|_| {
+            Fault::exhausted(format!("{WAITING_CALLS_MAX} requests are waiting for messages at this broker; try again later"))
+        })
+    }
+}
+
+/// Returns the time at which a wait of `wait_ms` from now ends.
+pub(super) fn deadline(wait_ms: u64) -> Result<Instant, Fault> {
+    if wait_ms > WAIT_MS_MAX {
+        return Err(Fault::invalid(format!(
+            "`wait_ms` is {wait_ms}; at most {WAIT_MS_MAX} is allowed"
+        )));
+    }
+    Ok(Instant::now() + Duration::from_millis(wait_ms))
+}
+
+impl QueueDeps {
+    /// Returns the result of `event`, or the default value at the deadline. Fails if the broker stops or
+    /// the caller loses its rights first.
+    pub(super) async fn wait<T: Default>(
+        &self,
+        auth: &StreamAuthorization,
+        deadline: Instant,
+        event: impl Future<Output = Result<T, Fault>>,
+    ) -> Result<T, Fault> {
+        tokio::select! {
+            biased;
+            fault = auth.ended(&self.access) => Err(fault),
+            result = timeout_at(deadline, event) => result.unwrap_or_else(|_| Ok(T::default())),
+            () = self.stopping.cancelled() => Err(Fault::retry("the broker is stopping; try again")),
+        }
+    }
+
+    /// Returns a number for choosing a partition. It is scrambled, so that clients whose calls alternate
+    /// do not each keep getting the same partitions.
+    pub(super) fn next_turn(&self) -> u64 {
+        self.turns.fetch_add(1, Ordering::Relaxed).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32
+    }
+}

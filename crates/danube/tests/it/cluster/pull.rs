@@ -1,0 +1,32 @@
+//! Pulled leases across partitions, moves and failovers.
+
+use super::Cluster;
+use crate::pull::{ACK, Puller, extend, submit};
+use crate::tasks::JOBS;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn leases_hold_through_a_move_and_a_lost_disk_and_any_broker_settles_them() {
+    let mut cluster = Cluster::start();
+    cluster.ok(&format!("topics create {JOBS} --intent task_queue --partitions 6"));
+    let (client, one, two) = (
+        cluster.client(0),
+        Puller::connect(&cluster.nodes[0]).await,
+        Puller::connect(&cluster.nodes[1]).await,
+    );
+    let (first, second, ()) =
+        tokio::join!(one.take(JOBS, 9), two.take(JOBS, 9), submit(&client, JOBS, 18));
+    let all = [first, second].concat();
+
+    cluster.ok(&format!("topics unload {JOBS}"));
+    cluster.until_moves_finish();
+    cluster.avoid(2);
+    cluster.lose_disk(2);
+    assert_eq!(two.settle(&all, extend(600_000)).await.unwrap(), [false; 18]);
+    assert_eq!(one.pull(JOBS, 100, 0).await, []);
+
+    assert_eq!(one.settle(&all, extend(0)).await.unwrap(), [false; 18]);
+    let again = two.take("/default/**", 18).await;
+    assert!(again.iter().all(|message| message.attempt == 1));
+    assert_eq!(one.settle(&all, ACK).await.unwrap(), [true; 18]);
+    assert_eq!(one.settle(&again, ACK).await.unwrap(), [false; 18]);
+}

@@ -1,0 +1,142 @@
+//! Leases without a stream, through `danube.queue.v1`.
+
+use crate::harness::{Node, danube_ok};
+use crate::tasks::{JOBS, start};
+use crate::wire::{connect, within};
+use danube_sdk::{Client, NewMessage};
+use danube_wire::proto::queue::queues_client::QueuesClient;
+use danube_wire::proto::queue::settlement::Action;
+use danube_wire::proto::queue::{
+    Ack, Extend, Leased, Nack, PullRequest, SettleRequest, Settlement,
+};
+use std::time::Duration;
+use tonic::{Code, Status};
+
+pub const ACK: Action = Action::Ack(Ack { result: None });
+/// Longer than any test.
+const LEASE_MS: u64 = 600_000;
+
+#[derive(Clone)]
+pub struct Puller(QueuesClient);
+
+impl Puller {
+    pub async fn connect(node: &Node) -> Puller {
+        Puller(QueuesClient::new(connect(&node.addresses().broker).await))
+    }
+
+    pub async fn pull(&self, topic: &str, max: u32, wait_ms: u64) -> Vec<Leased> {
+        let request = PullRequest { max, wait_ms, lease_ms: LEASE_MS, ..request(topic) };
+        within("a pull", self.0.clone().pull(request))
+            .await
+            .expect("answered")
+            .into_inner()
+            .messages
+    }
+
+    /// Pulls until it has `count` messages.
+    pub async fn take(&self, topic: &str, count: usize) -> Vec<Leased> {
+        let mut all = Vec::new();
+        while all.len() < count {
+            let pulled = self.pull(topic, (count - all.len()) as u32, 60_000).await;
+            assert!(!pulled.is_empty(), "only {} of {count} arrived", all.len());
+            all.extend(pulled);
+        }
+        assert_eq!(all.len(), count);
+        all
+    }
+
+    /// Returns which receipts were stale.
+    pub async fn settle(&self, messages: &[Leased], action: Action) -> Result<Vec<bool>, Status> {
+        let settlement = |message: &Leased| Settlement {
+            receipt: message.receipt.clone(),
+            action: Some(action.clone()),
+        };
+        let request = SettleRequest { settlements: messages.iter().map(settlement).collect() };
+        let response = within("a settlement", self.0.clone().settle(request)).await?.into_inner();
+        Ok(response.outcomes.iter().map(|outcome| outcome.is_stale).collect())
+    }
+}
+
+fn request(topic: &str) -> PullRequest {
+    PullRequest { topic: topic.into(), subscription: "workers".into(), ..Default::default() }
+}
+
+pub fn extend(lease_ms: u64) -> Action {
+    Action::Extend(Extend { lease_ms: Some(lease_ms), ..Extend::default() })
+}
+
+pub async fn submit(client: &Client, topic: &str, count: usize) {
+    for number in 0..count {
+        client.submit(topic, NewMessage::new(number.to_string())).await.expect("stored");
+    }
+}
+
+pub fn ctl(node: &Node, line: &str) -> String {
+    let line = format!("ctl {line} --endpoint {}", node.addresses().admin);
+    danube_ok(&line.split_whitespace().collect::<Vec<_>>())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_lease_survives_a_crash_and_its_receipt_is_stale_once_it_has_expired() {
+    let (mut node, client) = start().await;
+    submit(&client, JOBS, 3).await;
+    let first = Puller::connect(&node).await.pull(JOBS, 2, 0).await;
+    assert_eq!((first.len(), first[0].attempt, first[0].lease_ms), (2, 1, LEASE_MS));
+    node.kill();
+    node.restart();
+    let puller = Puller::connect(&node).await;
+    assert_eq!(puller.pull(JOBS, 10, 0).await.len(), 1);
+    assert!(ctl(&node, "tasks get jobs@0").contains("pull"));
+    assert_eq!(puller.settle(&first[..1], extend(1)).await.unwrap(), [false]);
+    let again = puller.take(JOBS, 1).await;
+    assert_eq!((&again[0].id, again[0].attempt), (&first[0].id, 2));
+    assert_eq!(puller.settle(&first, ACK).await.unwrap(), [true, false]);
+    for action in [Action::Nack(Nack::default()), extend(0)] {
+        assert_eq!(puller.settle(&first, action).await.unwrap(), [true, true]);
+    }
+    assert_eq!(puller.settle(&again, ACK).await.unwrap(), [false]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_pull_whose_caller_has_left_takes_nothing() {
+    let (node, client) = start().await;
+    let puller = Puller::connect(&node).await;
+    assert_eq!(puller.pull(JOBS, 1, 0).await, []);
+    for topic in [JOBS, "/default/*"] {
+        let abandoned =
+            tokio::time::timeout(Duration::from_millis(200), puller.pull(topic, 1, 60_000));
+        abandoned.await.expect_err("the queue is empty");
+    }
+    // This call follows the cancellations on their connection.
+    assert_eq!(puller.pull(JOBS, 1, 50).await, []);
+    submit(&client, JOBS, 1).await;
+    assert_eq!(puller.take(JOBS, 1).await[0].attempt, 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_pattern_finds_new_and_unloaded_queues_and_a_bad_request_changes_nothing() {
+    let (node, client) = start().await;
+    let puller = Puller::connect(&node).await;
+    let mut all = Vec::new();
+    for topic in ["/default/a/jobs", "/default/b/jobs", "/default/a/jobs"] {
+        let (pulled, ()) =
+            tokio::join!(puller.take("/default/*/jobs", 1), submit(&client, topic, 1));
+        assert_eq!(pulled[0].id.as_ref().unwrap().topic, topic);
+        all.extend(pulled);
+        ctl(&node, &format!("topics unload {topic}"));
+    }
+    let malformed = [&all[..], &[Leased::default()]].concat();
+    assert_eq!(puller.settle(&malformed, ACK).await.unwrap_err().code(), Code::InvalidArgument);
+    let other = || request("/default/other");
+    for request in [
+        PullRequest { max: 1_001, ..other() },
+        PullRequest { wait_ms: 60_001, ..other() },
+        PullRequest { lease_ms: u64::MAX, ..other() },
+        PullRequest { subscription: String::new(), ..other() },
+    ] {
+        assert_eq!(puller.0.clone().pull(request).await.unwrap_err().code(), Code::InvalidArgument);
+    }
+    assert!(!ctl(&node, "topics list").contains("other"));
+    ctl(&node, "topics delete /default/b/jobs --yes");
+    assert_eq!(puller.settle(&all, ACK).await.unwrap(), [false, true, false]);
+}

@@ -1,0 +1,86 @@
+//! A pull as a request to a topic's actor.
+//!
+//! The caller keeps the time. It gives up by dropping its future, and then takes nothing.
+
+use super::TopicHandle;
+use super::message::{Reply, TopicMessage};
+use super::ownership::OwnershipCheck;
+use super::tasks::TaskCall;
+use danube_core::delivery::{LeaseReceipt, PullDemand};
+use danube_core::{Fault, SubscriptionName};
+use danube_wire::record::Record;
+use std::future::poll_fn;
+use std::task::Poll;
+use tokio::sync::oneshot;
+
+/// The name of the consumer that all pulls of a subscription are.
+pub(super) const PULL_NAME: &str = "pull";
+
+pub(crate) struct PullCall {
+    pub(super) demand: PullDemand,
+    /// Whether the response must wait for a message.
+    pub(super) waits: bool,
+    /// Gets `None` if there is no message. A pull of 0 messages gets an empty batch if there is one.
+    pub(super) reply: Reply<Option<PulledBatch>>,
+}
+
+pub struct PulledMessage {
+    pub receipt: LeaseReceipt,
+    pub lease_ms: u64,
+    pub record: Record,
+}
+
+/// Leased messages on their way to a client. Dropping the batch releases them, and counts no attempt.
+#[derive(Default)]
+pub(crate) struct PulledBatch {
+    pub(super) messages: Vec<PulledMessage>,
+    pub(super) release: Option<Release>,
+}
+
+type Release = Box<dyn FnOnce(Vec<LeaseReceipt>) + Send + Sync>;
+
+impl Drop for PulledBatch {
+    fn drop(&mut self) {
+        if let Some(release) = self.release.take().filter(|_| !self.messages.is_empty()) {
+            release(self.messages.iter().map(|message| message.receipt).collect());
+        }
+    }
+}
+
+/// The response to a pull. The channel closes if the actor stops or the subscription is removed.
+pub(crate) type PendingPull = oneshot::Receiver<Result<Option<PulledBatch>, Fault>>;
+
+impl TopicHandle {
+    pub(crate) async fn begin_pull(
+        &self,
+        subscription: SubscriptionName,
+        demand: PullDemand,
+        waits: bool,
+    ) -> Result<PendingPull, Fault> {
+        let (reply, response) = oneshot::channel();
+        let call = TaskCall::Pull { subscription, call: PullCall { demand, waits, reply } };
+        self.send(TopicMessage::Tasks(Box::new(call))).await?;
+        Ok(response)
+    }
+
+    /// Takes the messages out of `batch` once no other broker can have taken over the topic.
+    pub(crate) async fn accept_pulled(
+        &self,
+        mut batch: PulledBatch,
+    ) -> Result<Vec<PulledMessage>, Fault> {
+        if let Some(mut check) =
+            OwnershipCheck::of(&self.0.deps, (self.0.topic.id, self.0.topic.epoch))
+        {
+            poll_fn(|cx| match check.is_confirmed(cx) {
+                true => Poll::Ready(Ok(())),
+                false if check.has_left() => Poll::Ready(Err(Fault::retry(format!(
+                    "topic `{}` has left this broker; try again",
+                    self.0.topic.name
+                )))),
+                false => Poll::Pending,
+            })
+            .await?;
+        }
+        Ok(std::mem::take(&mut batch.messages))
+    }
+}

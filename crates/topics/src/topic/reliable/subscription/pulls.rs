@@ -1,0 +1,144 @@
+//! Holds the pulls of a subscription until its engine has messages for them.
+
+use super::{ReliableSubscription, Turn};
+use crate::topic::pull::{PULL_NAME, PullCall, PulledBatch, PulledMessage};
+use crate::topic::reliable::Completion;
+use crate::topic::settlement::JournalWaiter;
+use danube_core::delivery::{EngineEvent, LeaseReceipt, PULLED_LEASES_MAX, PullDemand};
+use danube_core::name::ConsumerName;
+use danube_core::{ConsumerId, Fault, Offset, Tick};
+use danube_wire::record::Record;
+use std::collections::VecDeque;
+
+/// How long after the last pull the subscription still counts as having a consumer, and reads ahead.
+const DETACH_AFTER_MS: u64 = 30_000;
+
+/// The unanswered pulls, oldest first. The broker's limit on waiting calls bounds them.
+#[derive(Default)]
+pub(super) struct Pulls {
+    /// Those that wait for a message.
+    waiting: VecDeque<PullCall>,
+    /// Those that wait for a message and take none.
+    watching: VecDeque<PullCall>,
+    /// Those that wait only for log reads in progress.
+    immediate: VecDeque<PullCall>,
+    /// The messages that the current engine step has leased.
+    staged: Vec<PulledMessage>,
+    pub(super) detach_at: Option<Tick>,
+}
+
+impl Pulls {
+    pub(super) fn is_active(&self) -> bool {
+        self.detach_at.is_some() || self.watching.iter().any(|call| !call.reply.is_closed())
+    }
+}
+
+/// Removes and returns the oldest pull whose caller has not left.
+fn pop_live(calls: &mut VecDeque<PullCall>) -> Option<PullCall> {
+    std::iter::from_fn(|| calls.pop_front()).find(|call| !call.reply.is_closed())
+}
+
+impl ReliableSubscription {
+    fn pulls(&mut self) -> &mut Pulls {
+        self.pulls.get_or_insert_default()
+    }
+
+    pub(in crate::topic::reliable) fn add_pull(&mut self, turn: &mut Turn<'_>, call: PullCall) {
+        if let Err(conflict) = self.engine.admits(turn.now, ConsumerId::PULL) {
+            let why =
+                format!("cannot pull from `{}` of `{}`: {conflict}", self.name, turn.topic.name);
+            return drop(call.reply.send(Err(Fault::precondition(why))));
+        }
+        if self.pulls.is_none() {
+            self.names
+                .insert(ConsumerId::PULL, ConsumerName::parse(PULL_NAME).expect("a valid name"));
+            if self.native_window.is_some() && !self.engine.config().keeps_order() {
+                self.window_max = self.window_max.max(PULLED_LEASES_MAX);
+                self.step(turn, EngineEvent::WindowChanged(self.window_max));
+            }
+        }
+        let calls = match (call.waits, call.demand.messages) {
+            (false, _) => &mut self.pulls().immediate,
+            (true, 0) => &mut self.pulls().watching,
+            (true, _) => &mut self.pulls().waiting,
+        };
+        if calls.len() == calls.capacity() {
+            calls.retain(|call| !call.reply.is_closed());
+            calls.reserve(calls.len());
+        }
+        calls.push_back(call);
+    }
+
+    /// Answers the pulls that can be answered now. Returns whether that has made the engine read more
+    /// messages from the log's cache.
+    pub(in crate::topic::reliable) fn serve_pulls(&mut self, turn: &mut Turn<'_>) -> bool {
+        // A stopped actor could not release what a caller abandons.
+        if self.pulls.is_none() || turn.signals.stopping().is_some() {
+            return false;
+        }
+        // Watching an empty queue must not keep its topic loaded.
+        if self.engine.progress().backlog(turn.log.end()) > 0 {
+            self.serve(turn, |pulls| &mut pulls.watching);
+        }
+        self.serve(turn, |pulls| &mut pulls.immediate);
+        // These come last, because only a step with demand sets the timer of a rate limit.
+        self.serve(turn, |pulls| &mut pulls.waiting);
+        if self.pulls().detach_at.take_if(|at| *at <= turn.now).is_some() {
+            self.step(turn, EngineEvent::Detached { consumer: ConsumerId::PULL });
+        }
+        self.cached.is_some()
+    }
+
+    fn serve(&mut self, turn: &mut Turn<'_>, calls: fn(&mut Pulls) -> &mut VecDeque<PullCall>) {
+        while let Some(call) = pop_live(calls(self.pulls())) {
+            let messages = self.pull(turn, call.demand);
+            if !messages.is_empty() {
+                let (completions, subscription) = (turn.completions.clone(), self.id);
+                let release = move |receipts| {
+                    completions.send(Completion::PullAbandoned { subscription, receipts })
+                };
+                let batch = PulledBatch { messages, release: Some(Box::new(release)) };
+                turn.waiting.push(JournalWaiter::Pulled(call.reply, Box::new(batch)));
+            } else if call.demand.messages == 0 && self.engine.has_pullable() {
+                drop(call.reply.send(Ok(Some(PulledBatch::default()))));
+            } else if call.waits || self.engine.is_reading() {
+                return calls(self.pulls()).push_front(call);
+            } else {
+                drop(call.reply.send(Ok(None)));
+            }
+        }
+    }
+
+    fn pull(&mut self, turn: &mut Turn<'_>, demand: PullDemand) -> Vec<PulledMessage> {
+        self.pulls().detach_at = Some(turn.now.after_ms(DETACH_AFTER_MS));
+        self.step(turn, EngineEvent::Pulled(demand));
+        std::mem::take(&mut self.pulls().staged)
+    }
+
+    pub(super) fn stage_pulled(&mut self, turn: &Turn<'_>, offset: Offset, record: Record) {
+        let Some(lease) = self.engine.lease(offset) else { return };
+        let receipt = LeaseReceipt {
+            topic: turn.topic.id,
+            subscription: self.id,
+            offset,
+            attempt: lease.attempt,
+            epoch: lease.epoch,
+        };
+        let lease_ms = lease.until.0.saturating_sub(lease.since.0);
+        self.metrics.delivered(1, record.bytes().len());
+        self.pulls().staged.push(PulledMessage { receipt, lease_ms, record });
+    }
+
+    pub(in crate::topic::reliable) fn release_pulled(
+        &mut self,
+        turn: &mut Turn<'_>,
+        receipts: &[LeaseReceipt],
+    ) {
+        let release = |receipt: &LeaseReceipt| EngineEvent::Extended {
+            offset: receipt.offset,
+            attempt: Some(receipt.attempt_id()),
+            by_ms: 0,
+        };
+        self.step_all(turn, receipts.iter().map(release));
+    }
+}

@@ -1,0 +1,166 @@
+//! Pulls from the topics of this broker, whether or not they are loaded.
+//!
+//! These calls have no timeout. A caller that drops one has taken nothing.
+
+use super::Topics;
+use crate::topic::PulledMessage;
+use danube_catalog::change::CreateSubscription;
+use danube_core::delivery::PullDemand;
+use danube_core::{Fault, Offset, SubscriptionName, SubscriptionType, TopicId, TopicName};
+use std::future::poll_fn;
+use std::task::Poll;
+
+/// What a pull does if its subscription does not exist.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum IfMissing {
+    Fail,
+    /// Create it at the topic's default start position.
+    Create,
+    /// Create it at the first stored message.
+    CreateAtEarliest,
+}
+
+fn no_topic(name: &TopicName) -> Fault {
+    Fault::not_found(format!("topic `{name}` does not exist"))
+}
+
+fn no_subscription(name: &TopicName, subscription: &SubscriptionName) -> Fault {
+    Fault::not_found(format!("topic `{name}` has no subscription `{subscription}`"))
+}
+
+impl Topics {
+    /// Checks that this broker stores the messages of `name`, and that it has the subscription.
+    ///
+    /// # Errors
+    /// `NotFound`, the errors of [`log_of`](Self::log_of), or the catalog's.
+    pub async fn prepare_pull(
+        &self,
+        name: &TopicName,
+        subscription: &SubscriptionName,
+        if_missing: IfMissing,
+    ) -> Result<(), Fault> {
+        let view = self.deps.catalog.view();
+        let topic = view.topic(name).ok_or_else(|| no_topic(name))?;
+        let log = self.log_of(name, topic)?;
+        if topic.subscriptions.contains_key(subscription) {
+            return Ok(());
+        }
+        // Creating a subscription that another broker has just created would change its type.
+        self.deps.catalog.catch_up().await;
+        if self.backlog(name, subscription).is_ok() {
+            return Ok(());
+        }
+        let start = match if_missing {
+            IfMissing::Fail => return Err(no_subscription(name, subscription)),
+            IfMissing::Create => view
+                .start_on_added_partition(name, subscription)
+                .or_else(|| self.start(name))
+                .unwrap_or(Offset(0)),
+            IfMissing::CreateAtEarliest => log.bounds().start,
+        };
+        view.check_subscription_count(name, subscription, self.deps.catalog.defaults())?;
+        let create = CreateSubscription {
+            topic: name.clone(),
+            subscription: subscription.clone(),
+            kind: SubscriptionType::Shared,
+            starts: [(name.clone(), start)].into(),
+        };
+        self.deps.catalog.commit(create).await.map(drop)
+    }
+
+    /// Leases messages, and returns them once their leases are journaled. With `waits`, there is at least one.
+    ///
+    /// # Errors
+    /// `NotFound`, `Precondition` if an exclusive consumer holds the subscription, or `Retry`.
+    pub async fn pull(
+        &self,
+        name: &TopicName,
+        subscription: &SubscriptionName,
+        demand: PullDemand,
+        waits: bool,
+    ) -> Result<Vec<PulledMessage>, Fault> {
+        loop {
+            let handle = self.get(name).await?;
+            let Ok(response) = handle.begin_pull(subscription.clone(), demand, waits).await?.await
+            else {
+                continue;
+            };
+            let Some(batch) = response? else { return Ok(Vec::new()) };
+            return handle.accept_pulled(batch).await;
+        }
+    }
+
+    /// Returns whether a pull is likely to get a message. Does not load a topic without a backlog.
+    ///
+    /// # Errors
+    /// As [`pull`](Self::pull).
+    pub async fn is_ready(
+        &self,
+        name: &TopicName,
+        subscription: &SubscriptionName,
+    ) -> Result<bool, Fault> {
+        Ok(self.backlog(name, subscription)? > 0
+            && self.ask_if_ready(name, subscription, false).await?)
+    }
+
+    /// Waits until [`is_ready`](Self::is_ready) holds. The topic can be unloaded meanwhile, and can
+    /// expire unless the client has asked for it by name.
+    ///
+    /// # Errors
+    /// As [`pull`](Self::pull).
+    pub async fn until_ready(
+        &self,
+        name: &TopicName,
+        subscription: &SubscriptionName,
+        is_named: bool,
+    ) -> Result<(), Fault> {
+        loop {
+            let id = self.id_of(name)?;
+            if self.backlog(name, subscription)? == 0 && self.if_loaded(id).is_none() {
+                self.while_dormant(id, is_named).await;
+            } else if self.ask_if_ready(name, subscription, true).await? {
+                return Ok(());
+            }
+        }
+    }
+
+    async fn ask_if_ready(
+        &self,
+        name: &TopicName,
+        subscription: &SubscriptionName,
+        waits: bool,
+    ) -> Result<bool, Fault> {
+        let pending = self
+            .get(name)
+            .await?
+            .begin_pull(subscription.clone(), PullDemand::default(), waits)
+            .await?;
+        Ok(pending.await.unwrap_or(Ok(None))?.is_some())
+    }
+
+    /// Waits until the topic may have been loaded, moved or deleted.
+    async fn while_dormant(&self, id: TopicId, is_named: bool) {
+        let mut registration = None;
+        poll_fn(|cx| {
+            if registration.is_some() {
+                return Poll::Ready(());
+            }
+            let (_, is_needed) =
+                registration.insert(self.register_dormant(id, cx.waker().clone(), is_named));
+            if *is_needed { Poll::Ready(()) } else { Poll::Pending }
+        })
+        .await;
+    }
+
+    /// Returns the number of unfinished messages, without loading the topic.
+    pub fn backlog(&self, name: &TopicName, subscription: &SubscriptionName) -> Result<u64, Fault> {
+        let view = self.deps.catalog.view();
+        let topic = view.topic(name).ok_or_else(|| no_topic(name))?;
+        let record = topic
+            .subscriptions
+            .get(subscription)
+            .ok_or_else(|| no_subscription(name, subscription))?;
+        let log = self.log_of(name, topic)?;
+        Ok(log.subscription(record.id, record.start).backlog(log.end()))
+    }
+}
