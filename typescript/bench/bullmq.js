@@ -1,5 +1,4 @@
-// BullMQ on a Redis that syncs every write. It needs a worker for each queue, so they divide the concurrency, with at
-// least 1 each. They connect before the timing begins.
+// BullMQ on a Redis that syncs every write. Its worker connects before the timing begins.
 
 import { spawn } from "node:child_process";
 import { once } from "node:events";
@@ -36,33 +35,28 @@ async function startRedis(dir) {
   return { server, port };
 }
 
-export async function start(count, concurrency) {
+export async function start({ concurrency }) {
   const dir = await mkdtemp(join(tmpdir(), "bullmq-"));
   const { server, port } = await startRedis(dir);
-  const connection = new Redis({ host: "127.0.0.1", port, maxRetriesPerRequest: null }).setMaxListeners(0);
+  const connection = new Redis({ host: "127.0.0.1", port, maxRetriesPerRequest: null });
   await connection.ping();
-  const queues = Array.from({ length: count }, (_, index) => new Queue(`q${index}`, { connection }));
+  const queue = new Queue("q0", { connection });
   return {
-    submit: (byQueue) =>
-      Promise.all(byQueue.map((tasks, queue) => queues[queue].addBulk(tasks.map((data) => ({ name: "task", data }))))),
+    submit: ([tasks]) => queue.addBulk(tasks.map((data) => ({ name: "task", data }))),
     async worker(tasks, handle) {
-      const options = { connection, concurrency: Math.ceil(concurrency / count), autorun: false };
-      const workers = queues.map(({ name }) => new Worker(name, async (job) => handle(job.data), options));
-      await Promise.all(workers.map((worker) => worker.waitUntilReady()));
+      const worker = new Worker("q0", async (job) => handle(job.data), { connection, concurrency, autorun: false });
+      await worker.waitUntilReady();
       return {
         run: () =>
           new Promise((resolve, reject) => {
-            for (const worker of workers)
-              worker
-                .on("completed", () => --tasks || resolve())
-                .run()
-                .catch(reject);
+            worker.on("completed", () => --tasks || resolve());
+            worker.run().catch(reject);
           }),
-        close: () => Promise.all(workers.map((worker) => worker.close())),
+        close: () => worker.close(),
       };
     },
     async close() {
-      await Promise.all(queues.map((queue) => queue.close()));
+      await queue.close();
       await connection.quit();
       server.kill("SIGKILL");
       await once(server, "exit");

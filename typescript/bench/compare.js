@@ -1,7 +1,8 @@
-// Measures a worker on Danube and on BullMQ, by turns. It needs `redis-server` on the PATH. In `typescript/`:
+// Measures a worker on one Danube queue, one BullMQ queue and many Danube queues, by turns.
+// It needs `redis-server` on the PATH. In `typescript/`:
 //
 //   npm ci && npm run build && npm ci --prefix bench
-//   DANUBE_BIN=../target/release/danube node bench/compare.js [--queues 1,1000] [--tasks 10000] [--rounds 3]
+//   DANUBE_BIN=../target/release/danube node bench/compare.js [--queues 1000] [--tasks 10000] [--rounds 3]
 //
 // Each turn submits 1 KiB tasks round-robin over the queues, and then times a worker with concurrency 100 from its
 // start until every result is stored. Both servers sync each write before they respond. The first turn is not counted.
@@ -13,7 +14,7 @@ import { once } from "node:events";
 import { parseArgs } from "node:util";
 
 const flag = (value) => ({ type: "string", default: value });
-const { values } = parseArgs({ options: { queues: flag("1,1000"), tasks: flag("10000"), rounds: flag("3") } });
+const { values } = parseArgs({ options: { queues: flag("1000"), tasks: flag("10000"), rounds: flag("3") } });
 const median = (rates) => rates.toSorted((a, b) => a - b)[rates.length >> 1];
 const summary = (rates) => `${median(rates)} tasks/s (${Math.min(...rates)} to ${Math.max(...rates)})`;
 
@@ -26,24 +27,25 @@ function start(name, queues) {
     assert.ok(rates?.work, `${name} has failed`);
     return rates;
   };
-  return { name, child, exited, turn, submit: [], work: [] };
+  return { name, queues, child, exited, turn, submit: [], work: [] };
 }
 
-for (const queues of values.queues.split(",")) {
-  const systems = [start("danube", queues), start("bullmq", queues)];
-  for (const { turn } of systems) await turn(Math.max(2000, Number(queues)));
-  for (let round = 0; round < Number(values.rounds); round++) {
-    for (const { turn, submit, work } of systems) {
-      const rates = await turn(Number(values.tasks));
-      submit.push(rates.submit);
-      work.push(rates.work);
-    }
+const [queues, tasks, rounds] = [values.queues, values.tasks, values.rounds].map(Number);
+assert.ok(queues >= 1 && tasks >= queues && rounds >= 1, "give positive numbers, and at least one task for each queue");
+const systems = [start("danube", 1), start("bullmq", 1), start("danube", queues)];
+for (const { turn } of systems) await turn(Math.max(tasks >> 1, queues));
+for (let round = 0; round < rounds; round++) {
+  for (const { turn, submit, work } of systems) {
+    const rates = await turn(tasks);
+    submit.push(rates.submit);
+    work.push(rates.work);
   }
-  for (const { name, child, exited, submit, work } of systems) {
-    console.log(`${queues} queue(s)  ${name}  worker ${summary(work)}  submit ${summary(submit)}`);
-    child.disconnect();
-    await exited;
-  }
-  const ratio = median(systems[0].work) / median(systems[1].work);
-  console.log(`${queues} queue(s)  Danube's worker has ${ratio.toFixed(2)} times BullMQ's throughput (target 1.5)`);
 }
+for (const { name, queues, child, exited, submit, work } of systems) {
+  console.log(`${name}, ${queues} queue(s): worker ${summary(work)}, submit ${summary(submit)}`);
+  child.disconnect();
+  await exited;
+}
+const [one, bullmq, many] = systems.map(({ work }) => median(work));
+console.log(`Danube's worker to BullMQ's: ${(one / bullmq).toFixed(2)} (target 1.5)`);
+console.log(`${queues} queues to one: ${(many / one).toFixed(2)} (target 0.8 at 1000)`);

@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { Client, worker } from "../dist/index.js";
 import { localBroker } from "../dist/testing.js";
 
-export async function start(queues, concurrency) {
+export async function start({ queues, concurrency }) {
   const broker = await localBroker();
   let onStored;
   // Counts the confirmed acks, as BullMQ's `completed` event does.

@@ -6,7 +6,7 @@ import { on } from "node:events";
 const CONCURRENCY = 100;
 const [name, queues] = [process.argv[2], Number(process.argv[3])];
 const turns = on(process, "message", { close: ["disconnect"] });
-const system = await (await import(`./${name}.js`)).start(queues, CONCURRENCY);
+const system = await (await import(`./${name}.js`)).start({ queues, concurrency: CONCURRENCY });
 
 async function rate(tasks, action) {
   const began = performance.now();
