@@ -4,6 +4,10 @@ import { asError } from "./errors.js";
 
 /** `setTimeout` fires at once for a longer delay. */
 const TIMER_MS_MAX = 2 ** 31 - 1;
+/** The event loop counts as blocked if it has not turned for this long. */
+export const BLOCKED_MS = 100;
+/** The time that requests get to complete after the event loop was blocked. */
+export const CATCH_UP_MS = 500;
 
 /** One event listener for each signal, because Node.js takes linear time to add one, and warns above ten. */
 const listeners = new WeakMap<AbortSignal, Set<(reason: Error) => void>>();
@@ -26,6 +30,15 @@ export function after(ms: number, callback: () => void): () => void {
   if (ms > TIMER_MS_MAX) return () => undefined;
   const timer = setTimeout(callback, Math.max(0, ms));
   return () => clearTimeout(timer);
+}
+
+/** Like `after`, but waits longer if the event loop was blocked, because a response may have arrived unread. */
+export function afterReading(ms: number, callback: () => void): () => void {
+  const due = performance.now() + ms;
+  let cancel = after(ms, () => {
+    cancel = after(performance.now() - due > BLOCKED_MS ? CATCH_UP_MS : 0, callback);
+  });
+  return () => cancel();
 }
 
 /** Resolves once pending promise callbacks have run, so that their work can be batched. */

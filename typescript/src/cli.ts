@@ -16,6 +16,7 @@ const HELP = `Usage: danube-tasks worker [OPTIONS] FILE...
 Runs the workers that the modules export. tasks.js:send selects one.
 
       --url ADDRESS      the brokers' HTTP addresses, with commas (default: $DANUBE_HTTP_ADDR, or 127.0.0.1:8080)
+      --endpoint ADDRESS the same as --url
       --token-file FILE  a file with the token, which may be replaced (default: $DANUBE_TOKEN)
   -c, --concurrency N    override the concurrency of each worker
       --grace DURATION   how long a shutdown waits for running tasks (default: 10s)
@@ -28,6 +29,7 @@ queue without using an attempt. A second Ctrl-C ends the wait.`;
 const LEVELS = ["debug", "info", "warning", "error"];
 const FLAGS = {
   url: { type: "string" },
+  endpoint: { type: "string" },
   "token-file": { type: "string" },
   concurrency: { type: "string", short: "c" },
   grace: { type: "string", default: "10s" },
@@ -58,7 +60,10 @@ function loggerAt(lowest: string): Logger {
 async function load(target: string): Promise<Worker[]> {
   const [, file = target, selected] = /^(.+):([\w$]+)$/.exec(target) ?? [];
   if (!statSync(file, { throwIfNoEntry: false })?.isFile()) throw new UsageError(`there is no file ${file}`);
-  const module = (await import(pathToFileURL(file).href)) as { default?: object };
+  const module = (await import(pathToFileURL(file).href).catch((error: unknown) => {
+    if ((error as { code?: string } | null)?.code !== "ERR_UNKNOWN_FILE_EXTENSION") throw error;
+    throw new UsageError(`${asError(error).message}; compile it to JavaScript, or use Node.js 22.18 or later for .ts`);
+  })) as { default?: object };
   // The exports of a CommonJS module are its default export.
   const exported: Record<string, unknown> = { ...module.default, ...module };
   const workers = (selected ? [exported[selected]] : Object.values(exported)).filter(isWorker);
@@ -68,7 +73,7 @@ async function load(target: string): Promise<Worker[]> {
 
 async function main(): Promise<void> {
   const { values, positionals } = checkUsage(() => parseArgs({ options: FLAGS, allowPositionals: true }));
-  const { url, concurrency, grace, "token-file": tokenFile } = values;
+  const { url = values.endpoint, concurrency, grace, "token-file": tokenFile } = values;
   const [command, ...targets] = positionals;
   if (values.help) {
     console.log(HELP);

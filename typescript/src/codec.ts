@@ -68,12 +68,18 @@ function isNumberArray(value: unknown): value is Iterable<number> {
 function replacer(this: Record<string, unknown>, key: string, value: unknown): unknown {
   if (typeof value === "number" && !Number.isFinite(value)) throw new TypeError(`JSON cannot hold ${value}`);
   if (typeof value !== "object") return value;
+  if (value === null && this[key] instanceof Date) throw new TypeError("JSON cannot hold an invalid date");
+  if (value instanceof Error) return { ...(value as object), name: value.name, message: value.message };
   if (value instanceof Promise) throw new TypeError("JSON cannot hold a promise; await it");
   if (value instanceof Set || isNumberArray(value)) return [...value];
   if (value instanceof Map) return Object.fromEntries(value);
   // `value` is already the result of a Buffer's `toJSON`.
   const bytes = asBytes(this[key]);
-  return bytes ? toBase64(bytes) : value;
+  if (bytes) return toBase64(bytes);
+  // Such as a Response, a Blob or an iterator.
+  if (value && Symbol.toStringTag in value && !Object.keys(value).length)
+    throw new TypeError(`JSON cannot hold this ${String(value[Symbol.toStringTag])}; pass its content`);
+  return value;
 }
 
 export function encode(value: unknown): Content {

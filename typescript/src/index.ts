@@ -5,7 +5,7 @@
 export { Client } from "./client.js";
 export type { ClientOptions, PublishOptions, ResultOptions, ScheduleOptions } from "./client.js";
 export type { DataType } from "./codec.js";
-export type { Context, ParkOptions } from "./context.js";
+export { Context, type ParkOptions } from "./context.js";
 export type { Duration, Time } from "./duration.js";
 export {
   DanubeError,
@@ -27,7 +27,7 @@ export type { StoredMessage } from "./message.js";
 export type { Options } from "./options.js";
 export type { RequestOptions } from "./requests.js";
 export { run } from "./run.js";
-export type { Message, SubscribeOptions, Subscription } from "./subscription.js";
+export { Message, type SubscribeOptions, Subscription } from "./subscription.js";
 export type { Attempt, TaskInfo, TaskState } from "./task.js";
 export type { Logger } from "./transport.js";
 export { worker } from "./worker.js";

@@ -38,6 +38,11 @@ export class Lease {
     if (!(await this.#unsent.isApplied)) throw this.#lostError();
   }
 
+  /** Is settled once the broker has responded to all that was sent so far. */
+  get flushed(): Promise<unknown> {
+    return this.#last;
+  }
+
   /** Lets the lease run out unless it is settled. */
   stopRenewing(): void {
     this.#isRenewed = false;

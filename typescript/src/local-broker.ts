@@ -29,6 +29,10 @@ export class LocalBroker implements AsyncDisposable {
     this.dataDir = join(home, "data");
   }
 
+  get consoleUrl(): string {
+    return this.url;
+  }
+
   /** Starts the broker again after `kill`, with the same addresses and data. */
   async start(): Promise<void> {
     if (this.#child) throw new DanubeError("the broker is already running");

@@ -43,13 +43,21 @@ export function failureOf(thrown: unknown): Failure {
     const isUnnamed = thrown instanceof Error && ["Error", "PermanentError"].includes(thrown.name);
     return {
       type: shortened((isUnnamed ? thrown.constructor.name : error.name) || "Error", 256),
-      message: shortened(error.message ?? (typeof thrown === "object" ? JSON.stringify(thrown) : thrown), 4096),
+      message: shortened(messageOf(thrown), 4096),
       traceback: shortened(stacksOf(error).join("\nCaused by: "), 16_384),
       permanent: errors.some((each) => each instanceof PermanentError),
     };
   } catch {
     return { type: "Error", message: "the thrown value cannot be converted to text", traceback: "", permanent: false };
   }
+}
+
+function messageOf(thrown: unknown): string {
+  // Node.js reports a failed connection in this way.
+  if (thrown instanceof AggregateError && !thrown.message) return thrown.errors.map(messageOf).join("; ");
+  const { message } = Object(thrown) as { message?: unknown };
+  if (typeof message === "string") return message;
+  return typeof thrown === "object" ? JSON.stringify(thrown) : shortened(thrown, Infinity);
 }
 
 function stacksOf({ stack = "", cause }: Partial<Error>, causesMax = 8): string[] {

@@ -1,6 +1,6 @@
 // Pulls from one subscription whenever its receiver has capacity, through outages, and owns the leases.
 
-import { after, backoffMs, Condition, nextTurn, sleep } from "./async.js";
+import { after, backoffMs, BLOCKED_MS, CATCH_UP_MS, Condition, nextTurn, sleep } from "./async.js";
 import { BATCH_MAX } from "./batch.js";
 import { asError, Unavailable } from "./errors.js";
 import { Lease } from "./lease.js";
@@ -105,16 +105,33 @@ export class Puller {
       { timeoutMs: waitMs + RESPONSE_MS, signal: this.#abort.signal },
     );
     if (warning && !this.#warning) this.transport.logger.warn((this.#warning = warning));
-    for (const message of messages) {
-      const lease = new Lease(message, this.settler, this.#ended);
-      this.leases.add(lease);
-      if (this.#isStopped) lease.release();
-      else this.receiver.deliver(lease);
-    }
     // Through a pattern or a partitioned topic, a pull sets the policy only where it gets messages.
     this.#hasSetPolicy = messages[0]?.id.startsWith(`${topic}@`) ?? false;
     this.#hasJoined = true;
+    await this.#deliver(messages.map((message) => new Lease(message, this.settler, this.#ended)));
+  }
+
+  /** Pauses after handlers that block. Run back to back, they could outlast the leases of the whole batch. */
+  async #deliver(batch: Lease[]): Promise<void> {
+    for (const lease of batch) this.leases.add(lease);
+    let pausedAt = performance.now();
+    for (const lease of batch) {
+      if (this.#isStopped) lease.release();
+      else if (!lease.hasEnded) this.receiver.deliver(lease);
+      if (performance.now() - pausedAt > BLOCKED_MS) {
+        await this.#catchUp();
+        pausedAt = performance.now();
+      }
+    }
     this.changed.notify();
+  }
+
+  /** Waits for the settlements and renewals that are due. */
+  async #catchUp(): Promise<void> {
+    await sleep(0);
+    const done = new AbortController();
+    void Promise.allSettled([...this.leases].map(({ flushed }) => flushed)).then(() => done.abort());
+    await sleep(CATCH_UP_MS, done.signal);
   }
 
   readonly #ended = (lease: Lease): void => {

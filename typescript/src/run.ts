@@ -6,6 +6,8 @@ import { checkNames, type Optional } from "./options.js";
 import type { Workers } from "./working.js";
 
 const SIGNALS = ["SIGINT", "SIGTERM"];
+/** The same signal within this time counts once: under `npx`, a Ctrl-C can come from both the terminal and npm. */
+const REPEAT_MS = 250;
 
 /** Runs workers until Ctrl-C or SIGTERM, and closes the client. A second signal ends the grace period. */
 export async function run(
@@ -15,8 +17,12 @@ export async function run(
   checkNames(options, ["client", "grace"]);
   const client = options.client ?? new Client();
   const working = client.prepareWorkers(workers, options.grace);
-  let received = 0;
-  const stop = () => void (received++ ? working.interrupt() : working.close());
+  let first: { signal: string; at: number } | undefined;
+  const stop = (signal: string) => {
+    first ??= { signal, at: performance.now() };
+    const isFirst = signal === first.signal && performance.now() - first.at < REPEAT_MS;
+    void (isFirst ? working.close() : working.interrupt());
+  };
   for (const signal of SIGNALS) process.on(signal, stop);
   try {
     await working.start();

@@ -1,6 +1,6 @@
 // Sends HTTP requests to any of the brokers, classifies their failures, and retries the transient ones.
 
-import { after, backoffMs, Deferred, onAbort, sleep, unlessAborted } from "./async.js";
+import { afterReading, backoffMs, Deferred, onAbort, sleep, unlessAborted } from "./async.js";
 import { asError, DanubeError, Refused, TimeoutError, Unavailable } from "./errors.js";
 import type { Optional } from "./options.js";
 import type { Fault } from "./wire.js";
@@ -112,7 +112,7 @@ export class Transport {
     const cleanups = [
       onAbort(signal, abort),
       onAbort(this.closed, abort),
-      after(timeoutMs, () => abort(new Error(`no response within ${timeoutMs / 1000} s`))),
+      afterReading(timeoutMs, () => abort(new Error(`no response within ${timeoutMs / 1000} s`))),
     ];
     try {
       request.signal.throwIfAborted();
@@ -133,8 +133,7 @@ export class Transport {
       if (thrown instanceof Refused) throw thrown;
       if (this.#broker === broker) this.#broker++;
       const cause = asError(asError(thrown).cause ?? thrown);
-      const hint = /HTTP\/1/.test(cause.message) ? "; is this the broker's HTTP address?" : "";
-      this.lastFailure = new Unavailable(`broker at ${url}: ${cause.message || "cannot connect"}${hint}`, { cause });
+      this.lastFailure = new Unavailable(`broker at ${url}: ${explain(cause)}`, { cause });
       throw this.lastFailure;
     } finally {
       for (const cleanup of cleanups) cleanup();
@@ -154,6 +153,14 @@ export class Transport {
     if (/[^!-~]/.test(token)) throw new Refused("the token has spaces or unprintable characters", "unauthenticated");
     return { ...headers, authorization: `Bearer ${token}` };
   }
+}
+
+function explain({ message }: Error): string {
+  if (message.includes("wrong version number")) return "it does not use TLS; begin its address with http://";
+  if (message.includes("HTTP/1")) return `${message}; is this the broker's HTTP address?`;
+  if (/self.signed|unable to (verify|get).* certificate/.test(message))
+    return `${message}; name the certificate of its authority in NODE_EXTRA_CA_CERTS`;
+  return message || "cannot connect";
 }
 
 async function failureOf(url: string, response: Response): Promise<DanubeError> {

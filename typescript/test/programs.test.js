@@ -4,6 +4,7 @@ import assert from "node:assert/strict";
 import { readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { test } from "node:test";
+import { run, worker } from "danube-tasks";
 import { localBroker } from "danube-tasks/testing";
 import { CLI, connect, launch, puppet, sharedBroker } from "./support.js";
 
@@ -48,7 +49,7 @@ test("the examples in the docs compile strictly and print what they show", async
 test("a second signal ends the grace period, and the task returns to its queue", async (t) => {
   const client = connect(t, broker);
   await client.submit("hang");
-  const command = launch(t, [CLI, "worker", "hang.cjs:hang", "-c", "3", "--grace", "1h", "--url", broker.url]);
+  const command = launch(t, [CLI, "worker", "hang.cjs:hang", "-c", "3", "--grace", "1h", "--endpoint", broker.url]);
   await command.prints("concurrency 3");
   await command.prints("hanging");
   command.child.kill("SIGTERM");
@@ -58,10 +59,28 @@ test("a second signal ends the grace period, and the task returns to its queue",
   assert.equal((await (await puppet(client, "hang")).next()).attempt, 1);
 });
 
+test("a Ctrl-C that arrives twice at once leaves the grace period", async (t) => {
+  const client = connect(t, broker);
+  const task = await client.submit("twice");
+  const handler = async (ctx) => {
+    const now = performance.now();
+    const clock = t.mock.method(performance, "now", () => now);
+    const stop = process.listeners("SIGINT").at(-1);
+    stop("SIGINT");
+    stop("SIGINT");
+    clock.mock.restore();
+    await ctx.progress("still running");
+    return "finished";
+  };
+  await run(worker("twice", handler), { client, grace: "1h" });
+  assert.equal(await client.result(task, { timeout: 0 }), "finished");
+});
+
 test("the command reports a usage error in one line", async (t) => {
   for (const args of [
     [],
     ["missing.js"],
+    ["peer.py"],
     ["hang.cjs:other"],
     ["hang.cjs", "-c", "0"],
     ["hang.cjs", "--grace", "soon"],
@@ -79,6 +98,7 @@ test("a secured broker takes a worker with a token, and refuses one without", as
   await launch(t, [...args, "--token-file", join(secured.dataDir, "tls/bootstrap_admin.token")], { env }).prints(
     "worker started",
   );
+  await launch(t, args).prints("NODE_EXTRA_CA_CERTS");
   const { code, output } = await launch(t, args, { env }).ended;
   assert.equal(code, 1);
   assert.match(output, /^error: .*token/m);

@@ -72,6 +72,11 @@ test("any thrown or returned value ends its attempt", async (t) => {
     [() => Promise.reject("\ud800"), { message: /\ufffd/ }],
     [() => Promise.reject({ code: 1n }), { message: /cannot be converted/ }],
     [(ctx) => ctx.park("long", { timeout: "9999999w" }), { type: "Refused" }],
+    [() => Promise.reject({ message: { code: 7 } }), { message: /"code":7/ }],
+    [() => Promise.reject(new AggregateError([new Error("a"), "b"])), { message: /AggregateError: a; b$/ }],
+    [() => new Response("unread"), { state: "done", message: /cannot hold this Response/ }],
+    [() => ({ rows: [1].values() }), { state: "done", type: "TypeError" }],
+    [() => new Date(NaN), { state: "done", message: /invalid date/ }],
     [() => 1n, { state: "done", type: "TypeError" }],
     [() => "é".repeat(1 << 19), { state: "done", type: "ResultTooLarge" }],
   ];
@@ -210,4 +215,28 @@ test("a new queue wakes the waiting pull of a pattern", async (t) => {
   await until(() => pulls.length === 2);
   assert.equal(await client.submit("/default/late/a"), (await next()).id);
   assert.equal(pulls.length, 2);
+});
+
+test("an error inside a result keeps its message", async (t) => {
+  const client = connect(t, broker);
+  await client.working(worker("settled", () => Promise.allSettled([Promise.reject(new RangeError("no"))])));
+  assert.deepEqual((await perform(client, "settled"))[0].reason, { name: "RangeError", message: "no" });
+});
+
+test("a handler that blocks the event loop is acknowledged before the next one starts", async (t) => {
+  const steps = [];
+  const recording = (url, init) => {
+    if (init.body?.includes('"ack"')) steps.push("ack");
+    return fetch(url, init);
+  };
+  const client = connect(t, broker, { fetch: recording });
+  const ids = await Promise.all(range(3).map(() => client.submit("blocking")));
+  await client.working(
+    worker("blocking", { concurrency: 3 }, () => {
+      steps.push("run");
+      Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 150);
+    }),
+  );
+  await Promise.all(ids.map((id) => client.result(id)));
+  assert.match(steps.join(" "), /^(run( ack)+ ?){3}$/);
 });
