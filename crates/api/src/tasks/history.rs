@@ -65,11 +65,11 @@ pub(super) async fn rows(
             .failure
             .clone()
             .map(|message| TaskError { message, ..TaskError::default() });
-        Some(with_history(
-            row::with_state(name, &topic.cancelled, now, message, task),
-            history,
-            detail,
-        ))
+        let is_acked = task.status.is_acked && !history.is_truncated;
+        let mut row = row::with_state(name, &topic.cancelled, now, message, task);
+        // A first attempt that succeeds without a result may have no event.
+        row.attempts = row.attempts.max(is_acked.into());
+        Some(with_history(row, history, detail))
     };
     Ok(tasks.into_iter().filter_map(row).collect())
 }

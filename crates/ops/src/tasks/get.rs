@@ -13,6 +13,8 @@ use serde::Serialize;
 
 /// Maximum length of the result that is shown with a task, in bytes.
 const SHOWN_RESULT_LEN_MAX: usize = 8 << 10;
+const UNRECORDED: &str =
+    "none kept; a queue records its workers' successes once it has a result or `keep_finished`";
 
 /// Show one task, finished or not: its state, progress, attempts, and result or error
 #[derive(Debug, clap::Args)]
@@ -82,6 +84,7 @@ fn lines(detailed: &DetailedTask) -> String {
     let described = |result: &TaskResult| {
         format!("{}, {} bytes, shown as {}", result.content_type, result.bytes, result.encoding)
     };
+    let is_unrecorded = task.state == "done" && history.is_empty() && !is_expired;
     let fields = [
         ("task", Some(task.id.clone())),
         ("subscription", task.subscription.clone()),
@@ -105,6 +108,7 @@ fn lines(detailed: &DetailedTask) -> String {
         ("result", result.as_ref().map(shown).or_else(|| is_expired.then(|| "expired".to_owned()))),
         ("result type", result.as_ref().map(described)),
         ("error", task.error.as_ref().map(TaskError::summary)),
+        ("history", is_unrecorded.then(|| UNRECORDED.to_owned())),
     ];
     let present = fields
         .into_iter()

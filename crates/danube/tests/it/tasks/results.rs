@@ -388,6 +388,22 @@ async fn acks_are_recorded_from_the_first_result_and_not_from_the_first_failure(
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn keep_finished_records_the_attempts_of_tasks_without_results() {
+    let (node, client) = start().await;
+    let _worker = worker(&client).await;
+    let finished = async || {
+        let id = submit(&client, "nothing").await;
+        assert_eq!(client.result(&id, LONG_TIME).await, Ok(None));
+        client.task(&id).await.expect("found").history.len()
+    };
+    assert_eq!(finished().await, 0);
+    let shown = ctl_ok(&node, "tasks get jobs@0");
+    assert!(shown.contains("attempts      1") && shown.contains("`keep_finished`"), "{shown}");
+    ctl_ok(&node, "topics configure jobs --queue keep_finished=1h");
+    assert_eq!(finished().await, 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_task_that_is_cancelled_before_the_first_worker_is_listed() {
     let (node, client) = start().await;
     let id = submit(&client, "unwanted").await.to_string();

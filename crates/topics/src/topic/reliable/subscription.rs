@@ -188,7 +188,12 @@ impl ReliableSubscription {
             match (&settlement.disposition, &event_outcome) {
                 (_, EventOutcome::Extended { .. }) => extended += 1,
                 (_, EventOutcome::Stale) => {}
-                (ClientDisposition::Ack | ClientDisposition::Complete(_), _) => {
+                (
+                    ClientDisposition::Ack
+                    | ClientDisposition::AckLatest
+                    | ClientDisposition::Complete(_),
+                    _,
+                ) => {
                     acked += u64::from(matches!(event_outcome, EventOutcome::Applied));
                     traced.end(offset, "ack");
                 }
@@ -201,10 +206,14 @@ impl ReliableSubscription {
         };
         // Once there are results, a worker's ack without an event would look expired, or like the
         // outcome of the task's run before a seek.
-        let records_acks =
-            turn.history.records_acks() && self.engine.lease(settlement.first).is_some();
+        let keeps_finished = self.engine.config().queue.keep_finished_ms.is_some_and(|ms| ms > 0);
+        let records_acks = (turn.history.records_acks() || keeps_finished)
+            && self.engine.lease(settlement.first).is_some();
         let events = settlement.events().map(|event| match event {
-            EngineEvent::Acked { offset, attempt: Some(attempt) } if records_acks => {
+            EngineEvent::Acked { offset, attempt: Some(attempt) }
+            | EngineEvent::AckedLatest { offset, attempt }
+                if records_acks =>
+            {
                 EngineEvent::Completed { offset, attempt }
             }
             event => event,
