@@ -5,7 +5,7 @@
 //! expired lease cannot be revived.
 
 use super::event::{AttemptId, EventOutcome};
-use super::slot::{SlotId, SlotState, StreamId};
+use super::slot::{PULLED, SlotId, SlotState, StreamId};
 use super::{DeliveryEngine, EngineEffect};
 use crate::ids::{Offset, Tick};
 
@@ -49,7 +49,9 @@ impl DeliveryEngine {
         let elapsed_ms = u64::from(self.slots.get(id).held_ms).saturating_sub(until.0 - now.0);
         let left_ms =
             queue.lease_total_ms_max.max(policy.ack_timeout_ms).saturating_sub(elapsed_ms);
-        let for_ms = by_ms.min(queue.lease_ms_max).min(left_ms);
+        let longest_ms =
+            if stream == PULLED { self.pulled_lease_ms_max() } else { queue.lease_ms_max };
+        let for_ms = by_ms.min(longest_ms).min(left_ms);
         self.update_lease(id, stream, |_| now.after_ms(for_ms));
         EventOutcome::Extended { for_ms }
     }

@@ -60,13 +60,18 @@ impl DeliveryEngine {
         }
     }
 
+    /// Returns the limit of a pulled lease and of each of its extensions.
+    pub(super) fn pulled_lease_ms_max(&self) -> u64 {
+        let queue = &self.config.queue;
+        queue.lease_ms_max.min(queue.lease_total_ms_max).max(self.config.policy.ack_timeout_ms)
+    }
+
     /// Leases a message to the pull of this step. Its attempt starts at once.
     pub(super) fn deliver_pulled(&mut self, now: Tick, id: SlotId, out: &mut Vec<EngineEffect>) {
         let (consumer, timeout_ms) = (ConsumerId::PULL, self.config.policy.ack_timeout_ms);
-        let longest_ms = self.config.queue.lease_ms_max.min(self.config.queue.lease_total_ms_max);
         let lease_ms = match self.pull.lease_ms {
             0 => timeout_ms,
-            asked_ms => asked_ms.min(longest_ms.max(timeout_ms)),
+            asked_ms => asked_ms.min(self.pulled_lease_ms_max()),
         };
         let slot = self.slots.get_mut(id);
         let (offset, attempt, len) = (slot.offset, slot.attempts.saturating_add(1), slot.len);
