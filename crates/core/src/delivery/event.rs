@@ -112,6 +112,8 @@ pub enum EngineEvent {
         /// The delivery attempt being acknowledged, if the client's protocol identifies it.
         attempt: Option<AttemptId>,
     },
+    /// Like `Acked`, but also valid for a pulled delivery that has failed, until the next delivery.
+    AckedLatest { offset: Offset, attempt: AttemptId },
     /// A client acknowledged a message with a result, which belongs in the queue's history.
     Completed { offset: Offset, attempt: AttemptId },
     /// A client failed a message permanently, so that it has no redeliveries left under any policy.

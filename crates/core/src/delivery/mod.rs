@@ -18,7 +18,7 @@
 //! - Reading the log: [`fetch`], [`bodies`].
 //! - Event handlers: the `on_*` modules.
 //! - Journaled state: [`progress`], [`records`].
-//! - Tasks: [`lease`], [`pull`], [`deferred`], [`dedup`], [`fair`].
+//! - Tasks: [`lease`], [`pull`], [`late_ack`], [`deferred`], [`dedup`], [`fair`].
 //! - Diagnostics: [`wait_reason`], [`stall`], [`failing`], [`task_status`].
 //!
 //! Invariant: every finished message and every counted failure is journaled. A step takes time
@@ -38,6 +38,7 @@ mod fetch;
 pub mod glob;
 pub mod history;
 mod index;
+mod late_ack;
 mod lease;
 mod lease_receipt;
 mod list;
@@ -219,6 +220,8 @@ pub struct DeliveryEngine {
     uses_leases: bool,
     /// What the pull of the current step still asks for.
     pull: PullDemand,
+    /// For each pending message whose pulled delivery has ended, the delivery that may still ack it.
+    ended_pulls: BTreeMap<Offset, Option<AttemptId>>,
     deferred: DeferredMessages,
     /// Maps each pending task that has been read to the id of its root task, for cancelling a whole
     /// task tree.
@@ -264,6 +267,7 @@ impl DeliveryEngine {
             lease_epoch: 0,
             uses_leases: false,
             pull: PullDemand::default(),
+            ended_pulls: BTreeMap::new(),
             deferred: DeferredMessages::default(),
             roots: BTreeMap::new(),
         }
@@ -359,6 +363,9 @@ impl DeliveryEngine {
             EngineEvent::Detached { consumer } => self.on_detached(now, consumer, out),
             EngineEvent::Acked { offset, attempt } => {
                 return self.on_acked(now, offset, attempt, false, out);
+            }
+            EngineEvent::AckedLatest { offset, attempt } => {
+                return self.on_acked_latest(now, offset, attempt, out);
             }
             EngineEvent::Completed { offset, attempt } => {
                 return self.on_acked(now, offset, Some(attempt), true, out);
@@ -607,6 +614,7 @@ impl DeliveryEngine {
     fn finish_range(&mut self, first: Offset, end: Offset, out: &mut Vec<EngineEffect>) {
         self.progress.apply(&ProgressStep::Finished { first, end });
         take_range(&mut self.roots, first, end, drop);
+        take_range(&mut self.ended_pulls, first, end, drop);
         self.deferred.finish(first, end);
         // A gap in the log is journaled together with the message that follows it.
         let first = self.gaps.get(&first).copied().unwrap_or(first);

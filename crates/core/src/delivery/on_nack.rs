@@ -81,6 +81,7 @@ impl DeliveryEngine {
         delay_ms: u64,
         out: &mut Vec<EngineEffect>,
     ) {
+        self.remember_ended_pull(id, true);
         let slot = self.slots.get(id);
         let (offset, attempt) = (slot.offset, slot.attempts);
         let is_exhausted = self.is_exhausted(offset, attempt);

@@ -228,6 +228,7 @@ impl DeliveryEngine {
     /// Takes a message back from its consumer and requeues it, without counting the delivery as an
     /// attempt.
     pub(super) fn release_delivery(&mut self, id: SlotId, out: &mut Vec<EngineEffect>) {
+        self.remember_ended_pull(id, false);
         let slot = self.slots.get_mut(id);
         let has_counted = matches!(slot.state(), SlotState::InFlight { .. });
         slot.attempts = slot.attempts.saturating_sub(has_counted.into());

@@ -41,6 +41,8 @@ pub struct ClientSettlement {
 pub enum ClientDisposition {
     /// The message was processed.
     Ack,
+    /// An ack that is also valid after its pulled delivery has failed, until the next delivery.
+    AckLatest,
     /// The task succeeded with this result.
     Complete(Box<TaskResult>),
     /// A nack with an error for the task's history.
@@ -125,6 +127,9 @@ impl ClientSettlement {
     fn event(&self, offset: Offset) -> EngineEvent {
         let attempt = self.attempt;
         match (&self.disposition, attempt) {
+            (ClientDisposition::AckLatest, Some(attempt)) => {
+                return EngineEvent::AckedLatest { offset, attempt };
+            }
             (ClientDisposition::Complete(_), Some(attempt)) => {
                 return EngineEvent::Completed { offset, attempt };
             }
@@ -136,9 +141,9 @@ impl ClientSettlement {
             _ => {}
         }
         match &self.disposition {
-            ClientDisposition::Ack | ClientDisposition::Complete(_) => {
-                EngineEvent::Acked { offset, attempt }
-            }
+            ClientDisposition::Ack
+            | ClientDisposition::AckLatest
+            | ClientDisposition::Complete(_) => EngineEvent::Acked { offset, attempt },
             ClientDisposition::Nack { delay_ms, reason }
             | ClientDisposition::Fail { delay_ms, reason, .. } => {
                 EngineEvent::Nacked { offset, attempt, delay_ms: *delay_ms, reason: reason.clone() }

@@ -70,11 +70,13 @@ impl Queue {
         std::iter::repeat_with(twice).take_while(|offsets| !offsets.is_empty()).flatten().collect()
     }
 
-    fn ack_of(&self, offset: u64) -> EngineEvent {
+    fn receipt_of(&self, offset: u64) -> AttemptId {
         let lease = self.0.lease(Offset(offset)).expect("leased");
-        let attempt =
-            AttemptId { number: lease.attempt, consumer: ConsumerId::PULL, epoch: lease.epoch };
-        EngineEvent::Acked { offset: Offset(offset), attempt: Some(attempt) }
+        AttemptId { number: lease.attempt, consumer: ConsumerId::PULL, epoch: lease.epoch }
+    }
+
+    fn ack_of(&self, offset: u64) -> EngineEvent {
+        EngineEvent::Acked { offset: Offset(offset), attempt: Some(self.receipt_of(offset)) }
     }
 }
 
@@ -133,6 +135,105 @@ fn a_receipt_from_before_a_seek_is_stale() {
     queue.send(0, EngineEvent::Seek { to: Offset(0) });
     assert_eq!(queue.drain(0), [0]);
     assert_eq!(queue.0.step(Tick(0), ack, &mut Vec::new()), EventOutcome::Stale);
+}
+
+#[test]
+fn an_extension_may_be_as_long_as_the_first_lease() {
+    for (options, for_ms) in
+        [("lease=10", 30_000), ("lease=60000", 60_000), ("lease=10 total=40000", 20_000)]
+    {
+        let mut queue = Queue::new("shared", options, 1);
+        queue.drain(0);
+        let attempt = Some(queue.receipt_of(0));
+        let extend = EngineEvent::Extended { offset: Offset(0), attempt, by_ms: u64::MAX };
+        let outcome = queue.0.step(Tick(20_000), extend, &mut Vec::new());
+        assert_eq!(outcome, EventOutcome::Extended { for_ms }, "{options}");
+    }
+}
+
+/// Runs `steps` on one message. Returns which of their pulls, counted from 0, can then ack it late.
+fn accepted_receipts(kind: &str, steps: &str) -> Vec<usize> {
+    let (mut queue, mut now, offset) = (Queue::new(kind, "", 1), 0, Offset(0));
+    let mut receipts: Vec<AttemptId> = Vec::new();
+    for step in steps.split(' ') {
+        let attempt = receipts.last().copied();
+        let event = match step {
+            "pull" => {
+                assert_eq!(queue.drain(now), [0], "{kind}: {steps}");
+                receipts.push(queue.receipt_of(0));
+                continue;
+            }
+            "restart" => {
+                let (config, progress) = (queue.0.config().clone(), queue.0.progress().clone());
+                queue.0 = DeliveryEngine::new(config, progress, Offset(1));
+                queue.0.set_clock(Tick(now), WallMs(STARTED.0 + now));
+                continue;
+            }
+            "expire" => {
+                now += 30_000;
+                EngineEvent::Deadline
+            }
+            "ack" => EngineEvent::Acked { offset, attempt },
+            "nack" => EngineEvent::Nacked { offset, attempt, delay_ms: Some(5), reason: None },
+            "release" => EngineEvent::Extended { offset, attempt, by_ms: 0 },
+            "park" => EngineEvent::Parked { offset, attempt: None, park: Box::default() },
+            "seek" => EngineEvent::Seek { to: offset },
+            "purge" => EngineEvent::Purged { to: offset.next() },
+            "dead-letter" => EngineEvent::PolicyChanged(crate::FailurePolicy {
+                max_redelivery_count: 0,
+                poison_policy: crate::PoisonPolicy::DeadLetter,
+                ..queue.0.config().policy.clone()
+            }),
+            other => panic!("unknown step {other}"),
+        };
+        queue.send(now, event);
+    }
+    let is_accepted = |pull: &usize| {
+        let mut engine = queue.0.clone();
+        let ack = EngineEvent::AckedLatest { offset, attempt: receipts[*pull] };
+        let is_applied = engine.step(Tick(now), ack, &mut Vec::new()) == EventOutcome::Applied;
+        if is_applied {
+            assert!(engine.progress().is_finished(offset) && engine.ended_pulls.is_empty());
+        } else {
+            assert_eq!(engine.progress(), queue.0.progress(), "{kind}: {steps}");
+        }
+        is_applied
+    };
+    (0..receipts.len()).filter(is_accepted).collect()
+}
+
+#[test]
+fn only_the_latest_receipt_acks_late() {
+    for (steps, accepted) in [
+        ("pull", Some(0)),
+        ("pull ack", None),
+        ("pull nack", Some(0)),
+        ("pull expire", Some(0)),
+        // An ordinary ack is stale here, and leaves the message.
+        ("pull expire ack", Some(0)),
+        ("pull expire pull", Some(1)),
+        ("pull expire pull restart", Some(1)),
+        ("pull expire pull expire", Some(1)),
+        ("pull expire pull expire restart", Some(1)),
+        ("pull restart expire expire", Some(0)),
+        ("pull release", None),
+        ("pull release pull expire", Some(1)),
+        ("pull expire pull release", None),
+        ("pull expire seek", None),
+        ("pull expire seek restart", None),
+        ("pull expire seek pull expire", Some(1)),
+        ("pull expire park", None),
+        ("pull expire purge", None),
+        ("pull expire dead-letter", None),
+    ] {
+        for kind in ["exclusive", "shared", "keyshared"] {
+            assert_eq!(
+                accepted_receipts(kind, steps),
+                Vec::<usize>::from_iter(accepted),
+                "{kind}: {steps}"
+            );
+        }
+    }
 }
 
 proptest! {
