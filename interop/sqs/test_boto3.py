@@ -88,6 +88,16 @@ class SqsBehaviour:
         self.assertEqual([message["Attributes"]["ApproximateReceiveCount"] for message in messages], list("1234"))
         self.assertEqual(len({message["MessageId"] for message in messages}), 1)
 
+    def test_the_latest_receipt_deletes_after_its_visibility_timeout(self) -> None:
+        url = self.queue()
+        for seconds in (0, 1):
+            self.send(url)
+            [message] = self.receive(url, VisibilityTimeout=seconds)
+            self.expect_counts(url, visible=1)
+            self.delete(url, message)
+            self.assertEqual(self.poll(url), [])
+            self.expect_counts(url)
+
     def test_attempts_are_unlimited_without_a_redrive_policy(self) -> None:
         url = self.queue(VisibilityTimeout="0")
         self.send(url)

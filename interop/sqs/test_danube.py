@@ -21,7 +21,6 @@ class DanubeBehaviour:
         url = self.queue()
         self.send(url)
         [stale] = self.receive(url, VisibilityTimeout=0)
-        self.delete(url, stale)
         [live] = self.receive(url)
         self.delete(url, stale)
         for seconds in (0, 5):
@@ -31,6 +30,9 @@ class DanubeBehaviour:
             self.delete(self.queue("-other"), live)
         self.hide(url, live, 600)
         self.expect_counts(url, in_flight=1)
+        self.hide(url, live, 0)
+        self.delete(url, stale)
+        self.expect_counts(url, visible=1)
 
     def test_an_existing_topic_is_adopted_with_its_messages(self) -> None:
         topic = f"/default/{self.name}"

@@ -3,13 +3,29 @@
 use super::address::{SQS_NAME_LEN_MAX, is_identifier};
 use super::error::{ErrorCode, SqsError};
 use super::params::Params;
-use serde_json::{Value, json};
+use serde::Serialize;
+use serde_json::Value;
 
 /// Maximum number of messages that one request sends, receives or settles.
 pub(super) const SQS_BATCH_LEN_MAX: usize = 10;
 
 /// The response to one entry, which is a JSON object, or its error.
-pub(super) type Outcome = Result<Value, SqsError>;
+pub(super) type Outcome<T> = Result<T, SqsError>;
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub(super) struct BatchResponse<T> {
+    successful: Vec<SuccessfulEntry<T>>,
+    failed: Vec<Value>,
+}
+
+#[derive(Serialize)]
+struct SuccessfulEntry<T> {
+    #[serde(rename = "Id")]
+    id: String,
+    #[serde(flatten)]
+    fields: T,
+}
 
 /// Returns the ids and the parameters of the entries.
 pub(super) fn entries(params: &mut Params) -> Result<(Vec<String>, Vec<Params>), SqsError> {
@@ -42,19 +58,13 @@ pub(super) fn entries(params: &mut Params) -> Result<(Vec<String>, Vec<Params>),
     Ok((ids, entries))
 }
 
-pub(super) fn response(ids: Vec<String>, outcomes: Vec<Outcome>) -> Value {
+pub(super) fn response<T>(ids: Vec<String>, outcomes: Vec<Outcome<T>>) -> BatchResponse<T> {
     let (mut successful, mut failed) = (Vec::with_capacity(ids.len()), Vec::new());
     for (id, outcome) in ids.into_iter().zip(outcomes) {
         match outcome {
-            Ok(mut entry) => {
-                entry["Id"] = id.into();
-                successful.push(entry);
-            }
+            Ok(fields) => successful.push(SuccessfulEntry { id, fields }),
             Err(error) => failed.push(error.into_batch_entry(&id)),
         }
     }
-    let mut response = json!({});
-    response["Successful"] = Value::Array(successful);
-    response["Failed"] = Value::Array(failed);
-    response
+    BatchResponse { successful, failed }
 }

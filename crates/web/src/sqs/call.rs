@@ -13,7 +13,7 @@ use axum::http::uri::Authority;
 use danube_broker_access::guard::{AuthRequest, Caller, admit};
 use danube_broker_access::peer::Peer;
 use danube_catalog::access::{Access, of_method};
-use danube_core::TopicName;
+use danube_core::{Fault, FaultKind, TopicName};
 use danube_wire::proto::control::ListTopicsRequest;
 use danube_wire::proto::queue::CountRequest;
 
@@ -116,6 +116,11 @@ impl<'a> Call<'a> {
         self.backend.catalog.catch_up().await;
         Ok(Queue::find(self.backend.catalog.view(), topic))
     }
+}
+
+/// Converts the fault of a call on a queue that may have been deleted since it was looked up.
+pub(super) fn queue_error(topic: &TopicName, fault: Fault) -> SqsError {
+    if fault.kind == FaultKind::NotFound { no_queue(topic) } else { fault.into() }
 }
 
 pub(super) fn no_queue(topic: &TopicName) -> SqsError {

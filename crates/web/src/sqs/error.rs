@@ -5,6 +5,7 @@ use axum::http::header::CONTENT_TYPE;
 use axum::http::{HeaderValue, StatusCode};
 use axum::response::Response;
 use danube_core::{Fault, FaultKind, text};
+use serde::Serialize;
 use serde_json::{Value, json};
 use std::hash::{BuildHasher, RandomState};
 
@@ -125,8 +126,8 @@ impl SqsError {
     }
 }
 
-pub(super) fn json_response(body: &Value) -> Response {
-    let body = serde_json::to_vec(body).expect("a JSON value can be serialised");
+pub(super) fn json_response(body: &impl Serialize) -> Response {
+    let body = serde_json::to_vec(body).expect("all keys are strings");
     let mut response = Response::new(Body::from(body));
     let headers = response.headers_mut();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/x-amz-json-1.0"));

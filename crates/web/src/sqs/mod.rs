@@ -24,16 +24,14 @@ use call::Call;
 use danube_core::Fault;
 use error::{ErrorCode, SqsError, json_response};
 use futures::FutureExt;
+use futures::future::BoxFuture;
 use params::Params;
-use serde_json::Value;
+use serde::Serialize;
 use settle::Operation;
 
 /// Answers a request that has the header `X-Amz-Target: AmazonSQS.*`.
 pub(crate) async fn handle(backend: &Backend, request: Request) -> Response {
-    match dispatch(backend, request).await {
-        Ok(body) => json_response(&body),
-        Err(error) => error.into_response(),
-    }
+    dispatch(backend, request).await.unwrap_or_else(SqsError::into_response)
 }
 
 /// Returns `fault` in the form that SQS clients parse.
@@ -41,37 +39,45 @@ pub(crate) fn refusal(fault: Fault) -> Response {
     SqsError::from(fault).into_response()
 }
 
-async fn dispatch(backend: &Backend, request: Request) -> Result<Value, SqsError> {
+async fn dispatch(backend: &Backend, request: Request) -> Result<Response, SqsError> {
     let (head, body) = request.into_parts();
     let call = &Call::new(backend, &head)?;
     let body = backend.read_body(&call.credentials, body).await?;
     let params = Params(body.json()?);
     let target = call.header("x-amz-target").unwrap_or_default();
     let action = match target.strip_prefix("AmazonSQS.").unwrap_or(target) {
-        "SendMessage" => send::one(call, params).boxed(),
-        "SendMessageBatch" => send::batch(call, params).boxed(),
-        "ReceiveMessage" => receive::messages(call, params).boxed(),
-        "DeleteMessage" => settle::one(call, params, Operation::Delete).boxed(),
-        "DeleteMessageBatch" => settle::batch(call, params, Operation::Delete).boxed(),
-        "ChangeMessageVisibility" => settle::one(call, params, Operation::ChangeVisibility).boxed(),
-        "ChangeMessageVisibilityBatch" => {
-            settle::batch(call, params, Operation::ChangeVisibility).boxed()
+        "SendMessage" => respond(send::one(call, params)),
+        "SendMessageBatch" => respond(send::batch(call, params)),
+        "ReceiveMessage" => respond(receive::messages(call, params)),
+        "DeleteMessage" => respond(settle::one(call, params, Operation::Delete)),
+        "DeleteMessageBatch" => respond(settle::batch(call, params, Operation::Delete)),
+        "ChangeMessageVisibility" => {
+            respond(settle::one(call, params, Operation::ChangeVisibility))
         }
-        "CreateQueue" => manage::create(call, params).boxed(),
-        "DeleteQueue" => manage::delete(call, params).boxed(),
-        "PurgeQueue" => manage::purge(call, params).boxed(),
-        "SetQueueAttributes" => manage::set_attributes(call, params).boxed(),
-        "TagQueue" => manage::tag(call, params).boxed(),
-        "UntagQueue" => manage::untag(call, params).boxed(),
-        "GetQueueUrl" => inspect::url(call, params).boxed(),
-        "GetQueueAttributes" => inspect::attributes(call, params).boxed(),
-        "ListQueueTags" => inspect::tags(call, params).boxed(),
-        "ListQueues" => inspect::queues(call, params).boxed(),
-        "ListDeadLetterSourceQueues" => inspect::dead_letter_sources(call, params).boxed(),
+        "ChangeMessageVisibilityBatch" => {
+            respond(settle::batch(call, params, Operation::ChangeVisibility))
+        }
+        "CreateQueue" => respond(manage::create(call, params)),
+        "DeleteQueue" => respond(manage::delete(call, params)),
+        "PurgeQueue" => respond(manage::purge(call, params)),
+        "SetQueueAttributes" => respond(manage::set_attributes(call, params)),
+        "TagQueue" => respond(manage::tag(call, params)),
+        "UntagQueue" => respond(manage::untag(call, params)),
+        "GetQueueUrl" => respond(inspect::url(call, params)),
+        "GetQueueAttributes" => respond(inspect::attributes(call, params)),
+        "ListQueueTags" => respond(inspect::tags(call, params)),
+        "ListQueues" => respond(inspect::queues(call, params)),
+        "ListDeadLetterSourceQueues" => respond(inspect::dead_letter_sources(call, params)),
         other => {
             return Err(ErrorCode::UnsupportedOperation
                 .because(format!("Danube does not support the action `{other}`")));
         }
     };
     action.await
+}
+
+fn respond<'a, T: Serialize + 'a>(
+    action: impl Future<Output = Result<T, SqsError>> + Send + 'a,
+) -> BoxFuture<'a, Result<Response, SqsError>> {
+    action.map(|result| result.map(|body| json_response(&body))).boxed()
 }

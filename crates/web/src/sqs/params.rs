@@ -29,7 +29,9 @@ impl Params {
     }
 
     fn take(&mut self, name: &str) -> Option<Value> {
-        self.0.get_mut(name).map(Value::take).filter(|value| !value.is_null())
+        // An object has a few fields, and comparing their names is cheaper than hashing one.
+        let (_, value) = self.0.iter_mut().find(|(key, _)| key.as_str() == name)?;
+        Some(value.take()).filter(|value| !value.is_null())
     }
 
     pub(super) fn text(&mut self, name: &str) -> Result<Option<String>, SqsError> {

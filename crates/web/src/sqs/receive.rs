@@ -2,7 +2,7 @@
 
 use super::address::{ACCOUNT, arn, is_fifo};
 use super::batch::SQS_BATCH_LEN_MAX;
-use super::call::Call;
+use super::call::{Call, queue_error};
 use super::error::SqsError;
 use super::message_attributes::{MessageAttributes, TRACE_HEADER, is_selected};
 use super::params::{Params, TextMap};
@@ -21,14 +21,40 @@ use danube_core::task::attribute::{DEDUP_KEY, FAIRNESS_KEY};
 use danube_wire::proto::queue::{Leased, PullRequest, SettleRequest, Settlement};
 use danube_wire::proto::stream::Message;
 use danube_wire::record::header::{ORIGINAL_TOPIC, ORIGINAL_TOPIC_OFFSET};
-use serde_json::{Value, json};
+use serde::Serialize;
+use serde_json::Value;
 use std::sync::Arc;
 
 const PULL: &Access = &of_method("Queues", "pull");
 /// Marks a payload that was published through another API and is not UTF-8.
 const BODY_ENCODING: &str = "x-danube-body-encoding";
 
-pub(super) async fn messages(call: &Call<'_>, mut params: Params) -> Result<Value, SqsError> {
+#[derive(Serialize, Default)]
+pub(super) struct ReceiveResponse {
+    #[serde(rename = "Messages", skip_serializing_if = "Vec::is_empty")]
+    messages: Vec<ReceivedMessage>,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct ReceivedMessage {
+    message_id: String,
+    receipt_handle: String,
+    #[serde(rename = "MD5OfBody")]
+    body_md5: String,
+    body: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    attributes: Option<TextMap>,
+    #[serde(rename = "MD5OfMessageAttributes", skip_serializing_if = "Option::is_none")]
+    attributes_md5: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    message_attributes: Option<Value>,
+}
+
+pub(super) async fn messages(
+    call: &Call<'_>,
+    mut params: Params,
+) -> Result<ReceiveResponse, SqsError> {
     let queue = call.queue(PULL, &mut params).await?;
     let wait_seconds = params.number("WaitTimeSeconds", 0..=WAIT_SECONDS_MAX)?;
     let request = PullRequest {
@@ -47,15 +73,17 @@ pub(super) async fn messages(call: &Call<'_>, mut params: Params) -> Result<Valu
         [params.names("AttributeNames")?, params.names("MessageSystemAttributeNames")?].concat();
     let attribute_names = params.names("MessageAttributeNames")?;
     drop(params);
-    let pulled = reply(call.backend.queues.pull(call.credentials.request(request)).await)?.messages;
-    let mut response = json!({});
+    let pulled = reply(call.backend.queues.pull(call.credentials.request(request)).await)
+        .map_err(|fault| queue_error(&queue.topic, fault))?
+        .messages;
+    let mut response = ReceiveResponse::default();
     if !pulled.is_empty() {
         end_shortest_leases(call, &pulled).await;
         // The source of a dead letter may have been created during the wait.
         let queue = Queue::find(call.backend.catalog.view(), &queue.topic).unwrap_or(queue);
         let renderer =
             MessageRenderer { queue, region: call.region, system_names, attribute_names };
-        response["Messages"] = pulled.into_iter().map(|leased| renderer.render(leased)).collect();
+        response.messages = pulled.into_iter().map(|leased| renderer.render(leased)).collect();
     }
     Ok(response)
 }
@@ -85,7 +113,7 @@ struct MessageRenderer<'a> {
 }
 
 impl MessageRenderer<'_> {
-    fn render(&self, leased: Leased) -> Value {
+    fn render(&self, leased: Leased) -> ReceivedMessage {
         let (id, mut message) = (leased.id.unwrap_or_default(), leased.message.unwrap_or_default());
         let body = match std::str::from_utf8(&message.payload) {
             Ok(text) => text.to_owned(),
@@ -97,21 +125,18 @@ impl MessageRenderer<'_> {
         let message_id = self
             .original_id(&message)
             .unwrap_or_else(|| self.queue.message_id(id.topic_id, id.offset));
-        let mut rendered = json!({});
-        rendered["MessageId"] = message_id.into();
-        rendered["ReceiptHandle"] = leased.receipt.into();
-        rendered["MD5OfBody"] = md5_hex(body.as_bytes()).into();
-        rendered["Body"] = body.into();
-        if !self.system_names.is_empty() {
-            rendered["Attributes"] =
-                json!(self.system_attributes(&message, leased.attempt, id.offset));
-        }
         let attributes = MessageAttributes::load(&message.attributes, &self.attribute_names);
-        if let Some(sum) = attributes.md5() {
-            rendered["MD5OfMessageAttributes"] = sum.into();
-            rendered["MessageAttributes"] = attributes.into_json();
+        let attributes_md5 = attributes.md5();
+        ReceivedMessage {
+            message_id,
+            receipt_handle: leased.receipt,
+            body_md5: md5_hex(body.as_bytes()),
+            body,
+            attributes: (!self.system_names.is_empty())
+                .then(|| self.system_attributes(&message, leased.attempt, id.offset)),
+            message_attributes: attributes_md5.is_some().then(|| attributes.into_json()),
+            attributes_md5,
         }
-        rendered
     }
 
     /// Returns the id that a dead letter had in its source queue, unless that has been deleted since.

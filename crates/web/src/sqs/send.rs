@@ -1,8 +1,8 @@
 //! `SendMessage` and `SendMessageBatch`, as a publish.
 
 use super::address::is_fifo;
-use super::batch::{self, Outcome};
-use super::call::Call;
+use super::batch::{self, BatchResponse, Outcome};
+use super::call::{Call, queue_error};
 use super::error::{ErrorCode, SqsError, invalid, missing};
 use super::message_attributes::{MessageAttributes, TRACE_HEADER, forbidden_char};
 use super::params::{Params, TextMap};
@@ -19,19 +19,36 @@ use danube_wire::proto::queue::PublishRequest;
 use danube_wire::proto::stream::Message;
 use danube_wire::status::from_status;
 use ring::digest::{SHA256, digest};
-use serde_json::{Value, json};
+use serde::Serialize;
 use tonic::{Code, Status};
 
 const PUBLISH: &Access = &of_method("Queues", "publish");
 /// Maximum length of a group id and of a deduplication id.
 const SQS_ID_LEN_MAX: usize = 128;
 
-pub(super) async fn one(call: &Call<'_>, mut params: Params) -> Result<Value, SqsError> {
+#[derive(Serialize, Default)]
+#[serde(rename_all = "PascalCase")]
+pub(super) struct SentMessage {
+    message_id: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    sequence_number: Option<String>,
+    #[serde(rename = "MD5OfMessageBody")]
+    body_md5: String,
+    #[serde(rename = "MD5OfMessageAttributes", skip_serializing_if = "Option::is_none")]
+    attributes_md5: Option<String>,
+    #[serde(rename = "MD5OfMessageSystemAttributes", skip_serializing_if = "Option::is_none")]
+    system_attributes_md5: Option<String>,
+}
+
+pub(super) async fn one(call: &Call<'_>, mut params: Params) -> Result<SentMessage, SqsError> {
     let queue = call.queue(PUBLISH, &mut params).await?;
     publish(call, &queue, vec![params]).await?.remove(0)
 }
 
-pub(super) async fn batch(call: &Call<'_>, mut params: Params) -> Result<Value, SqsError> {
+pub(super) async fn batch(
+    call: &Call<'_>,
+    mut params: Params,
+) -> Result<BatchResponse<SentMessage>, SqsError> {
     let queue = call.queue(PUBLISH, &mut params).await?;
     let (ids, entries) = batch::entries(&mut params)?;
     Ok(batch::response(ids, publish(call, &queue, entries).await?))
@@ -42,7 +59,7 @@ async fn publish(
     call: &Call<'_>,
     queue: &Queue,
     entries: Vec<Params>,
-) -> Result<Vec<Outcome>, SqsError> {
+) -> Result<Vec<Outcome<SentMessage>>, SqsError> {
     let rules = SendRules::new(is_fifo(&queue.topic), queue.labels(), Clock::wall());
     let (mut messages, mut outcomes, mut size) = (Vec::with_capacity(entries.len()), Vec::new(), 0);
     for entry in entries {
@@ -67,18 +84,17 @@ async fn publish(
         must_store: true,
         ..Default::default()
     };
-    let published = reply(call.backend.queues.publish(call.credentials.request(request)).await)?;
+    let published = reply(call.backend.queues.publish(call.credentials.request(request)).await)
+        .map_err(|fault| queue_error(&queue.topic, fault))?;
     let mut results = published.results.into_iter();
-    let complete = |outcome: Outcome| -> Outcome {
+    let complete = |outcome: Outcome<SentMessage>| -> Outcome<SentMessage> {
         let mut response = outcome?;
         let result = results.next().unwrap_or_default();
         let id = result
             .id
             .ok_or_else(|| from_status(&Status::new(Code::from(result.code), result.error)))?;
-        response["MessageId"] = queue.message_id(id.topic_id, id.offset).into();
-        if rules.is_fifo {
-            response["SequenceNumber"] = sequence_number(id.offset).into();
-        }
+        response.message_id = queue.message_id(id.topic_id, id.offset);
+        response.sequence_number = rules.is_fifo.then(|| sequence_number(id.offset));
         Ok(response)
     };
     Ok(outcomes.into_iter().map(complete).collect())
@@ -98,7 +114,7 @@ pub(super) struct ParsedMessage {
     pub message: Message,
     size: u64,
     /// The response's fields that are known before the publish.
-    checksums: Value,
+    checksums: SentMessage,
 }
 
 impl SendRules {
@@ -130,14 +146,12 @@ impl SendRules {
                 u32::from(found)
             )));
         }
-        let mut checksums = json!({});
-        checksums["MD5OfMessageBody"] = md5_hex(body.as_bytes()).into();
-        if let Some(sum) = attributes.md5() {
-            checksums["MD5OfMessageAttributes"] = sum.into();
-        }
-        if let Some(sum) = system.md5() {
-            checksums["MD5OfMessageSystemAttributes"] = sum.into();
-        }
+        let checksums = SentMessage {
+            body_md5: md5_hex(body.as_bytes()),
+            attributes_md5: attributes.md5(),
+            system_attributes_md5: system.md5(),
+            ..Default::default()
+        };
         let mut message = Message {
             payload: body.into(),
             publish_time: self.now.0,

@@ -1,6 +1,6 @@
 //! `DeleteMessage`, `ChangeMessageVisibility` and their batches, as settlements.
 
-use super::batch::{self, Outcome};
+use super::batch::{self, BatchResponse, Outcome};
 use super::call::Call;
 use super::error::{ErrorCode, SqsError, missing};
 use super::params::Params;
@@ -33,7 +33,7 @@ pub(super) async fn batch(
     call: &Call<'_>,
     mut params: Params,
     operation: Operation,
-) -> Result<Value, SqsError> {
+) -> Result<BatchResponse<Value>, SqsError> {
     let queue = call.queue(SETTLE, &mut params).await?;
     let (ids, entries) = batch::entries(&mut params)?;
     Ok(batch::response(ids, settle(call, &queue, entries, operation).await?))
@@ -45,7 +45,7 @@ async fn settle(
     queue: &Queue,
     entries: Vec<Params>,
     operation: Operation,
-) -> Result<Vec<Outcome>, SqsError> {
+) -> Result<Vec<Outcome<Value>>, SqsError> {
     let (mut settlements, mut outcomes) = (Vec::with_capacity(entries.len()), Vec::new());
     for entry in entries {
         outcomes.push(parse(queue, entry, operation).map(|settlement| {
@@ -77,7 +77,7 @@ fn parse(queue: &Queue, mut entry: Params, operation: Operation) -> Result<Settl
         )));
     }
     let action = match operation {
-        Operation::Delete => Action::Ack(Ack::default()),
+        Operation::Delete => Action::Ack(Ack { result: None, may_be_late: true }),
         Operation::ChangeVisibility => {
             let seconds = entry.number("VisibilityTimeout", 0..=VISIBILITY_SECONDS_MAX)?;
             visibility(seconds.ok_or_else(|| missing("VisibilityTimeout"))?)
