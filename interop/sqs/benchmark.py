@@ -34,7 +34,11 @@ class Sqs:
     address: tuple[str, int]
     pid: int
 
-    HEAD = b"POST / HTTP/1.1\r\nHost: 127.0.0.1:%d\r\nX-Amz-Target: AmazonSQS.%s\r\nContent-Length: %d\r\n\r\n"
+    HEAD = (
+        b"POST / HTTP/1.1\r\nHost: 127.0.0.1:%d\r\nX-Amz-Target: AmazonSQS.%s\r\nContent-Length: %d\r\n"
+        b"Content-Type: application/x-amz-json-1.0\r\nX-Amz-Date: 20260101T000000Z\r\n"
+        b"Authorization: AWS4-HMAC-SHA256 Credential=dummy/20260101/us-east-1/sqs/aws4_request, Signature=0\r\n\r\n"
+    )
     ENTRIES = b",".join(b'{"Id":"%d","MessageBody":"%s"}' % (index, BODY) for index in range(BATCH))
     LENGTH = re.compile(rb"content-length: (\d+)")
     RECEIPT = re.compile(rb'ReceiptHandle":"([^"]+)')
@@ -164,7 +168,7 @@ def compare(sqs: Sqs, redis: Redis, options: argparse.Namespace) -> None:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    for name, default in {"seconds": 4, "rounds": 3, "queues": 1000, "connections": 32}.items():
+    for name, default in {"seconds": 3, "rounds": 3, "queues": 1000, "connections": 32}.items():
         parser.add_argument(f"--{name}", type=int, default=default)
     options = parser.parse_args()
 
@@ -177,6 +181,8 @@ def main() -> None:
 
     home, [port] = servers.temporary_directory(), servers.free_ports(1)
     command = ["redis-server", "--bind", servers.HOST, "--port", str(port), "--dir", str(home), "--logfile", "log"]
+    # A rewrite of the append-only file would stall Redis, and could run on into Danube's turn.
+    command += ["--auto-aof-rewrite-percentage", "0"]
     durability = ["--save", "", "--appendonly", "yes", "--appendfsync", APPENDFSYNC[mode]]
     with servers.running(command + durability, home / "log") as process:
         servers.until("Redis listens", lambda: servers.is_listening(port))

@@ -79,7 +79,8 @@ class Broker:
         line = output.readline() if output and select.select([output], [], [], TIMEOUT_S)[0] else ""
         if not line.startswith("danube ready "):
             raise AssertionError(f"the broker printed {line!r} and logged:\n{(self.home / 'log').read_text()}")
-        return dict(field.split("=", 1) for field in line.split() if "=" in field)
+        self.ready = dict(field.split("=", 1) for field in line.split() if "=" in field)
+        return self.ready
 
     def kill(self) -> None:
         self.process.kill()
@@ -114,12 +115,16 @@ def standalone() -> Deployment:
 
 @cache
 def secured_cluster() -> Deployment:
+    return start_secured_cluster()[0]
+
+
+def start_secured_cluster() -> tuple[Deployment, list[Broker]]:
     seeds, secret = [f"{HOST}:{port}" for port in free_ports(3)], secrets.token_hex(32)
     flags = ["--auth-mode", "auto-tls", "--seed-nodes", ",".join(seeds)]
     brokers = [Broker(*flags, "--raft-addr", seed, DANUBE_CLUSTER_SECRET=secret) for seed in seeds]
     cluster, tls = Deployment.of(*brokers), brokers[0].home / "data/tls"
     cluster.ca, cluster.admin_token = str(tls / "ca.pem"), (tls / "bootstrap_admin.token").read_text().strip()
-    return cluster
+    return cluster, brokers
 
 
 @cache
