@@ -1,12 +1,12 @@
-//! The changes that a queue's workers cause: its history topic, and their retry policy.
+//! The changes that a queue's workers cause: its history topic, their subscription and retry policy.
 
 use super::{Outcome, Stamp, TopicRef};
 use crate::{Catalog, ObjectKey, Topic, history_topic, is_history_topic};
 use danube_core::fault::Fault;
-use danube_core::ids::TopicId;
+use danube_core::ids::{Offset, TopicId};
 use danube_core::intent::Delivery;
 use danube_core::name::{SubscriptionName, TopicName};
-use danube_core::policy::FailurePolicy;
+use danube_core::policy::{FailurePolicy, SubscriptionType};
 use serde::{Deserialize, Serialize};
 
 /// Labels for the possible outcomes of this change. Tests check that each one is reached.
@@ -22,6 +22,8 @@ pub enum UpdateQueue {
     KeepHistory { topic: TopicId },
     /// Applies `retry` to a subscription's failure policy, unless an operator has set that policy.
     Retry { topic: TopicId, subscription: SubscriptionName, retry: RetryPolicy },
+    /// Creates a `Shared` subscription. An existing one keeps its type.
+    Subscribe { topic: TopicId, subscription: SubscriptionName, start: Offset },
 }
 
 /// The part of a failure policy that a worker may set. `None` takes the topic's default.
@@ -81,7 +83,9 @@ impl Catalog {
 
 impl UpdateQueue {
     pub(super) fn apply(&self, catalog: &mut Catalog, stamp: Stamp) -> Result<Outcome, Fault> {
-        let (UpdateQueue::KeepHistory { topic: id } | UpdateQueue::Retry { topic: id, .. }) = *self;
+        let (UpdateQueue::KeepHistory { topic: id }
+        | UpdateQueue::Retry { topic: id, .. }
+        | UpdateQueue::Subscribe { topic: id, .. }) = *self;
         let found = catalog
             .topic_by_id(id)
             .filter(|(name, queue)| !queue.is_stateless() && !is_history_topic(name));
@@ -94,6 +98,16 @@ impl UpdateQueue {
             UpdateQueue::KeepHistory { .. } => {
                 let blank = |id| Topic::new(id, stamp.at, Delivery::Reliable, None, None);
                 created.push(catalog.insert_topic_with_owner(&history, owner, blank)?);
+            }
+            UpdateQueue::Subscribe { subscription, start, .. } => {
+                let (mut topics, when) = (Vec::new(), (stamp.at, catalog.level));
+                if let Some(queue) = catalog.topic_mut(&name)
+                    && !queue.subscriptions.contains_key(subscription)
+                {
+                    queue.subscribe(&name, subscription, SubscriptionType::Shared, *start, when)?;
+                    topics.push(TopicRef { name, id });
+                }
+                return Ok(Outcome::SubscriptionCreated { topics });
             }
             UpdateQueue::Retry { subscription, retry, .. } => {
                 if let RetryDecision::Set(policy) =

@@ -35,12 +35,13 @@ pub(super) fn rows() -> Vec<Row> {
     ]
 }
 
-pub(super) fn queue_updates() -> [Change; 2] {
+pub(super) fn queue_updates() -> [Change; 3] {
     let (topic, retry) =
         (Catalog::default().next_topic(), RetryPolicy { retries: Some(9), backoff_ms: None });
     [
         UpdateQueue::KeepHistory { topic },
         UpdateQueue::Retry { topic, subscription: subscription("s"), retry },
+        UpdateQueue::Subscribe { topic, subscription: subscription("s"), start: Offset(7) },
     ]
     .map(Change::from)
 }
@@ -58,6 +59,26 @@ pub(super) fn samples() -> Vec<Change> {
         UseTasks {}.into(),
         ConfigureTopic { topic: topic(T), set, clear: vec![] }.into(),
     ]
+}
+
+#[test]
+fn a_pull_creates_a_shared_subscription_and_leaves_an_existing_one_unchanged() {
+    let [.., subscribe] = queue_updates();
+    let first = |changes| {
+        let catalog = after(changes);
+        let record = catalog
+            .topic(&topic(T))
+            .and_then(|queue| queue.subscriptions.get(&subscription("s")))
+            .expect("created");
+        (record.kind, record.start)
+    };
+    assert_eq!(
+        first(vec![queue(T).into(), subscribe.clone()]),
+        (SubscriptionType::Shared, Offset(7))
+    );
+    let (kind, start) = (SubscriptionType::KeyShared, Offset(0));
+    let existing = AttachConsumer { kind, start, ..attach(1, "s", "c") };
+    assert_eq!(first(vec![queue(T).into(), existing.into(), subscribe]), (kind, start));
 }
 
 #[test]
