@@ -290,6 +290,14 @@ impl TopicState {
         progress
     }
 
+    /// Returns the tracked progress, if [`subscription`](Self::subscription) would add nothing to it.
+    pub(crate) fn complete_progress(&self, id: SubscriptionId, start: Offset) -> Option<&Progress> {
+        let tracked = self.progress.get(&id)?;
+        let cursor = tracked.progress.cursor();
+        let is_past_gaps = self.gaps.iter().all(|(_, end)| *end <= cursor.0);
+        (is_past_gaps && (tracked.anchored || start <= cursor)).then_some(&tracked.progress)
+    }
+
     /// Raises the minimum offset for new messages above every offset that a subscription has acked,
     /// so that no new message is placed behind a cursor.
     pub(crate) fn raise_offset_min(&mut self) {

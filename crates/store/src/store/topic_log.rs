@@ -218,6 +218,21 @@ impl TopicLog {
         self.topic.state.lock().subscription(id, start)
     }
 
+    /// Passes [`subscription`](Self::subscription) to `read`, usually without copying it. The topic is
+    /// locked meanwhile, so `read` must not use the log.
+    pub fn read_subscription<T>(
+        &self,
+        id: SubscriptionId,
+        start: Offset,
+        read: impl FnOnce(&Progress) -> T,
+    ) -> T {
+        let state = self.topic.state.lock();
+        match state.complete_progress(id, start) {
+            Some(progress) => read(progress),
+            None => read(&state.subscription(id, start)),
+        }
+    }
+
     /// Counts the parked tasks of subscription `id` without copying its progress.
     pub fn parked_count(&self, id: SubscriptionId) -> usize {
         self.topic.state.lock().progress.get(&id).map_or(0, |tracked| {
