@@ -290,6 +290,7 @@ impl Parts {
             traces,
             clock,
             round_robin: Default::default(),
+            pull_positions: Default::default(),
             waiting: Default::default(),
             turns: Default::default(),
         };

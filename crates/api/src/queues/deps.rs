@@ -7,9 +7,10 @@ use danube_broker_registry::Schemas;
 use danube_broker_telemetry::Clock;
 use danube_broker_telemetry::traces::Traces;
 use danube_broker_topics::Topics;
-use danube_core::{Fault, TopicId};
+use danube_core::{Fault, NodeId, TopicId, TopicName};
 use parking_lot::Mutex;
 use std::collections::HashMap;
+use std::hash::{BuildHasher, Hash};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -23,7 +24,7 @@ const WAITING_CALLS_MAX: usize = 10_000;
 const TOPICS_PER_PERMIT: usize = 25;
 /// The longest that one call waits for a message.
 const WAIT_MS_MAX: u64 = 60_000;
-/// The number of round-robin counters at which all start over, which drops those of deleted topics.
+/// The number of round-robin counters or positions at which all start over, which drops unused ones.
 const COUNTERS_MAX: usize = 65_536;
 
 /// The handles that the handlers of the queue service share.
@@ -35,6 +36,7 @@ pub struct QueueDeps {
     pub traces: Traces,
     pub clock: Clock,
     pub round_robin: RoundRobin,
+    pub pull_positions: PullPositions,
     pub stopping: CancellationToken,
     pub waiting: WaitingCalls,
     /// Counts the calls that have chosen among partitions.
@@ -52,6 +54,31 @@ impl RoundRobin {
             counters.clear();
         }
         *counters.entry(topic).and_modify(|turn| *turn = turn.wrapping_add(1)).or_default()
+    }
+}
+
+/// For each series of pulls from several topics, the topic of each owner that had the last turn.
+#[derive(Default)]
+pub struct PullPositions(Mutex<HashMap<u64, HashMap<NodeId, TopicName>>>);
+
+impl PullPositions {
+    /// Returns the key of the series that `identity` describes, and whether it has a position.
+    pub(super) fn series(&self, identity: impl Hash) -> (u64, bool) {
+        let positions = self.0.lock();
+        let series = positions.hasher().hash_one(identity);
+        (series, positions.contains_key(&series))
+    }
+
+    pub(super) fn get(&self, series: u64, owner: NodeId) -> Option<TopicName> {
+        self.0.lock().get(&series)?.get(&owner).cloned()
+    }
+
+    pub(super) fn set(&self, series: u64, owner: NodeId, topic: &TopicName) {
+        let mut positions = self.0.lock();
+        if positions.len() >= COUNTERS_MAX {
+            positions.clear();
+        }
+        positions.entry(series).or_default().insert(owner, topic.clone());
     }
 }
 

@@ -3,6 +3,7 @@
 //! A topic that fails is skipped, so that it cannot hold up the others of a pattern.
 
 use super::deps::{QueueDeps, deadline};
+use super::shares::quantum;
 use danube_broker_access::guard::Caller;
 use danube_broker_topics::IfMissing;
 use danube_catalog::access::Permission;
@@ -37,10 +38,10 @@ pub(super) async fn call(
     let _permit = deps.waiting.enter_many(request.wait_ms, request.topics.len())?;
     let search = Search { deps, caller: &caller, request: &request, subscription };
     if request.wait_ms == 0 {
-        return Ok(FindReadyResponse { topics: search.ready_now().await? });
+        return search.ready_now().await;
     }
     let auth = caller.clone().into_stream_authorization();
-    Ok(FindReadyResponse { topics: deps.wait(&auth, deadline, search.first_ready()).await? })
+    deps.wait(&auth, deadline, search.first_ready()).await
 }
 
 struct Search<'a> {
@@ -52,15 +53,25 @@ struct Search<'a> {
 
 impl Search<'_> {
     /// Fails only if all topics do.
-    async fn ready_now(&self) -> Result<Vec<String>, Fault> {
-        let (mut ready, mut outcome, begun) = (Vec::new(), None, Instant::now());
-        for batch in self.request.topics.chunks(BATCH_LEN) {
-            let checks: Vec<_> = batch.iter().map(|topic| self.is_ready(topic)).collect();
+    async fn ready_now(&self) -> Result<FindReadyResponse, Fault> {
+        let (mut ready, mut outcome, begun) = (FindReadyResponse::default(), None, Instant::now());
+        let max = if self.request.max == 0 { u32::MAX } else { self.request.max };
+        let (first, rest) = self.request.topics.split_at(self.first_batch_len(max));
+        let mut missing = max;
+        for batch in std::iter::once(first).chain(rest.chunks(BATCH_LEN)) {
+            let checks: Vec<_> = batch.iter().map(|topic| self.ready_count(topic)).collect();
             for (topic, checked) in batch.iter().zip(join_all(checks).await) {
-                ready.extend((checked == Ok(true)).then(|| topic.clone()));
+                if let Ok(count @ 1..) = checked {
+                    ready.topics.push(topic.clone());
+                    ready.counts.push(count);
+                    missing = missing.saturating_sub(quantum(max, count));
+                    if missing == 0 || ready.topics.len() == BATCH_LEN {
+                        return Ok(ready);
+                    }
+                }
                 outcome = outcome.filter(Result::is_ok).or(Some(checked));
             }
-            if ready.len() >= BATCH_LEN || (!ready.is_empty() && begun.elapsed() >= CHECK_TIMEOUT) {
+            if !ready.topics.is_empty() && begun.elapsed() >= CHECK_TIMEOUT {
                 break;
             }
             tokio::task::consume_budget().await;
@@ -68,22 +79,43 @@ impl Search<'_> {
         outcome.transpose().map(|_| ready)
     }
 
-    async fn first_ready(&self) -> Result<Vec<String>, Fault> {
+    /// Returns how many topics are likely to fill a pull of `max`, so that no others are woken.
+    fn first_batch_len(&self, max: u32) -> usize {
+        let mut missing = max;
+        let needed = self.request.topics.iter().take(BATCH_LEN).take_while(|topic| {
+            let count = TopicName::parse(topic).map_or(0, |name| self.unleased(&name));
+            let is_needed = missing > 0;
+            missing = missing.saturating_sub(quantum(max, count));
+            is_needed
+        });
+        needed.count()
+    }
+
+    fn unleased(&self, name: &TopicName) -> u32 {
+        let count = self.deps.topics.unleased(name, self.subscription).unwrap_or(0);
+        u32::try_from(count).unwrap_or(u32::MAX)
+    }
+
+    async fn first_ready(&self) -> Result<FindReadyResponse, Fault> {
         let mut waits: FuturesUnordered<_> =
             self.request.topics.iter().map(|topic| self.until_ready(topic).boxed()).collect();
         while let Some(outcome) = waits.next().await {
             if outcome.is_ok() || waits.is_empty() {
-                return outcome.map(|name| vec![name.to_string()]);
+                return outcome.map(|name| FindReadyResponse {
+                    topics: vec![name.to_string()],
+                    counts: vec![self.unleased(&name).max(1)],
+                });
             }
         }
-        Ok(Vec::new())
+        Ok(FindReadyResponse::default())
     }
 
-    async fn is_ready(&self, topic: &str) -> Result<bool, Fault> {
+    /// Estimates the messages that a pull can get. Returns 0 only if the topic is not ready.
+    async fn ready_count(&self, topic: &str) -> Result<u32, Fault> {
         let name = self.prepare(topic).await?;
-        timeout(CHECK_TIMEOUT, self.deps.topics.is_ready(&name, self.subscription))
-            .await
-            .unwrap_or(Ok(false))
+        let check = timeout(CHECK_TIMEOUT, self.deps.topics.is_ready(&name, self.subscription));
+        let is_ready = check.await.unwrap_or(Ok(false))?;
+        Ok(if is_ready { self.unleased(&name).max(1) } else { 0 })
     }
 
     async fn until_ready(&self, topic: &str) -> Result<TopicName, Fault> {

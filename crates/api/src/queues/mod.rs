@@ -11,12 +11,14 @@ mod publish_many;
 mod pull;
 mod pull_many;
 mod read;
+mod selection;
 mod settle;
+mod shares;
 
 use crate::dispatch::{Dispatcher, method, unary, unary_with_caller};
 use danube_wire::proto::queue as proto;
 use danube_wire::proto::queue::queues_server::Queues;
-pub use deps::{QueueDeps, RoundRobin, WaitingCalls};
+pub use deps::{PullPositions, QueueDeps, RoundRobin, WaitingCalls};
 use std::sync::Arc;
 use tonic::Request;
 

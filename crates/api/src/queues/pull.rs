@@ -26,7 +26,7 @@ const PULLED_BYTES_MAX: u32 = 2 << 20;
 
 /// A pull's validated options.
 pub(super) struct PullOptions {
-    subscription: SubscriptionName,
+    pub subscription: SubscriptionName,
     pub demand: PullDemand,
     pub deadline: Instant,
     retry: Option<RetryPolicy>,

@@ -2,17 +2,21 @@
 //!
 //! It asks the owners which partitions are ready, and then pulls from those without waiting. It
 //! therefore never leases more than it returns.
+//!
+//! The topics of an owner take turns: a search begins where the last one ended, and stops once it can
+//! fill the pull. Only a pull that waits, and the first of a series, list all topics.
 
 use super::find_ready::PULLED_TOPICS_MAX;
 use super::pull::{self, PullOptions};
-use super::{QueueService, part_of};
+use super::selection::Selection;
+use super::{QueueService, part_of, shares};
 use crate::dispatch::admitted;
 use danube_broker_access::guard::{Caller, is_authenticated};
+use danube_catalog::Catalog;
 use danube_catalog::access::Permission;
-use danube_catalog::{Catalog, is_history_topic};
-use danube_core::{Delivery, Fault, FaultKind, NodeId, TopicName, TopicPattern};
+use danube_core::{Fault, FaultKind, NodeId, TopicName};
 use danube_wire::proto::queue::queues_server::Queues;
-use danube_wire::proto::queue::{FindReadyRequest, PullRequest, PullResponse};
+use danube_wire::proto::queue::{FindReadyRequest, FindReadyResponse, PullRequest, PullResponse};
 use danube_wire::status::{from_status, to_status};
 use futures::FutureExt;
 use futures::future::{join_all, select_all};
@@ -21,10 +25,16 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tonic::{Request, Response, Status};
 
-/// The pause after a round without messages, and between two searches of the catalog.
+/// The pause after repeated rounds without messages, and between two searches of the catalog.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// How long a pull waits for one broker before it tries the next.
 const OWNER_TIMEOUT: Duration = Duration::from_secs(3);
+/// The number of topics with which a search begins at this broker. It leaves out the empty ones.
+const LOCAL_WINDOW_LEN: usize = 32;
+/// The same for another broker, whose backlogs are unknown here.
+const REMOTE_WINDOW_LEN: usize = 256;
+/// The factor by which a window grows after one without a ready topic.
+const WINDOW_GROWTH: usize = 8;
 
 type ByOwner = BTreeMap<NodeId, Vec<TopicName>>;
 
@@ -48,73 +58,90 @@ pub(super) async fn call(
     }
     admitted!(this, "Queues", pull, request, |admitted| {
         let caller = Caller::of(&request, admitted.claims.clone());
-        ManyPull { this, caller, request }.run()
+        run(this, caller, request)
     })
     .await
+}
+
+async fn run(
+    this: &QueueService,
+    caller: Caller,
+    request: Request<PullRequest>,
+) -> Result<PullResponse, Fault> {
+    let (deps, asked) = (&this.deps, request.get_ref());
+    let (options, selection) = (PullOptions::parse(deps, asked)?, Selection::parse(&asked.topic)?);
+    // Callers with different permissions would make each other skip topics.
+    let principal = caller.token().map(|claims| claims.principal.to_string());
+    let (series, is_known) =
+        deps.pull_positions.series((&asked.topic, &asked.subscription, principal));
+    let pull = ManyPull { this, caller, request, options, selection, series };
+    if !is_known {
+        for (owner, names) in pull.partitions(&deps.catalog.view())? {
+            deps.pull_positions.set(series, owner, &names[deps.next_turn() as usize % names.len()]);
+        }
+    }
+    pull.until_deadline().await
 }
 
 struct ManyPull<'a> {
     this: &'a QueueService,
     caller: Caller,
     request: Request<PullRequest>,
+    options: PullOptions,
+    selection: Selection,
+    /// The key of this pull's positions.
+    series: u64,
+}
+
+/// Consecutive topics of one owner.
+#[derive(Default)]
+struct Window {
+    names: Vec<TopicName>,
+    /// Whether a topic was left out because it is known to be empty.
+    has_skipped: bool,
 }
 
 impl ManyPull<'_> {
-    async fn run(self) -> Result<PullResponse, Fault> {
-        let deps = &self.this.deps;
-        let options = PullOptions::parse(deps, self.request.get_ref())?;
-        let auth = self.caller.clone().into_stream_authorization();
+    async fn until_deadline(&self) -> Result<PullResponse, Fault> {
+        let (deps, deadline, mut has_waited) = (&self.this.deps, self.options.deadline, false);
         loop {
-            let partitions = self.partitions(&deps.catalog.view())?;
-            let mut response = self.pull_available(&partitions, &options).await?;
-            if response.messages.is_empty() && Instant::now() < options.deadline {
-                let ready =
-                    deps.wait(&auth, options.deadline, self.until_ready(&partitions)).await?;
-                response = self.pull_from(ready, &options).await?;
+            let mut response = self.pull_available().await?;
+            if response.messages.is_empty() && Instant::now() < deadline {
+                let auth = self.caller.clone().into_stream_authorization();
+                let partitions = self.partitions(&deps.catalog.view())?;
+                let ready = deps.wait(&auth, deadline, self.until_ready(&partitions)).await?;
+                response = self.pull_from(ready).await?;
             }
-            if !response.messages.is_empty() || Instant::now() >= options.deadline {
+            if !response.messages.is_empty() || Instant::now() >= deadline {
                 return Ok(response);
             }
-            sleep_until(options.deadline.min(Instant::now() + RETRY_DELAY)).await;
+            // A topic at its rate limit stays ready and gives nothing.
+            if std::mem::replace(&mut has_waited, true) {
+                sleep_until(deadline.min(Instant::now() + RETRY_DELAY)).await;
+            }
         }
+    }
+
+    fn may_pull(&self, name: &TopicName) -> bool {
+        !self.selection.is_pattern()
+            || self.caller.check(&self.this.deps.access, Permission::Consume, name).is_ok()
     }
 
     /// Returns the partitions that the caller may pull from. Those of dead brokers are left out,
     /// unless there are no others.
     fn partitions(&self, view: &Catalog) -> Result<ByOwner, Fault> {
-        let (deps, text) = (&self.this.deps, &self.request.get_ref().topic);
-        let mut by_owner = ByOwner::new();
-        if let Some((prefix, _)) = text.split_once('*') {
-            let pattern = TopicPattern::parse(text)?;
-            let (prefix, namespace) = (prefix.trim_end_matches('/'), pattern.namespace());
-            // A scan by prefix must start at a valid topic name.
-            let candidates: Box<dyn Iterator<Item = _>> = match &namespace {
-                _ if TopicName::parse(prefix).is_ok() => {
-                    Box::new(view.topics_with_prefix(prefix.to_owned(), ""))
-                }
-                Some(namespace) => Box::new(view.topics_in(namespace)),
-                None => Box::new(view.topics()),
-            };
-            let matching = candidates.filter(|(name, topic)| {
-                topic.delivery == Delivery::Reliable
-                    && pattern.matches(&name.base())
-                    && !name.is_dead_letter()
-                    && !is_history_topic(name)
-                    && self.caller.check(&deps.access, Permission::Consume, name).is_ok()
-            });
-            for (count, (name, topic)) in matching.enumerate() {
-                if count == PULLED_TOPICS_MAX {
-                    return Err(Fault::precondition(format!(
-                        "`{text}` matches more than {PULLED_TOPICS_MAX} topics; pull with narrower patterns"
-                    )));
-                }
-                by_owner.entry(topic.owner).or_default().push(name.clone());
+        let (text, mut by_owner) = (&self.request.get_ref().topic, ByOwner::new());
+        let all = self.selection.between(view, None, None).filter(|(name, _)| self.may_pull(name));
+        for (count, (name, topic)) in all.enumerate() {
+            if count == PULLED_TOPICS_MAX {
+                return Err(Fault::precondition(format!(
+                    "`{text}` matches more than {PULLED_TOPICS_MAX} topics; pull with narrower patterns"
+                )));
             }
-        } else {
-            for name in deps.catalog.partitions(&TopicName::parse(text)?)? {
-                let Some(topic) = view.topic(&name) else { continue };
-                by_owner.entry(topic.owner).or_default().push(name);
-            }
+            by_owner.entry(topic.owner).or_default().push(name.clone());
+        }
+        if by_owner.is_empty() && !self.selection.is_pattern() {
+            return Err(Fault::not_found(format!("topic `{text}` was deleted")));
         }
         if by_owner.keys().any(|owner| !view.is_declared_dead(*owner)) {
             by_owner.retain(|owner, _| !view.is_declared_dead(*owner));
@@ -122,36 +149,109 @@ impl ManyPull<'_> {
         Ok(by_owner)
     }
 
-    /// Tries one owner after the other. Each pull begins elsewhere, so that no partition starves.
-    async fn pull_available(
-        &self,
-        partitions: &ByOwner,
-        options: &PullOptions,
-    ) -> Result<PullResponse, Fault> {
-        let (first, mut faults) =
-            (self.this.deps.next_turn() as usize % partitions.len().max(1), Vec::new());
-        let mut owners: Vec<_> = partitions.iter().collect();
+    /// Returns all brokers, beginning with another each time, and whether each is dead. Those come last.
+    fn owners(&self) -> Vec<(NodeId, bool)> {
+        let deps = &self.this.deps;
+        let (view, local) = (deps.catalog.view(), deps.catalog.node());
+        let others = view.brokers().map(|(id, _)| id).filter(|id| *id != local);
+        let mut owners: Vec<_> =
+            others.chain([local]).map(|id| (id, view.is_declared_dead(id))).collect();
+        let first = deps.next_turn() as usize % owners.len();
         owners.rotate_left(first);
-        for (owner, names) in owners {
-            let pulled = match timeout(OWNER_TIMEOUT, self.find_ready(names, 0)).await {
-                Ok(Ok(ready)) => self.pull_from(ready, options).await,
-                Ok(Err(fault)) => Err(fault),
-                Err(_) => Err(Fault::retry(format!(
-                    "broker {owner} has not found its ready topics in time; try again"
-                ))),
-            };
-            match pulled {
-                Ok(response) if response.messages.is_empty() => {}
-                Ok(response) => return Ok(response),
-                Err(fault) => faults.push(fault),
+        owners.sort_by_key(|(_, is_dead)| *is_dead);
+        owners
+    }
+
+    /// Tries one owner after the other. Fails only if all do.
+    async fn pull_available(&self) -> Result<PullResponse, Fault> {
+        let mut outcome: Option<Result<PullResponse, Fault>> = None;
+        for (owner, is_dead) in self.owners() {
+            if is_dead && outcome.is_some() {
+                break;
+            }
+            match self.pull_at(owner).await.transpose() {
+                Some(Ok(response)) if !response.messages.is_empty() => return Ok(response),
+                Some(pulled) => outcome = outcome.filter(Result::is_ok).or(Some(pulled)),
+                None => {}
             }
         }
-        let have_all_failed = faults.len() == partitions.len();
-        faults.pop().filter(|_| have_all_failed).map_or(Ok(PullResponse::default()), Err)
+        outcome.transpose().map(Option::unwrap_or_default)
+    }
+
+    /// Goes around the topics of `owner` until some give messages. Returns `None` if it has no topics.
+    async fn pull_at(&self, owner: NodeId) -> Result<Option<PullResponse>, Fault> {
+        let (deps, mut has_succeeded, mut failure) = (&self.this.deps, false, None);
+        let mut len =
+            if owner == deps.catalog.node() { LOCAL_WINDOW_LEN } else { REMOTE_WINDOW_LEN };
+        let start = deps.pull_positions.get(self.series, owner);
+        let mut position = start.clone();
+        loop {
+            let Window { names, has_skipped } =
+                self.window(owner, position.as_ref(), start.as_ref(), len);
+            has_succeeded |= has_skipped;
+            let Some(first) = names.first() else { break };
+            // A concurrent pull then begins with another topic.
+            deps.pull_positions.set(self.series, owner, first);
+            let found = timeout(OWNER_TIMEOUT, self.find_ready(&names, 0)).await.map_err(|_| {
+                Fault::retry(format!(
+                    "broker {owner} has not found its ready topics in time; try again"
+                ))
+            })?;
+            has_succeeded |= found.is_ok();
+            let ready = found.map_err(|fault| failure = Some(fault)).unwrap_or_default();
+            if let Some(last) = ready.topics.last() {
+                deps.pull_positions.set(
+                    self.series,
+                    owner,
+                    position.insert(TopicName::parse(last)?),
+                );
+                let response = self.pull_from(ready).await?;
+                if !response.messages.is_empty() {
+                    return Ok(Some(response));
+                }
+            } else if names.len() < len {
+                break;
+            } else {
+                position = names.last().cloned();
+                len = PULLED_TOPICS_MAX.min(len * WINDOW_GROWTH);
+            }
+            if position == start {
+                break;
+            }
+        }
+        if has_succeeded {
+            Ok(Some(PullResponse::default()))
+        } else {
+            failure.map_or(Ok(None), Err)
+        }
+    }
+
+    /// Returns up to `len` topics of `owner` after `after`, and not beyond `last`.
+    fn window(
+        &self,
+        owner: NodeId,
+        after: Option<&TopicName>,
+        last: Option<&TopicName>,
+        len: usize,
+    ) -> Window {
+        let (deps, mut window) = (&self.this.deps, Window::default());
+        let (view, is_local) = (deps.catalog.view(), owner == deps.catalog.node());
+        let selected = self.selection.between(&view, after, last);
+        for (name, topic) in selected.filter(|(_, topic)| topic.owner == owner) {
+            if is_local && deps.topics.is_drained(name, topic, &self.options.subscription) {
+                window.has_skipped = window.has_skipped || self.may_pull(name);
+            } else if self.may_pull(name) {
+                window.names.push(name.clone());
+                if window.names.len() == len {
+                    break;
+                }
+            }
+        }
+        window
     }
 
     /// Waits until partitions are ready and returns them, or returns none once `partitions` is outdated.
-    async fn until_ready(&self, partitions: &ByOwner) -> Result<Vec<String>, Fault> {
+    async fn until_ready(&self, partitions: &ByOwner) -> Result<FindReadyResponse, Fault> {
         let catalog = &self.this.deps.catalog;
         let outdated = async {
             // The revisions leave out the creation of a topic.
@@ -164,7 +264,7 @@ impl ManyPull<'_> {
                 }
                 sleep(RETRY_DELAY).await;
             }
-            Vec::new()
+            FindReadyResponse::default()
         };
         let mut waits = vec![outdated.boxed()];
         for names in partitions.values() {
@@ -181,35 +281,33 @@ impl ManyPull<'_> {
         Ok(select_all(waits).await.0)
     }
 
-    async fn find_ready(&self, names: &[TopicName], wait_ms: u64) -> Result<Vec<String>, Fault> {
-        let PullRequest { topic, subscription, must_exist, .. } = self.request.get_ref();
-        let mut topics: Vec<_> = names.iter().map(ToString::to_string).collect();
-        topics.rotate_left(self.this.deps.next_turn() as usize % names.len().max(1));
+    async fn find_ready(
+        &self,
+        names: &[TopicName],
+        wait_ms: u64,
+    ) -> Result<FindReadyResponse, Fault> {
+        let PullRequest { subscription, must_exist, .. } = self.request.get_ref();
         let find = FindReadyRequest {
-            topics,
+            topics: names.iter().map(|name| name.as_str().to_owned()).collect(),
             subscription: subscription.clone(),
             wait_ms,
             must_exist: *must_exist,
-            is_pattern: topic.contains('*'),
+            is_pattern: self.selection.is_pattern(),
+            max: self.options.demand.messages,
         };
         let found = self.this.find_ready(part_of(&self.request, find)).await;
-        found.map(|found| found.into_inner().topics).map_err(|status| from_status(&status))
+        found.map(Response::into_inner).map_err(|status| from_status(&status))
     }
 
     /// Divides the pull among the `ready` partitions. An error counts only if nothing was leased.
-    async fn pull_from(
-        &self,
-        ready: Vec<String>,
-        options: &PullOptions,
-    ) -> Result<PullResponse, Fault> {
-        let count = options.demand.messages.min(ready.len() as u32);
-        let pulls: Vec<_> = (0..count)
-            .zip(ready)
-            .map(|(index, topic)| {
-                let (max, bytes_max) = (
-                    (options.demand.messages + index) / count,
-                    options.demand.bytes.div_ceil(count),
-                );
+    async fn pull_from(&self, ready: FindReadyResponse) -> Result<PullResponse, Fault> {
+        let demand = self.options.demand;
+        let pulls: Vec<_> = shares::divide(demand.messages, &ready.counts)
+            .into_iter()
+            .zip(ready.topics)
+            .filter(|(max, _)| *max > 0)
+            .map(|(max, topic)| {
+                let bytes_max = demand.bytes.saturating_mul(max).div_ceil(demand.messages);
                 let part = PullRequest {
                     topic,
                     max,

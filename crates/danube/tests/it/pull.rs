@@ -2,8 +2,9 @@
 
 use crate::harness::{Node, danube_ok};
 use crate::tasks::{JOBS, start};
-use crate::wire::{connect, within};
+use crate::wire::{Wire, connect, within};
 use danube_sdk::{Client, NewMessage};
+use danube_wire::connect::{Connector, Credentials, Token};
 use danube_wire::proto::queue::queues_client::QueuesClient;
 use danube_wire::proto::queue::settlement::Action;
 use danube_wire::proto::queue::{
@@ -12,7 +13,7 @@ use danube_wire::proto::queue::{
 use std::time::Duration;
 use tonic::{Code, Status};
 
-pub const ACK: Action = Action::Ack(Ack { result: None });
+pub const ACK: Action = Action::Ack(Ack { result: None, may_be_late: false });
 /// Longer than any test.
 const LEASE_MS: u64 = 600_000;
 
@@ -59,6 +60,16 @@ impl Puller {
 
 fn request(topic: &str) -> PullRequest {
     PullRequest { topic: topic.into(), subscription: "workers".into(), ..Default::default() }
+}
+
+pub fn topic_of(message: &Leased) -> &str {
+    &message.id.as_ref().expect("a leased message has an id").topic
+}
+
+fn sorted_topics(messages: &[Leased]) -> Vec<&str> {
+    let mut topics: Vec<_> = messages.iter().map(topic_of).collect();
+    topics.sort_unstable();
+    topics
 }
 
 pub fn extend(lease_ms: u64) -> Action {
@@ -139,4 +150,92 @@ async fn a_pattern_finds_new_and_unloaded_queues_and_a_bad_request_changes_nothi
     assert!(!ctl(&node, "topics list").contains("other"));
     ctl(&node, "topics delete /default/b/jobs --yes");
     assert_eq!(puller.settle(&all, ACK).await.unwrap(), [false, true, false]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_waiting_pull_gets_the_message_of_a_topic_that_is_created_meanwhile() {
+    let (node, client) = start().await;
+    let puller = Puller::connect(&node).await;
+    // The first wait has no topic to watch, and the second has one.
+    for topic in ["/default/a", "/default/b"] {
+        let (pulled, ()) = tokio::join!(puller.pull("/default/*", 5, 60_000), async {
+            assert_eq!(puller.pull("/default/*", 1, 200).await, []);
+            submit(&client, topic, 1).await;
+        });
+        assert_eq!(sorted_topics(&pulled), [topic]);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_pattern_fails_only_if_all_its_topics_do() {
+    let (node, client) = start().await;
+    let puller = Puller::connect(&node).await;
+    submit(&client, "/default/held", 1).await;
+    let mut wire = Wire::connect(&node.addresses().broker).await;
+    let exclusive = wire.subscribe("/default/held", "workers", "only").await.unwrap();
+    let _stream = wire.receive(exclusive).await.unwrap();
+    let refused = puller.0.clone().pull(request("/default/*")).await.unwrap_err();
+    assert_eq!(refused.code(), Code::FailedPrecondition);
+
+    submit(&client, JOBS, 1).await;
+    assert_eq!(puller.settle(&puller.pull("/default/*", 5, 0).await, ACK).await.unwrap(), [false]);
+    let (pulled, ()) = tokio::join!(puller.pull("/default/*", 5, 60_000), async {
+        assert_eq!(puller.pull("/default/*", 1, 200).await, []);
+        submit(&client, JOBS, 1).await;
+    });
+    assert_eq!(sorted_topics(&pulled), [JOBS]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_queues_of_a_pattern_take_turns_and_only_returned_messages_are_leased() {
+    let (node, client) = start().await;
+    let puller = Puller::connect(&node).await;
+    let topics: Vec<_> = (10..50).map(|number| format!("/default/q/{number}")).collect();
+    for topic in &topics {
+        submit(&client, topic, 3).await;
+    }
+    submit(&client, &topics[7], 30).await;
+    for (pattern, max) in [("/default/q/*", 1), ("/default/**", 2), ("/*/q/*", 4)] {
+        let mut round = Vec::new();
+        for _ in 0..40 / max {
+            round.extend(puller.pull(pattern, max, 0).await);
+        }
+        assert_eq!(sorted_topics(&round), topics, "{pattern}");
+    }
+    // These go around the 39 queues whose messages are all leased.
+    for count in [12, 12, 6, 0] {
+        assert_eq!(puller.pull("/default/q/*", 12, 0).await.len(), count);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_pattern_skips_forbidden_topics_and_one_forbidden_receipt_settles_none() {
+    let node = Node::start_with(&["--auth-mode", "auto-tls"]);
+    let file = |name: &str| node.data_dir().join("tls").join(name).display().to_string();
+    let (ca, token) = (file("ca.pem"), file("bootstrap_admin.token"));
+    let ok = |line: &str| ctl(&node, &format!("{line} --ca {ca} --token-file {token}"));
+    for topic in ["/default/a", "/default/b"] {
+        ok(&format!("topics create {topic} --intent task_queue"));
+        ok(&format!("topics publish {topic} -m x"));
+    }
+    ok("security bindings create a --principal-type service_account --principal-name tenant \
+        --roles consumer --scope topic --resource /default/a");
+    let connect_as = async |token: String| {
+        let (ca, token) = (std::fs::read(&ca).ok(), Some(Token::fixed(token.trim())));
+        let credentials = Credentials { ca, token, ..Credentials::default() };
+        let connector = Connector { credentials, ..Connector::default() };
+        Puller(QueuesClient::new(connector.connect(&node.addresses().broker).await.unwrap()))
+    };
+    let tenant = connect_as(ok("security tokens issue --subject tenant")).await;
+    let admin = connect_as(std::fs::read_to_string(&token).unwrap()).await;
+
+    let mut all = tenant.pull("/default/*", 10, 0).await;
+    assert_eq!(sorted_topics(&all), ["/default/a"]);
+    assert_eq!(tenant.pull("/default/*", 10, 100).await, []);
+    all.extend(admin.take("/default/*", 1).await);
+    for _ in 0..2 {
+        assert_eq!(tenant.settle(&all, ACK).await.unwrap_err().code(), Code::PermissionDenied);
+        all.reverse();
+    }
+    assert_eq!(admin.settle(&all, ACK).await.unwrap(), [false, false]);
 }

@@ -4,9 +4,10 @@
 
 use super::Topics;
 use crate::topic::PulledMessage;
-use danube_catalog::change::CreateSubscription;
+use danube_catalog::Topic;
+use danube_catalog::change::UpdateQueue;
 use danube_core::delivery::PullDemand;
-use danube_core::{Fault, Offset, SubscriptionName, SubscriptionType, TopicId, TopicName};
+use danube_core::{Fault, Offset, SubscriptionName, TopicId, TopicName};
 use std::future::poll_fn;
 use std::task::Poll;
 
@@ -45,7 +46,7 @@ impl Topics {
         if topic.subscriptions.contains_key(subscription) {
             return Ok(());
         }
-        // Creating a subscription that another broker has just created would change its type.
+        // Another broker may have just created it.
         self.deps.catalog.catch_up().await;
         if self.backlog(name, subscription).is_ok() {
             return Ok(());
@@ -59,12 +60,8 @@ impl Topics {
             IfMissing::CreateAtEarliest => log.bounds().start,
         };
         view.check_subscription_count(name, subscription, self.deps.catalog.defaults())?;
-        let create = CreateSubscription {
-            topic: name.clone(),
-            subscription: subscription.clone(),
-            kind: SubscriptionType::Shared,
-            starts: [(name.clone(), start)].into(),
-        };
+        let create =
+            UpdateQueue::Subscribe { topic: topic.id, subscription: subscription.clone(), start };
         self.deps.catalog.commit(create).await.map(drop)
     }
 
@@ -156,11 +153,45 @@ impl Topics {
     pub fn backlog(&self, name: &TopicName, subscription: &SubscriptionName) -> Result<u64, Fault> {
         let view = self.deps.catalog.view();
         let topic = view.topic(name).ok_or_else(|| no_topic(name))?;
+        Ok(self.backlog_and_leases(name, topic, subscription)?.0)
+    }
+
+    /// Like [`backlog`](Self::backlog), without the messages that have a journaled lease.
+    pub fn unleased(
+        &self,
+        name: &TopicName,
+        subscription: &SubscriptionName,
+    ) -> Result<u64, Fault> {
+        let view = self.deps.catalog.view();
+        let topic = view.topic(name).ok_or_else(|| no_topic(name))?;
+        let (backlog, leases) = self.backlog_and_leases(name, topic, subscription)?;
+        Ok(backlog.saturating_sub(leases))
+    }
+
+    /// Returns whether the subscription exists at this broker and has no backlog.
+    pub fn is_drained(
+        &self,
+        name: &TopicName,
+        topic: &Topic,
+        subscription: &SubscriptionName,
+    ) -> bool {
+        matches!(self.backlog_and_leases(name, topic, subscription), Ok((0, _)))
+    }
+
+    fn backlog_and_leases(
+        &self,
+        name: &TopicName,
+        topic: &Topic,
+        subscription: &SubscriptionName,
+    ) -> Result<(u64, u64), Fault> {
         let record = topic
             .subscriptions
             .get(subscription)
             .ok_or_else(|| no_subscription(name, subscription))?;
         let log = self.log_of(name, topic)?;
-        Ok(log.subscription(record.id, record.start).backlog(log.end()))
+        let end = log.end();
+        Ok(log.read_subscription(record.id, record.start, |progress| {
+            (progress.backlog(end), progress.tasks().leases.len() as u64)
+        }))
     }
 }

@@ -1,0 +1,75 @@
+//! The topics that a pull from a pattern or a partitioned topic covers, as a ring in name order.
+
+use danube_catalog::{Catalog, Topic, is_history_topic};
+use danube_core::{Delivery, Fault, TopicName, TopicPattern};
+
+type Entries<'a> = Box<dyn Iterator<Item = (&'a TopicName, &'a Topic)> + 'a>;
+
+pub(super) struct Selection {
+    source: Source,
+    /// What all selected names begin with.
+    prefix: String,
+    /// Completes `prefix` to the lowest name that can be selected.
+    lowest: Option<&'static str>,
+}
+
+enum Source {
+    Pattern(TopicPattern),
+    Partitioned(TopicName),
+}
+
+impl Selection {
+    pub(super) fn parse(text: &str) -> Result<Selection, Fault> {
+        let Some((fixed, _)) = text.split_once('*') else {
+            let base = TopicName::parse(text)?;
+            let prefix = format!("{base}-part-");
+            return Ok(Selection { source: Source::Partitioned(base), prefix, lowest: Some("") });
+        };
+        let (pattern, fixed) = (TopicPattern::parse(text)?, fixed.trim_end_matches('/'));
+        let (prefix, lowest) = match pattern.namespace() {
+            _ if TopicName::parse(fixed).is_ok() => (fixed.to_owned(), Some("")),
+            // `-` is the lowest character that a name may have.
+            Some(namespace) => (format!("/{namespace}/"), Some("-")),
+            None => (String::new(), None),
+        };
+        Ok(Selection { source: Source::Pattern(pattern), prefix, lowest })
+    }
+
+    pub(super) fn is_pattern(&self) -> bool {
+        matches!(self.source, Source::Pattern(_))
+    }
+
+    /// Lazily yields the topics after `after` up to and including `last`, wrapping around at the end.
+    /// `None` is the position before the first topic. Equal positions give the whole ring.
+    pub(super) fn between<'a>(
+        &'a self,
+        view: &'a Catalog,
+        after: Option<&'a TopicName>,
+        last: Option<&'a TopicName>,
+    ) -> impl Iterator<Item = (&'a TopicName, &'a Topic)> {
+        let wraps = after >= last;
+        let head =
+            self.after(view, after).take_while(move |(name, _)| wraps || Some(*name) <= last);
+        let tail = self.after(view, None).take_while(move |(name, _)| wraps && Some(*name) <= last);
+        head.chain(tail).filter(move |(name, topic)| self.contains(name, topic))
+    }
+
+    fn after<'a>(&'a self, view: &'a Catalog, after: Option<&'a TopicName>) -> Entries<'a> {
+        let seek = after.and_then(|name| name.as_str().strip_prefix(self.prefix.as_str()));
+        let Some(seek) = seek.or(self.lowest) else { return Box::new(view.topics()) };
+        let entries = view.topics_with_prefix(self.prefix.clone(), seek);
+        Box::new(entries.skip_while(move |(name, _)| Some(*name) == after))
+    }
+
+    fn contains(&self, name: &TopicName, topic: &Topic) -> bool {
+        match &self.source {
+            Source::Partitioned(base) => name.base() == *base,
+            Source::Pattern(pattern) => {
+                topic.delivery == Delivery::Reliable
+                    && pattern.matches(&name.base())
+                    && !name.is_dead_letter()
+                    && !is_history_topic(name)
+            }
+        }
+    }
+}
