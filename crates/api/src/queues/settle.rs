@@ -1,6 +1,7 @@
 //! `Queues/Settle`: acks, nacks, extends and parks by receipt.
 //!
-//! Invariant: a request with a malformed or unauthorized settlement changes nothing.
+//! Invariant: a request with a malformed or unauthorized settlement changes nothing. Otherwise
+//! each owner applies its part whatever happens at the others, even if the call then fails.
 
 use super::deps::QueueDeps;
 use super::{QueueService, part_of};
@@ -19,11 +20,12 @@ use danube_wire::limit::truncate_reason;
 use danube_wire::proto::queue::settlement::Action;
 use danube_wire::proto::queue::{Ack, Extend, SettleRequest, SettleResponse, Settled, Settlement};
 use danube_wire::task_event::{check_result, shorten};
-use futures::{StreamExt, stream};
+use futures::future::join_all;
+use futures::{FutureExt, StreamExt, stream};
 use std::collections::BTreeMap;
 use tonic::{Request, Response, Status};
 
-/// Maximum number of subscriptions that one call settles concurrently.
+/// Maximum number of subscriptions that one call settles concurrently at one broker.
 const CONCURRENT_MAX: usize = 256;
 const STALE: Settled = Settled { is_stale: true, lease_ms: 0 };
 
@@ -70,14 +72,21 @@ pub(super) async fn call(
     }
     let mut settlements = std::mem::take(&mut request.get_mut().settlements);
     let mut outcomes = vec![STALE; settlements.len()];
-    let mut calls = Vec::new();
-    for positions in groups.values() {
+    // Calls that wait for an unreachable owner must not take the places of the others.
+    let mut by_owner = BTreeMap::<_, Vec<_>>::new();
+    for ((topic, _), positions) in groups {
         let settlements =
             positions.iter().map(|at| std::mem::take(&mut settlements[*at])).collect();
-        calls.push(route(this, part_of(&request, SettleRequest { settlements })));
+        let call = route(this, part_of(&request, SettleRequest { settlements }));
+        let owner = view.topic_by_id(topic).map(|(_, topic)| topic.owner);
+        by_owner.entry(owner).or_default().push(call.map(move |response| (positions, response)));
     }
-    let responses: Vec<_> = stream::iter(calls).buffered(CONCURRENT_MAX).boxed().collect().await;
-    for (positions, response) in groups.values().zip(responses) {
+    let mut owners = Vec::with_capacity(by_owner.len());
+    for calls in by_owner.into_values() {
+        owners
+            .push(stream::iter(calls).buffer_unordered(CONCURRENT_MAX).boxed().collect::<Vec<_>>());
+    }
+    for (positions, response) in join_all(owners).await.into_iter().flatten() {
         positions
             .iter()
             .zip(response?.into_inner().outcomes)
@@ -123,6 +132,9 @@ fn check(action: Option<&Action>) -> Result<(), Fault> {
     match action
         .ok_or_else(|| Fault::invalid("a settlement needs `ack`, `nack`, `extend` or `park`"))?
     {
+        Action::Ack(Ack { result: Some(_), may_be_late: true }) => {
+            Err(Fault::invalid("an ack with `may_be_late` cannot have a result"))
+        }
         Action::Ack(ack) => ack
             .result
             .iter()
@@ -188,8 +200,11 @@ async fn at_owner(
 
 fn disposition(action: Action) -> ClientDisposition {
     match action {
-        Action::Ack(Ack { result: None }) => ClientDisposition::Ack,
-        Action::Ack(Ack { result: Some(result) }) => ClientDisposition::Complete(Box::new(result)),
+        Action::Ack(Ack { may_be_late: true, .. }) => ClientDisposition::AckLatest,
+        Action::Ack(Ack { result: None, .. }) => ClientDisposition::Ack,
+        Action::Ack(Ack { result: Some(result), .. }) => {
+            ClientDisposition::Complete(Box::new(result))
+        }
         Action::Nack(nack) => {
             let delay_ms = Some(nack.delay_ms).filter(|ms| *ms > 0);
             let texts = [Some(&nack.reason), nack.error.as_ref().map(|error| &error.message)];

@@ -1,7 +1,7 @@
 //! Pulled leases across partitions, moves and failovers.
 
 use super::Cluster;
-use crate::pull::{ACK, Puller, extend, submit};
+use crate::pull::{ACK, Puller, extend, submit, topic_of};
 use crate::tasks::JOBS;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -29,4 +29,26 @@ async fn leases_hold_through_a_move_and_a_lost_disk_and_any_broker_settles_them(
     assert!(again.iter().all(|message| message.attempt == 1));
     assert_eq!(one.settle(&all, ACK).await.unwrap(), [true; 18]);
     assert_eq!(one.settle(&again, ACK).await.unwrap(), [false; 18]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_owner_that_is_down_holds_up_no_other_settlement_and_a_retry_is_harmless() {
+    let mut cluster = Cluster::start_without_replication();
+    cluster.ok(&format!("topics create {JOBS} --intent task_queue --partitions 3"));
+    let puller = Puller::connect(&cluster.nodes[0]).await;
+    submit(&cluster.client(0), JOBS, 3).await;
+    let all = puller.take(JOBS, 3).await;
+    let both = [2, 0].map(|at| {
+        let found = all.iter().find(|message| cluster.owner(topic_of(message)) == at);
+        found.expect("each broker has a partition").clone()
+    });
+
+    cluster.nodes[2].kill();
+    let again = tokio::select! {
+        settled = puller.settle(&both, extend(0)) => panic!("the release was held up: {settled:?}"),
+        again = puller.take(topic_of(&both[1]), 1) => again,
+    };
+    cluster.nodes[2].restart();
+    assert_eq!(puller.settle(&both, extend(0)).await.unwrap(), [false, true]);
+    assert_eq!(puller.settle(&again, ACK).await.unwrap(), [false]);
 }
