@@ -208,6 +208,15 @@ class Standalone(WebhookCase):
         self.ctl("set-webhook", "--push-url", self.endpoint.url, "--push-secret-file", self.file(SECRET))
         self.endpoint.accept(ids)
 
+    def test_a_partition_that_a_producer_creates_is_posted(self) -> None:
+        first = self.api.publish("/default/grown-part-0")
+        webhook = ["--push-url", self.endpoint.url, "--push-secret-file", self.file(SECRET)]
+        self.broker.ctl("topics", "create-subscription", "/default/grown", "-s", "workers", *webhook)
+        self.endpoint.accept({first})
+        # Lets the creation of the history topic pass, since any later change would hide a missed partition.
+        time.sleep(2)
+        self.endpoint.accept({self.api.publish("/default/grown-part-1")})
+
     def test_a_recreated_topic_has_no_webhook(self) -> None:
         self.subscribe()
         self.publish(1)

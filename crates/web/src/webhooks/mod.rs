@@ -23,7 +23,8 @@ pub async fn run(catalog: CatalogClient, topics: Arc<Topics>, policy: Arc<PushPo
     let pusher = Arc::new(Pusher::new(catalog.clone(), topics, policy));
     let mut running: HashMap<TopicId, HashMap<SubscriptionId, AbortOnDropHandle<()>>> =
         HashMap::new();
-    let mut revisions = catalog.watch();
+    // Revisions omit topic creations, and a partition that a producer creates inherits webhooks.
+    let (mut revisions, mut created) = (catalog.watch(), catalog.meta().watch_topics());
     let mut view = catalog.view();
     let mut affected: BTreeSet<TopicId> = view.topics().map(|(_, topic)| topic.id).collect();
     loop {
@@ -42,7 +43,11 @@ pub async fn run(catalog: CatalogClient, topics: Arc<Topics>, policy: Arc<PushPo
                 running.entry(id).or_default().insert(record.id, task);
             }
         }
-        if revisions.changed().await.is_err() {
+        let changed = tokio::select! {
+            changed = revisions.changed() => changed,
+            changed = created.changed() => changed,
+        };
+        if changed.is_err() {
             return;
         }
         let before = std::mem::replace(&mut view, catalog.view());
