@@ -39,13 +39,13 @@ pub(super) fn parse_url(text: &str) -> Result<Url, Fault> {
     if url.as_str().len() > URL_LEN_MAX { Err(too_long()) } else { Ok(url) }
 }
 
-/// Returns the key of a secret: base64, with or without the prefix `whsec_`. Line breaks are ignored.
+/// Returns the key of a secret: base64, with or without the prefix `whsec_`. Whitespace is ignored.
 ///
 /// # Errors
 /// `Invalid`.
 pub fn parse_secret(text: &str) -> Result<Vec<u8>, Fault> {
     let decode = |text: &str| {
-        let encoded = text.strip_prefix("whsec_").unwrap_or(text).replace(['\r', '\n'], "");
+        let encoded = text.strip_prefix("whsec_").unwrap_or(text).replace(char::is_whitespace, "");
         STANDARD_NO_PAD.decode(encoded.trim_end_matches('=')).ok()
     };
     let key =
@@ -94,9 +94,11 @@ mod tests {
         fn a_secret_of_an_allowed_length_gives_its_key(
             key in prop::collection::vec(any::<u8>(), 0..100),
             prefix in "(whsec_)?",
-            end in "(\r?\n)?",
+            end in "( {0,2}\r?\n)?",
         ) {
-            let parsed = parse_secret(&format!("{prefix}{}{end}", STANDARD.encode(&key)));
+            let encoded = STANDARD.encode(&key);
+            let (first, second) = encoded.split_at(encoded.len().min(64));
+            let parsed = parse_secret(&format!("{prefix}{first}{end}{second}{end}"));
             prop_assert_eq!(parsed.ok(), (24..=64).contains(&key.len()).then_some(key));
         }
     }
