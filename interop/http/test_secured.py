@@ -10,11 +10,12 @@ import grpc
 from broker import TIMEOUT_S, Broker, free_address
 from google.protobuf import descriptor_pool, json_format, message_factory
 from grpc_reflection.v1alpha.proto_reflection_descriptor_database import ProtoReflectionDescriptorDatabase
-from harness import Api, events
+from harness import Api, events, wait_until
 
 PERMISSIONS = ["Produce", "Consume", "ReadPayload", "ManageTopic"]
 STATUSES = dict(INVALID_ARGUMENT=400, UNAUTHENTICATED=401, PERMISSION_DENIED=403, FAILED_PRECONDITION=409, RESOURCE_EXHAUSTED=429)
 QUEUES, TASKS = "danube.queue.v1.Queues", "danube.task.v1.Tasks"
+CONTROL = "danube.control.v1.Control"
 SETTINGS = {"auth__mode": "auto-tls", "cluster_secret": "a-secret-for-the-http-tests-0123456789"}
 # A broker records only 20 denials a second.
 DENIAL_INTERVAL_S = 0.06
@@ -28,6 +29,11 @@ class Grpc:
         options = [("grpc.enable_http_proxy", 0), ("grpc.use_local_subchannel_pool", 1)]
         self.channel = test.enterContext(grpc.secure_channel(broker.grpc, credentials, options))
         self.pool = descriptor_pool.DescriptorPool(ProtoReflectionDescriptorDatabase(self.channel))
+
+    def overview(self, token: str) -> Any:
+        method = self.pool.FindServiceByName(CONTROL).methods_by_name["Overview"]
+        response = self.channel.unary_unary(f"/{CONTROL}/Overview")(b"", TIMEOUT_S, [("authorization", f"Bearer {token}")])
+        return message_factory.GetMessageClass(method.output_type).FromString(response)
 
     def call(self, method: str, fields: dict[str, Any], token: str | None) -> tuple[int, str]:
         """Returns the equivalent HTTP status and the error message."""
@@ -121,6 +127,16 @@ class SecuredCluster(unittest.TestCase):
                 time.sleep(DENIAL_INTERVAL_S)
         self.assertEqual(Counter(self.audit_entries()) - between, between - before)
         self.assertLessEqual({"ok", "permission_denied", "unauthenticated"}, {entry[4] for entry in between - before})
+
+    def test_the_size_of_the_log_needs_a_cluster_wide_binding(self) -> None:
+        self.api.publish(self.topic)
+        client, token = Grpc(self, self.gateway), grant(self.gateway, "viewer", "Lookup", self.topic)
+        wait_until(lambda: client.call(f"{CONTROL}/Overview", {}, token)[0] == 200 and client.overview(token).topics == 1)
+        seen = client.overview(token)
+        self.assertEqual((seen.log_files, seen.log_bytes, seen.cache_bytes), (0, 0, 0))
+        principal = ["--principal-type", "service_account", "--principal-name", "viewer"]
+        self.gateway.ctl("security", "bindings", "create", "viewer-of-all", *principal, "--roles", "viewer", "--scope", "cluster")
+        wait_until(lambda: client.overview(token).log_bytes > 0)
 
     def test_both_protocols_share_the_publish_quota(self) -> None:
         token = grant(self.gateway, "busy", "Produce")

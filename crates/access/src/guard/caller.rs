@@ -95,6 +95,15 @@ impl Caller {
         })
     }
 
+    /// Returns whether a response may include figures that cover the topics of all tenants.
+    pub fn may_see_broker_usage(&self, control: &AccessControl, view: &Catalog) -> bool {
+        self.claims.as_ref().is_none_or(|claims| {
+            [Permission::Lookup, Permission::ManageBroker, Permission::ManageCluster]
+                .into_iter()
+                .any(|permission| control.may(view, claims, permission, &AuthResource::Cluster))
+        })
+    }
+
     /// Returns whether a response may reveal that `namespace` exists.
     pub fn may_see_namespace(
         &self,

@@ -20,7 +20,7 @@ use danube_core::name::PARTITION_INFIX;
 use danube_core::{
     Delivery, Fault, NamespaceName, Offset, SubscriptionId, TopicName, TopicPattern,
 };
-use danube_store::{TopicBounds, TopicLog};
+use danube_store::{StoreStats, TopicBounds, TopicLog};
 use danube_wire::proto::control::{self, Figures, TopicFigures};
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
@@ -82,7 +82,7 @@ pub(super) async fn call(
         page.extend(partial.map(OverviewRow::into_proto));
     }
     let (attention, attention_total) = attention::collect(deps, &parts, health).await;
-    let stats = deps.store.stats();
+    let stats = visible_log_stats(deps, &caller, &view);
     Ok(control::OverviewResponse {
         broker_id: deps.catalog.node().to_string(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -101,6 +101,15 @@ pub(super) async fn call(
         log_failures: stats.failures,
         fleet,
     })
+}
+
+/// All topics share the log, so its sizes would show a tenant the traffic of the others.
+fn visible_log_stats(deps: &AdminDeps, caller: &Caller, view: &catalog::Catalog) -> StoreStats {
+    let stats = deps.store.stats();
+    match caller.may_see_broker_usage(&deps.access, view) {
+        true => stats,
+        false => StoreStats { failures: stats.failures, ..StoreStats::default() },
+    }
 }
 
 /// A snapshot of the state of one topic partition.
