@@ -105,9 +105,10 @@ impl Servers<'_> {
         let backend = parts.web_backend(self.options.web.clone());
         let guard = self.options.browser_guard(addresses.http);
         let web = WebServer::new(backend, addresses.http, guard.clone());
-        let router = web.in_front_of(guard.protect(router));
+        let router = misdirected::reject_grpc(guard.protect(router), addresses);
         self.serve_at(
-            misdirected::reject_grpc(router, addresses),
+            // Outermost, because a published payload may have gRPC's content type.
+            web.in_front_of(router),
             misdirected::plaintext_exemptions(self.options.security.open_metrics),
             // Do not request a client certificate: a browser would prompt its user for one.
             TlsServer::config,
