@@ -64,6 +64,28 @@ class Queues(BrokerCase):
         ok(self.api.post(f"{self.path}:batch", data='{"messages":[{"text":"é"}]}\r\n'.encode("utf-8-sig")))
         self.assertEqual(self.api.pull(self.topic)[0]["text"], "é")
 
+    def test_wrapped_base64_and_whole_floats_are_accepted(self) -> None:
+        self.api.call(f"{self.path}:batch", messages=[{"base64": "YWJj\r\nZA==\n"}])
+        [message] = self.api.pull(self.topic, lease_ms=90.5 * 1000)
+        self.assertEqual((message["text"], message["lease_ms"]), ("abcd", 90_500))
+        settled = self.api.call("/settle", extend=[{"receipt": message["receipt"], "lease_ms": 1e5}])
+        self.assertEqual(settled["extended"][0]["lease_ms"], 100_000)
+
+    def test_a_payload_may_have_the_content_type_of_grpc(self) -> None:
+        self.api.publish(self.topic, headers={"Content-Type": "application/grpc+proto"})
+        self.assertEqual(self.api.pull(self.topic)[0]["attributes"], {"content-type": "application/grpc+proto"})
+
+    def test_a_task_id_needs_its_partition(self) -> None:
+        self.create_topic("--partitions", "2")
+        self.assert_error(self.api.get(f"/tasks{self.topic}@0"), 404, f"such as `{self.topic}-part-0`")
+
+    def test_a_lease_survives_a_kill(self) -> None:
+        self.api.publish(self.topic)
+        [message] = self.api.pull(self.topic, lease_ms=600_000)
+        self.broker.restart()
+        self.assertEqual(self.api.pull(self.topic, wait_ms=0), [])
+        self.assertEqual(self.api.call("/settle", ack=[message["receipt"]])["stale"], [])
+
     def test_a_pattern_pulls_from_nested_topics(self) -> None:
         ids = {self.api.publish(f"{self.topic}/{name}") for name in ("a", "é")}
         self.assertEqual({self.api.pull(f"{self.topic}/*")[0]["id"] for _ in ids}, ids)
@@ -123,7 +145,10 @@ class Queues(BrokerCase):
 
     def test_bad_input_is_explained_and_creates_nothing(self) -> None:
         for verb, body, text in [
-            ("pull", "", "JSON object"),
+            ("create", "", "at least `{}`"),
+            ("pull", "[]", "JSON object"),
+            ("pull", '{"subscription":"s","max":1.0,"wait_ms":1.5}', "`1.5`"),
+            ("pull", '{"subscription":"s","wait_ms":-1.0}', "`-1.0`"),
             ("pull", "{}", "missing field `subscription`"),
             ("pull", '{"subscription":"s","wait":1}', "unknown field `wait`"),
             ("pull", '{"subscription":"s","max":0}', "`max`"),

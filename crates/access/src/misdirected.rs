@@ -39,8 +39,8 @@ pub fn with_wrong_port_fallback(routes: Routes, local: SocketAddr, addresses: Ad
         }
         let port = addresses.http.port();
         let message = format!(
-            "This port serves gRPC, for clients and `danube ctl`. The console, /readyz and \
-             /metrics are at port {port}.\n"
+            "This port serves gRPC, for clients and `danube ctl`. The HTTP and SQS APIs, the \
+             console, /readyz and /metrics are at port {port}.\n"
         );
         (StatusCode::NOT_FOUND, message).into_response()
     };

@@ -5,6 +5,7 @@ use bytes::Bytes;
 use danube_core::Fault;
 use futures::StreamExt as _;
 use serde::de::DeserializeOwned;
+use serde_json::Value;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -105,10 +106,36 @@ pub(crate) fn parse_json<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Fault> 
     let bytes = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes);
     check_json(bytes)?;
     serde_json::from_slice(bytes)
+        .or_else(|error| {
+            let mut value: Value = serde_json::from_slice(bytes).unwrap_or_default();
+            if convert_whole_floats(&mut value) > 0 {
+                serde_json::from_value(value)
+            } else {
+                Err(error)
+            }
+        })
         .map_err(|error| Fault::invalid(format!("the request body is invalid: {error}")))
 }
 
+/// Turns numbers such as `1500.0` into integers, which they are in JSON Schema. Returns their count.
+fn convert_whole_floats(value: &mut Value) -> usize {
+    const EXACT: std::ops::Range<f64> = 0.0..1e15;
+    let float = value.as_f64().filter(|_| value.is_f64());
+    if let Some(whole) = float.filter(|float| EXACT.contains(float) && float.fract() == 0.0) {
+        *value = Value::from(whole as u64);
+        return 1;
+    }
+    match value {
+        Value::Array(items) => items.iter_mut().map(convert_whole_floats).sum(),
+        Value::Object(members) => members.values_mut().map(convert_whole_floats).sum(),
+        _ => 0,
+    }
+}
+
 fn check_json(bytes: &[u8]) -> Result<(), Fault> {
+    if bytes.is_empty() {
+        return Err(Fault::invalid("the request has no body; send a JSON object, at least `{}`"));
+    }
     if !bytes.trim_ascii_start().starts_with(b"{") {
         return Err(Fault::invalid("the request body must be a JSON object in UTF-8"));
     }

@@ -6,7 +6,7 @@ use super::response::json_response;
 use crate::backend::reply;
 use axum::response::Response;
 use danube_core::task::TaskId;
-use danube_core::{Fault, TopicName};
+use danube_core::{Fault, FaultKind, TopicName};
 use danube_wire::proto::task as proto;
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -61,8 +61,23 @@ async fn get_results(
     request: proto::GetResultsRequest,
 ) -> Result<proto::GetResultsResponse, Fault> {
     let _permit = (request.wait_ms > 0).then(|| call.watchers.enter()).transpose()?;
+    let topic = request.topic.clone();
     let response = call.backend.tasks.get_results(call.credentials.request(request));
-    call.backend.unless_stopping(async { reply(response.await) }).await
+    let found = call.backend.unless_stopping(async { reply(response.await) }).await;
+    found.map_err(|fault| match fault.kind {
+        FaultKind::NotFound => partition_required(call, &topic).unwrap_or(fault),
+        _ => fault,
+    })
+}
+
+/// Returns the error for offsets in `topic`, if that is a partitioned topic.
+fn partition_required(call: &Call, topic: &str) -> Option<Fault> {
+    let name = TopicName::parse(topic).ok()?;
+    let partitions = call.backend.catalog.view().partitions(&name);
+    let first = partitions.first().filter(|first| **first != name)?;
+    Some(Fault::not_found(format!(
+        "topic `{name}` has no offsets of its own; name the task's partition, such as `{first}`"
+    )))
 }
 
 pub(super) async fn list(call: Call) -> Result<Response, Fault> {

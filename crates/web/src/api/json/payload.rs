@@ -18,7 +18,10 @@ impl Serialize for Base64 {
 
 impl<'de> Deserialize<'de> for Base64 {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Base64, D::Error> {
-        let decoded = BASE64_STANDARD.decode(String::deserialize(deserializer)?);
+        let text = String::deserialize(deserializer)?;
+        // The `base64` command and MIME encoders wrap their output.
+        let unwrapped = |_| BASE64_STANDARD.decode(text.replace(['\r', '\n'], ""));
+        let decoded = BASE64_STANDARD.decode(&text).or_else(unwrapped);
         decoded.map(Base64).map_err(|_| D::Error::custom("expected standard base64 with padding"))
     }
 }
