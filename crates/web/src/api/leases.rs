@@ -84,7 +84,7 @@ pub(super) fn settlements(request: SettleRequest) -> Result<Vec<Settlement>, Fau
             Ack::WithResult(AckWithResult { receipt, result }) => (receipt, result),
         };
         let result = result.map(|result| task_result(result, index)).transpose()?;
-        add(receipt, Action::Ack(proto::Ack { result }));
+        add(receipt, Action::Ack(proto::Ack { result, may_be_late: false }));
     }
     for Nack { receipt, delay_ms, reason, error } in request.nack.unwrap_or_default() {
         let error = error.map(|error| TaskError {
