@@ -257,8 +257,7 @@ impl ProcessUsage {
         // Fields are numbered as in proc(5); `fields` begins with field 4.
         let field = |number: usize| fields.get(number - 4).copied();
         let started = system.lines().find_map(|line| line.strip_prefix("btime "))?;
-        let page = rustix::param::page_size() as f64;
-        let ticks = rustix::param::clock_ticks_per_second() as f64;
+        let (page, ticks) = page_size_and_tick_rate();
         Some(ProcessUsage {
             cpu_seconds: (field(14)? + field(15)?) / ticks,
             resident_bytes: (field(24)? * page) as u64,
@@ -266,6 +265,24 @@ impl ProcessUsage {
             start_seconds: started.trim().parse::<f64>().ok()? + field(22)? / ticks,
         })
     }
+}
+
+/// Returns the bytes per page and the clock ticks per second, from the auxiliary vector.
+///
+/// `rustix::param` is only the fallback, for a process that may not read the file: it crashes under
+/// valgrind, because it reads the vDSO, which valgrind unmaps.
+fn page_size_and_tick_rate() -> (f64, f64) {
+    const AT_PAGESZ: usize = 6;
+    const AT_CLKTCK: usize = 17;
+    let vector = std::fs::read("/proc/self/auxv").unwrap_or_default();
+    let (words, _) = vector.as_chunks::<{ size_of::<usize>() }>();
+    let value = |key: usize| {
+        let entry = words.chunks_exact(2).find(|entry| entry[0] == key.to_ne_bytes())?;
+        Some(usize::from_ne_bytes(entry[1]) as f64)
+    };
+    value(AT_PAGESZ).zip(value(AT_CLKTCK)).unwrap_or_else(|| {
+        (rustix::param::page_size() as f64, rustix::param::clock_ticks_per_second() as f64)
+    })
 }
 
 /// Values of the `address` label of the connection metrics, one per listener.
