@@ -1,7 +1,9 @@
-//! Development tasks: `cargo xtask verify`, `soak`, `fix` and `wheel`. See `docs/testing.md`.
+//! Development tasks: `cargo xtask verify`, `soak`, `bench`, `fix` and `wheel`. See
+//! `docs/testing.md`.
 //!
 //! This crate depends on no other crate of the workspace, so it builds even when they do not.
 
+mod bench;
 mod checks;
 mod fix;
 mod node;
@@ -31,6 +33,8 @@ enum Task {
     Verify(runner::Options),
     /// Run the long randomised tests and the fuzzers with a new seed.
     Soak(runner::Options),
+    /// Count the broker's instructions, allocations and heap, and compare them with the baseline.
+    Bench(bench::Options),
     /// Apply clippy's safe suggestions, format the code and update test snapshots.
     Fix,
     /// Build the Python wheels of the client and the broker in `target/wheels`.
@@ -44,6 +48,7 @@ fn run(task: Task) -> Result<()> {
     match task {
         Task::Verify(options) => runner::run(&Workspace::find()?, &step::VERIFY, &options),
         Task::Soak(options) => runner::run(&Workspace::find()?, &step::SOAK, &options),
+        Task::Bench(options) => bench::run(&Workspace::find()?, &options),
         Task::Fix => fix::run(&Workspace::find()?),
         Task::Wheel(options) => step::wheel::run(&Workspace::find()?, &options),
         Task::Job(options) => runner::run_job(&[&step::VERIFY, &step::SOAK], &options),
