@@ -17,6 +17,7 @@ use crate::session::consumer::{
     SettleTicket,
 };
 use futures::Stream;
+use smallvec::SmallVec;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -126,7 +127,7 @@ impl Consumer {
     /// # }
     /// ```
     pub fn ack_all<'a>(&self, messages: impl IntoIterator<Item = &'a Message>) -> Ack {
-        let mut queues: Vec<(&Arc<DeliveryQueue>, DeliveryRanges)> = Vec::new();
+        let mut queues: SmallVec<[(&Arc<DeliveryQueue>, DeliveryRanges); 1]> = SmallVec::new();
         for message in messages.into_iter().filter(|message| message.is_leased) {
             // Messages from one queue are usually adjacent, so only the last entry is checked. A
             // search would be slow with thousands of queues.

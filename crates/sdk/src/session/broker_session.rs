@@ -19,8 +19,7 @@ use danube_wire::stream::{self, BrokerFrame, ClientFrame};
 use futures::Stream;
 use pace::FramePacer;
 use parking_lot::Mutex;
-use std::cmp::Reverse;
-use std::collections::{BinaryHeap, HashMap, VecDeque};
+use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
@@ -35,6 +34,9 @@ const FRAME_LEN_MAX: usize = 64 * 1024 * 1024;
 /// How long a session stays open after its last producer or consumer closes, so that short-lived
 /// producers can reuse it.
 const IDLE_TIME_MAX: Duration = Duration::from_secs(1);
+
+/// Number of waiting producers and consumers for which a frame allocates space in advance.
+const SENDERS_RESERVED: usize = 256;
 
 /// A map keyed by the session-local id of a producer, a consumer, or a delivery queue (the
 /// deliveries from one topic to one consumer).
@@ -63,8 +65,10 @@ struct SessionState {
     pacer: FramePacer,
     /// For each consumer that delays its acks to batch them, the time by which they must be sent
     /// and the consumer's id. The earliest time is first.
-    lingering: BinaryHeap<Reverse<(Instant, u32)>>,
+    lingering: BTreeSet<(Instant, u32)>,
     outbox: Option<Waker>,
+    /// The time at which the waiting outbox is woken by its timer.
+    outbox_wakes_at: Option<Instant>,
     /// Time at which the idle session closes unless a producer or consumer joins it.
     idle_deadline: Option<Instant>,
     is_ended: bool,
@@ -135,13 +139,18 @@ impl BrokerSession {
             last_number: 0,
             ready: VecDeque::new(),
             pacer: FramePacer::default(),
-            lingering: BinaryHeap::new(),
+            lingering: BTreeSet::new(),
             outbox: None,
+            outbox_wakes_at: None,
             idle_deadline: None,
             is_ended: false,
             last_response: Instant::now(),
         };
         Arc::new(BrokerSession { route, state: Mutex::new(state), stop: Notify::new() })
+    }
+
+    pub(crate) fn broker_url(&self) -> &str {
+        &self.route.broker_url
     }
 
     /// Returns whether the session has ended and accepts no more producers or consumers.
@@ -198,10 +207,15 @@ impl BrokerSession {
     /// Schedules a consumer's pending acks to be sent no later than `until`.
     pub(crate) fn linger(&self, consumer: u32, until: Instant) {
         self.change(|state| {
-            let is_first = state.lingering.peek().is_none_or(|Reverse((first, _))| until < *first);
-            state.lingering.push(Reverse((until, consumer)));
+            let is_first = state.outbox_wakes_at.is_none_or(|at| until < at);
+            state.lingering.insert((until, consumer));
             ((), is_first.then(|| state.outbox.take()).flatten())
         });
+    }
+
+    /// Cancels a [`linger`](Self::linger), so that no timer fires for acks that are sent earlier.
+    pub(crate) fn cancel_linger(&self, consumer: u32, until: Instant) {
+        self.state.lock().lingering.remove(&(until, consumer));
     }
 
     /// Removes a producer from the session after one of its requests timed out. Also ends the
@@ -362,11 +376,16 @@ impl BrokerSession {
         responses: Vec<A>,
         recipient: impl for<'a> Fn(&'a SessionState, &A) -> Option<&'a Arc<T>>,
     ) -> Vec<(Arc<T>, A)> {
+        if responses.is_empty() {
+            return Vec::new();
+        }
+        let mut pairs = Vec::with_capacity(responses.len());
         let state = self.state.lock();
         let recipients = responses.iter().filter_map(|response| recipient(&state, response));
         recipients.for_each(|target| CacheLines::counts(target).prefetch());
         let pair = |response| Some((Arc::clone(recipient(&state, &response)?), response));
-        responses.into_iter().filter_map(pair).collect()
+        pairs.extend(responses.into_iter().filter_map(pair));
+        pairs
     }
 
     fn remove_consumer(&self, number: u32) -> Option<Arc<SessionConsumer>> {
@@ -407,10 +426,10 @@ impl Outbox {
     fn next(&mut self, now: Instant, context: &Context<'_>) -> OutboxAction {
         let mut state = self.session.state.lock();
         let held_until = state.pacer.deadline(now);
-        while let Some(Reverse((until, consumer))) = state.lingering.peek().copied()
+        while let Some((until, consumer)) = state.lingering.first().copied()
             && until <= now
         {
-            state.lingering.pop();
+            state.lingering.pop_first();
             // A consumer that has left the session is skipped.
             self.senders.extend(state.consumers.get(&consumer).cloned().map(ReadySender::Consumer));
         }
@@ -423,8 +442,10 @@ impl Outbox {
             return OutboxAction::End;
         }
         state.outbox = Some(context.waker().clone());
-        let lingers = state.lingering.peek().map(|Reverse((until, _))| *until);
-        OutboxAction::Wait([held_until, lingers, state.idle_deadline].into_iter().flatten().min())
+        let lingers = state.lingering.first().map(|(until, _)| *until);
+        state.outbox_wakes_at =
+            [held_until, lingers, state.idle_deadline].into_iter().flatten().min();
+        OutboxAction::Wait(state.outbox_wakes_at)
     }
 
     /// Returns the next producer or consumer whose data goes into the frame being assembled,
@@ -439,8 +460,12 @@ impl Outbox {
     /// Builds an outgoing frame from the pending data of producers and consumers, until the frame
     /// is full or no data is left.
     fn gather(&mut self, now: Instant) -> ClientFrame {
-        let batches = Vec::with_capacity(self.senders.len());
-        let mut frame = ClientFrame { batches, ..ClientFrame::default() };
+        let is_producer = |sender: &&ReadySender| matches!(sender, ReadySender::Producer(_));
+        let expected = self.senders.iter().take(SENDERS_RESERVED);
+        let (senders, producers) = (expected.len(), expected.filter(is_producer).count());
+        let mut frame = ClientFrame::default();
+        frame.batches.reserve_exact(producers);
+        frame.rest.settles.reserve_exact(senders - producers);
         let (mut budget, mut responses) = (FrameBudget::full(), 0);
         while !budget.is_used_up()
             && let Some(sender) = self.next_sender()

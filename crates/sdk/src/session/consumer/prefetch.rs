@@ -141,11 +141,11 @@ impl PrefetchBuffer {
         while into.len() < max {
             let mut state = self.0.lock();
             // Leave any error for the next `poll_next`.
-            if state.chunks.is_empty() {
-                return;
-            }
+            let Some(chunk) = state.chunks.front() else { return };
+            let available = chunk.deliveries.len() + state.chunks.len() - 1;
             let Some(Ok(taken)) = state.take() else { return };
             drop(state);
+            into.reserve(available.min(max - into.len()));
             into.push(taken.return_credit());
         }
     }

@@ -195,7 +195,11 @@ impl SessionConsumer {
             raised.is_some_and(|urgency| outgoing.ready_urgency.replace(urgency).is_none());
         let lingers =
             outgoing.linger_until.filter(|until| raised.is_none() && lingered != Some(*until));
+        let cancelled = lingered.filter(|_| outgoing.linger_until.is_none());
         drop(outgoing);
+        if let Some(until) = cancelled {
+            self.session.cancel_linger(self.number, until);
+        }
         if let Some(urgency) = raised {
             let sender = is_new.then(|| ReadySender::Consumer(Arc::clone(self)));
             self.session.mark_ready(sender, urgency).into_iter().for_each(Waker::wake);
@@ -417,7 +421,7 @@ impl DeliveryQueue {
             completed
         });
         if let Some(InFlightSettlement { reply, .. }) = completed {
-            reply.resolve(SettleOutcome::Settled(Arc::new(settled)));
+            reply.resolve(settled.into());
         }
     }
 

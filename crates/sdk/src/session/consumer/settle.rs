@@ -19,11 +19,22 @@ use std::time::Duration;
 /// The result of one settlement request: a batch of acks, nacks and lease extensions.
 #[derive(Debug, Clone)]
 pub(crate) enum SettleOutcome {
-    /// The broker's response to the batch of acks, nacks and lease extensions.
+    /// The broker applied the whole request and reported nothing else.
+    Confirmed,
+    /// A response that reports a failure, stale deliveries or granted lease extensions.
     Settled(Arc<Settled>),
     /// The consumer left the topic or disconnected before the broker responded, so it no longer
     /// holds the messages. The text gives the reason.
     Lost(&'static str),
+}
+
+impl From<Settled> for SettleOutcome {
+    fn from(settled: Settled) -> SettleOutcome {
+        if settled.failure.is_empty() && settled.stale.is_empty() && settled.extended.is_empty() {
+            return SettleOutcome::Confirmed;
+        }
+        SettleOutcome::Settled(Arc::new(settled))
+    }
 }
 
 /// The slot for the broker's response to one batch of acks, nacks and lease extensions. All callers
@@ -125,6 +136,7 @@ impl SettleTicket {
             },
         };
         Poll::Ready(match outcome {
+            SettleOutcome::Confirmed => Ok(None),
             SettleOutcome::Lost(why) => Err(self.lost(None, why)),
             SettleOutcome::Settled(settled) if !settled.failure.is_empty() => {
                 Err(Error::NotSettled {

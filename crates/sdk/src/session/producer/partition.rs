@@ -187,7 +187,8 @@ impl PartitionProducer {
             return Ok(receipt);
         }
         self.inner.lock().blocked_tasks += 1;
-        let put = tokio::time::timeout(self.timeout, self.wait_and_put(message)).await;
+        // Boxed, so that the future of every publish does not have the size of this rare wait.
+        let put = Box::pin(tokio::time::timeout(self.timeout, self.wait_and_put(message))).await;
         self.inner.lock().blocked_tasks -= 1;
         put.unwrap_or_else(|_| {
             let doing = format!("waiting for send buffer capacity of {}", self.description);
