@@ -108,12 +108,13 @@ impl Discovery for Rpc {
     });
     method!(topic_partitions, proto::TopicLookupRequest => proto::TopicPartitionsResponse, |this, request| {
         const ACCESS: Access = access::of_method("Discovery", "topic_partitions");
-        gateway::serve(&this.dispatcher.gateway, &ACCESS, request, move |request| {
+        let response = gateway::serve(&this.dispatcher.gateway, &ACCESS, request, move |request| {
             let found = admitted!(this, "Discovery", topic_partitions, request, |admitted| {
                 topic_partitions::call(&this.deps, request)
             });
             Box::pin(async move { found.await.map(Response::into_inner) })
-        })
+        });
+        Box::pin(async move { Ok(topic_lookup::with_brokers(&this.deps, response.await?)) })
     });
 }
 

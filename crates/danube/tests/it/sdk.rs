@@ -1,7 +1,7 @@
 //! Tests the Rust SDK against a real broker: acknowledged messages are stored exactly once across
 //! broker kills, prefetched messages do not count as delivery attempts, and schemas round-trip.
 
-use crate::harness::{Node, danube_ok};
+use crate::harness::{Node, danube_ok, get};
 use danube_sdk::{Client, Consumer, Error, NewMessage, Position, SchemaChoice};
 use futures::future::join_all;
 use std::collections::BTreeSet;
@@ -40,6 +40,33 @@ fn create(node: &Node, topic: &str, intent: &str) {
     block_in_place(|| {
         danube_ok(&["ctl", "--endpoint", &admin, "topics", "create", topic, "--intent", intent]);
     });
+}
+
+/// Returns the number of `Discovery` calls that the broker has answered.
+fn discovery_calls(node: &Node) -> u64 {
+    let metrics = block_in_place(|| get(&format!("{}/metrics", node.addresses().http)));
+    let series = metrics.lines().filter(|line| {
+        line.starts_with("danube_broker_rpc_total") && line.contains(r#"service="Discovery""#)
+    });
+    series.filter_map(|line| line.rsplit(' ').next()?.parse::<u64>().ok()).sum()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_the_first_producer_and_partitioned_topics_need_lookups() {
+    let node = Node::start();
+    create(&node, "/default/existing", "event_stream");
+    let (client, before) = (connect(&node), discovery_calls(&node));
+    let mut producers = Vec::new();
+    for topic in ["/default/first", "/default/existing", "/default/new"] {
+        let producer = client.producer(topic).name("p").open().await.expect("opened");
+        assert_eq!(producer.send("m", None).await.expect("stored").topic(), topic);
+        assert_eq!(discovery_calls(&node), before + 2, "{topic}");
+        producers.push(producer);
+    }
+    client.producer("/default/parts").partitions(3).open().await.expect("created");
+    let partitioned = client.producer("/default/parts").open().await.expect("opened");
+    assert_eq!(partitioned.partition_count(), 3);
+    drop(producers);
 }
 
 #[tokio::test(flavor = "multi_thread")]

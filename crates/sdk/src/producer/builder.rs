@@ -1,10 +1,10 @@
 //! Producer configuration and the open call.
 
 use super::Producer;
-use super::partitions::PartitionOpener;
+use super::partitions::{PartitionOpener, PartitionSet};
 use crate::error::Error;
 use crate::names::unique_name;
-use crate::session::cluster::ClusterConnections;
+use crate::session::cluster::{ClusterConnections, HEDGE_DELAY};
 use crate::session::growth::FollowedTopic;
 use crate::session::producer::{BatchLimits, ProducerSpec};
 use danube_core::TopicName;
@@ -12,6 +12,7 @@ use danube_wire::proto::stream::{Delivery, SchemaReference, schema_reference::Ve
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::time::Duration;
+use tokio::task::JoinHandle;
 
 /// Default maximum number of messages in a publish batch.
 const BATCH_MESSAGES_DEFAULT: u32 = 1_000;
@@ -202,29 +203,16 @@ impl ProducerBuilder {
         TopicName::parse(&self.topic).map_err(|fault| {
             Error::refused(fault.kind, &format!("topic `{}`", self.topic), fault.message)
         })?;
-        let targets = tokio::time::timeout(self.limits.timeout, self.targets()).await;
-        let targets = targets.unwrap_or_else(|_| {
-            let doing = format!("partition lookup for topic `{}`", self.topic);
-            Err(Error::Timeout { doing, after: self.limits.timeout })
-        })?;
+        let (partitions, follower) = match self.open_without_lookup().await? {
+            Some(partitions) => (partitions, None),
+            None => self.open_with_lookup().await?,
+        };
         let validates =
             cfg!(feature = "schemas") && self.validate_payloads && self.schema.is_some();
-        let spec = ProducerSpec {
-            topic: self.topic.as_str().into(),
-            name: self.name.unwrap_or_else(unique_name),
-            exclusive: self.exclusive,
-            delivery: self.delivery,
-            schema: self.schema,
-        };
-        let opener =
-            PartitionOpener { cluster: Arc::clone(&self.cluster), spec, limits: self.limits };
-        let mut partitions = opener.open(&[], &targets).await?;
-        let followed =
-            FollowedTopic::new(&self.topic, &targets).filter(|_| self.partitions.is_none());
         let producer = Producer {
             topic: self.topic,
             cluster: self.cluster,
-            follower: followed.map(|topic| partitions.follow(opener, topic)),
+            follower,
             partitions,
             round_robin: AtomicUsize::new(0),
             validates: AtomicBool::new(validates),
@@ -232,6 +220,59 @@ impl ProducerBuilder {
         // Fetch the schema now, so that the first publish does not wait for the registry.
         producer.schema_to_check().await;
         Ok(producer)
+    }
+
+    /// Tries to open the producer in one round trip on an existing session. Returns `None` if a
+    /// lookup is needed: a broker refuses a topic that is partitioned or has another owner.
+    async fn open_without_lookup(&self) -> Result<Option<PartitionSet>, Error> {
+        let is_standalone = self.cluster.is_standalone();
+        // In a cluster, a silent broker must not block the topics of others, so the request may be
+        // abandoned. If it completed later, it could fence a named or an exclusive producer.
+        let may_abandon = self.name.is_none() && !self.exclusive;
+        let applies = self.partitions.is_none() && (is_standalone || may_abandon);
+        let Some(session) = self.cluster.bootstrap_session().filter(|_| applies) else {
+            return Ok(None);
+        };
+        let opener = self.opener();
+        let opened = tokio::select! {
+            biased;
+            opened = opener.open(&[], std::slice::from_ref(&self.topic), Some(&session)) => opened,
+            () = tokio::time::sleep(HEDGE_DELAY), if !is_standalone => {
+                self.cluster.bootstrap_timed_out();
+                return Ok(None);
+            }
+        };
+        match opened {
+            Err(error @ Error::Timeout { .. }) if is_standalone => Err(error),
+            opened => Ok(opened.ok()),
+        }
+    }
+
+    /// Opens each partition on its owner. Also returns the task that opens added partitions.
+    async fn open_with_lookup(&self) -> Result<(PartitionSet, Option<JoinHandle<()>>), Error> {
+        let targets = tokio::time::timeout(self.limits.timeout, self.targets()).await;
+        let targets = targets.unwrap_or_else(|_| {
+            let doing = format!("partition lookup for topic `{}`", self.topic);
+            Err(Error::Timeout { doing, after: self.limits.timeout })
+        })?;
+        let opener = self.opener();
+        let mut partitions = opener.open(&[], &targets, None).await?;
+        let followed =
+            FollowedTopic::new(&self.topic, &targets).filter(|_| self.partitions.is_none());
+        let follower = followed.map(|topic| partitions.follow(opener, topic));
+        Ok((partitions, follower))
+    }
+
+    /// Returns the settings for one attempt to open. An unnamed producer gets a new name each time.
+    fn opener(&self) -> PartitionOpener {
+        let spec = ProducerSpec {
+            topic: self.topic.as_str().into(),
+            name: self.name.clone().unwrap_or_else(unique_name),
+            exclusive: self.exclusive,
+            delivery: self.delivery,
+            schema: self.schema.clone(),
+        };
+        PartitionOpener { cluster: Arc::clone(&self.cluster), spec, limits: self.limits.clone() }
     }
 
     /// Returns the partitions to publish to. Retries the lookup until a broker responds.

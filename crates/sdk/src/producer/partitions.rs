@@ -3,6 +3,7 @@
 //! Each resize appends a set to a chain, so that a publish finds the current set without a lock.
 
 use crate::error::Error;
+use crate::session::broker_session::BrokerSession;
 use crate::session::cluster::ClusterConnections;
 use crate::session::growth::FollowedTopic;
 use crate::session::producer::{BatchLimits, PartitionProducer, ProducerSpec};
@@ -54,7 +55,7 @@ impl PartitionSet {
             loop {
                 let partitions = topic.grown(&opener.cluster).await;
                 let Some(added) = partitions.strip_prefix(&topic.partitions[..]) else { continue };
-                match opener.open(&producers, added).await {
+                match opener.open(&producers, added, None).await {
                     Ok(mut set) => {
                         let next = Arc::clone(set.next.insert(NextSet::default()));
                         producers.clone_from(&set.producers);
@@ -85,11 +86,13 @@ pub(super) struct PartitionOpener {
 }
 
 impl PartitionOpener {
-    /// Opens a producer on each of the `added` partitions, which follow the `existing` ones.
+    /// Opens a producer on each of the `added` partitions, which follow the `existing` ones. With a
+    /// `session`, makes one attempt on it instead of looking up their brokers.
     pub(super) async fn open(
         &self,
         existing: &[Arc<PartitionProducer>],
         added: &[String],
+        session: Option<&Arc<BrokerSession>>,
     ) -> Result<PartitionSet, Error> {
         // If one partition fails, dropping the set closes the others.
         let mut set = PartitionSet {
@@ -108,7 +111,8 @@ impl PartitionOpener {
             let spec = ProducerSpec { topic: topic.as_str().into(), name, schema, ..self.spec };
             let producer = PartitionProducer::new(spec, self.limits.clone());
             let (sender, receiver) = oneshot::channel();
-            let task = Arc::clone(&producer).run(Arc::clone(&self.cluster), sender);
+            let task =
+                Arc::clone(&producer).run(Arc::clone(&self.cluster), session.cloned(), sender);
             set.tasks.get_mut().push(tokio::spawn(task));
             set.producers.push(producer);
             opened.push(receiver);

@@ -20,6 +20,7 @@ use proto::topic_lookup_response::LookupType;
 use std::collections::HashMap;
 use std::error::Error as _;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use tonic::metadata::{Ascii, MetadataMap, MetadataValue};
 use tonic::{Code, Request, Response, Status};
@@ -30,8 +31,8 @@ const NATIVE_HEADER: &str = "x-danube-native";
 /// Request header that names the target broker of a call through a proxy.
 const BROKER_HEADER: &str = "x-danube-broker-url";
 
-/// Time to wait for a broker's lookup response before also querying the next broker.
-const HEDGE_DELAY: Duration = Duration::from_millis(500);
+/// Time to wait for a broker's response before also querying the next broker.
+pub(crate) const HEDGE_DELAY: Duration = Duration::from_millis(500);
 
 /// The brokers and connections that a client shares with its producers and consumers.
 #[derive(Debug)]
@@ -44,6 +45,13 @@ pub(crate) struct ClusterConnections {
     /// broker. Such a broker serves every topic, so later lookups are skipped. It can join a
     /// cluster only by restarting, which ends its sessions and clears this cache.
     standalone: Mutex<Option<BrokerRoute>>,
+    /// The route to the bootstrap broker, which is the one that answers at the service address.
+    bootstrap: Mutex<Option<BrokerRoute>>,
+    /// Whether the service is a single broker.
+    is_standalone: AtomicBool,
+    /// Whether the bootstrap broker expects producers that open without a lookup. It says so by
+    /// describing its cluster in the metadata of `TopicPartitions`.
+    may_skip_lookup: AtomicBool,
     channels: Mutex<HashMap<String, Channel>>,
     sessions: Mutex<HashMap<BrokerRoute, Arc<BrokerSession>>>,
     pub(crate) schemas: SchemaCache,
@@ -90,6 +98,9 @@ impl ClusterConnections {
             options,
             other_brokers: others,
             standalone,
+            bootstrap: Mutex::default(),
+            is_standalone: AtomicBool::new(false),
+            may_skip_lookup: AtomicBool::new(false),
             channels,
             sessions,
             schemas: SchemaCache::default(),
@@ -115,12 +126,17 @@ impl ClusterConnections {
     /// partitioned, and none if it does not exist.
     pub(crate) async fn partitions(&self, topic: &str) -> Result<Vec<String>, Error> {
         let call = |mut discovery: DiscoveryClient| async move {
-            discovery.topic_partitions(lookup(topic)).await
+            let response = discovery.topic_partitions(lookup(topic)).await?;
+            let metadata = response.metadata();
+            let may_skip_lookup = metadata.contains_key(ALONE) || metadata.contains_key(BROKERS);
+            Ok(response.map(|found| (found.partitions, may_skip_lookup)))
         };
         let (url, response) = self.call_any_broker(call).await?;
-        response.map(|response| response.partitions).map_err(|status| {
+        let (partitions, may_skip_lookup) = response.map_err(|status| {
             Error::from_status(&url, &format!("lookup of topic `{topic}`"), &status)
-        })
+        })?;
+        self.may_skip_lookup.store(may_skip_lookup && url == self.url, Ordering::Relaxed);
+        Ok(partitions)
     }
 
     /// Calls [`partitions`](Self::partitions), and retries transient errors until the call timeout.
@@ -145,11 +161,8 @@ impl ClusterConnections {
     /// because each can find the matching topics. Fails with the cluster's reason if the topic
     /// exists and no broker serves it.
     pub(crate) async fn route(&self, topic: &str) -> Result<BrokerRoute, Error> {
-        let is_in_session = |route: &BrokerRoute| {
-            self.sessions.lock().get(route).is_some_and(|session| !session.is_ended())
-        };
         let standalone = self.standalone.lock().clone();
-        if let Some(route) = standalone.filter(is_in_session) {
+        if let Some(route) = standalone.filter(|route| self.live_session(route).is_some()) {
             return Ok(route);
         }
         let call = |mut discovery: DiscoveryClient| async move {
@@ -157,22 +170,50 @@ impl ClusterConnections {
             let is_standalone = response.metadata().contains_key(ALONE);
             Ok(response.map(|found| (found, is_standalone)))
         };
-        let (route, is_standalone) = match self.call_any_broker(call).await? {
-            (_, Ok((found, is_standalone)))
+        let (route, is_standalone, is_bootstrap) = match self.call_any_broker(call).await? {
+            (url, Ok((found, is_standalone)))
                 if !found.connect_url.is_empty() && found.response_type() != LookupType::Failed =>
             {
+                let is_bootstrap = url == self.url && found.response_type() == LookupType::Connect;
                 let proto::TopicLookupResponse { connect_url, broker_url, proxy, .. } = found;
-                (BrokerRoute { connect_url, broker_url, proxied: proxy }, is_standalone)
+                (
+                    BrokerRoute { connect_url, broker_url, proxied: proxy },
+                    is_standalone,
+                    is_bootstrap,
+                )
             }
             (url, Err(status)) if is_refused_for_now(&status) => {
                 let error = Error::from_status(&url, "topic lookup", &status);
                 self.options.on_unavailable.iter().for_each(|report| report.0(&error));
                 return Err(error);
             }
-            (url, _) => (BrokerRoute::direct(&url), false),
+            (url, _) => (BrokerRoute::direct(&url), false, url == self.url),
         };
         *self.standalone.lock() = is_standalone.then(|| route.clone());
+        if is_bootstrap {
+            *self.bootstrap.lock() = Some(route.clone());
+        }
         Ok(route)
+    }
+
+    /// Returns the session with the bootstrap broker, if a producer may open on it without a lookup.
+    pub(crate) fn bootstrap_session(&self) -> Option<Arc<BrokerSession>> {
+        self.live_session(self.bootstrap.lock().as_ref()?)
+            .filter(|_| self.may_skip_lookup.load(Ordering::Relaxed))
+    }
+
+    /// Makes producers look up their topics until the bootstrap broker responds again.
+    pub(crate) fn bootstrap_timed_out(&self) {
+        *self.bootstrap.lock() = None;
+    }
+
+    fn live_session(&self, route: &BrokerRoute) -> Option<Arc<BrokerSession>> {
+        self.sessions.lock().get(route).filter(|session| !session.is_ended()).cloned()
+    }
+
+    /// Returns whether the service is known to be a single broker.
+    pub(crate) fn is_standalone(&self) -> bool {
+        self.is_standalone.load(Ordering::Relaxed)
     }
 
     /// Sends a hedged discovery RPC and returns the first response with the URL of its broker.
@@ -227,6 +268,7 @@ impl ClusterConnections {
 
     /// Stores the broker list from the metadata of a lookup response.
     fn update_brokers(&self, response: &MetadataMap) {
+        self.is_standalone.store(response.contains_key(ALONE), Ordering::Relaxed);
         if let Some(urls) = response.get(BROKERS).and_then(|urls| urls.to_str().ok()) {
             let others = urls.split(',').filter(|url| *url != self.url);
             *self.other_brokers.lock() = others.map(str::to_owned).collect();

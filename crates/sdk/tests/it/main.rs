@@ -2,6 +2,7 @@
 //! refusing, crashing, or moving topics.
 
 mod consume;
+mod open;
 mod publish;
 mod resend;
 mod secured;

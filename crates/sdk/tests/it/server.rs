@@ -58,6 +58,9 @@ pub struct Topology {
     /// Whether lookup responses report the broker as standalone.
     pub is_standalone: Arc<AtomicBool>,
     pub lookups: Arc<AtomicU32>,
+    /// Whether partition lookups describe the cluster, which lets producers skip later lookups.
+    pub describes_cluster: Arc<AtomicBool>,
+    pub partition_lookups: Arc<AtomicU32>,
     /// Partition names for each partitioned topic.
     pub partitions: Arc<Mutex<HashMap<String, Vec<String>>>>,
     /// The requests that the mock schema registry has received.
@@ -227,8 +230,19 @@ impl Discovery for MockDiscovery {
     ) -> Result<Response<compatible::TopicPartitionsResponse>, Status> {
         let topic = request.into_inner().topic;
         let partitions = self.topology.partitions.lock().expect("no panic").get(&topic).cloned();
+        self.topology.partition_lookups.fetch_add(1, Ordering::Relaxed);
         let partitions = partitions.unwrap_or_else(|| vec![topic]);
-        Ok(Response::new(compatible::TopicPartitionsResponse { request_id: 0, partitions }))
+        let mut response =
+            Response::new(compatible::TopicPartitionsResponse { request_id: 0, partitions });
+        if self.topology.describes_cluster.load(Ordering::Relaxed) {
+            match self.topology.is_standalone.load(Ordering::Relaxed) {
+                true => response.metadata_mut().insert(danube_wire::peer::ALONE, 1.into()),
+                false => response
+                    .metadata_mut()
+                    .insert(danube_wire::peer::BROKERS, self.url.parse().expect("ASCII")),
+            };
+        }
+        Ok(response)
     }
 }
 

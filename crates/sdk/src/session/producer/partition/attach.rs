@@ -6,6 +6,7 @@
 
 use super::{PartitionProducer, ProducerAttachment};
 use crate::error::{Error, SessionFailure};
+use crate::session::broker_session::BrokerSession;
 use crate::session::cluster::ClusterConnections;
 use crate::session::producer::queue::QueueAction;
 use std::sync::Arc;
@@ -16,13 +17,16 @@ use tokio::sync::oneshot;
 impl PartitionProducer {
     /// Runs the producer's background task, which keeps it connected to its topic's broker until it
     /// is closed or fails permanently. `opened` receives the result of the initial open.
+    ///
+    /// With a `session`, the initial open is a single attempt on it, without a lookup.
     pub(crate) async fn run(
         self: Arc<PartitionProducer>,
         cluster: Arc<ClusterConnections>,
+        session: Option<Arc<BrokerSession>>,
         opened: oneshot::Sender<Result<(), Error>>,
     ) {
         tokio::select! {
-            () = self.stay_attached(&cluster, opened) => {}
+            () = self.stay_attached(&cluster, session, opened) => {}
             () = self.run_timers() => {}
         }
         self.fail(Error::Closed { who: self.description.clone() });
@@ -31,13 +35,21 @@ impl PartitionProducer {
     async fn stay_attached(
         self: &Arc<PartitionProducer>,
         cluster: &Arc<ClusterConnections>,
+        mut session: Option<Arc<BrokerSession>>,
         opened: oneshot::Sender<Result<(), Error>>,
     ) {
         let mut opened = Some(opened);
         let give_up_at = Instant::now() + self.timeout;
         let mut failures = 0;
         loop {
-            let failure = match self.attach(cluster).await {
+            let is_only_attempt = session.is_some();
+            let failure = match self.attach(cluster, session.take()).await {
+                Err(failure) if is_only_attempt => {
+                    if let Some(opened) = opened.take() {
+                        let _ = opened.send(Err(failure.error().clone()));
+                    }
+                    return;
+                }
                 Err(failure) => {
                     self.inner.lock().queue.open_failed(failure.error());
                     failure
@@ -91,16 +103,22 @@ impl PartitionProducer {
     async fn attach(
         self: &Arc<PartitionProducer>,
         cluster: &Arc<ClusterConnections>,
+        session: Option<Arc<BrokerSession>>,
     ) -> Result<(), SessionFailure> {
         let attach = async {
-            let route =
-                cluster.route(&self.spec.topic).await.map_err(SessionFailure::from_error)?;
-            let session = cluster.session(&route);
+            let session = match session {
+                Some(session) => session,
+                None => {
+                    // Boxed, because this task would otherwise keep the lookup's memory for life.
+                    let route = Box::pin(cluster.route(&self.spec.topic)).await;
+                    cluster.session(&route.map_err(SessionFailure::from_error)?)
+                }
+            };
             let outbox = {
                 let mut inner = self.inner.lock();
                 let Some(number) = session.add_producer(self) else {
                     let why = Error::Unreachable {
-                        url: route.broker_url,
+                        url: session.broker_url().to_owned(),
                         why: "the session just ended".to_owned(),
                     };
                     return Err(SessionFailure::Transient { why, after: Duration::ZERO });
