@@ -37,6 +37,10 @@ class Cluster:
         self._lookups = asyncio.Semaphore(LOOKUPS_MAX)
         self._is_closed = False
         self._sessions: dict[tuple[str, str], Session] = {}
+        # The session with the broker that answers lookups, on which a producer may open without one.
+        self.bootstrap: Session | None = None
+        # A broker permits that by describing its cluster in the metadata of TopicPartitions.
+        self._may_skip_lookup = False
         # Why the latest try has failed, for who gives up.
         self.trouble: Away | None = None
 
@@ -72,6 +76,8 @@ class Cluster:
             raise
         answer, others = answered.FromString(response), headers.get(b"x-danube-brokers", b"").decode()
         self._urls += [other for other in others.split(",") if other and other not in self._urls]
+        if name == "/danube.Discovery/TopicPartitions":
+            self._may_skip_lookup = bool(others) or b"x-danube-alone" in headers
         return answer
 
     async def partitions(self, topic: str) -> list[str]:
@@ -102,8 +108,9 @@ class Cluster:
         try:
             found = await self.call("/danube.Discovery/TopicLookup", LOOKUP_S, topic=topic)
             url, behind = found.connect_url or self._urls[0], found.broker_url if found.proxy else ""
+            is_bootstrap = found.response_type == found.Connect
         except Refused:
-            url, behind = self._urls[0], ""
+            url, behind, is_bootstrap = self._urls[0], "", True
         session = self._sessions.get((url, behind))
         if session is None or session.error:
             metadata = await self._metadata() + ([("x-danube-broker-url", behind)] if behind else [])
@@ -113,6 +120,8 @@ class Cluster:
                 session = self._sessions[url, behind] = Session(url, stream)
             else:
                 stream.cancel()
+        if is_bootstrap:
+            self.bootstrap = session if self._may_skip_lookup else None
         return session
 
     async def close(self) -> None:

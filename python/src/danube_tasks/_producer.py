@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from enum import Enum, auto
 from typing import Any
 
-from ._cluster import Cluster, cancel
+from ._cluster import LOOKUP_S, Cluster, cancel
 from ._errors import Away, DanubeError, Refused
 from ._io import Promise, log
 from ._message import PARTITION
@@ -87,7 +87,32 @@ class Producer:
         """Opens it, and makes its topic if that is not there, or not any more."""
         if purpose in (Purpose.TASK, Purpose.REQUEST):
             await self._cluster.queue(self.topic)
-        session = await self._cluster.session(self.topic)
+        return await self._attach_to(await self._cluster.session(self.topic), purpose, warns=bool(self._batch))
+
+    async def attach_without_lookup(self, purpose: Purpose) -> bool:
+        """Tries to open it in one round trip. After False it must not be used: a late open could fence its name."""
+        session = self._cluster.bootstrap
+        if session is None or session.error:
+            return False
+        attaching = asyncio.create_task(self._attach_to(session, purpose, warns=True))
+        is_attached = False
+        try:
+            await asyncio.wait([attaching], timeout=LOOKUP_S)
+            is_attached = attaching.done() and not attaching.exception()
+        finally:
+            if not is_attached:
+                attaching.add_done_callback(self._discard)
+            if not attaching.done():
+                self._cluster.bootstrap = None
+        return is_attached
+
+    def _discard(self, attaching: asyncio.Task[Any]) -> None:
+        if not attaching.cancelled() and not attaching.exception():
+            self.detach()
+
+    async def _attach_to(self, session: Session, purpose: Purpose, warns: bool) -> tuple[Session, int, asyncio.Queue[Any]]:
+        if session.error:
+            raise session.error
         number, answers = next(session.numbers), asyncio.Queue[Any]()
         session.listeners[number] = answers.put_nowait
         self._open = session, number, answers
@@ -97,7 +122,7 @@ class Producer:
         if not hasattr(opened, "last_sequence"):
             raise self._failed(opened)
         self._last, self._is_volatile = opened.last_sequence, opened.is_volatile
-        if opened.warning and self._batch and purpose is not Purpose.REPLY:
+        if opened.warning and warns and purpose is not Purpose.REPLY:
             log.warning("%s", opened.warning)
         return session, number, answers
 

@@ -77,12 +77,28 @@ class Route:
 
     async def _open(self) -> None:
         if not self._producers:
-            partitions = await self._cluster.partitions(self._topic) or [self._topic]
-            self._add(partitions)
-            if partitions != [self._topic]:
-                self._follower = asyncio.create_task(self._follow(partitions))
+            await self._add_first(self._waiting[0])
         self._schema = await self._registry.of_topic(self._producers[0].topic, self._subject)
         self._is_stale, self._refresh_at = False, time.monotonic() + SCHEMA_REFRESH_S
+
+    async def _add_first(self, entry: Entry) -> None:
+        # Opening creates a missing topic. That is wrong for a task, which needs a queue, and for a rejected message.
+        may_be_rejected = self._subject or entry.message.ByteSize() > MESSAGE_LEN_MAX
+        may_create = entry.purpose in (Purpose.MESSAGE, Purpose.REPLY) and not may_be_rejected
+        if may_create and await self._add_without_lookup(entry.purpose):
+            return
+        partitions = await self._cluster.partitions(self._topic)
+        if not may_create and partitions == [self._topic] and await self._add_without_lookup(entry.purpose):
+            return
+        self._add(partitions or [self._topic])
+        if partitions and partitions != [self._topic]:
+            self._follower = asyncio.create_task(self._follow(partitions))
+
+    async def _add_without_lookup(self, purpose: Purpose) -> bool:
+        producer = Producer(self._cluster, self._topic, self._invalidate)
+        if await producer.attach_without_lookup(purpose):
+            self._producers.append(producer)
+        return bool(self._producers)
 
     async def _follow(self, partitions: list[str]) -> None:
         async for added in self._cluster.added_partitions(self._topic, partitions):
