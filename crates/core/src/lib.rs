@@ -15,6 +15,7 @@ pub mod idle;
 pub mod ids;
 pub mod input;
 pub mod intent;
+pub mod lazy_box;
 pub mod liveness;
 pub mod name;
 pub mod ownership;

@@ -16,8 +16,8 @@ pub struct RateLimit {
 
 impl RateLimit {
     /// Creates a full bucket with a rate of `per_second`; 0 means unlimited.
-    pub fn new(per_second: u32) -> RateLimit {
-        RateLimit { per_second, credit: i64::from(per_second) * 1000, refilled_at: None }
+    pub const fn new(per_second: u32) -> RateLimit {
+        RateLimit { per_second, credit: per_second as i64 * 1000, refilled_at: None }
     }
 
     /// Sets the rate in tokens per second. If the token balance is negative, it stays so until it

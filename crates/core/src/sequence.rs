@@ -151,6 +151,8 @@ impl ProducerState {
                 back.count = back.count.saturating_add(run.count);
             }
             _ => {
+                // A topic's only producer has only one run.
+                self.runs.reserve_exact(self.runs.is_empty().into());
                 self.runs.push_back(run);
                 if self.runs.len() > RUNS_MAX {
                     self.runs.pop_front();

@@ -5,43 +5,54 @@
 //! per message.
 
 use std::collections::BTreeMap;
+use std::mem;
 use std::ops::RangeBounds;
 
 /// An ordered map that behaves like a [`BTreeMap`] but does not allocate for a single entry.
 #[derive(Debug, Clone)]
-pub struct SmallMap<K, V> {
-    /// The map's only entry, stored without an allocation. It is `Some` only while `many` is empty.
-    inline: Option<(K, V)>,
-    many: BTreeMap<K, V>,
+pub struct SmallMap<K, V>(Entries<K, V>);
+
+#[derive(Debug, Clone)]
+enum Entries<K, V> {
+    Empty,
+    One(K, V),
+    /// Never empty: a tree keeps a node when its last entry is removed, so it is dropped then.
+    Tree(BTreeMap<K, V>),
 }
 
 impl<K, V> Default for SmallMap<K, V> {
     fn default() -> SmallMap<K, V> {
-        SmallMap { inline: None, many: BTreeMap::new() }
+        SmallMap(Entries::Empty)
     }
 }
 
 #[expect(missing_docs, reason = "the methods mirror those of BTreeMap")]
 impl<K: Ord, V> SmallMap<K, V> {
     pub fn len(&self) -> usize {
-        usize::from(self.inline.is_some()) + self.many.len()
+        match &self.0 {
+            Entries::Empty => 0,
+            Entries::One(..) => 1,
+            Entries::Tree(tree) => tree.len(),
+        }
     }
 
     pub fn is_empty(&self) -> bool {
-        self.len() == 0
+        matches!(self.0, Entries::Empty)
     }
 
     pub fn get(&self, key: &K) -> Option<&V> {
-        match &self.inline {
-            Some((lone, value)) => (lone == key).then_some(value),
-            None => self.many.get(key),
+        match &self.0 {
+            Entries::Empty => None,
+            Entries::One(lone, value) => (lone == key).then_some(value),
+            Entries::Tree(tree) => tree.get(key),
         }
     }
 
     pub fn get_mut(&mut self, key: &K) -> Option<&mut V> {
-        match &mut self.inline {
-            Some((lone, value)) => (lone == key).then_some(value),
-            None => self.many.get_mut(key),
+        match &mut self.0 {
+            Entries::Empty => None,
+            Entries::One(lone, value) => (lone == key).then_some(value),
+            Entries::Tree(tree) => tree.get_mut(key),
         }
     }
 
@@ -50,45 +61,84 @@ impl<K: Ord, V> SmallMap<K, V> {
     }
 
     pub fn insert(&mut self, key: K, value: V) -> Option<V> {
-        if self.fits_inline(&key) {
-            return self.inline.replace((key, value)).map(|(_, before)| before);
+        self.make_room_for(&key);
+        match &mut self.0 {
+            Entries::Empty => {
+                self.0 = Entries::One(key, value);
+                None
+            }
+            Entries::One(_, before) => Some(mem::replace(before, value)),
+            Entries::Tree(tree) => tree.insert(key, value),
         }
-        self.many.insert(key, value)
     }
 
     pub fn get_or_insert_with(&mut self, key: K, new: impl FnOnce() -> V) -> &mut V {
-        if self.fits_inline(&key) {
-            return &mut self.inline.get_or_insert_with(|| (key, new())).1;
+        self.make_room_for(&key);
+        match &mut self.0 {
+            Entries::One(_, value) => value,
+            Entries::Tree(tree) => tree.entry(key).or_insert_with(new),
+            empty => {
+                *empty = Entries::One(key, new());
+                let Entries::One(_, value) = empty else { unreachable!("assigned above") };
+                value
+            }
         }
-        self.many.entry(key).or_insert_with(new)
     }
 
-    /// Returns whether `key` can be stored in the inline entry, because the map has no other key.
-    /// If it cannot, moves any inline entry into the `BTreeMap`.
-    fn fits_inline(&mut self, key: &K) -> bool {
-        if let Some((other, value)) = self.inline.take_if(|(lone, _)| lone != key) {
-            self.many.insert(other, value);
+    /// Moves the inline entry into a tree if its key is not `key`.
+    fn make_room_for(&mut self, key: &K) {
+        if let Some((other, value)) = self.take_inline_if(|lone, _| lone != key) {
+            let mut tree = BTreeMap::new();
+            tree.insert(other, value);
+            self.0 = Entries::Tree(tree);
         }
-        self.many.is_empty()
+    }
+
+    fn take_inline_if(&mut self, takes: impl FnOnce(&K, &mut V) -> bool) -> Option<(K, V)> {
+        if let Entries::One(key, value) = &mut self.0
+            && takes(key, value)
+            && let Entries::One(key, value) = mem::replace(&mut self.0, Entries::Empty)
+        {
+            return Some((key, value));
+        }
+        None
     }
 
     pub fn remove(&mut self, key: &K) -> Option<V> {
-        let lone = self.inline.take_if(|(lone, _)| lone == key);
-        lone.map(|(_, value)| value).or_else(|| self.many.remove(key))
+        let Entries::Tree(tree) = &mut self.0 else {
+            return self.take_inline_if(|lone, _| lone == key).map(|(_, value)| value);
+        };
+        let removed = tree.remove(key);
+        if tree.is_empty() {
+            self.0 = Entries::Empty;
+        }
+        removed
     }
 
     pub fn retain(&mut self, mut keep: impl FnMut(&K, &mut V) -> bool) {
-        self.inline.take_if(|(key, value)| !keep(key, value));
-        self.many.retain(keep);
+        self.take_inline_if(|key, value| !keep(key, value));
+        if let Entries::Tree(tree) = &mut self.0 {
+            tree.retain(keep);
+            if tree.is_empty() {
+                self.0 = Entries::Empty;
+            }
+        }
     }
 
     pub fn iter(&self) -> impl Iterator<Item = (&K, &V)> + Clone {
-        self.inline.iter().map(|(key, value)| (key, value)).chain(&self.many)
+        match &self.0 {
+            Entries::Empty => Iter::Inline(None),
+            Entries::One(key, value) => Iter::Inline(Some((key, value))),
+            Entries::Tree(tree) => Iter::Tree(tree.iter()),
+        }
     }
 
     pub fn range(&self, range: impl RangeBounds<K>) -> impl Iterator<Item = (&K, &V)> + Clone {
-        let lone = self.inline.as_ref().filter(|(key, _)| range.contains(key));
-        lone.map(|(key, value)| (key, value)).into_iter().chain(self.many.range(range))
+        match &self.0 {
+            Entries::Empty => Iter::Inline(None),
+            Entries::One(key, value) => Iter::Inline(range.contains(key).then_some((key, value))),
+            Entries::Tree(tree) => Iter::Tree(tree.range(range)),
+        }
     }
 
     pub fn keys(&self) -> impl Iterator<Item = &K> {
@@ -100,7 +150,35 @@ impl<K: Ord, V> SmallMap<K, V> {
     }
 
     pub fn values_mut(&mut self) -> impl Iterator<Item = &mut V> {
-        self.inline.iter_mut().map(|(_, value)| value).chain(self.many.values_mut())
+        match &mut self.0 {
+            Entries::Empty => Iter::Inline(None),
+            Entries::One(_, value) => Iter::Inline(Some(value)),
+            Entries::Tree(tree) => Iter::Tree(tree.values_mut()),
+        }
+    }
+}
+
+#[derive(Clone)]
+enum Iter<T, I> {
+    Inline(Option<T>),
+    Tree(I),
+}
+
+impl<T, I: Iterator<Item = T>> Iterator for Iter<T, I> {
+    type Item = T;
+
+    fn next(&mut self) -> Option<T> {
+        match self {
+            Iter::Inline(item) => item.take(),
+            Iter::Tree(items) => items.next(),
+        }
+    }
+
+    fn size_hint(&self) -> (usize, Option<usize>) {
+        match self {
+            Iter::Inline(item) => item.iter().size_hint(),
+            Iter::Tree(items) => items.size_hint(),
+        }
     }
 }
 
@@ -140,6 +218,7 @@ mod tests {
                 prop_assert!(map.iter().eq(&tree) && map.values_mut().eq(tree.values_mut()));
                 prop_assert!(map.range(key..).eq(tree.range(key..)) && map.range(..key).eq(tree.range(..key)));
                 prop_assert_eq!((map.len(), map.get(&1)), (tree.len(), tree.get(&1)));
+                prop_assert_eq!(map.is_empty(), tree.is_empty());
                 prop_assert_eq!(map.get_mut(&1), tree.get_mut(&1));
             }
         }

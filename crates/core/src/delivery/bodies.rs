@@ -11,6 +11,7 @@ use super::fetch::FETCH_RETRY_MS;
 use super::slot::{SlotId, SlotState};
 use super::{DeliveryEngine, DeliveryNotice, EngineConfig, EngineEffect, FetchedMessage};
 use crate::ids::{Offset, Tick};
+use crate::lazy_box::LazyBox;
 use std::collections::VecDeque;
 
 /// Maximum number of concurrent log reads that reload message bodies evicted from memory.
@@ -24,15 +25,17 @@ pub(super) const READ_LEN_MAX: u32 = 64;
 pub(super) struct BodyCache {
     /// Total size, in bytes, of the message bodies that the broker caches for this subscription.
     pub bytes: u64,
-    /// Offsets of the messages from the latest log read. At the end of the engine step, their
-    /// bodies are evicted if memory is short.
+    /// Offset of the first message from the latest log read. At the end of the engine step, the
+    /// bodies from that read are evicted if memory is short.
+    first_newest: Option<Offset>,
+    /// Offsets of the other messages from that read, so that a read of one does not allocate.
     pub newest: Vec<Offset>,
     /// Number of messages whose body was evicted from memory and is waiting to be reloaded.
     pub requested: u32,
     /// Offsets of the messages to reload whose log read has not been issued yet, oldest request
     /// first.
-    refetch_queue: VecDeque<Offset>,
-    reads: Vec<BodyRead>,
+    refetch_queue: LazyBox<VecDeque<Offset>>,
+    reads: LazyBox<Vec<BodyRead>>,
 }
 
 /// A log read that reloads evicted message bodies. It is either in progress or waiting for a retry.
@@ -45,6 +48,14 @@ struct BodyRead {
 }
 
 impl BodyCache {
+    /// Records that the message at `offset` came with the latest log read.
+    pub fn push_newest(&mut self, offset: Offset) {
+        match self.first_newest {
+            None => self.first_newest = Some(offset),
+            Some(_) => self.newest.push(offset),
+        }
+    }
+
     /// Queues a log read that reloads the body of the message at `offset`.
     pub fn request(&mut self, offset: Offset) {
         self.refetch_queue.push_back(offset);
@@ -103,7 +114,8 @@ impl DeliveryEngine {
             return;
         }
         while self.bodies.reads.len() < READS_MAX
-            && let Some(from) = self.bodies.refetch_queue.pop_front()
+            && let Some(from) =
+                self.bodies.refetch_queue.allocated_mut().and_then(VecDeque::pop_front)
         {
             // Skip a message that has since finished or arrived with another read.
             if !self.is_body_requested(from) {
@@ -219,9 +231,10 @@ impl DeliveryEngine {
     /// first. Above half of the memory budget it evicts only messages that are not next in line; at
     /// the full budget, any undelivered message.
     pub(super) fn evict_newest(&mut self, out: &mut Vec<EngineEffect>) {
+        let Some(first) = self.bodies.first_newest.take() else { return };
         let newest = std::mem::take(&mut self.bodies.newest);
         for is_last_resort in [false, true] {
-            for offset in newest.iter().rev() {
+            for offset in newest.iter().rev().chain([&first]) {
                 let is_enough = match is_last_resort {
                     false => !self.bodies.is_tight(&self.config),
                     true => !self.bodies.is_full(&self.config),

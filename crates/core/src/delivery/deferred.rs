@@ -13,6 +13,7 @@ use super::dispatcher::Dispatcher;
 use super::records::take_range;
 use super::{DeliveryEngine, EngineEffect};
 use crate::ids::{Offset, Tick, WallMs};
+use crate::lazy_box::SharedDefault;
 use crate::rate::RateLimit;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap, VecDeque};
@@ -46,15 +47,21 @@ pub(super) struct DeferredMessages {
 
 impl Default for DeferredMessages {
     fn default() -> DeferredMessages {
-        let (by_time, overdue, followers, recalled) = Default::default();
-        DeferredMessages {
-            by_time,
-            overdue,
+        DeferredMessages::shared_default().clone()
+    }
+}
+
+impl SharedDefault for DeferredMessages {
+    fn shared_default() -> &'static DeferredMessages {
+        static EMPTY: DeferredMessages = DeferredMessages {
+            by_time: BinaryHeap::new(),
+            overdue: VecDeque::new(),
             overdue_limit: RateLimit::new(0),
-            followers,
-            recalled,
+            followers: BTreeMap::new(),
+            recalled: BTreeSet::new(),
             timer: None,
-        }
+        };
+        &EMPTY
     }
 }
 
@@ -115,8 +122,9 @@ impl DeliveryEngine {
     /// Starts rereading from the log the deferred messages that have become due, as many as the
     /// read-ahead limit allows.
     pub(super) fn recall(&mut self, now: Tick) {
-        self.deferred.timer = None;
-        if self.deferred.len() == 0 {
+        let Some(deferred) = self.deferred.allocated_mut() else { return };
+        deferred.timer = None;
+        if deferred.len() == 0 {
             return;
         }
         self.drop_finished();

@@ -38,14 +38,14 @@ pub(super) enum DispatchDecision {
 #[derive(Debug, Clone)]
 pub(super) enum Dispatcher {
     InOrder(InOrderDispatcher),
-    PerKey(PerKeyDispatcher),
+    PerKey(Box<PerKeyDispatcher>),
     Fair(Box<FairDispatcher>),
 }
 
 impl Dispatcher {
     pub fn new(kind: SubscriptionType) -> Dispatcher {
         match kind {
-            SubscriptionType::KeyShared => Dispatcher::PerKey(PerKeyDispatcher::default()),
+            SubscriptionType::KeyShared => Dispatcher::PerKey(Box::default()),
             _ => Dispatcher::InOrder(InOrderDispatcher {
                 kind,
                 fresh: SlotList::EMPTY,

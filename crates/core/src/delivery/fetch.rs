@@ -200,7 +200,7 @@ impl DeliveryEngine {
         let id = self.slots.insert(offset, key, attempts, len);
         self.bodies.bytes += u64::from(len);
         if !matches!(self.dispatcher, Dispatcher::InOrder(_)) {
-            self.bodies.newest.push(offset);
+            self.bodies.push_newest(offset);
         }
         self.dispatcher.insert(&mut self.slots, id, task.as_deref());
         if attempts == 0 {

@@ -1,7 +1,7 @@
 //! Maps a message's offset to its slot, the entry that holds its in-memory delivery state.
 //!
 //! Tracked offsets are usually dense, so the index groups them into pages. Consecutive offsets cost
-//! a few bytes each, and an isolated offset costs one small page. Empty pages are removed.
+//! a few bytes each, and an isolated offset needs no array of slots. Empty pages are removed.
 
 use super::slot::SlotId;
 use crate::ids::Offset;
@@ -21,23 +21,33 @@ pub(super) struct SlotIndex {
 struct IndexPage {
     /// A bitmap in which bit `i` is set if the page has an entry for its `i`-th offset.
     taken: u32,
-    slots: Box<[SlotId; PAGE_LEN]>,
+    /// The slot of the page's only entry, until a second entry allocates `slots`.
+    lone: SlotId,
+    slots: Option<Box<[SlotId; PAGE_LEN]>>,
+}
+
+impl IndexPage {
+    fn slot(&self, bit: usize) -> SlotId {
+        self.slots.as_ref().map_or(self.lone, |slots| slots[bit])
+    }
 }
 
 impl SlotIndex {
     pub fn get(&self, offset: Offset) -> Option<SlotId> {
         let (page, bit) = split(offset);
         let page = self.pages.get(&page)?;
-        (page.taken & 1 << bit != 0).then(|| page.slots[bit])
+        (page.taken & 1 << bit != 0).then(|| page.slot(bit))
     }
 
     pub fn insert(&mut self, offset: Offset, id: SlotId) {
         let (page, bit) = split(offset);
-        let empty = || IndexPage { taken: 0, slots: Box::new([0; PAGE_LEN]) };
+        let empty = || IndexPage { taken: 0, lone: id, slots: None };
         let page = self.pages.get_or_insert_with(page, empty);
         debug_assert!(page.taken & 1 << bit == 0, "offset {offset} has two slots");
+        if page.taken != 0 {
+            page.slots.get_or_insert_with(|| Box::new([page.lone; PAGE_LEN]))[bit] = id;
+        }
         page.taken |= 1 << bit;
-        page.slots[bit] = id;
     }
 
     pub fn remove(&mut self, offset: Offset) {
@@ -54,7 +64,7 @@ impl SlotIndex {
     pub fn iter(&self) -> impl Iterator<Item = SlotId> {
         self.pages.values().flat_map(|page| {
             let bits = (0..PAGE_LEN).filter(|bit| page.taken & 1 << bit != 0);
-            bits.map(|bit| page.slots[bit])
+            bits.map(|bit| page.slot(bit))
         })
     }
 }

@@ -30,7 +30,7 @@ pub struct ConsumerSet {
     /// round-robin.
     served: Option<u64>,
     /// The hash rings that assign keys to consumers, built on first use.
-    rings: Option<KeyRings>,
+    rings: Option<Box<KeyRings>>,
 }
 
 /// The consistent hash rings of the consumers with an open stream.
@@ -276,7 +276,7 @@ impl ConsumerSet {
     fn owner(&mut self, key: &str) -> Option<ConsumerId> {
         let by_id = &self.by_id;
         let rings = self.rings.get_or_insert_with(|| {
-            let mut rings = KeyRings::default();
+            let mut rings = Box::<KeyRings>::default();
             for (consumer, member) in by_id.iter().filter(|(_, member)| member.is_open) {
                 rings.of(member).insert(*consumer);
             }

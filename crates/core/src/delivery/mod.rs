@@ -84,8 +84,8 @@ pub use timers::DELAYED_MAX;
 pub use wait_reason::{DeliveryStats, OverdueOperation, WaitReason};
 
 use crate::ids::{ConsumerId, Offset, Tick, WallMs};
+use crate::lazy_box::LazyBox;
 use crate::policy::{FailurePolicy, SubscriptionType};
-use crate::prefetch::CacheLines;
 use crate::rate::RateLimit;
 use crate::task::{KeyHash, QueuePolicy};
 use bodies::BodyCache;
@@ -181,9 +181,9 @@ pub struct DeliveryEngine {
     dispatcher: Dispatcher,
     reader: ReadAhead,
     bodies: BodyCache,
-    failed_copies: BTreeMap<Offset, DeadLetterFailure>,
+    failed_copies: LazyBox<BTreeMap<Offset, DeadLetterFailure>>,
     /// Ranges of offsets that are missing from the log, mapping each exclusive end to its start.
-    gaps: BTreeMap<Offset, Offset>,
+    gaps: LazyBox<BTreeMap<Offset, Offset>>,
     /// The number of seeks so far. Acks and nacks of deliveries made before the last seek are
     /// rejected.
     epoch: u32,
@@ -221,14 +221,17 @@ pub struct DeliveryEngine {
     /// What the pull of the current step still asks for.
     pull: PullDemand,
     /// For each pending message whose pulled delivery has ended, the delivery that may still ack it.
-    ended_pulls: BTreeMap<Offset, Option<AttemptId>>,
-    deferred: DeferredMessages,
+    ended_pulls: LazyBox<BTreeMap<Offset, Option<AttemptId>>>,
+    deferred: LazyBox<DeferredMessages>,
     /// Maps each pending task that has been read to the id of its root task, for cancelling a whole
     /// task tree.
-    roots: BTreeMap<Offset, Arc<str>>,
+    roots: LazyBox<BTreeMap<Offset, Arc<str>>>,
     /// Deduplication keys, ordered by the earliest time at which they can expire.
-    dedup_expiries: BTreeSet<(WallMs, KeyHash)>,
+    dedup_expiries: LazyBox<BTreeSet<(WallMs, KeyHash)>>,
 }
+
+// Every loaded subscription pays for this size. Rarely used state belongs in a `LazyBox`.
+const _: () = assert!(size_of::<DeliveryEngine>() <= 1024);
 
 impl DeliveryEngine {
     /// Creates a delivery engine that resumes from the persisted `progress`, in a log whose end
@@ -243,7 +246,8 @@ impl DeliveryEngine {
                 .keys
                 .iter()
                 .map(|(key, keyed)| (keyed.until, *key))
-                .collect(),
+                .collect::<BTreeSet<_>>()
+                .into(),
             config,
             progress,
             tail,
@@ -252,8 +256,8 @@ impl DeliveryEngine {
             slots: Slots::default(),
             timers: SlotTimers::default(),
             bodies: BodyCache::default(),
-            failed_copies: BTreeMap::new(),
-            gaps: BTreeMap::new(),
+            failed_copies: LazyBox::default(),
+            gaps: LazyBox::default(),
             epoch: 0,
             started_at: None,
             tickets: 0,
@@ -267,9 +271,9 @@ impl DeliveryEngine {
             lease_epoch: 0,
             uses_leases: false,
             pull: PullDemand::default(),
-            ended_pulls: BTreeMap::new(),
-            deferred: DeferredMessages::default(),
-            roots: BTreeMap::new(),
+            ended_pulls: LazyBox::default(),
+            deferred: LazyBox::default(),
+            roots: LazyBox::default(),
         }
     }
 
@@ -443,12 +447,6 @@ impl DeliveryEngine {
         &self.config
     }
 
-    /// Returns the heap memory that delivering a message touches, for CPU cache prefetching.
-    pub fn cache_lines(&self) -> impl Iterator<Item = CacheLines> {
-        let streams = self.streams.cache_lines().into_iter();
-        streams.chain(self.slots.cache_lines()).chain([CacheLines::list(&self.bodies.newest)])
-    }
-
     /// Returns a counter that each seek increments. Acks and nacks that carry an earlier value are
     /// rejected.
     pub fn epoch(&self) -> u32 {
@@ -613,9 +611,15 @@ impl DeliveryEngine {
     /// ranges from one engine step are merged into one journal record.
     fn finish_range(&mut self, first: Offset, end: Offset, out: &mut Vec<EngineEffect>) {
         self.progress.apply(&ProgressStep::Finished { first, end });
-        take_range(&mut self.roots, first, end, drop);
-        take_range(&mut self.ended_pulls, first, end, drop);
-        self.deferred.finish(first, end);
+        if let Some(roots) = self.roots.allocated_mut() {
+            take_range(roots, first, end, drop);
+        }
+        if let Some(ended_pulls) = self.ended_pulls.allocated_mut() {
+            take_range(ended_pulls, first, end, drop);
+        }
+        if let Some(deferred) = self.deferred.allocated_mut() {
+            deferred.finish(first, end);
+        }
         // A gap in the log is journaled together with the message that follows it.
         let first = self.gaps.get(&first).copied().unwrap_or(first);
         match &mut self.unrecorded_range {

@@ -21,11 +21,11 @@ impl DeliveryEngine {
         self.lease_epoch = self.lease_epoch.wrapping_add(1);
         (self.maybe_delivered_end, self.catch_up_end) = (Offset(0), self.tail);
         (self.deferred, self.roots, self.dedup_expiries, self.first_tail) = Default::default();
-        self.ended_pulls.clear();
+        self.ended_pulls = Default::default();
         self.bodies = BodyCache::default();
         self.reader.seek(to);
         self.record(ProgressStep::Moved { cursor: to }, out);
-        for (end, first) in &self.gaps {
+        for (end, first) in self.gaps.iter() {
             self.progress.apply(&ProgressStep::Finished { first: *first, end: *end });
         }
     }

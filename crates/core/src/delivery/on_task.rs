@@ -4,7 +4,6 @@
 //! deliveries are revoked. A parked task has no consumer and no ack timeout, and parking does not
 //! use up an attempt.
 
-use super::deferred::DeferredMessages;
 use super::dispatcher::Dispatcher;
 use super::event::{AttemptId, EventOutcome, ParkOptions};
 use super::fair::{FAIR_LOOKAHEAD, FairDispatcher};
@@ -13,6 +12,7 @@ use super::records::{EndReason, ParkState, SavedTaskState, TaskStep};
 use super::slot::{Slot, SlotId, SlotState};
 use super::{DeliveryEngine, EngineEffect};
 use crate::ids::{Offset, Tick};
+use crate::lazy_box::LazyBox;
 use crate::policy::SubscriptionType;
 use crate::task::QueuePolicy;
 use std::sync::Arc;
@@ -166,7 +166,7 @@ impl DeliveryEngine {
         }
         self.dispatcher = Dispatcher::Fair(Box::new(dispatcher));
         self.config.lookahead_max = self.config.lookahead_max.max(FAIR_LOOKAHEAD);
-        (self.deferred, self.catch_up_end) = (DeferredMessages::default(), self.tail);
+        (self.deferred, self.catch_up_end) = (LazyBox::default(), self.tail);
         self.reader.seek(self.progress.cursor());
     }
 

@@ -8,6 +8,7 @@
 
 use super::records::{TaskRecords, TaskStep, take_range};
 use crate::ids::{Offset, SubscriptionId};
+use crate::lazy_box::LazyBox;
 use std::collections::BTreeMap;
 
 /// A journal record of one change to a subscription's durable state, such as an ack or a failed
@@ -97,8 +98,11 @@ pub struct Progress {
     finished_len: u64,
     /// The delivery history of pending messages that have failed or were redelivered, by offset.
     attempts: BTreeMap<Offset, Attempts>,
-    tasks: TaskRecords,
+    tasks: LazyBox<TaskRecords>,
 }
+
+// The engine and the log each keep one per subscription.
+const _: () = assert!(size_of::<Progress>() <= 72);
 
 impl Progress {
     /// Creates the durable state of a new subscription that starts at the offset `cursor`.
@@ -190,8 +194,10 @@ impl Progress {
 
     /// Applies one journal record to the subscription's durable state.
     pub fn apply(&mut self, step: &ProgressStep) {
-        if let ProgressStep::Failed { offset, .. } | ProgressStep::Delivered { offset, .. } = step {
-            self.tasks.leases.remove(offset);
+        if let ProgressStep::Failed { offset, .. } | ProgressStep::Delivered { offset, .. } = step
+            && let Some(tasks) = self.tasks.allocated_mut()
+        {
+            tasks.leases.remove(offset);
         }
         match step {
             ProgressStep::Finished { first, end } => self.finish(*first, *end),
@@ -208,7 +214,9 @@ impl Progress {
             }
             ProgressStep::Delivered { offset, attempt: 0 } => {
                 self.attempts.remove(offset);
-                self.tasks.rejected.remove(offset);
+                if let Some(tasks) = self.tasks.allocated_mut() {
+                    tasks.rejected.remove(offset);
+                }
             }
             ProgressStep::Delivered { offset, attempt } => {
                 if !self.is_finished(*offset) {
@@ -238,7 +246,9 @@ impl Progress {
             return;
         }
         take_range(&mut self.attempts, first, end, drop);
-        self.tasks.finish(first, end);
+        if let Some(tasks) = self.tasks.allocated_mut() {
+            tasks.finish(first, end);
+        }
         if self.finished.is_empty() && first == self.cursor {
             // Most messages are finished in order.
             self.cursor = end;

@@ -5,6 +5,7 @@
 //! finished message has no lease or checkpoint.
 
 use crate::ids::{ConsumerId, Offset, WallMs};
+use crate::lazy_box::SharedDefault;
 use crate::task::KeyHash;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -149,6 +150,20 @@ pub struct TaskRecords {
     pub end_reasons: BTreeMap<Offset, EndReason>,
     /// The unfinished messages that have failed permanently.
     pub rejected: BTreeMap<Offset, ()>,
+}
+
+impl SharedDefault for TaskRecords {
+    fn shared_default() -> &'static TaskRecords {
+        static EMPTY: TaskRecords = TaskRecords {
+            leases: BTreeMap::new(),
+            saved: BTreeMap::new(),
+            saved_bytes: 0,
+            keys: BTreeMap::new(),
+            end_reasons: BTreeMap::new(),
+            rejected: BTreeMap::new(),
+        };
+        &EMPTY
+    }
 }
 
 impl TaskRecords {

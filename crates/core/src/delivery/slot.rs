@@ -15,7 +15,6 @@
 
 use super::index::SlotIndex;
 use crate::ids::{Offset, Tick};
-use crate::prefetch::CacheLines;
 
 /// The index of the slot that holds a message's in-memory delivery state. It is reused after the
 /// slot is freed.
@@ -232,13 +231,6 @@ impl Slots {
         self.len
     }
 
-    pub fn cache_lines(&self) -> [CacheLines; 2] {
-        [
-            CacheLines::list(&self.chunks),
-            self.chunks.first().map(CacheLines::list).unwrap_or_default(),
-        ]
-    }
-
     pub fn counts(&self) -> SlotCounts {
         self.counts
     }
@@ -276,9 +268,9 @@ impl Slots {
 
     fn push(&mut self, slot: Slot) -> SlotId {
         if self.chunks.last().is_none_or(|last| last.len() == CHUNK_LEN) {
-            // Most subscriptions need only one chunk.
+            // Most subscriptions need only one chunk, and a quiet one only one slot.
             self.chunks.reserve_exact(self.chunks.is_empty().into());
-            self.chunks.push(Vec::new());
+            self.chunks.push(Vec::with_capacity(1));
         }
         let before = (self.chunks.len() - 1) * CHUNK_LEN;
         let last = self.chunks.last_mut().expect("pushed above");

@@ -6,7 +6,6 @@
 
 use super::slot::{SlotId, StreamId};
 use crate::ids::{ConsumerId, Offset};
-use crate::prefetch::CacheLines;
 use crate::small_map::SmallMap;
 use std::collections::{BTreeSet, VecDeque};
 
@@ -46,6 +45,10 @@ impl ConsumerStream {
 
     pub fn push(&mut self, id: SlotId, ticket: u64) {
         self.capacity = self.capacity.saturating_sub(1);
+        // A quiet consumer needs only one entry.
+        if self.queue.capacity() == 0 {
+            self.queue.reserve_exact(1);
+        }
         self.queue.push_back((id, ticket));
     }
 
@@ -85,11 +88,6 @@ pub(super) struct ConsumerStreams {
 }
 
 impl ConsumerStreams {
-    pub fn cache_lines(&self) -> [CacheLines; 2] {
-        let queue = self.iter().next().map(|first| CacheLines::end(&first.queue));
-        [self.list.first().map(CacheLines::of), queue].map(Option::unwrap_or_default)
-    }
-
     /// Returns the id of a consumer's open stream.
     pub fn number(&self, consumer: ConsumerId) -> Option<StreamId> {
         self.numbers.get(&consumer).copied()

@@ -28,6 +28,7 @@
 
 use super::super::*;
 use crate::intent::PoisonPolicy;
+use crate::lazy_box::SharedDefault;
 use crate::name::TopicName;
 use crate::policy::Backoff;
 use expect_test::Expect;
@@ -45,6 +46,22 @@ pub(super) fn check(script: &str, expected: Expect) {
         }
     }
     expected.assert_eq(&runner.trace);
+}
+
+#[test]
+fn plain_deliveries_allocate_no_optional_state() {
+    let mut runner = ScriptRunner::new("shared 2,2000,100,500,drop");
+    for command in ["join a", "publish k*3", "ack 1 0", "nack 2", "+1s", "ack 2"] {
+        runner.run(command);
+    }
+    let engine = &mut runner.subscription;
+    assert_eq!(engine.progress.cursor(), Offset(3));
+    assert!(std::ptr::eq(engine.progress.tasks(), records::TaskRecords::shared_default()));
+    assert!(engine.deferred.allocated_mut().is_none());
+    assert!(engine.roots.allocated_mut().is_none());
+    assert!(engine.ended_pulls.allocated_mut().is_none());
+    assert!(engine.failed_copies.allocated_mut().is_none());
+    assert!(engine.dedup_expiries.allocated_mut().is_none());
 }
 
 struct ScriptRunner {
