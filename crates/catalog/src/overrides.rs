@@ -6,10 +6,12 @@ use crate::schedule::{SCHEDULES_MAX, Schedule};
 use crate::security::Creator;
 use danube_core::fault::Fault;
 use danube_core::intent::{Persistence, WalSyncMode};
+use danube_core::lazy_box::SharedDefault;
 use danube_core::name::TopicName;
 use danube_core::task::{QUEUE_SETTINGS, QueuePolicy};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use std::sync::LazyLock;
 
 /// Maximum number of labels on one topic.
 pub const LABELS_MAX: usize = 64;
@@ -59,6 +61,13 @@ pub struct TopicOverrides {
     /// 16.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub schedule_creators: BTreeMap<String, Creator>,
+}
+
+impl SharedDefault for TopicOverrides {
+    fn shared_default() -> &'static TopicOverrides {
+        static EMPTY: LazyLock<TopicOverrides> = LazyLock::new(TopicOverrides::default);
+        &EMPTY
+    }
 }
 
 impl TopicOverrides {

@@ -56,11 +56,11 @@ impl Catalog {
         let outdated = touched.into_iter().filter_map(|(name, _)| {
             let queue = self.topic(self.resolve_history(name))?;
             let history = history_topic(queue.id);
-            let (current, wanted) = (&self.topic(&history)?.overrides, overrides_for(queue));
+            let (current, wanted) = (&*self.topic(&history)?.overrides, overrides_for(queue));
             (*current != wanted).then_some((history, wanted))
         });
         for (history, wanted) in outdated.collect::<Vec<_>>() {
-            self.topic_mut(&history).expect("it was just found").overrides = wanted;
+            self.topic_mut(&history).expect("it was just found").overrides = wanted.into();
         }
     }
 }

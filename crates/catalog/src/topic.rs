@@ -9,6 +9,7 @@ use super::{Catalog, Map, Tombstones, TopicOverrides, Webhook};
 use danube_core::fault::{Fault, FaultKind};
 use danube_core::ids::{Epoch, NodeId, Offset, SubscriptionId, TopicId, WallMs};
 use danube_core::intent::{Delivery, Persistence, StreamSettings, WalSyncMode};
+use danube_core::lazy_box::LazyBox;
 use danube_core::name::{ConsumerName, SubscriptionName, TopicName};
 use danube_core::pattern::TopicPattern;
 use danube_core::policy::{FailurePolicy, SubscriptionType};
@@ -68,7 +69,7 @@ pub struct Topic {
     pub template: Option<TopicPattern>,
     /// The settings that override the defaults of the topic's intent.
     #[serde(default, skip_serializing_if = "TopicOverrides::is_empty")]
-    pub overrides: TopicOverrides,
+    pub overrides: LazyBox<TopicOverrides>,
     pub subscriptions: Map<SubscriptionName, Subscription>,
     /// Failure policies set in advance for subscriptions that do not exist yet.
     #[serde(rename = "policies_ahead")]
@@ -92,6 +93,9 @@ pub struct Topic {
     /// The ID that the next new subscription will get.
     pub(crate) next_subscription: SubscriptionId,
 }
+
+// Every broker keeps one for each topic of the cluster, loaded or not.
+const _: () = assert!(size_of::<Topic>() <= 384);
 
 fn no_offset() -> Offset {
     Offset(0)
@@ -138,7 +142,7 @@ impl Topic {
             schema_subject,
             schema: TopicSchema::default(),
             template: None,
-            overrides: TopicOverrides::default(),
+            overrides: LazyBox::default(),
             subscriptions: Map::new_sync(),
             pending_policies: Map::new_sync(),
             first_offset: no_offset(),
@@ -169,7 +173,9 @@ impl Topic {
 
     /// Sets the persistence level in the topic's intent settings and clears any override of it.
     pub(crate) fn set_persistence(&mut self, level: Persistence) {
-        self.overrides.persistence = None;
+        if let Some(overrides) = self.overrides.allocated_mut() {
+            overrides.persistence = None;
+        }
         if let Some(settings) = &mut self.settings {
             settings.persistence = level;
         }

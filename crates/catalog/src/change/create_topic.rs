@@ -129,7 +129,7 @@ impl CreateTopic {
             created.push(catalog.insert_topic(&name, stamp.node, |id| {
                 let mut topic = Topic::new(id, stamp.at, origin.delivery, origin.settings, subject);
                 topic.template = origin.template;
-                topic.overrides = origin.overrides;
+                topic.overrides = origin.overrides.into();
                 if let Some((config, by)) = origin.schema {
                     topic.set_schema_config(config, stamp.at, &by);
                 }
@@ -294,7 +294,7 @@ impl InitialTopicSettings {
     /// template created it, so that older Raft logs replay to the same state.
     fn of_sibling(first: &Topic, requested: InitialTopicSettings) -> InitialTopicSettings {
         let (delivery, overrides) = match &first.template {
-            Some(_) => (first.delivery, first.overrides.clone()),
+            Some(_) => (first.delivery, (*first.overrides).clone()),
             None => (requested.delivery, requested.overrides),
         };
         // Schema history is always empty below format level 3.

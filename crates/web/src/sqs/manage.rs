@@ -60,7 +60,7 @@ async fn create_missing(
 ) -> Result<(), SqsError> {
     let (control, view) = (&call.backend.control, call.backend.catalog.view());
     let adopted = view.partitions(topic).first().and_then(|first| view.topic(first));
-    let current = adopted.map_or_else(TopicOverrides::default, |topic| topic.overrides.clone());
+    let current = adopted.map_or_else(TopicOverrides::default, |topic| (*topic.overrides).clone());
     for (name, value) in &change.stored {
         labels.set_attribute(&current.labels, name, value);
     }
