@@ -4,7 +4,7 @@
 //! lock, lookup or allocation. Only a value with a single writer may use
 //! [`MetricCell::add_single_writer`]; all others must use [`MetricCell::add`].
 
-use danube_core::prefetch::CacheLines;
+use danube_core::lazy_box::SharedDefault;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
@@ -92,11 +92,6 @@ impl MetricBlock {
         &self.cells[gauges + counters + before..][..histograms[index].len()]
     }
 
-    /// Returns the cache lines that hold the histograms and the counters from index `first` on.
-    pub(super) fn cache_lines(&self, first: usize) -> CacheLines {
-        CacheLines::of(&self.cells[self.layout.gauges + first..])
-    }
-
     /// Records `times` observations of `value` in a histogram. `add` selects the atomic or the
     /// single-writer increment.
     pub(super) fn observe(&self, index: usize, value: u64, times: u64, add: fn(&MetricCell, u64)) {
@@ -119,6 +114,14 @@ pub(super) struct CounterSnapshot {
     pub(super) counters: Vec<u64>,
     /// For each histogram, the bucket counts followed by the sum.
     pub(super) histograms: Vec<Vec<u64>>,
+}
+
+impl SharedDefault for CounterSnapshot {
+    fn shared_default() -> &'static CounterSnapshot {
+        static EMPTY: CounterSnapshot =
+            CounterSnapshot { counters: Vec::new(), histograms: Vec::new() };
+        &EMPTY
+    }
 }
 
 impl CounterSnapshot {

@@ -5,6 +5,7 @@
 
 use super::block::{CounterSnapshot, MetricBlock, MetricBlockLayout};
 use super::ranking::{SeriesRank, choose};
+use danube_core::{SubscriptionName, TopicName};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,6 +16,13 @@ pub(super) const REST: &str = "_rest";
 
 /// The label values that identify a row: the topic and, if applicable, the subscription.
 pub(super) type RowLabelValues = Vec<String>;
+
+/// The topic and, if applicable, the subscription that a block belongs to.
+pub(super) type BlockName = (TopicName, Option<SubscriptionName>);
+
+fn label_values((topic, subscription): &BlockName) -> RowLabelValues {
+    std::iter::once(topic.to_string()).chain(subscription.iter().map(ToString::to_string)).collect()
+}
 
 /// Rules for exporting gauges and for aggregating them in the `_rest` row.
 pub(super) struct GaugeExportRules {
@@ -50,7 +58,7 @@ struct Entry {
 
 #[derive(Default)]
 struct Entries {
-    by_name: BTreeMap<RowLabelValues, Entry>,
+    by_name: BTreeMap<BlockName, Entry>,
     /// Counts that unregistered blocks contributed to the `_rest` row.
     removed_rest: CounterSnapshot,
     /// Counter totals of all unregistered blocks, whichever row reported them.
@@ -83,7 +91,7 @@ impl MetricBlockRegistry {
     }
 
     /// Registers a new metric block under `names`, replacing any existing one.
-    pub(super) fn add(&self, names: RowLabelValues) -> MetricBlock {
+    pub(super) fn add(&self, names: BlockName) -> MetricBlock {
         let block = MetricBlock::new(self.layout);
         let entry = Entry { block: block.clone(), rank: SeriesRank::default() };
         let mut entries = self.entries.lock();
@@ -94,7 +102,7 @@ impl MetricBlockRegistry {
     }
 
     /// Unregisters `block`, unless a newer block has already replaced it.
-    pub(super) fn remove(&self, names: &RowLabelValues, block: &MetricBlock) {
+    pub(super) fn remove(&self, names: &BlockName, block: &MetricBlock) {
         let mut entries = self.entries.lock();
         let is_same_block = |entry: &Entry| entry.block.ptr_eq(block);
         if entries.by_name.get(names).is_some_and(is_same_block)
@@ -146,7 +154,7 @@ impl MetricBlockRegistry {
                 gauges.map(|(index, current)| (self.gauges.export)(index, current.get(), wall_ms));
             if own {
                 let gauges = gauges.collect();
-                let (names, is_resumed) = (names.clone(), rank.is_resumed());
+                let (names, is_resumed) = (label_values(names), rank.is_resumed());
                 rows.push(ScrapeRow { names, counted: in_own, gauges, is_resumed });
             } else {
                 rest.add_gauges(gauges, self.gauges.is_max);

@@ -29,9 +29,8 @@ pub use history::{SAMPLE_INTERVAL, SeriesHistory};
 pub use selector::Selector;
 
 use block::{MetricBlock, MetricBlockLayout, MetricCell};
-use block_registry::{GaugeExportRules, MetricBlockRegistry, Ranking, RowLabelValues};
+use block_registry::{BlockName, GaugeExportRules, MetricBlockRegistry, Ranking};
 use danube_core::delivery::{DeliveryNotice, DeliveryStats};
-use danube_core::prefetch::CacheLines;
 use danube_core::{FaultKind, SubscriptionName, TopicName, ValidationPolicy, WallMs};
 use history::MetricHistory;
 use list::{
@@ -136,7 +135,7 @@ impl Metrics {
     /// Registers the metrics of a newly loaded topic. Dropping the last handle unregisters them.
     pub fn topic(&self, name: &TopicName) -> Arc<TopicMetrics> {
         self.loads.add(1);
-        let names = vec![name.to_string()];
+        let names = (name.clone(), None);
         Arc::new(TopicMetrics {
             block: self.topics.add(names.clone()),
             names,
@@ -151,7 +150,7 @@ impl Metrics {
         topic: &TopicName,
         subscription: &SubscriptionName,
     ) -> SubscriptionMetrics {
-        let names = vec![topic.to_string(), subscription.to_string()];
+        let names = (topic.clone(), Some(subscription.clone()));
         SubscriptionMetrics {
             block: self.subscriptions.add(names.clone()),
             names,
@@ -202,7 +201,7 @@ impl Metrics {
 /// The metrics of one loaded topic.
 pub struct TopicMetrics {
     block: MetricBlock,
-    names: RowLabelValues,
+    names: BlockName,
     registry: Arc<MetricBlockRegistry>,
     unloads: Arc<MetricCell>,
 }
@@ -225,19 +224,6 @@ impl TopicMetrics {
 
     fn observe(&self, index: TopicHistogram, value: u64, times: u64) {
         self.block.observe(index as usize, value, times, MetricCell::add);
-    }
-
-    /// Returns the cache lines written when a message is counted, for prefetching.
-    pub fn cache_lines(&self) -> [CacheLines; 2] {
-        [CacheLines::of(&self.block), self.block.cache_lines(TopicCounter::NotifierPolls as usize)]
-    }
-
-    /// Returns the cache lines written in each iteration of the topic's actor, for prefetching.
-    pub fn actor_cache_lines(&self) -> [CacheLines; 2] {
-        [
-            CacheLines::of(&self.block),
-            CacheLines::of(&self.block.counters()[TopicCounter::NotifierPolls as usize]),
-        ]
     }
 
     /// Counts a batch of messages that was stored and acknowledged to its producer.
@@ -329,7 +315,7 @@ pub enum SchemaViolationKind {
 /// not atomic.
 pub struct SubscriptionMetrics {
     block: MetricBlock,
-    names: RowLabelValues,
+    names: BlockName,
     registry: Arc<MetricBlockRegistry>,
 }
 
@@ -340,11 +326,6 @@ impl Drop for SubscriptionMetrics {
 }
 
 impl SubscriptionMetrics {
-    /// Returns the cache lines written when a delivery is counted, for prefetching.
-    pub fn cache_lines(&self) -> CacheLines {
-        self.block.cache_lines(0)
-    }
-
     fn count(&self, counter: SubscriptionCounter, count: u64) {
         self.block.counters()[counter as usize].add_single_writer(count);
     }

@@ -6,6 +6,7 @@
 //! over all series remains correct.
 
 use super::block::CounterSnapshot;
+use danube_core::lazy_box::LazyBox;
 use std::cmp::Ordering;
 use std::time::Duration;
 
@@ -32,7 +33,7 @@ pub(super) struct SeriesRank {
     resumed: bool,
     /// Counts reported in the series that the entry does not currently use: in `_rest` while it has
     /// its own series, and in its own series otherwise.
-    reported_elsewhere: CounterSnapshot,
+    reported_elsewhere: LazyBox<CounterSnapshot>,
 }
 
 impl SeriesRank {
@@ -51,7 +52,7 @@ impl SeriesRank {
         if self.assigned && self.has_own_series != own {
             self.resumed = own && self.reported_elsewhere.counters.iter().any(|count| *count > 0);
             // Counts stay in the series that reported them, which now becomes the inactive one.
-            self.reported_elsewhere = totals.subtract(&self.reported_elsewhere);
+            *self.reported_elsewhere = totals.subtract(&self.reported_elsewhere);
         }
         (self.has_own_series, self.assigned) = (own, true);
     }
@@ -65,12 +66,9 @@ impl SeriesRank {
     /// Splits `totals` into the part for the entry's own series and the part for
     /// `_rest`.
     pub(super) fn split(&self, totals: &CounterSnapshot) -> (CounterSnapshot, CounterSnapshot) {
+        let elsewhere = CounterSnapshot::clone(&self.reported_elsewhere);
         let active = totals.subtract(&self.reported_elsewhere);
-        if self.has_own_series {
-            (active, self.reported_elsewhere.clone())
-        } else {
-            (self.reported_elsewhere.clone(), active)
-        }
+        if self.has_own_series { (active, elsewhere) } else { (elsewhere, active) }
     }
 
     fn weight(&self) -> f64 {
