@@ -105,6 +105,9 @@ pub(crate) struct TopicState {
     pub deleted: bool,
 }
 
+// The log keeps one for each topic, loaded or not.
+const _: () = assert!(size_of::<Topic>() <= 600);
+
 impl Topic {
     pub(crate) fn new(id: TopicId, state: TopicState) -> Topic {
         Topic { id, state: Mutex::new(state) }
@@ -161,9 +164,10 @@ impl TopicState {
         }
         let due = self.index.partition_point(|batch| batch.file <= file);
         let end = self.index.drain(..due).next_back().map_or(self.sealed, |last| last.end());
-        if self.index.capacity() > 4 * self.index.len() + 64 {
+        if self.index.capacity() > 4 * self.index.len() {
             self.index.shrink_to_fit();
         }
+        self.extents.reserve_exact((self.extents.is_empty() && extent.is_some()).into());
         self.extents.extend(extent);
         // With an empty index, also cover offsets after the last batch that were lost to damage.
         self.sealed = if self.index.is_empty() { self.committed_end } else { end.max(self.sealed) };
@@ -262,6 +266,28 @@ impl TopicState {
         let may_have_lost_acked =
             self.tail_lost && !(synced_mode && (self.synced_mode || self.committed_end == 0));
         if may_have_lost_acked { free.saturating_add(UNSYNCED_MESSAGES_MAX) } else { free }
+    }
+
+    /// Adds the location of the topic's newest batch. A quiet topic gets room for only one.
+    pub(crate) fn push_location(&mut self, batch: BatchLocation) {
+        self.index.reserve_exact(self.index.is_empty().into());
+        self.index.push_back(batch);
+    }
+
+    /// Caches the topic's newest batch. A quiet topic gets room for only one.
+    pub(crate) fn push_cached(&mut self, batch: CachedBatch) {
+        self.cached.reserve_exact(self.cached.is_empty().into());
+        self.cached.push_back(batch);
+    }
+
+    /// Removes the oldest cached batch, and releases the capacity left over from a burst.
+    pub(crate) fn evict_cached(&mut self) -> Option<CachedBatch> {
+        let evicted = self.cached.pop_front();
+        let needed = self.cached.len() + 1;
+        if self.cached.capacity() > 4 * needed {
+            self.cached.shrink_to(2 * needed);
+        }
+        evicted
     }
 
     /// Applies one subscription progress record.

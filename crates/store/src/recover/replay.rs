@@ -65,7 +65,7 @@ pub(crate) fn replay_messages(
     state.time = state.time.max(header.time);
     state.synced_mode = header.synced_mode;
     state.tail_lost = false;
-    state.index.push_back(batch);
+    state.push_location(batch);
     Ok(extras.attached)
 }
 

@@ -44,7 +44,7 @@ impl TailCache {
             let Some((topic, cost)) = self.order.pop_front() else { break };
             self.bytes -= cost;
             self.prefetch();
-            let evicted: Option<CachedBatch> = topic.state.lock().cached.pop_front();
+            let evicted: Option<CachedBatch> = topic.state.lock().evict_cached();
             drop(evicted);
         }
         if self.order.is_empty() {
