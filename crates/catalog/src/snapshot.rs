@@ -29,7 +29,7 @@ use danube_core::schema::SubjectName;
 use lz4_flex::frame::{FrameDecoder, FrameEncoder};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use std::io::Read;
+use std::io::{Read, Write};
 
 /// Snapshots are compressed from this format level on, if they have at least `PACKED_TOPICS`
 /// topics.
@@ -127,12 +127,30 @@ struct SnapshotHeader {
     packed: Option<String>,
 }
 
-fn pack(snapshot: &Snapshot) -> Result<Vec<u8>, std::io::Error> {
+/// A writer that counts the bytes that it passes on.
+struct Counted<W> {
+    inner: W,
+    len: usize,
+}
+
+impl<W: Write> Write for Counted<W> {
+    fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
+        self.inner.write(bytes).inspect(|written| self.len += written)
+    }
+
+    fn flush(&mut self) -> std::io::Result<()> {
+        self.inner.flush()
+    }
+}
+
+fn pack(snapshot: &Snapshot) -> Result<(Vec<u8>, usize), std::io::Error> {
     // Buffer the encoder, because the JSON serializer mostly writes a few bytes at a time.
-    let mut buffered = std::io::BufWriter::new(FrameEncoder::new(Vec::new()));
+    let mut buffered =
+        std::io::BufWriter::new(Counted { inner: FrameEncoder::new(Vec::new()), len: 0 });
     serde_json::to_writer(&mut buffered, snapshot)?;
-    let packed = BASE64_STANDARD.encode(buffered.into_inner()?.finish()?);
-    Ok(serde_json::to_vec(&SnapshotHeader { level: snapshot.level, packed: Some(packed) })?)
+    let Counted { inner, len } = buffered.into_inner()?;
+    let packed = BASE64_STANDARD.encode(inner.finish()?);
+    Ok((serde_json::to_vec(&SnapshotHeader { level: snapshot.level, packed: Some(packed) })?, len))
 }
 
 fn unpack(packed: &str) -> Result<Vec<u8>, String> {
@@ -145,6 +163,11 @@ fn unpack(packed: &str) -> Result<Vec<u8>, String> {
 impl Catalog {
     /// Encodes the whole catalog as a JSON snapshot, compressed if it is large.
     pub fn encode(&self) -> Vec<u8> {
+        self.encode_with_len().0
+    }
+
+    /// Like [`Catalog::encode`], and also returns the snapshot's size before compression.
+    pub fn encode_with_len(&self) -> (Vec<u8>, usize) {
         let snapshot = Snapshot {
             level: self.level,
             next_topic: self.next_topic,
@@ -176,7 +199,9 @@ impl Catalog {
         if self.level >= PACKED_LEVEL && self.topics.size() >= PACKED_TOPICS {
             return pack(&snapshot).expect("plain data is written to memory");
         }
-        serde_json::to_vec(&snapshot).expect("plain data with text keys is JSON")
+        let json = serde_json::to_vec(&snapshot).expect("plain data with text keys is JSON");
+        let len = json.len();
+        (json, len)
     }
 
     /// Decodes a snapshot written by [`Catalog::encode`].
@@ -185,6 +210,14 @@ impl Catalog {
     /// [`Unsupported`](crate::FaultKind::Unsupported), naming the required format level, if a later
     /// version wrote the snapshot; [`Internal`](crate::FaultKind::Internal) if it is corrupt.
     pub fn decode(bytes: &[u8]) -> Result<Catalog, Fault> {
+        Ok(Catalog::decode_with_len(bytes)?.0)
+    }
+
+    /// Like [`Catalog::decode`], and also returns the snapshot's size before compression.
+    ///
+    /// # Errors
+    /// As [`Catalog::decode`].
+    pub fn decode_with_len(bytes: &[u8]) -> Result<(Catalog, usize), Fault> {
         let damaged = |why: String| Fault::internal(format!("catalog snapshot is damaged: {why}"));
         // Check the level first: the rest of a later version's snapshot may be unreadable.
         let SnapshotHeader { level, packed } =
@@ -232,7 +265,7 @@ impl Catalog {
             let lens = subject.versions.values().map(|version| version.definition.len() as u64);
             definitions_len = definitions_len.saturating_add(lens.sum());
         }
-        Ok(Catalog {
+        let catalog = Catalog {
             subject_uses: SubjectUses::build(read.topics.iter(), read.subjects.iter()),
             level: read.level,
             next_topic: read.next_topic,
@@ -264,6 +297,7 @@ impl Catalog {
             replication: read.replication.into(),
             retained_limits: read.retained_limits,
             owned: owned.into_iter().collect(),
-        })
+        };
+        Ok((catalog, bytes.len()))
     }
 }

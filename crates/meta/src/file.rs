@@ -448,6 +448,11 @@ fn remove_range(
     Ok(log.retain_in(range, |_, _| false)?)
 }
 
+/// Returns the bytes that `entry` takes in the log.
+pub(crate) fn stored_len(entry: &Entry) -> usize {
+    encode(entry).len()
+}
+
 fn encode(record: &impl Serialize) -> Vec<u8> {
     serde_json::to_vec(record).expect("a Raft record serializes to JSON")
 }

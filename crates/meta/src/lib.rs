@@ -20,6 +20,7 @@
 
 mod bootstrap;
 mod cluster;
+mod compaction;
 mod error;
 mod file;
 mod handle;

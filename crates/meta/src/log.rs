@@ -135,11 +135,17 @@ pub(crate) fn last_membership(
     let snapshot = file.snapshot_meta()?.unwrap_or_default();
     let mut latest =
         snapshot.last_log_id.map(|at| (at, snapshot.last_membership.membership().clone()));
-    for entry in file.entries(snapshot.last_log_id.map_or(0, |at| at.index + 1)..)? {
-        latest = match entry.payload {
-            EntryPayload::Membership(members) => Some((entry.log_id, members)),
-            _ => latest.map(|(_, members)| (entry.log_id, members)),
-        };
+    let mut next = snapshot.last_log_id.map_or(0, |at| at.index + 1);
+    while let entries = file.entries_within(next.., APPEND_BYTES_MAX)?
+        && !entries.is_empty()
+    {
+        for entry in entries {
+            next = entry.log_id.index + 1;
+            latest = match entry.payload {
+                EntryPayload::Membership(members) => Some((entry.log_id, members)),
+                _ => latest.map(|(_, members)| (entry.log_id, members)),
+            };
+        }
     }
     Ok(latest)
 }

@@ -10,6 +10,7 @@ use crate::bootstrap::{BootstrapStep, next_step};
 use crate::cluster::addresses::{self, IDENTIFY_TIMEOUT};
 use crate::cluster::vote_guard;
 use crate::cluster::{PeerContact, PeerRpcHandler, RaftCluster, into_fault};
+use crate::compaction::Compaction;
 use crate::error::MetaError;
 use crate::file::{CatalogFile, ClusterIdentity, FILE};
 use crate::log::{APPEND_BYTES_MAX, RaftLogStore};
@@ -188,14 +189,17 @@ fn start(
 /// Creates the openraft instance and registers it with `cluster`.
 async fn start_raft(
     config: Config,
+    compaction: Compaction,
     cluster: &Arc<RaftCluster>,
     log: RaftLogStore,
     machine: CatalogStateMachine,
 ) -> Result<Raft, String> {
     let network = RaftClientFactory::new(Arc::clone(cluster));
+    let growth = machine.log_growth();
     let raft = Raft::new(cluster.node, Arc::new(config), network, log, machine).await;
     let raft = raft.map_err(|error| error.to_string())?;
     cluster.set_raft(raft.clone());
+    tokio::spawn(compaction.run(raft.clone(), growth));
     Ok(raft)
 }
 
@@ -206,7 +210,9 @@ pub(crate) async fn start_standalone(
     log: RaftLogStore,
     machine: CatalogStateMachine,
 ) -> Result<Raft, String> {
-    let raft = start_raft(config(options), cluster, log, machine).await?;
+    let entries_min = options.snapshot_every;
+    let compaction = Compaction { entries_min, entries_kept: ENTRIES_KEPT.min(entries_min) };
+    let raft = start_raft(config(), compaction, cluster, log, machine).await?;
     let initialised = raft.is_initialized().await.map_err(|error| error.to_string())?;
     if initialised {
         // Elect immediately, since there is no other candidate.
@@ -236,7 +242,6 @@ async fn start_clustered(
     is_restart: bool,
 ) -> Result<Raft, String> {
     let config = Config {
-        max_in_snapshot_log_to_keep: ENTRIES_KEPT_CLUSTER,
         snapshot_max_chunk_size: SNAPSHOT_CHUNK_BYTES,
         install_snapshot_timeout: SNAPSHOT_CHUNK_TIMEOUT_MS,
         heartbeat_interval: HEARTBEAT_MS,
@@ -245,9 +250,11 @@ async fn start_clustered(
         enable_tick: true,
         // `vote_guard` enables elections.
         enable_elect: false,
-        ..config(options)
+        ..config()
     };
-    let raft = start_raft(config, cluster, log, machine).await?;
+    let compaction =
+        Compaction { entries_min: options.snapshot_every, entries_kept: ENTRIES_KEPT_CLUSTER };
+    let raft = start_raft(config, compaction, cluster, log, machine).await?;
     let ClusterOptions { new_cluster, waits_to_be_added, serve, mut on_wait, .. } = cluster_options;
     let initialised = raft.is_initialized().await.map_err(|error| error.to_string())?;
     tokio::spawn(serve(PeerRpcHandler(Arc::clone(cluster))));
@@ -439,11 +446,12 @@ async fn create_or_join(
     Ok(())
 }
 
-fn config(options: &MetaOptions) -> Config {
+fn config() -> Config {
     Config {
         cluster_name: "danube".to_owned(),
-        snapshot_policy: SnapshotPolicy::LogsSinceLast(options.snapshot_every),
-        max_in_snapshot_log_to_keep: ENTRIES_KEPT.min(options.snapshot_every),
+        // `Compaction` requests snapshots and purges.
+        snapshot_policy: SnapshotPolicy::Never,
+        max_in_snapshot_log_to_keep: u64::MAX,
         // A standalone node needs no heartbeats or elections, so an idle broker need not wake up.
         enable_tick: false,
         ..Config::default()

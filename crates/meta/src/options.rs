@@ -12,12 +12,13 @@ use std::sync::Arc;
 pub struct MetaOptions {
     /// Directory of the catalog's files, created if missing. No other process may use it.
     pub dir: PathBuf,
-    /// Number of Raft log entries between snapshots.
+    /// Number of Raft log entries between snapshots while the catalog and the entries are small.
+    /// Otherwise the size of the log decides.
     pub snapshot_every: u64,
 }
 
 impl MetaOptions {
-    /// Returns options for a catalog in `dir` with a snapshot every 1000 entries.
+    /// Returns the default options for a catalog in `dir`.
     pub fn new(dir: impl Into<PathBuf>) -> MetaOptions {
         MetaOptions { dir: dir.into(), snapshot_every: 1000 }
     }

@@ -4,7 +4,8 @@
 //! Invariant: a command that cannot be decoded stops the state machine with an error that names the
 //! required format level. Skipping it would make this replica diverge.
 
-use crate::file::{CatalogFile, CatalogFileError};
+use crate::compaction::LogGrowth;
+use crate::file::{CatalogFile, CatalogFileError, stored_len};
 use crate::published::PublishedState;
 use crate::types::{
     CommandBatch, Entry, LogId, Membership, Snapshot, SnapshotMeta, StorageError, Types,
@@ -16,7 +17,10 @@ use openraft::storage::RaftStateMachine;
 use openraft::{AnyError, EntryPayload, RaftSnapshotBuilder, StorageIOError};
 use std::io::Cursor;
 use std::sync::Arc;
+use tokio::sync::watch;
 
+/// Bytes of log entries to apply before Raft's other tasks, such as heartbeats, get a turn.
+const APPLY_SLICE_BYTES: usize = 256 << 10;
 /// Nice value of the thread that encodes snapshots. It gets about a quarter of a contended CPU.
 #[cfg(target_os = "linux")]
 const SNAPSHOT_NICENESS: i32 = 5;
@@ -27,6 +31,7 @@ pub(crate) struct CatalogStateMachine {
     file: Arc<CatalogFile>,
     published: Arc<PublishedState>,
     state: AppliedState,
+    growth: watch::Sender<LogGrowth>,
 }
 
 /// The catalog, last applied log id and membership that make up a snapshot. Cheap to clone.
@@ -38,12 +43,11 @@ struct AppliedState {
 }
 
 impl AppliedState {
-    fn read(meta: &SnapshotMeta, bytes: &[u8]) -> Result<AppliedState, Fault> {
-        Ok(AppliedState {
-            catalog: Catalog::decode(bytes)?,
-            applied: meta.last_log_id,
-            membership: meta.last_membership.clone(),
-        })
+    /// Decodes a snapshot. Also returns its size before compression.
+    fn read(meta: &SnapshotMeta, bytes: &[u8]) -> Result<(AppliedState, usize), Fault> {
+        let (catalog, len) = Catalog::decode_with_len(bytes)?;
+        let membership = meta.last_membership.clone();
+        Ok((AppliedState { catalog, applied: meta.last_log_id, membership }, len))
     }
 
     fn revision(&self) -> u64 {
@@ -72,18 +76,24 @@ impl CatalogStateMachine {
         file: Arc<CatalogFile>,
         published: Arc<PublishedState>,
     ) -> Result<Result<CatalogStateMachine, Fault>, CatalogFileError> {
-        let state = match file.snapshot()? {
-            None => AppliedState::default(),
+        let (state, len) = match file.snapshot()? {
+            None => (AppliedState::default(), 0),
             Some((meta, bytes)) => match AppliedState::read(&meta, &bytes) {
-                Ok(state) => {
+                Ok(read) => {
                     published.set_snapshot_bytes(bytes.len());
-                    state
+                    read
                 }
                 Err(fault) => return Ok(Err(fault)),
             },
         };
         published.publish(&state.catalog, state.revision(), true);
-        Ok(Ok(CatalogStateMachine { file, published, state }))
+        let growth = watch::Sender::new(LogGrowth::after_snapshot(len));
+        Ok(Ok(CatalogStateMachine { file, published, state, growth }))
+    }
+
+    /// Subscribes to the amount of log that was applied since the last snapshot.
+    pub(crate) fn log_growth(&self) -> watch::Receiver<LogGrowth> {
+        self.growth.subscribe()
     }
 
     /// Applies one Raft log entry atomically. The outer error means that a command could not be
@@ -128,7 +138,13 @@ impl RaftStateMachine<Types> for CatalogStateMachine {
         let (mut changed, mut needs_notification) = (false, false);
         let mut results = Vec::with_capacity(entries.size_hint().0);
         let mut stopped = Ok(());
+        let (mut bytes, mut yielded_at) = (0, 0);
         for entry in entries {
+            if bytes - yielded_at >= APPLY_SLICE_BYTES {
+                yielded_at = bytes;
+                tokio::task::yield_now().await;
+            }
+            bytes += stored_len(&entry);
             let id = entry.log_id;
             match self.apply_entry(entry) {
                 Ok(entry_results) => {
@@ -144,6 +160,7 @@ impl RaftStateMachine<Types> for CatalogStateMachine {
                 }
             }
         }
+        self.growth.send_modify(|growth| growth.add(results.len() as u64, bytes));
         if changed {
             self.published.publish(&self.state.catalog, self.state.revision(), needs_notification);
         }
@@ -151,10 +168,12 @@ impl RaftStateMachine<Types> for CatalogStateMachine {
     }
 
     async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
+        self.growth.send_replace(LogGrowth::default());
         SnapshotBuilder {
             file: Arc::clone(&self.file),
             published: Arc::clone(&self.published),
             state: self.state.clone(),
+            growth: self.growth.clone(),
         }
     }
 
@@ -168,7 +187,7 @@ impl RaftStateMachine<Types> for CatalogStateMachine {
         snapshot: Box<Cursor<Vec<u8>>>,
     ) -> Result<(), StorageError> {
         let bytes = snapshot.into_inner();
-        let state = AppliedState::read(meta, &bytes).map_err(|fault| {
+        let (state, len) = AppliedState::read(meta, &bytes).map_err(|fault| {
             self.published.stop(fault.clone());
             StorageIOError::read_snapshot(Some(meta.signature()), AnyError::new(&fault))
         })?;
@@ -176,6 +195,13 @@ impl RaftStateMachine<Types> for CatalogStateMachine {
             StorageIOError::write_snapshot(Some(meta.signature()), AnyError::new(&error))
         })?;
         self.state = state;
+        // A snapshot that is still being built reports its size when it is done.
+        self.growth.send_modify(|growth| {
+            *growth = LogGrowth {
+                snapshot_len: growth.snapshot_len.and(Some(len)),
+                ..LogGrowth::default()
+            };
+        });
         self.published.set_snapshot_bytes(bytes.len());
         self.published.publish(&self.state.catalog, self.state.revision(), true);
         Ok(())
@@ -197,6 +223,7 @@ pub(crate) struct SnapshotBuilder {
     file: Arc<CatalogFile>,
     published: Arc<PublishedState>,
     state: AppliedState,
+    growth: watch::Sender<LogGrowth>,
 }
 
 impl RaftSnapshotBuilder<Types> for SnapshotBuilder {
@@ -207,19 +234,21 @@ impl RaftSnapshotBuilder<Types> for SnapshotBuilder {
         let built = task.await.map_err(|error| {
             StorageIOError::write_snapshot(None, AnyError::error(error.to_string()))
         })?;
-        let (meta, bytes) =
+        let (meta, bytes, len) =
             built.map_err(|error| StorageIOError::write_snapshot(None, AnyError::new(&error)))?;
         self.published.set_snapshot_bytes(bytes.len());
+        self.growth.send_modify(|growth| growth.snapshot_len = Some(len));
         Ok(Snapshot { meta, snapshot: Box::new(Cursor::new(bytes)) })
     }
 }
 
+/// Saves a snapshot. Returns its metadata, its bytes and its size before compression.
 fn write_snapshot(
     file: &CatalogFile,
     state: &AppliedState,
-) -> Result<(SnapshotMeta, Vec<u8>), CatalogFileError> {
+) -> Result<(SnapshotMeta, Vec<u8>, usize), CatalogFileError> {
     let started = tokio::time::Instant::now();
-    let bytes = encode_at_low_priority(&state.catalog);
+    let (bytes, len) = encode_at_low_priority(&state.catalog);
     let snapshot_id = match state.applied {
         None => "0".to_owned(),
         Some(LogId { leader_id, index }) => {
@@ -233,22 +262,22 @@ fn write_snapshot(
     };
     file.save_snapshot(&meta, state.catalog.level(), &bytes)?;
     tracing::debug!(bytes = bytes.len(), took = ?started.elapsed(), "saved a catalog snapshot");
-    Ok((meta, bytes))
+    Ok((meta, bytes, len))
 }
 
 /// Encodes the catalog on a low-priority thread, holding no lock. Encoding can take a second of
 /// CPU, which would otherwise delay catalog changes and messages.
-fn encode_at_low_priority(catalog: &Catalog) -> Vec<u8> {
+fn encode_at_low_priority(catalog: &Catalog) -> (Vec<u8>, usize) {
     let encode = || {
         // Only Linux has per-thread nice values; elsewhere this would affect the whole process.
         #[cfg(target_os = "linux")]
         lower_thread_priority();
-        catalog.encode()
+        catalog.encode_with_len()
     };
     let encoded = std::thread::scope(|scope| {
         std::thread::Builder::new().spawn_scoped(scope, encode).ok()?.join().ok()
     });
-    encoded.unwrap_or_else(|| catalog.encode())
+    encoded.unwrap_or_else(|| catalog.encode_with_len())
 }
 
 /// Lowers the calling thread's priority, unless a seccomp filter is installed. A filter cannot be

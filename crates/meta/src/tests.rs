@@ -1,6 +1,7 @@
 //! Tests that committed catalog changes survive restarts, crashes and snapshots.
 
 mod cluster;
+mod compaction;
 mod damage;
 mod restarts;
 mod storage;
