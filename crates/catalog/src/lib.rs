@@ -263,11 +263,13 @@ impl Catalog {
             Some(touched) => touched.collect(),
             None => self.diff_topics(before),
         };
-        let limited = self
-            .namespaces()
-            .filter(|(name, namespace)| before.namespace(name) != Some(*namespace));
-        let limited = limited.flat_map(|(name, _)| self.topics_in(name));
-        affected.extend(limited.map(|(_, topic)| topic.id));
+        if !self.namespaces.ptr_eq(&before.namespaces) {
+            let limited = self
+                .namespaces()
+                .filter(|(name, namespace)| before.namespace(name) != Some(*namespace));
+            let limited = limited.flat_map(|(name, _)| self.topics_in(name));
+            affected.extend(limited.map(|(_, topic)| topic.id));
+        }
         if self.schemas_changed_since(before) {
             let checked = self.topics().filter(|(_, topic)| topic.schema_subject.is_some());
             affected.extend(checked.map(|(_, topic)| topic.id));
@@ -298,6 +300,7 @@ impl Catalog {
     /// subject a topic uses do not count.
     fn schemas_changed_since(&self, before: &Catalog) -> bool {
         self.schema_changes != before.schema_changes
+            && !self.subjects.ptr_eq(&before.subjects)
             && self.subjects.iter().any(|(name, subject)| {
                 before.subjects.get(name).is_none_or(|previous| !std::ptr::eq(previous, subject))
             })

@@ -1,10 +1,12 @@
-//! Measures the bytes that manifests allocate: applying one must cost linear memory, and rejecting
-//! one a bounded amount.
+//! Measures the bytes that changes allocate: creating topics and applying a manifest must cost linear
+//! memory, and rejecting a manifest a bounded amount.
 
 use danube_catalog::Catalog;
-use danube_catalog::change::{APPLY_STEPS_MAX, ApplySteps, Command, Outcome, StepResult};
+use danube_catalog::change::{
+    APPLY_STEPS_MAX, ApplySteps, Command, CreateTopic, Outcome, StepResult,
+};
 use danube_catalog::manifest::{self, Manifest, PlanOptions, SchemaFacts, SchemaSource};
-use danube_core::{SubjectName, WallMs};
+use danube_core::{Delivery, Intent, SubjectName, TopicName, WallMs};
 use stats_alloc::{INSTRUMENTED_SYSTEM, Region, StatsAlloc};
 use std::alloc::System;
 use std::collections::BTreeMap;
@@ -98,6 +100,33 @@ fn creating_updating_and_pruning_objects_costs_in_proportion_to_their_number() {
             assert!(many < 14 * few, "{few} bytes for 32 and {many} for 256 of {kind}");
         }
     }
+}
+
+#[test]
+fn ten_times_the_topics_cost_at_most_thirteen_times_as_much_to_create_and_follow() {
+    let _turn = TEST_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
+    let create_topics = |count: usize| {
+        let mut catalog = Catalog::default();
+        for number in 0..count {
+            let create = CreateTopic {
+                name: TopicName::parse(&format!("/default/t{number}")).expect("a name"),
+                partitions: None,
+                intent: Some(Intent::TaskQueue),
+                delivery: Delivery::Reliable,
+                schema_subject: None,
+                dead_letter_topic: None,
+                implicit: false,
+            };
+            let mut command = Command::new(create.into(), WallMs(1));
+            command.level = danube_catalog::RESULTS_LEVEL;
+            let before = catalog.clone();
+            catalog.admit(&command.change).expect("admitted");
+            catalog.apply(&command).expect("created");
+            assert_eq!(catalog.affected_since(&before).len(), 2, "the queue and its dead letters");
+        }
+    };
+    let [few, many] = [500, 5_000].map(|count| allocated_by(|| create_topics(count)));
+    assert!(many <= 13 * few, "{few} bytes for 500 topics and {many} for 5,000");
 }
 
 #[test]
