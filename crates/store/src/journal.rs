@@ -23,6 +23,7 @@ mod active;
 mod background;
 mod direct;
 mod next;
+mod overlap;
 mod previous;
 mod rewrite;
 mod roll;
@@ -33,6 +34,7 @@ use active::ActiveFile;
 use background::BackgroundSync;
 use direct::DirectWriter;
 use next::NextFile;
+use overlap::SyncThread;
 use previous::PreviousFile;
 
 /// The writer thread's view of the journal files that it appends to.
@@ -47,6 +49,8 @@ pub(crate) struct Journal {
     background_sync: Option<BackgroundSync>,
     /// The next journal file, if it is being created in advance.
     next: Option<NextFile>,
+    /// The thread for overlapped syncs, while it is idle. It is started on first use.
+    sync_thread: Option<SyncThread>,
     direct: DirectWriter,
     next_sequence: u64,
     /// All frames below this log sequence number are durable.
@@ -67,6 +71,7 @@ impl Journal {
             previous: None,
             background_sync: None,
             next: None,
+            sync_thread: None,
             direct: DirectWriter::new(),
             next_sequence,
             durable_lsn: lsn,
@@ -190,20 +195,8 @@ impl Journal {
         synced: bool,
         lsn: u64,
     ) -> Result<(), AppendError> {
-        let active =
-            self.active.as_mut().expect("the writer prepared a journal file for this group");
-        let options = &self.shared.options;
-        let use_direct = self.direct.should_use(group, synced, options);
-        let direct = if use_direct { self.direct.write(active, group, options) } else { None };
-        let (uncached, written) = match direct {
-            Some(written) => (true, written),
-            None => (false, active.write(group, synced)),
-        };
-        let Err(error) = written else {
-            self.prepare_next_file(group.len());
-            return Ok(());
-        };
-        let failure = AppendError::io("write", &active.path, &error);
+        let (uncached, Err(error)) = self.write_frames(group, synced) else { return Ok(()) };
+        let active = self.active.as_mut().expect("the active file was just written");
         // Never overwrite the range of a failed write: a power loss could bring the failed data
         // back. The next file's header invalidates it.
         let _ = active.file.set_len(active.len);
@@ -225,7 +218,24 @@ impl Journal {
         } else if self.sync(0, lsn).is_ok() {
             self.active = None;
         }
-        Err(failure)
+        Err(error)
+    }
+
+    /// Writes `group` without cleaning up after a failure. Also returns whether it used direct I/O.
+    fn write_frames(
+        &mut self,
+        group: &FrameGroup,
+        synced: bool,
+    ) -> (bool, Result<(), AppendError>) {
+        let active =
+            self.active.as_mut().expect("the writer prepared a journal file for this group");
+        let options = &self.shared.options;
+        let use_direct = self.direct.should_use(group, synced, options);
+        let direct = if use_direct { self.direct.write(active, group, options) } else { None };
+        let uncached = direct.is_some();
+        let written = direct.unwrap_or_else(|| active.write(group, synced));
+        let written = written.map_err(|error| AppendError::io("write", &active.path, &error));
+        (uncached, written.map(|()| self.prepare_next_file(group.len())))
     }
 
     /// Fsyncs everything written to the journal so far; `next_lsn` is the next log sequence number.

@@ -74,6 +74,7 @@ pub use options::tuning::Tuning;
 pub use options::{RecoveryProgress, StoreOptions, StoreStats};
 pub use segment::SEGMENT_VERSION;
 pub use shared::Appended;
+pub use shared::completion::{Completion, CompletionSink};
 pub use shared::health::DiskFailure;
 pub use ship::rebuild::{LogRebuilder, RebuildError};
 pub use ship::tip::UploadedTip;

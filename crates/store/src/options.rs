@@ -28,6 +28,9 @@ pub struct StoreOptions {
     pub flush_interval_ms: u64,
     /// Maximum bytes in one group commit. A single larger frame is written on its own.
     pub flush_max_batch_bytes: usize,
+    /// Whether queued `fsync_batch` writes are written while the previous group's fsync runs. It
+    /// applies only with `background` and without a linger time.
+    pub overlap_syncs: bool,
     /// Maximum number of queued writes; further ones fail with
     /// [`AppendError::Full`](crate::AppendError::Full).
     pub queue_count_max: usize,
@@ -86,6 +89,7 @@ impl StoreOptions {
             file_bytes_max: 64 << 20,
             flush_interval_ms: 0,
             flush_max_batch_bytes: 1 << 20,
+            overlap_syncs: true,
             queue_count_max: 64 << 10,
             queue_bytes_max: 64 << 20,
             cache_bytes_max: 32 << 20,

@@ -11,6 +11,7 @@ use crate::format::header::{file_path, is_journal};
 use crate::options::StoreOptions;
 use crate::options::flush_times::FlushCounters;
 use crate::options::tuning::EffectiveTuning;
+use crate::shared::completion::{Completions, WriteCallback, call_guarded};
 use crate::shared::deferred::DeferredAcks;
 use crate::shared::health::DiskHealth;
 use crate::shared::queue::{Queue, Refused};
@@ -19,18 +20,16 @@ use crate::topic::Topic;
 use crate::topic::export::ExportedFrames;
 use crate::topic::read_batch::{ReadBatch, ReadLimit};
 use danube_core::delivery::progress::ProgressRecord;
-use danube_core::prefetch::Footprint;
 use danube_core::sequence::OpenedProducer;
 use danube_core::{Epoch, Offset, ProducerId, TopicId, WalSyncMode};
 use parking_lot::{Mutex, RwLock};
 use std::collections::{BTreeMap, HashMap};
-use std::convert::Infallible;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::Ordering::{Acquire, Release};
 use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::{Arc, OnceLock, Weak};
 
+pub(crate) mod completion;
 pub(crate) mod deferred;
 pub(crate) mod health;
 pub(crate) mod queue;
@@ -57,6 +56,12 @@ impl From<Refused> for AppendError {
 /// A completion callback, called once with the result.
 pub(crate) type LogCallback<T, E> = Box<dyn FnOnce(Result<T, E>) + Send>;
 
+/// The writer's work, which the thread that has taken commands from the queue carries out.
+pub(crate) trait WriterRole: Send + Sync {
+    /// Processes `commands` as one group. A panic is caught, and closes the queue.
+    fn process(&self, commands: Vec<WriterCommand>);
+}
+
 /// A request to the writer thread.
 pub(crate) enum WriterCommand {
     /// Writes one frame: messages, subscription progress or topic metadata.
@@ -72,14 +77,14 @@ pub(crate) enum WriterCommand {
     /// Starts a background sync of everything written so far.
     SyncSoon,
     /// A barrier: runs the callback once all earlier group commits have been processed.
-    Barrier(LogCallback<(), Infallible>),
+    Barrier(WriteCallback<()>),
 }
 
 /// A request to start a new epoch for an idempotent producer.
 pub(crate) struct OpenProducerRequest {
     pub topic: Arc<Topic>,
     pub producer: ProducerId,
-    pub done: LogCallback<OpenedProducer, AppendError>,
+    pub done: WriteCallback<OpenedProducer>,
 }
 
 /// A queued write, which becomes one frame.
@@ -90,9 +95,6 @@ pub(crate) struct WriteRequest {
     /// The durability that the write must reach before it is acknowledged.
     pub sync: WalSyncMode,
     pub work: WritePayload,
-    /// The memory locations that the completion callback will access, so that the writer can
-    /// prefetch them into the CPU cache.
-    pub callback_footprint: Footprint,
 }
 
 /// Subscription progress to commit atomically with an append: the topic, its handle's epoch and the
@@ -106,29 +108,16 @@ pub(crate) enum WritePayload {
         batch: RecordBatch,
         imported: Option<ImportPosition>,
         attached: Vec<AttachedProgressWrite>,
-        done: Option<LogCallback<Appended, AppendError>>,
+        done: Option<WriteCallback<Appended>>,
     },
     /// Stores subscription progress records, such as acks and seeks; `payload` is the encoding of
     /// `records`.
-    Record {
-        records: Vec<ProgressRecord>,
-        payload: Vec<u8>,
-        done: Option<LogCallback<(), AppendError>>,
-    },
+    Record { records: Vec<ProgressRecord>, payload: Vec<u8>, done: Option<WriteCallback<()>> },
     /// Starts an empty topic as a branch that shares the messages of `source` below offset `end`.
     /// Completes with the frame's log sequence number.
-    Branch {
-        source: Arc<Topic>,
-        end: u64,
-        payload: Vec<u8>,
-        done: Option<LogCallback<u64, AppendError>>,
-    },
+    Branch { source: Arc<Topic>, end: u64, payload: Vec<u8>, done: Option<WriteCallback<u64>> },
     /// Imports a topic's metadata from another broker's log.
-    State {
-        point: Box<TopicSnapshot>,
-        payload: Vec<u8>,
-        done: Option<LogCallback<(), AppendError>>,
-    },
+    State { point: Box<TopicSnapshot>, payload: Vec<u8>, done: Option<WriteCallback<()>> },
 }
 
 /// The original offset and time of messages that are imported from another log.
@@ -141,13 +130,22 @@ pub(crate) struct ImportPosition {
 }
 
 impl WritePayload {
-    /// Fails the write with `error`, unless it has already been acknowledged.
-    pub(crate) fn fail(self, error: AppendError) {
+    /// Fails a write that never reached the writer, on this thread.
+    pub(crate) fn reject(self, error: AppendError) {
         match self {
-            WritePayload::Append { done, .. } => complete(done, Err(error)),
-            WritePayload::Record { done, .. } => complete(done, Err(error)),
-            WritePayload::Branch { done, .. } => complete(done, Err(error)),
-            WritePayload::State { done, .. } => complete(done, Err(error)),
+            WritePayload::Append { done: Some(done), .. } => done.complete_now(Err(error)),
+            WritePayload::Record { done: Some(done), .. } => done.complete_now(Err(error)),
+            other => other.fail(error, &mut Completions::default()),
+        }
+    }
+
+    /// Fails the write with `error`, unless it has already been acknowledged.
+    pub(crate) fn fail(self, error: AppendError, completions: &mut Completions) {
+        match self {
+            WritePayload::Append { done, .. } => completions.add(done, Err(error)),
+            WritePayload::Record { done, .. } => completions.add(done, Err(error)),
+            WritePayload::Branch { done, .. } => completions.add(done, Err(error)),
+            WritePayload::State { done, .. } => completions.add(done, Err(error)),
         }
     }
 }
@@ -155,12 +153,8 @@ impl WritePayload {
 /// Calls `done` if it is set. Catches a panic in the callback, so that it cannot kill the calling
 /// thread.
 pub(crate) fn complete<T, E>(done: Option<LogCallback<T, E>>, outcome: Result<T, E>) {
-    if let Some(done) = done
-        && catch_unwind(AssertUnwindSafe(|| done(outcome))).is_err()
-    {
-        tracing::error!(
-            "a completion callback of the log panicked; its request may never complete"
-        );
+    if let Some(done) = done {
+        call_guarded(|| done(outcome));
     }
 }
 
@@ -247,6 +241,8 @@ pub(crate) struct SharedLog {
     pub has_deleted: AtomicBool,
 
     // Written by the writer thread.
+    /// Lets a caller write a lone append itself. Set before the writer first sleeps.
+    pub writer_role: OnceLock<Weak<dyn WriterRole>>,
     /// Maps the sequence number of each journal file to its first log sequence number. The
     /// maintenance thread removes a file once it is sealed and checkpointed.
     pub files: Mutex<BTreeMap<u64, u64>>,

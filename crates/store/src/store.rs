@@ -177,7 +177,7 @@ impl Store {
         let mut state = topic.state.lock();
         state.epoch = state.epoch.max(epoch.0);
         drop(state);
-        TopicLog { shared: Arc::clone(&self.shared), topic, epoch }
+        TopicLog { shared: Arc::clone(&self.shared), topic, epoch, sink: None }
     }
 
     /// Returns whether the log has data of topic `id` and the topic has not been deleted.
@@ -234,7 +234,7 @@ impl Store {
     /// Calls `done` once everything written so far can be restored from the object store.
     pub fn when_uploaded(&self, done: impl FnOnce(Result<(), AppendError>) + Send + 'static) {
         match self.shared.written_lsn.load(Acquire).checked_sub(1) {
-            Some(last) => self.shared.deferred_acks.object_store.push(last, Box::new(done)),
+            Some(last) => self.shared.deferred_acks.object_store.push(last, done),
             None => done(Ok(())),
         }
     }

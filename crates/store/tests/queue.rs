@@ -196,3 +196,107 @@ fn quietly_pushed_items_are_consumed_after_the_requested_wake() {
         callers.into_iter().for_each(|caller| caller.join().expect("joins"));
     });
 }
+
+/// Callers process their own lone items, while another thread closes the queue if `closes` is set.
+fn lend_the_workers_role(closes: bool) {
+    let queue = Arc::new(Queue::new(9, 9));
+    let done = Arc::new(shuttle::sync::Mutex::new(Vec::new()));
+    let process = {
+        let done = done.clone();
+        move |item: (usize, usize)| {
+            let mut done = done.try_lock().expect("only one thread has the worker's role");
+            thread::yield_now();
+            done.push(item);
+        }
+    };
+    let worker = {
+        let (queue, done, process) = (queue.clone(), done.clone(), process.clone());
+        thread::spawn(move || {
+            while let Some(items) = queue.drain(1) {
+                items.into_iter().for_each(&process);
+            }
+            done.try_lock().expect("no loan outlasts the worker").clone()
+        })
+    };
+    queue.wait_idle();
+    let spawn_caller = |caller| {
+        let (queue, process) = (queue.clone(), process.clone());
+        thread::spawn(move || {
+            let mut accepted = Vec::new();
+            for item in [(caller, 0), (caller, 1)] {
+                let Ok(ticket) = queue.push_lone(item, 1) else { break };
+                accepted.push(item);
+                let Some(ticket) = ticket else { continue };
+                match queue.take_lone(ticket) {
+                    Some((taken, _loan)) => {
+                        assert_eq!(taken, item);
+                        process(taken);
+                    }
+                    None => queue.wake(),
+                }
+                assert!(!queue.is_lone(ticket));
+            }
+            accepted
+        })
+    };
+    let callers: Vec<_> = (0..CALLERS).map(spawn_caller).collect();
+    if closes {
+        queue.close();
+        queue.wait_idle();
+    }
+    let accepted: Vec<_> =
+        callers.into_iter().flat_map(|caller| caller.join().expect("joins")).collect();
+    queue.wait_idle();
+    queue.close();
+    let mut done = worker.join().expect("joins");
+    done.sort_by_key(|(caller, _)| *caller);
+    assert_eq!((done, queue.load()), (accepted, (0, 0)));
+}
+
+#[test]
+fn lone_items_are_processed_once_in_order_and_by_one_thread_at_a_time() {
+    check_interleavings(|| lend_the_workers_role(false));
+}
+
+#[test]
+fn the_worker_of_a_closed_queue_exits_only_after_a_loan() {
+    check_interleavings(|| lend_the_workers_role(true));
+}
+
+#[test]
+fn wait_idle_waits_for_a_loan() {
+    check_interleavings(|| {
+        let queue = Arc::new(Queue::new(9, 9));
+        let (drained, watched) = (queue.clone(), queue.clone());
+        let worker = thread::spawn(move || drained.drain(1));
+        queue.wait_idle();
+        let ticket = queue.push_lone(1, 1).expect("has capacity").expect("the worker sleeps");
+        let closer = thread::spawn(move || {
+            watched.wait_idle();
+            watched.close();
+        });
+        let loan = queue.take_lone(ticket).expect("is lone");
+        assert!(!queue.is_closed());
+        drop(loan);
+        closer.join().expect("joins");
+        assert_eq!(worker.join().expect("joins"), None);
+    });
+}
+
+#[test]
+fn items_that_are_put_back_keep_their_order() {
+    check_interleavings(|| {
+        let queue = Arc::new(Queue::new(9, 9));
+        let pushed = queue.clone();
+        let caller = thread::spawn(move || (0..5).all(|item| pushed.push(item, 1).is_ok()));
+        let mut done = Vec::new();
+        while done.len() < 5 {
+            done.extend(queue.drain(1).expect("the queue is open"));
+            let more = queue.take_if_all(2, |item| *item != 4);
+            assert!(more.len() <= 2 && !more.contains(&4));
+            queue.put_back(more, |_| 1);
+        }
+        assert!(caller.join().expect("joins"));
+        assert_eq!((done, queue.load()), (vec![0, 1, 2, 3, 4], (0, 0)));
+    });
+}

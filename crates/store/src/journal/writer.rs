@@ -17,8 +17,9 @@ use crate::journal::Journal;
 use crate::journal::group::FrameGroup;
 use crate::journal::space::WritePriority;
 use crate::journal::{FramePayload, UnsyncedFrame};
+use crate::shared::completion::{Completions, WriteCallback};
 use crate::shared::deferred::DeferredAckQueue;
-use crate::shared::{LogCallback, SharedLog, WritePayload, WriterCommand, complete};
+use crate::shared::{SharedLog, WritePayload, WriterCommand, complete};
 use crate::topic::cache::TailCache;
 use crate::topic::unreplicated::PendingBatch;
 use crate::topic::{CachedBatch, Topic, UNSYNCED_MESSAGES_MAX};
@@ -27,16 +28,18 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::{Relaxed, Release};
 use std::time::Duration;
 
+mod commit;
 mod framed;
 mod idempotence;
 mod run;
 mod sorted;
 
+use commit::PendingCommit;
 use framed::{FramedWrite, appended, apply_attached_progress, roll_back};
-use idempotence::{check_sequence, open_producer};
-use sorted::{CommitPlan, plan_commit, records};
+use idempotence::open_producer;
+use sorted::{CommitPlan, plan_commit};
 
-pub(crate) use sorted::frame_len;
+pub(crate) use sorted::{frame_len, records};
 
 /// State of the writer thread.
 pub(crate) struct Writer {
@@ -44,6 +47,8 @@ pub(crate) struct Writer {
     journal: Journal,
     cache: TailCache,
     group: FrameGroup,
+    /// Results for sinks. They are delivered before each step that may block on the disk.
+    completions: Completions,
     tip: JournalTip,
     /// Number of messages acknowledged without an fsync since the writer last waited for one.
     unsynced_messages: u64,
@@ -56,20 +61,27 @@ impl Writer {
     pub(crate) fn new(shared: Arc<SharedLog>, next_sequence: u64, tip: JournalTip) -> Writer {
         let cache = TailCache::new(shared.options.cache_bytes_max);
         let journal = Journal::new(Arc::clone(&shared), next_sequence, tip.lsn);
-        let group = FrameGroup::default();
-        Writer { shared, journal, cache, group, tip, unsynced_messages: 0, now: 0 }
+        let (group, completions) = Default::default();
+        Writer { shared, journal, cache, group, completions, tip, unsynced_messages: 0, now: 0 }
     }
 
     fn process_commands(&mut self, commands: Vec<WriterCommand>) {
-        let mut plan = plan_commit(commands);
-        self.now = self.shared.options.clock.wall().0;
+        let mut plan = plan_commit(commands, &mut self.completions);
+        self.completions.deliver();
+        let options = &self.shared.options;
+        let overlap = options.overlap_syncs
+            && options.background
+            && options.flush_interval_ms == 0
+            && plan.can_overlap();
+        self.now = options.clock.wall().0;
         let syncs = std::mem::take(&mut plan.syncs);
         let CommitPlan { roll, sync_soon, .. } = plan;
         let opens = std::mem::take(&mut plan.opens);
         if !(plan.before_sync.is_empty() && plan.after_sync.is_empty() && plan.deleted.is_empty()) {
-            self.write_group(plan);
+            self.write_group(plan, overlap);
         }
-        opens.into_iter().for_each(open_producer);
+        opens.into_iter().for_each(|open| open_producer(open, &mut self.completions));
+        self.completions.deliver();
         if sync_soon {
             self.journal.sync_soon(self.tip.lsn);
         }
@@ -105,7 +117,7 @@ impl Writer {
     /// Syncs early if necessary, so that at most `UNSYNCED_MESSAGES_MAX` messages are acknowledged
     /// but not durable.
     fn limit_unsynced_messages(&mut self, plan: &mut CommitPlan) -> Result<(), AppendError> {
-        let new_messages: u64 = plan.before_sync.iter().map(|write| records(&write.work)).sum();
+        let new_messages = plan.early_messages;
         if new_messages > UNSYNCED_MESSAGES_MAX {
             // This group alone exceeds the limit, so acknowledge all of it after the sync.
             let after_sync = std::mem::take(&mut plan.after_sync);
@@ -125,7 +137,7 @@ impl Writer {
     /// appends first, acks last.
     fn reserve_space(&mut self, plan: &mut CommitPlan) {
         for priority in WritePriority::ALL {
-            if !plan.writes().any(|write| WritePriority::of(&write.work) == priority) {
+            if plan.bytes_of(priority) == 0 {
                 continue;
             }
             let reserved = self.journal.reserve(plan.bytes(), priority, self.tip);
@@ -136,7 +148,7 @@ impl Writer {
             }
             let others: u64 = plan.bytes() - plan.bytes_of(priority);
             let mut available = self.journal.available_bytes(priority).saturating_sub(others);
-            plan.reject_if(&error, |write| {
+            plan.reject_if(&error, &mut self.completions, |write| {
                 let bytes = frame_len(&write.work) as u64;
                 let fits = WritePriority::of(&write.work) != priority || bytes <= available;
                 if fits && WritePriority::of(&write.work) == priority {
@@ -144,48 +156,42 @@ impl Writer {
                 }
                 !fits
             });
+            self.completions.deliver();
         }
     }
 
-    fn write_group(&mut self, mut plan: CommitPlan) {
+    fn write_group(&mut self, mut plan: CommitPlan, overlap: bool) {
         let limited = self.limit_unsynced_messages(&mut plan);
         let ready = limited.and_then(|()| self.journal.ensure_active_file(plan.bytes(), self.tip));
         if let Err(error) = ready {
             self.record_failure(&error);
-            return plan.reject_if(&error, |_| true);
+            return plan.reject_if(&error, &mut self.completions, |_| true);
         }
         self.reserve_space(&mut plan);
         let CommitPlan { deleted, before_sync, after_sync, .. } = plan;
         let Some((file, start)) = self.journal.write_position() else { return };
-        // Check sequence numbers after the space check, so that no batch overtakes a rejected one
-        // of the same producer.
-        let (shared, tip) = (Arc::clone(&self.shared), self.tip);
-        let in_sequence = |write| check_sequence(write, &shared.deferred_acks, tip);
-        let before_sync: Vec<_> = before_sync.into_iter().filter_map(in_sequence).collect();
-        let after_sync: Vec<_> = after_sync.into_iter().filter_map(in_sequence).collect();
-        if before_sync.is_empty() && after_sync.is_empty() && deleted.is_empty() {
-            return;
-        }
         let start_tip = self.tip;
         let tombstones: Vec<_> =
             deleted.iter().map(|topic| self.frame_tombstone(topic, file)).collect();
-        let before_sync: Vec<_> =
-            before_sync.into_iter().map(|w| self.frame(w, file, start)).collect();
+        // Sequence numbers are checked after the space, so that no batch overtakes a rejected one of
+        // the same producer.
+        let before_sync = self.frame_all(before_sync, start_tip, file, start);
         let early_tip = self.tip;
         let early_len = self.group.len();
-        let after_sync: Vec<_> =
-            after_sync.into_iter().map(|w| self.frame(w, file, start)).collect();
+        let after_sync = self.frame_all(after_sync, start_tip, file, start);
+        self.completions.deliver();
+        if self.group.frames() == 0 {
+            return;
+        }
 
         let started = self.shared.options.clock.elapsed();
         if let Err(error) = self.journal.write(&self.group, !after_sync.is_empty(), start_tip.lsn) {
             self.tip = start_tip;
             self.record_failure(&error);
-            return roll_back(before_sync.into_iter().chain(after_sync).collect(), &error);
+            let framed = before_sync.into_iter().chain(after_sync).collect();
+            return roll_back(framed, &error, &mut self.completions);
         }
-        let counters = &self.shared.counters;
-        counters.groups.fetch_add(1, Relaxed);
-        counters.bytes.fetch_add(self.group.len(), Relaxed);
-        counters.frames.fetch_add(self.tip.lsn - start_tip.lsn, Relaxed);
+        self.count_group();
         self.shared.written_lsn.store(early_tip.lsn, Release);
         tombstones.into_iter().for_each(|frame| self.journal.track_unsynced(frame));
         self.publish_all(before_sync, false);
@@ -193,19 +199,17 @@ impl Writer {
             self.journal.sync_if_over_limit(self.tip.lsn);
             return self.record_flush_time(started);
         }
-        if let Err(error) = self.sync(self.group.len() - early_len) {
-            self.tip = early_tip;
-            self.record_failure(&error);
-            return roll_back(after_sync, &error);
-        }
-        self.shared.counters.syncs.fetch_add(1, Relaxed);
-        if !self.shared.waits_for_syncs.swap(true, Relaxed) {
-            self.shared.wake.notify();
-        }
-        self.record_flush_time(started);
-        self.shared.durable_lsn.store(self.journal.durable_lsn(), Release);
-        self.shared.written_lsn.store(self.tip.lsn, Release);
-        self.publish_all(after_sync, true);
+        let (position, bytes) = (start + early_len, self.group.len() - early_len);
+        let pending =
+            PendingCommit { writes: after_sync, tip: early_tip, file, position, bytes, started };
+        self.commit(pending, overlap);
+    }
+
+    fn count_group(&self) {
+        let counters = &self.shared.counters;
+        counters.groups.fetch_add(1, Relaxed);
+        counters.bytes.fetch_add(self.group.len(), Relaxed);
+        counters.frames.fetch_add(self.group.frames(), Relaxed);
     }
 
     fn record_flush_time(&self, started: Duration) {
@@ -225,6 +229,7 @@ impl Writer {
             framed.as_slice().get(1).inspect(|later| later.prefetch());
             self.publish(next, durable);
         }
+        self.completions.deliver();
     }
 
     /// Makes a written frame visible to readers and acknowledges it to the caller. If it is not
@@ -237,7 +242,7 @@ impl Writer {
         let mut state = topic.state.lock();
         if state.deleted {
             drop(state);
-            return work.fail(AppendError::TopicDeleted(topic.id));
+            return work.fail(AppendError::TopicDeleted(topic.id), &mut self.completions);
         }
         state.recorded = true;
         let (lsn, epoch) = (header.lsn, Epoch(header.epoch));
@@ -252,7 +257,7 @@ impl Writer {
                 state.committed_end = batch.end();
                 (state.time, state.synced_mode) = (batch.time, header.synced_mode);
                 state.tail_lost = false;
-                state.index.push_back(batch);
+                state.push_location(batch);
                 if let Some(unreplicated) = &mut state.unreplicated {
                     let stored_below = self.shared.deferred_acks.object_store.stored_below();
                     unreplicated.push(PendingBatch { lsn, first: batch.first }, stored_below);
@@ -264,30 +269,30 @@ impl Writer {
                 // need.
                 let cost = imported.is_none().then(|| TailCache::cost(&encoded));
                 if cost.is_some() {
-                    state.cached.push_back(CachedBatch { first: batch.first, batch: encoded });
+                    state.push_cached(CachedBatch { first: batch.first, batch: encoded });
                 }
                 drop(state);
                 apply_attached_progress(attached);
                 cost.into_iter().for_each(|cost| self.cache.record_insert(&topic, cost));
                 let bytes = self.cache.bytes() as u64;
                 self.shared.counters.cache_bytes.store(bytes, Relaxed);
-                acknowledge(done, remote_wait, appended(&batch));
+                acknowledge(done, remote_wait, appended(&batch), &mut self.completions);
             }
             WritePayload::Record { records, done, .. } => {
                 records.iter().for_each(|record| state.apply(record));
                 drop(state);
-                acknowledge(done, remote_wait, ());
+                acknowledge(done, remote_wait, (), &mut self.completions);
             }
             WritePayload::Branch { source, end, done, .. } => {
                 let shared = source.state.lock().branch(source.id, end);
                 state.init_branch(shared);
                 drop(state);
-                complete(done, Ok(header.lsn));
+                self.completions.add(done, Ok(header.lsn));
             }
             WritePayload::State { point, done, .. } => {
                 state.import_snapshot(*point);
                 drop(state);
-                acknowledge(done, remote_wait, ());
+                acknowledge(done, remote_wait, (), &mut self.completions);
             }
         }
     }
@@ -324,18 +329,23 @@ struct RemoteWait<'a> {
 /// storage if `remote_wait` is set. A deferred write fails as fenced if the topic has failed over
 /// meanwhile, because the new owner does not have it.
 fn acknowledge<T: Send + 'static>(
-    done: Option<LogCallback<T, AppendError>>,
+    done: Option<WriteCallback<T>>,
     remote_wait: Option<RemoteWait<'_>>,
     outcome: T,
+    completions: &mut Completions,
 ) {
     let Some(RemoteWait { queue, lsn, topic, epoch }) = remote_wait.filter(|_| done.is_some())
     else {
-        return complete(done, Ok(outcome));
+        return completions.add(done, Ok(outcome));
     };
     let topic = Arc::clone(topic);
     let unless_fenced = move |()| match Epoch(topic.state.lock().epoch) {
         current if current > epoch => Err(AppendError::Fenced { topic: topic.id, epoch, current }),
         _ => Ok(outcome),
     };
-    queue.push(lsn, Box::new(|stored| complete(done, stored.and_then(unless_fenced))));
+    queue.push_after(
+        completions,
+        lsn,
+        Box::new(|stored, due| due.add(done, stored.and_then(unless_fenced))),
+    );
 }

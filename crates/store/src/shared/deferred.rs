@@ -3,8 +3,9 @@
 //! in journal order.
 
 use crate::error::AppendError;
+use crate::shared::completion::{Completions, call_guarded};
 use danube_core::intent::Persistence;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::VecDeque;
 use std::fmt;
 
@@ -13,7 +14,7 @@ use std::fmt;
 const DEFERRED_ACKS_MAX: usize = 256 << 10;
 
 /// The callback that completes one deferred acknowledgement.
-pub(crate) type AckCallback = Box<dyn FnOnce(Result<(), AppendError>) + Send>;
+pub(crate) type AckCallback = Box<dyn FnOnce(Result<(), AppendError>, &mut Completions) + Send>;
 /// A callback that tells the uploader that an acknowledgement is waiting.
 pub(crate) type WaiterNotifier = Box<dyn Fn() + Send + Sync>;
 
@@ -55,6 +56,10 @@ struct State {
     pending: VecDeque<(u64, AckCallback)>,
     /// All frames below this log sequence number are stored remotely.
     stored_below: u64,
+    /// Whether a thread is completing acknowledgements. Others leave theirs in `due` for it, so that
+    /// none overtakes an earlier one.
+    completing: bool,
+    due: Vec<(AckCallback, Result<(), AppendError>)>,
     notifier: Option<WaiterNotifier>,
     /// If set, new writes are acknowledged at once with this result instead of waiting for remote
     /// storage.
@@ -69,27 +74,46 @@ impl State {
 
 impl DeferredAckQueue {
     /// Calls `callback` once frame `lsn` and all earlier frames are stored remotely.
-    pub(crate) fn push(&self, lsn: u64, callback: AckCallback) {
+    pub(crate) fn push(
+        &self,
+        lsn: u64,
+        callback: impl FnOnce(Result<(), AppendError>) + Send + 'static,
+    ) {
+        self.push_after(&mut Completions::default(), lsn, Box::new(|stored, _| callback(stored)));
+    }
+
+    /// Works like [`push`](Self::push), for an acknowledgement that must not overtake `earlier`.
+    pub(crate) fn push_after(&self, earlier: &mut Completions, lsn: u64, callback: AckCallback) {
         let mut state = self.0.lock();
         let outcome = match &state.outcome {
-            _ if lsn < state.stored_below => Ok(()),
-            Some(outcome) => outcome.clone(),
-            None if state.pending.len() >= DEFERRED_ACKS_MAX => Err(AppendError::Full),
+            _ if lsn < state.stored_below => Some(Ok(())),
+            None if state.pending.len() >= DEFERRED_ACKS_MAX => Some(Err(AppendError::Full)),
+            outcome => outcome.clone(),
+        };
+        match outcome {
+            Some(outcome) if !state.completing => {
+                drop(state);
+                callback(outcome, earlier);
+            }
+            // From here on, another thread may complete it at any time.
+            _ if !earlier.is_empty() => {
+                drop(state);
+                earlier.deliver();
+                self.push_after(earlier, lsn, callback);
+            }
+            Some(outcome) => state.due.push((callback, outcome)),
             // The uploader already knows that it must store this frame.
             None if state.pending.back().is_some_and(|(last, _)| *last >= lsn) => {
                 let at = state.pending.partition_point(|(earlier, _)| *earlier <= lsn);
-                return state.pending.insert(at, (lsn, callback));
+                state.pending.insert(at, (lsn, callback));
             }
             None => {
                 state.pending.push_back((lsn, callback));
                 if let Some(notifier) = &state.notifier {
                     notifier();
                 }
-                return;
             }
-        };
-        drop(state);
-        callback(outcome);
+        }
     }
 
     /// Returns the log sequence number below which all frames are stored remotely.
@@ -112,15 +136,12 @@ impl DeferredAckQueue {
     pub(crate) fn mark_stored(&self, end: u64) {
         let mut state = self.0.lock();
         state.stored_below = state.stored_below.max(end);
-        let due = state.pending.partition_point(|(lsn, _)| *lsn < end);
-        let due: Vec<_> = state.pending.drain(..due).collect();
-        drop(state);
-        due.into_iter().for_each(|(_, callback)| callback(Ok(())));
+        complete_below(state, end, &Ok(()));
     }
 
     /// Fails all pending acknowledgements, because uploads have stopped.
     pub(crate) fn fail_pending(&self) {
-        self.complete_all(&Err(AppendError::NotUploaded));
+        complete_below(self.0.lock(), u64::MAX, &Err(AppendError::NotUploaded));
     }
 
     /// Completes all pending acknowledgements with `outcome`, and future ones too until
@@ -130,8 +151,7 @@ impl DeferredAckQueue {
         if !state.is_closed() {
             state.outcome = Some(outcome.clone());
         }
-        drop(state);
-        self.complete_all(outcome);
+        complete_below(state, u64::MAX, outcome);
     }
 
     /// Makes new acknowledgements wait for the remote destination again.
@@ -144,14 +164,30 @@ impl DeferredAckQueue {
 
     /// Fails all pending and future acknowledgements, permanently.
     pub(crate) fn close(&self) {
-        self.0.lock().outcome = Some(Err(AppendError::Closed));
-        self.fail_pending();
+        let mut state = self.0.lock();
+        state.outcome = Some(Err(AppendError::Closed));
+        complete_below(state, u64::MAX, &Err(AppendError::NotUploaded));
     }
+}
 
-    fn complete_all(&self, outcome: &Result<(), AppendError>) {
-        let pending = std::mem::take(&mut self.0.lock().pending);
-        pending.into_iter().for_each(|(_, callback)| callback(outcome.clone()));
+/// Completes the pending acknowledgements of the frames below `end` with `outcome`.
+fn complete_below(mut state: MutexGuard<'_, State>, end: u64, outcome: &Result<(), AppendError>) {
+    let State { pending, due, completing, .. } = &mut *state;
+    let count = pending.partition_point(|(lsn, _)| *lsn < end);
+    due.extend(pending.drain(..count).map(|(_, callback)| (callback, outcome.clone())));
+    if std::mem::replace(completing, true) {
+        return;
     }
+    while !state.due.is_empty() {
+        let due = std::mem::take(&mut state.due);
+        MutexGuard::unlocked(&mut state, || {
+            let mut completions = Completions::default();
+            for (callback, outcome) in due {
+                call_guarded(|| callback(outcome, &mut completions));
+            }
+        });
+    }
+    state.completing = false;
 }
 
 impl fmt::Debug for DeferredAckQueue {

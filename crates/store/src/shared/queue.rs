@@ -17,6 +17,24 @@ pub(crate) enum Refused {
     Closed,
 }
 
+/// Identifies an item that was pushed while the queue was empty and its worker asleep.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct LoneTicket(u64);
+
+/// Keeps the worker thread from taking items or exiting while another thread does its work.
+pub(crate) struct Loan<'a, T>(&'a Queue<T>);
+
+impl<T> Drop for Loan<'_, T> {
+    fn drop(&mut self) {
+        let mut state = self.0.state.lock();
+        state.lent = false;
+        if state.closed || !state.items.is_empty() {
+            self.0.ready.notify_one();
+        }
+        self.0.idled.notify_all();
+    }
+}
+
 /// A FIFO queue that is bounded by both item count and total bytes.
 #[derive(Debug)]
 pub(crate) struct Queue<T> {
@@ -37,13 +55,24 @@ struct State<T> {
     /// Whether the worker thread has found the queue closed and empty, and so will take no more
     /// items.
     ended: bool,
+    /// Whether a [`Loan`] exists.
+    lent: bool,
+    /// Number of items pushed so far.
+    pushed: u64,
 }
 
 impl<T> Queue<T> {
     /// Creates a queue limited to `count_max` items and `bytes_max` bytes.
     pub(crate) fn new(count_max: usize, bytes_max: usize) -> Queue<T> {
-        let state =
-            State { items: VecDeque::new(), bytes: 0, closed: false, idle: false, ended: false };
+        let state = State {
+            items: VecDeque::new(),
+            bytes: 0,
+            closed: false,
+            idle: false,
+            ended: false,
+            lent: false,
+            pushed: 0,
+        };
         let (ready, idled) = (Condvar::new(), Condvar::new());
         Queue { state: Mutex::new(state), ready, idled, count_max, bytes_max }
     }
@@ -64,6 +93,40 @@ impl<T> Queue<T> {
         let mut state = self.state.lock();
         self.add_within_bounds(&mut state, item, bytes)?;
         Ok(state.idle && state.items.len() == 1)
+    }
+
+    /// Works like [`push`](Self::push), but lets the worker sleep if it has nothing else to do. The
+    /// caller then gets a ticket, and must [take the item](Self::take_lone) or call
+    /// [`wake`](Self::wake). For queues with one worker only.
+    pub(crate) fn push_lone(
+        &self,
+        item: T,
+        bytes: usize,
+    ) -> Result<Option<LoneTicket>, (Refused, T)> {
+        let mut state = self.state.lock();
+        self.add_within_bounds(&mut state, item, bytes)?;
+        let ticket = state.lone();
+        if ticket.is_none() {
+            self.ready.notify_one();
+        }
+        Ok(ticket)
+    }
+
+    /// Returns whether the item of `ticket` is still the only one, and the worker still sleeps.
+    pub(crate) fn is_lone(&self, ticket: LoneTicket) -> bool {
+        self.state.lock().lone() == Some(ticket)
+    }
+
+    /// Takes the item of `ticket` if it [is lone](Self::is_lone). The caller must process it before
+    /// it drops the loan.
+    pub(crate) fn take_lone(&self, ticket: LoneTicket) -> Option<(T, Loan<'_, T>)> {
+        let mut state = self.state.lock();
+        if state.lone() != Some(ticket) {
+            return None;
+        }
+        let (item, _) = state.items.pop_front()?;
+        (state.bytes, state.lent) = (0, true);
+        Some((item, Loan(self)))
     }
 
     /// Wakes the worker thread after [`push_quietly`](Self::push_quietly).
@@ -123,10 +186,10 @@ impl<T> Queue<T> {
     /// `bytes_max` to accumulate. A single item is returned at once.
     pub(crate) fn drain_with(&self, bytes_max: usize, linger: Duration) -> Option<Vec<T>> {
         let mut state = self.state.lock();
-        while state.items.is_empty() {
+        while state.items.is_empty() || state.lent {
             state.idle = true;
             self.idled.notify_all();
-            if state.closed {
+            if state.closed && !state.lent {
                 state.ended = true;
                 return None;
             }
@@ -158,6 +221,37 @@ impl<T> Queue<T> {
         Some(taken)
     }
 
+    /// Lets a busy worker take more items without blocking: the first ones that fit in `bytes_max` if
+    /// `accepts` holds for all of them, and otherwise none.
+    pub(crate) fn take_if_all(&self, bytes_max: usize, accepts: impl Fn(&T) -> bool) -> Vec<T> {
+        let mut state = self.state.lock();
+        let (mut count, mut bytes) = (0, 0);
+        for (item, size) in &state.items {
+            if bytes + size > bytes_max {
+                break;
+            }
+            if !accepts(item) {
+                return Vec::new();
+            }
+            (count, bytes) = (count + 1, bytes + size);
+        }
+        state.bytes -= bytes;
+        state.items.drain(..count).map(|(item, _)| item).collect()
+    }
+
+    /// Returns the last items that the worker took to the front of the queue, regardless of the limits.
+    pub(crate) fn put_back(&self, items: Vec<T>, size_of: impl Fn(&T) -> usize) {
+        if items.is_empty() {
+            return;
+        }
+        let mut state = self.state.lock();
+        for item in items.into_iter().rev() {
+            let bytes = size_of(&item);
+            state.items.push_front((item, bytes));
+            state.bytes += bytes;
+        }
+    }
+
     /// Rejects further pushes. Queued items are still delivered.
     pub(crate) fn close(&self) {
         self.state.lock().closed = true;
@@ -171,7 +265,7 @@ impl<T> Queue<T> {
     /// Blocks until the queue is empty and the worker thread has finished processing the last item.
     pub(crate) fn wait_idle(&self) {
         let mut state = self.state.lock();
-        while !(state.idle && state.items.is_empty()) {
+        while !state.idle || state.lent || !state.items.is_empty() {
             self.idled.wait(&mut state);
         }
     }
@@ -187,5 +281,11 @@ impl<T> State<T> {
     fn add(&mut self, item: T, bytes: usize) {
         self.items.push_back((item, bytes));
         self.bytes += bytes;
+        self.pushed += 1;
+    }
+
+    fn lone(&self) -> Option<LoneTicket> {
+        let is_lone = self.idle && !self.lent && !self.closed && self.items.len() == 1;
+        is_lone.then_some(LoneTicket(self.pushed))
     }
 }

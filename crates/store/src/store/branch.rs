@@ -4,6 +4,7 @@ use super::Store;
 use super::topic_log::TopicLog;
 use crate::error::AppendError;
 use crate::format::lineage::BranchRecord;
+use crate::shared::completion::WriteCallback;
 use crate::shared::{WritePayload, WriteRequest, WriterCommand};
 use danube_core::{Offset, WalSyncMode};
 use std::sync::Arc;
@@ -36,17 +37,11 @@ impl Store {
             source: Arc::clone(&source.topic),
             end: end.0,
             payload: BranchRecord { source: source.id(), end: end.0 }.encode(),
-            done: Some(Box::new(move |outcome| drop(tx.send(outcome)))),
+            done: Some(WriteCallback::new(None, move |outcome| drop(tx.send(outcome)))),
         };
         let (topic, epoch, sync) =
             (Arc::clone(&branch.topic), branch.epoch, WalSyncMode::FsyncBatch);
-        let write = WriterCommand::Write(WriteRequest {
-            topic,
-            epoch,
-            sync,
-            work,
-            callback_footprint: Default::default(),
-        });
+        let write = WriterCommand::Write(WriteRequest { topic, epoch, sync, work });
         // Block maintenance, so that no shared file is deleted before the branch references it.
         let compactor = self.compactor.lock();
         // If the writer has exited, the command is dropped and `recv` fails.
@@ -54,7 +49,7 @@ impl Store {
         let written = rx.recv().unwrap_or(Err(AppendError::Closed));
         drop(compactor);
         match (written, self.shared.deferred_acks.queue_for(level)) {
-            (Ok(lsn), Some(waiting)) => waiting.push(lsn, Box::new(done)),
+            (Ok(lsn), Some(waiting)) => waiting.push(lsn, done),
             (written, _) => done(written.map(drop)),
         }
     }

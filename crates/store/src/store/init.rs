@@ -29,6 +29,7 @@ pub(super) fn init_shared(
         topics: RwLock::new(topics),
         commands: Queue::new(options.queue_count_max, options.queue_bytes_max),
         reads: Queue::new(options.read_queue_max, usize::MAX),
+        writer_role: Default::default(),
         files: Mutex::new(recovered.files),
         full_below: AtomicU64::new(recovered.next_sequence),
         uploaded_below: AtomicU64::new(u64::MAX),

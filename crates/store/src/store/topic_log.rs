@@ -5,6 +5,7 @@
 
 use crate::error::{Damage, ReadError};
 use crate::read::READ_COST;
+use crate::shared::completion::CompletionSink;
 use crate::shared::queue::Refused;
 use crate::shared::{ReadKind, ReadRequest, SharedLog};
 use crate::topic::Topic;
@@ -42,6 +43,7 @@ pub struct TopicLog {
     pub(crate) shared: Arc<SharedLog>,
     pub(crate) topic: Arc<Topic>,
     pub(crate) epoch: Epoch,
+    pub(crate) sink: Option<Arc<dyn CompletionSink>>,
 }
 
 impl TopicLog {
@@ -53,12 +55,6 @@ impl TopicLog {
     /// that the caller can prefetch them.
     pub fn lines_of_write(&self) -> CacheLines {
         CacheLines::counts(&self.topic)
-    }
-
-    /// Returns the CPU cache lines that a read of this topic accesses first, so that the caller can
-    /// prefetch them.
-    pub fn lines_of_read(&self) -> CacheLines {
-        CacheLines::of(&*self.topic)
     }
 
     /// Reads records in order, starting at `from` or at [`TopicBounds::start`] if that is higher.

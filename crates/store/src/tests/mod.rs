@@ -3,6 +3,7 @@
 
 mod atomic_frames;
 mod branch;
+mod completions;
 mod copy;
 mod crash;
 mod damage;
@@ -12,6 +13,7 @@ mod faults;
 mod format;
 mod health;
 mod history;
+mod lone;
 mod model;
 mod normal_operation;
 mod power;

@@ -5,5 +5,6 @@ mod failed_sync;
 mod full_disk;
 mod migration;
 mod modules;
+mod overlap;
 mod power_loss;
 mod sim;

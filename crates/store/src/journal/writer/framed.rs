@@ -2,7 +2,7 @@
 //!
 //! Invariant: an offset that was acknowledged to a client is never reused, even after a rollback.
 
-use super::idempotence::origin_of;
+use super::idempotence::{Skipped, check_sequence, complete_skipped, origin_of};
 use super::{Writer, frame_len};
 use crate::error::AppendError;
 use crate::format::extent::BatchLocation;
@@ -10,9 +10,10 @@ use crate::format::frame::JournalTip;
 use crate::format::frame::{FRAME_HEADER_LEN, FrameHeader, FrameKind};
 use crate::journal::{FramePayload, UnsyncedFrame};
 use crate::shared::Appended;
-use crate::shared::{AttachedProgressWrite, WritePayload, WriteRequest, complete};
+use crate::shared::completion::{Completions, WriteCallback};
+use crate::shared::{AttachedProgressWrite, WritePayload, WriteRequest};
 use crate::topic::Topic;
-use danube_core::prefetch::{CacheLines, Footprint};
+use danube_core::prefetch::CacheLines;
 use danube_core::{Epoch, Offset, TopicId, WalSyncMode};
 use std::sync::Arc;
 
@@ -22,22 +23,25 @@ pub(super) struct FramedWrite {
     pub work: WritePayload,
     pub batch: BatchLocation,
     pub header: FrameHeader,
-    /// The memory locations that the write's completion callback will access, so that the writer
-    /// can prefetch them into the CPU cache.
-    pub footprint: Footprint,
+}
+
+/// The place of an append in its topic.
+pub(super) struct Placement {
+    first: u64,
+    offset_gap: bool,
+    time: u64,
 }
 
 impl FramedWrite {
     /// Prefetches the memory needed to publish and acknowledge this write.
     pub(super) fn prefetch(&self) {
         CacheLines::shared(&self.topic).prefetch();
-        self.footprint.prefetch();
         let lines = match &self.work {
             WritePayload::Append { batch, done, .. } => {
-                [Some(batch.lines()), done.as_deref().map(CacheLines::of)]
+                [Some(batch.lines()), done.as_ref().map(WriteCallback::lines)]
             }
             WritePayload::Record { records, done, .. } => {
-                [Some(CacheLines::list(records)), done.as_deref().map(CacheLines::of)]
+                [Some(CacheLines::list(records)), done.as_ref().map(WriteCallback::lines)]
             }
             WritePayload::Branch { .. } | WritePayload::State { .. } => return,
         };
@@ -79,38 +83,73 @@ impl Writer {
         UnsyncedFrame { header, content: FramePayload::Payload(Vec::new()), batch: None }
     }
 
-    /// Assigns offsets and a file position to `write` and adds its frame to the current group
-    /// commit. Writes in `async` mode are acknowledged here, before they are written.
-    pub(super) fn frame(&mut self, write: WriteRequest, file: u64, start: u64) -> FramedWrite {
-        let WriteRequest { topic, epoch, sync, mut work, callback_footprint: footprint } = write;
+    /// Frames `writes`, except for duplicate and out-of-sequence batches, which it completes. The
+    /// group begins at `tip`, and at byte `start` of `file`.
+    pub(super) fn frame_all(
+        &mut self,
+        writes: Vec<WriteRequest>,
+        tip: JournalTip,
+        file: u64,
+        start: u64,
+    ) -> Vec<FramedWrite> {
+        let mut framed = Vec::with_capacity(writes.len());
+        for write in writes {
+            match self.place(&write) {
+                Ok(placement) => framed.push(self.frame(write, placement, file, start)),
+                Err(skipped) => {
+                    let waits = &self.shared.deferred_acks;
+                    complete_skipped(write, skipped, waits, tip, &mut self.completions);
+                }
+            }
+        }
+        framed
+    }
+
+    /// Checks the sequence number of an append and assigns its offsets. It must then be framed.
+    pub(super) fn place(&self, write: &WriteRequest) -> Result<Placement, Skipped> {
+        let WritePayload::Append { batch, imported, .. } = &write.work else {
+            return Ok(Placement { first: 0, offset_gap: false, time: self.now });
+        };
+        let mut state = write.topic.state.lock();
+        check_sequence(&mut state, batch)?;
+        let free = || state.next_free(write.sync == WalSyncMode::FsyncBatch);
+        let first = imported.map_or_else(free, |imported| imported.first.max(state.written_end));
+        let offset_gap = first > state.written_end;
+        if offset_gap {
+            (state.offset_min, state.tail_lost) = (first, false);
+        }
+        state.written_end = first.saturating_add(batch.len() as u64);
+        let time = imported.map_or(self.now, |imported| imported.time).max(state.time);
+        Ok(Placement { first, offset_gap, time })
+    }
+
+    /// Assigns a file position to `write` and adds its frame to the current group commit. Writes in
+    /// `async` mode are acknowledged here, before they are written.
+    pub(super) fn frame(
+        &mut self,
+        write: WriteRequest,
+        placement: Placement,
+        file: u64,
+        start: u64,
+    ) -> FramedWrite {
+        let Placement { first, offset_gap, time } = placement;
+        let WriteRequest { topic, epoch, sync, mut work } = write;
         let position = start + self.group.len();
         let payload_len = (frame_len(&work) - FRAME_HEADER_LEN) as u32;
         let synced_mode = sync == WalSyncMode::FsyncBatch;
-        let mut batch =
-            BatchLocation { first: 0, file, position, time: self.now, count: 0, payload_len };
+        let mut batch = BatchLocation { first, file, position, time, count: 0, payload_len };
         let header = match &mut work {
-            WritePayload::Append { batch: encoded, imported, done, .. } => {
+            WritePayload::Append { batch: encoded, done, .. } => {
                 let mut header = self.header(topic.id, epoch, FrameKind::Messages);
                 // The queue's limits keep the count far below 2^32.
                 header.count = encoded.len() as u32;
-                let mut state = topic.state.lock();
-                let free = || state.next_free(synced_mode);
-                header.first =
-                    imported.map_or_else(free, |imported| imported.first.max(state.written_end));
-                header.offset_gap = header.first > state.written_end;
-                if header.offset_gap {
-                    (state.offset_min, state.tail_lost) = (header.first, false);
-                }
+                (header.first, header.offset_gap, header.time) = (first, offset_gap, time);
                 header.synced_mode = synced_mode;
                 header.extras = encoded.has_extras();
                 self.tip.extras = header.extras;
-                header.time = imported.map_or(self.now, |imported| imported.time).max(state.time);
-                batch.time = header.time;
-                (batch.first, batch.count) = (header.first, header.count);
-                state.written_end = batch.end();
-                drop(state);
+                batch.count = header.count;
                 if sync == WalSyncMode::Async {
-                    complete(done.take(), Ok(appended(&batch)));
+                    self.completions.add(done.take(), Ok(appended(&batch)));
                 }
                 self.group.push_messages(header, encoded, file)
             }
@@ -118,7 +157,7 @@ impl Writer {
                 let mut header = self.header(topic.id, epoch, FrameKind::Progress);
                 header.count = records.len() as u32;
                 if sync == WalSyncMode::Async {
-                    complete(done.take(), Ok(()));
+                    self.completions.add(done.take(), Ok(()));
                 }
                 self.group.push_payload(header, payload, file)
             }
@@ -131,7 +170,7 @@ impl Writer {
                 self.group.push_payload(header, payload, file)
             }
         };
-        FramedWrite { topic, work, batch, header, footprint }
+        FramedWrite { topic, work, batch, header }
     }
 }
 
@@ -148,7 +187,11 @@ pub(super) fn apply_attached_progress(attached: Vec<AttachedProgressWrite>) {
 
 /// Rolls back the offsets and sequence numbers of failed writes, and reports `error` to their
 /// callers.
-pub(super) fn roll_back(framed: Vec<FramedWrite>, error: &AppendError) {
+pub(super) fn roll_back(
+    framed: Vec<FramedWrite>,
+    error: &AppendError,
+    completions: &mut Completions,
+) {
     for FramedWrite { topic, .. } in &framed {
         let mut state = topic.state.lock();
         state.written_end = state.committed_end;
@@ -164,7 +207,7 @@ pub(super) fn roll_back(framed: Vec<FramedWrite>, error: &AppendError) {
                 state.sequences.mark_stored(&origin, batch.count, Offset(batch.first));
             }
         }
-        work.fail(error.clone());
+        work.fail(error.clone(), completions);
     }
 }
 

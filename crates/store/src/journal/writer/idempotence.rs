@@ -6,14 +6,18 @@
 
 use super::{RemoteWait, acknowledge};
 use crate::error::AppendError;
+use crate::format::batch::RecordBatch;
 use crate::format::frame::JournalTip;
 use crate::shared::Appended;
+use crate::shared::completion::Completions;
 use crate::shared::deferred::DeferredAcks;
-use crate::shared::{OpenProducerRequest, WritePayload, WriteRequest, complete};
-use danube_core::sequence::{BatchOrigin, SequenceAdmission};
+use crate::shared::{OpenProducerRequest, WritePayload, WriteRequest};
+use crate::topic::TopicState;
+use danube_core::Offset;
+use danube_core::sequence::{BatchOrigin, SequenceAdmission, SequenceRefusal};
 
 /// Starts a new epoch for an idempotent producer and completes the request.
-pub(super) fn open_producer(open: OpenProducerRequest) {
+pub(super) fn open_producer(open: OpenProducerRequest, completions: &mut Completions) {
     let mut state = open.topic.state.lock();
     let opened = match &state.damage {
         _ if state.deleted => Err(AppendError::TopicDeleted(open.topic.id)),
@@ -21,37 +25,45 @@ pub(super) fn open_producer(open: OpenProducerRequest) {
         None => Ok(state.sequences.open(open.producer)),
     };
     drop(state);
-    complete(Some(open.done), opened);
+    completions.add(Some(open.done), opened);
 }
 
-/// Checks the sequence number of an append from an idempotent producer, and returns `write` if it
-/// should be stored. A duplicate batch is acknowledged with its original offsets, and an
-/// out-of-sequence batch is rejected; both return `None`.
-pub(super) fn check_sequence(
-    mut write: WriteRequest,
+/// The reason why a batch of an idempotent producer is not written.
+pub(super) enum Skipped {
+    Duplicate(Offset),
+    Refused(SequenceRefusal),
+}
+
+/// Admits `batch` if it is its producer's next one. Changes nothing otherwise.
+pub(super) fn check_sequence(state: &mut TopicState, batch: &RecordBatch) -> Result<(), Skipped> {
+    // The queue's limits keep the count far below 2^32.
+    match batch.origin().map(|origin| state.sequences.admit(origin, batch.len() as u32)) {
+        None | Some(SequenceAdmission::Append) => Ok(()),
+        Some(SequenceAdmission::Duplicate(first)) => Err(Skipped::Duplicate(first)),
+        Some(SequenceAdmission::Refused(why)) => Err(Skipped::Refused(why)),
+    }
+}
+
+/// Acknowledges a duplicate batch with its original offsets, or rejects one that is out of sequence.
+/// `tip` is the journal's tip before the current group.
+pub(super) fn complete_skipped(
+    write: WriteRequest,
+    skipped: Skipped,
     waits: &DeferredAcks,
     tip: JournalTip,
-) -> Option<WriteRequest> {
-    let Some(origin) = origin_of(&write.work) else { return Some(write) };
-    let WritePayload::Append { batch, done, .. } = &mut write.work else { return Some(write) };
-    // The queue's limits keep the count far below 2^32.
-    let count = batch.len() as u32;
-    let mut state = write.topic.state.lock();
-    let admission = state.sequences.admit(&origin, count);
-    // The original of a duplicate may not be stored remotely yet, so its ack must wait too.
-    let queue = waits.queue_for(state.persistence);
+    completions: &mut Completions,
+) {
+    let WritePayload::Append { batch, done, .. } = write.work else { return };
     let (lsn, topic, epoch) = (tip.lsn.saturating_sub(1), &write.topic, write.epoch);
-    let waits = queue.map(|queue| RemoteWait { queue, lsn, topic, epoch });
-    drop(state);
-    match admission {
-        SequenceAdmission::Append => Some(write),
-        SequenceAdmission::Duplicate(first) => {
-            acknowledge(done.take(), waits, Appended { first, count });
-            None
+    match skipped {
+        Skipped::Duplicate(first) => {
+            // The original may not be stored remotely yet, so this ack must wait too.
+            let queue = waits.queue_for(topic.state.lock().persistence);
+            let waits = queue.map(|queue| RemoteWait { queue, lsn, topic, epoch });
+            acknowledge(done, waits, Appended { first, count: batch.len() as u32 }, completions);
         }
-        SequenceAdmission::Refused(why) => {
-            write.work.fail(AppendError::Sequence { topic: write.topic.id, why });
-            None
+        Skipped::Refused(why) => {
+            completions.add(done, Err(AppendError::Sequence { topic: topic.id, why }));
         }
     }
 }

@@ -1,32 +1,39 @@
-//! The main loop of the writer thread. However the thread exits, every queued request is completed.
+//! The main loop of the writer thread, and the loan of its role to a caller with a lone append.
+//! However the thread exits, every queued request is completed.
 
 use super::Writer;
 use crate::error::{AppendError, CloseError};
-use crate::shared::{SharedLog, WriterCommand, complete};
+use crate::shared::completion::Completions;
+use crate::shared::{SharedLog, WriterCommand, WriterRole, complete};
+use parking_lot::Mutex;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Guard that closes the command queue and fails the queued requests when the writer thread exits
-/// or panics.
-struct CloseOnExit(Arc<SharedLog>);
+/// The writer's state; `None` after a panic. The command queue lets only one thread at a time have
+/// commands, so the lock is never contended.
+struct SharedWriter(Mutex<Option<Writer>>);
 
-impl Drop for CloseOnExit {
-    fn drop(&mut self) {
-        self.0.commands.close();
-        while let Some(commands) = self.0.commands.drain(usize::MAX) {
-            for command in commands {
-                match command {
-                    WriterCommand::Write(write) => write.work.fail(AppendError::Closed),
-                    WriterCommand::Open(open) => {
-                        complete(Some(open.done), Err(AppendError::Closed))
-                    }
-                    WriterCommand::Sync(done) => complete(Some(done), Err(AppendError::Closed)),
-                    WriterCommand::Barrier(done) => complete(Some(done), Ok(())),
-                    WriterCommand::DeleteTopic(_)
-                    | WriterCommand::Roll
-                    | WriterCommand::SyncSoon => {}
-                }
-            }
+impl WriterRole for SharedWriter {
+    fn process(&self, commands: Vec<WriterCommand>) {
+        let mut state = self.0.lock();
+        let Some(writer) = state.as_mut() else { return fail_closed(commands) };
+        if catch_unwind(AssertUnwindSafe(|| writer.process_commands(commands))).is_err() {
+            writer.shared.commands.close();
+            *state = None;
+        }
+    }
+}
+
+fn fail_closed(commands: Vec<WriterCommand>) {
+    let mut completions = Completions::default();
+    for command in commands {
+        match command {
+            WriterCommand::Write(write) => write.work.fail(AppendError::Closed, &mut completions),
+            WriterCommand::Open(open) => completions.add(Some(open.done), Err(AppendError::Closed)),
+            WriterCommand::Sync(done) => complete(Some(done), Err(AppendError::Closed)),
+            WriterCommand::Barrier(done) => completions.add(Some(done), Ok(())),
+            WriterCommand::DeleteTopic(_) | WriterCommand::Roll | WriterCommand::SyncSoon => {}
         }
     }
 }
@@ -36,14 +43,19 @@ impl Writer {
     ///
     /// # Errors
     /// Returns [`CloseError`] if acknowledged writes could not be made durable.
-    pub(crate) fn run(mut self) -> Result<(), CloseError> {
+    pub(crate) fn run(self) -> Result<(), CloseError> {
         let shared = Arc::clone(&self.shared);
-        let _guard = CloseOnExit(Arc::clone(&shared));
-        let bytes_max = shared.options.flush_max_batch_bytes;
-        let linger = Duration::from_millis(shared.options.flush_interval_ms);
-        while let Some(commands) = shared.commands.drain_with(bytes_max, linger) {
-            self.process_commands(commands);
+        let SharedLog { options, commands, writer_role, .. } = &*shared;
+        let role = Arc::new(SharedWriter(Mutex::new(Some(self))));
+        let _ = writer_role.set(Arc::<SharedWriter>::downgrade(&role));
+        let linger = Duration::from_millis(options.flush_interval_ms);
+        while let Some(group) = commands.drain_with(options.flush_max_batch_bytes, linger) {
+            role.process(group);
         }
-        self.journal.close(self.tip)
+        let Some(mut writer) = role.0.lock().take() else {
+            let error = "the writer panicked".to_owned();
+            return Err(CloseError { path: options.dir.clone(), error });
+        };
+        writer.journal.close(writer.tip)
     }
 }

@@ -5,9 +5,8 @@
 use crate::error::AppendError;
 use crate::format::frame::FRAME_HEADER_LEN;
 use crate::journal::space::WritePriority;
-use crate::shared::{
-    LogCallback, OpenProducerRequest, WritePayload, WriteRequest, WriterCommand, complete,
-};
+use crate::shared::completion::Completions;
+use crate::shared::{LogCallback, OpenProducerRequest, WritePayload, WriteRequest, WriterCommand};
 use crate::topic::Topic;
 use danube_core::prefetch::CacheLines;
 use danube_core::{Epoch, TopicId, WalSyncMode};
@@ -36,63 +35,84 @@ pub(super) struct CommitPlan {
     pub sync_soon: bool,
     /// Callbacks of explicit sync requests.
     pub syncs: Vec<LogCallback<u64, AppendError>>,
+    /// Number of messages that were put in `before_sync`.
+    pub early_messages: u64,
+    /// Total size in bytes of the writes' frames, by priority.
+    bytes: [u64; WritePriority::ALL.len()],
 }
 
 impl CommitPlan {
-    /// Iterates over the writes in journal order.
-    pub fn writes(&self) -> impl Iterator<Item = &WriteRequest> {
-        self.before_sync.iter().chain(&self.after_sync)
+    /// Returns whether later writes may be written during this group's sync. They would overtake
+    /// commands that run after the group, and delay topics that need no sync.
+    pub fn can_overlap(&self) -> bool {
+        self.before_sync.is_empty()
+            && self.opens.is_empty()
+            && self.syncs.is_empty()
+            && !self.roll
+            && self.after_sync.iter().all(can_overlap)
     }
 
     /// Returns the total size of the group's frames in bytes.
     pub fn bytes(&self) -> u64 {
-        let bytes: usize = self.writes().map(|write| frame_len(&write.work)).sum();
-        (bytes + self.deleted.len() * FRAME_HEADER_LEN) as u64
+        self.bytes.iter().sum::<u64>() + (self.deleted.len() * FRAME_HEADER_LEN) as u64
     }
 
     /// Returns the total size in bytes of the frames that have `priority`.
     pub fn bytes_of(&self, priority: WritePriority) -> u64 {
-        let matching = self.writes().filter(|write| WritePriority::of(&write.work) == priority);
-        matching.map(|write| frame_len(&write.work) as u64).sum()
+        self.bytes[priority as usize]
     }
 
     /// Removes the writes that the predicate selects and fails them with `error`.
     pub fn reject_if(
         &mut self,
         error: &AppendError,
+        completions: &mut Completions,
         mut should_reject: impl FnMut(&WriteRequest) -> bool,
     ) {
         for writes in [&mut self.before_sync, &mut self.after_sync] {
             for write in writes.extract_if(.., |write| should_reject(write)) {
-                write.work.fail(error.clone());
+                self.bytes[WritePriority::of(&write.work) as usize] -=
+                    frame_len(&write.work) as u64;
+                write.work.fail(error.clone(), completions);
             }
         }
     }
 }
 
 /// Partitions `commands` for a group commit and rejects invalid writes.
-pub(super) fn plan_commit(commands: Vec<WriterCommand>) -> CommitPlan {
+pub(super) fn plan_commit(
+    commands: Vec<WriterCommand>,
+    completions: &mut Completions,
+) -> CommitPlan {
     commands.iter().for_each(prefetch);
-    let mut plan =
-        CommitPlan { before_sync: Vec::with_capacity(commands.len()), ..CommitPlan::default() };
+    let (mut plan, count) = (CommitPlan::default(), commands.len());
     let mut waits_for_sync: HashSet<TopicId, foldhash::fast::RandomState> = HashSet::default();
     for command in commands {
         match command {
             WriterCommand::DeleteTopic(topic) => plan.deleted.push(topic),
             WriterCommand::Roll => plan.roll = true,
             WriterCommand::SyncSoon => plan.sync_soon = true,
-            WriterCommand::Barrier(done) => complete(Some(done), Ok(())),
+            WriterCommand::Barrier(done) => completions.add(Some(done), Ok(())),
             WriterCommand::Open(open) => plan.opens.push(open),
             WriterCommand::Sync(done) => plan.syncs.push(done),
             WriterCommand::Write(write) => {
-                let Some(write) = check_write(write) else { continue };
+                if let Err(error) = check_write(&write) {
+                    write.work.fail(error, completions);
+                    continue;
+                }
+                plan.bytes[WritePriority::of(&write.work) as usize] +=
+                    frame_len(&write.work) as u64;
                 let waits = |(topic, _): (&Topic, Epoch)| waits_for_sync.contains(&topic.id);
                 let late =
                     write.sync == WalSyncMode::FsyncBatch || affected_topics(&write).any(waits);
                 if late {
                     waits_for_sync.extend(affected_topics(&write).map(|(topic, _)| topic.id));
+                } else {
+                    plan.early_messages += records(&write.work);
                 }
-                if late { plan.after_sync.push(write) } else { plan.before_sync.push(write) }
+                let part = if late { &mut plan.after_sync } else { &mut plan.before_sync };
+                part.reserve(count - part.len());
+                part.push(write);
             }
         }
     }
@@ -100,7 +120,7 @@ pub(super) fn plan_commit(commands: Vec<WriterCommand>) -> CommitPlan {
 }
 
 /// Prefetches the memory needed to encode the command's frame.
-fn prefetch(command: &WriterCommand) {
+pub(super) fn prefetch(command: &WriterCommand) {
     let WriterCommand::Write(WriteRequest { topic, work, .. }) = command else { return };
     CacheLines::shared(topic).prefetch();
     match work {
@@ -111,24 +131,26 @@ fn prefetch(command: &WriterCommand) {
 }
 
 /// Returns the number of messages that a write appends; 0 for writes of acks or metadata.
-pub(super) fn records(work: &WritePayload) -> u64 {
+pub(crate) fn records(work: &WritePayload) -> u64 {
     match work {
         WritePayload::Append { batch, .. } => batch.len() as u64,
         WritePayload::Record { .. } | WritePayload::Branch { .. } | WritePayload::State { .. } => 0,
     }
 }
 
-/// Returns `write` if all its topics accept writes at its epoch. Otherwise fails it and returns
-/// `None`.
-fn check_write(write: WriteRequest) -> Option<WriteRequest> {
-    let checked = affected_topics(&write).try_for_each(|(topic, epoch)| check_epoch(topic, epoch));
-    match checked {
-        Ok(()) => Some(write),
-        Err(error) => {
-            write.work.fail(error);
-            None
-        }
-    }
+/// Returns whether `write` may be in either of two overlapping groups. Imports and branches may not,
+/// because publishing them changes how the topic's next write is framed.
+pub(super) fn can_overlap(write: &WriteRequest) -> bool {
+    write.sync == WalSyncMode::FsyncBatch
+        && matches!(
+            write.work,
+            WritePayload::Append { imported: None, .. } | WritePayload::Record { .. }
+        )
+}
+
+/// Checks that all topics of `write` accept writes at its epoch.
+pub(super) fn check_write(write: &WriteRequest) -> Result<(), AppendError> {
+    affected_topics(write).try_for_each(|(topic, epoch)| check_epoch(topic, epoch))
 }
 
 fn check_epoch(topic: &Topic, epoch: Epoch) -> Result<(), AppendError> {

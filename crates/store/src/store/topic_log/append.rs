@@ -7,27 +7,44 @@ use crate::format::batch::{RecordBatch, RecordBatchBuilder};
 use crate::format::extras::{AttachedProgress, FrameExtras};
 use crate::format::frame::{FRAME_HEADER_LEN, FRAME_PAYLOAD_MAX, RECORD_LEN_BYTES};
 use crate::format::step;
-use crate::journal::writer::frame_len;
+use crate::journal::writer::{frame_len, records};
 use crate::shared::Appended;
-use crate::shared::queue::Refused;
-use crate::shared::{
-    OpenProducerRequest, SharedLog, WritePayload, WriteRequest, WriterCommand, complete,
-};
+use crate::shared::completion::{CompletionSink, WriteCallback};
+use crate::shared::queue::{LoneTicket, Refused};
+use crate::shared::{OpenProducerRequest, SharedLog, WritePayload, WriteRequest, WriterCommand};
 use bytes::{BufMut, Bytes};
 use danube_core::delivery::progress::ProgressRecord;
-use danube_core::prefetch::Footprint;
 use danube_core::sequence::OpenedProducer;
 use danube_core::{ProducerId, WalSyncMode};
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Weak};
+
+/// Size in bytes of the largest frame that a caller may write on its own thread.
+const LONE_FRAME_BYTES: usize = 16 << 10;
 
 impl TopicLog {
+    /// Returns a handle whose writes, producer opens and barriers complete through `sink`. A request
+    /// that is rejected before it is queued still completes on the caller's thread. Reads are not
+    /// affected.
+    pub fn completing_on(self, sink: Arc<dyn CompletionSink>) -> TopicLog {
+        TopicLog { sink: Some(sink), ..self }
+    }
+
+    fn callback<T: Send + 'static>(
+        &self,
+        done: impl FnOnce(Result<T, AppendError>) + Send + 'static,
+    ) -> WriteCallback<T> {
+        WriteCallback::new(self.sink.clone(), done)
+    }
+
     /// Atomically appends `records` as one batch. Offsets are assigned in arrival order.
     ///
     /// `done` is called once: with the offsets when the batch has the durability that `sync` asks
-    /// for, or with an error. It runs on the writer thread, or on the caller's if the append is
-    /// rejected at once, so it must be cheap, must not block and must not take a lock that the
-    /// caller holds. An `async` append is acknowledged before it is readable; see
+    /// for, or with an error. Unless the handle [has a sink](Self::completing_on), it runs on the
+    /// thread that writes or rejects the append, so it must be cheap, must not block and must not
+    /// take a lock that the caller holds.
+    ///
+    /// An `async` append is acknowledged before it is readable; see
     /// [`once_written`](Self::once_written).
     pub fn append(
         &self,
@@ -54,8 +71,12 @@ impl TopicLog {
         done: impl FnOnce(Result<Appended, AppendError>) + Send + 'static,
     ) {
         let attached = Vec::new();
-        let work =
-            WritePayload::Append { batch, imported: None, attached, done: Some(Box::new(done)) };
+        let work = WritePayload::Append {
+            batch,
+            imported: None,
+            attached,
+            done: Some(self.callback(done)),
+        };
         let Some(write) = self.command(work, sync) else { return };
         match &appends.shared {
             Some(shared) if Arc::ptr_eq(shared, &self.shared) => {}
@@ -67,13 +88,14 @@ impl TopicLog {
         appends.writes.push(write);
     }
 
-    /// Calls `then` on the writer thread once every append acknowledged so far is readable or has
-    /// failed.
+    /// Calls `then` once every append acknowledged so far is readable or has failed, in the same way
+    /// as the callback of an [`append`](Self::append).
     pub fn once_written(&self, then: impl FnOnce() + Send + 'static) {
         // Bypassing the queue limit is safe: there is at most one of these per append of a group.
-        let pushed = self.shared.commands.push_always(WriterCommand::Barrier(Box::new(|_| then())));
+        let pushed =
+            self.shared.commands.push_always(WriterCommand::Barrier(self.callback(|_| then())));
         if let Err(WriterCommand::Barrier(then)) = pushed {
-            then(Ok(()));
+            then.complete_now(Ok(()));
         }
     }
 
@@ -86,12 +108,15 @@ impl TopicLog {
         producer: ProducerId,
         done: impl FnOnce(Result<OpenedProducer, AppendError>) + Send + 'static,
     ) {
-        let open =
-            OpenProducerRequest { topic: Arc::clone(&self.topic), producer, done: Box::new(done) };
+        let open = OpenProducerRequest {
+            topic: Arc::clone(&self.topic),
+            producer,
+            done: self.callback(done),
+        };
         if let Err((refused, WriterCommand::Open(open))) =
             self.shared.commands.push(WriterCommand::Open(open), 0)
         {
-            complete(Some(open.done), Err(refused.into()));
+            open.done.complete_now(Err(refused.into()));
         }
     }
 
@@ -124,12 +149,12 @@ impl TopicLog {
         };
         let attached =
             attached.into_iter().map(|(log, records)| (log.topic, log.epoch, records)).collect();
-        let done = Some(Box::new(done) as _);
+        let done = Some(self.callback(done));
         self.write(WritePayload::Append { batch, imported: None, attached, done }, sync);
     }
 
     /// Records subscription progress (acks, failed deliveries, seeks) for this topic. An empty list
-    /// succeeds at once.
+    /// succeeds at once, on the caller's thread.
     ///
     /// `done` is called in the same way as for [`append`](Self::append).
     pub fn record(
@@ -155,11 +180,12 @@ impl TopicLog {
             return None;
         }
         let payload = step::encode(&progress);
-        let work = WritePayload::Record { records: progress, payload, done: Some(Box::new(done)) };
+        let work =
+            WritePayload::Record { records: progress, payload, done: Some(self.callback(done)) };
         let (write, bytes) = self.command(work, sync)?;
         let pushed = self.shared.commands.push_quietly(write, bytes);
         let is_first = pushed.map_err(|refused| reject_write(&self.shared, refused)).ok()?;
-        is_first.then(|| WriterWakeup(Arc::clone(&self.shared)))
+        is_first.then(|| WriterWakeup { shared: Some(Arc::clone(&self.shared)), lone: None })
     }
 
     /// Encodes `extras` and `records` as a batch.
@@ -196,16 +222,10 @@ impl TopicLog {
     fn command(&self, work: WritePayload, sync: WalSyncMode) -> Option<(WriterCommand, usize)> {
         let bytes = frame_len(&work);
         if let Err(error) = self.check_size(bytes) {
-            work.fail(error);
+            work.reject(error);
             return None;
         }
-        let write = WriteRequest {
-            topic: Arc::clone(&self.topic),
-            epoch: self.epoch,
-            sync,
-            work,
-            callback_footprint: Footprint::default(),
-        };
+        let write = WriteRequest { topic: Arc::clone(&self.topic), epoch: self.epoch, sync, work };
         Some((WriterCommand::Write(write), bytes))
     }
 }
@@ -213,16 +233,43 @@ impl TopicLog {
 fn reject_write(shared: &SharedLog, (refused, command): (Refused, WriterCommand)) {
     if let WriterCommand::Write(write) = command {
         shared.counters.refused.fetch_add(1, Relaxed);
-        write.work.fail(refused.into());
+        write.work.reject(refused.into());
     }
 }
 
 /// Wakes the log's writer thread when dropped.
-pub struct WriterWakeup(Arc<SharedLog>);
+pub struct WriterWakeup {
+    /// `None` once the writer has nothing to wake up for.
+    shared: Option<Arc<SharedLog>>,
+    lone: Option<LoneTicket>,
+}
+
+impl WriterWakeup {
+    /// Returns whether this is from [`PendingAppends::send_lone`], its append is still the only
+    /// queued command, and the writer still sleeps.
+    pub fn is_lone(&self) -> bool {
+        self.shared.as_ref().zip(self.lone).is_some_and(|(log, lone)| log.commands.is_lone(lone))
+    }
+
+    /// Does the writer's work for the append on this thread if it [is lone](Self::is_lone), and
+    /// otherwise wakes the writer. Blocks for as long as the disk does.
+    pub fn write_here(mut self) {
+        let Some(shared) = self.shared.take() else { return };
+        if let Some(role) = shared.writer_role.get().and_then(Weak::upgrade)
+            && let Some((command, _loan)) =
+                self.lone.and_then(|lone| shared.commands.take_lone(lone))
+        {
+            return role.process(vec![command]);
+        }
+        shared.commands.wake();
+    }
+}
 
 impl Drop for WriterWakeup {
     fn drop(&mut self) {
-        self.0.commands.wake();
+        if let Some(shared) = &self.shared {
+            shared.commands.wake();
+        }
     }
 }
 
@@ -236,12 +283,23 @@ pub struct PendingAppends {
 }
 
 impl PendingAppends {
-    /// Declares which memory the completion callback of the most recently added append will access,
-    /// so that the writer can prefetch it into the CPU cache.
-    pub fn set_callback_footprint(&mut self, footprint: Footprint) {
-        if let Some((WriterCommand::Write(last), _)) = self.writes.last_mut() {
-            last.callback_footprint = footprint;
+    /// Works like [`send`](Self::send), but does not wake an idle writer for a single small message
+    /// that waits for no fsync. The caller can then [write it](WriterWakeup::write_here) itself.
+    pub fn send_lone(&mut self) -> Option<WriterWakeup> {
+        let is_lone = matches!(
+            &self.writes[..],
+            [(WriterCommand::Write(write), ..=LONE_FRAME_BYTES)]
+                if write.sync != WalSyncMode::FsyncBatch && records(&write.work) == 1
+        );
+        if !is_lone {
+            self.send();
+            return None;
         }
+        let shared = self.shared.as_ref()?;
+        let (write, bytes) = self.writes.pop()?;
+        let pushed = shared.commands.push_lone(write, bytes);
+        let ticket = pushed.map_err(|refused| reject_write(shared, refused)).ok()??;
+        Some(WriterWakeup { shared: Some(Arc::clone(shared)), lone: Some(ticket) })
     }
 
     /// Submits the collected appends. Call this before blocking on anything.

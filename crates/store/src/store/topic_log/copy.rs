@@ -5,6 +5,7 @@
 
 use super::TopicLog;
 use crate::error::{AppendError, ReadError};
+use crate::shared::completion::WriteCallback;
 use crate::shared::{
     ImportPosition, ReadKind, ReadRequest, WritePayload, WriteRequest, WriterCommand,
 };
@@ -80,24 +81,20 @@ impl TopicLog {
             let work = match frame {
                 ImportedFrame::Messages(first, time, batch) => {
                     let done = move |outcome: Result<_, _>| drop(tx.send(outcome.map(drop)));
-                    let (imported, done) =
-                        (Some(ImportPosition { first, time }), Some(Box::new(done) as _));
+                    let (imported, done) = (
+                        Some(ImportPosition { first, time }),
+                        Some(WriteCallback::new(None, done)),
+                    );
                     WritePayload::Append { batch, imported, attached: Vec::new(), done }
                 }
                 ImportedFrame::State(point, payload) => {
-                    let done = Box::new(move |outcome| drop(tx.send(outcome)));
+                    let done = WriteCallback::new(None, move |outcome| drop(tx.send(outcome)));
                     WritePayload::State { point, payload, done: Some(done) }
                 }
             };
             let sync = WalSyncMode::FsyncBatch;
             let topic = Arc::clone(&self.topic);
-            let write = WriterCommand::Write(WriteRequest {
-                topic,
-                epoch: self.epoch,
-                sync,
-                work,
-                callback_footprint: Default::default(),
-            });
+            let write = WriterCommand::Write(WriteRequest { topic, epoch: self.epoch, sync, work });
             // Bypass the queue limit: few imports are in flight, and a rejected frame would leave a
             // gap.
             if self.shared.commands.push_always(write).is_err() {

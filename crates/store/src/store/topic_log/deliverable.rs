@@ -54,7 +54,7 @@ impl TopicLog {
                     Ok(()) => _ = log.read_deliverable(from, limit, done),
                     Err(_) => done(Err(ReadError::NotUploaded)),
                 };
-                self.shared.deferred_acks.object_store.push(lsn, Box::new(retry));
+                self.shared.deferred_acks.object_store.push(lsn, retry);
             }
         }
         mark.is_err()

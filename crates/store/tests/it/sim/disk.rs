@@ -27,6 +27,7 @@ const EOPNOTSUPP: i32 = 95;
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 mod file_system;
+mod steps;
 
 /// A simulated disk. Clones share the same state.
 #[derive(Debug, Clone)]
@@ -60,6 +61,7 @@ struct State {
     read_counts: BTreeMap<PathBuf, u64>,
     trace: Trace,
     gate: Gate,
+    steps: Option<steps::Steps>,
 }
 
 /// A directory entry change that is not durable yet.
@@ -132,6 +134,7 @@ impl SimDisk {
             read_counts: BTreeMap::new(),
             trace: Trace { lines: verbose.then(Vec::new), ..Trace::default() },
             gate: Gate::default(),
+            steps: None,
         };
         SimDisk(Arc::new((Mutex::new(state), Condvar::new())))
     }

@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-pub(super) const DIR: &str = "/data/journal";
+pub const DIR: &str = "/data/journal";
 /// The subscription ids of every topic.
 const SUBSCRIPTIONS: [u32; 2] = [1, 2];
 /// Number of producers per topic.

@@ -197,7 +197,7 @@ impl DiskFile for SimFile {
 
     fn write_at(&self, at: u64, slices: &mut [IoSlice<'_>]) -> io::Result<()> {
         self.disk.pass_gate(slices);
-        let mut state = self.state()?;
+        let mut state = self.disk.await_step(self.state()?, &self.name, Fault::Write);
         let mut bytes: Vec<u8> = slices.iter().flat_map(|slice| slice.iter().copied()).collect();
         let crc = crc32c::crc32c(&bytes);
         let what = || {
@@ -227,7 +227,7 @@ impl DiskFile for SimFile {
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        let mut state = self.state()?;
+        let mut state = self.disk.await_step(self.state()?, &self.name, Fault::Sync);
         let outcome =
             state.start_operation(|| format!("sync {}", base_name(&self.name)), Fault::Sync, 0);
         let state = &mut *state;

@@ -1,0 +1,134 @@
+//! Syncs and acknowledges the writes that wait for an fsync. If more such writes are already queued,
+//! they are written while the sync runs, and the next sync covers them.
+//!
+//! Invariant: nothing that follows a frame which waits for its sync is acknowledged, rejected or
+//! visible before that frame. Any failure is therefore undone by one truncation.
+
+use super::framed::{FramedWrite, roll_back};
+use super::sorted::{can_overlap, check_write, prefetch};
+use super::{Writer, frame_len};
+use crate::error::AppendError;
+use crate::format::frame::JournalTip;
+use crate::shared::WriterCommand;
+use std::sync::atomic::Ordering::{Relaxed, Release};
+use std::time::Duration;
+
+/// Consecutive frames that are written and wait for the same fsync.
+pub(super) struct PendingCommit {
+    pub writes: Vec<FramedWrite>,
+    /// The journal's tip before the first frame.
+    pub tip: JournalTip,
+    /// Sequence number of the frames' file.
+    pub file: u64,
+    /// Byte offset of the first frame.
+    pub position: u64,
+    pub bytes: u64,
+    pub started: Duration,
+}
+
+impl Writer {
+    /// Syncs and completes `pending`. With `overlap`, continues with the queued groups for as long as
+    /// each can be written during the sync of the one before.
+    pub(super) fn commit(&mut self, mut pending: PendingCommit, overlap: bool) {
+        while !pending.writes.is_empty() {
+            let queued = if overlap { self.take_overlapping(0) } else { Vec::new() };
+            let end = self.tip;
+            let sync =
+                if queued.is_empty() { None } else { self.journal.start_overlapped_sync(end.lsn) };
+            let Some(sync) = sync else {
+                self.put_back(queued);
+                return match self.sync(pending.bytes) {
+                    Ok(()) => self.publish_commit(pending, end.lsn),
+                    Err(error) => self.fail_commit(pending, &error),
+                };
+            };
+            let mut next = PendingCommit {
+                writes: Vec::new(),
+                tip: end,
+                file: pending.file,
+                position: pending.position + pending.bytes,
+                bytes: 0,
+                started: pending.started,
+            };
+            let written = self.extend_commit(&mut next, queued);
+            if let Err(error) = self.journal.finish_overlapped_sync(sync, written) {
+                pending.writes.append(&mut next.writes);
+                return self.fail_commit(pending, &error);
+            }
+            self.unsynced_messages = 0;
+            self.publish_commit(pending, end.lsn);
+            pending = PendingCommit { started: self.shared.options.clock.elapsed(), ..next };
+            // Add what arrived during the sync, so that the group is as large as without overlap.
+            let arrived = self.take_overlapping(pending.bytes);
+            if let Err(error) = self.extend_commit(&mut pending, arrived) {
+                return self.fail_commit(pending, &error);
+            }
+        }
+    }
+
+    /// Takes the queued commands that fill a group which already has `bytes`, if all can overlap.
+    fn take_overlapping(&self, bytes: u64) -> Vec<WriterCommand> {
+        let left = (self.shared.options.flush_max_batch_bytes as u64).saturating_sub(bytes);
+        let room = left.min(self.journal.overlap_room()) as usize;
+        self.shared.commands.take_if_all(
+            room,
+            |command| matches!(command, WriterCommand::Write(write) if can_overlap(write)),
+        )
+    }
+
+    fn put_back(&self, commands: Vec<WriterCommand>) {
+        self.shared.commands.put_back(commands, |command| match command {
+            WriterCommand::Write(write) => frame_len(&write.work),
+            _ => 0,
+        });
+    }
+
+    /// Frames and writes `commands` as part of `pending`. A duplicate or invalid write goes back to
+    /// the queue with all that follow it, because its result may depend on an unfinished sync.
+    fn extend_commit(
+        &mut self,
+        pending: &mut PendingCommit,
+        commands: Vec<WriterCommand>,
+    ) -> Result<(), AppendError> {
+        commands.iter().for_each(prefetch);
+        self.group.clear(true);
+        // The topics do not know the time of their unpublished frames yet.
+        self.now = self.now.max(self.shared.options.clock.wall().0);
+        pending.writes.reserve(commands.len());
+        let start = pending.position + pending.bytes;
+        let mut commands = commands.into_iter();
+        while let Some(WriterCommand::Write(write)) = commands.as_slice().first()
+            && check_write(write).is_ok()
+            && let Ok(placement) = self.place(write)
+            && let Some(WriterCommand::Write(write)) = commands.next()
+        {
+            pending.writes.push(self.frame(write, placement, pending.file, start));
+        }
+        self.put_back(commands.collect());
+        if self.group.frames() > 0 {
+            self.journal.write_ahead(&self.group)?;
+            self.count_group();
+            pending.bytes += self.group.len();
+        }
+        Ok(())
+    }
+
+    /// Publishes the synced `commit`, whose frames end before `next_lsn`.
+    fn publish_commit(&mut self, commit: PendingCommit, next_lsn: u64) {
+        self.shared.counters.syncs.fetch_add(1, Relaxed);
+        if !self.shared.waits_for_syncs.swap(true, Relaxed) {
+            self.shared.wake.notify();
+        }
+        self.record_flush_time(commit.started);
+        self.shared.durable_lsn.store(self.journal.durable_lsn(), Release);
+        self.shared.written_lsn.store(next_lsn, Release);
+        self.publish_all(commit.writes, true);
+    }
+
+    fn fail_commit(&mut self, commit: PendingCommit, error: &AppendError) {
+        self.journal.abandon_from(commit.position, error);
+        self.tip = commit.tip;
+        self.record_failure(error);
+        roll_back(commit.writes, error, &mut self.completions);
+    }
+}
