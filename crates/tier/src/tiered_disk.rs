@@ -26,6 +26,10 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::runtime::Handle;
+use tokio::sync::Semaphore;
+
+/// Limits the writes to the block cache, so that a stalled disk cannot occupy every blocking thread.
+static CACHE_WRITES: Semaphore = Semaphore::const_new(64);
 
 /// Size in bytes of one ranged read from the object store.
 const BLOCK_BYTES: u64 = 1 << 20;
@@ -425,8 +429,12 @@ impl BlockReader {
         self.runtime.spawn(async move {
             let read = fetch_block(&store, &key, len).await;
             complete(read.clone());
-            if let (Some(cache), Ok(bytes)) = (cache, read) {
-                tokio::task::spawn_blocking(move || cache.put(key, &bytes));
+            if let (Some(cache), Ok(bytes), Ok(permit)) = (cache, read, CACHE_WRITES.try_acquire())
+            {
+                tokio::task::spawn_blocking(move || {
+                    cache.put(key, &bytes);
+                    drop(permit);
+                });
             }
         });
         Ok(block)
