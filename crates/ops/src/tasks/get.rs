@@ -82,7 +82,8 @@ fn lines(detailed: &DetailedTask) -> String {
         false => result.payload.clone(),
     };
     let described = |result: &TaskResult| {
-        format!("{}, {} bytes, shown as {}", result.content_type, result.bytes, result.encoding)
+        let kind = if result.content_type.is_empty() { "not stated" } else { &result.content_type };
+        format!("{kind}, {} bytes, shown as {}", result.bytes, result.encoding)
     };
     let is_unrecorded = task.state == "done" && history.is_empty() && !is_expired;
     let fields = [
