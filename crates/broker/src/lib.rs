@@ -34,6 +34,7 @@ pub use danube_broker_cluster::{ClusterOptions, Recovery};
 pub use danube_broker_node::{Addresses, StorageOptions};
 pub use danube_broker_telemetry::logs::{LogLine, Logs};
 pub use danube_broker_telemetry::metrics::{MetricsOptions, metrics_contract, metrics_page};
+pub use danube_broker_topics::serving_thread::start_serving_thread;
 pub use danube_meta::{CONSENSUS_LOG_QUIET, CONSENSUS_LOG_TARGET, FILE_NAME as CATALOG_FILE_NAME};
 pub use danube_web::{ApiMode, WebOptions, parse_origin};
 pub use error::{StartError, StopError};

@@ -200,6 +200,9 @@ fn open_store(
     progress: &mut (impl FnMut(String) + Send),
 ) -> Result<Store, OpenError> {
     let mut store = StoreOptions::new(dir, incarnation);
+    // A machine with one serving thread has no processor to spare for a sync thread.
+    store.overlap_syncs = tokio::runtime::Handle::try_current()
+        .is_ok_and(|runtime| runtime.metrics().num_workers() > 1);
     store.file_bytes_max = options.storage.journal_file_bytes;
     store.flush_interval_ms = options.storage.flush_interval_ms;
     store.sync_interval_ms = options.storage.sync_interval_ms;

@@ -33,11 +33,6 @@ impl CacheLines {
         CacheLines::new(std::ptr::from_ref(value).addr(), size_of_val(value))
     }
 
-    /// Returns the cache line that contains `address`.
-    pub fn at(address: *const ()) -> CacheLines {
-        CacheLines::new(address.addr(), 1)
-    }
-
     /// Returns the cache lines of an `Arc`'s value and of its reference counts, which cloning
     /// writes to.
     pub fn shared<T: ?Sized>(value: &Arc<T>) -> CacheLines {

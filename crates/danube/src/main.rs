@@ -46,6 +46,7 @@ mod yaml;
 use clap::{CommandFactory, Parser, Subcommand};
 use failure::Failure;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use std::num::NonZero;
 use std::process::ExitCode;
 
 /// A message broker: durable queues and streams, ready with one command
@@ -101,30 +102,35 @@ fn main() -> ExitCode {
     let words = ctl::normalize_upstream_args(std::env::args_os());
     let cli = Cli::try_parse_from(&words)
         .unwrap_or_else(|error| usage::clean(error, &Cli::command(), &words).exit());
+    match run_in_runtime(cli.command) {
+        Ok(Ok(())) => ExitCode::SUCCESS,
+        Ok(Err(failure)) => failure.report(),
+        Err(error) => Failure::refused(format!("cannot start the async runtime: {error}")).report(),
+    }
+}
+
+fn run_in_runtime(command: Command) -> std::io::Result<Result<(), Failure>> {
+    if matches!(command, Command::Start(_)) && workers() == 1 {
+        return Ok(danube_broker::start_serving_thread()?.block_on(run(command)));
+    }
     let mut threads = tokio::runtime::Builder::new_multi_thread();
-    if let Command::Start(_) | Command::Bench(_) = cli.command {
+    if let Command::Start(_) | Command::Bench(_) = command {
         threads.worker_threads(workers());
     }
-    let runtime = match threads.enable_all().build() {
-        Ok(runtime) => runtime,
-        Err(error) => {
-            return Failure::refused(format!("cannot start the async runtime: {error}")).report();
-        }
-    };
-    let ended = runtime.block_on(run(cli.command));
+    let runtime = threads.enable_all().build()?;
+    let ended = runtime.block_on(run(command));
     // Do not wait for leftover tasks after a second signal or a hung call.
     runtime.shutdown_background();
-    match ended {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(failure) => failure.report(),
-    }
+    Ok(ended)
 }
 
 /// Returns the number of worker threads for `start` and `bench`: all processors but one. On two
 /// processors, one thread is faster than two, which would wake each other for every message.
+/// Tokio's own environment variable overrides it.
 fn workers() -> usize {
-    let processors = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
-    processors.saturating_sub(1).max(1)
+    let processors = std::thread::available_parallelism().map_or(1, NonZero::get);
+    let chosen = std::env::var("TOKIO_WORKER_THREADS").ok().and_then(|text| text.parse().ok());
+    chosen.map_or(processors.saturating_sub(1).max(1), NonZero::get)
 }
 
 /// Raises the soft limit on open files, usually 1,024, to the hard limit.

@@ -11,6 +11,7 @@ pub mod history_search;
 pub mod reconcile;
 mod results_mark;
 pub mod scan;
+pub mod serving_thread;
 mod sync;
 pub mod topic;
 mod topics;

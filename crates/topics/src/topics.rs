@@ -20,7 +20,8 @@ pub(crate) mod tests;
 
 use crate::cluster_hooks::{BrokerLease, RemoteTopics};
 use crate::topic::{
-    AttachedClients, ReadyQueue, TopicDeps, TopicHandle, TopicRouter, VolatileOffsets,
+    AttachedClients, CompletionTasks, ReadyQueue, TopicDeps, TopicHandle, TopicRouter,
+    VolatileOffsets,
 };
 pub use attach::key_filters;
 use danube_broker_access::AccessControl;
@@ -195,6 +196,7 @@ impl Topics {
                 lease: config.lease,
                 route: topics.clone(),
                 ready_queue: ReadyQueue::start(config.clock),
+                completions: CompletionTasks::start(),
             }),
             table: Table::new(),
             volatile: Mutex::default(),

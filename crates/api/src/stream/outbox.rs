@@ -1,7 +1,7 @@
 //! The writing half of a session: buffers responses and sends them to the client together with
 //! deliveries.
 //!
-//! Responses come from the log's writer thread, from topics and from the reading half. Deliveries
+//! Responses come from the log's completions, from topics and from the reading half. Deliveries
 //! stay in the consumers' queues until there is credit, and [`FairScheduler`] schedules those
 //! queues fairly.
 //!

@@ -13,6 +13,7 @@ use bytes::Bytes;
 use danube_broker_access::guard::StreamAuthorization;
 use danube_broker_registry::{self as schema, RequestedSchemaVersion, TaggedPayload};
 use danube_broker_telemetry::traces::SampledTraceContext;
+use danube_broker_topics::serving_thread::submit_appends;
 use danube_broker_topics::topic::{
     AccessMode, BatchFault, ClientHandle, OpenedProducer, PublishBatch, TopicClientKind,
     TopicHandle,
@@ -57,8 +58,8 @@ pub(super) struct SessionProducer {
     /// Number of this producer's batches that await a response.
     pending: Arc<AtomicU32>,
     rejected: RejectedSequences,
-    /// The cache lines to prefetch when publishing a batch, and when completing it.
-    footprints: (Footprint, Footprint),
+    /// The cache lines to prefetch when publishing a batch.
+    footprint: Footprint,
 }
 
 impl SessionProducer {
@@ -129,11 +130,12 @@ impl Producers {
     pub(super) async fn publish(&mut self, auth: &StreamAuthorization, batches: Vec<Batch>) {
         let producers = || batches.iter().filter_map(|batch| self.open.get(&batch.producer));
         producers().for_each(|producer| CacheLines::of(producer).prefetch());
-        producers().for_each(|producer| producer.footprints.0.prefetch());
+        producers().for_each(|producer| producer.footprint.prefetch());
         let mut appends = PendingAppends::default();
         for batch in batches {
             self.publish_batch(auth, batch, &mut appends).await;
         }
+        submit_appends(appends);
     }
 
     /// Passes the valid messages of a batch to its topic and rejects the others.
@@ -188,7 +190,6 @@ impl Producers {
             batch,
             arrived,
             permit,
-            footprint: producer.footprints.1,
             done: move |result: Result<Appended, BatchFault>| {
                 if let Err(fault) = &result {
                     topic.metrics().refused(fault.kind(), count.into());
@@ -407,6 +408,14 @@ pub(super) async fn open(
     };
     let delivery = convert::stream_delivery(request.delivery)?;
     let mode = if request.exclusive { AccessMode::Exclusive } else { AccessMode::Shared };
+    // Clients try a name before they know its partitions. Refuse that without a catalog write.
+    let partitions = deps.catalog.view().partitions(&topic);
+    if partitions.first().is_some_and(|first| *first != topic) {
+        let count = partitions.len();
+        return Err(Fault::already_exists(format!(
+            "topic `{topic}` exists, with {count} partitions; it cannot also be a plain topic"
+        )));
+    }
     let handle = deps.topics.get_or_create(&topic, delivery).await?;
     if let Some(choice) = &choice {
         schema::adopt(&deps.schemas, &topic, &name, choice).await?;
@@ -432,9 +441,9 @@ pub(super) async fn open(
     let topic = handle.for_client(client_kind);
     let (framing, pending, lines) = (RecordFraming::new(id, &name), Arc::default(), topic.lines());
     let own = CacheLines::shared(&pending);
-    let publish_footprint = lines.0.into_iter().chain([own, framing.lines()]).collect();
+    let footprint = lines.into_iter().chain([own, framing.lines()]).collect();
     let producer = SessionProducer {
-        footprints: (publish_footprint, lines.1.into_iter().chain([own]).collect()),
+        footprint,
         topic,
         framing,
         name,

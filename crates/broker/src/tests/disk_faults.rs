@@ -1,5 +1,6 @@
 //! Publishing and delivery through the client services, on a disk that can fail or stall writes.
 
+mod lone_write;
 mod results;
 
 use crate::options::BrokerOptions;
@@ -41,6 +42,8 @@ struct FaultyDisk {
     rejected: Arc<Notify>,
     /// Writes block while this lock is held.
     stall: Arc<parking_lot::Mutex<()>>,
+    /// The thread of the latest write.
+    writing_thread: tokio::sync::watch::Sender<Option<std::thread::Thread>>,
     /// If set, only writes of dead letters block, and each one notifies this before it blocks.
     dead_letter_write: Arc<OnceLock<Notify>>,
 }
@@ -105,6 +108,7 @@ impl DiskFile for FaultyFile {
         }
         if self.disk.dead_letter_write.get().is_none_or(|_| contains(header::POISON_POLICY)) {
             self.disk.dead_letter_write.get().into_iter().for_each(Notify::notify_one);
+            self.disk.writing_thread.send_replace(Some(std::thread::current()));
             drop(self.disk.stall.lock());
         }
         if self.disk.fails_writes.load(Ordering::SeqCst) {

@@ -57,6 +57,12 @@ impl TopicLog {
         CacheLines::counts(&self.topic)
     }
 
+    /// Returns the CPU cache lines that a read of this topic accesses first, so that the caller can
+    /// prefetch them.
+    pub fn lines_of_read(&self) -> CacheLines {
+        CacheLines::of(&*self.topic)
+    }
+
     /// Reads records in order, starting at `from` or at [`TopicBounds::start`] if that is higher.
     /// At or after [`TopicBounds::next`] the result is empty.
     ///

@@ -5,6 +5,7 @@
 //! [`MetricCell::add_single_writer`]; all others must use [`MetricCell::add`].
 
 use danube_core::lazy_box::SharedDefault;
+use danube_core::prefetch::CacheLines;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
@@ -68,6 +69,11 @@ pub(super) struct MetricBlock {
 }
 
 impl MetricBlock {
+    /// Returns the cache lines that hold the histograms and the counters from index `first` on.
+    pub(super) fn cache_lines(&self, first: usize) -> CacheLines {
+        CacheLines::of(&self.cells[self.layout.gauges + first..])
+    }
+
     pub(super) fn new(layout: &'static MetricBlockLayout) -> MetricBlock {
         let buckets: usize = layout.histograms.iter().map(|buckets| buckets.len()).sum();
         let len = layout.gauges + layout.counters + buckets;

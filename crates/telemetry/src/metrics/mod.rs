@@ -31,6 +31,7 @@ pub use selector::Selector;
 use block::{MetricBlock, MetricBlockLayout, MetricCell};
 use block_registry::{BlockName, GaugeExportRules, MetricBlockRegistry, Ranking};
 use danube_core::delivery::{DeliveryNotice, DeliveryStats};
+use danube_core::prefetch::CacheLines;
 use danube_core::{FaultKind, SubscriptionName, TopicName, ValidationPolicy, WallMs};
 use history::MetricHistory;
 use list::{
@@ -214,6 +215,14 @@ impl Drop for TopicMetrics {
 }
 
 impl TopicMetrics {
+    /// Returns the cache lines written in each iteration of the topic's actor, for prefetching.
+    pub fn actor_cache_lines(&self) -> [CacheLines; 2] {
+        [
+            CacheLines::of(&self.block),
+            CacheLines::of(&self.block.counters()[TopicCounter::NotifierPolls as usize]),
+        ]
+    }
+
     fn count(&self, counter: TopicCounter, count: u64) {
         self.block.counters()[counter as usize].add(count);
     }
@@ -326,6 +335,11 @@ impl Drop for SubscriptionMetrics {
 }
 
 impl SubscriptionMetrics {
+    /// Returns the cache lines written when a delivery is counted, for prefetching.
+    pub fn cache_lines(&self) -> CacheLines {
+        self.block.cache_lines(0)
+    }
+
     fn count(&self, counter: SubscriptionCounter, count: u64) {
         self.block.counters()[counter as usize].add_single_writer(count);
     }

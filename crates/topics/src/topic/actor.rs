@@ -58,7 +58,7 @@ pub(super) struct TopicActor {
     measure_at: Option<Tick>,
     /// Cache lines to prefetch before a turn. Refreshed about once a second while the topic is
     /// busy.
-    footprint: Footprint<20>,
+    footprint: Footprint<12>,
 }
 
 impl Drop for TopicActor {

@@ -1,6 +1,6 @@
 //! The broker services that a topic actor depends on.
 
-use super::{ReadyQueue, TopicHandle, VolatileOffsets};
+use super::{CompletionTasks, ReadyQueue, TopicHandle, VolatileOffsets};
 use crate::cluster_hooks::BrokerLease;
 use danube_broker_node::CatalogClient;
 use danube_broker_node::storage::RemoteStorage;
@@ -56,6 +56,7 @@ pub(crate) struct TopicDeps {
     /// Weak, because the table of topics owns the actors.
     pub(crate) route: Weak<dyn TopicRouter>,
     pub(crate) ready_queue: ReadyQueue,
+    pub(crate) completions: CompletionTasks,
 }
 
 impl TopicDeps {

@@ -193,7 +193,8 @@ impl TopicHandle {
             gauges: TopicGauges::default(),
             signals: Arc::default(),
             mailbox: Mailbox::new(MAILBOX_LEN_MAX),
-            log: is_reliable.then(|| deps.store.topic(identity.id, identity.epoch)),
+            log: is_reliable
+                .then(|| deps.completions.attach(deps.store.topic(identity.id, identity.epoch))),
             unpinned_clients: AtomicUsize::new(0),
             pins: AtomicUsize::new(0),
             unpinned_consumers: AtomicU64::new(0),

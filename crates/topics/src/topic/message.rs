@@ -9,7 +9,6 @@ use super::stream::{ConsumerProtocol, QueueReader};
 use super::tasks::TaskCall;
 use danube_catalog as catalog;
 use danube_core::name::{ConsumerName, ProducerName};
-use danube_core::prefetch::Footprint;
 use danube_core::sequence::{self, SequenceRefusal};
 use danube_core::{
     ConsumerId, Fault, FaultKind, Offset, ProducerId, SubscriptionName, SubscriptionType,
@@ -43,15 +42,13 @@ pub struct PublishBatch<D = PublishCallback> {
     /// The batch's share of the publish memory budget, held until the publish completes.
     pub permit: OwnedSemaphorePermit,
     pub done: D,
-    /// Cache lines to prefetch before running the completion callback.
-    pub footprint: Footprint,
 }
 
 impl<D: FnOnce(Result<Appended, BatchFault>) + Send + 'static> PublishBatch<D> {
     /// Boxes the batch and its callback, for queueing in a mailbox or returning to the caller.
     pub(super) fn boxed(self) -> Box<PublishBatch> {
-        let PublishBatch { producer, batch, arrived, permit, done, footprint } = self;
-        Box::new(PublishBatch { producer, batch, arrived, permit, done: Box::new(done), footprint })
+        let PublishBatch { producer, batch, arrived, permit, done } = self;
+        Box::new(PublishBatch { producer, batch, arrived, permit, done: Box::new(done) })
     }
 }
 

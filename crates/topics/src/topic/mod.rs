@@ -9,6 +9,7 @@
 
 mod actor;
 mod admission;
+mod completion_tasks;
 mod deps;
 mod describe;
 mod dispatch;
@@ -30,6 +31,7 @@ mod settlement;
 mod stream;
 mod tasks;
 
+pub(crate) use completion_tasks::CompletionTasks;
 pub(crate) use deps::{TopicDeps, TopicRouter};
 pub use describe::{SubscriptionDescription, TopicDescription};
 pub(crate) use fanout::{VolatileOffsets, ephemeral};

@@ -1,8 +1,8 @@
 //! The publish path. Messages for a reliable topic bypass the topic's actor and go directly to the
 //! log.
 //!
-//! Once an append is as durable as the topic requires, the log runs a callback on the writing
-//! thread. The callback responds to the producer and schedules the actor, which then sees the new
+//! Once an append is as durable as the topic requires, a completion task runs its callback.
+//! The callback responds to the producer and schedules the actor, which then sees the new
 //! end of the log. Only non-reliable topics receive messages through the mailbox.
 //!
 //! Invariant: a publish is never acknowledged before the log has acknowledged it.
@@ -11,11 +11,12 @@ use super::admission::PublishAdmitError;
 use super::message::{BatchFault, PublishBatch, TopicMessage};
 use super::producers::{ANONYMOUS, ANONYMOUS_NAME};
 use super::{TopicHandle, TopicIdentity};
+use crate::serving_thread::submit_appends;
 use bytes::{BufMut, Bytes};
 use danube_broker_telemetry::Clock;
 use danube_core::delivery::ProgressRecord;
 use danube_core::name::ProducerName;
-use danube_core::prefetch::{CacheLines, Footprint};
+use danube_core::prefetch::CacheLines;
 use danube_core::{Fault, Offset, ProducerId, WalSyncMode};
 use danube_store::{AppendError, Appended, PendingAppends, RecordBatchBuilder, TopicLog};
 use std::sync::Arc;
@@ -52,17 +53,11 @@ impl TopicHandle {
             // The producer may have disconnected.
             let _ = reply.send(result.map(|appended| appended.first).map_err(Fault::from));
         };
-        let publish = PublishBatch {
-            producer,
-            batch,
-            arrived,
-            permit,
-            done,
-            footprint: Footprint::default(),
-        };
+        let publish = PublishBatch { producer, batch, arrived, permit, done };
         let sent = async {
-            let mut sent =
-                self.publish_batch(&producer_name, publish, &mut PendingAppends::default()).await;
+            let mut appends = PendingAppends::default();
+            let mut sent = self.publish_batch(&producer_name, publish, &mut appends).await;
+            submit_appends(appends);
             let mut last = self.clone();
             while let Err(unsent) = sent {
                 last = last.next_actor().await?;
@@ -169,15 +164,11 @@ impl TopicHandle {
         Ok(token)
     }
 
-    /// Returns the cache lines to prefetch for a publish: first those of the append, then those of
-    /// its completion callback.
-    pub fn lines(&self) -> ([CacheLines; 3], [CacheLines; 4]) {
+    /// Returns the cache lines to prefetch for a publish.
+    pub fn lines(&self) -> [CacheLines; 3] {
         let shared = &self.0;
         let log = shared.log.as_ref().map(TopicLog::lines_of_write).unwrap_or_default();
-        let [metrics, counters] = shared.metrics.cache_lines();
-        let callback_lines =
-            [CacheLines::shared(shared), metrics, counters, CacheLines::of(&*shared.signals)];
-        ([CacheLines::shared(shared), CacheLines::of(&*shared.topic), log], callback_lines)
+        [CacheLines::shared(shared), CacheLines::of(&*shared.topic), log]
     }
 
     /// Appends a batch to the log if it passes the topic's admission control.
@@ -214,13 +205,17 @@ impl TopicHandle {
                 return Ok(());
             }
         }
-        let PublishBatch { batch, arrived, permit, done, footprint, .. } = batch;
+        let PublishBatch { batch, arrived, permit, done, .. } = batch;
         let (count, bytes) = (batch.len(), batch.byte_len());
         let waits_for_upload = shared.deps.storage.must_wait_for_upload(level, &shared.deps.store);
         let sync = shared.topic.wal_sync_mode();
         log.append_batch(batch, sync, appends, move |result| {
             let shared = &pinned.0;
-            let is_unwritten = sync == WalSyncMode::Async && result.is_ok();
+            let async_first = result
+                .as_ref()
+                .ok()
+                .map(|appended| appended.first)
+                .filter(|_| sync == WalSyncMode::Async);
             if result.is_ok() {
                 let latency = shared.deps.clock.elapsed().saturating_sub(arrived);
                 shared.metrics.published(count, bytes, latency);
@@ -238,7 +233,9 @@ impl TopicHandle {
             }
             // In async mode, wake the actor only after the write: an earlier turn would find
             // nothing, and no later wake-up would follow.
-            let unwritten_log = shared.log.as_ref().filter(|_| is_unwritten).cloned();
+            let is_unwritten =
+                |log: &&TopicLog| async_first.is_some_and(|first| log.end() <= first);
+            let unwritten_log = shared.log.as_ref().filter(is_unwritten).cloned();
             let wake_actor = move || {
                 pinned.0.deps.ready_queue.add(&pinned.0.signals, now);
                 pinned.0.signals.followers.notify_waiters();
@@ -249,7 +246,6 @@ impl TopicHandle {
                 None => wake_actor(),
             }
         });
-        appends.set_callback_footprint(footprint);
         Ok(())
     }
 }

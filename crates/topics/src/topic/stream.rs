@@ -441,11 +441,8 @@ impl ConsumerQueue {
     }
 
     /// Returns the cache lines, apart from `self`, to prefetch before pushing a delivery.
-    pub(super) fn lines(&self) -> [CacheLines; 2] {
-        let queue = self.shared.queue.lock();
-        let waker =
-            queue.waker.as_ref().map(|waker| CacheLines::at(waker.data())).unwrap_or_default();
-        [CacheLines::shared(&self.shared), waker]
+    pub(super) fn lines(&self) -> CacheLines {
+        CacheLines::shared(&self.shared)
     }
 
     pub(super) fn generation(&self) -> u64 {

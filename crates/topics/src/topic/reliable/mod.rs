@@ -156,7 +156,7 @@ impl ReliableTopic {
         metrics: &Arc<TopicMetrics>,
         signals: &Arc<ActorSignals>,
     ) -> ReliableTopic {
-        let log = deps.store.topic(topic.id, topic.epoch);
+        let log = deps.completions.attach(deps.store.topic(topic.id, topic.epoch));
         let mut loaded = ReliableTopic {
             deps: Arc::clone(deps),
             topic: Arc::clone(topic),

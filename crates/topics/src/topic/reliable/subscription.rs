@@ -337,8 +337,8 @@ impl ReliableSubscription {
     pub(super) fn lines(&self) -> impl Iterator<Item = CacheLines> {
         let own =
             [CacheLines::of(self), CacheLines::of(self.name.as_str()), self.metrics.cache_lines()];
-        let stream = self.streams.values().take(1).flat_map(ConsumerQueue::lines);
-        own.into_iter().chain(self.engine.cache_lines()).chain(stream)
+        let stream = self.streams.values().take(1).map(ConsumerQueue::lines);
+        own.into_iter().chain(stream)
     }
 
     /// Returns the subscription's complete progress, as journal records that supersede all earlier

@@ -14,6 +14,7 @@ pub(super) struct Steps {
     allowed: Option<(Fault, bool)>,
 }
 
+#[allow(dead_code, reason = "the example that shares this module does not step")]
 impl SimDisk {
     /// Sets whether each write and sync of the journal waits for [`step`](Self::step).
     pub fn set_stepping(&self, stepping: bool) {

@@ -1,0 +1,78 @@
+//! Runs the callbacks of the topics' log writes on the serving threads, so that the log's one writer
+//! only hands over lists.
+//!
+//! Invariant: all callbacks of a topic run on one task, in the order in which the log delivers them.
+
+use danube_store::{Completion, CompletionSink, TopicLog};
+use foldhash::quality::FixedState;
+use parking_lot::Mutex;
+use std::hash::BuildHasher;
+use std::sync::Arc;
+use tokio::sync::Notify;
+use tokio_util::task::AbortOnDropHandle;
+
+/// The capacity that a list keeps after a burst.
+const KEPT_LEN: usize = 1_024;
+
+/// One task for each serving thread.
+pub(crate) struct CompletionTasks(Vec<(Arc<Inbox>, AbortOnDropHandle<()>)>);
+
+impl CompletionTasks {
+    pub(crate) fn start() -> CompletionTasks {
+        let start = |_| {
+            let inbox =
+                Arc::new(Inbox { queued: Mutex::new(Some(Vec::new())), filled: Notify::new() });
+            (Arc::clone(&inbox), AbortOnDropHandle::new(tokio::spawn(Runner(inbox).run())))
+        };
+        let threads = tokio::runtime::Handle::current().metrics().num_workers();
+        CompletionTasks((0..threads).map(start).collect())
+    }
+
+    /// Makes the writes through `log` complete on its topic's task.
+    pub(super) fn attach(&self, log: TopicLog) -> TopicLog {
+        // Hashed, because the ids of queues alternate with those of their dead-letter topics.
+        let (inbox, _) = &self.0[FixedState::default().hash_one(log.id()) as usize % self.0.len()];
+        log.completing_on(Arc::<Inbox>::clone(inbox))
+    }
+}
+
+struct Inbox {
+    /// Bounded by the writes in flight. `None` once the task has ended.
+    queued: Mutex<Option<Vec<Completion>>>,
+    filled: Notify,
+}
+
+impl CompletionSink for Inbox {
+    fn deliver(&self, completions: &mut Vec<Completion>) {
+        if let Some(queued) = &mut *self.queued.lock() {
+            queued.append(completions);
+        }
+        self.filled.notify_one();
+        // Any that are left have outlived the task.
+        completions.drain(..).for_each(Completion::run);
+    }
+}
+
+struct Runner(Arc<Inbox>);
+
+impl Runner {
+    async fn run(self) {
+        let mut taken = Vec::new();
+        loop {
+            self.0.filled.notified().await;
+            if let Some(queued) = &mut *self.0.queued.lock() {
+                std::mem::swap(queued, &mut taken);
+            }
+            taken.drain(..).for_each(Completion::run);
+            taken.shrink_to(KEPT_LEN);
+            tokio::task::coop::consume_budget().await;
+        }
+    }
+}
+
+impl Drop for Runner {
+    fn drop(&mut self) {
+        let queued = self.0.queued.lock().take();
+        queued.into_iter().flatten().for_each(Completion::run);
+    }
+}
