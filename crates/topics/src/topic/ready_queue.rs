@@ -19,7 +19,7 @@ use tokio::sync::Notify;
 use tokio_util::task::AbortOnDropHandle;
 
 /// Number of topics woken per scheduler round, per runtime worker thread.
-const WAKES_PER_WORKER: usize = 2;
+const WAKES_PER_WORKER: usize = 8;
 /// Maximum time from the arrival of a message until its topic's actor is woken, regardless of load.
 const WAIT_MS_MAX: u64 = 50;
 /// Cap on how long a topic counts as busy after its last batch. Each batch adds [`WAIT_MS_MAX`], so
