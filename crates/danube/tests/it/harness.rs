@@ -272,7 +272,17 @@ fn command_under(wrapper: &[String]) -> Command {
     }
     // Do not bind the fixed port 50051: tests run in parallel, possibly next to a local broker.
     command.env("DANUBE_EXTRA_ADMIN_ADDR", "off");
+    if std::env::var_os("TOKIO_WORKER_THREADS").is_none() {
+        command.env("TOKIO_WORKER_THREADS", serving_threads());
+    }
     command
+}
+
+/// Chooses one serving thread or two by the length of the test's name. The broker has a different
+/// runtime and write path for each, and every machine should test both.
+fn serving_threads() -> &'static str {
+    let name_len = std::thread::current().name().map_or(0, str::len);
+    if name_len.is_multiple_of(2) { "1" } else { "2" }
 }
 
 /// Returns the `host:port` part of a URL that has no path.
