@@ -17,6 +17,7 @@ mod primitive;
 mod protobuf;
 mod references;
 mod schema;
+mod typed;
 mod utf16;
 mod verdict;
 

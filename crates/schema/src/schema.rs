@@ -226,6 +226,23 @@ impl Schema {
         }
     }
 
+    /// Decodes a payload to typed JSON, which marks bytes, timestamps, integers beyond 2^53 and
+    /// non-finite floats. An Avro container file gives its only record, or else an array.
+    ///
+    /// # Errors
+    /// Those of [`Schema::decode`].
+    pub fn decode_typed(
+        &self,
+        payload: &[u8],
+        limits: &PayloadLimits,
+    ) -> Result<serde_json::Value, PayloadFault> {
+        match &self.body {
+            SchemaBody::Avro(avro) => avro.decode_typed(payload, limits),
+            SchemaBody::Protobuf(protobuf) => protobuf.decode_typed(payload, limits),
+            _ => self.decode(payload, limits).map(crate::typed::escape),
+        }
+    }
+
     /// Records the incompatibilities between this version and `new`, in the direction that
     /// `findings` specifies.
     pub(crate) fn compare(

@@ -17,6 +17,16 @@ pub(super) fn validate(
     payload: &[u8],
     limits: &PayloadLimits,
 ) -> Result<(), PayloadFault> {
+    read(registered, payload, limits, validate_block)
+}
+
+/// Passes each block to `visit`, which has the signature of [`validate_block`].
+pub(super) fn read(
+    registered: &AvroSchema,
+    payload: &[u8],
+    limits: &PayloadLimits,
+    mut visit: impl FnMut(&AvroSchema, i64, &[u8], &PayloadLimits) -> Result<u64, PayloadFault>,
+) -> Result<(), PayloadFault> {
     let inside = |why: String| PayloadFault::new("", format!("Avro container file: {why}"));
     let mut walk = DatumCursor::new(registered, &payload[MAGIC.len()..], limits);
     let header = Header::read(&mut walk)?;
@@ -65,12 +75,7 @@ pub(super) fn validate(
             }
         };
         unpacked_left = unpacked_left.saturating_sub(data.len());
-        work_left = validate_block(
-            &writer,
-            count,
-            data,
-            &PayloadLimits { work_max: work_left, ..*limits },
-        )?;
+        work_left = visit(&writer, count, data, &PayloadLimits { work_max: work_left, ..*limits })?;
         if walk.take(16)? != sync {
             return Err(inside("a block does not end with the file's sync marker".into()));
         }

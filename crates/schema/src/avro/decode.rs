@@ -4,12 +4,13 @@
 //! strings of the characters U+0000 to U+00FF, and non-finite floats become `NaN`, `Infinity` and
 //! `-Infinity` strings.
 //!
-//! Invariant: the size of the output is at most proportional to the payload length.
+//! Invariant: the size of the output for a bare datum is at most proportional to its length.
 
 use super::datum::DatumCursor;
-use super::{AvroJson, AvroKind, AvroSchema, TypeId, container};
+use super::{AvroJson, AvroKind, AvroSchema, LogicalType, TypeId, container};
 use crate::error::PayloadFault;
 use crate::limits::PayloadLimits;
+use crate::typed;
 use serde_json::{Map, Value};
 
 /// Decoding may produce one JSON value per payload byte, plus this many. The limit stops a payload
@@ -25,10 +26,45 @@ pub(super) fn decode(
     form: AvroJson,
     limits: &PayloadLimits,
 ) -> Result<Value, PayloadFault> {
+    bare_datum(schema, payload, form, false, limits)
+}
+
+/// Decodes a datum or a container file to typed JSON.
+pub(super) fn decode_typed(
+    schema: &AvroSchema,
+    payload: &[u8],
+    limits: &PayloadLimits,
+) -> Result<Value, PayloadFault> {
+    let bare = || bare_datum(schema, payload, AvroJson::Natural, true, limits);
+    if !payload.starts_with(container::MAGIC) {
+        return bare();
+    }
+    if let Err(fault) = container::validate(schema, payload, limits) {
+        return bare().map_err(|_| fault);
+    }
+    let mut records = Vec::new();
+    container::read(schema, payload, limits, |schema, count, data, limits| {
+        let walk = DatumCursor::new(schema, data, limits);
+        let mut reader = DatumDecoder { walk, schema, form: AvroJson::Natural, is_typed: true };
+        for _ in 0..count {
+            records.push(reader.datum(schema.root)?);
+        }
+        Ok(reader.walk.work_left)
+    })?;
+    Ok(if records.len() == 1 { records.remove(0) } else { Value::Array(records) })
+}
+
+fn bare_datum(
+    schema: &AvroSchema,
+    payload: &[u8],
+    form: AvroJson,
+    is_typed: bool,
+    limits: &PayloadLimits,
+) -> Result<Value, PayloadFault> {
     let paid = FREE_VALUES_MAX.saturating_add(payload.len() as u64);
     let limits = PayloadLimits { work_max: limits.work_max.min(paid), ..*limits };
     let mut reader =
-        DatumDecoder { walk: DatumCursor::new(schema, payload, &limits), schema, form };
+        DatumDecoder { walk: DatumCursor::new(schema, payload, &limits), schema, form, is_typed };
     let value = reader.datum(schema.root)?;
     match reader.walk.rest.len() {
         0 => Ok(value),
@@ -43,21 +79,29 @@ struct DatumDecoder<'a> {
     walk: DatumCursor<'a>,
     schema: &'a AvroSchema,
     form: AvroJson,
+    /// Whether the output is typed JSON.
+    is_typed: bool,
 }
 
 impl DatumDecoder<'_> {
     fn datum(&mut self, of: TypeId) -> Result<Value, PayloadFault> {
         self.walk.spend()?;
-        let schema = self.schema;
+        let (schema, is_typed) = (self.schema, self.is_typed);
+        let float = |number| if is_typed { typed::float(number) } else { float(number) };
         let logical = schema.type_of(of).logical.filter(|_| self.form == AvroJson::Natural);
         let number = |number: i64| match logical.and_then(|logical| logical.format_number(number)) {
+            Some(text) if is_typed && matches!(logical, Some(LogicalType::Timestamp(_))) => {
+                typed::timestamp(&text)
+            }
             Some(text) => Value::String(text),
+            None if is_typed => typed::integer(number),
             None => number.into(),
         };
         let binary = |reader: &mut Self, bytes: &[u8]| match logical
             .and_then(|logical| logical.format_bytes(bytes))
         {
             Some(text) => reader.charge_text(&text).map(|()| Value::String(text)),
+            None if is_typed => Ok(typed::bytes(bytes)),
             None => Ok(latin1_string(bytes)),
         };
         Ok(match &schema.type_of(of).kind {
@@ -122,7 +166,8 @@ impl DatumDecoder<'_> {
             AvroKind::Map(values) => {
                 let mut entries = Map::new();
                 self.blocks(|reader| {
-                    let key = text(reader.walk.bytes()?)?.to_owned();
+                    let key = text(reader.walk.bytes()?)?;
+                    let key = if is_typed { typed::key(key) } else { key.to_owned() };
                     entries.insert(
                         key,
                         reader

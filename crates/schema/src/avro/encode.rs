@@ -13,6 +13,7 @@ use super::{AvroJson, AvroKind, AvroSchema, LogicalType, TypeId};
 use crate::error::{PayloadFault, excerpt};
 use crate::json::text::whole_numbers;
 use crate::limits::PayloadLimits;
+use crate::typed;
 use serde_json::{Map, Value};
 
 pub(super) fn encode(
@@ -136,6 +137,15 @@ impl DatumEncoder<'_> {
         logical: Option<LogicalType>,
         size: Option<usize>,
     ) -> Result<Option<Vec<u8>>, PayloadFault> {
+        // Unlike a string, this form cannot be taken for a union's `string` or for a logical type.
+        if self.converts
+            && let Some((typed::BYTES, Value::String(text))) =
+                value.as_object().and_then(single_entry)
+        {
+            return Ok(
+                latin1_bytes(text).filter(|bytes| size.is_none_or(|size| bytes.len() == size))
+            );
+        }
         let text = value.as_str();
         let raw =
             text.and_then(latin1_bytes).filter(|bytes| size.is_none_or(|size| bytes.len() == size));

@@ -145,6 +145,14 @@ impl AvroSchema {
         decode::decode(self, payload, form, limits)
     }
 
+    pub(crate) fn decode_typed(
+        &self,
+        payload: &[u8],
+        limits: &PayloadLimits,
+    ) -> Result<serde_json::Value, PayloadFault> {
+        decode::decode_typed(self, payload, limits)
+    }
+
     pub(crate) fn has_logical_types(&self) -> bool {
         self.types.iter().any(|of| of.logical.is_some())
     }

@@ -14,16 +14,23 @@ pub(super) fn encode(schema: &ProtobufSchema, value: &Value) -> Result<Vec<u8>, 
     Ok(message.encode_to_vec())
 }
 
+pub(super) fn read(
+    schema: &ProtobufSchema,
+    payload: &[u8],
+    limits: &PayloadLimits,
+) -> Result<DynamicMessage, PayloadFault> {
+    // Validate within the limits first, so that decoding takes work proportional to the payload.
+    super::payload::validate(schema, payload, limits)?;
+    DynamicMessage::decode(schema.descriptor.clone(), payload)
+        .map_err(|error| PayloadFault::new("", error.to_string()))
+}
+
 pub(super) fn decode(
     schema: &ProtobufSchema,
     payload: &[u8],
     limits: &PayloadLimits,
 ) -> Result<Value, PayloadFault> {
-    // Validate within the limits first, so that decoding takes work proportional to the payload.
-    super::payload::validate(schema, payload, limits)?;
-    let message = DynamicMessage::decode(schema.descriptor.clone(), payload)
-        .map_err(|error| PayloadFault::new("", error.to_string()))?;
-    message
+    read(schema, payload, limits)?
         .serialize_with_options(serde_json::value::Serializer, &SerializeOptions::new())
         .map_err(|error| PayloadFault::new("", error.to_string()))
 }

@@ -8,6 +8,7 @@
 mod codec;
 mod compare;
 mod editions;
+mod fields;
 mod parse;
 mod payload;
 mod tokens;
@@ -107,6 +108,15 @@ impl ProtobufSchema {
     /// Encodes a JSON value as the schema's root message.
     pub(crate) fn encode(&self, value: &serde_json::Value) -> Result<Vec<u8>, PayloadFault> {
         codec::encode(self, value)
+    }
+
+    pub(crate) fn decode_typed(
+        &self,
+        payload: &[u8],
+        limits: &PayloadLimits,
+    ) -> Result<serde_json::Value, PayloadFault> {
+        let message = codec::read(self, payload, limits)?;
+        fields::Converter { values_left: limits.work_max }.message(&message)
     }
 
     /// Decodes a payload as the schema's root message and returns it as JSON.
