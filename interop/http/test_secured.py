@@ -16,6 +16,7 @@ PERMISSIONS = ["Produce", "Consume", "ReadPayload", "ManageTopic"]
 STATUSES = dict(INVALID_ARGUMENT=400, UNAUTHENTICATED=401, PERMISSION_DENIED=403, FAILED_PRECONDITION=409, RESOURCE_EXHAUSTED=429)
 QUEUES, TASKS = "danube.queue.v1.Queues", "danube.task.v1.Tasks"
 CONTROL = "danube.control.v1.Control"
+SCHEMA_ROUTES = (":schema", "/encode", "/decode")
 SETTINGS = {"auth__mode": "auto-tls", "cluster_secret": "a-secret-for-the-http-tests-0123456789"}
 # A broker records only 20 denials a second.
 DENIAL_INTERVAL_S = 0.06
@@ -86,10 +87,13 @@ class SecuredCluster(unittest.TestCase):
         receipt = self.api.pull(self.topic)[0]["receipt"]
         path, topic = f"/topics{self.topic}", {"topic": self.topic}
         schedule = {"name": "yearly", "schedule": {"every": "365d"}}
+        attach = {"subscription": "k", "consumer": "c", "type": "key_shared", "position": "earliest"}
         routes = [
             ("Produce", f"{path}:publish", {}, f"{QUEUES}/Publish", topic | {"messages": [{}]}),
             ("Produce", f"{path}:batch", {"messages": [{"text": ""}]}, f"{QUEUES}/Publish", topic | {"messages": [{}]}),
             ("Consume", f"{path}:pull", {"subscription": "s"}, f"{QUEUES}/Pull", topic | {"subscription": "s"}),
+            ("Consume", f"{path}:attach", attach, f"{QUEUES}/Attach", topic | {"subscription": "k", "consumer_name": "c", "type": 3}),
+            ("Consume", f"{path}:receive", {"handle": "h"}, f"{QUEUES}/Receive", topic | {"handle": "h"}),
             ("Consume", "/settle", {"ack": [receipt]}, f"{QUEUES}/Settle", {"settlements": [{"receipt": receipt, "ack": {}}]}),
             ("ReadPayload", f"{path}:events", None, f"{QUEUES}/Read", topic),
             ("ReadPayload", "/tasks", None, f"{TASKS}/ListTasks", {}),
@@ -104,7 +108,7 @@ class SecuredCluster(unittest.TestCase):
             # An invalid name has the same outcome at each call.
             ("ManageTopic", f"{path}:subscribe", {"subscription": ""}, "danube.control.v1.Control/CreateSubscription", topic),
         ]
-        self.assertEqual(len(routes) + 1, len(self.api.get("/openapi.json").json()["paths"]))
+        self.assertEqual(len(routes) + len(SCHEMA_ROUTES) + 1, len(self.api.get("/openapi.json").json()["paths"]))
         callers = [({name}, grant(self.gateway, name, name)) for name in PERMISSIONS]
         callers += [(set(PERMISSIONS), self.token), (set(), None)]
         callers += [(set(), grant(self.gateway, "elsewhere", "Produce,Consume,ManageTopic", "/default/other"))]
@@ -117,7 +121,7 @@ class SecuredCluster(unittest.TestCase):
                     outcome = response.status_code, "" if response.ok else response.json()["error"]["message"]
                 outcomes[token, route] = outcome
                 with self.subTest(route=route, granted=granted):
-                    admitted = {"resume": 409, "subscribe": 400}.get(route.partition(":")[2], 200)
+                    admitted = {"resume": 409, "receive": 404, "subscribe": 400}.get(route.partition(":")[2], 200)
                     self.assertEqual(outcome[0], admitted if granted >= set(needed.split()) else 403 if token else 401, outcome)
                 time.sleep(DENIAL_INTERVAL_S)
         between = Counter(self.audit_entries())
@@ -127,6 +131,37 @@ class SecuredCluster(unittest.TestCase):
                 time.sleep(DENIAL_INTERVAL_S)
         self.assertEqual(Counter(self.audit_entries()) - between, between - before)
         self.assertLessEqual({"ok", "permission_denied", "unauthenticated"}, {entry[4] for entry in between - before})
+
+    def test_the_schema_routes_are_authorized_like_their_rpcs(self) -> None:
+        file = self.gateway.ca.with_name("count.avsc")
+        file.write_text('"long"')
+        self.gateway.ctl("schemas", "register", "count", "--schema-type", "avro", "--file", str(file))
+        self.gateway.ctl("topics", "configure-schema", self.topic, "--subject", "count")
+        lookup, encode, decode = f"/topics{self.topic}{SCHEMA_ROUTES[0]}", *SCHEMA_ROUTES[1:]
+        client, fetch = Grpc(self, self.gateway), "danube.stream.v1.Schemas/GetSchema"
+        manager = grant(self.gateway, "schema-manager", "Lookup,ManageSchema", self.topic)
+        with Api(self.gateway, manager) as api:
+            tag = {"schema_id": api.get(lookup).json()["schema_id"]}
+            body = tag | {"payloads": [{"text": "2"}]}
+            for route, text in ((encode, "\x04"), (decode, "25")):
+                self.assertEqual(api.post(route, json=body).json(), {"type": "avro", "results": [{"text": text}]})
+                for payloads in ([], [{}], [{"text": "2"}] * 1001):
+                    self.assertEqual(api.post(route, json=tag | {"payloads": payloads}).status_code, 400)
+        routes = [
+            (lookup, None, "danube_schema.SchemaRegistry/GetTopicSchemaConfig", {"topic_name": self.topic}),
+            (f"{lookup}?subject=count", None, fetch, {"subject": "count"}),
+            (encode, body, fetch, tag),
+            (decode, body, fetch, tag),
+        ]
+        for token, statuses in (
+            (grant(self.gateway, "schema-user", "Lookup,Produce", self.topic), [403, 200, 200, 200]),
+            (grant(self.gateway, "schema-stranger", "Lookup,Produce", "/default/other"), [403] * 4),
+            (None, [401] * 4),
+        ):
+            for (route, sent, method, fields), status in zip(routes, statuses, strict=True):
+                with Api(self.gateway, token) as api:
+                    response = api.request("POST" if sent else "GET", route, json=sent)
+                self.assertEqual((response.status_code, client.call(method, fields, token)[0]), (status, status), route)
 
     def test_the_size_of_the_log_needs_a_cluster_wide_binding(self) -> None:
         self.api.publish(self.topic)

@@ -9,7 +9,7 @@ use danube_broker_access::audit::Audit;
 use danube_broker_access::connections::Connections;
 use danube_broker_access::push::PushPolicy;
 use danube_broker_api::admin::{Admin, AdminDeps, AdminState};
-use danube_broker_api::queues::{QueueDeps, QueueService};
+use danube_broker_api::queues::{AttachedConsumers, QueueDeps, QueueService};
 use danube_broker_api::rpc::{Rpc, RpcDeps};
 use danube_broker_api::schemas::{NativeSchemas, Registry};
 use danube_broker_api::stream::{self, SessionDeps};
@@ -250,6 +250,8 @@ impl Parts {
             clock,
             stopping: stopping.clone(),
             publish_memory,
+            broker_url: broker_url.clone(),
+            proxy_url: options.proxy(),
         });
         let inspector = Arc::new(Inspector {
             catalog: catalog.clone(),
@@ -290,6 +292,7 @@ impl Parts {
             traces,
             clock,
             round_robin: Default::default(),
+            attached: AttachedConsumers::new(session_deps.clone()),
             pull_positions: Default::default(),
             waiting: Default::default(),
             turns: Default::default(),
@@ -405,6 +408,9 @@ impl Parts {
             tasks: Arc::new(tasks),
             control: admin.clone(),
             topic_admin: admin,
+            registry: Arc::new(self.registry()),
+            native_schemas: Arc::new(self.native_schemas()),
+            schemas: self.schemas.clone(),
             catalog: CatalogReader::new(self.catalog.clone()),
             access: self.access.clone(),
             node: self.catalog.node(),

@@ -13,6 +13,7 @@
 mod cache;
 pub mod check;
 pub mod compatibility;
+pub mod convert;
 mod decode;
 pub mod delete;
 pub mod get;

@@ -25,7 +25,7 @@ const CHECKS_WAITING_MAX: usize = 256;
 pub struct Schemas {
     pub(crate) catalog: CatalogClient,
     pub(crate) access: Arc<AccessControl>,
-    clock: Clock,
+    pub(crate) clock: Clock,
     pub(crate) compiled: Arc<SchemaCache>,
     subjects: Mutex<HashMap<SchemaId, Weak<SubjectValidator>>>,
     running: Semaphore,

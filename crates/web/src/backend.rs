@@ -11,11 +11,14 @@ use danube_broker_access::connections::ConnectionSlots;
 use danube_broker_access::guard::is_authenticated;
 use danube_broker_access::peer::Peer;
 use danube_broker_node::CatalogClient;
+use danube_broker_registry::Schemas;
 use danube_catalog::Catalog;
 use danube_core::{Fault, FaultKind, NodeId, TopicName};
 use danube_wire::proto::control::control_server::Control;
 use danube_wire::proto::danube_admin::topic_admin_server::TopicAdmin;
+use danube_wire::proto::danube_schema::schema_registry_server::SchemaRegistry;
 use danube_wire::proto::queue::queues_server::Queues;
+use danube_wire::proto::stream::schemas_server::Schemas as NativeSchemas;
 use danube_wire::proto::task::tasks_server::Tasks;
 use danube_wire::status::from_status;
 use std::sync::Arc;
@@ -30,6 +33,10 @@ pub struct Backend {
     pub tasks: Arc<dyn Tasks>,
     pub control: Arc<dyn Control>,
     pub topic_admin: Arc<dyn TopicAdmin>,
+    pub registry: Arc<dyn SchemaRegistry>,
+    pub native_schemas: Arc<dyn NativeSchemas>,
+    /// Checks no rights: convert only with a schema that `native_schemas` has given to the caller.
+    pub schemas: Arc<Schemas>,
     pub catalog: CatalogReader,
     pub access: Arc<AccessControl>,
     pub node: NodeId,

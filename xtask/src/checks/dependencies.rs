@@ -186,6 +186,7 @@ const ALLOWED: &[Allowed] = &[
         internal: &[
             "danube-broker-access",
             "danube-broker-node",
+            "danube-broker-registry",
             "danube-broker-telemetry",
             "danube-broker-topics",
             "danube-catalog",

@@ -1,6 +1,7 @@
 //! The HTTP API below `/v1/`. The table in [`routes`] drives both dispatch and the OpenAPI document.
 
 mod call;
+mod consumers;
 mod events;
 mod json;
 mod leases;
@@ -8,6 +9,7 @@ mod openapi;
 mod publish;
 mod response;
 mod routes;
+mod schemas;
 mod setup;
 mod tasks;
 #[cfg(test)]
@@ -21,6 +23,7 @@ use axum::response::Response;
 use call::Call;
 pub(crate) use call::Watchers;
 use danube_core::Fault;
+use danube_wire::peer::{BROKERS, LISTED_BROKERS_MAX};
 pub(crate) use response::error_response;
 use routes::{Content, ROUTES};
 use std::sync::Arc;
@@ -67,7 +70,7 @@ async fn dispatch(
     }
     let allowed: Vec<_> = route.query.iter().map(|parameter| parameter.name).collect();
     let query = Query::parse(request.uri.query().unwrap_or_default(), &allowed)?;
-    (route.handler)(Call {
+    let mut response = (route.handler)(Call {
         backend: Arc::clone(backend),
         watchers: watchers.clone(),
         credentials,
@@ -76,5 +79,20 @@ async fn dispatch(
         headers: request.headers,
         body,
     })
-    .await
+    .await?;
+    if route.lists_brokers()
+        && let Some(urls) = broker_urls(backend)
+    {
+        response.headers_mut().insert(BROKERS, urls);
+    }
+    Ok(response)
+}
+
+/// Lists the HTTP addresses of a cluster's brokers, except those that clients reach through a proxy.
+fn broker_urls(backend: &Backend) -> Option<HeaderValue> {
+    let view = backend.catalog.view();
+    let direct = view.brokers().filter(|(_, broker)| broker.at.proxy.is_none());
+    let urls: Vec<_> =
+        direct.take(LISTED_BROKERS_MAX).map(|(_, broker)| broker.at.http.as_str()).collect();
+    HeaderValue::try_from(urls.join(",")).ok().filter(|urls| !urls.is_empty())
 }

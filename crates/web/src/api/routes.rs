@@ -3,7 +3,7 @@
 use super::call::Call;
 use super::json::{messages, settle, tasks as task_json};
 use super::url::Target;
-use super::{events, leases, openapi, publish, setup, tasks};
+use super::{consumers, events, leases, openapi, publish, schemas, setup, tasks};
 use axum::response::Response;
 use danube_catalog::time_limits::DURATION_MS_MAX;
 use danube_core::Fault;
@@ -24,6 +24,11 @@ pub(super) struct Route {
 }
 
 impl Route {
+    /// Returns whether a success names the brokers. Other routes may succeed without any permission.
+    pub(super) fn lists_brokers(&self) -> bool {
+        matches!(self.target, Target::Topic(_) | Target::Task)
+    }
+
     pub(super) fn method(&self) -> &'static str {
         if matches!(self.request, Content::None) { "GET" } else { "POST" }
     }
@@ -72,6 +77,12 @@ pub(super) static ROUTES: &[Route] = &[
             text("Danube-Key", "The routing key."),
             number("Danube-Delay-Ms", 0..=DURATION_MS_MAX, "Deliver only after this time."),
             text("Danube-Schema", "Tag the message with the latest schema of this subject."),
+            text("Danube-Producer", "A unique name of the sender. Needs `Danube-Sequence`."),
+            number(
+                "Danube-Sequence",
+                publish::SEQUENCE,
+                "Rises with each message of the producer. A repeat returns the original id.",
+            ),
             text("Idempotency-Key", "The deduplication key. A duplicate has an id of its own."),
         ],
         request: Content::Bytes,
@@ -97,6 +108,26 @@ pub(super) static ROUTES: &[Route] = &[
         request: Content::Json(schema::<messages::PullRequest>),
         response: Content::Json(schema::<messages::PullResponse>),
         handler: |call| Box::pin(leases::pull(call)),
+    },
+    Route {
+        id: "attach",
+        target: Target::Topic("attach"),
+        description: "Attaches a named consumer to a subscription. Needs `Consume`.",
+        query: &[],
+        headers: &[],
+        request: Content::Json(schema::<consumers::AttachRequest>),
+        response: Content::Json(schema::<consumers::AttachResponse>),
+        handler: |call| Box::pin(consumers::attach(call)),
+    },
+    Route {
+        id: "receive",
+        target: Target::Topic("receive"),
+        description: "Returns the next messages of an attached consumer. Needs `Consume`.",
+        query: &[],
+        headers: &[],
+        request: Content::Json(schema::<consumers::ReceiveRequest>),
+        response: Content::Json(schema::<consumers::ReceiveResponse>),
+        handler: |call| Box::pin(consumers::receive(call)),
     },
     Route {
         id: "settle",
@@ -228,11 +259,41 @@ pub(super) static ROUTES: &[Route] = &[
         id: "probe",
         target: Target::Topic("probe"),
         description: "Reports whether a topic has a consumer. Needs `Produce`.",
-        query: &[],
+        query: &[number("offset", setup::OFFSET, "A task of this partition, for `is_lost`.")],
         headers: &[],
         request: Content::None,
         response: Content::Json(schema::<setup::ProbeResponse>),
         handler: |call| Box::pin(setup::probe(call)),
+    },
+    Route {
+        id: "getSchema",
+        target: Target::Topic("schema"),
+        description: "Names the latest schema of a topic's subject. Needs `ManageSchema`.",
+        query: &[text("subject", "Use this subject instead, which needs only access to it.")],
+        headers: &[],
+        request: Content::None,
+        response: Content::Json(schema::<schemas::TopicSchema>),
+        handler: |call| Box::pin(schemas::of_topic(call)),
+    },
+    Route {
+        id: "encode",
+        target: Target::Fixed("/v1/encode"),
+        description: "Encodes JSON texts with a schema. Needs access to the subject.",
+        query: &[],
+        headers: &[],
+        request: Content::Json(schema::<schemas::ConvertRequest>),
+        response: Content::Json(schema::<schemas::ConvertResponse>),
+        handler: |call| Box::pin(schemas::encode(call)),
+    },
+    Route {
+        id: "decode",
+        target: Target::Fixed("/v1/decode"),
+        description: "Decodes payloads to typed JSON. Needs access to the subject.",
+        query: &[],
+        headers: &[],
+        request: Content::Json(schema::<schemas::ConvertRequest>),
+        response: Content::Json(schema::<schemas::ConvertResponse>),
+        handler: |call| Box::pin(schemas::decode(call)),
     },
     Route {
         id: "openapi",

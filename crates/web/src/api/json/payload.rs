@@ -67,7 +67,7 @@ impl Payload {
 }
 
 /// Adds the rule of [`Payload::into_bytes`] to a schema.
-pub(super) fn require_one_payload(schema: &mut Schema) {
+pub(crate) fn require_one_payload(schema: &mut Schema) {
     let with = |name: &str| serde_json::json!({"required": [name], "properties": {name: {"type": "string"}}});
     schema.insert("oneOf".to_owned(), vec![with("text"), with("base64")].into());
 }
