@@ -1,10 +1,11 @@
 // The parts that a client's calls, workers and subscriptions share until the client is closed.
 
-import { encodeLabelled } from "./codec.js";
+import { draftOf, Encoder } from "./encoder.js";
 import { Refused } from "./errors.js";
 import { topicName, topicPath } from "./names.js";
 import { attributesOf, type Options, PREFIX } from "./options.js";
 import { Publisher } from "./publisher.js";
+import { Replies } from "./replies.js";
 import { Results } from "./results.js";
 import { Settler } from "./settler.js";
 import { type Limits, type Settings, Transport } from "./transport.js";
@@ -12,8 +13,10 @@ import { type Limits, type Settings, Transport } from "./transport.js";
 export class Backend {
   readonly transport: Transport;
   readonly publisher: Publisher;
+  readonly encoder: Encoder;
   readonly settler: Settler;
   readonly results: Results;
+  readonly replies: Replies;
   /** The running workers and open subscriptions. */
   readonly consumers = new Set<{ close(): Promise<void> }>();
   /** The probes under way, by topic, which concurrent requests share. */
@@ -22,16 +25,18 @@ export class Backend {
   constructor(settings: Settings) {
     this.transport = new Transport(settings);
     this.publisher = new Publisher(this.transport);
+    this.encoder = new Encoder(this.transport, this.publisher);
     this.settler = new Settler(this.transport);
+    this.replies = new Replies(this.transport, this.settler);
     this.results = new Results(this.transport);
   }
 
   /** Checks and encodes a task. Returns the function that submits it. */
-  prepare(topic: string, data: unknown, options: Options): (limits?: Limits) => Promise<string> {
+  prepare(topic: string, data: unknown, options: Options, mustStore = true): (limits?: Limits) => Promise<string> {
     const name = topicName(topic);
     const attributes = attributesOf(options);
-    const message = { ...encodeLabelled(data, attributes), attributes, key: attributes[`${PREFIX}fairness-key`] };
-    return (limits) => this.publisher.send(name, message, { must_store: true, schema: options.schema }, limits);
+    const draft = draftOf(data, attributes, attributes[`${PREFIX}fairness-key`], true);
+    return (limits) => this.encoder.send(name, draft, { must_store: mustStore, schema: options.schema }, limits);
   }
 
   /** Posts to a route that needs its topic to exist, and creates a missing topic as a task queue. */

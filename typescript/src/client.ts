@@ -2,9 +2,11 @@
 
 import { onAbort } from "./async.js";
 import { Backend } from "./backend.js";
+import { baseUrl } from "./brokers.js";
 import { convert, type DataType, encodeLabelled, textOf, toBase64 } from "./codec.js";
 import { bounded } from "./context.js";
 import { type Duration, millis } from "./duration.js";
+import { draftOf } from "./encoder.js";
 import { Refused, TimeoutError } from "./errors.js";
 import { events, type EventsOptions } from "./events.js";
 import type { StoredMessage } from "./message.js";
@@ -23,13 +25,17 @@ import { request, type RequestOptions } from "./requests.js";
 import { noTask } from "./results.js";
 import { type SubscribeOptions, Subscription } from "./subscription.js";
 import { hasEnded, infoOf, resultOf, type TaskInfo, type TaskState } from "./task.js";
-import { baseUrl, type Logger, type Settings, type Token } from "./transport.js";
+import type { Logger, Settings, Token } from "./transport.js";
 import { cancelTree, fullRoot, listTasks } from "./trees.js";
 import { type Workers, Working } from "./working.js";
 
 export type ClientOptions = Optional<{
   /** A function is called for each request, so it can return a renewed token. */
   token: Token;
+  /** The file with the certificate of the brokers' authority. No other authority is then trusted. */
+  ca: string;
+  /** Whether to fail over to the addresses that the brokers list. The default is true. */
+  discover: boolean;
   /** The limit of each call, outages included. The default is 30 seconds. */
   timeout: Duration;
   /** Replaces the global `fetch`, for example to use a proxy. */
@@ -64,13 +70,15 @@ export class Client implements AsyncDisposable {
 
   /** `url` is the HTTP address of a broker, or those of several. The default is DANUBE_HTTP_ADDR, or 127.0.0.1:8080. */
   constructor(url?: string | readonly string[], options: ClientOptions = {}) {
-    checkNames(options, ["token", "timeout", "fetch", "logger"]);
-    const { token, timeout = 30, fetch, logger = DEFAULT_LOGGER } = options;
+    checkNames(options, ["token", "ca", "discover", "timeout", "fetch", "logger"]);
+    const { token, ca, discover = true, timeout = 30, fetch, logger = DEFAULT_LOGGER } = options;
+    checkText("ca", ca ?? "");
+    if (ca && fetch) throw new TypeError("give `ca` or `fetch`, not both");
     const given = url ?? ((typeof process === "object" && process.env.DANUBE_HTTP_ADDR) || "127.0.0.1:8080");
     const urls = String(given)
       .split(",")
-      .map((address) => baseUrl(address, Boolean(token)));
-    this.#settings = { urls, token, timeoutMs: millis(timeout), fetch, logger };
+      .map((address) => baseUrl(address, Boolean(token || ca)));
+    this.#settings = { urls, discover, ca, token, timeoutMs: millis(timeout), fetch, logger };
     this.#backend = new Backend(this.#settings);
   }
 
@@ -104,11 +112,10 @@ export class Client implements AsyncDisposable {
     const { key, schema } = options;
     checkText("key", key ?? "");
     const attributes = attributesOf({ attributes: options.attributes });
-    return this.#backend.publisher.send(
-      topicName(topic),
-      { ...encodeLabelled(data, attributes), key, attributes },
-      { schema },
-    );
+    return this.#backend.encoder.send(topicName(topic), draftOf(data, attributes, key, false), {
+      schema,
+      create_as: "reliable",
+    });
   }
 
   /** Returns a consumer of a topic or a pattern, once its subscription exists. */
@@ -171,10 +178,11 @@ export class Client implements AsyncDisposable {
     const { cron, timezone, every, ...rest } = { ...options };
     if ((cron === undefined) === (every === undefined)) throw new Refused("a schedule needs either `cron` or `every`");
     const attributes = attributesOf(rest);
-    if (`${PREFIX}deliver-at-ms` in attributes || "schema" in rest)
-      throw new Refused("a schedule takes no `delay`, `at` or `schema`");
-    const message = textOf(encodeLabelled(data, attributes));
+    if (`${PREFIX}deliver-at-ms` in attributes) throw new Refused("a schedule takes no `delay` or `at`");
+    const message = scheduledText(data, attributes);
     const when = { cron, timezone, every: every === undefined ? undefined : `${millis(every)}ms` };
+    if ((rest as Options).schema || (await this.#backend.encoder.isEnforced(topic)))
+      throw new Refused("a scheduled message cannot have a schema; use a queue that does not enforce one");
     await this.#backend.configure(topic, "schedule", {
       name,
       schedule: { ...when, message, key: rest.key, attributes },
@@ -214,5 +222,14 @@ export class Client implements AsyncDisposable {
 
   [Symbol.asyncDispose](): Promise<void> {
     return this.close();
+  }
+}
+
+function scheduledText(data: unknown, attributes: Attributes): string {
+  const body = encodeLabelled(data, attributes);
+  try {
+    return textOf(body);
+  } catch {
+    throw new Refused("the data of a schedule must be a JSON value or UTF-8 text");
   }
 }

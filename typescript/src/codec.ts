@@ -6,8 +6,9 @@ import type { Body, Content } from "./wire.js";
 
 export const CONTENT_TYPE = "content-type";
 /** Holds the real content type if the application uses `content-type` for something else. */
-const PAYLOAD_TYPE = "x-payload-type";
-const JSON_TYPE = "application/json";
+export const PAYLOAD_TYPE = "x-payload-type";
+export const JSON_TYPE = "application/json";
+export const BINARY_TYPE = "application/octet-stream";
 const CONTENT_TYPE_LEN_MAX = 256;
 
 /** Checks and converts a decoded value, or throws. A Zod schema is one. */
@@ -64,36 +65,45 @@ function isNumberArray(value: unknown): value is Iterable<number> {
   return ArrayBuffer.isView(value) && "BYTES_PER_ELEMENT" in value && value.BYTES_PER_ELEMENT !== 1;
 }
 
+/** Replaces the values that only some schemas can hold. */
+type Marker = (value: Uint8Array | bigint | number) => string;
+
 /** Converts or refuses the values whose content `JSON.stringify` would silently lose. */
-function replacer(this: Record<string, unknown>, key: string, value: unknown): unknown {
-  if (typeof value === "number" && !Number.isFinite(value)) throw new TypeError(`JSON cannot hold ${value}`);
+function replace(holder: Record<string, unknown>, key: string, value: unknown, mark: Marker | undefined): unknown {
+  if (typeof value === "number" && !Number.isFinite(value)) {
+    if (mark) return mark(value);
+    throw new TypeError(`JSON cannot hold ${value}`);
+  }
+  if (typeof value === "bigint" && mark) return mark(value);
   if (typeof value !== "object") return value;
-  if (value === null && this[key] instanceof Date) throw new TypeError("JSON cannot hold an invalid date");
+  if (value === null && holder[key] instanceof Date) throw new TypeError("JSON cannot hold an invalid date");
   if (value instanceof Error) return { ...(value as object), name: value.name, message: value.message };
   if (value instanceof Promise) throw new TypeError("JSON cannot hold a promise; await it");
   if (value instanceof Set || isNumberArray(value)) return [...value];
   if (value instanceof Map) return Object.fromEntries(value);
   // `value` is already the result of a Buffer's `toJSON`.
-  const bytes = asBytes(this[key]);
-  if (bytes) return toBase64(bytes);
+  const bytes = asBytes(holder[key]);
+  if (bytes) return (mark ?? toBase64)(bytes);
   // Such as a Response, a Blob or an iterator.
   if (value && Symbol.toStringTag in value && !Object.keys(value).length)
     throw new TypeError(`JSON cannot hold this ${String(value[Symbol.toStringTag])}; pass its content`);
   return value;
 }
 
-export function encode(value: unknown): Content {
+export function encode(value: unknown, mark?: Marker): Content {
   const bytes = asBytes(value);
-  if (bytes)
-    return { base64: toBase64(bytes), content_type: received.get(value as object) ?? "application/octet-stream" };
+  if (bytes) return { base64: toBase64(bytes), content_type: received.get(value as object) ?? BINARY_TYPE };
+  function replacer(this: Record<string, unknown>, key: string, item: unknown): unknown {
+    return replace(this, key, item, mark);
+  }
   const text = JSON.stringify(value ?? null, replacer) as string | undefined;
   if (text === undefined) throw new TypeError(`JSON cannot hold a ${typeof value}`);
   return { text, content_type: JSON_TYPE };
 }
 
 /** Returns a payload, and records its content type in `attributes`. The application may label bytes itself. */
-export function encodeLabelled(value: unknown, attributes: Attributes): Body {
-  const { content_type: type, ...body } = encode(value);
+export function encodeLabelled(value: unknown, attributes: Attributes, mark?: Marker): Body {
+  const { content_type: type, ...body } = encode(value, mark);
   if (type && (attributes[CONTENT_TYPE] ??= type) !== type && type === JSON_TYPE) attributes[PAYLOAD_TYPE] = type;
   return body;
 }

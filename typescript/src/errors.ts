@@ -50,7 +50,7 @@ export class PermanentError extends DanubeError {
   override name = "PermanentError";
 }
 
-/** A payload does not match its content type or the requested type. */
+/** A payload does not match its schema, its content type or the requested type. */
 export class InvalidPayload extends PermanentError {
   override name = "InvalidPayload";
 }

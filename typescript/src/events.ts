@@ -6,6 +6,7 @@ import { Unavailable } from "./errors.js";
 import { StoredMessage } from "./message.js";
 import { topicPath } from "./names.js";
 import { checkNames, type Optional } from "./options.js";
+import { decodeTagged } from "./registry.js";
 import { errorOf, type Transport } from "./transport.js";
 import type { Fault, Stored } from "./wire.js";
 
@@ -45,7 +46,11 @@ export async function* events<T>(
         }
         failures = 0;
         if (id) from = Number(id) + 1;
-        if (!event) yield new StoredMessage(JSON.parse(data) as Stored, dataType);
+        if (event) continue;
+        const stored = JSON.parse(data) as Stored;
+        await decodeTagged(transport, [stored], signal);
+        if (hasEnded()) return;
+        yield new StoredMessage(stored, dataType);
       }
     } catch (error) {
       if (hasEnded()) return;

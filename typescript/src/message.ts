@@ -1,8 +1,9 @@
 // A received message, whose payload is decoded on first use.
 
-import { contentTypeOf, convert, type DataType, decode, receivedBytes } from "./codec.js";
+import { contentTypeOf, convert, type DataType, decode, JSON_TYPE, receivedBytes } from "./codec.js";
 import { parseTaskId } from "./names.js";
 import type { Attributes } from "./options.js";
+import { parseTyped } from "./typed-json.js";
 import type { Stored } from "./wire.js";
 
 export class StoredMessage<T = unknown> {
@@ -38,12 +39,13 @@ export class StoredMessage<T = unknown> {
   }
 
   get payload(): Uint8Array {
-    return (this.#payload ??= receivedBytes(this.#stored, contentTypeOf(this.attributes)));
+    const contentType = contentTypeOf(this.attributes) || (this.#stored.decoded?.contentType ?? "");
+    return (this.#payload ??= receivedBytes(this.#stored, contentType));
   }
 
-  /** The payload, decoded by its content type. Throws `InvalidPayload`. */
+  /** The payload, decoded by its schema or content type. Throws `InvalidPayload`. */
   get data(): T {
-    this.#decoded ??= { data: convert(decode(this.#stored, contentTypeOf(this.attributes)), this.#dataType) };
+    this.#decoded ??= { data: convert(valueOf(this.#stored), this.#dataType) };
     return this.#decoded.data;
   }
 
@@ -52,5 +54,18 @@ export class StoredMessage<T = unknown> {
     this.#dataType = dataType;
     this.#decoded = undefined;
     return this.data;
+  }
+}
+
+function valueOf(stored: Stored): unknown {
+  const label = contentTypeOf(stored.attributes);
+  const { contentType = label, json, error } = stored.decoded ?? {};
+  if (!error) return json === undefined ? decode(stored, contentType) : parseTyped(json);
+  // The upstream clients send JSON documents under Avro schemas, and JSON is readable without access to its schema.
+  if (label !== JSON_TYPE && !/^\s*[{[]/.test(stored.text ?? "")) throw error;
+  try {
+    return decode(stored, JSON_TYPE);
+  } catch {
+    throw error;
   }
 }

@@ -17,7 +17,18 @@ export interface Fault {
   message: string;
 }
 
-export interface NewMessage extends Body {
+export interface SchemaTag {
+  schema_id?: number;
+  schema_version?: number;
+}
+
+export interface TopicSchema extends Required<SchemaTag> {
+  type: string;
+  /** Absent if the lookup named a subject. */
+  is_enforced?: boolean;
+}
+
+export interface NewMessage extends Body, SchemaTag {
   key?: string | undefined;
   attributes: Attributes;
 }
@@ -25,6 +36,8 @@ export interface NewMessage extends Body {
 export interface Stored extends NewMessage {
   id: string;
   publish_time: number;
+  /** Added by this package to a message that names a schema. `json` is typed JSON. */
+  decoded?: { contentType?: string; json?: string | undefined; error?: Error | undefined };
   checkpoint?: string;
   answer?: string;
 }

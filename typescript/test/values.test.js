@@ -7,7 +7,10 @@ import { TestContext } from "danube-tasks/testing";
 
 // Its submits return the message in place of an id.
 const client = new Client("127.0.0.1:0", {
-  fetch: async (_, { body }) => Response.json({ results: JSON.parse(body).messages.map((id) => ({ id })) }),
+  fetch: async (_, { body }) =>
+    body
+      ? Response.json({ results: JSON.parse(body).messages.map((id) => ({ id })) })
+      : new Response(null, { status: 404 }),
 });
 const attribute = async (name, options) => (await client.submit("jobs", null, options)).attributes[`x-danube-${name}`];
 
@@ -48,7 +51,7 @@ test("bad arguments are refused before anything is sent", async () => {
   for (const topic of ["", "a/../b"]) await assert.rejects(client.submit(topic), Refused);
   await assert.rejects(client.result("jobs"), Refused);
   await assert.rejects(client.working(String), TypeError);
-  await assert.rejects(client.subscribe("jobs", "s", { type: "exclusive" }), RangeError);
+  await assert.rejects(client.subscribe("jobs", "s", { type: "unknown" }), RangeError);
   for (const options of [{ concurrency: 0 }, { retries: 0.5 }, { timeout: 0 }, { backoff: -1 }])
     assert.throws(() => worker("jobs", options, String), RangeError);
   assert.throws(() => worker("jobs", { dataType: {} }, String), TypeError);
