@@ -65,6 +65,7 @@ export class TestContext<T = unknown> extends Context<T> {
   override async request<R = unknown>(topic: string, data?: unknown, given: RequestOptions<R> = {}): Promise<R> {
     const { resultType, signal = this.signal, ...options } = given;
     delete options.timeout;
+    delete options.replyTopic;
     signal.throwIfAborted();
     await this.submit(topic, data, options);
     if (!this.#replies.has(topicName(topic)))
