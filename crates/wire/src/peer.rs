@@ -20,9 +20,15 @@ pub const PEER_MESSAGE_LEN_MAX: usize = 64 << 20;
 /// Name of the topic lookup response header that lists the addresses of the cluster's brokers,
 /// separated by commas.
 pub const BROKERS: &str = "x-danube-brokers";
+/// Maximum number of URLs in [`BROKERS`].
+pub const LISTED_BROKERS_MAX: usize = 8;
 /// Name of the topic lookup response header that is set if the broker is standalone, so that a
 /// client can use one session for every topic.
 pub const ALONE: &str = "x-danube-alone";
+
+/// Name of the session response header that has the broker's own URL. A broker that sends it
+/// supports `OpenProducer.locate`.
+pub const SESSION_BROKER: &str = "x-danube-session-broker";
 
 /// Name of the header that carries the original client's IP address when one broker forwards a call
 /// to another.

@@ -4,22 +4,15 @@
 //! broker, which forwards their calls, because most of them never leave the address that they first
 //! connected to.
 
+use crate::discovery::{describe_cluster, remote_owner};
 use crate::rpc::deps::RpcDeps;
 use danube_broker_access::guard::Caller;
 use danube_broker_access::peer::Peer;
-use danube_broker_cluster::gateway::TopicRoute;
 use danube_core::{Fault, TopicName};
-use danube_wire::peer::{ALONE, BROKERS};
 use danube_wire::proto::danube as proto;
 use danube_wire::proto::danube::topic_lookup_response::LookupType;
 use std::sync::Arc;
 use tonic::Response;
-use tonic::metadata::MetadataValue;
-
-/// Maximum number of broker URLs listed in the metadata of a lookup response.
-const LISTED_BROKERS_MAX: usize = 8;
-/// The gRPC path that a native client calls after the lookup, used to resolve the topic's route.
-const SESSION_PATH: &str = "/danube.stream.v1.Stream/Session";
 
 pub(super) async fn call(
     deps: &Arc<RpcDeps>,
@@ -55,34 +48,12 @@ pub(super) async fn call(
             dialled.map_or_else(local, |url| respond(LookupType::Connect, url.to_owned(), None))
         );
     }
-    match TopicRoute::resolve(&deps.gateway, &view, &topic, SESSION_PATH) {
-        TopicRoute::Local => Ok(local()),
-        TopicRoute::Remote(owner, url) => {
-            // A broker that may have been declared dead may have a stale catalog; make the client
-            // retry elsewhere.
-            deps.availability.why_presumed_dead().map_or(Ok(()), |why| Err(Fault::retry(why)))?;
-            let proxy = view.broker(owner).and_then(|owner| owner.at.proxy.clone());
-            Ok(respond(LookupType::Redirect, url, proxy))
-        }
-        TopicRoute::Unavailable(why) => {
-            Err(Fault::retry(format!("topic `{topic}` is not served: {why}")))
-        }
-    }
+    let owner = remote_owner(&deps.gateway, &deps.availability, &view, &topic)?;
+    Ok(owner.map_or_else(local, |(url, proxy)| respond(LookupType::Redirect, url, proxy)))
 }
 
-/// Adds the cluster's broker URLs to the response metadata, so that a native client can fail over
-/// to another broker. A standalone broker sets the `x-danube-alone` header instead.
+/// Describes the cluster in the response metadata.
 pub(super) fn with_brokers<T>(deps: &RpcDeps, mut response: Response<T>) -> Response<T> {
-    let view = deps.catalog.view();
-    let urls: Vec<&str> = view
-        .brokers()
-        .take(LISTED_BROKERS_MAX)
-        .map(|(_, broker)| broker.at.connect_url())
-        .collect();
-    if let (false, Ok(urls)) = (urls.is_empty(), urls.join(",").parse()) {
-        response.metadata_mut().insert(BROKERS, urls);
-    } else if !deps.catalog.in_cluster() {
-        response.metadata_mut().insert(ALONE, MetadataValue::from_static("1"));
-    }
+    describe_cluster(&deps.catalog, response.metadata_mut());
     response
 }

@@ -25,4 +25,8 @@ pub struct SessionDeps {
     pub stopping: CancellationToken,
     /// One permit for each byte of publishes that may wait for the log.
     pub publish_memory: Arc<Semaphore>,
+    /// The URL under which clients reach this broker.
+    pub broker_url: String,
+    /// The URL of a proxy that clients connect to instead of this broker.
+    pub proxy_url: Option<String>,
 }

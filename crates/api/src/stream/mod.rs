@@ -10,6 +10,7 @@
 mod adapter;
 mod consumers;
 mod deps;
+mod locate;
 mod outbox;
 mod patterns;
 mod producers;
@@ -17,19 +18,23 @@ mod refusal;
 mod session;
 mod settle;
 
+use crate::discovery::describe_cluster;
 use crate::dispatch::Dispatcher;
 use crate::dispatch::record_response;
 use danube_broker_access::guard::{self, StreamAuthorization};
 use danube_wire::limit::REQUEST_LEN_MAX;
+use danube_wire::peer::SESSION_BROKER;
 use danube_wire::proto::stream::ConsumeRequest;
 use danube_wire::stream::{
-    BrokerFrame, ClientFrames, ConsumeResponse, SessionServer, StreamHandler,
+    BrokerFrame, ClientFrame, ClientFrames, ConsumeResponse, SessionServer, StreamHandler,
 };
 pub use deps::SessionDeps;
 use session::Incoming;
 use std::sync::Arc;
+use tokio::sync::mpsc;
 use tonic::codegen::BoxStream;
 use tonic::codegen::http::request::Parts;
+use tonic::metadata::MetadataMap;
 use tonic::{Status, Streaming};
 
 /// Implements the RPCs of `danube.stream.v1.Stream`.
@@ -42,6 +47,17 @@ pub struct Sessions {
 /// Creates the gRPC server for `danube.stream.v1.Stream`.
 pub fn server(dispatcher: Dispatcher, deps: Arc<SessionDeps>) -> Server {
     SessionServer::new(Sessions { dispatcher, deps }, REQUEST_LEN_MAX)
+}
+
+/// Starts a session inside this broker for an admitted caller. Dropping its replies ends it.
+pub(crate) fn open_local(
+    deps: &Arc<SessionDeps>,
+    caller: guard::Caller,
+) -> (mpsc::Sender<ClientFrame>, BoxStream<BrokerFrame>) {
+    let (frames, incoming) = mpsc::channel(1);
+    let (peer, auth) = (caller.peer.clone(), caller.into_stream_authorization());
+    let incoming = Incoming::Adapter(incoming);
+    (frames, Box::pin(session::serve(Arc::clone(deps), auth, peer.as_ref(), incoming)))
 }
 
 /// The gRPC server for `danube.stream.v1.Stream`.
@@ -62,6 +78,15 @@ impl StreamHandler for Sessions {
     fn session(&self, request: &Parts, incoming: ClientFrames) -> Result<outbox::Frames, Status> {
         let (auth, incoming) = (self.admit("session", request)?, Incoming::Client(incoming));
         Ok(session::serve(Arc::clone(&self.deps), auth, request.extensions.get(), incoming))
+    }
+
+    fn session_metadata(&self) -> MetadataMap {
+        let mut metadata = MetadataMap::new();
+        describe_cluster(&self.deps.catalog, &mut metadata);
+        if let Ok(url) = self.deps.broker_url.parse() {
+            metadata.insert(SESSION_BROKER, url);
+        }
+        metadata
     }
 
     fn publish(

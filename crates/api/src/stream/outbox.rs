@@ -169,6 +169,11 @@ impl Outbox {
         });
     }
 
+    /// Queues the response that tells a producer where to open.
+    pub(super) fn located(&self, located: proto::Located) {
+        self.update_and_wake(|state| state.ready.located.push(located));
+    }
+
     /// Unregisters a producer, and queues `ProducerClosed` once its count of pending batches is
     /// zero.
     pub(super) fn close_producer(&self, producer: u32, pending: Arc<AtomicU32>) {
@@ -361,6 +366,7 @@ impl OutboxState {
     fn response_count(&self) -> usize {
         let ready = &self.ready;
         let of_producers = ready.producers_opened.len()
+            + ready.located.iter().map(|located| 1 + located.partitions.len()).sum::<usize>()
             + ready.acks.len()
             + ready.refusals.len()
             + ready.producers_closed.len();

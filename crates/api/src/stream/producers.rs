@@ -24,7 +24,7 @@ use danube_catalog::settings::Limit;
 use danube_core::name::ProducerName;
 use danube_core::prefetch::{CacheLines, Footprint};
 use danube_core::sequence::{BatchOrigin, RUNS_MAX};
-use danube_core::{Delivery, Fault, TopicId, TopicName};
+use danube_core::{Delivery, Fault, Intent, TopicId, TopicName};
 use danube_store::{Appended, PendingAppends, RecordBatchBuilder};
 use danube_wire::convert;
 use danube_wire::limit::{check_encoded_fields, too_long};
@@ -416,7 +416,10 @@ pub(super) async fn open(
             "topic `{topic}` exists, with {count} partitions; it cannot also be a plain topic"
         )));
     }
-    let handle = deps.topics.get_or_create(&topic, delivery).await?;
+    let handle = match request.task_queue && partitions.is_empty() {
+        true => deps.topics.create(&topic, Delivery::Reliable, Some(Intent::TaskQueue)).await?,
+        false => deps.topics.get_or_create(&topic, delivery).await?,
+    };
     if let Some(choice) = &choice {
         schema::adopt(&deps.schemas, &topic, &name, choice).await?;
     }

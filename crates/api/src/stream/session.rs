@@ -7,9 +7,10 @@
 //! protocol violation ends only this session.
 
 use super::consumers::{self, ConsumerOptions, JoinedTopic};
+use super::locate::{OpenAnswer, open_or_locate};
 use super::outbox::{Frames, Outbox, ReattachRequest};
 use super::patterns::{PatternMatch, Patterns};
-use super::producers::{self, Producers, SessionProducer};
+use super::producers::Producers;
 use super::refusal::Refused;
 use crate::stream::deps::SessionDeps;
 use danube_broker_access::guard::StreamAuthorization;
@@ -104,7 +105,7 @@ pub(super) fn serve(
 enum BackgroundResult {
     Opened {
         number: u32,
-        opened: Result<Box<(SessionProducer, proto::ProducerOpened)>, Refused>,
+        opened: Result<OpenAnswer, Refused>,
     },
     Joined {
         consumer: u32,
@@ -161,6 +162,7 @@ impl SessionReader {
     async fn handle_frame(&mut self, frame: ClientFrame) -> Result<(), Status> {
         let ClientFrame { batches, rest } = frame;
         for request in rest.open_producers {
+            self.outbox.wait_for_capacity().await;
             self.open_producer(request).await;
         }
         self.producers.publish(&self.auth, batches).await;
@@ -206,7 +208,10 @@ impl SessionReader {
 
     fn handle_result(&mut self, done: BackgroundResult) {
         match done {
-            BackgroundResult::Opened { number, opened: Ok(opened) } => {
+            BackgroundResult::Opened { number, opened: Ok(OpenAnswer::Located(partitions)) } => {
+                self.outbox.located(proto::Located { producer: number, partitions });
+            }
+            BackgroundResult::Opened { number, opened: Ok(OpenAnswer::Opened(opened)) } => {
                 let (producer, opened) = *opened;
                 self.outbox.producer_opened(opened, producer.topic());
                 self.producers.add(number, producer);
@@ -252,10 +257,10 @@ impl SessionReader {
         }
         let (deps, auth) = (Arc::clone(&self.deps), Arc::clone(&self.auth));
         self.spawn_background(async move {
-            let opened = producers::open(&deps, &auth, &request).await;
+            let opened = open_or_locate(&deps, &auth, &request).await;
             BackgroundResult::Opened {
                 number: request.producer,
-                opened: opened.map(Box::new).map_err(Refused::from),
+                opened: opened.map_err(Refused::from),
             }
         })
         .await;

@@ -43,7 +43,7 @@ fn create(node: &Node, topic: &str, intent: &str) {
 }
 
 /// Returns the number of `Discovery` calls that the broker has answered.
-fn discovery_calls(node: &Node) -> u64 {
+pub(crate) fn discovery_calls(node: &Node) -> u64 {
     let metrics = block_in_place(|| get(&format!("{}/metrics", node.addresses().http)));
     let series = metrics.lines().filter(|line| {
         line.starts_with("danube_broker_rpc_total") && line.contains(r#"service="Discovery""#)
@@ -52,7 +52,7 @@ fn discovery_calls(node: &Node) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn only_the_first_producer_and_partitioned_topics_need_lookups() {
+async fn opening_a_producer_needs_no_lookup() {
     let node = Node::start();
     create(&node, "/default/existing", "event_stream");
     let (client, before) = (connect(&node), discovery_calls(&node));
@@ -60,12 +60,16 @@ async fn only_the_first_producer_and_partitioned_topics_need_lookups() {
     for topic in ["/default/first", "/default/existing", "/default/new"] {
         let producer = client.producer(topic).name("p").open().await.expect("opened");
         assert_eq!(producer.send("m", None).await.expect("stored").topic(), topic);
-        assert_eq!(discovery_calls(&node), before + 2, "{topic}");
+        assert_eq!(discovery_calls(&node), before, "{topic}");
         producers.push(producer);
     }
     client.producer("/default/parts").partitions(3).open().await.expect("created");
+    client.submit("/default/jobs", NewMessage::new("m")).await.expect("stored");
     let partitioned = client.producer("/default/parts").open().await.expect("opened");
     assert_eq!(partitioned.partition_count(), 3);
+    // An open producer would poll for added partitions.
+    drop(partitioned);
+    assert_eq!(discovery_calls(&node), before);
     drop(producers);
 }
 

@@ -4,11 +4,18 @@ use super::Producer;
 use super::partitions::{PartitionOpener, PartitionSet};
 use crate::error::Error;
 use crate::names::unique_name;
-use crate::session::cluster::{ClusterConnections, HEDGE_DELAY};
+use crate::session::cluster::{BrokerRoute, ClusterConnections};
 use crate::session::growth::FollowedTopic;
-use crate::session::producer::{BatchLimits, ProducerSpec};
+use crate::session::producer::{
+    AbandonedOpen, BatchLimits, FirstAttempt, OpenMode, OpenOutcome, ProducerSpec,
+};
 use danube_core::TopicName;
-use danube_wire::proto::stream::{Delivery, SchemaReference, schema_reference::Version};
+use danube_wire::proto::stream::{
+    Delivery, Locate, PartitionOwner, SchemaReference, schema_reference::Version,
+};
+use futures::FutureExt;
+use futures::future::{BoxFuture, join_all};
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::time::Duration;
@@ -85,6 +92,15 @@ pub struct ProducerBuilder {
     schema: Option<SchemaReference>,
     validate_payloads: bool,
     limits: BatchLimits,
+}
+
+/// The result of sending a topic's base name to the bootstrap broker.
+enum BootstrapAnswer {
+    Opened(PartitionSet),
+    /// The existing partitions, and the route to the broker that listed them.
+    Located(Vec<PartitionOwner>, BrokerRoute),
+    /// The broker is of an earlier release, is unavailable or has refused.
+    NeedsLookup(Option<AbandonedOpen>),
 }
 
 impl ProducerBuilder {
@@ -200,12 +216,29 @@ impl ProducerBuilder {
     /// # }
     /// ```
     pub async fn open(self) -> Result<Producer, Error> {
+        self.open_with(None).await
+    }
+
+    /// Opens the producer. With `create_queue`, a missing topic becomes a task queue; that future
+    /// runs only if the open request could not do so.
+    pub(crate) async fn open_with(
+        self,
+        create_queue: Option<BoxFuture<'_, Result<(), Error>>>,
+    ) -> Result<Producer, Error> {
         TopicName::parse(&self.topic).map_err(|fault| {
             Error::refused(fault.kind, &format!("topic `{}`", self.topic), fault.message)
         })?;
-        let (partitions, follower) = match self.open_without_lookup().await? {
-            Some(partitions) => (partitions, None),
-            None => self.open_with_lookup().await?,
+        let asked = self.ask_bootstrap(create_queue.is_some());
+        let (partitions, follower) = match self.within_timeout(asked).await?? {
+            BootstrapAnswer::Opened(partitions) => (partitions, None),
+            BootstrapAnswer::Located(owners, asked) => self.open_located(&owners, &asked).await?,
+            BootstrapAnswer::NeedsLookup(abandoned) => {
+                if let Some(create_queue) = create_queue {
+                    create_queue.await?;
+                }
+                let targets = self.within_timeout(self.targets()).await??;
+                self.open_partitions(&targets, |_| FirstAttempt::Lookup(abandoned.clone())).await?
+            }
         };
         let validates =
             cfg!(feature = "schemas") && self.validate_payloads && self.schema.is_some();
@@ -222,43 +255,75 @@ impl ProducerBuilder {
         Ok(producer)
     }
 
-    /// Tries to open the producer in one round trip on an existing session. Returns `None` if a
-    /// lookup is needed: a broker refuses a topic that is partitioned or has another owner.
-    async fn open_without_lookup(&self) -> Result<Option<PartitionSet>, Error> {
-        let is_standalone = self.cluster.is_standalone();
-        // In a cluster, a silent broker must not block the topics of others, so the request may be
-        // abandoned. If it completed later, it could fence a named or an exclusive producer.
-        let may_abandon = self.name.is_none() && !self.exclusive;
-        let applies = self.partitions.is_none() && (is_standalone || may_abandon);
-        let Some(session) = self.cluster.bootstrap_session().filter(|_| applies) else {
-            return Ok(None);
+    /// Limits a step that finds the topic's partitions to the producer's timeout.
+    async fn within_timeout<T>(&self, step: impl Future<Output = T>) -> Result<T, Error> {
+        tokio::time::timeout(self.limits.timeout, step).await.map_err(|_| {
+            let doing = format!("opening a producer on topic `{}`", self.topic);
+            Error::Timeout { doing, after: self.limits.timeout }
+        })
+    }
+
+    /// Sends one open request with the topic's base name to the bootstrap broker.
+    async fn ask_bootstrap(&self, task_queue: bool) -> Result<BootstrapAnswer, Error> {
+        let Some(session) = self.cluster.bootstrap_session() else {
+            return Ok(BootstrapAnswer::NeedsLookup(None));
         };
-        let opener = self.opener();
-        let opened = tokio::select! {
-            biased;
-            opened = opener.open(&[], std::slice::from_ref(&self.topic), Some(&session)) => opened,
-            () = tokio::time::sleep(HEDGE_DELAY), if !is_standalone => {
-                self.cluster.bootstrap_timed_out();
-                return Ok(None);
-            }
-        };
-        match opened {
-            Err(error @ Error::Timeout { .. }) if is_standalone => Err(error),
-            opened => Ok(opened.ok()),
+        if self.cluster.unless_silent(session.locates()).await != Some(true) {
+            return Ok(BootstrapAnswer::NeedsLookup(None));
         }
+        let locate = if self.partitions.is_some() { Locate::Always } else { Locate::IfNeeded };
+        let first = FirstAttempt::Only(Arc::clone(&session), OpenMode { locate, task_queue });
+        let (set, mut pending) =
+            self.opener().start(&[], std::slice::from_ref(&self.topic), |_| first.clone());
+        Ok(match self.cluster.unless_silent(pending.remove(0)).await {
+            Some(Ok(Ok(OpenOutcome::Opened))) => BootstrapAnswer::Opened(set),
+            // The list is empty if the topic has just been deleted.
+            Some(Ok(Ok(OpenOutcome::Located(owners))))
+                if !owners.is_empty() || self.partitions.is_some() =>
+            {
+                BootstrapAnswer::Located(owners, session.route().clone())
+            }
+            Some(Ok(Err(error @ Error::Timeout { .. }))) => return Err(error),
+            Some(_) => BootstrapAnswer::NeedsLookup(None),
+            // Dropping the set closes the producer if it still opens.
+            None => {
+                let may_conflict = self.name.is_some() || self.exclusive;
+                BootstrapAnswer::NeedsLookup(may_conflict.then(|| AbandonedOpen {
+                    broker_url: session.broker_url().to_owned(),
+                    ended: join_all(set.take_tasks()).map(drop).boxed().shared(),
+                }))
+            }
+        })
+    }
+
+    /// Opens the partitions on their `owners`. The broker that was `asked` creates missing ones.
+    async fn open_located(
+        &self,
+        owners: &[PartitionOwner],
+        asked: &BrokerRoute,
+    ) -> Result<(PartitionSet, Option<JoinHandle<()>>), Error> {
+        let (mut existing, mut attempts) = (Vec::new(), HashMap::new());
+        for owner in owners {
+            let route = BrokerRoute::of_owner(owner);
+            let attempt = route.map_or(FirstAttempt::Lookup(None), FirstAttempt::At);
+            attempts.insert(owner.topic.clone(), attempt);
+            existing.push(owner.topic.clone());
+        }
+        let create = FirstAttempt::At(asked.clone());
+        let targets = self.requested_partitions().unwrap_or(existing);
+        self.open_partitions(&targets, |topic| attempts.get(topic).unwrap_or(&create).clone()).await
     }
 
     /// Opens each partition on its owner. Also returns the task that opens added partitions.
-    async fn open_with_lookup(&self) -> Result<(PartitionSet, Option<JoinHandle<()>>), Error> {
-        let targets = tokio::time::timeout(self.limits.timeout, self.targets()).await;
-        let targets = targets.unwrap_or_else(|_| {
-            let doing = format!("partition lookup for topic `{}`", self.topic);
-            Err(Error::Timeout { doing, after: self.limits.timeout })
-        })?;
+    async fn open_partitions(
+        &self,
+        targets: &[String],
+        first: impl Fn(&str) -> FirstAttempt,
+    ) -> Result<(PartitionSet, Option<JoinHandle<()>>), Error> {
         let opener = self.opener();
-        let mut partitions = opener.open(&[], &targets, None).await?;
+        let mut partitions = opener.open(&[], targets, first).await?;
         let followed =
-            FollowedTopic::new(&self.topic, &targets).filter(|_| self.partitions.is_none());
+            FollowedTopic::new(&self.topic, targets).filter(|_| self.partitions.is_none());
         let follower = followed.map(|topic| partitions.follow(opener, topic));
         Ok((partitions, follower))
     }
@@ -275,10 +340,15 @@ impl ProducerBuilder {
         PartitionOpener { cluster: Arc::clone(&self.cluster), spec, limits: self.limits.clone() }
     }
 
+    /// Returns the partition names if the application has set their count.
+    fn requested_partitions(&self) -> Option<Vec<String>> {
+        Some((0..self.partitions?).map(|index| format!("{}-part-{index}", self.topic)).collect())
+    }
+
     /// Returns the partitions to publish to. Retries the lookup until a broker responds.
     async fn targets(&self) -> Result<Vec<String>, Error> {
-        if let Some(count) = self.partitions {
-            return Ok((0..count).map(|index| format!("{}-part-{index}", self.topic)).collect());
+        if let Some(requested) = self.requested_partitions() {
+            return Ok(requested);
         }
         let partitions = self.cluster.partitions_with_retry(&self.topic).await?;
         Ok(if partitions.is_empty() { vec![self.topic.clone()] } else { partitions })

@@ -3,16 +3,20 @@
 //! Each resize appends a set to a chain, so that a publish finds the current set without a lock.
 
 use crate::error::Error;
-use crate::session::broker_session::BrokerSession;
 use crate::session::cluster::ClusterConnections;
 use crate::session::growth::FollowedTopic;
-use crate::session::producer::{BatchLimits, PartitionProducer, ProducerSpec};
+use crate::session::producer::{
+    BatchLimits, FirstAttempt, OpenOutcome, PartitionProducer, ProducerSpec,
+};
 use futures::future::try_join_all;
 use parking_lot::Mutex;
 use smallvec::SmallVec;
 use std::sync::{Arc, OnceLock};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
+
+/// Receives the outcome of the initial open of one partition.
+type PendingOpen = oneshot::Receiver<Result<OpenOutcome, Error>>;
 
 /// The set that replaces another after a resize.
 type NextSet = Arc<OnceLock<PartitionSet>>;
@@ -55,7 +59,7 @@ impl PartitionSet {
             loop {
                 let partitions = topic.grown(&opener.cluster).await;
                 let Some(added) = partitions.strip_prefix(&topic.partitions[..]) else { continue };
-                match opener.open(&producers, added, None).await {
+                match opener.open(&producers, added, |_| FirstAttempt::Lookup(None)).await {
                     Ok(mut set) => {
                         let next = Arc::clone(set.next.insert(NextSet::default()));
                         producers.clone_from(&set.producers);
@@ -86,15 +90,30 @@ pub(super) struct PartitionOpener {
 }
 
 impl PartitionOpener {
-    /// Opens a producer on each of the `added` partitions, which follow the `existing` ones. With a
-    /// `session`, makes one attempt on it instead of looking up their brokers.
+    /// Opens a producer on each of the `added` partitions, which follow the `existing` ones.
+    /// `first` takes a partition's name.
     pub(super) async fn open(
         &self,
         existing: &[Arc<PartitionProducer>],
         added: &[String],
-        session: Option<&Arc<BrokerSession>>,
+        first: impl Fn(&str) -> FirstAttempt,
     ) -> Result<PartitionSet, Error> {
         // If one partition fails, dropping the set closes the others.
+        let (set, opened) = self.start(existing, added, first);
+        let closed = |_| Error::Closed { who: format!("topic `{}`", self.spec.topic) };
+        for result in try_join_all(opened).await.map_err(closed)? {
+            result?;
+        }
+        Ok(set)
+    }
+
+    /// Like [`open`](Self::open), but returns at once, with each added partition's pending outcome.
+    pub(super) fn start(
+        &self,
+        existing: &[Arc<PartitionProducer>],
+        added: &[String],
+        first: impl Fn(&str) -> FirstAttempt,
+    ) -> (PartitionSet, Vec<PendingOpen>) {
         let mut set = PartitionSet {
             producers: existing.into(),
             inherited: existing.len(),
@@ -111,16 +130,11 @@ impl PartitionOpener {
             let spec = ProducerSpec { topic: topic.as_str().into(), name, schema, ..self.spec };
             let producer = PartitionProducer::new(spec, self.limits.clone());
             let (sender, receiver) = oneshot::channel();
-            let task =
-                Arc::clone(&producer).run(Arc::clone(&self.cluster), session.cloned(), sender);
+            let task = Arc::clone(&producer).run(Arc::clone(&self.cluster), first(topic), sender);
             set.tasks.get_mut().push(tokio::spawn(task));
             set.producers.push(producer);
             opened.push(receiver);
         }
-        let closed = |_| Error::Closed { who: format!("topic `{}`", self.spec.topic) };
-        for result in try_join_all(opened).await.map_err(closed)? {
-            result?;
-        }
-        Ok(set)
+        (set, opened)
     }
 }

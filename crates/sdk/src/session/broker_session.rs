@@ -15,17 +15,19 @@ use crate::session::cluster::{BrokerRoute, ClusterConnections};
 use crate::session::consumer::{DeliveryQueue, SessionConsumer};
 use crate::session::producer::{FrameBudget, PartitionProducer};
 use danube_core::prefetch::CacheLines;
+use danube_wire::peer::SESSION_BROKER;
 use danube_wire::stream::{self, BrokerFrame, ClientFrame};
-use futures::Stream;
+use futures::{Stream, TryFutureExt};
 use pace::FramePacer;
 use parking_lot::Mutex;
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, Waker, ready};
 use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 use tokio::time::{Sleep, sleep_until};
+use tonic::metadata::MetadataMap;
 
 /// Maximum size of an incoming frame in bytes. It must allow for large messages and for responses
 /// to many producers at once.
@@ -50,6 +52,10 @@ pub(crate) struct BrokerSession {
     /// Notified to stop the background task that reads the broker's responses, which ends the
     /// session.
     stop: Notify,
+    /// Set once the session is accepted or has ended: the broker's own URL, if it sent that.
+    greeting: OnceLock<Option<String>>,
+    /// Notified when `greeting` is set.
+    greeted: Notify,
 }
 
 #[derive(Debug)]
@@ -146,11 +152,45 @@ impl BrokerSession {
             is_ended: false,
             last_response: Instant::now(),
         };
-        Arc::new(BrokerSession { route, state: Mutex::new(state), stop: Notify::new() })
+        Arc::new(BrokerSession {
+            route,
+            state: Mutex::new(state),
+            stop: Notify::new(),
+            greeting: OnceLock::new(),
+            greeted: Notify::new(),
+        })
     }
 
     pub(crate) fn broker_url(&self) -> &str {
-        &self.route.broker_url
+        self.greeting.get().and_then(Option::as_deref).unwrap_or(&self.route.broker_url)
+    }
+
+    pub(crate) fn route(&self) -> &BrokerRoute {
+        &self.route
+    }
+
+    /// Waits for the session to start, and returns whether it supports `OpenProducer.locate`.
+    pub(crate) async fn locates(&self) -> bool {
+        loop {
+            let greeted = self.greeted.notified();
+            if let Some(greeting) = self.greeting.get() {
+                return greeting.is_some();
+            }
+            greeted.await;
+        }
+    }
+
+    fn greet(&self, broker_url: Option<&str>) {
+        self.greeting.get_or_init(|| broker_url.map(str::to_owned));
+        self.greeted.notify_waiters();
+    }
+
+    /// Handles the response headers of the session.
+    fn accepted(&self, cluster: &ClusterConnections, metadata: &MetadataMap) {
+        cluster.update_brokers(metadata);
+        // The producer that started the session may never join it.
+        self.change(|state| ((), state.wait_if_unused()));
+        self.greet(metadata.get(SESSION_BROKER).and_then(|url| url.to_str().ok()));
     }
 
     /// Returns whether the session has ended and accepts no more producers or consumers.
@@ -261,6 +301,7 @@ impl BrokerSession {
         };
         cluster.session_ended();
         self.end(&failure);
+        self.greet(None);
     }
 
     async fn serve(
@@ -273,6 +314,7 @@ impl BrokerSession {
         let failed = |status| Error::from_status(url, &doing, &status);
         let outbox = Outbox::new(self);
         let opening = stream::open(&mut channel, self.route.request(outbox), FRAME_LEN_MAX);
+        let opening = opening.inspect_ok(|response| self.accepted(cluster, response.metadata()));
         let mut frames = cluster.options.call(opening).await.map_err(failed)?;
         tracing::debug!(broker = url, "session is open");
         while let Some(frame) = frames.message().await.map_err(failed)? {
@@ -299,7 +341,15 @@ impl BrokerSession {
         let responses = rest.acks.len() + rest.refusals.len() + rest.settled.len();
         for opened in rest.producers_opened {
             if let Some(producer) = self.producer(opened.producer) {
-                producer.opened(&opened, &self.route.broker_url);
+                producer.opened(&opened, self.broker_url());
+            }
+        }
+        for located in rest.located {
+            let number = located.producer;
+            let producer =
+                self.change(|state| (state.producers.remove(&number), state.wait_if_unused()));
+            if let Some(producer) = producer {
+                producer.located(located.partitions);
             }
         }
         let acks = self.with_recipients(rest.acks, |state, ack| state.producers.get(&ack.producer));

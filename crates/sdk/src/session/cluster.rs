@@ -12,6 +12,7 @@ use crate::session::schema_cache::SchemaCache;
 use danube_wire::connect::Channel;
 use danube_wire::peer::{ALONE, BROKERS};
 use danube_wire::proto::danube as proto;
+use danube_wire::proto::stream::PartitionOwner;
 use futures::stream::FuturesUnordered;
 use futures::{StreamExt, TryFutureExt};
 use parking_lot::Mutex;
@@ -32,14 +33,14 @@ const NATIVE_HEADER: &str = "x-danube-native";
 const BROKER_HEADER: &str = "x-danube-broker-url";
 
 /// Time to wait for a broker's response before also querying the next broker.
-pub(crate) const HEDGE_DELAY: Duration = Duration::from_millis(500);
+const HEDGE_DELAY: Duration = Duration::from_millis(500);
 
 /// The brokers and connections that a client shares with its producers and consumers.
 #[derive(Debug)]
 pub(crate) struct ClusterConnections {
     url: String,
     pub(crate) options: ClientOptions,
-    /// URLs of the other brokers in the cluster, from the last lookup response.
+    /// URLs of the other brokers in the cluster, from the last lookup or session response.
     other_brokers: Mutex<Vec<String>>,
     /// The route to the broker, cached if the last lookup reported a standalone (non-clustered)
     /// broker. Such a broker serves every topic, so later lookups are skipped. It can join a
@@ -47,11 +48,8 @@ pub(crate) struct ClusterConnections {
     standalone: Mutex<Option<BrokerRoute>>,
     /// The route to the bootstrap broker, which is the one that answers at the service address.
     bootstrap: Mutex<Option<BrokerRoute>>,
-    /// Whether the service is a single broker.
-    is_standalone: AtomicBool,
-    /// Whether the bootstrap broker expects producers that open without a lookup. It says so by
-    /// describing its cluster in the metadata of `TopicPartitions`.
-    may_skip_lookup: AtomicBool,
+    /// Whether the bootstrap broker has left a producer waiting, and answered no lookup since.
+    is_bootstrap_silent: AtomicBool,
     channels: Mutex<HashMap<String, Channel>>,
     sessions: Mutex<HashMap<BrokerRoute, Arc<BrokerSession>>>,
     pub(crate) schemas: SchemaCache,
@@ -99,8 +97,7 @@ impl ClusterConnections {
             other_brokers: others,
             standalone,
             bootstrap: Mutex::default(),
-            is_standalone: AtomicBool::new(false),
-            may_skip_lookup: AtomicBool::new(false),
+            is_bootstrap_silent: AtomicBool::new(false),
             channels,
             sessions,
             schemas: SchemaCache::default(),
@@ -126,17 +123,13 @@ impl ClusterConnections {
     /// partitioned, and none if it does not exist.
     pub(crate) async fn partitions(&self, topic: &str) -> Result<Vec<String>, Error> {
         let call = |mut discovery: DiscoveryClient| async move {
-            let response = discovery.topic_partitions(lookup(topic)).await?;
-            let metadata = response.metadata();
-            let may_skip_lookup = metadata.contains_key(ALONE) || metadata.contains_key(BROKERS);
-            Ok(response.map(|found| (found.partitions, may_skip_lookup)))
+            discovery.topic_partitions(lookup(topic)).await
         };
         let (url, response) = self.call_any_broker(call).await?;
-        let (partitions, may_skip_lookup) = response.map_err(|status| {
+        let found = response.map_err(|status| {
             Error::from_status(&url, &format!("lookup of topic `{topic}`"), &status)
         })?;
-        self.may_skip_lookup.store(may_skip_lookup && url == self.url, Ordering::Relaxed);
-        Ok(partitions)
+        Ok(found.partitions)
     }
 
     /// Calls [`partitions`](Self::partitions), and retries transient errors until the call timeout.
@@ -196,24 +189,30 @@ impl ClusterConnections {
         Ok(route)
     }
 
-    /// Returns the session with the bootstrap broker, if a producer may open on it without a lookup.
-    pub(crate) fn bootstrap_session(&self) -> Option<Arc<BrokerSession>> {
-        self.live_session(self.bootstrap.lock().as_ref()?)
-            .filter(|_| self.may_skip_lookup.load(Ordering::Relaxed))
+    /// Returns the session with the bootstrap broker, starting one if none is open. Returns `None`
+    /// while that broker is silent.
+    pub(crate) fn bootstrap_session(self: &Arc<ClusterConnections>) -> Option<Arc<BrokerSession>> {
+        if self.is_bootstrap_silent.load(Ordering::Relaxed) {
+            return None;
+        }
+        let route = self.bootstrap.lock().clone();
+        let live = route.and_then(|route| self.live_session(&route));
+        Some(live.unwrap_or_else(|| self.session(&BrokerRoute::direct(&self.url))))
     }
 
-    /// Makes producers look up their topics until the bootstrap broker responds again.
-    pub(crate) fn bootstrap_timed_out(&self) {
-        *self.bootstrap.lock() = None;
+    /// Awaits a response of the bootstrap broker. If other brokers are known, gives up after
+    /// `HEDGE_DELAY`, so that a silent broker does not block their topics.
+    pub(crate) async fn unless_silent<T>(&self, response: impl Future<Output = T>) -> Option<T> {
+        if self.other_brokers.lock().is_empty() {
+            return Some(response.await);
+        }
+        let response = tokio::time::timeout(HEDGE_DELAY, response).await.ok();
+        self.is_bootstrap_silent.fetch_or(response.is_none(), Ordering::Relaxed);
+        response
     }
 
     fn live_session(&self, route: &BrokerRoute) -> Option<Arc<BrokerSession>> {
-        self.sessions.lock().get(route).filter(|session| !session.is_ended()).cloned()
-    }
-
-    /// Returns whether the service is known to be a single broker.
-    pub(crate) fn is_standalone(&self) -> bool {
-        self.is_standalone.load(Ordering::Relaxed)
+        find_session(&self.sessions.lock(), route)
     }
 
     /// Sends a hedged discovery RPC and returns the first response with the URL of its broker.
@@ -245,6 +244,7 @@ impl ClusterConnections {
         loop {
             match tokio::time::timeout(HEDGE_DELAY, pending.next()).await {
                 Ok(Some((url, Ok(response)))) if !response.as_ref().is_err_and(is_unavailable) => {
+                    self.is_bootstrap_silent.fetch_and(url != self.url, Ordering::Relaxed);
                     return Ok((url, response));
                 }
                 Ok(Some((url, Ok(Err(status))))) if is_refused_for_now(&status) => {
@@ -266,9 +266,8 @@ impl ClusterConnections {
         }
     }
 
-    /// Stores the broker list from the metadata of a lookup response.
-    fn update_brokers(&self, response: &MetadataMap) {
-        self.is_standalone.store(response.contains_key(ALONE), Ordering::Relaxed);
+    /// Stores the broker list from the metadata of a lookup or session response.
+    pub(crate) fn update_brokers(&self, response: &MetadataMap) {
         if let Some(urls) = response.get(BROKERS).and_then(|urls| urls.to_str().ok()) {
             let others = urls.split(',').filter(|url| *url != self.url);
             *self.other_brokers.lock() = others.map(str::to_owned).collect();
@@ -287,10 +286,8 @@ impl ClusterConnections {
         route: &BrokerRoute,
     ) -> Arc<BrokerSession> {
         let mut sessions = self.sessions.lock();
-        if let Some(session) = sessions.get(route)
-            && !session.is_ended()
-        {
-            return Arc::clone(session);
+        if let Some(session) = find_session(&sessions, route) {
+            return session;
         }
         sessions.retain(|_, session| !session.is_ended());
         let session = BrokerSession::start(self, route.clone());
@@ -299,7 +296,26 @@ impl ClusterConnections {
     }
 }
 
+/// Returns an open session with the broker of `route`, which may have been reached at another
+/// address, such as the service address.
+fn find_session(
+    sessions: &HashMap<BrokerRoute, Arc<BrokerSession>>,
+    route: &BrokerRoute,
+) -> Option<Arc<BrokerSession>> {
+    let aliases = sessions.values().filter(|session| session.broker_url() == route.broker_url);
+    sessions.get(route).into_iter().chain(aliases).find(|session| !session.is_ended()).cloned()
+}
+
 impl BrokerRoute {
+    /// Returns the route to a partition's owner, or `None` if no broker serves the partition.
+    pub(crate) fn of_owner(owner: &PartitionOwner) -> Option<BrokerRoute> {
+        (!owner.connect_url.is_empty()).then(|| BrokerRoute {
+            connect_url: owner.connect_url.clone(),
+            broker_url: owner.broker_url.clone(),
+            proxied: owner.connect_url != owner.broker_url,
+        })
+    }
+
     /// Returns a route that connects to `url` without a proxy.
     pub(crate) fn direct(url: &str) -> BrokerRoute {
         BrokerRoute { connect_url: url.to_owned(), broker_url: url.to_owned(), proxied: false }

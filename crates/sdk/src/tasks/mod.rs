@@ -204,11 +204,8 @@ impl Client {
     /// Returns the cached producer for a task topic. Creates the topic if it does not exist.
     async fn task_producer(&self, topic: &str) -> Result<Arc<CachedProducer>, Error> {
         let open = async {
-            Box::pin(self.create_queue(topic)).await?;
-            Ok(CachedProducer {
-                producer: Box::pin(self.producer(topic).open()).await?,
-                last_reply: Mutex::default(),
-            })
+            let opening = self.producer(topic).open_with(Some(Box::pin(self.create_queue(topic))));
+            Ok(CachedProducer { producer: Box::pin(opening).await?, last_reply: Mutex::default() })
         };
         self.topic_cache.producers.get(topic, open).await
     }

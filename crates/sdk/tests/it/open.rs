@@ -1,21 +1,41 @@
-//! Tests of the calls that it takes to open a producer on an existing session.
+//! Tests of the calls that it takes to open a producer.
 
 use crate::server::{MockBroker, MockSession, opened, wait_for};
-use danube_sdk::{Client, Producer};
-use danube_wire::proto::stream::{BrokerFrame, ProducerOpened, Refusal};
+use danube_sdk::{Client, NewMessage, Producer};
+use danube_wire::peer::{BROKERS, SESSION_BROKER};
+use danube_wire::proto::stream::{
+    BrokerFrame, Locate, Located, PartitionOwner, ProducerOpened, Refusal,
+};
 use std::sync::atomic::Ordering;
 
 const TOPIC: &str = "/default/t";
 
+fn set_header(server: &MockBroker, name: &'static str, value: &str) {
+    let mut metadata = server.topology.session_metadata.lock().expect("no panic");
+    metadata.insert(name, value.parse().expect("ASCII"));
+}
+
+/// Answers the next open request with these partitions and owners, and returns its mode.
+async fn locate(stream: &mut MockSession, owners: &[(&str, &str)]) -> Locate {
+    let open = stream.next_open_request().await;
+    let mut located = Located { producer: open.producer, partitions: Vec::new() };
+    for &(topic, url) in owners {
+        let (broker_url, connect_url) = (url.to_owned(), url.to_owned());
+        located.partitions.push(PartitionOwner { topic: topic.into(), broker_url, connect_url });
+    }
+    stream.respond(BrokerFrame { located: vec![located], ..Default::default() }).await;
+    open.locate()
+}
+
 /// Returns a client whose session is kept open by a producer on another topic.
 async fn connected(server: &mut MockBroker) -> (Client, MockSession, Producer) {
-    server.topology.describes_cluster.store(true, Ordering::Relaxed);
+    set_header(server, SESSION_BROKER, &server.url);
     let client = server.client();
     let opening = tokio::spawn(client.producer("/default/first").open());
     let mut stream = server.session().await;
     stream.open(0).await;
     let first = wait_for("the producer", opening).await.expect("no panic").expect("opened");
-    take_discovery_calls(server);
+    assert_eq!(take_discovery_calls(server), 0);
     (client, stream, first)
 }
 
@@ -50,13 +70,14 @@ async fn a_refused_base_name_leads_to_its_partitions() {
     topics.sort();
     let producer = wait_for("the producer", opening).await.expect("no panic").expect("opened");
     assert_eq!((topics, producer.partition_count()), (parts, 2));
-    assert_eq!(take_discovery_calls(&server), 1);
+    assert_eq!(server.topology.partition_lookups.load(Ordering::Relaxed), 1);
 }
 
 #[tokio::test]
 async fn a_refusing_or_silent_broker_does_not_block_the_topics_of_others() {
     for is_silent in [false, true] {
         let (mut server, mut owner) = (MockBroker::start().await, MockBroker::start().await);
+        set_header(&server, BROKERS, &owner.url);
         let moved = server.topology.moved_topics.clone();
         moved.lock().expect("no panic").insert(TOPIC.into(), owner.url.clone());
         let (client, mut stream, _first) = connected(&mut server).await;
@@ -91,13 +112,83 @@ async fn an_earlier_broker_is_always_asked_first() {
 }
 
 #[tokio::test]
-async fn named_and_exclusive_producers_look_up_the_owner_in_a_cluster() {
+async fn a_named_exclusive_producer_opens_each_partition_on_its_owner_without_a_lookup() {
+    let (mut server, mut owner) = (MockBroker::start().await, MockBroker::start().await);
+    let (client, mut stream, _first) = connected(&mut server).await;
+    let opening = tokio::spawn(client.producer(TOPIC).name("p").exclusive().open());
+    let owners = [("/default/t-part-0", &*server.url), ("/default/t-part-1", &*owner.url)];
+    assert_eq!(locate(&mut stream, &owners).await, Locate::IfNeeded);
+    assert_eq!(stream.open(0).await.producer_name, "p-0");
+    let mut at_owner = owner.session().await;
+    assert_eq!(at_owner.open(0).await.topic, "/default/t-part-1");
+    let producer = wait_for("the producer", opening).await.expect("no panic").expect("opened");
+    assert_eq!(producer.partition_count(), 2);
+    assert_eq!(take_discovery_calls(&server) + take_discovery_calls(&owner), 0);
+}
+
+#[tokio::test]
+async fn a_requested_partition_is_created_and_followed_to_its_owner_without_a_lookup() {
+    let (mut server, mut owner) = (MockBroker::start().await, MockBroker::start().await);
+    let (client, mut stream, _first) = connected(&mut server).await;
+    let opening = tokio::spawn(client.producer(TOPIC).partitions(1).open());
+    assert_eq!(locate(&mut stream, &[]).await, Locate::Always);
+    locate(&mut stream, &[("/default/t-part-0", owner.url.as_str())]).await;
+    let mut at_owner = owner.session().await;
+    assert_eq!(at_owner.open(0).await.topic, "/default/t-part-0");
+    wait_for("the producer", opening).await.expect("no panic").expect("opened");
+    assert_eq!(take_discovery_calls(&server) + take_discovery_calls(&owner), 0);
+}
+
+#[tokio::test]
+async fn the_first_task_creates_its_queue_with_the_open_request() {
+    let mut server = MockBroker::start().await;
+    set_header(&server, SESSION_BROKER, "http://advertised.invalid");
+    let client = server.client();
+    let task = tokio::spawn(async move { client.submit(TOPIC, NewMessage::new("m")).await });
+    let mut stream = server.session().await;
+    assert!(stream.open(0).await.task_queue);
+    let batch = stream.batch().await;
+    stream.ack(&batch, 0).await;
+    let id = wait_for("the task", task).await.expect("no panic").expect("stored");
+    assert_eq!(id.broker_url(), "http://advertised.invalid");
+    assert_eq!(take_discovery_calls(&server), 0);
+}
+
+#[tokio::test]
+async fn a_missing_owner_or_a_redirect_loop_leads_to_a_lookup() {
     let mut server = MockBroker::start().await;
     let (client, mut stream, _first) = connected(&mut server).await;
-    for builder in [client.producer(TOPIC).name("p"), client.producer(TOPIC).exclusive()] {
-        let opening = tokio::spawn(builder.open());
-        stream.open(0).await;
+    for (url, redirects) in [("", 1), (server.url.as_str(), 3)] {
+        let opening = tokio::spawn(client.producer(TOPIC).open());
+        for _ in 0..redirects {
+            locate(&mut stream, &[(TOPIC, url)]).await;
+        }
+        assert_eq!(stream.open(0).await.locate(), Locate::Never);
         wait_for("the producer", opening).await.expect("no panic").expect("opened");
-        assert_eq!(take_discovery_calls(&server), 2);
+        assert_eq!(take_discovery_calls(&server), 1);
     }
+}
+
+#[tokio::test]
+async fn a_late_open_is_closed_before_its_name_is_used_again() {
+    let (mut server, other) = (MockBroker::start().await, MockBroker::start().await);
+    set_header(&server, BROKERS, &other.url);
+    let (client, mut stream, _first) = connected(&mut server).await;
+    let opening = tokio::spawn(client.producer(TOPIC).name("p").open());
+    let late = stream.next_open_request().await;
+    wait_for("the lookup", async {
+        while server.topology.lookups.load(Ordering::Relaxed) == 0 {
+            tokio::task::yield_now().await;
+        }
+    })
+    .await;
+    let unrelated = tokio::spawn(client.producer("/default/unrelated").open());
+    assert_eq!(stream.open(0).await.topic, "/default/unrelated");
+    let _unrelated = wait_for("the other producer", unrelated).await;
+    let producers_opened = vec![ProducerOpened { producer: late.producer, ..opened() }];
+    stream.respond(BrokerFrame { producers_opened, ..Default::default() }).await;
+    assert_eq!(stream.close().await, late.producer);
+    assert!(stream.received.rest.open_producers.is_empty());
+    assert_eq!(stream.open(0).await.producer_name, "p");
+    wait_for("the producer", opening).await.expect("no panic").expect("opened");
 }

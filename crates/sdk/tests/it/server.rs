@@ -22,6 +22,7 @@ use tokio::runtime::Runtime;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::{ReceiverStream, TcpListenerStream};
 use tonic::codegen::http::request::Parts;
+use tonic::metadata::MetadataMap;
 use tonic::transport::{Identity, ServerTlsConfig};
 use tonic::{Request, Response, Status};
 
@@ -58,8 +59,8 @@ pub struct Topology {
     /// Whether lookup responses report the broker as standalone.
     pub is_standalone: Arc<AtomicBool>,
     pub lookups: Arc<AtomicU32>,
-    /// Whether partition lookups describe the cluster, which lets producers skip later lookups.
-    pub describes_cluster: Arc<AtomicBool>,
+    /// The response headers of a session. Without any, the mock is a broker of an earlier release.
+    pub session_metadata: Arc<Mutex<MetadataMap>>,
     pub partition_lookups: Arc<AtomicU32>,
     /// Partition names for each partitioned topic.
     pub partitions: Arc<Mutex<HashMap<String, Vec<String>>>>,
@@ -119,7 +120,7 @@ impl MockBroker {
         }
         let serving = serving
             .add_service(SessionServer::new(
-                MockSessionService(sessions_tx, topology.token.clone()),
+                MockSessionService(sessions_tx, topology.clone()),
                 1 << 20,
             ))
             .add_service(SchemasServer::new(MockRegistry(topology.clone())))
@@ -177,13 +178,17 @@ impl Drop for MockBroker {
 }
 
 #[derive(Clone)]
-struct MockSessionService(mpsc::Sender<MockSession>, Arc<Mutex<String>>);
+struct MockSessionService(mpsc::Sender<MockSession>, Topology);
 
 impl StreamHandler for MockSessionService {
     type Frames = ReceiverStream<Result<BrokerFrame, Status>>;
 
+    fn session_metadata(&self) -> MetadataMap {
+        self.1.session_metadata.lock().expect("no panic").clone()
+    }
+
     fn session(&self, request: &Parts, incoming: ClientFrames) -> Result<Self::Frames, Status> {
-        let required = self.1.lock().expect("no panic");
+        let required = self.1.token.lock().expect("no panic");
         let presented = request.headers.get("authorization").map(|value| value.as_bytes());
         if !required.is_empty() && presented != Some(format!("Bearer {required}").as_bytes()) {
             return Err(Status::unauthenticated("the token is not valid here"));
@@ -232,17 +237,7 @@ impl Discovery for MockDiscovery {
         let partitions = self.topology.partitions.lock().expect("no panic").get(&topic).cloned();
         self.topology.partition_lookups.fetch_add(1, Ordering::Relaxed);
         let partitions = partitions.unwrap_or_else(|| vec![topic]);
-        let mut response =
-            Response::new(compatible::TopicPartitionsResponse { request_id: 0, partitions });
-        if self.topology.describes_cluster.load(Ordering::Relaxed) {
-            match self.topology.is_standalone.load(Ordering::Relaxed) {
-                true => response.metadata_mut().insert(danube_wire::peer::ALONE, 1.into()),
-                false => response
-                    .metadata_mut()
-                    .insert(danube_wire::peer::BROKERS, self.url.parse().expect("ASCII")),
-            };
-        }
-        Ok(response)
+        Ok(Response::new(compatible::TopicPartitionsResponse { request_id: 0, partitions }))
     }
 }
 

@@ -23,7 +23,7 @@ use tonic::codec::{EncodeBody, Encoder, SingleMessageCompressionOverride, Stream
 use tonic::codegen::http::request::Parts;
 use tonic::codegen::tokio_stream::Stream;
 use tonic::codegen::{BoxStream, Service, StdError, http};
-use tonic::metadata::GRPC_CONTENT_TYPE;
+use tonic::metadata::{GRPC_CONTENT_TYPE, MetadataMap};
 use tonic::server::NamedService;
 use tonic::{Code, Request, Response, Status};
 
@@ -117,6 +117,11 @@ pub trait StreamHandler: Clone + Send + Sync + 'static {
     /// The status with which the call is rejected.
     fn session(&self, request: &Parts, incoming: ClientFrames) -> Result<Self::Frames, Status>;
 
+    /// Returns the response headers of an accepted session.
+    fn session_metadata(&self) -> MetadataMap {
+        MetadataMap::new()
+    }
+
     /// Handles a call of the `Publish` RPC, and returns the stream of responses. Requests and
     /// responses use the session frame types, with only the producer fields set.
     ///
@@ -170,7 +175,13 @@ impl<S: StreamHandler> Service<http::Request<Body>> for SessionServer<S> {
         let (head, body) = request.into_parts();
         let (serve, len_max) = (&self.serve, self.len_max);
         ready(Ok(match head.uri.path() {
-            PATH => respond(FrameCoder, serve.session(&head, ClientFrames::new(body, len_max))),
+            PATH => {
+                let frames = serve.session(&head, ClientFrames::new(body, len_max));
+                let metadata = frames.is_ok().then(|| serve.session_metadata());
+                let mut response = respond(FrameCoder, frames);
+                response.headers_mut().extend(metadata.unwrap_or_default().into_headers());
+                response
+            }
             PUBLISH_PATH => {
                 respond(FrameCoder, serve.publish(&head, ClientFrames::new(body, len_max)))
             }
@@ -233,14 +244,16 @@ where
     poll_fn(|context| channel.poll_ready(context)).await.map_err(from_error)?;
     let response = channel.call(request).await.map_err(from_error)?;
     let status = response.status();
-    Ok(Response::new(match Status::from_header_map(response.headers()) {
+    let metadata = MetadataMap::from_headers(response.headers().clone());
+    let frames = match Status::from_header_map(response.headers()) {
         Some(status) if status.code() != Code::Ok => return Err(status),
         Some(_) => Streaming::new_empty(FrameCoder, response.into_body()),
         None => {
             let (body, len_max) = (response.into_body(), Some(frame_len_max));
             Streaming::new_response(FrameCoder, body, status, None, len_max)
         }
-    }))
+    };
+    Ok(Response::from_parts(metadata, frames, http::Extensions::new()))
 }
 
 /// An HTTP request body that encodes a stream of client frames.

@@ -97,7 +97,9 @@ impl PublishRouter {
     async fn dispatch(&mut self, request: ClientFrame) -> Result<(), Status> {
         let mut frames = HashMap::<Owner, ClientFrame>::new();
         let mut unreachable = HashMap::new();
-        for open in request.rest.open_producers {
+        for mut open in request.rest.open_producers {
+            // `PublishResponse` cannot carry `Located`.
+            open.set_locate(proto::Locate::Never);
             self.routes.lock().remove(&open.producer);
             match self.route(&open.topic, &mut unreachable).await {
                 Ok(owner) => {

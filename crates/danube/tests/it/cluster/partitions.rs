@@ -4,6 +4,7 @@ mod base_name;
 mod dead_letters;
 mod expiry;
 mod growth;
+mod opening;
 
 use super::Cluster;
 use super::operator_errors::ctl;

@@ -9,6 +9,8 @@ mod queue;
 mod receipt;
 
 pub(crate) use batch::FrameBudget;
-pub(crate) use partition::{PartitionProducer, ProducerSpec};
+pub(crate) use partition::{
+    AbandonedOpen, FirstAttempt, OpenMode, OpenOutcome, PartitionProducer, ProducerSpec,
+};
 pub(crate) use queue::BatchLimits;
 pub use receipt::{Receipt, Receipts};

@@ -6,6 +6,8 @@
 
 mod attach;
 
+pub(crate) use attach::{AbandonedOpen, FirstAttempt, OpenOutcome};
+
 use super::batch::FrameBudget;
 use super::queue::{BatchLimits, QueueAction, SendQueue};
 use super::receipt::{BatchState, Receipt, Receipts};
@@ -14,8 +16,8 @@ use crate::message::NewMessage;
 use crate::session::broker_session::{BrokerSession, ReadySender, SendUrgency};
 use danube_core::prefetch::CacheLines;
 use danube_wire::proto::stream::{
-    CloseProducer, Delivery, OpenProducer, ProducerOpened, PublishAck, PublishRefusal,
-    SchemaReference,
+    CloseProducer, Delivery, Locate, OpenProducer, PartitionOwner, ProducerOpened, PublishAck,
+    PublishRefusal, SchemaReference,
 };
 use danube_wire::stream::{ClientFrame, Message};
 use parking_lot::Mutex;
@@ -32,6 +34,13 @@ pub(crate) struct ProducerSpec {
     pub(crate) exclusive: bool,
     pub(crate) delivery: Delivery,
     pub(crate) schema: Option<SchemaReference>,
+}
+
+/// The fields of an open request that differ between attempts.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct OpenMode {
+    pub(crate) locate: Locate,
+    pub(crate) task_queue: bool,
 }
 
 /// Publishes to one topic partition through the session with its broker.
@@ -69,7 +78,8 @@ struct PartitionState {
 #[derive(Debug)]
 enum ProducerAttachment {
     None,
-    Opening { session: Arc<BrokerSession>, number: u32, is_sent: bool },
+    Opening { session: Arc<BrokerSession>, number: u32, is_sent: bool, mode: OpenMode },
+    Located(Vec<PartitionOwner>),
     Attached { session: Arc<BrokerSession>, number: u32, is_closing: bool },
     Ended(SessionFailure),
     Closed,
@@ -304,11 +314,11 @@ impl PartitionProducer {
         let now = if inner.queue.waits_for_time() { Instant::now() } else { now };
         let mut collected = CollectResult::default();
         match &mut inner.attachment {
-            ProducerAttachment::Opening { session, number, is_sent }
+            ProducerAttachment::Opening { session, number, is_sent, mode }
                 if std::ptr::eq(&**session, current) =>
             {
                 if !std::mem::replace(is_sent, true) {
-                    frame.rest.open_producers.push(self.spec.open(*number));
+                    frame.rest.open_producers.push(self.spec.open(*number, *mode));
                 }
             }
             ProducerAttachment::Attached { session, number, is_closing }
@@ -339,6 +349,12 @@ impl PartitionProducer {
                 inner.queue.attached(opened, broker_url);
             }
         });
+        self.changed.notify_one();
+    }
+
+    /// Handles the broker's response that the producer must open elsewhere.
+    pub(crate) fn located(&self, partitions: Vec<PartitionOwner>) {
+        self.inner.lock().attachment = ProducerAttachment::Located(partitions);
         self.changed.notify_one();
     }
 
@@ -444,7 +460,7 @@ impl PartitionState {
 }
 
 impl ProducerSpec {
-    fn open(&self, producer: u32) -> OpenProducer {
+    fn open(&self, producer: u32, mode: OpenMode) -> OpenProducer {
         OpenProducer {
             producer,
             topic: self.topic.to_string(),
@@ -452,6 +468,8 @@ impl ProducerSpec {
             exclusive: self.exclusive,
             delivery: self.delivery.into(),
             schema: self.schema.clone(),
+            locate: mode.locate.into(),
+            task_queue: mode.task_queue,
         }
     }
 }

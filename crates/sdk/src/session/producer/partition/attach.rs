@@ -4,29 +4,55 @@
 //! exponential backoff. A second loop runs the send queue's timers, so that messages time out even
 //! while no broker is reachable.
 
-use super::{PartitionProducer, ProducerAttachment};
+use super::{OpenMode, PartitionProducer, ProducerAttachment};
 use crate::error::{Error, SessionFailure};
 use crate::session::broker_session::BrokerSession;
-use crate::session::cluster::ClusterConnections;
+use crate::session::cluster::{BrokerRoute, ClusterConnections};
 use crate::session::producer::queue::QueueAction;
+use danube_wire::proto::stream::{Locate, PartitionOwner};
+use futures::future::{BoxFuture, Shared};
 use std::sync::Arc;
 use std::task::Waker;
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 
+/// How a producer finds its broker for the initial open. Later attempts use a lookup.
+#[derive(Clone)]
+pub(crate) enum FirstAttempt {
+    /// A single request on this session, whose outcome is reported whatever it is.
+    Only(Arc<BrokerSession>, OpenMode),
+    /// A request to the presumed owner, which may redirect the producer.
+    At(BrokerRoute),
+    /// A lookup.
+    Lookup(Option<AbandonedOpen>),
+}
+
+/// An unanswered open request. It could fence or exclude its replacement, which therefore waits for
+/// it before opening on the same broker.
+#[derive(Clone)]
+pub(crate) struct AbandonedOpen {
+    pub(crate) broker_url: String,
+    /// Completes when the request has failed, or its producer has been closed again.
+    pub(crate) ended: Shared<BoxFuture<'static, ()>>,
+}
+
+/// The outcome of an open request that was not refused.
+pub(crate) enum OpenOutcome {
+    Opened,
+    Located(Vec<PartitionOwner>),
+}
+
 impl PartitionProducer {
     /// Runs the producer's background task, which keeps it connected to its topic's broker until it
     /// is closed or fails permanently. `opened` receives the result of the initial open.
-    ///
-    /// With a `session`, the initial open is a single attempt on it, without a lookup.
     pub(crate) async fn run(
         self: Arc<PartitionProducer>,
         cluster: Arc<ClusterConnections>,
-        session: Option<Arc<BrokerSession>>,
-        opened: oneshot::Sender<Result<(), Error>>,
+        first: FirstAttempt,
+        opened: oneshot::Sender<Result<OpenOutcome, Error>>,
     ) {
         tokio::select! {
-            () = self.stay_attached(&cluster, session, opened) => {}
+            () = self.stay_attached(&cluster, first, opened) => {}
             () = self.run_timers() => {}
         }
         self.fail(Error::Closed { who: self.description.clone() });
@@ -35,29 +61,42 @@ impl PartitionProducer {
     async fn stay_attached(
         self: &Arc<PartitionProducer>,
         cluster: &Arc<ClusterConnections>,
-        mut session: Option<Arc<BrokerSession>>,
-        opened: oneshot::Sender<Result<(), Error>>,
+        mut attempt: FirstAttempt,
+        opened: oneshot::Sender<Result<OpenOutcome, Error>>,
     ) {
         let mut opened = Some(opened);
         let give_up_at = Instant::now() + self.timeout;
         let mut failures = 0;
         loop {
-            let is_only_attempt = session.is_some();
-            let failure = match self.attach(cluster, session.take()).await {
-                Err(failure) if is_only_attempt => {
-                    if let Some(opened) = opened.take() {
-                        let _ = opened.send(Err(failure.error().clone()));
+            let attached = self.attach(cluster, &attempt).await;
+            let is_only_attempt = matches!(attempt, FirstAttempt::Only(..));
+            if !matches!(attempt, FirstAttempt::Lookup(_)) {
+                attempt = FirstAttempt::Lookup(None);
+            }
+            if is_only_attempt && !matches!(attached, Ok(OpenOutcome::Opened)) {
+                if let Some(opened) = opened.take() {
+                    let _ = opened.send(attached.map_err(|failure| failure.error().clone()));
+                }
+                return;
+            }
+            let failure = match attached {
+                Ok(OpenOutcome::Located(owners)) => {
+                    // Follow one redirect only: brokers can name each other while a topic moves.
+                    let route = owners.first().and_then(BrokerRoute::of_owner);
+                    if let Some(route) = route.filter(|_| failures == 0) {
+                        attempt = FirstAttempt::At(route);
                     }
-                    return;
+                    failures += 1;
+                    continue;
                 }
                 Err(failure) => {
                     self.inner.lock().queue.open_failed(failure.error());
                     failure
                 }
-                Ok(()) => {
+                Ok(OpenOutcome::Opened) => {
                     if let Some(opened) = opened.take() {
                         // The open call may have been cancelled.
-                        let _ = opened.send(Ok(()));
+                        let _ = opened.send(Ok(OpenOutcome::Opened));
                     }
                     let attached_at = Instant::now();
                     let Some(failure) = self.wait_until_detached().await else { return };
@@ -103,15 +142,25 @@ impl PartitionProducer {
     async fn attach(
         self: &Arc<PartitionProducer>,
         cluster: &Arc<ClusterConnections>,
-        session: Option<Arc<BrokerSession>>,
-    ) -> Result<(), SessionFailure> {
+        attempt: &FirstAttempt,
+    ) -> Result<OpenOutcome, SessionFailure> {
         let attach = async {
-            let session = match session {
-                Some(session) => session,
-                None => {
+            let (session, mode) = match attempt {
+                FirstAttempt::Only(session, mode) => (Arc::clone(session), *mode),
+                FirstAttempt::At(route) => (
+                    cluster.session(route),
+                    OpenMode { locate: Locate::IfNeeded, task_queue: false },
+                ),
+                FirstAttempt::Lookup(abandoned) => {
                     // Boxed, because this task would otherwise keep the lookup's memory for life.
                     let route = Box::pin(cluster.route(&self.spec.topic)).await;
-                    cluster.session(&route.map_err(SessionFailure::from_error)?)
+                    let route = route.map_err(SessionFailure::from_error)?;
+                    if let Some(abandoned) = abandoned
+                        && cluster.session(&route).broker_url() == abandoned.broker_url
+                    {
+                        abandoned.ended.clone().await;
+                    }
+                    (cluster.session(&route), OpenMode::default())
                 }
             };
             let outbox = {
@@ -123,7 +172,8 @@ impl PartitionProducer {
                     };
                     return Err(SessionFailure::Transient { why, after: Duration::ZERO });
                 };
-                inner.attachment = ProducerAttachment::Opening { session, number, is_sent: false };
+                inner.attachment =
+                    ProducerAttachment::Opening { session, number, is_sent: false, mode };
                 inner.mark_ready(self, Instant::now)
             };
             outbox.into_iter().for_each(Waker::wake);
@@ -149,11 +199,14 @@ impl PartitionProducer {
         }
     }
 
-    async fn wait_until_opened(&self) -> Result<(), SessionFailure> {
+    async fn wait_until_opened(&self) -> Result<OpenOutcome, SessionFailure> {
         loop {
             let changed = self.changed.notified();
             match &self.inner.lock().attachment {
-                ProducerAttachment::Attached { .. } => return Ok(()),
+                ProducerAttachment::Attached { .. } => return Ok(OpenOutcome::Opened),
+                ProducerAttachment::Located(owners) => {
+                    return Ok(OpenOutcome::Located(owners.clone()));
+                }
                 ProducerAttachment::Ended(failure) => return Err(failure.clone()),
                 _ => {}
             }
