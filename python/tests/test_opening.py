@@ -1,33 +1,72 @@
-"""The discovery calls that a client with a session makes for its first message to a topic."""
+"""The lookup and create calls that a client makes for its first message to a topic."""
 
-from collections.abc import Awaitable
+import asyncio
+import socket
+from contextlib import ExitStack
 from unittest.mock import patch
 
-from danube_tasks._cluster import Cluster
+from danube_tasks import Client, Refused
+from danube_tasks._grpc import Channel
+from danube_tasks._session import Session
+from danube_tasks.testing import local_broker
 from support import JOBS, PATIENCE_S, Case, soon
 
 
-class Opening(Case):
+class Counted(Case):
     async def asyncSetUp(self) -> None:
         await super().asyncSetUp()
-        self.enterContext(patch("danube_tasks._producer.LOOKUP_S", PATIENCE_S))
-        await self.client.publish("/default/first", b"m")
+        self.enterContext(patch("danube_tasks._cluster.LOOKUP_S", PATIENCE_S))
+        self.enterContext(patch("danube_tasks._publisher.GROWTH_CHECK_S", PATIENCE_S))
+        self.spy = self.enterContext(patch.object(Channel, "open", autospec=True, side_effect=Channel.open))
 
-    async def discovery_calls(self, sending: Awaitable[object]) -> list[str]:
-        with patch.object(Cluster, "call", autospec=True, side_effect=Cluster.call) as spy:
-            await soon(sending)
-        return [call.args[1] for call in spy.call_args_list if "Discovery" in call.args[1]]
+    def calls(self) -> list[str]:
+        """Returns the RPCs made so far, apart from those for schemas."""
+        return [call.args[1].rsplit("/")[-1] for call in self.spy.call_args_list if "Schema" not in call.args[1]]
 
+
+class Opening(Counted):
     async def test_a_message_needs_no_lookup(self) -> None:
         await self.broker.ctl("topics", "create", "/default/existing")
-        for topic in ("/default/existing", "/default/new"):
-            self.assertEqual(await self.discovery_calls(self.client.publish(topic, b"m")), [])
+        await soon(asyncio.gather(*(self.client.publish(topic, b"m") for topic in ("existing", "new"))))
+        self.assertEqual(self.calls(), ["Session"])
 
-    async def test_a_task_only_checks_that_its_queue_exists(self) -> None:
-        await self.queue("")
-        self.assertEqual(await self.discovery_calls(self.client.submit(JOBS)), ["/danube.Discovery/TopicPartitions"])
+    async def test_a_task_creates_its_queue_with_the_open_request(self) -> None:
+        await soon(self.client.submit(JOBS))
+        self.assertEqual(self.calls(), ["Session"])
+        self.assertIn("task_queue", await self.broker.ctl("topics", "describe", JOBS))
 
-    async def test_a_partitioned_topic_is_looked_up(self) -> None:
+    async def test_a_partitioned_topic_needs_no_lookup_and_no_second_session(self) -> None:
         await self.broker.ctl("topics", "create", JOBS, "--intent", "event_stream", "--partitions", "2")
-        ids = [await self.client.publish(JOBS, b"m") for _ in range(2)]
+        client = await self.enterAsyncContext(Client(self.broker.url.replace("127.0.0.1", "localhost")))
+        ids = [await client.publish(JOBS, b"m") for _ in range(2)]
         self.assertEqual(ids, [f"{JOBS}-part-0@0", f"{JOBS}-part-1@0"])
+        self.assertEqual(self.calls(), ["Session"])
+
+    async def test_a_rejected_message_creates_no_topic(self) -> None:
+        with self.assertRaises(Refused):
+            await self.client.publish(JOBS, bytes(5 << 20))
+        self.assertNotIn(JOBS, await self.broker.ctl("topics", "list"))
+
+    async def test_an_earlier_broker_is_asked_first(self) -> None:
+        with patch.object(Session, "broker_url", ""):
+            await soon(self.client.submit(JOBS))
+        self.assertEqual(self.calls(), ["Session", "TopicPartitions", "TopicPartitions", "CreateQueue", "TopicLookup"])
+
+
+class InCluster(Counted):
+    async def connect(self) -> None:
+        with ExitStack() as held:
+            ports = [held.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()[1] for _ in range(3)]
+        seeds = [f"127.0.0.1:{port}" for port in ports]
+        starting = (local_broker("--raft-addr", seed, "--seed-nodes", ",".join(seeds)) for seed in seeds)
+        self.brokers = await soon(asyncio.gather(*map(self.enterAsyncContext, starting)))
+
+    async def test_remote_and_new_topics_need_no_lookup(self) -> None:
+        await self.brokers[0].ctl("topics", "create", JOBS, "--intent", "task_queue", "--partitions", "3")
+        for index, broker in enumerate(self.brokers):
+            async with Client(broker.url) as client:
+                ids = [await soon(client.submit(JOBS)) for _ in range(3)]
+                self.assertEqual(ids, [f"{JOBS}-part-{part}@{index}" for part in range(3)])
+                for topic in ("shared", f"new{index}"):
+                    await soon(client.submit(topic))
+        self.assertEqual(set(self.calls()), {"Session"})

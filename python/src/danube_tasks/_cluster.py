@@ -38,9 +38,7 @@ class Cluster:
         self._is_closed = False
         self._sessions: dict[tuple[str, str], Session] = {}
         # The session with the broker that answers lookups, on which a producer may open without one.
-        self.bootstrap: Session | None = None
-        # A broker permits that by describing its cluster in the metadata of TopicPartitions.
-        self._may_skip_lookup = False
+        self._bootstrap: Session | None = None
         # Why the latest try has failed, for who gives up.
         self.trouble: Away | None = None
 
@@ -71,14 +69,36 @@ class Cluster:
         try:
             response, headers = await self._channel(url).unary(name, metadata, asked(**fields).SerializeToString(), limit_s)
         except Away:
-            if self._urls[0] == url:
-                self._urls.append(self._urls.pop(0))
+            self._pass_over(url)
             raise
-        answer, others = answered.FromString(response), headers.get(b"x-danube-brokers", b"").decode()
+        self._learn_brokers(headers)
+        return answered.FromString(response)
+
+    def _pass_over(self, url: str) -> None:
+        if self._urls[0] == url:
+            self._urls.append(self._urls.pop(0))
+            self._bootstrap = None
+
+    def _learn_brokers(self, headers: dict[bytes, bytes]) -> None:
+        others = headers.get(b"x-danube-brokers", b"").decode()
         self._urls += [other for other in others.split(",") if other and other not in self._urls]
-        if name == "/danube.Discovery/TopicPartitions":
-            self._may_skip_lookup = bool(others) or b"x-danube-alone" in headers
-        return answer
+
+    async def ask_bootstrap(self, ask: Callable[[Session], Awaitable[T]]) -> T | None:
+        """Runs `ask` on the session with the broker that answers lookups. None means that a lookup is needed after all."""
+        metadata = await self._metadata()
+        url, session = self._urls[0], self._bootstrap
+        try:
+            async with asyncio.timeout(LOOKUP_S):
+                if session is None or session.error:
+                    session = await self._session_at(url, "", metadata)
+                self._learn_brokers(await session.headers())
+                return await ask(session) if session.broker_url else None
+        except TimeoutError:
+            self.trouble = Away(f"broker at {url}: no response within {LOOKUP_S:g} s")
+            self._pass_over(url)
+        except (Away, Refused) as error:
+            log.debug("%s; looking the topic up", error)
+        return None
 
     async def partitions(self, topic: str) -> list[str]:
         return list((await self.call("/danube.Discovery/TopicPartitions", LOOKUP_S, topic=topic)).partitions)
@@ -111,17 +131,31 @@ class Cluster:
             is_bootstrap = found.response_type == found.Connect
         except Refused:
             url, behind, is_bootstrap = self._urls[0], "", True
-        session = self._sessions.get((url, behind))
-        if session is None or session.error:
-            metadata = await self._metadata() + ([("x-danube-broker-url", behind)] if behind else [])
-            stream = await self._channel(url).open(SESSION, metadata)
-            session = self._sessions.get((url, behind))
-            if session is None or session.error:
-                session = self._sessions[url, behind] = Session(url, stream)
-            else:
-                stream.cancel()
+        session = self._live_session(url, behind) or await self._session_at(url, behind, await self._metadata())
         if is_bootstrap:
-            self.bootstrap = session if self._may_skip_lookup else None
+            self._bootstrap = session
+        return session
+
+    async def session_with(self, owner: Any) -> Session:
+        """Returns the session with the broker that a `PartitionOwner` names."""
+        behind = owner.broker_url if owner.broker_url != owner.connect_url else ""
+        return await self._session_at(owner.connect_url, behind, await self._metadata())
+
+    def _live_session(self, url: str, behind: str) -> Session | None:
+        """Finds a session with this broker, which may have been reached at another address."""
+        matching = (it for key, it in self._sessions.items() if key == (url, behind) or it.broker_url == (behind or url))
+        return next((session for session in matching if not session.error), None)
+
+    async def _session_at(self, url: str, behind: str, metadata: list[tuple[str, str]]) -> Session:
+        if session := self._live_session(url, behind):
+            return session
+        channel = self._channel(url)
+        await channel.connection()
+        # Concurrent callers have waited for the same connection, and the first has started the session.
+        if session := self._live_session(url, behind):
+            return session
+        stream = await channel.open(SESSION, metadata + ([("x-danube-broker-url", behind)] if behind else []))
+        session = self._sessions[url, behind] = Session(url, stream)
         return session
 
     async def close(self) -> None:

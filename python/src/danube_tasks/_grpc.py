@@ -64,6 +64,8 @@ class Stream:
     def __init__(self, connection: "Connection", number: int) -> None:
         self.number = number
         self.headers: dict[bytes, bytes] = {}
+        # Set once the response headers have arrived, or the call has ended.
+        self.answered = asyncio.Event()
         self.on_message: Callable[[bytes], object] = lambda message: None
         self.ended: asyncio.Future[DanubeError | None] = asyncio.get_running_loop().create_future()
         self.unsent = bytearray()
@@ -141,6 +143,7 @@ class Connection(asyncio.BufferedProtocol):
             self.close(repr(error))
             raise self._away(repr(error)) from None
         stream = self.streams[number] = Stream(self, number)
+        self._flush_soon()
         return stream
 
     def send(self, stream: Stream) -> None:
@@ -160,6 +163,7 @@ class Connection(asyncio.BufferedProtocol):
             self._blocked.pop(stream.number, None)
             if not stream.ended.done():
                 stream.ended.set_result(error)
+            stream.answered.set()
             state = self._h2.streams.get(stream.number)
             if state and not state.closed and not self.is_closed:
                 self._h2.reset_stream(stream.number, _CANCEL)
@@ -191,6 +195,7 @@ class Connection(asyncio.BufferedProtocol):
             return
         elif kind is events.ResponseReceived or kind is events.TrailersReceived:
             stream.headers.update(event.headers)
+            stream.answered.set()
             if stream.headers.get(b":status") != b"200":
                 self.end(stream, self._error_of(stream.headers))
         elif kind is events.StreamEnded:
@@ -255,12 +260,16 @@ class Channel:
         self._is_closed = False
 
     async def open(self, method: str, metadata: list[tuple[str, str]]) -> Stream:
+        return (await self.connection()).open([(":path", method), *self._headers, *metadata])
+
+    async def connection(self) -> Connection:
+        """Returns a connection for a new call. It waits only if there is none."""
         while (connection := self._available()) is None:
             if self._connecting is None or self._connecting.done():
                 self._connecting = spawn(self._connect())
             if failure := await asyncio.shield(self._connecting):
                 raise Away(f"broker at {self._url}: {failure}")
-        return connection.open([(":path", method), *self._headers, *metadata])
+        return connection
 
     async def unary(
         self, method: str, metadata: list[tuple[str, str]], request: bytes, timeout_s: float

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from enum import Enum, auto
 from typing import Any
 
-from ._cluster import LOOKUP_S, Cluster, cancel
+from ._cluster import Cluster, cancel
 from ._errors import Away, DanubeError, Refused
 from ._io import Promise, log
 from ._message import PARTITION
@@ -28,6 +28,10 @@ class Purpose(Enum):
     REQUEST = auto()
     REPLY = auto()
     MESSAGE = auto()
+
+
+# The purposes for which a missing topic becomes a task queue.
+QUEUED = (Purpose.TASK, Purpose.REQUEST)
 
 
 @dataclass(slots=True)
@@ -51,8 +55,10 @@ async def create_topic(cluster: Cluster, topic: str, purpose: Purpose) -> list[s
 
 
 class Producer:
-    def __init__(self, cluster: Cluster, topic: str, on_invalid: Callable[[], None] = lambda: None) -> None:
+    def __init__(self, cluster: Cluster, topic: str, on_invalid: Callable[[], None] = lambda: None, owner: Any = None) -> None:
         self.topic, self._cluster, self._on_invalid = topic, cluster, on_invalid
+        # The `PartitionOwner` to try once before a lookup.
+        self._owner = owner
         self._is_volatile = False
         self._name = f"py-{secrets.token_hex(8)}"
         self._waiting: deque[Entry] = deque()
@@ -85,46 +91,63 @@ class Producer:
 
     async def attach(self, purpose: Purpose) -> tuple[Session, int, asyncio.Queue[Any]]:
         """Opens it, and makes its topic if that is not there, or not any more."""
-        if purpose in (Purpose.TASK, Purpose.REQUEST):
-            await self._cluster.queue(self.topic)
-        return await self._attach_to(await self._cluster.session(self.topic), purpose, warns=bool(self._batch))
+        owner, self._owner = self._owner, None
+        if owner and owner.connect_url:
+            session = await self._cluster.session_with(owner)
+        else:
+            if purpose in QUEUED:
+                await self._cluster.queue(self.topic)
+            session = await self._cluster.session(self.topic)
+        await self._attach_to(session, purpose, bool(self._batch), "LOCATE_NEVER")
+        if self._open is None:
+            raise Away(f"the broker did not open a producer for {self.topic}")
+        return self._open
 
-    async def attach_without_lookup(self, purpose: Purpose) -> bool:
-        """Tries to open it in one round trip. After False it must not be used: a late open could fence its name."""
-        session = self._cluster.bootstrap
-        if session is None or session.error:
-            return False
-        attaching = asyncio.create_task(self._attach_to(session, purpose, warns=True))
-        is_attached = False
-        try:
-            await asyncio.wait([attaching], timeout=LOOKUP_S)
-            is_attached = attaching.done() and not attaching.exception()
-        finally:
-            if not is_attached:
+    def is_attached(self) -> bool:
+        return self._open is not None
+
+    async def attach_or_locate(self, purpose: Purpose) -> list[Any] | None:
+        """Sends one open request. Unless that attaches it, returns the partitions' owners, or None if a lookup is needed.
+
+        After None it must not be used: a late open could fence its name.
+        """
+
+        async def ask(session: Session) -> list[Any]:
+            attaching = asyncio.create_task(self._attach_to(session, purpose, True, "LOCATE_IF_NEEDED"))
+            try:
+                await asyncio.wait([attaching])
+            except asyncio.CancelledError:
                 attaching.add_done_callback(self._discard)
-            if not attaching.done():
-                self._cluster.bootstrap = None
-        return is_attached
+                raise
+            return attaching.result()
+
+        return await self._cluster.ask_bootstrap(ask)
 
     def _discard(self, attaching: asyncio.Task[Any]) -> None:
         if not attaching.cancelled() and not attaching.exception():
             self.detach()
 
-    async def _attach_to(self, session: Session, purpose: Purpose, warns: bool) -> tuple[Session, int, asyncio.Queue[Any]]:
+    async def _attach_to(self, session: Session, purpose: Purpose, warns: bool, locate: str) -> list[Any]:
         if session.error:
             raise session.error
         number, answers = next(session.numbers), asyncio.Queue[Any]()
         session.listeners[number] = answers.put_nowait
         self._open = session, number, answers
         delivery = "NON_RELIABLE" if purpose is Purpose.REPLY else "RELIABLE"
-        session.frame().open_producers.add(producer=number, topic=self.topic, producer_name=self._name, delivery=delivery)
+        session.frame().open_producers.add(
+            producer=number, topic=self.topic, producer_name=self._name, delivery=delivery, locate=locate, task_queue=purpose in QUEUED
+        )
         opened = await answers.get()
+        if hasattr(opened, "partitions"):
+            self._open = None
+            del session.listeners[number]
+            return list(opened.partitions)
         if not hasattr(opened, "last_sequence"):
             raise self._failed(opened)
         self._last, self._is_volatile = opened.last_sequence, opened.is_volatile
         if opened.warning and warns and purpose is not Purpose.REPLY:
             log.warning("%s", opened.warning)
-        return session, number, answers
+        return []
 
     async def _run(self) -> None:
         while self._waiting:

@@ -1,11 +1,12 @@
 """Routes outgoing messages to the producers of their topics' partitions, in order, and applies the topics' schemas."""
 
 import asyncio
+import copy
 import itertools
 import time
 from typing import Any
 
-from ._cluster import Cluster, cancel
+from ._cluster import GROWTH_CHECK_S, Cluster, cancel
 from ._codec import CONTENT_TYPE, PAYLOAD_TYPE
 from ._errors import DanubeError, Refused
 from ._io import Promise, log, spawn
@@ -76,31 +77,40 @@ class Route:
                 self._forward(entry)
 
     async def _open(self) -> None:
+        first = self._waiting[0]
+        if self._subject:
+            self._schema = await self._registry.of_topic(self._topic, self._subject)
         if not self._producers:
-            await self._add_first(self._waiting[0])
-        self._schema = await self._registry.of_topic(self._producers[0].topic, self._subject)
+            await self._add_first(first)
+        if not self._subject:
+            self._schema = await self._registry.of_topic(self._producers[0].topic)
         self._is_stale, self._refresh_at = False, time.monotonic() + SCHEMA_REFRESH_S
 
     async def _add_first(self, entry: Entry) -> None:
-        # Opening creates a missing topic. That is wrong for a task, which needs a queue, and for a rejected message.
-        may_be_rejected = self._subject or entry.message.ByteSize() > MESSAGE_LEN_MAX
-        may_create = entry.purpose in (Purpose.MESSAGE, Purpose.REPLY) and not may_be_rejected
-        if may_create and await self._add_without_lookup(entry.purpose):
-            return
-        partitions = await self._cluster.partitions(self._topic)
-        if not may_create and partitions == [self._topic] and await self._add_without_lookup(entry.purpose):
-            return
-        self._add(partitions or [self._topic])
-        if partitions and partitions != [self._topic]:
+        producer = Producer(self._cluster, self._topic, self._invalidate)
+        # Opening creates a missing topic, which a rejected message must not do.
+        owners = await producer.attach_or_locate(entry.purpose) if self._is_valid(entry) else None
+        if owners:
+            self._producers = [Producer(self._cluster, owner.topic, self._invalidate, owner) for owner in owners]
+        elif owners is not None and producer.is_attached():
+            self._producers = [producer]
+        else:
+            self._add(await self._cluster.partitions(self._topic) or [self._topic])
+        if (partitions := [it.topic for it in self._producers]) != [self._topic]:
             self._follower = asyncio.create_task(self._follow(partitions))
 
-    async def _add_without_lookup(self, purpose: Purpose) -> bool:
-        producer = Producer(self._cluster, self._topic, self._invalidate)
-        if await producer.attach_without_lookup(purpose):
-            self._producers.append(producer)
-        return bool(self._producers)
+    def _is_valid(self, entry: Entry) -> bool:
+        """Checks a message against the size limit and the schema that the caller has named."""
+        trial = Entry(copy.deepcopy(entry.message), entry.stored, entry.purpose, entry.value) if self._schema else entry
+        try:
+            if self._schema:
+                self._apply_schema(trial, self._schema)
+        except Refused:
+            return False
+        return bool(trial.message.ByteSize() <= MESSAGE_LEN_MAX)
 
     async def _follow(self, partitions: list[str]) -> None:
+        await asyncio.sleep(GROWTH_CHECK_S)
         async for added in self._cluster.added_partitions(self._topic, partitions):
             self._add(added)
 

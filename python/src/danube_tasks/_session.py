@@ -43,6 +43,15 @@ class Session:
         stream.on_message = lambda message: self._take(BrokerFrame.FromString(message))
         stream.ended.add_done_callback(lambda ended: self._end(ended.result() or Away(f"the session with {url} has ended")))
 
+    @property
+    def broker_url(self) -> str:
+        """The broker's own URL. Empty until it has answered, and if it does not support `OpenProducer.locate`."""
+        return self._stream.headers.get(b"x-danube-session-broker", b"").decode()
+
+    async def headers(self) -> dict[bytes, bytes]:
+        await self._stream.answered.wait()
+        return self._stream.headers
+
     def frame(self, size: int = 0) -> Any:
         """The frame to which something of about `size` bytes is added."""
         if not self._frames or self._frame_len > FRAME_LEN:
@@ -63,7 +72,7 @@ class Session:
         self._stream.send(self._frames.popleft().SerializeToString())
 
     def _take(self, frame: Any) -> None:
-        for answer in (*frame.producers_opened, *frame.acks, *frame.refusals):
+        for answer in (*frame.producers_opened, *frame.located, *frame.acks, *frame.refusals):
             self._tell(answer.producer, answer)
         for joined in frame.joined:
             if joined.queue and (receiver := self.receivers.get(joined.consumer)):
