@@ -183,6 +183,13 @@ impl ProducerId {
         ProducerId(topic_scoped_id(topic, &["producer", producer]))
     }
 
+    /// Derives the id under which a log deduplicates the requests of `principal` that name `producer`.
+    /// It has 63 bits of hash, because nothing detects a collision. No derived id is as large.
+    pub fn streamless(principal: &str, producer: &str) -> ProducerId {
+        let parts: [&[u8]; 3] = [principal.as_bytes(), &[0xff], producer.as_bytes()];
+        ProducerId(parts.into_iter().fold(FNV_OFFSET_BASIS, fnv1a_64) | (1 << 63))
+    }
+
     /// Returns the topic id encoded in this producer id, or `None` if the value is out of range.
     pub fn topic(self) -> Option<TopicId> {
         topic_of(self.0)
@@ -240,6 +247,7 @@ mod tests {
     fn derived_ids_are_pinned() {
         assert_eq!(ConsumerId::derive(TopicId(7), "s", "c"), ConsumerId(15_407_054_124));
         assert_eq!(ProducerId::derive(TopicId(7), "p"), ProducerId(16_682_552_983));
+        assert_eq!(ProducerId::streamless("u", "p"), ProducerId(14_611_829_043_834_425_623));
     }
 
     proptest! {

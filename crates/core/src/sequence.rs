@@ -268,6 +268,11 @@ impl ProducerSequences {
         Some((state.last, run.first_offset.plus(run.count.saturating_sub(1))))
     }
 
+    /// Returns the current epoch of `producer`, if it is tracked.
+    pub fn epoch(&self, producer: ProducerId) -> Option<u32> {
+        self.producers.get(&producer).map(|state| state.epoch)
+    }
+
     /// Returns the number of tracked producers.
     pub fn len(&self) -> usize {
         self.producers.len()

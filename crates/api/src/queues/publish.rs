@@ -1,12 +1,14 @@
 //! `Queues/Publish` on one topic or partition, at its owner.
 //!
 //! Invalid messages are refused one by one. The others are stored in one append, so they get
-//! consecutive offsets or fail together.
+//! consecutive offsets or fail together, unless the request has a [`Sequence`].
 //!
 //! Invariant: a request whose messages are all malformed creates no topic and assigns no schema.
 
 use super::QueueService;
+use super::attach::delivery_of;
 use super::deps::QueueDeps;
+use super::sequenced::Sequence;
 use crate::dispatch::routed;
 use bytes::Bytes;
 use danube_broker_access::guard::Caller;
@@ -16,7 +18,7 @@ use danube_broker_telemetry::Clock;
 use danube_broker_telemetry::traces::SampledTraceContext;
 use danube_broker_topics::topic::{ANONYMOUS_NAME, TopicHandle, parse_task};
 use danube_catalog::settings::Limit;
-use danube_core::{Delivery, Fault, Intent, Offset, ProducerId, TopicName};
+use danube_core::{Delivery, Fault, Offset, ProducerId, TopicName};
 use danube_wire::limit::{MESSAGE_LEN_MAX, check_message_len};
 use danube_wire::proto::danube::StreamMessage;
 use danube_wire::proto::queue::{MessageId, PublishRequest, PublishResponse, Published};
@@ -52,12 +54,15 @@ async fn at_owner(
     request: Request<PublishRequest>,
 ) -> Result<PublishResponse, Fault> {
     let (metadata, _, request) = request.into_parts();
+    let create_as = delivery_of(request.create_as());
     let (name, count) = (TopicName::parse(&request.topic)?, request.messages.len());
     if !(1..=PUBLISHED_MAX).contains(&count) {
         return Err(Fault::invalid(format!(
             "the request has {count} messages; give 1 to {PUBLISHED_MAX}"
         )));
     }
+    let principal = caller.token().map(|claims| claims.principal.to_string());
+    let sequence = Sequence::of(&request, &principal.unwrap_or_default())?;
     let choice = match request.schema_subject.as_str() {
         "" => None,
         subject => Some(schema::choose(
@@ -89,7 +94,7 @@ async fn at_owner(
     }
     // The rare steps are boxed to keep the future of every publish small.
     let topic = match creates {
-        true => Box::pin(create(deps, &name)).await?,
+        true => Box::pin(deps.create_topic(&name, create_as)).await?,
         false => deps.topics.get(&name).await?,
     };
     if request.must_store && topic.identity().delivery == Delivery::NonReliable {
@@ -108,21 +113,13 @@ async fn at_owner(
             message.schema_version.get_or_insert(version);
         }
     }
-    store(deps, &topic, &messages).await
-}
-
-async fn create(deps: &QueueDeps, name: &TopicName) -> Result<TopicHandle, Fault> {
-    let created = deps.topics.create(name, Delivery::Reliable, Some(Intent::TaskQueue)).await;
-    // A concurrent request may have created the topic on another broker, or with partitions.
-    created.map_err(|fault| match deps.catalog.view().partitions(name).is_empty() {
-        true => fault,
-        false => Fault::retry(format!("topic `{name}` has just been created; try again")),
-    })
+    store(deps, &topic, sequence, &messages).await
 }
 
 async fn store(
     deps: &QueueDeps,
     topic: &TopicHandle,
+    sequence: Option<Sequence>,
     messages: &[StreamMessage],
 ) -> Result<PublishResponse, Fault> {
     let (identity, arrived) = (topic.identity(), deps.clock.elapsed());
@@ -133,16 +130,25 @@ async fn store(
     for message in messages {
         indexes.push(encode(topic, producer, message).map(|record| {
             records.push(record);
-            records.len() as u64 - 1
+            records.len() - 1
         }));
     }
-    let first = match records.is_empty() {
-        true => Ok(Offset(0)),
-        false => topic.publish_anonymously(&records).await,
+    let offsets: Vec<Result<Offset, Fault>> = match sequence {
+        _ if records.is_empty() => Vec::new(),
+        Some(sequence) if identity.delivery == Delivery::Reliable => {
+            let positions: Vec<u64> =
+                (0..indexes.len() as u64).filter(|at| indexes[*at as usize].is_ok()).collect();
+            Box::pin(sequence.store(topic, &positions, &records)).await
+        }
+        _ => {
+            let first = topic.publish_anonymously(&records).await;
+            let offset = |index| first.clone().map(|first| first.plus(index));
+            (0..records.len() as u64).map(offset).collect()
+        }
     };
     let mut results = Vec::with_capacity(messages.len());
     for (message, index) in messages.iter().zip(indexes) {
-        let stored = index.and_then(|index| first.clone().map(|first| first.plus(index)));
+        let stored = index.and_then(|index| offsets[index].clone());
         if deps.traces.is_enabled()
             && let Some(parent) = trace_parent(message)
         {
@@ -169,7 +175,10 @@ async fn store(
             }
         });
     }
-    first.map(|_| PublishResponse { results })
+    match offsets.first() {
+        Some(Err(fault)) if offsets.iter().all(Result::is_err) => Err(fault.clone()),
+        _ => Ok(PublishResponse { results }),
+    }
 }
 
 fn encode(

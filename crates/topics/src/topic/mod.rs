@@ -27,6 +27,7 @@ mod pull;
 mod ready_queue;
 mod receipts;
 mod reliable;
+mod sequenced;
 mod settlement;
 mod stream;
 mod tasks;

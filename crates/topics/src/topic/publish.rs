@@ -17,6 +17,7 @@ use danube_broker_telemetry::Clock;
 use danube_core::delivery::ProgressRecord;
 use danube_core::name::ProducerName;
 use danube_core::prefetch::CacheLines;
+use danube_core::sequence::BatchOrigin;
 use danube_core::{Fault, Offset, ProducerId, WalSyncMode};
 use danube_store::{AppendError, Appended, PendingAppends, RecordBatchBuilder, TopicLog};
 use std::sync::Arc;
@@ -30,11 +31,22 @@ impl TopicHandle {
     /// as the topic's settings require.
     pub async fn publish(
         &self,
-
         producer: ProducerId,
         producer_name: ProducerName,
         records: &[Bytes],
     ) -> Result<Offset, Fault> {
+        self.publish_from(producer, &producer_name, None, records).await?.map_err(Fault::from)
+    }
+
+    /// Like [`publish`](Self::publish), with optional sequence numbers. The inner result is the topic's
+    /// answer.
+    pub(super) async fn publish_from(
+        &self,
+        producer: ProducerId,
+        producer_name: &ProducerName,
+        origin: Option<BatchOrigin>,
+        records: &[Bytes],
+    ) -> Result<Result<Offset, BatchFault>, Fault> {
         let len = records.iter().map(Bytes::len).sum();
         let bytes = u32::try_from(len).unwrap_or(u32::MAX);
         let memory = Arc::clone(&self.0.deps.publish_memory);
@@ -44,25 +56,28 @@ impl TopicHandle {
                 self.0.topic.name
             ))
         })?;
-        let mut batch = RecordBatchBuilder::with_capacity(records.len(), len);
+        let mut batch = match origin {
+            Some(origin) => RecordBatchBuilder::with_origin(origin, records.len(), len),
+            None => RecordBatchBuilder::with_capacity(records.len(), len),
+        };
         records.iter().for_each(|record| batch.push(|out| out.put_slice(record)));
         let batch = batch.build().ok_or_else(|| Fault::internal("nothing to publish"))?;
         let (reply, response) = oneshot::channel();
         let arrived = self.0.deps.clock.elapsed();
         let done = move |result: Result<Appended, BatchFault>| {
             // The producer may have disconnected.
-            let _ = reply.send(result.map(|appended| appended.first).map_err(Fault::from));
+            let _ = reply.send(Ok(result.map(|appended| appended.first)));
         };
         let publish = PublishBatch { producer, batch, arrived, permit, done };
         let sent = async {
             let mut appends = PendingAppends::default();
-            let mut sent = self.publish_batch(&producer_name, publish, &mut appends).await;
+            let mut sent = self.publish_batch(producer_name, publish, &mut appends).await;
             submit_appends(appends);
             let mut last = self.clone();
             while let Err(unsent) = sent {
                 last = last.next_actor().await?;
                 sent = last
-                    .publish_batch(&producer_name, *unsent, &mut PendingAppends::default())
+                    .publish_batch(producer_name, *unsent, &mut PendingAppends::default())
                     .await;
             }
             Ok(())

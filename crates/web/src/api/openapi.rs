@@ -7,6 +7,7 @@ use super::routes::{Content, Parameter, ROUTES, Route, schema};
 use super::url::Target;
 use axum::response::Response;
 use danube_core::Fault;
+use danube_wire::peer::BROKERS;
 use schemars::SchemaGenerator;
 use schemars::generate::SchemaSettings;
 use serde_json::{Map, Value, json};
@@ -53,8 +54,13 @@ fn operation(route: &Route, generator: &mut SchemaGenerator) -> Value {
     parameters.extend(route.query.iter().map(|given| parameter(given, "query")));
     parameters.extend(route.headers.iter().map(|given| parameter(given, "header")));
     let error = json!({"$ref": "#/components/responses/Error"});
-    let success =
+    let mut success =
         json!({"description": "Success.", "content": content(&route.response, generator)});
+    if route.lists_brokers() {
+        let description = "In a cluster, the brokers' HTTP addresses, separated by commas.";
+        success["headers"] =
+            json!({BROKERS: {"description": description, "schema": {"type": "string"}}});
+    }
     let mut operation = json!({
         "operationId": route.id,
         "description": route.description,

@@ -2,7 +2,7 @@
 
 use super::call::Call;
 use super::json::messages::{
-    BatchRequest, BatchResponse, BatchResult, NewMessage, PublishResponse, message_id,
+    BatchRequest, BatchResponse, BatchResult, NewMessage, PublishResponse, TopicKind, message_id,
 };
 use super::json::payload::Payload;
 use super::response::json_response;
@@ -18,7 +18,11 @@ use danube_core::{Fault, WallMs};
 use danube_wire::proto::queue::{PublishRequest, Published};
 use danube_wire::proto::stream::Message;
 use danube_wire::status::from_status;
+use std::num::NonZeroU64;
+use std::ops::RangeInclusive;
 use tonic::Status;
+
+pub(super) const SEQUENCE: RangeInclusive<u64> = 1..=(1 << 53) - 1;
 
 pub(super) async fn one(call: Call) -> Result<Response, Fault> {
     let request = from_headers(&call.headers, call.body.bytes.clone(), Clock::wall())?;
@@ -70,7 +74,7 @@ pub(super) fn from_headers(
     now: WallMs,
 ) -> Result<PublishRequest, Fault> {
     let mut message = Message { payload, publish_time: now.0, ..Message::default() };
-    let mut subject = None;
+    let (mut subject, mut producer, mut sequence) = (None, None, None);
     for (name, value) in headers {
         let name = name.as_str();
         if !is_message_option(name) && !is_copied(name) {
@@ -83,6 +87,8 @@ pub(super) fn from_headers(
         let previous = match name {
             "danube-key" => message.routing_key.replace(value),
             "danube-schema" => subject.replace(value),
+            "danube-producer" => producer.replace(value),
+            "danube-sequence" => sequence.replace(value),
             "danube-delay-ms" => {
                 let delay_ms = parse_number("Danube-Delay-Ms", &value, 0..=DURATION_MS_MAX)?;
                 set(DELIVER_AT, now.0.saturating_add(delay_ms).to_string())
@@ -98,8 +104,11 @@ pub(super) fn from_headers(
             )));
         }
     }
+    let sequence = sequence.map(|text| parse_number("Danube-Sequence", &text, SEQUENCE));
     Ok(PublishRequest {
         messages: vec![message],
+        producer: producer.unwrap_or_default(),
+        sequence: sequence.transpose()?.unwrap_or(0),
         schema_subject: subject.unwrap_or_default(),
         ..PublishRequest::default()
     })
@@ -108,7 +117,7 @@ pub(super) fn from_headers(
 fn attribute_name(header: &str) -> Result<&str, Fault> {
     header.strip_prefix("danube-attr-").filter(|name| !name.is_empty()).ok_or_else(|| {
         Fault::invalid(format!(
-            "unknown header `{header}`; use `Danube-Key`, `Danube-Attr-NAME`, `Danube-Delay-Ms` or `Danube-Schema`"
+            "unknown header `{header}`; use `Danube-Key`, `Danube-Attr-NAME`, `Danube-Delay-Ms`, `Danube-Producer`, `Danube-Sequence` or `Danube-Schema`"
         ))
     })
 }
@@ -124,19 +133,24 @@ pub(super) fn from_batch(
         )));
     }
     let mut messages = Vec::with_capacity(batch.messages.len());
-    for (index, NewMessage { text, base64, key, attributes }) in
+    for (index, NewMessage { text, base64, key, attributes, schema_id, schema_version }) in
         batch.messages.into_iter().enumerate()
     {
         messages.push(Message {
             payload: Payload { text, base64 }.into_bytes("messages", index)?.into(),
             routing_key: key,
             attributes: attributes.unwrap_or_default(),
+            schema_id,
+            schema_version,
             ..Message::default()
         });
     }
     Ok(PublishRequest {
         messages,
         schema_subject: batch.schema.unwrap_or_default(),
+        producer: batch.producer.unwrap_or_default(),
+        sequence: batch.sequence.map_or(0, NonZeroU64::get),
+        create_as: TopicKind::number(batch.create_as),
         must_store: batch.must_store.unwrap_or(false),
         must_exist: batch.must_exist.unwrap_or(false),
         ..PublishRequest::default()

@@ -99,6 +99,11 @@ impl TopicLog {
         }
     }
 
+    /// Returns the current epoch of the idempotent `producer`, or `None` if it must be opened.
+    pub fn producer_epoch(&self, producer: ProducerId) -> Option<u32> {
+        self.topic.state.lock().sequences.epoch(producer)
+    }
+
     /// Starts a new epoch for the idempotent `producer`, which fences its earlier epochs. It runs
     /// after all earlier writes, so the last sequence number in the result is final.
     ///

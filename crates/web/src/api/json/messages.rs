@@ -18,10 +18,17 @@ pub(crate) struct PublishResponse {
 pub(crate) struct BatchRequest {
     #[schemars(length(min = 1, max = 1000))]
     pub messages: Vec<NewMessage>,
+    /// A unique name of at most 255 bytes. With it and `sequence`, an unchanged repeat of the request
+    /// stores nothing twice and returns the same ids.
+    pub producer: Option<String>,
+    /// Below 2^53. The producer's next request adds at least the number of messages in this one.
+    pub sequence: Option<std::num::NonZeroU64>,
     /// Refuse a topic that stores no messages.
     pub must_store: Option<bool>,
     /// Refuse a missing topic, instead of creating it.
     pub must_exist: Option<bool>,
+    /// Create a missing topic as this kind, and not as a task queue.
+    pub create_as: Option<TopicKind>,
     /// Tag the messages with the latest schema of this subject.
     pub schema: Option<String>,
 }
@@ -35,6 +42,9 @@ pub(crate) struct NewMessage {
     /// The routing key.
     pub key: Option<String>,
     pub attributes: Option<BTreeMap<String, String>>,
+    /// The schema that the payload is encoded with.
+    pub schema_id: Option<u64>,
+    pub schema_version: Option<u32>,
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -68,6 +78,31 @@ pub(crate) struct PullRequest {
     pub retries: Option<u32>,
     /// The delay before the first redelivery. It doubles with each further one.
     pub backoff_ms: Option<u64>,
+    /// The name that tasks show as their worker; `pull` by default.
+    pub worker: Option<String>,
+    /// Refuse a missing topic, instead of creating it.
+    pub must_exist: Option<bool>,
+    /// Lease nothing: `worker` has stopped, and no longer counts in `:probe`. Not for patterns.
+    pub leave: Option<bool>,
+}
+
+/// Whether a topic stores its messages.
+#[derive(Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum TopicKind {
+    Reliable,
+    NonReliable,
+}
+
+impl TopicKind {
+    /// Returns the value of a `danube.stream.v1.Delivery` field.
+    pub(crate) fn number(kind: Option<TopicKind>) -> i32 {
+        i32::from(match kind {
+            None => stream::Delivery::Unspecified,
+            Some(TopicKind::Reliable) => stream::Delivery::Reliable,
+            Some(TopicKind::NonReliable) => stream::Delivery::NonReliable,
+        })
+    }
 }
 
 #[derive(Serialize, JsonSchema)]

@@ -1,0 +1,81 @@
+//! The producer name and sequence number of a `Queues/Publish`.
+//!
+//! Invariant: a message's number in its partition depends only on the request. A refused message
+//! uses up its number, so a repeat never returns another message's id, even if a limit has changed.
+
+use bytes::Bytes;
+use danube_broker_topics::topic::TopicHandle;
+use danube_core::{Fault, Offset, ProducerId};
+use danube_wire::proto::queue::PublishRequest;
+use futures::future::join_all;
+
+/// Maximum length in bytes of the producer name of a publish.
+const PRODUCER_LEN_MAX: usize = 255;
+/// The largest integer that every JSON parser reads exactly.
+const LAST_SEQUENCE: u64 = (1 << 53) - 1;
+
+#[derive(Clone, Copy)]
+pub(super) struct Sequence {
+    producer: ProducerId,
+    first: u64,
+}
+
+impl Sequence {
+    /// Returns `None` for a request without a producer.
+    pub(super) fn of(request: &PublishRequest, principal: &str) -> Result<Option<Sequence>, Fault> {
+        match (request.producer.len(), request.sequence) {
+            (0, 0) => Ok(None),
+            (1..=PRODUCER_LEN_MAX, first @ 1..=LAST_SEQUENCE) => {
+                let producer = ProducerId::streamless(principal, &request.producer);
+                Ok(Some(Sequence { producer, first }))
+            }
+            _ => Err(Fault::invalid(format!(
+                "give both a producer name of 1 to {PRODUCER_LEN_MAX} bytes and a sequence number \
+                 from 1 to {LAST_SEQUENCE}, or neither"
+            ))),
+        }
+    }
+
+    /// Stores `records`, which are the messages at the ascending `positions` of the request, with one
+    /// append for each run of adjacent ones. Returns the result of each record.
+    pub(super) async fn store(
+        self,
+        topic: &TopicHandle,
+        positions: &[u64],
+        mut records: &[Bytes],
+    ) -> Vec<Result<Offset, Fault>> {
+        let (mut appends, mut counts, mut after) = (Vec::new(), Vec::new(), 0);
+        for run in positions.chunk_by(|one, next| *one + 1 == *next) {
+            let (first, count) = (self.first + run[0], run.len() as u64);
+            let (batch, rest) = records.split_at(run.len());
+            appends.push(topic.publish_sequenced(self.producer, after, first, batch));
+            counts.push(count);
+            (records, after) = (rest, first + count - 1);
+        }
+        // The first append may open the producer. The others then share a write.
+        let (mut appends, mut firsts) = (appends.into_iter(), Vec::new());
+        if let Some(append) = appends.next() {
+            firsts.push(append.await);
+        }
+        firsts.extend(join_all(appends).await);
+        let (mut results, mut cause) = (Vec::with_capacity(positions.len()), None);
+        for (first, count) in firsts.into_iter().zip(counts) {
+            // The log refuses the runs after a failed one, so they report the same fault.
+            let first = first.map_err(|fault| cause.get_or_insert(fault).clone());
+            results.extend((0..count).map(|index| first.clone().map(|first| first.plus(index))));
+        }
+        results
+    }
+}
+
+/// Makes the producer's name depend on the number of partitions. After the topic has grown, a repeat is
+/// split differently, and a partition must not mistake its new messages for duplicates.
+pub(super) fn rename_for_split(
+    request: &mut PublishRequest,
+    partitions: usize,
+) -> Result<(), Fault> {
+    if let Some(sequence) = Sequence::of(request, "")? {
+        request.producer = format!("{:x}/{partitions}", sequence.producer.0);
+    }
+    Ok(())
+}

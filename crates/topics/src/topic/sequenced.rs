@@ -1,0 +1,69 @@
+//! Idempotent publishing for a client without a stream.
+//!
+//! Such a producer is opened by its first batch. It adopts the log's current epoch, because a request
+//! and its repeat may run at the same time and must not fence each other.
+
+use super::TopicHandle;
+use super::message::BatchFault;
+use super::producers::{ANONYMOUS, ANONYMOUS_NAME};
+use super::publish::append_fault;
+use bytes::Bytes;
+use danube_core::sequence::{BatchOrigin, SequenceRefusal};
+use danube_core::{Fault, Offset, ProducerId};
+use tokio::sync::oneshot;
+
+/// A batch is tried again if its producer is evicted or opened by another request meanwhile.
+const TRIES: usize = 3;
+
+impl TopicHandle {
+    /// Like [`publish_anonymously`](Self::publish_anonymously), but a repeated batch is not stored
+    /// again and returns its original offset. The arguments are those of a [`BatchOrigin`]. A
+    /// non-reliable topic ignores them.
+    pub async fn publish_sequenced(
+        &self,
+        producer: ProducerId,
+        after: u64,
+        first_sequence: u64,
+        records: &[Bytes],
+    ) -> Result<Offset, Fault> {
+        let Some(log) = &self.0.log else { return self.publish_anonymously(records).await };
+        let topic = &self.0.topic;
+        let mut epoch = log.producer_epoch(producer);
+        for _ in 0..TRIES {
+            let current = match epoch {
+                Some(epoch) => epoch,
+                None => {
+                    let (write, (reply, response)) = (self.write_token()?, oneshot::channel());
+                    log.open_producer(producer, move |opened| {
+                        drop((reply.send(Ok(opened)), write));
+                    });
+                    let opened = self.await_response(async { Ok(()) }, response).await?;
+                    opened.map_err(|error| append_fault(topic, &error))?.epoch
+                }
+            };
+            let origin = Some(BatchOrigin { producer, epoch: current, after, first_sequence });
+            let refusal =
+                match self.publish_from(ANONYMOUS, &ANONYMOUS_NAME, origin, records).await? {
+                    Err(BatchFault::Sequence(refusal)) => refusal,
+                    result => return result.map_err(Fault::from),
+                };
+            epoch = match refusal {
+                SequenceRefusal::Unknown => None,
+                SequenceRefusal::Fenced { epoch } => Some(epoch),
+                SequenceRefusal::OutOfOrder { last } if last < first_sequence => break,
+                SequenceRefusal::OutOfOrder { last } | SequenceRefusal::Forgotten { last } => {
+                    return Err(Fault::precondition(format!(
+                        "topic `{}`: the producer has reached sequence number {last}, and the \
+                         messages from {first_sequence} are not a repeat of recent ones; an \
+                         earlier request may have stored them",
+                        topic.name
+                    )));
+                }
+            };
+        }
+        Err(Fault::retry(format!(
+            "topic `{}`: another request of the producer is being stored; send this one again",
+            topic.name
+        )))
+    }
+}
