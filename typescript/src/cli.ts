@@ -2,6 +2,8 @@
 // The `danube-tasks` command.
 
 import { readFileSync, statSync } from "node:fs";
+import { createRequire } from "node:module";
+import { resolve } from "node:path";
 import { pathToFileURL } from "node:url";
 import { parseArgs } from "node:util";
 import { Client } from "./client.js";
@@ -13,24 +15,25 @@ import { isWorker, worker, type Worker } from "./worker.js";
 
 const HELP = `Usage: danube-tasks worker [OPTIONS] FILE...
 
-Runs the workers that the modules export. tasks.js:send selects one.
+Runs the workers that the modules export. FILE may lack its extension, or name a package. tasks:send selects one.
 
       --url ADDRESS      the brokers' HTTP addresses, with commas (default: $DANUBE_HTTP_ADDR, or 127.0.0.1:8080)
       --endpoint ADDRESS the same as --url
       --token-file FILE  a file with the token, which may be replaced (default: $DANUBE_TOKEN)
+      --ca FILE          the certificate of the brokers' authority (default: $DANUBE_CA)
   -c, --concurrency N    override the concurrency of each worker
       --grace DURATION   how long a shutdown waits for running tasks (default: 10s)
   -l, --log-level LEVEL  info (default), warning or error
 
-NODE_EXTRA_CA_CERTS names the certificate of the brokers' authority.
-
 On Ctrl-C or SIGTERM, no new task starts, and running tasks have --grace to finish. The rest return to the
 queue without using an attempt. A second Ctrl-C ends the wait.`;
+const EXTENSIONS = ["", ".js", ".mjs", ".cjs", ".ts", ".mts", ".cts"];
 const LEVELS = ["debug", "info", "warning", "error"];
 const FLAGS = {
   url: { type: "string" },
   endpoint: { type: "string" },
   "token-file": { type: "string" },
+  ca: { type: "string" },
   concurrency: { type: "string", short: "c" },
   grace: { type: "string", default: "10s" },
   "log-level": { type: "string", short: "l", default: "info" },
@@ -57,10 +60,21 @@ function loggerAt(lowest: string): Logger {
   return { info: at("info"), warn: at("warning"), error: at("error") };
 }
 
+/** Finds a file, whose extension may be left out, or an installed package. */
+function locate(name: string): string {
+  const file = EXTENSIONS.map((extension) => name + extension).find((path) =>
+    statSync(path, { throwIfNoEntry: false })?.isFile(),
+  );
+  try {
+    return file ?? createRequire(resolve("index.js")).resolve(name);
+  } catch {
+    throw new UsageError(`there is no file ${name}, and no such package`);
+  }
+}
+
 async function load(target: string): Promise<Worker[]> {
   const [, file = target, selected] = /^(.+):([\w$]+)$/.exec(target) ?? [];
-  if (!statSync(file, { throwIfNoEntry: false })?.isFile()) throw new UsageError(`there is no file ${file}`);
-  const module = (await import(pathToFileURL(file).href).catch((error: unknown) => {
+  const module = (await import(pathToFileURL(locate(file)).href).catch((error: unknown) => {
     if ((error as { code?: string } | null)?.code !== "ERR_UNKNOWN_FILE_EXTENSION") throw error;
     throw new UsageError(`${asError(error).message}; compile it to JavaScript, or use Node.js 22.18 or later for .ts`);
   })) as { default?: object };
@@ -73,7 +87,7 @@ async function load(target: string): Promise<Worker[]> {
 
 async function main(): Promise<void> {
   const { values, positionals } = checkUsage(() => parseArgs({ options: FLAGS, allowPositionals: true }));
-  const { url = values.endpoint, concurrency, grace, "token-file": tokenFile } = values;
+  const { url = values.endpoint, ca = process.env.DANUBE_CA, concurrency, grace, "token-file": tokenFile } = values;
   const [command, ...targets] = positionals;
   if (values.help) {
     console.log(HELP);
@@ -88,7 +102,7 @@ async function main(): Promise<void> {
   }
   const token = tokenFile ? () => readFileSync(tokenFile, "utf8") : process.env.DANUBE_TOKEN;
   if (typeof token === "function" && !checkUsage(token).trim()) throw new UsageError("the token file is empty");
-  const client = checkUsage(() => new Client(url, { token, logger: loggerAt(values["log-level"]) }));
+  const client = checkUsage(() => new Client(url, { token, ca, logger: loggerAt(values["log-level"]) }));
   await run(workers, { client, grace });
 }
 

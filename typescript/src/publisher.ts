@@ -1,19 +1,22 @@
 // Publishes in order. Each topic has one request under way, and the messages that arrive meanwhile form the next.
+// A request that may have been stored is repeated unchanged, so that the broker recognises its sequence number.
 
-import { backoffMs, type Deferred, nextTurn, sleep } from "./async.js";
+import { backoffMs, Deferred, nextTurn, sleep } from "./async.js";
 import { jsonArray, takeBatch } from "./batch.js";
 import { exceeds } from "./codec.js";
 import { Refused, Unavailable } from "./errors.js";
 import { topicPath } from "./names.js";
 import type { Optional } from "./options.js";
-import { errorOf, type Limits, type Transport } from "./transport.js";
+import { errorOf, isExhausted, isUnsent, type Limits, type Transport } from "./transport.js";
 import type { Fault, NewMessage } from "./wire.js";
 
-const MESSAGE_LEN_MAX = 4 << 20;
+export const MESSAGE_LEN_MAX = 4 << 20;
 /** Each request under way needs a connection. */
 const REQUESTS_MAX = 64;
+/** Beyond this, the producer that was created first is forgotten, and its topic gets a new one. */
+const PRODUCERS_MAX = 10_000;
 
-type BatchOptions = Optional<{ schema: string; must_store: boolean; must_exist: boolean }>;
+type BatchOptions = Optional<{ schema: string; must_store: boolean; create_as: "reliable" | "non_reliable" }>;
 
 interface Entry {
   json: string;
@@ -26,37 +29,71 @@ interface Route {
   waiting: Entry[];
 }
 
+interface Producer {
+  name: string;
+  nextSequence: number;
+}
+
+/**
+ * What became of the messages that a request has left pending.
+ * - `unstored`: this request has not stored them.
+ * - `throttled`: the whole request has met a limit. A forwarding broker may have tried it before.
+ * - `unknown`: they may be stored.
+ */
+type Outcome = "unstored" | "throttled" | "unknown";
+
 export class Publisher {
   readonly #routes = new Map<string, Route>();
+  readonly #producers = new Map<string, Producer>();
   readonly #queued: (() => void)[] = [];
   #requests = 0;
 
   constructor(private readonly transport: Transport) {}
 
-  /** Returns the message's id once it is stored. */
-  send(topic: string, message: NewMessage, options: BatchOptions, limits?: Limits): Promise<string> {
+  /** Returns the message's id once it is stored. A caller whose time limit is already running passes its promise. */
+  send(topic: string, message: NewMessage, options: BatchOptions, limits?: Limits | Deferred<string>): Promise<string> {
     if (exceeds(message, MESSAGE_LEN_MAX)) {
       throw new Refused(`a message for ${topic} has more than ${MESSAGE_LEN_MAX} bytes; send a reference to the data`);
     }
     const key = JSON.stringify(options) + topic;
     const route = this.#routes.get(key) ?? { topic, options, waiting: [] };
-    const stored = this.transport.defer<string>(`a publish to ${topic}`, limits);
+    const stored = limits instanceof Deferred ? limits : this.transport.defer<string>(`a publish to ${topic}`, limits);
     route.waiting.push({ json: JSON.stringify(message), stored });
     if (!this.#routes.has(key)) void this.#drain(key, route);
     return stored.promise;
   }
 
+  #producer(key: string): Producer {
+    const producer = this.#producers.get(key) ?? { name: crypto.randomUUID(), nextSequence: 1 };
+    const [oldest = ""] = this.#producers.set(key, producer).keys();
+    if (this.#producers.size > PRODUCERS_MAX) this.#producers.delete(oldest);
+    return producer;
+  }
+
   async #drain(key: string, route: Route): Promise<void> {
     this.#routes.set(key, route);
-    for (let failures = 0; route.waiting.length;) {
+    const producer = this.#producer(key);
+    let batch: Entry[] = [];
+    let body = "";
+    let isInDoubt = false;
+    for (let failures = 0; route.waiting.length || batch.some(isPending);) {
       await nextTurn();
       if (++this.#requests > REQUESTS_MAX) await new Promise<void>((resolve) => this.#queued.push(resolve));
-      const batch = takeBatch(route.waiting).filter(isPending);
-      if (batch.length) await this.#post(route, batch);
+      if (!batch.some(isPending)) {
+        batch = takeBatch(route.waiting).filter(isPending);
+        const fields = { ...route.options, producer: producer.name, sequence: producer.nextSequence };
+        body = `${JSON.stringify(fields).slice(0, -1)},"messages":${jsonArray(batch)}}`;
+        producer.nextSequence += batch.length;
+        isInDoubt = false;
+      }
+      const outcome = batch.length ? await this.#post(route.topic, body, batch) : "unstored";
       this.#requests--;
       this.#queued.shift()?.();
       if (batch.some(isPending)) {
-        route.waiting = [...batch, ...route.waiting].filter(isPending);
+        isInDoubt ||= outcome === "unknown";
+        // A new request leaves out what is stored or abandoned, and may select other partitions.
+        const returned = outcome === "unstored" && !isInDoubt ? batch.splice(0) : [];
+        route.waiting = [...returned, ...route.waiting].filter(isPending);
         await sleep(backoffMs(failures++), this.transport.closed);
       } else failures = 0;
     }
@@ -64,24 +101,30 @@ export class Publisher {
   }
 
   /** Settles each entry, unless it is to be sent again. */
-  async #post({ topic, options }: Route, batch: Entry[]): Promise<void> {
+  async #post(topic: string, body: string, batch: Entry[]): Promise<Outcome> {
     const fail = ({ stored }: Entry, error: unknown) => {
       if (error instanceof Unavailable) this.transport.lastFailure = error;
       else stored.reject(error);
     };
     try {
-      const body = JSON.stringify({ ...options, messages: [] }).replace(/\[\]\}$/, "") + jsonArray(batch) + "}";
       const { results } = await this.transport.once<{ results: ({ id: string } | { error: Fault })[] }>(
         topicPath(topic, "batch"),
         body,
       );
-      batch.forEach((entry, index) => {
+      let outcome: Outcome = "unstored";
+      for (const [index, entry] of batch.entries()) {
         const result = results[index];
         if (result && "id" in result) entry.stored.resolve(result.id);
-        else if (result) fail(entry, errorOf(result.error));
-      });
+        else {
+          if (result) fail(entry, errorOf(result.error));
+          if (isPending(entry) && result?.error.kind !== "exhausted") outcome = "unknown";
+        }
+      }
+      return outcome;
     } catch (error) {
       for (const entry of batch) fail(entry, error);
+      if (isUnsent(error)) return "unstored";
+      return isExhausted(error) ? "throttled" : "unknown";
     }
   }
 }

@@ -1,13 +1,15 @@
 // Sends HTTP requests to any of the brokers, classifies their failures, and retries the transient ones.
 
 import { afterReading, backoffMs, Deferred, onAbort, sleep, unlessAborted } from "./async.js";
+import { Brokers } from "./brokers.js";
 import { asError, DanubeError, Refused, TimeoutError, Unavailable } from "./errors.js";
 import type { Optional } from "./options.js";
+import type { Send } from "./tls.js";
 import type { Fault } from "./wire.js";
 
 /** How long a broker may take to respond, beyond the wait that the request asks for. */
 export const RESPONSE_MS = 20_000;
-const TRANSIENT = ["retry", "exhausted", "internal"];
+const TRANSIENT = ["retry", "internal"];
 
 /** `console` is one. */
 export type Logger = Record<"info" | "warn" | "error", (message: string) => void>;
@@ -16,24 +18,30 @@ export type Limits = Optional<{ timeoutMs: number; signal: AbortSignal }>;
 
 export interface Settings {
   urls: string[];
+  discover: boolean;
+  ca: string | undefined;
   token: Token | undefined;
   timeoutMs: number;
   fetch: typeof fetch | undefined;
   logger: Logger;
 }
 
+class Exhausted extends Unavailable {}
+
 export function errorOf({ kind, message }: Fault): DanubeError {
+  if (kind === "exhausted") return new Exhausted(message);
   return TRANSIENT.includes(kind) ? new Unavailable(message) : new Refused(message, kind);
 }
 
-/** Completes an address. With a token, the default scheme is HTTPS. */
-export function baseUrl(address: string, hasToken: boolean): string {
-  const text = address.includes("://") ? address : `${hasToken ? "https" : "http"}://${address.trim()}`;
-  const url = URL.canParse(text) ? new URL(text) : undefined;
-  if (!url || !/^https?:$/.test(url.protocol) || url.username || url.password || url.search) {
-    throw new TypeError("the broker's address must be like http://127.0.0.1:8080, without credentials or a query");
-  }
-  return url.origin + url.pathname.replace(/\/$/, "");
+/** Returns whether a request has failed at a limit or quota. */
+export function isExhausted(error: unknown): boolean {
+  return error instanceof Exhausted || (error instanceof Unavailable && error.cause instanceof Exhausted);
+}
+
+/** Returns whether a request has failed before a broker could receive it. */
+export function isUnsent(error: unknown): boolean {
+  const { code } = (asError(error).cause ?? {}) as { code?: string };
+  return code === "ECONNREFUSED" || code === "ENOTFOUND";
 }
 
 export class Transport {
@@ -44,10 +52,12 @@ export class Transport {
   readonly #settings: Settings;
   readonly #closing = new AbortController();
   readonly closed: AbortSignal = this.#closing.signal;
-  #broker = 0;
+  readonly #brokers: Brokers;
+  #trusting: Send | undefined;
 
   constructor(settings: Settings) {
     this.#settings = settings;
+    this.#brokers = new Brokers(settings.urls);
     this.logger = settings.logger;
     this.timeoutMs = settings.timeoutMs;
   }
@@ -104,9 +114,8 @@ export class Transport {
     { timeoutMs = RESPONSE_MS, signal }: Limits,
     read: (response: Response) => T | Promise<T>,
   ): Promise<T> {
-    const { urls, fetch: send = fetch } = this.#settings;
-    const broker = this.#broker;
-    const url = urls[broker % urls.length] ?? "";
+    const { ca, discover } = this.#settings;
+    const url = this.#brokers.current;
     const request = new AbortController();
     const abort = (reason: Error) => request.abort(reason);
     const cleanups = [
@@ -117,6 +126,7 @@ export class Transport {
     try {
       request.signal.throwIfAborted();
       const headers = await this.#headers(body !== undefined, request.signal);
+      const send = ca ? (this.#trusting ?? (await this.#trust(ca))) : (this.#settings.fetch ?? fetch);
       const method = body === undefined ? "GET" : "POST";
       const response = await send(url + path, {
         method,
@@ -126,18 +136,24 @@ export class Transport {
         signal: request.signal,
       });
       if (!response.ok) throw await failureOf(url, response);
+      if (discover) this.#brokers.learn(url, response.headers.get("x-danube-brokers"));
       return await read(response);
     } catch (thrown) {
       signal?.throwIfAborted();
       this.closed.throwIfAborted();
       if (thrown instanceof Refused) throw thrown;
-      if (this.#broker === broker) this.#broker++;
+      this.#brokers.leave(url);
       const cause = asError(asError(thrown).cause ?? thrown);
       this.lastFailure = new Unavailable(`broker at ${url}: ${explain(cause)}`, { cause });
       throw this.lastFailure;
     } finally {
       for (const cleanup of cleanups) cleanup();
     }
+  }
+
+  async #trust(ca: string): Promise<Send> {
+    const { fetchTrusting } = await import("./tls.js");
+    return (this.#trusting ??= fetchTrusting(ca, this.closed));
   }
 
   async #headers(hasBody: boolean, signal: AbortSignal): Promise<Record<string, string>> {
@@ -159,7 +175,7 @@ function explain({ message }: Error): string {
   if (message.includes("wrong version number")) return "it does not use TLS; begin its address with http://";
   if (message.includes("HTTP/1")) return `${message}; is this the broker's HTTP address?`;
   if (/self.signed|unable to (verify|get).* certificate/.test(message))
-    return `${message}; name the certificate of its authority in NODE_EXTRA_CA_CERTS`;
+    return `${message}; name the certificate of its authority with \`ca\` or --ca`;
   return message || "cannot connect";
 }
 

@@ -6,6 +6,7 @@ import { createServer } from "node:net";
 import { test } from "node:test";
 import { worker } from "danube-tasks";
 import { localBroker } from "danube-tasks/testing";
+import { lossyProxy } from "./proxy.js";
 import { connect, range, until } from "./support.js";
 
 async function freeAddresses(count) {
@@ -37,8 +38,8 @@ test("submits, a worker and result waits go on when the queue's owner is killed"
   const finished = await connect(t, brokers[0]).submit("jobs", "finished");
   const owner = await ownerOf(brokers, "jobs");
   const others = brokers.filter((broker) => broker !== owner);
-  // One client has to change its broker, and the other's requests are forwarded.
-  const direct = connect(t, { url: [owner, ...others].map(({ url }) => url) }, { timeout: "2 min" });
+  // One client has to discover another broker, and the other's requests are forwarded.
+  const direct = connect(t, owner, { timeout: "2 min" });
   const forwarded = connect(t, others[0], { timeout: "2 min" });
   const runs = [];
   let isKilled = false;
@@ -65,4 +66,55 @@ test("submits, a worker and result waits go on when the queue's owner is killed"
   assert.deepEqual(results, ["finished", "running", "running", ...range(20)]);
   assert.deepEqual(runs, [...new Set(runs)]);
   await Promise.all([working.close(), working.ended]);
+});
+
+test("an exclusive consumer and requests work through any broker, and outlast a failover", async (t) => {
+  const brokers = await startCluster(t);
+  await connect(t, brokers[0]).submit("log", 0);
+  const owner = await ownerOf(brokers, "log");
+  // Each request goes to the next broker, as behind a load balancer.
+  let [live, turn] = [brokers, 0];
+  const balanced = (url, init) => fetch(live[turn++ % live.length].url + url.slice(owner.url.length), init);
+  const client = connect(t, owner, { timeout: "2 min", discover: false, fetch: balanced });
+  const messages = await client.subscribe("log", "s", { type: "exclusive" });
+  for (const number of range(5)) {
+    const message = await messages.receive();
+    assert.deepEqual([message.data, message.attempt, await message.ack()], [number, 1, true]);
+    if (number < 4) await client.publish("log", number + 1);
+  }
+  await client.working(worker("echo", (ctx) => ctx.data));
+  for (const number of range(5)) assert.equal(await client.request("echo", number), number);
+
+  await owner.kill();
+  live = brokers.filter((broker) => broker !== owner);
+  await client.publish("log", "later");
+  assert.equal((await messages.receive()).data, "later");
+  await client.close();
+});
+
+test("a submit whose response is lost is stored once through a failover", async (t) => {
+  const brokers = await startCluster(t);
+  await connect(t, brokers[0]).submit("jobs");
+  const owner = await ownerOf(brokers, "jobs");
+  const proxy = await lossyProxy(t, owner);
+  const client = connect(t, proxy, { timeout: "2 min" });
+  await client.submit("jobs");
+  const [task] = await Promise.all([client.submit("jobs"), proxy.swallow(() => owner.kill())]);
+  const next = await client.submit("jobs");
+  assert.equal(task, "/default/jobs@2");
+  const events = client.events("jobs", { from: 2 });
+  for (const id of [task, next]) assert.equal((await events.next()).value.id, id);
+});
+
+test("tasks without a key avoid a partition that is lost with its broker", async (t) => {
+  const brokers = await startCluster(t);
+  await brokers[0].ctl(..."topics create jobs --intent task_queue --partitions 3 --persistence wal".split(" "));
+  // The schema lookup needs the owner of the first partition.
+  const owner = await ownerOf(brokers, "jobs-part-1");
+  const [other] = brokers.filter((broker) => broker !== owner);
+  await owner.kill();
+  await until(async () => /\baway\b/.test(await other.ctl("brokers", "list").catch(() => "")));
+  const client = connect(t, other);
+  const tasks = await Promise.all(range(9).map(() => client.submit("jobs")));
+  assert.equal(new Set(tasks.filter((task) => !task.includes("part-1"))).size, 9);
 });

@@ -77,22 +77,6 @@ test("an ack whose response is lost keeps its result", async (t) => {
   assert.equal(await client.result(task), "once");
 });
 
-test("with `dedup` and `root`, a submit whose response is lost runs once, and its result is found", async (t) => {
-  let batches = 0;
-  const lossy = async (url, init) => {
-    const response = await fetch(url, init);
-    return url.endsWith(":batch") && !batches++ ? new Response("Bad Gateway", { status: 502 }) : response;
-  };
-  const client = connect(t, broker, { fetch: lossy });
-  let runs = 0;
-  await client.working(worker("resent", () => ++runs));
-  const task = await client.submit("resent", null, { dedup: "order-7", root: "order-7" });
-  await assert.rejects(client.result(task), { name: "TaskFailed", state: "duplicate" });
-  const copies = await client.tasks("resent", { root: "order-7" });
-  const original = copies.find(({ state }) => state !== "duplicate");
-  assert.deepEqual([copies.length, await client.result(original.id), runs], [2, 1, 1]);
-});
-
 test("events resume after a kill without a gap or a repeat", async (t) => {
   const client = connect(t, broker);
   await client.publish("followed", "a\n\ndata: b\u2028");

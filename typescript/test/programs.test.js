@@ -41,9 +41,26 @@ test("the examples in the docs compile strictly and print what they show", async
   assert.deepEqual(await tsc.ended, { code: 0, output: "" });
   for (const { name, module, output } of examples) {
     const file = `${name}.${process.features.typescript ? "ts" : "js"}`;
-    if (module) await launch(t, [CLI, "worker", file, "--url", broker.url]).prints("worker started");
+    if (module) await launch(t, [CLI, "worker", file, "--url", broker.url]).prints(" started on ");
     else assert.deepEqual(await launch(t, [file]).ended, { code: 0, output });
   }
+});
+
+test("a CommonJS project compiles with `module: node16`, and shares its classes with ES modules", async (t) => {
+  writeFileSync(
+    "common.cts",
+    `import { Client } from "danube-tasks";
+    import { TestContext } from "danube-tasks/testing";
+    const client = new Client("${broker.url}");
+    // @ts-expect-error The declarations were found.
+    client.missing;
+    Promise.all([client.submit("common"), import("danube-tasks")]).then(([task, imported]) =>
+      console.log(task, client instanceof imported.Client, TestContext.name));`,
+  );
+  const flags = "--strict --module node16 --target es2022 --skipDefaultLibCheck".split(" ");
+  const tsc = launch(t, [source("node_modules/typescript/bin/tsc"), ...flags, "common.cts"]);
+  assert.deepEqual(await tsc.ended, { code: 0, output: "" });
+  assert.deepEqual(await launch(t, ["common.cjs"]).ended, { code: 0, output: "/default/common@0 true TestContext\n" });
 });
 
 test("a second signal ends the grace period, and the task returns to its queue", async (t) => {
@@ -93,13 +110,15 @@ test("the command reports a usage error in one line", async (t) => {
 test("a secured broker takes a worker with a token, and refuses one without", async (t) => {
   const secured = await localBroker("--auth-mode", "auto-tls");
   t.after(() => secured.close());
-  const env = { NODE_EXTRA_CA_CERTS: join(secured.dataDir, "tls/ca.pem"), DANUBE_TOKEN: "" };
+  const env = { DANUBE_CA: join(secured.dataDir, "tls/ca.pem"), DANUBE_TOKEN: "" };
   const args = [CLI, "worker", "hang.cjs", "--url", secured.url];
   await launch(t, [...args, "--token-file", join(secured.dataDir, "tls/bootstrap_admin.token")], { env }).prints(
-    "worker started",
+    " started on ",
   );
-  await launch(t, args).prints("NODE_EXTRA_CA_CERTS");
-  const { code, output } = await launch(t, args, { env }).ended;
+  await launch(t, args).prints("--ca");
+  const { code, output } = await launch(t, [...args, "--ca", env.DANUBE_CA], {
+    env: { ...env, DANUBE_CA: "missing.pem" },
+  }).ended;
   assert.equal(code, 1);
   assert.match(output, /^error: .*token/m);
 });
