@@ -184,6 +184,8 @@ pub const CALLS: &[Access] = &[
     row("/danube.queue.v1.Queues/Publish", Produce, Topic, Write),
     row("/danube.queue.v1.Queues/Pull", Consume, Topic, Write),
     row("/danube.queue.v1.Queues/Settle", Consume, Topic, Write),
+    row("/danube.queue.v1.Queues/Attach", Consume, Topic, Write),
+    row("/danube.queue.v1.Queues/Receive", Consume, Topic, Write),
     row("/danube.queue.v1.Queues/FindReady", Consume, Topic, Write),
     row("/danube.queue.v1.Queues/Count", Lookup, Topic, Read),
     row("/danube.queue.v1.Queues/Read", ReadPayload, Topic, Read),

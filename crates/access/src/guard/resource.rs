@@ -302,6 +302,10 @@ resources! {
     queue::PullRequest: |req, _| {
         if req.topic.contains('*') { Ok(AuthResource::Unknown) } else { topic(&req.topic) }
     };
+    queue::AttachRequest: |req, _| {
+        if req.topic.contains('*') { Ok(AuthResource::Unknown) } else { topic(&req.topic) }
+    };
+    queue::ReceiveRequest: |req, _| topic(&req.topic);
     // The handler rejects receipts of other topics, and checks each further topic of a list.
     queue::SettleRequest: |req, view| receipt_topic(view, req.settlements.first());
     queue::FindReadyRequest: |req, _| topic(req.topics.first().map_or("", String::as_str));

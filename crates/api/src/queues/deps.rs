@@ -1,5 +1,6 @@
 //! The parts of the broker that the queue service uses, and its limits on waiting.
 
+use super::attached::AttachedConsumers;
 use danube_broker_access::AccessControl;
 use danube_broker_access::guard::StreamAuthorization;
 use danube_broker_node::CatalogClient;
@@ -7,7 +8,8 @@ use danube_broker_registry::Schemas;
 use danube_broker_telemetry::Clock;
 use danube_broker_telemetry::traces::Traces;
 use danube_broker_topics::Topics;
-use danube_core::{Fault, NodeId, TopicId, TopicName};
+use danube_broker_topics::topic::TopicHandle;
+use danube_core::{Delivery, Fault, Intent, NodeId, TopicId, TopicName};
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::hash::{BuildHasher, Hash};
@@ -36,6 +38,7 @@ pub struct QueueDeps {
     pub traces: Traces,
     pub clock: Clock,
     pub round_robin: RoundRobin,
+    pub attached: AttachedConsumers,
     pub pull_positions: PullPositions,
     pub stopping: CancellationToken,
     pub waiting: WaitingCalls,
@@ -121,6 +124,22 @@ pub(super) fn deadline(wait_ms: u64) -> Result<Instant, Fault> {
 }
 
 impl QueueDeps {
+    /// Creates a topic as a producer with this delivery mode would, or else a task queue.
+    pub(super) async fn create_topic(
+        &self,
+        name: &TopicName,
+        delivery: Option<Delivery>,
+    ) -> Result<TopicHandle, Fault> {
+        let intent = delivery.is_none().then_some(Intent::TaskQueue);
+        let created =
+            self.topics.create(name, delivery.unwrap_or(Delivery::Reliable), intent).await;
+        // A concurrent request may have created the topic on another broker, or with partitions.
+        created.map_err(|fault| match self.catalog.view().partitions(name).is_empty() {
+            true => fault,
+            false => Fault::retry(format!("topic `{name}` has just been created; try again")),
+        })
+    }
+
     /// Returns the result of `event`, or the default value at the deadline. Fails if the broker stops or
     /// the caller loses its rights first.
     pub(super) async fn wait<T: Default>(

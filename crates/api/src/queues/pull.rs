@@ -14,7 +14,8 @@ use danube_catalog::access::Permission;
 use danube_catalog::change::RetryPolicy;
 use danube_catalog::time_limits::check_duration;
 use danube_core::delivery::PullDemand;
-use danube_core::{Delivery, Fault, Intent, SubscriptionName, TopicName};
+use danube_core::name::ConsumerName;
+use danube_core::{Fault, SubscriptionName, TopicName};
 use danube_wire::proto::queue::{Leased, MessageId, PullRequest, PullResponse};
 use tokio::time::{Instant, timeout};
 use tonic::Request;
@@ -24,22 +25,25 @@ const PULLED_MAX: u32 = 1_000;
 /// The size at which a pull takes no further message.
 const PULLED_BYTES_MAX: u32 = 2 << 20;
 
+pub(super) fn check_max(max: u32) -> Result<(), Fault> {
+    if max > PULLED_MAX {
+        return Err(Fault::invalid(format!("`max` is {max}; at most {PULLED_MAX} is allowed")));
+    }
+    Ok(())
+}
+
 /// A pull's validated options.
 pub(super) struct PullOptions {
     pub subscription: SubscriptionName,
     pub demand: PullDemand,
     pub deadline: Instant,
     retry: Option<RetryPolicy>,
+    worker: Option<ConsumerName>,
 }
 
 impl PullOptions {
     pub(super) fn parse(deps: &QueueDeps, request: &PullRequest) -> Result<PullOptions, Fault> {
-        if request.max > PULLED_MAX {
-            return Err(Fault::invalid(format!(
-                "`max` is {}; at most {PULLED_MAX} is allowed",
-                request.max
-            )));
-        }
+        check_max(request.max)?;
         check_duration("lease_ms", request.lease_ms)?;
         if !deps.catalog.view().accepts_level(RESULTS_LEVEL) {
             return Err(Fault::precondition(
@@ -49,7 +53,9 @@ impl PullOptions {
         let bytes = Some(request.bytes_max)
             .filter(|bytes| (1..PULLED_BYTES_MAX).contains(bytes))
             .unwrap_or(PULLED_BYTES_MAX);
+        let worker = Some(request.worker.as_str()).filter(|name| !name.is_empty());
         Ok(PullOptions {
+            worker: worker.map(ConsumerName::parse).transpose()?,
             subscription: SubscriptionName::parse(&request.subscription)?,
             demand: PullDemand { messages: request.max.max(1), bytes, lease_ms: request.lease_ms },
             deadline: deadline(request.wait_ms)?,
@@ -74,13 +80,19 @@ async fn at_owner(
     request: PullRequest,
 ) -> Result<PullResponse, Fault> {
     let name = TopicName::parse(&request.topic)?;
-    let PullOptions { subscription, demand, deadline, retry } = PullOptions::parse(deps, &request)?;
+    let PullOptions { subscription, demand, deadline, retry, worker } =
+        PullOptions::parse(deps, &request)?;
     let (topics, may_create) = (&deps.topics, !request.must_exist);
-    if may_create && deps.catalog.view().partitions(&name).is_empty() {
+    if request.leave {
+        let worker = worker.ok_or_else(|| Fault::invalid("`leave` needs `worker`"))?;
+        // A probe asks the first partition.
+        let first = deps.catalog.view().partitions(&name).into_iter().next().unwrap_or(name);
+        topics.get(&first).await?.leave_pulls(subscription, worker).await?;
+        return Ok(PullResponse::default());
+    }
+    if may_create && !request.topic_must_exist && deps.catalog.view().partitions(&name).is_empty() {
         match caller.check(&deps.access, Permission::Produce, &name) {
-            Ok(()) => {
-                drop(topics.create(&name, Delivery::Reliable, Some(Intent::TaskQueue)).await?)
-            }
+            Ok(()) => drop(deps.create_topic(&name, None).await?),
             Err(_) => drop(topics.get_or_create_from_template(&name).await?),
         }
     }
@@ -99,7 +111,9 @@ async fn at_owner(
         None => None,
     };
     // A short wait must not end while the leases of available messages are being journaled.
-    let available = timeout(CALL_TIMEOUT, topics.pull(&name, &subscription, demand, false)).await;
+    let available =
+        timeout(CALL_TIMEOUT, topics.pull(&name, &subscription, worker.as_ref(), demand, false))
+            .await;
     let mut messages = available.map_err(|_| {
         Fault::retry(format!(
             "topic `{name}` could not lease messages within {} s; try again",
@@ -109,8 +123,9 @@ async fn at_owner(
     if messages.is_empty() && Instant::now() < deadline {
         let auth = caller.into_stream_authorization();
         auth.allow(&deps.access, Permission::Consume, &name)?;
-        messages =
-            deps.wait(&auth, deadline, topics.pull(&name, &subscription, demand, true)).await?;
+        messages = deps
+            .wait(&auth, deadline, topics.pull(&name, &subscription, worker.as_ref(), demand, true))
+            .await?;
     }
     Ok(PullResponse {
         messages: messages.iter().map(|message| leased(&name, message)).collect(),

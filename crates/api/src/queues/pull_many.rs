@@ -53,7 +53,7 @@ pub(super) async fn call(
         deps.catalog.catch_up_if_missing(&name).await;
         is_many = deps.catalog.view().partitions(&name).iter().any(|partition| *partition != name);
     }
-    if !is_many {
+    if !is_many || request.get_ref().leave {
         return pull::call(this, request).await;
     }
     admitted!(this, "Queues", pull, request, |admitted| {

@@ -6,11 +6,13 @@ use crate::ids::{ConsumerId, Offset, SubscriptionId, TopicId};
 use std::fmt;
 use std::str::FromStr;
 
-/// Names a pulled lease. It is no secret: the client that presents it is authorized again.
+/// Names a delivery. It is no secret: the client that presents it is authorized again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LeaseReceipt {
     pub topic: TopicId,
     pub subscription: SubscriptionId,
+    /// An attached consumer, or [`ConsumerId::PULL`].
+    pub consumer: ConsumerId,
     pub offset: Offset,
     pub attempt: u32,
     pub epoch: u32,
@@ -18,15 +20,21 @@ pub struct LeaseReceipt {
 
 impl LeaseReceipt {
     pub fn attempt_id(self) -> AttemptId {
-        AttemptId { number: self.attempt, consumer: ConsumerId::PULL, epoch: self.epoch }
+        AttemptId { number: self.attempt, consumer: self.consumer, epoch: self.epoch }
     }
 
     fn parse(text: &str) -> Option<LeaseReceipt> {
-        let (rest, epoch) = text.strip_prefix("r1-")?.rsplit_once('-')?;
+        let (holder, rest) = text.split_once('-')?;
+        let consumer = match holder {
+            "r1" => ConsumerId::PULL,
+            _ => ConsumerId(holder.strip_prefix('c')?.parse().ok()?),
+        };
+        let (rest, epoch) = rest.rsplit_once('-')?;
         let mut parts = rest.splitn(4, '-');
         Some(LeaseReceipt {
             topic: TopicId(parts.next()?.parse().ok()?),
             subscription: SubscriptionId(parts.next()?.parse().ok()?),
+            consumer,
             offset: Offset(parts.next()?.parse().ok()?),
             attempt: parts.next()?.parse().ok()?,
             // The fixed width tells a truncated receipt from a stale one.
@@ -37,8 +45,12 @@ impl LeaseReceipt {
 
 impl fmt::Display for LeaseReceipt {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let LeaseReceipt { topic, subscription, offset, attempt, epoch } = self;
-        write!(f, "r1-{}-{}-{}-{attempt}-{epoch:08x}", topic.0, subscription.0, offset.0)
+        let LeaseReceipt { topic, subscription, consumer, offset, attempt, epoch } = self;
+        match *consumer == ConsumerId::PULL {
+            true => f.write_str("r1")?,
+            false => write!(f, "c{}", consumer.0)?,
+        }
+        write!(f, "-{}-{}-{}-{attempt}-{epoch:08x}", topic.0, subscription.0, offset.0)
     }
 }
 
@@ -62,10 +74,11 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_receipt_parses_whole_and_not_truncated(ids: [u32; 4], offset: u64) {
+        fn a_receipt_parses_whole_and_not_truncated(ids: [u32; 4], offset: u64, consumer: Option<u64>) {
             let [topic, subscription, attempt, epoch] = ids;
             let (topic, subscription) = (TopicId(topic), SubscriptionId(subscription));
-            let receipt = LeaseReceipt { topic, subscription, offset: Offset(offset), attempt, epoch };
+            let consumer = consumer.map_or(ConsumerId::PULL, ConsumerId);
+            let receipt = LeaseReceipt { topic, subscription, consumer, offset: Offset(offset), attempt, epoch };
             let text = receipt.to_string();
             prop_assert_eq!(text.parse(), Ok(receipt));
             for len in 0..text.len() {

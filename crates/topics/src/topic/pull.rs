@@ -7,6 +7,7 @@ use super::message::{Reply, TopicMessage};
 use super::ownership::OwnershipCheck;
 use super::tasks::TaskCall;
 use danube_core::delivery::{LeaseReceipt, PullDemand};
+use danube_core::name::ConsumerName;
 use danube_core::{Fault, SubscriptionName};
 use danube_wire::record::Record;
 use std::future::poll_fn;
@@ -17,6 +18,9 @@ use tokio::sync::oneshot;
 pub(super) const PULL_NAME: &str = "pull";
 
 pub(crate) struct PullCall {
+    pub(super) worker: Option<ConsumerName>,
+    /// Whether the call only reports that `worker` has stopped.
+    pub(super) leaves: bool,
     pub(super) demand: PullDemand,
     /// Whether the response must wait for a message.
     pub(super) waits: bool,
@@ -54,13 +58,30 @@ impl TopicHandle {
     pub(crate) async fn begin_pull(
         &self,
         subscription: SubscriptionName,
+        worker: Option<ConsumerName>,
         demand: PullDemand,
         waits: bool,
     ) -> Result<PendingPull, Fault> {
         let (reply, response) = oneshot::channel();
-        let call = TaskCall::Pull { subscription, call: PullCall { demand, waits, reply } };
+        let call = PullCall { worker, leaves: false, demand, waits, reply };
+        let call = TaskCall::Pull { subscription, call };
         self.send(TopicMessage::Tasks(Box::new(call))).await?;
         Ok(response)
+    }
+
+    /// Reports that `worker` will not pull again.
+    ///
+    /// # Errors
+    /// The topic has stopped, or does not take pulls for the subscription.
+    pub async fn leave_pulls(
+        &self,
+        subscription: SubscriptionName,
+        worker: ConsumerName,
+    ) -> Result<(), Fault> {
+        let ((reply, response), demand) = (oneshot::channel(), PullDemand::default());
+        let call = PullCall { worker: Some(worker), leaves: true, demand, waits: false, reply };
+        self.send(TopicMessage::Tasks(Box::new(TaskCall::Pull { subscription, call }))).await?;
+        response.await.unwrap_or(Ok(None)).map(drop)
     }
 
     /// Takes the messages out of `batch` once no other broker can have taken over the topic.

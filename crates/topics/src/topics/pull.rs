@@ -7,6 +7,7 @@ use crate::topic::PulledMessage;
 use danube_catalog::Topic;
 use danube_catalog::change::UpdateQueue;
 use danube_core::delivery::PullDemand;
+use danube_core::name::ConsumerName;
 use danube_core::{Fault, Offset, SubscriptionName, TopicId, TopicName};
 use std::future::poll_fn;
 use std::task::Poll;
@@ -73,12 +74,16 @@ impl Topics {
         &self,
         name: &TopicName,
         subscription: &SubscriptionName,
+        worker: Option<&ConsumerName>,
         demand: PullDemand,
         waits: bool,
     ) -> Result<Vec<PulledMessage>, Fault> {
         loop {
             let handle = self.get(name).await?;
-            let Ok(response) = handle.begin_pull(subscription.clone(), demand, waits).await?.await
+            let Ok(response) = handle
+                .begin_pull(subscription.clone(), worker.cloned(), demand, waits)
+                .await?
+                .await
             else {
                 continue;
             };
@@ -130,7 +135,7 @@ impl Topics {
         let pending = self
             .get(name)
             .await?
-            .begin_pull(subscription.clone(), PullDemand::default(), waits)
+            .begin_pull(subscription.clone(), None, PullDemand::default(), waits)
             .await?;
         Ok(pending.await.unwrap_or(Ok(None))?.is_some())
     }

@@ -18,8 +18,17 @@ use danube_wire::proto::stream::{RetryPolicy, TaskError, TaskResult};
 /// The RPC must run in this future, which the server drops when the caller disconnects. A spawned one
 /// would lease messages to a caller that has left.
 pub(super) async fn pull(call: Call) -> Result<Response, Fault> {
-    let PullRequest { subscription, max, wait_ms, lease_ms, retries, backoff_ms } =
-        call.body.json()?;
+    let PullRequest {
+        subscription,
+        max,
+        wait_ms,
+        lease_ms,
+        retries,
+        backoff_ms,
+        worker,
+        must_exist,
+        leave,
+    } = call.body.json()?;
     drop(call.body);
     if max == Some(0) {
         return Err(Fault::invalid("`max` is 0; give at least 1"));
@@ -32,6 +41,9 @@ pub(super) async fn pull(call: Call) -> Result<Response, Fault> {
         lease_ms: lease_ms.unwrap_or(0),
         retry: (retries.is_some() || backoff_ms.is_some())
             .then_some(RetryPolicy { retries, backoff_ms }),
+        worker: worker.unwrap_or_default(),
+        topic_must_exist: must_exist.unwrap_or(false),
+        leave: leave.unwrap_or(false),
         ..proto::PullRequest::default()
     });
     let pulled = reply(call.backend.queues.pull(request).await)?;
@@ -39,7 +51,7 @@ pub(super) async fn pull(call: Call) -> Result<Response, Fault> {
     Ok(json_response(&PullResponse { messages, warning: pulled.warning }))
 }
 
-fn leased_message(leased: proto::Leased) -> LeasedMessage {
+pub(super) fn leased_message(leased: proto::Leased) -> LeasedMessage {
     let (id, mut message) = (leased.id.unwrap_or_default(), leased.message.unwrap_or_default());
     LeasedMessage {
         receipt: leased.receipt,

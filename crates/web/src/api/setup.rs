@@ -9,6 +9,9 @@ use danube_wire::proto::control::CreateSubscriptionRequest;
 use danube_wire::proto::task::{CreateQueueRequest, ProbeTaskRequest};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use std::ops::RangeInclusive;
+
+pub(super) const OFFSET: RangeInclusive<u64> = 0..=(1 << 53) - 1;
 
 #[derive(Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -33,8 +36,11 @@ pub(super) struct SubscribeResponse {
 
 #[derive(Serialize, JsonSchema)]
 pub(super) struct ProbeResponse {
-    /// A client that pulls counts while it holds a lease, and for 30 s after its last pull.
+    /// A client that pulls counts while it holds a lease, and for 30 s after its last pull unless it has left.
     has_consumers: bool,
+    /// With `offset`: whether that task has ended or has had a failed delivery.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    is_lost: Option<bool>,
 }
 
 pub(super) async fn create(call: Call) -> Result<Response, Fault> {
@@ -54,7 +60,10 @@ pub(super) async fn subscribe(call: Call) -> Result<Response, Fault> {
 }
 
 pub(super) async fn probe(call: Call) -> Result<Response, Fault> {
-    let request = call.credentials.request(ProbeTaskRequest { topic: call.name, offset: None });
-    let has_consumers = reply(call.backend.tasks.probe_task(request).await)?.has_consumers;
-    Ok(json_response(&ProbeResponse { has_consumers }))
+    let offset =
+        call.query.get("offset").map(|_| call.query.number("offset", OFFSET)).transpose()?;
+    let request = call.credentials.request(ProbeTaskRequest { topic: call.name, offset });
+    let probe = reply(call.backend.tasks.probe_task(request).await)?;
+    let is_lost = offset.map(|_| probe.is_lost);
+    Ok(json_response(&ProbeResponse { has_consumers: probe.has_consumers, is_lost }))
 }

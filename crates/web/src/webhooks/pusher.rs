@@ -97,11 +97,11 @@ impl Pusher {
         let demand =
             |count: usize| PullDemand { messages: count as u32, bytes: u32::MAX, lease_ms: 0 };
         let mut messages =
-            self.topics.pull(topic, subscription, demand(permits.len()), false).await?;
+            self.topics.pull(topic, subscription, None, demand(permits.len()), false).await?;
         if messages.is_empty() {
             // A rate limit holds the message back, or another consumer has taken it.
             permits.truncate(1);
-            let next = self.topics.pull(topic, subscription, demand(1), true);
+            let next = self.topics.pull(topic, subscription, None, demand(1), true);
             messages = timeout(CALL_TIMEOUT, next).await.unwrap_or(Ok(Vec::new()))?;
         }
         for (message, permit) in messages.into_iter().zip(permits) {

@@ -140,9 +140,8 @@ impl ReliableTopic {
     ) -> TaskInspection {
         let mut inspection =
             TaskInspection { consumers: self.connected(), ..TaskInspection::default() };
-        for ReliableSubscription { name: subscription, engine, start, .. } in
-            self.subscriptions.by_name()
-        {
+        for sub in self.subscriptions.by_name() {
+            let ReliableSubscription { name: subscription, engine, start, .. } = sub;
             // A worker whose slots are all busy has stopped pulling, but still takes requests later.
             let mut leases = engine.progress().tasks().leases.values();
             if inspection.consumers == 0 && leases.any(|lease| lease.consumer == ConsumerId::PULL) {
@@ -169,7 +168,8 @@ impl ReliableTopic {
             inspection.tasks.extend(offsets.into_iter().map(|offset| {
                 let status = engine.task_status(now, offset);
                 let worker = if let TaskPhase::Running { consumer, .. } = status.phase {
-                    Some(name(consumer))
+                    let puller = sub.puller(consumer, offset);
+                    Some(puller.map_or_else(|| name(consumer), ToString::to_string))
                 } else {
                     None
                 };

@@ -40,7 +40,9 @@ impl ReliableSubscription {
         if !begins_history && !turn.history.is_kept() {
             return;
         }
-        let worker = lease.as_ref().and_then(|lease| self.names.get(&lease.consumer));
+        let worker = lease.as_ref().and_then(|lease| {
+            self.puller(lease.consumer, offset).or_else(|| self.names.get(&lease.consumer))
+        });
         let attempt = number.map(|number| Attempt {
             number,
             worker: worker.map(ToString::to_string).unwrap_or_default(),

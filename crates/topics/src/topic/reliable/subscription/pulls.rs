@@ -8,10 +8,12 @@ use danube_core::delivery::{EngineEvent, LeaseReceipt, PULLED_LEASES_MAX, PullDe
 use danube_core::name::ConsumerName;
 use danube_core::{ConsumerId, Fault, Offset, Tick};
 use danube_wire::record::Record;
-use std::collections::VecDeque;
+use std::collections::{HashMap, VecDeque};
 
 /// How long after the last pull the subscription still counts as having a consumer, and reads ahead.
 const DETACH_AFTER_MS: u64 = 30_000;
+/// The number of recent workers that a subscription tells apart. Further ones count as unnamed.
+const RECENT_WORKERS: usize = 256;
 
 /// The unanswered pulls, oldest first. The broker's limit on waiting calls bounds them.
 #[derive(Default)]
@@ -25,9 +27,21 @@ pub(super) struct Pulls {
     /// The messages that the current engine step has leased.
     staged: Vec<PulledMessage>,
     pub(super) detach_at: Option<Tick>,
+    /// Until when each recent worker counts as a consumer. `None` stands for all unnamed ones.
+    present: HashMap<Option<ConsumerName>, Tick>,
+    /// The named worker that last pulled each message. Entries of ended leases are dropped in batches.
+    holders: HashMap<Offset, ConsumerName>,
 }
 
 impl Pulls {
+    fn note_present(&mut self, now: Tick, worker: Option<ConsumerName>) {
+        if !self.present.contains_key(&worker) {
+            self.present.retain(|_, until| *until > now);
+        }
+        let fits = self.present.len() < RECENT_WORKERS || self.present.contains_key(&worker);
+        self.present.insert(worker.filter(|_| fits), now.after_ms(DETACH_AFTER_MS));
+    }
+
     pub(super) fn is_active(&self) -> bool {
         self.detach_at.is_some() || self.watching.iter().any(|call| !call.reply.is_closed())
     }
@@ -44,6 +58,10 @@ impl ReliableSubscription {
     }
 
     pub(in crate::topic::reliable) fn add_pull(&mut self, turn: &mut Turn<'_>, call: PullCall) {
+        if call.leaves {
+            self.remove_worker(turn, &call.worker);
+            return drop(call.reply.send(Ok(None)));
+        }
         if let Err(conflict) = self.engine.admits(turn.now, ConsumerId::PULL) {
             let why =
                 format!("cannot pull from `{}` of `{}`: {conflict}", self.name, turn.topic.name);
@@ -57,6 +75,9 @@ impl ReliableSubscription {
                 self.step(turn, EngineEvent::WindowChanged(self.window_max));
             }
         }
+        if call.demand.messages > 0 {
+            self.pulls().note_present(turn.now, call.worker.clone());
+        }
         let calls = match (call.waits, call.demand.messages) {
             (false, _) => &mut self.pulls().immediate,
             (true, 0) => &mut self.pulls().watching,
@@ -67,6 +88,46 @@ impl ReliableSubscription {
             calls.reserve(calls.len());
         }
         calls.push_back(call);
+    }
+
+    /// Ends the worker's waiting pulls, and detaches the pulls' consumer if no other worker is left.
+    fn remove_worker(&mut self, turn: &mut Turn<'_>, worker: &Option<ConsumerName>) {
+        let Some(pulls) = self.pulls.as_deref_mut() else { return };
+        for call in std::mem::take(&mut pulls.waiting) {
+            match call.worker == *worker {
+                true => drop(call.reply.send(Ok(None))),
+                false => pulls.waiting.push_back(call),
+            }
+        }
+        pulls.present.retain(|name, until| name != worker && *until > turn.now);
+        let is_last =
+            pulls.present.is_empty() && pulls.waiting.iter().all(|call| call.reply.is_closed());
+        if is_last && pulls.detach_at.take().is_some() {
+            self.step(turn, EngineEvent::Detached { consumer: ConsumerId::PULL });
+        }
+    }
+
+    /// Returns the worker that has `consumer`'s lease on a message, if it was pulled under a name.
+    pub(in crate::topic::reliable) fn puller(
+        &self,
+        consumer: ConsumerId,
+        offset: Offset,
+    ) -> Option<&ConsumerName> {
+        self.pulls.as_ref().filter(|_| consumer == ConsumerId::PULL)?.holders.get(&offset)
+    }
+
+    fn note_holder(&mut self, worker: Option<&ConsumerName>, messages: &[PulledMessage]) {
+        let holders = &mut self.pulls.get_or_insert_default().holders;
+        for PulledMessage { receipt, .. } in messages {
+            match worker {
+                Some(worker) => holders.insert(receipt.offset, worker.clone()),
+                None => holders.remove(&receipt.offset),
+            };
+        }
+        let leases = &self.engine.progress().tasks().leases;
+        if holders.len() > 2 * leases.len() {
+            holders.retain(|offset, _| leases.contains_key(offset));
+        }
     }
 
     /// Answers the pulls that can be answered now. Returns whether that has made the engine read more
@@ -93,6 +154,7 @@ impl ReliableSubscription {
         while let Some(call) = pop_live(calls(self.pulls())) {
             let messages = self.pull(turn, call.demand);
             if !messages.is_empty() {
+                self.note_holder(call.worker.as_ref(), &messages);
                 let (completions, subscription) = (turn.completions.clone(), self.id);
                 let release = move |receipts| {
                     completions.send(Completion::PullAbandoned { subscription, receipts })
@@ -120,6 +182,7 @@ impl ReliableSubscription {
         let receipt = LeaseReceipt {
             topic: turn.topic.id,
             subscription: self.id,
+            consumer: ConsumerId::PULL,
             offset,
             attempt: lease.attempt,
             epoch: lease.epoch,

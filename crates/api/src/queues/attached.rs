@@ -1,0 +1,258 @@
+//! The consumers that clients drive with unary calls. Each is a task that owns a native session, so
+//! the session authorizes it and the topic decides what it gets.
+//!
+//! Invariant: a client sees its consumer's messages in order and without a gap. If a response may
+//! have been lost, the session ends, as it would with a broken stream.
+
+use crate::stream::{SessionDeps, open_local};
+use danube_broker_access::guard::Caller;
+use danube_broker_node::CALL_TIMEOUT;
+use danube_core::delivery::LeaseReceipt;
+use danube_core::{ConsumerId, Fault, SubscriptionId, SubscriptionName, TopicId, TopicName};
+use danube_wire::proto::queue::{Leased, MessageId, ReceiveRequest};
+use danube_wire::proto::stream::{self as proto, Refusal};
+use danube_wire::status::from_status;
+use danube_wire::stream::{BrokerFrame, ClientFrame, Delivered, Deliveries};
+use futures::StreamExt;
+use parking_lot::Mutex;
+use std::collections::{HashMap, VecDeque};
+use std::hash::{BuildHasher, RandomState};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{Semaphore, mpsc, oneshot};
+use tokio::time::{Instant, sleep_until, timeout};
+use tonic::codegen::BoxStream;
+
+/// Maximum number of attached consumers at one broker.
+const ATTACHED_MAX: usize = 10_000;
+/// How long a consumer stays attached without a call.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+/// The number of the one consumer in its session.
+const CONSUMER: u32 = 1;
+
+/// The mailbox of each consumer, by its topic and handle. Calls are authorized for that topic.
+type Mailboxes = HashMap<(TopicName, String), mpsc::Sender<Call>>;
+
+pub struct AttachedConsumers {
+    deps: Arc<SessionDeps>,
+    mailboxes: Arc<Mutex<Mailboxes>>,
+    slots: Arc<Semaphore>,
+}
+
+struct Call {
+    request: ReceiveRequest,
+    deadline: Instant,
+    reply: oneshot::Sender<Result<Vec<Leased>, Fault>>,
+}
+
+fn detached() -> Fault {
+    Fault::retry("the consumer is not attached any more; attach it again")
+}
+
+impl AttachedConsumers {
+    pub fn new(deps: Arc<SessionDeps>) -> AttachedConsumers {
+        let slots = Arc::new(Semaphore::new(ATTACHED_MAX));
+        AttachedConsumers { deps, mailboxes: Arc::default(), slots }
+    }
+
+    /// Returns the consumer's handle once it has joined `topic`.
+    pub(super) async fn attach(
+        &self,
+        caller: Caller,
+        topic: TopicName,
+        subscription: SubscriptionName,
+        open: proto::OpenConsumer,
+    ) -> Result<String, Fault> {
+        let slot = Arc::clone(&self.slots).try_acquire_owned().map_err(|_| {
+            Fault::exhausted(format!(
+                "{ATTACHED_MAX} consumers are attached at this broker; try again later"
+            ))
+        })?;
+        let (frames, replies) = open_local(&self.deps, caller);
+        let mut session = Session { frames, replies };
+        let id = session.join(&topic, open).await?;
+        let view = self.deps.catalog.view();
+        let entry = view.topic(&topic).ok_or_else(detached)?;
+        let consumer = Consumer {
+            session,
+            id,
+            topic: topic.clone(),
+            topic_id: entry.id,
+            subscription: entry.subscriptions.get(&subscription).map(|record| record.id),
+            ready: VecDeque::new(),
+            granted: 0,
+            returned: 0,
+        };
+        // Random, so that no handle of an earlier attachment or another broker is valid.
+        let handle = format!("{:016x}", RandomState::new().hash_one(id.0));
+        let (key, mailboxes) = ((topic, handle.clone()), Arc::clone(&self.mailboxes));
+        let (mailbox, calls) = mpsc::channel(1);
+        mailboxes.lock().insert(key.clone(), mailbox);
+        let stopping = self.deps.stopping.clone();
+        tokio::spawn(async move {
+            stopping.run_until_cancelled(consumer.run(calls)).await;
+            mailboxes.lock().remove(&key);
+            drop(slot);
+        });
+        Ok(handle)
+    }
+
+    pub(super) async fn receive(
+        &self,
+        topic: TopicName,
+        request: ReceiveRequest,
+        deadline: Instant,
+    ) -> Result<Vec<Leased>, Fault> {
+        let mailbox = self.mailboxes.lock().get(&(topic, request.handle.clone())).cloned();
+        let mailbox = mailbox.ok_or_else(|| {
+            Fault::not_found("this topic has no consumer with this handle; attach it again")
+        })?;
+        let (reply, response) = oneshot::channel();
+        mailbox.send(Call { request, deadline, reply }).await.map_err(|_| detached())?;
+        response.await.map_err(|_| detached())?
+    }
+}
+
+struct Session {
+    frames: mpsc::Sender<ClientFrame>,
+    replies: BoxStream<BrokerFrame>,
+}
+
+impl Session {
+    /// Ignores an ended session, whose replies give the reason.
+    async fn send(&mut self, rest: proto::ClientFrame) {
+        let _ = self.frames.send(ClientFrame { rest, ..Default::default() }).await;
+    }
+
+    /// Returns the next frame, or the reason for which the consumer has left its topic.
+    async fn next_frame(&mut self) -> Result<BrokerFrame, Fault> {
+        let frame = self.replies.next().await.ok_or_else(detached)?;
+        let mut frame = frame.map_err(|status| from_status(&status))?;
+        let Some(left) = frame.rest.left.pop() else { return Ok(frame) };
+        Err(match left.why() {
+            Refusal::Retry | Refusal::Moved => Fault::retry(left.reason),
+            Refusal::Overloaded => Fault::exhausted(left.reason),
+            Refusal::NotFound => Fault::not_found(left.reason),
+            Refusal::Invalid => Fault::invalid(left.reason),
+            _ => Fault::precondition(left.reason),
+        })
+    }
+
+    async fn join(
+        &mut self,
+        topic: &TopicName,
+        open: proto::OpenConsumer,
+    ) -> Result<ConsumerId, Fault> {
+        self.send(proto::ClientFrame {
+            open_consumers: vec![proto::OpenConsumer { consumer: CONSUMER, ..open }],
+            joins: vec![proto::Join { consumer: CONSUMER, topics: vec![topic.to_string()] }],
+            // The size of a frame bounds the bytes of a response.
+            credits: vec![proto::Credit { consumer: CONSUMER, messages: 0, bytes: 1 << 62 }],
+            ..Default::default()
+        })
+        .await;
+        loop {
+            if let Some(joined) = self.next_frame().await?.rest.joined.pop() {
+                return Ok(ConsumerId(joined.consumer_id));
+            }
+        }
+    }
+
+    async fn close(&mut self) -> Result<(), Fault> {
+        let close_consumers = vec![proto::CloseConsumer { consumer: CONSUMER }];
+        self.send(proto::ClientFrame { close_consumers, ..Default::default() }).await;
+        while self.next_frame().await?.rest.consumers_closed.is_empty() {}
+        Ok(())
+    }
+}
+
+struct Consumer {
+    session: Session,
+    id: ConsumerId,
+    topic: TopicName,
+    topic_id: TopicId,
+    /// `None` for a reply subscription, which the catalog does not have.
+    subscription: Option<SubscriptionId>,
+    /// The rest of at most one frame.
+    ready: VecDeque<Leased>,
+    /// The total credit given to the session.
+    granted: u64,
+    /// The total number of messages in responses.
+    returned: u64,
+}
+
+impl Consumer {
+    async fn run(mut self, mut calls: mpsc::Receiver<Call>) {
+        let mut next: Option<Call> = None;
+        loop {
+            if next.is_none() {
+                next = timeout(IDLE_TIMEOUT, calls.recv()).await.ok().flatten();
+            }
+            let Some(Call { request, deadline, mut reply }) = next.take() else { return };
+            if request.close {
+                let closed = timeout(CALL_TIMEOUT, self.session.close()).await;
+                let closed = closed.unwrap_or_else(|_| Err(detached()));
+                return drop(reply.send(closed.map(|()| Vec::new())));
+            }
+            let result = tokio::select! {
+                biased;
+                () = reply.closed() => return,
+                result = self.take(&request) => result,
+                newer = calls.recv() => {
+                    next = newer;
+                    Ok(Vec::new())
+                }
+                () = sleep_until(deadline) => Ok(Vec::new()),
+            };
+            let has_ended = result.is_err();
+            if reply.send(result).is_err() || has_ended {
+                return;
+            }
+        }
+    }
+
+    /// Waits for at least one message. Cancelling it loses none.
+    async fn take(&mut self, request: &ReceiveRequest) -> Result<Vec<Leased>, Fault> {
+        if request.max == 0 {
+            return std::future::pending().await;
+        }
+        if request.received != self.returned {
+            return Err(Fault::retry(format!(
+                "`received` is {}, but {} messages were sent; attach the consumer again",
+                request.received, self.returned
+            )));
+        }
+        let missing = (self.returned + u64::from(request.max)).saturating_sub(self.granted);
+        if missing > 0 {
+            let credit = proto::Credit { consumer: CONSUMER, messages: missing as u32, bytes: 0 };
+            let frame = proto::ClientFrame { credits: vec![credit], ..Default::default() };
+            self.session.send(frame).await;
+            self.granted += missing;
+        }
+        while self.ready.is_empty() {
+            let frame = self.session.next_frame().await?;
+            frame.deliveries.into_iter().for_each(|deliveries| self.buffer(deliveries));
+        }
+        let count = self.ready.len().min(request.max as usize);
+        self.returned += count as u64;
+        Ok(self.ready.drain(..count).collect())
+    }
+
+    fn buffer(&mut self, Deliveries { epoch, lease_ms, messages, .. }: Deliveries) {
+        let (topic, consumer) = (self.topic_id, self.id);
+        for Delivered { offset, attempt, record } in messages {
+            let receipt = self.subscription.filter(|_| lease_ms > 0).map(|subscription| {
+                LeaseReceipt { topic, subscription, consumer, offset, attempt, epoch }.to_string()
+            });
+            let id =
+                MessageId { topic: self.topic.to_string(), topic_id: topic.0, offset: offset.0 };
+            self.ready.push_back(Leased {
+                id: Some(id),
+                receipt: receipt.unwrap_or_default(),
+                attempt,
+                lease_ms,
+                message: Some(record.to_native()),
+            });
+        }
+    }
+}

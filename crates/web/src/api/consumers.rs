@@ -1,0 +1,115 @@
+//! `:attach` and `:receive`: a named consumer of any subscription type.
+
+use super::call::Call;
+use super::json::messages::{LeasedMessage, TopicKind};
+use super::leases::leased_message;
+use super::response::json_response;
+use crate::backend::reply;
+use axum::response::Response;
+use danube_core::{Fault, Position};
+use danube_wire::proto::stream::position::At;
+use danube_wire::proto::{queue as proto, stream};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct AttachRequest {
+    /// A missing subscription is created.
+    #[schemars(length(min = 1, max = 255), extend("examples" = ["audit"]))]
+    subscription: String,
+    /// The consumer's name. It replaces an attached consumer of that name.
+    #[schemars(length(min = 1, max = 255), extend("examples" = ["host-1"]))]
+    consumer: String,
+    /// `shared` by default.
+    r#type: Option<SubscriptionType>,
+    /// Where a new subscription starts: `earliest`, `latest`, `offset:17` or `time:2027-03-01T09:30:00Z`.
+    position: Option<String>,
+    /// Create a missing topic, if the caller has `Produce`.
+    create_as: Option<TopicKind>,
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+enum SubscriptionType {
+    Shared,
+    Exclusive,
+    Failover,
+    KeyShared,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(super) struct AttachResponse {
+    /// Names the consumer in `:receive`. Absent for a pattern or a partitioned topic.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    handle: Option<String>,
+    /// Without a handle: the topics and partitions to attach to, one by one.
+    topics: Vec<String>,
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct ReceiveRequest {
+    handle: String,
+    /// The number of messages received with this handle so far, by which the broker detects a lost response.
+    received: Option<u64>,
+    /// The most messages to return; 1 by default. 0 only keeps the consumer attached.
+    #[schemars(range(max = 1000))]
+    max: Option<u32>,
+    /// How long to wait for the first message; 1,000 by default. A newer request ends the wait.
+    #[schemars(range(max = 60000))]
+    wait_ms: Option<u64>,
+    /// Detach the consumer instead, and release its messages without counting an attempt.
+    close: Option<bool>,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(super) struct ReceiveResponse {
+    /// On a topic that stores nothing, `receipt` is empty and `lease_ms` is 0.
+    messages: Vec<LeasedMessage>,
+}
+
+pub(super) async fn attach(call: Call) -> Result<Response, Fault> {
+    let AttachRequest { subscription, consumer, r#type, position, create_as } = call.body.json()?;
+    let kind = match r#type {
+        None | Some(SubscriptionType::Shared) => stream::SubscriptionType::Shared,
+        Some(SubscriptionType::Exclusive) => stream::SubscriptionType::Exclusive,
+        Some(SubscriptionType::Failover) => stream::SubscriptionType::Failover,
+        Some(SubscriptionType::KeyShared) => stream::SubscriptionType::KeyShared,
+    };
+    let at = position.as_deref().map(Position::parse).transpose()?.map(|position| match position {
+        Position::Earliest => At::Earliest(true),
+        Position::Latest => At::Latest(true),
+        Position::Offset(offset) => At::Offset(offset.0),
+        Position::Time(time) => At::Time(time.0),
+    });
+    let request = call.credentials.request(proto::AttachRequest {
+        topic: call.name,
+        subscription,
+        consumer_name: consumer,
+        r#type: kind.into(),
+        start: at.map(|at| stream::Position { at: Some(at) }),
+        create_as: TopicKind::number(create_as),
+    });
+    let attached = reply(call.backend.queues.attach(request).await)?;
+    let handle = Some(attached.handle).filter(|handle| !handle.is_empty());
+    Ok(json_response(&AttachResponse { handle, topics: attached.topics }))
+}
+
+/// The server drops this future when the caller disconnects, which detaches the consumer.
+pub(super) async fn receive(call: Call) -> Result<Response, Fault> {
+    let ReceiveRequest { handle, received, max, wait_ms, close } = call.body.json()?;
+    drop(call.body);
+    let request = call.credentials.request(proto::ReceiveRequest {
+        topic: call.name,
+        handle,
+        received: received.unwrap_or(0),
+        max: max.unwrap_or(1),
+        wait_ms: wait_ms.unwrap_or(1_000),
+        close: close.unwrap_or(false),
+    });
+    let receiving = async { reply(call.backend.queues.receive(request).await) };
+    let messages = call.backend.unless_stopping(receiving).await?.messages;
+    let messages = messages.into_iter().map(leased_message).collect();
+    Ok(json_response(&ReceiveResponse { messages }))
+}
