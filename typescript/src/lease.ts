@@ -26,7 +26,8 @@ export class Lease {
     private readonly settler: Settler,
     private readonly onEnd: (lease: Lease) => void,
   ) {
-    this.#granted(message.lease_ms);
+    // A message of a topic that stores nothing has no receipt, and needs no settlement.
+    if (message.receipt) this.#granted(message.lease_ms);
   }
 
   /** Extends the lease, with a progress report. Reports that wait to be sent are merged. Throws `LeaseLost`. */
@@ -43,9 +44,15 @@ export class Lease {
     return this.#last;
   }
 
+  get isFinishing(): boolean {
+    return !!this.#finished;
+  }
+
   /** Lets the lease run out unless it is settled. */
   stopRenewing(): void {
     this.#isRenewed = false;
+    // Without a deadline, its owner would keep it for ever.
+    if (!this.message.receipt) this.onEnd(this);
   }
 
   /** Ends the delivery. Returns false if it had ended otherwise. Only the first call that is not refused counts. */
@@ -87,6 +94,7 @@ export class Lease {
   #send<A extends keyof Actions>(action: A, fields: Actions[A]): Promise<boolean> {
     const send = async () => {
       if (this.#unsent?.fields === fields) this.#unsent = undefined;
+      if (!this.message.receipt) return !this.hasEnded;
       const { isStale, leaseMs } = await this.settler.send(this, action, fields);
       if (isStale) this.end();
       else if (leaseMs && !this.hasEnded) this.#granted(leaseMs);

@@ -11,6 +11,19 @@ export function topicName(topic: unknown): string {
   return name;
 }
 
+export function randomHex(bytes: number): string {
+  return Array.from(crypto.getRandomValues(new Uint8Array(bytes)), (byte) => byte.toString(16).padStart(2, "0")).join(
+    "",
+  );
+}
+
+/** Returns a consumer name: the host and the process id, where the runtime tells them, and a random part. */
+export function uniqueName(): string {
+  const runtime: Partial<NodeJS.Process> = typeof process === "object" ? process : {};
+  const host = runtime.getBuiltinModule?.("node:os").hostname() ?? "js";
+  return `${host.replace(/[^A-Za-z0-9-]/g, "-")}-${runtime.pid ?? 0}-${randomHex(3)}`;
+}
+
 export function baseName(partition: string): string {
   return partition.replace(/-part-\d+$/, "");
 }

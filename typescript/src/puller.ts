@@ -6,15 +6,16 @@ import { asError, Unavailable } from "./errors.js";
 import { Lease } from "./lease.js";
 import { topicPath } from "./names.js";
 import type { Optional } from "./options.js";
+import { decodeTagged } from "./registry.js";
 import type { Settler } from "./settler.js";
 import { RESPONSE_MS, type Transport } from "./transport.js";
 import type { Leased } from "./wire.js";
 
-const WAIT_MS = 20_000;
+export const WAIT_MS = 20_000;
 /** A younger pull is not aborted: its response may be under way, and those messages would wait for their lease. */
 const ABORT_AGE_MS = 500;
 /** How long closing waits for the last settlements. */
-const CLOSE_MS = 5_000;
+export const CLOSE_MS = 5_000;
 
 export interface Receiver {
   /** Returns how many messages it can take. Notify `changed` when that grows. */
@@ -24,13 +25,25 @@ export interface Receiver {
   fail(error: Error): void;
 }
 
-export type Source = { topic: string; subscription: string } & Optional<{
+/** Brings the messages of a subscription to a receiver. */
+export interface Feed {
+  readonly leases: ReadonlySet<Lease>;
+  readonly changed: Condition;
+  /** Resolves once the subscription exists, or the feed has ended. */
+  start(): Promise<void>;
+  /** Delivers no more messages. */
+  stop(): void;
+  /** Stops, and releases the messages that are not settled. */
+  close(): Promise<void>;
+}
+
+export type Source = { topic: string; subscription: string; worker: string } & Optional<{
   lease_ms: number;
   retries: number;
   backoff_ms: number;
 }>;
 
-export class Puller {
+export class Puller implements Feed {
   readonly leases = new Set<Lease>();
   readonly changed = new Condition();
   readonly #abort = new AbortController();
@@ -48,7 +61,6 @@ export class Puller {
     private readonly receiver: Receiver,
   ) {}
 
-  /** Resolves once the subscription exists, or the pulls have ended. */
   async start(): Promise<void> {
     this.#pulling = this.#run().catch((error: unknown) => {
       if (!this.#isStopped) this.receiver.fail(asError(error));
@@ -57,7 +69,6 @@ export class Puller {
     await this.changed.until(() => this.#hasJoined || this.#isStopped);
   }
 
-  /** Delivers no more messages. */
   stop(): void {
     this.#isStopped = true;
     this.changed.notify();
@@ -65,14 +76,21 @@ export class Puller {
     void this.#pulling?.finally(cancel);
   }
 
-  /** Stops, and releases the messages that are not settled. */
   async close(): Promise<void> {
     this.stop();
     // A pull that is still waiting would take the released messages again.
     await this.#pulling;
     for (const lease of this.leases) lease.release();
-    await this.changed.until(() => !this.leases.size, CLOSE_MS);
+    await Promise.all([this.#leave(), this.changed.until(() => !this.leases.size, CLOSE_MS)]);
     for (const lease of this.leases) lease.end();
+  }
+
+  /** Lets requests fail with `NoResponder` at once. Otherwise the broker counts this worker for another 30 s. */
+  async #leave(): Promise<void> {
+    const { topic, subscription, worker } = this.source;
+    if (!this.#hasJoined || topic.includes("*")) return;
+    const body = JSON.stringify({ subscription, worker, leave: true });
+    await this.transport.once(topicPath(topic, "pull"), body, { timeoutMs: CLOSE_MS }).catch(() => undefined);
   }
 
   async #run(): Promise<void> {
@@ -94,14 +112,14 @@ export class Puller {
   }
 
   async #pull(waitMs: number): Promise<void> {
-    const { topic, subscription, lease_ms, retries, backoff_ms } = this.source;
+    const { topic, subscription, worker, lease_ms, retries, backoff_ms } = this.source;
     const max = Math.min(BATCH_MAX, this.receiver.capacity());
     // Workers with different retry policies would overwrite each other at every pull.
     const policy = this.#hasSetPolicy ? {} : { retries, backoff_ms };
     this.#pulledAt = performance.now();
     const { messages, warning } = await this.transport.once<{ messages: Leased[]; warning?: string }>(
       topicPath(topic, "pull"),
-      JSON.stringify({ subscription, max, lease_ms, wait_ms: waitMs, ...policy }),
+      JSON.stringify({ subscription, worker, must_exist: this.#hasJoined, max, lease_ms, wait_ms: waitMs, ...policy }),
       { timeoutMs: waitMs + RESPONSE_MS, signal: this.#abort.signal },
     );
     if (warning && !this.#warning) this.transport.logger.warn((this.#warning = warning));
@@ -114,6 +132,8 @@ export class Puller {
   /** Pauses after handlers that block. Run back to back, they could outlast the leases of the whole batch. */
   async #deliver(batch: Lease[]): Promise<void> {
     for (const lease of batch) this.leases.add(lease);
+    const messages = batch.map(({ message }) => message);
+    await decodeTagged(this.transport, messages, this.#abort.signal);
     let pausedAt = performance.now();
     for (const lease of batch) {
       if (this.#isStopped) lease.release();

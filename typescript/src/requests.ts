@@ -1,26 +1,32 @@
 // Request and reply, for both sides.
-//
-// A reply topic stores nothing and so cannot be pulled from. This package's requests therefore ask for the reply as
-// the task's result. Its workers also answer the requests of other clients on their reply topics.
 
+import { type Deferred, sleep } from "./async.js";
 import type { Backend } from "./backend.js";
-import { CONTENT_TYPE, convert, type DataType, encode } from "./codec.js";
+import { CONTENT_TYPE, type DataType, encode } from "./codec.js";
 import { type Duration, millis } from "./duration.js";
-import { NoResponder, Refused, RequestFailed, ResponderLost, TimeoutError } from "./errors.js";
-import { parseTaskId, type TaskId, topicName, topicPath } from "./names.js";
+import { NoResponder, Refused, RequestFailed, ResponderLost } from "./errors.js";
+import { StoredMessage } from "./message.js";
+import { parseTaskId, randomHex, topicName, topicPath } from "./names.js";
 import { type Attributes, type Optional, type Options, PREFIX } from "./options.js";
 import { failureOf, reasonOf } from "./outcome.js";
-import { hasEnded, resultOf, storedError } from "./task.js";
-import type { Failure, Stored, Task } from "./wire.js";
+import { CORRELATION_ID } from "./replies.js";
+import type { Failure, Stored } from "./wire.js";
 
+/** Marks a request whose caller reads the stored result. */
 export const REPLY_AS_RESULT = "x-reply-as-result";
 const REPLY_TO = `${PREFIX}reply-to`;
-const CORRELATION_ID = `${PREFIX}correlation-id`;
+const ERROR = `${PREFIX}error`;
 /** The interval at which a waiting request is checked for a failed delivery. */
-const CHECK_MS = 2_000;
+const CHECK_MS = 1_000;
 
 export type RequestOptions<R = unknown> = Options &
-  Optional<{ timeout: Duration; resultType: DataType<R>; signal: AbortSignal }>;
+  Optional<{
+    timeout: Duration;
+    /** The default is the topic's name with `-replies`. All who may read it see all replies. */
+    replyTopic: string;
+    resultType: DataType<R>;
+    signal: AbortSignal;
+  }>;
 
 export type Outcome = { value: unknown; failure?: undefined } | { value?: undefined; failure: Failure };
 
@@ -29,20 +35,27 @@ export function isRequest(attributes: Attributes): boolean {
 }
 
 export async function request<R>(backend: Backend, topic: string, data: unknown, given: RequestOptions<R>): Promise<R> {
-  const { timeout = 30, resultType, signal, ...options } = given;
+  const { timeout = 30, replyTopic, resultType, signal, ...options } = given;
   const timeoutMs = millis(timeout);
-  const own = { [REPLY_AS_RESULT]: "true", [`${PREFIX}deadline-ms`]: String(Date.now() + timeoutMs) };
-  const submit = backend.prepare(topic, data, { ...options, attributes: { ...options.attributes, ...own } });
-  const task = await backend.transport.within(`a request on ${topic}`, { timeoutMs, signal }, async (signal) => {
+  const replyTo = topicName(replyTopic ?? `${topic}-replies`);
+  if (replyTo.includes("*")) throw new Refused(`${replyTo} is a pattern, and cannot take replies`);
+  const correlation = randomHex(16);
+  const own = {
+    [REPLY_TO]: replyTo,
+    [CORRELATION_ID]: correlation,
+    [`${PREFIX}deadline-ms`]: String(Date.now() + timeoutMs),
+  };
+  const submit = backend.prepare(topic, data, { ...options, attributes: { ...options.attributes, ...own } }, false);
+  return backend.transport.within(`a request on ${topic}`, { timeoutMs, signal }, async (signal) => {
     await requireResponder(backend, topic);
-    return firstOutcome(backend, parseTaskId(await submit({ timeoutMs: Infinity, signal })), signal);
+    const reply = await backend.replies.expect(replyTo, correlation, signal);
+    const task = await submit({ timeoutMs: Infinity, signal });
+    watchForLoss(backend, task, reply, signal).catch((error: unknown) => reply.reject(error));
+    const message = await reply.promise;
+    const reason = message.attributes[ERROR];
+    if (reason) throw new RequestFailed(`request ${task} failed: ${reason}`);
+    return new StoredMessage(message, resultType).data;
   });
-  const error = storedError(task) ?? task.error;
-  if (error?.type) throw new RequestFailed(`request ${task.id} failed: ${reasonOf(error)}`, { cause: error });
-  if (task.state !== "done") {
-    throw new ResponderLost(`request ${task.id} has no reply: ${error?.message ?? `it ended as ${task.state}`}`);
-  }
-  return convert(resultOf(task), resultType);
 }
 
 async function requireResponder({ transport, probes }: Backend, topic: string): Promise<void> {
@@ -55,17 +68,22 @@ async function requireResponder({ transport, probes }: Backend, topic: string): 
   }
 }
 
-/** Returns the task once it has ended, or one of its deliveries has failed. */
-async function firstOutcome({ results }: Backend, id: TaskId, signal: AbortSignal): Promise<Task> {
-  for (;;) {
-    try {
-      return await results.watch(id, "", { timeoutMs: CHECK_MS, signal });
-    } catch (error) {
-      if (!(error instanceof TimeoutError)) throw error;
-    }
-    const task = await results.check(id, "", { timeoutMs: Infinity, signal });
-    if (task.error || hasEnded(task)) return task;
+/** A reply may still be on its way when its task has ended, so that must be reported twice. */
+async function watchForLoss(
+  { transport }: Backend,
+  task: string,
+  reply: Deferred<Stored>,
+  signal: AbortSignal,
+): Promise<void> {
+  const { partition, offset } = parseTaskId(task);
+  const path = `${topicPath(partition, "probe")}?offset=${offset}`;
+  for (let timesLost = 0; timesLost < 2;) {
+    await sleep(CHECK_MS, signal);
+    if (reply.isDone) return;
+    if ((await transport.call<{ is_lost: boolean }>(path, undefined, { timeoutMs: Infinity, signal })).is_lost)
+      timesLost++;
   }
+  throw new ResponderLost(`request ${task} has no reply: its lease ended, it was cancelled, or the reply was lost`);
 }
 
 /** Publishes the reply if the request names a reply topic. A value that cannot be sent is replaced with that error. */
@@ -74,9 +92,9 @@ export async function reply(backend: Backend, request: Stored, { value, failure 
   if (topic === undefined || correlation === undefined) return;
   try {
     const { content_type, ...body } = failure ? { text: "", content_type: "" } : encode(value);
-    const label = failure ? { [`${PREFIX}error`]: reasonOf(failure) } : { [CONTENT_TYPE]: content_type };
+    const label = failure ? { [ERROR]: reasonOf(failure) } : { [CONTENT_TYPE]: content_type };
     const message = { ...body, attributes: { ...label, [CORRELATION_ID]: correlation } };
-    await backend.publisher.send(topicName(topic), message, { must_exist: true });
+    await backend.publisher.send(topicName(topic), message, { create_as: "non_reliable" });
   } catch (error) {
     if (!failure && (error instanceof Refused || error instanceof TypeError))
       return reply(backend, request, { failure: failureOf(error) });

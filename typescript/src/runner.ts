@@ -6,12 +6,14 @@ import { after } from "./async.js";
 import type { Backend } from "./backend.js";
 import type { Client } from "./client.js";
 import { toBase64 } from "./codec.js";
+import { Consumer } from "./consumer.js";
 import { Context } from "./context.js";
 import { millis } from "./duration.js";
-import { asError, type Parked, TimeoutError } from "./errors.js";
+import { asError, type Parked, Refused, TimeoutError } from "./errors.js";
 import type { Lease } from "./lease.js";
+import { uniqueName } from "./names.js";
 import { failureOf, reasonOf, REFUSALS, storedFailure, storedResult } from "./outcome.js";
-import { Puller, type Receiver } from "./puller.js";
+import { type Feed, Puller, type Receiver } from "./puller.js";
 import { isRequest, type Outcome, reply, REPLY_AS_RESULT } from "./requests.js";
 import type { Logger } from "./transport.js";
 import type { Failure } from "./wire.js";
@@ -25,7 +27,8 @@ const LEASES_PER_SLOT = 3;
 const CLEANUP_MS = 1_000;
 
 export class Runner implements Receiver {
-  readonly #puller: Puller;
+  #feed: Feed;
+  #fallback: Feed | undefined;
   readonly #logger: Logger;
   readonly #concurrency: number;
   readonly #timeoutMs: number;
@@ -37,41 +40,54 @@ export class Runner implements Receiver {
     private readonly client: Client,
     private readonly backend: Backend,
     private readonly worker: Worker,
-    readonly fail: (error: Error) => void,
+    private readonly onFailure: (error: Error) => void,
   ) {
-    const { concurrency = 1, subscription = "workers", retries, backoff, timeout, lease } = worker.options;
+    const { concurrency, subscription, retries, backoff, timeout, lease } = worker;
     const [backoff_ms, lease_ms, timeoutMs] = [backoff, lease, timeout].map((given) =>
       given === undefined ? undefined : millis(given),
     );
     this.#logger = backend.transport.logger;
     this.#concurrency = concurrency;
     this.#timeoutMs = timeoutMs ?? Infinity;
-    const source = { topic: worker.topic, subscription, retries, backoff_ms, lease_ms };
-    this.#puller = new Puller(backend.transport, backend.settler, source, this);
+    const name = uniqueName();
+    const target = { topic: worker.topic, subscription, consumer: name, type: "shared" };
+    this.#fallback = new Consumer(backend.transport, backend.settler, target, this);
+    const source = { topic: worker.topic, subscription, worker: name, retries, backoff_ms, lease_ms };
+    this.#feed = new Puller(backend.transport, backend.settler, source, this);
   }
 
-  start(): Promise<void> {
-    return this.#puller.start();
+  async start(): Promise<void> {
+    await this.#feed.start();
+    if (this.#feed === this.#fallback) await this.#feed.start();
+    this.#fallback = undefined;
+  }
+
+  fail(error: Error): void {
+    // A topic that stores nothing has no leases to pull.
+    const storesNothing =
+      error instanceof Refused && error.kind === "precondition" && error.message.includes("is NonReliable");
+    if (storesNothing && this.#fallback && this.#feed !== this.#fallback) this.#feed = this.#fallback;
+    else this.onFailure(error);
   }
 
   /** Starts no more tasks, waits up to `graceMs` for the running ones, and returns the rest to the queue. */
   async close(graceMs: number): Promise<void> {
-    const { changed, leases } = this.#puller;
-    this.#puller.stop();
+    const { changed, leases } = this.#feed;
+    this.#feed.stop();
     await changed.until(() => !leases.size || this.#isInterrupted, graceMs);
-    await this.#puller.close();
+    await this.#feed.close();
     await changed.until(() => !this.#running, CLEANUP_MS);
   }
 
   /** Ends the grace period. */
   interrupt(): void {
     this.#isInterrupted = true;
-    this.#puller.changed.notify();
+    this.#feed.changed.notify();
   }
 
   capacity(): number {
     const free = this.#concurrency - this.#running + Math.min(OVERDUE_MAX, this.#overdue.size);
-    return Math.min(free, LEASES_PER_SLOT * this.#concurrency - this.#puller.leases.size);
+    return Math.min(free, LEASES_PER_SLOT * this.#concurrency - this.#feed.leases.size);
   }
 
   deliver(lease: Lease): void {
@@ -95,7 +111,7 @@ export class Runner implements Receiver {
     if (!ctx.cancelled) void this.#settle(lease, outcome, ctx.parked);
     this.#running--;
     this.#overdue.delete(ctx);
-    this.#puller.changed.notify();
+    this.#feed.changed.notify();
   }
 
   #timeOut(ctx: Context, lease: Lease): void {
@@ -107,7 +123,7 @@ export class Runner implements Receiver {
     if (this.#overdue.add(ctx).size > OVERDUE_MAX) {
       this.#logger.error(`task ${ctx.id} keeps its slot, because ${OVERDUE_MAX} timed-out handlers are still running`);
     }
-    this.#puller.changed.notify();
+    this.#feed.changed.notify();
   }
 
   async #settle(lease: Lease, outcome: Outcome, parked?: Parked): Promise<void> {
@@ -137,7 +153,7 @@ export class Runner implements Receiver {
     // A failed request is acknowledged too, because its caller decides about a retry.
     if (isRequest(attributes)) await reply(this.backend, lease.message, outcome);
     else if (failure) return lease.finish("nack", { reason: reasonOf(failure), error: failure });
-    const isStored = (this.worker.options.storeResult ?? true) || REPLY_AS_RESULT in attributes;
+    const isStored = this.worker.storeResult || REPLY_AS_RESULT in attributes;
     if (!isStored || (!failure && value == null)) return lease.finish("ack", {});
     const result = failure ? storedFailure(failure) : storedResult(value);
     if (REFUSALS.has(result.content_type)) this.#logger.warn(`task ${id} is done, but ${JSON.stringify(result.text)}`);

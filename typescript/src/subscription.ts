@@ -2,19 +2,21 @@
 
 import type { Backend } from "./backend.js";
 import { checkDataType, type DataType, shortened } from "./codec.js";
+import { Consumer } from "./consumer.js";
 import { REASON_LEN_MAX } from "./context.js";
 import { type Duration, millis, type Time, unixMs } from "./duration.js";
-import { DanubeError, Refused, TimeoutError } from "./errors.js";
+import { DanubeError, TimeoutError } from "./errors.js";
 import type { Lease } from "./lease.js";
 import { StoredMessage } from "./message.js";
+import { uniqueName } from "./names.js";
 import { checkNames, checkWhole, choice, type Optional } from "./options.js";
-import { Puller } from "./puller.js";
+import { type Feed, Puller, type Receiver } from "./puller.js";
 import { LEASES_MAX } from "./worker.js";
 
 export type SubscribeOptions<T = unknown> = Optional<{
-  /** The type of a new subscription. Needs `ManageTopic`, unless it is "shared". */
-  type: "shared" | "key_shared";
-  /** Where a new subscription starts: "earliest", "latest", an offset or a time. Needs `ManageTopic`. */
+  /** The default is "shared". */
+  type: "shared" | "exclusive" | "failover" | "key_shared";
+  /** Where a new subscription starts: "earliest", "latest", an offset or a time. */
   start: number | Time;
   dataType: DataType<T>;
   /** The number of buffered messages. The default is 100. */
@@ -53,35 +55,26 @@ class Closed extends DanubeError {}
 /** Receives messages until it is closed. Leaving a `for await` loop closes it. */
 export class Subscription<T = unknown> implements AsyncIterable<Message<T>>, AsyncDisposable {
   readonly #backend: Backend;
-  readonly #puller: Puller;
+  readonly #feed: Feed;
   readonly #dataType: DataType<T> | undefined;
   readonly #ready: Lease[] = [];
   #error: Error | undefined;
 
-  private constructor(
-    backend: Backend,
-    topic: string,
-    subscription: string,
-    { prefetch = 100, dataType }: SubscribeOptions<T>,
-  ) {
+  private constructor(backend: Backend, topic: string, subscription: string, options: SubscribeOptions<T>) {
+    const { prefetch = 100, dataType } = options;
     checkWhole("prefetch", prefetch, 1, LEASES_MAX);
     checkDataType(dataType);
     this.#backend = backend;
     this.#dataType = dataType;
-    this.#puller = new Puller(
-      backend.transport,
-      backend.settler,
-      { topic, subscription },
-      {
-        // Refilling at half keeps the pulls large.
-        capacity: () => (this.#ready.length > prefetch / 2 ? 0 : prefetch - this.#ready.length),
-        deliver: (lease) => this.#ready.push(lease),
-        fail: (error) => {
-          this.#error = error;
-          void this.close();
-        },
+    this.#feed = feedOf(backend, topic, subscription, options, {
+      // Refilling at half keeps the pulls large.
+      capacity: () => (this.#ready.length > prefetch / 2 ? 0 : prefetch - this.#ready.length),
+      deliver: (lease) => this.#ready.push(lease),
+      fail: (error) => {
+        this.#error = error;
+        void this.close();
       },
-    );
+    });
   }
 
   /** @internal */
@@ -93,10 +86,9 @@ export class Subscription<T = unknown> implements AsyncIterable<Message<T>>, Asy
   ): Promise<Subscription<T>> {
     checkNames(options, ["type", "start", "dataType", "prefetch"]);
     const opened = new Subscription(backend, topic, name, options);
-    await create(backend, topic, name, options);
     backend.consumers.add(opened);
     try {
-      await backend.transport.within(`the subscription to ${topic}`, {}, () => opened.#puller.start());
+      await backend.transport.within(`the subscription to ${topic}`, {}, () => opened.#feed.start());
       if (opened.#error) throw opened.#error;
       return opened;
     } catch (error) {
@@ -109,7 +101,7 @@ export class Subscription<T = unknown> implements AsyncIterable<Message<T>>, Asy
   async receive(options: Optional<{ timeout: Duration }> = {}): Promise<Message<T>> {
     checkNames(options, ["timeout"]);
     const deadline = performance.now() + (options.timeout === undefined ? Infinity : millis(options.timeout));
-    const { changed } = this.#puller;
+    const { changed } = this.#feed;
     while (!this.#error) {
       const lease = this.#ready.shift();
       if (lease) {
@@ -125,7 +117,7 @@ export class Subscription<T = unknown> implements AsyncIterable<Message<T>>, Asy
   /** Releases the unacknowledged messages without using an attempt. */
   async close(): Promise<void> {
     this.#error ??= new Closed("the subscription is closed");
-    await this.#puller.close();
+    await this.#feed.close();
     this.#backend.consumers.delete(this);
   }
 
@@ -144,17 +136,23 @@ export class Subscription<T = unknown> implements AsyncIterable<Message<T>>, Asy
   }
 }
 
-/** Creates the subscription, unless the one that a pull would create will do. */
-async function create(backend: Backend, topic: string, subscription: string, options: SubscribeOptions): Promise<void> {
-  const type = choice(options.type ?? "shared");
+function feedOf(
+  { transport, settler }: Backend,
+  topic: string,
+  subscription: string,
+  options: SubscribeOptions,
+  receiver: Receiver,
+): Feed {
+  const type = choice(options.type ?? "shared").replace("keyshared", "key_shared");
   const position = options.start === undefined ? undefined : positionOf(options.start);
-  if (type !== "shared" && type !== "key_shared") {
-    throw new RangeError(`type is "${type}"; over HTTP a subscription is shared or key_shared`);
+  if (!["shared", "exclusive", "failover", "key_shared"].includes(type)) {
+    throw new RangeError(`"${type}" is not shared, exclusive, failover or key_shared`);
   }
-  const isPattern = topic.includes("*");
-  if (type === "shared" && (!position || (isPattern && position === "earliest"))) return;
-  if (isPattern) throw new Refused("a subscription through a pattern is shared, and starts at the earliest message");
-  await backend.configure(topic, "subscribe", { subscription, type, position });
+  // A pull covers any number of topics with one connection, where a consumer needs one for each.
+  if (topic.includes("*") && type === "shared" && (position ?? "earliest") === "earliest")
+    return new Puller(transport, settler, { topic, subscription, worker: uniqueName() }, receiver);
+  const target = { topic, subscription, consumer: uniqueName(), type, position, create_as: "reliable" } as const;
+  return new Consumer(transport, settler, target, receiver);
 }
 
 function positionOf(start: number | Time): string {

@@ -82,7 +82,7 @@ export function resultOf(task: Task): unknown {
 }
 
 /** Returns the error that a worker stored in place of a result. */
-export function storedError({ result }: Task): TaskError | undefined {
+function storedError({ result }: Task): TaskError | undefined {
   if (result?.content_type === REQUEST_FAILED) return (valueOrBytes(result) as { error?: TaskError } | null)?.error;
   const type = result && REFUSALS.get(result.content_type);
   return type ? { type, message: result.text ?? "", traceback: "" } : undefined;

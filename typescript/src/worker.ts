@@ -28,9 +28,17 @@ export type WorkerOptions<T = unknown> = Optional<{
 }>;
 
 /** Calling a worker with a context calls its handler. */
-export interface Worker<R = unknown> {
+export interface Worker<R = unknown> extends Readonly<WorkerOptions> {
   (ctx: Context): Promise<R>;
+  /** The name of the handler function, or "anonymous". */
+  readonly name: string;
+  /** The handler, without the check of `dataType`. */
+  readonly function: Handler<unknown, R>;
   readonly topic: string;
+  readonly concurrency: number;
+  readonly subscription: string;
+  readonly storeResult: boolean;
+  /** The options as they were given. */
   readonly options: Readonly<WorkerOptions>;
 }
 
@@ -56,7 +64,10 @@ export function worker<T, R>(topic: string, ...rest: [Handler<T, R>] | [WorkerOp
     if (options.dataType) ctx.decodeAs(options.dataType);
     return handler(ctx as Context<T>);
   };
-  return Object.assign(call, { topic: topicName(topic), options: { ...options } });
+  Object.defineProperty(call, "name", { value: handler.name || "anonymous" });
+  const { concurrency = 1, subscription = "workers", storeResult = true } = options;
+  const members = { ...options, concurrency, subscription, storeResult, function: handler as Handler<unknown, R> };
+  return Object.assign(call, members, { topic: topicName(topic), options: { ...options } });
 }
 
 export function isWorker(value: unknown): value is Worker {

@@ -39,8 +39,10 @@ export class Working implements AsyncDisposable {
   async start(): Promise<void> {
     await Promise.all(this.#runners.map((runner) => runner.start()));
     if (this.#closing) return this.ended;
-    for (const { topic, options } of this.#workers) {
-      this.#backend.transport.logger.info(`worker started on ${topic}, concurrency ${options.concurrency ?? 1}`);
+    for (const { name, topic, options } of this.#workers) {
+      this.#backend.transport.logger.info(
+        `worker ${name} started on ${topic}, concurrency ${options.concurrency ?? 1}`,
+      );
     }
   }
 

@@ -60,12 +60,15 @@ test("a key-shared subscription delivers one message of a key at a time", async 
   assert.equal((await messages.receive()).data, "a2");
 });
 
-test("a topic that stores nothing takes messages, but no tasks or subscriptions", async (t) => {
+test("a topic that stores nothing takes messages and subscriptions, but no tasks", async (t) => {
   const client = connect(t, broker);
   await broker.ctl("topics", "create", "live", "--intent", "realtime");
   assert.match(await client.publish("live", 1), /^\/default\/live@/);
   await assert.rejects(client.submit("live", 1), Refused);
-  await assert.rejects(client.subscribe("live", "s"), Refused);
+  const messages = await client.subscribe("live", "s", { prefetch: 4 });
+  await Promise.all(range(50).map((number) => client.publish("live", number)));
+  for (const number of range(49)) assert.equal((await messages.receive()).data, number);
+  assert.equal(await (await messages.receive()).ack(), true);
 });
 
 test("the broker checks data against an enforced JSON Schema", async (t) => {

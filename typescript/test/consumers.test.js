@@ -1,0 +1,182 @@
+// Named consumers: subscription types, their failures, reply topics and worker names.
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { NoResponder, Refused, TimeoutError, worker } from "danube-tasks";
+import { connect, launch, puppet, range, sharedBroker, until } from "./support.js";
+
+const broker = await sharedBroker();
+const describe = (topic) => broker.ctl("topics", "describe", topic);
+
+async function take(messages, count) {
+  const taken = [];
+  while (taken.length < count) {
+    const message = await messages.receive({ timeout: 60 });
+    assert.equal(await message.ack(), true);
+    taken.push(message.data);
+  }
+  return taken;
+}
+
+async function post(path, body) {
+  const response = await fetch(`${broker.url}/v1/topics/default/${path}`, {
+    method: "POST",
+    body: JSON.stringify(body),
+  });
+  return { status: response.status, ...(await response.json()) };
+}
+
+test("an exclusive subscription has one consumer until that is closed", async (t) => {
+  const client = connect(t, broker);
+  const open = () => client.subscribe("alone", "s", { type: "exclusive", prefetch: 3 });
+  const first = await open();
+  await assert.rejects(open(), Refused);
+  await Promise.all(range(20).map((number) => client.publish("alone", number)));
+  const head = await take(first, 7);
+  await first.close();
+  assert.deepEqual([...head, ...(await take(await open(), 13))], range(20));
+});
+
+test("a standby takes over from a killed consumer", async (t) => {
+  const client = connect(t, broker);
+  const program = `import { Client } from "danube-tasks";
+    const messages = await new Client(process.argv[1]).subscribe("pair", "s", { type: "failover" });
+    console.log("attached");
+    for await (const { data } of messages) console.log("got", data);`;
+  const active = launch(t, ["--input-type=module", "-e", program, broker.url]);
+  await active.prints("attached");
+  const standby = await client.subscribe("pair", "s", { type: "failover" });
+  await Promise.all(range(4).map((number) => client.publish("pair", number)));
+  await active.prints("got 0");
+  await assert.rejects(standby.receive({ timeout: 1 }), TimeoutError);
+  active.child.kill("SIGKILL");
+  assert.deepEqual(await take(standby, 4), range(4));
+});
+
+test("a silent consumer is detached, and a busy one is not", async (t) => {
+  const client = connect(t, broker);
+  const busy = await client.subscribe("silent", "busy", { type: "exclusive", prefetch: 1 });
+  await client.publish("silent", 1);
+  const { handle } = await post("silent:attach", { subscription: "s", consumer: "c", type: "failover" });
+  const standby = await client.subscribe("silent", "s", { type: "failover" });
+  await client.publish("silent", 2);
+  assert.deepEqual(await take(standby, 1), [2]);
+  assert.equal((await post("silent:receive", { handle })).status, 404);
+  const message = await busy.receive();
+  assert.deepEqual([message.data, message.attempt, await message.ack()], [1, 1, true]);
+});
+
+test("a lost response leaves no gap", async (t) => {
+  let losses = 1;
+  const lossy = async (url, init) => {
+    const response = await fetch(url, init);
+    if (url.endsWith(":receive") && losses-- > 0) throw new Error("lost");
+    return response;
+  };
+  const client = connect(t, broker, { fetch: lossy });
+  const messages = await client.subscribe("lossy", "s", { type: "exclusive", prefetch: 2 });
+  await Promise.all(range(6).map((number) => client.publish("lossy", number)));
+  assert.deepEqual(await take(messages, 6), range(6));
+});
+
+test("a handle is valid only on its topic, and with the right count", async (t) => {
+  const client = connect(t, broker);
+  const attach = { subscription: "s", consumer: "c", create_as: "reliable" };
+  assert.equal((await post("raw:attach", { ...attach, consumer: "" })).status, 400);
+  assert.equal((await post("raw:attach", { ...attach, create_as: null })).status, 404);
+  const { handle } = await post("raw:attach", attach);
+  await Promise.all([client.publish("raw", 1), client.publish("other", 1)]);
+  assert.equal((await post("other:receive", { handle })).status, 404);
+  assert.equal((await post("raw:receive", { handle, max: 1001 })).status, 400);
+  assert.equal((await post("raw:receive", { handle, wait_ms: 60_000 })).messages[0].text, "1");
+  assert.equal((await post("raw:receive", { handle, received: 0 })).status, 503);
+});
+
+test("each key stays with one consumer, on all partitions", async (t) => {
+  const client = connect(t, broker);
+  await broker.ctl("topics", "create", "parts", "--intent", "event_stream", "--partitions", "3");
+  const seen = [];
+  const loops = [];
+  for (const index of range(2)) {
+    const messages = await client.subscribe("parts", "s", { type: "key_shared", prefetch: 4 });
+    const consume = async () => {
+      for await (const message of messages) if (await message.ack()) seen.push([index, message.key]);
+    };
+    loops.push(consume());
+  }
+  await Promise.all(range(120).map((number) => client.publish("parts", number, { key: `k${number % 40}` })));
+  await until(() => seen.length === 120);
+  assert.deepEqual([new Set(seen.map(String)).size, new Set(seen.map(([index]) => index)).size], [40, 2]);
+  await Promise.all([client.close(), ...loops]);
+});
+
+test("a consumer of a pattern follows new topics, and outlives deleted ones", async (t) => {
+  const client = connect(t, broker);
+  await client.submit("/default/tree/a", "old");
+  const messages = await client.subscribe("/default/tree/*", "s", { type: "exclusive", start: "latest" });
+  await client.submit("/default/tree/a", "a");
+  assert.deepEqual(await take(messages, 1), ["a"]);
+  await broker.ctl("topics", "delete", "/default/tree/a", "--yes");
+  await client.submit("/default/tree/b", "b");
+  assert.deepEqual(await take(messages, 1), ["b"]);
+});
+
+test("only tasks and workers create a task queue, and consumers end with their topic", async (t) => {
+  const client = connect(t, broker);
+  await client.publish("published");
+  const messages = await client.subscribe("subscribed", "s");
+  const { working } = await puppet(client, "worked");
+  for (const topic of ["published", "subscribed"])
+    assert.doesNotMatch(await describe(topic), /task_queue|Non.?Reliable/i);
+  assert.match(await describe("worked"), /task_queue/);
+  for (const topic of ["subscribed", "worked"]) await broker.ctl("topics", "delete", topic, "--yes");
+  await assert.rejects(messages.receive({ timeout: 60 }), Refused);
+  await assert.rejects(working.ended, Refused);
+});
+
+test("replies come by their topic, and a stopped worker is no responder", async (t) => {
+  const client = connect(t, broker);
+  await broker.ctl("topics", "create", "fast", "--intent", "realtime");
+  await broker.ctl("topics", "create", "split", "--intent", "task_queue", "--partitions", "2");
+  const handler = ({ data, attributes }) =>
+    data === "large" ? new Uint8Array(2 << 20) : (data ?? attributes["x-danube-reply-to"]);
+  for (const topic of ["echo", "fast", "split"]) {
+    const start = () => client.working(worker(topic, { concurrency: 8 }, handler));
+    const [first, second] = [await start(), await start()];
+    assert.deepEqual(await Promise.all(range(50).map((number) => client.request(topic, number))), range(50));
+    await first.close();
+    assert.equal(await client.request(topic), `/default/${topic}-replies`);
+    assert.equal(await client.request(topic, null, { replyTopic: "mine" }), "/default/mine");
+    assert.equal((await client.request(topic, "large")).length, 2 << 20);
+    await second.close();
+    await assert.rejects(client.request(topic), NoResponder, topic);
+  }
+  assert.match(await describe("mine"), /Non.?Reliable/i);
+});
+
+test("a caller may ask for the reply as the result", async (t) => {
+  const client = connect(t, broker);
+  await client.working(worker("stored", { storeResult: false }, () => 7));
+  assert.equal(
+    await client.result(await client.submit("stored", 1, { attributes: { "x-reply-as-result": "true" } })),
+    7,
+  );
+});
+
+test("a worker has a name, and a task shows the process that has it", async (t) => {
+  assert.equal(worker("named", range).name, "range");
+  const client = connect(t, broker);
+  const puppets = [await puppet(client, "named"), await puppet(client, "named")];
+  await Promise.all(range(2).map(() => client.submit("named")));
+  const names = new Set();
+  for (const ctx of await Promise.all(puppets.map(({ next }) => next()))) {
+    const name = (await client.get(ctx.id)).worker;
+    assert.match(name, new RegExp(`-${process.pid}-[0-9a-f]{6}$`));
+    assert.ok((await broker.ctl("tasks", "list", "--topic", "named")).includes(name));
+    ctx.finish(1);
+    await client.result(ctx.id);
+    assert.equal((await client.get(ctx.id)).history[0].worker, name);
+    names.add(name);
+  }
+  assert.equal(names.size, 2);
+});
