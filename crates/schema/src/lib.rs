@@ -21,7 +21,7 @@ mod typed;
 mod utf16;
 mod verdict;
 
-pub use avro::AvroJson;
+pub use avro::{AvroJson, AvroKind, AvroSchema, LogicalType};
 pub use compatibility::check;
 pub use danube_core::schema::{
     Compatibility, CompatibilityLevels, JsonLevel, ProtobufLevel, SchemaType,
@@ -29,6 +29,7 @@ pub use danube_core::schema::{
 pub use error::{PayloadFault, SchemaError};
 pub use fingerprint::Fingerprint;
 pub use infer::infer;
+pub use json::{SchemaDocuments, SchemaLocation};
 pub use limits::{
     DEFINITION_LEN_MAX, DEFINITION_NESTING_MAX, FAULTS_MAX, PayloadLimits, REFERENCES_LEN_MAX,
     REFERENCES_MAX,

@@ -4,7 +4,7 @@
 use crate::avro::{AvroJson, AvroSchema};
 use crate::error::{PayloadFault, SchemaError};
 use crate::fingerprint::Fingerprint;
-use crate::json::JsonSchema;
+use crate::json::{JsonSchema, SchemaDocuments};
 use crate::limits::{DEFINITION_LEN_MAX, DefinitionOrigin, PayloadLimits};
 use crate::primitive;
 use crate::protobuf::ProtobufSchema;
@@ -110,6 +110,34 @@ impl Schema {
     pub fn root_message(&self) -> Option<&str> {
         match &self.body {
             SchemaBody::Protobuf(protobuf) => Some(protobuf.root()),
+            _ => None,
+        }
+    }
+
+    /// Returns the descriptor of the root message, if this is a Protobuf schema.
+    pub fn protobuf_descriptor(&self) -> Option<&prost_reflect::MessageDescriptor> {
+        match &self.body {
+            SchemaBody::Protobuf(protobuf) => Some(protobuf.descriptor()),
+            _ => None,
+        }
+    }
+
+    /// Returns the table of types, if this is an Avro schema.
+    pub fn avro_types(&self) -> Option<&AvroSchema> {
+        match &self.body {
+            SchemaBody::Avro(avro) => Some(avro),
+            _ => None,
+        }
+    }
+
+    /// Collects the definition and what it references, if this is a JSON Schema. It fails only with
+    /// other `references` than the schema was parsed with.
+    pub fn json_documents(
+        &self,
+        references: &dyn References,
+    ) -> Option<Result<SchemaDocuments, SchemaError>> {
+        match &self.body {
+            SchemaBody::Json(json) => Some(json.documents(references)),
             _ => None,
         }
     }

@@ -44,7 +44,7 @@ impl FromStr for AvroJson {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum LogicalType {
+pub enum LogicalType {
     Decimal(Decimal),
     /// A decimal that carries its scale with each value.
     BigDecimal,

@@ -13,20 +13,19 @@ mod logical;
 mod parse;
 mod resolve;
 
-pub use logical::AvroJson;
+pub use logical::{AvroJson, LogicalType};
 
 use crate::error::{PayloadFault, SchemaError};
 use crate::limits::{DefinitionOrigin, PayloadLimits};
 use crate::references::References;
 use crate::verdict::Findings;
-use logical::LogicalType;
 
-/// Index into [`AvroSchema::types`].
-pub(crate) type TypeId = usize;
+/// Index into the types of an [`AvroSchema`].
+pub type TypeId = usize;
 
 /// A parsed Avro schema. All types are in one table and refer to each other by index, which allows
 /// recursion.
-pub(crate) struct AvroSchema {
+pub struct AvroSchema {
     types: Vec<AvroType>,
     root: TypeId,
     canonical: String,
@@ -34,16 +33,16 @@ pub(crate) struct AvroSchema {
 
 /// An Avro type together with its logical type annotation.
 #[derive(Debug, Clone)]
-struct AvroType {
-    kind: AvroKind,
+pub struct AvroType {
+    pub kind: AvroKind,
     /// Declared decimal precision and scale, compared during schema resolution.
     decimal: Option<Decimal>,
     /// The logical type, if its values have a readable JSON form such as a date string.
-    logical: Option<LogicalType>,
+    pub logical: Option<LogicalType>,
 }
 
 #[derive(Debug, Clone)]
-enum AvroKind {
+pub enum AvroKind {
     Null,
     Boolean,
     Int,
@@ -62,7 +61,7 @@ enum AvroKind {
 
 /// The name and aliases of a named Avro type, all qualified with their namespace.
 #[derive(Debug, Clone)]
-struct AvroName {
+pub struct AvroName {
     full: String,
     aliases: Vec<String>,
 }
@@ -78,17 +77,17 @@ fn simple(full: &str) -> &str {
 }
 
 #[derive(Debug, Clone)]
-struct AvroField {
-    name: String,
+pub struct AvroField {
+    pub name: String,
     aliases: Vec<String>,
-    of: TypeId,
+    pub of: TypeId,
     default: Option<serde_json::Value>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Decimal {
-    precision: u64,
-    scale: u64,
+pub struct Decimal {
+    pub precision: u64,
+    pub scale: u64,
 }
 
 impl AvroSchema {
@@ -157,7 +156,11 @@ impl AvroSchema {
         self.types.iter().any(|of| of.logical.is_some())
     }
 
-    fn type_of(&self, id: TypeId) -> &AvroType {
+    pub fn root(&self) -> TypeId {
+        self.root
+    }
+
+    pub fn type_of(&self, id: TypeId) -> &AvroType {
         &self.types[id]
     }
 

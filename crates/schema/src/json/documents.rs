@@ -76,12 +76,21 @@ impl Draft {
 
 /// A location in a JSON Schema: a document index and a JSON pointer into that document.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct SchemaLocation {
+pub struct SchemaLocation {
     pub(crate) document: usize,
     pub(crate) pointer: String,
 }
 
-pub(crate) struct SchemaDocuments {
+impl SchemaLocation {
+    /// Returns the location of the member or item `key` of the value here.
+    pub fn child(&self, key: &str) -> SchemaLocation {
+        let pointer = format!("{}/{}", self.pointer, escape(key));
+        SchemaLocation { document: self.document, pointer }
+    }
+}
+
+/// A JSON Schema together with the documents that it references.
+pub struct SchemaDocuments {
     texts: Vec<(String, Value)>,
     draft: Draft,
     /// Location of each schema resource, by absolute URI without fragment.
@@ -179,10 +188,7 @@ impl SchemaDocuments {
         base: &str,
         unresolved: &mut Vec<(SchemaLocation, String, String)>,
     ) {
-        let step = |location: &SchemaLocation, key: &str| SchemaLocation {
-            document: location.document,
-            pointer: format!("{}/{}", location.pointer, escape(key)),
-        };
+        let step = SchemaLocation::child;
         match value {
             Value::Object(object) => {
                 let mut base = base.to_owned();
@@ -264,11 +270,11 @@ impl SchemaDocuments {
         if self.draft.max(self.draft_at(location)) == Draft::Draft4 { "id" } else { "$id" }
     }
 
-    pub(crate) fn root(&self) -> SchemaLocation {
+    pub fn root(&self) -> SchemaLocation {
         SchemaLocation { document: 0, pointer: String::new() }
     }
 
-    pub(crate) fn value(&self, location: &SchemaLocation) -> Option<&Value> {
+    pub fn value(&self, location: &SchemaLocation) -> Option<&Value> {
         self.texts.get(location.document)?.1.pointer(&location.pointer)
     }
 
@@ -278,7 +284,7 @@ impl SchemaDocuments {
     }
 
     /// Resolves a `$ref` written at `from` to the location of its target.
-    pub(crate) fn resolve(&self, from: &SchemaLocation, reference: &str) -> Option<SchemaLocation> {
+    pub fn resolve(&self, from: &SchemaLocation, reference: &str) -> Option<SchemaLocation> {
         let (uri, fragment) = reference.split_once('#').unwrap_or((reference, ""));
         let base = self.base(from);
         let base = if uri.is_empty() { base.to_owned() } else { join(base, uri) };

@@ -28,6 +28,8 @@ mod solve;
 pub(crate) mod text;
 mod validator;
 
+pub use documents::{SchemaDocuments, SchemaLocation};
+
 use crate::error::{PayloadFault, SchemaError};
 use crate::limits::{DefinitionOrigin, PayloadLimits};
 use crate::references::References;
@@ -84,6 +86,13 @@ impl JsonSchema {
         &self.canonical
     }
 
+    pub(crate) fn documents(
+        &self,
+        references: &dyn References,
+    ) -> Result<SchemaDocuments, SchemaError> {
+        SchemaDocuments::gather(&self.definition, references, DefinitionOrigin::Stored)
+    }
+
     /// Checks that everything valid under `writer` is valid under `self`.
     pub(crate) fn check_can_read(
         &self,
@@ -108,7 +117,7 @@ impl JsonSchema {
         limits: &PayloadLimits,
     ) -> Result<(), Vec<PayloadFault>> {
         let single_fault = |why: String| Err(vec![PayloadFault::new("", why)]);
-        if text::nesting(payload) > limits.depth_max as usize {
+        if text::is_nested_deeper(payload, limits.depth_max as usize) {
             return single_fault(format!("is nested deeper than {}", limits.depth_max));
         }
         let value: Value = match serde_json::from_slice(payload) {

@@ -21,6 +21,15 @@ pub(crate) fn parse(kind: SchemaType, definition: &[u8]) -> Result<Value, Schema
     serde_json::from_slice(definition).map_err(|error| SchemaError::syntax(kind, error.to_string()))
 }
 
+/// Returns whether [`nesting`] exceeds `depth`. Most texts have too few brackets for that, and
+/// counting them is vectorized.
+pub(crate) fn is_nested_deeper(text: &[u8], depth: usize) -> bool {
+    let opening = |chunk: &[u8]| {
+        usize::from(chunk.iter().map(|byte| u8::from(matches!(byte, b'[' | b'{'))).sum::<u8>())
+    };
+    text.chunks(128).map(opening).sum::<usize>() > depth && nesting(text) > depth
+}
+
 /// Returns the maximum bracket nesting depth outside strings. Approximate if `text` is not valid
 /// JSON.
 pub(crate) fn nesting(text: &[u8]) -> usize {
@@ -99,6 +108,8 @@ mod tests {
     fn brackets_in_strings_do_not_nest() {
         assert_eq!(nesting(br#"{"a":"[[[[","b":[{"c":"\"]"}]}"#), 3);
         assert_eq!(nesting(b""), 0);
+        assert!(is_nested_deeper(&[b'['; 300], 299) && !is_nested_deeper(&[b'['; 300], 300));
+        assert!(!is_nested_deeper(b"[{},{},{}]", 2));
     }
 
     #[test]

@@ -96,6 +96,10 @@ impl ProtobufSchema {
         &self.root
     }
 
+    pub(crate) fn descriptor(&self) -> &prost_reflect::MessageDescriptor {
+        &self.descriptor
+    }
+
     pub(crate) fn compare(
         &self,
         new: &ProtobufSchema,

@@ -13,7 +13,7 @@ const NANOS_PER_SECOND: i128 = 1_000_000_000;
 const NANOS_PER_DAY: i128 = 86_400 * NANOS_PER_SECOND;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::avro) enum TimeUnit {
+pub enum TimeUnit {
     Millis,
     Micros,
     Nanos,
