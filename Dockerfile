@@ -12,7 +12,9 @@ ENV DANUBE_COMMIT=$DANUBE_COMMIT
 RUN --mount=type=cache,target=/usr/local/cargo/registry \
     --mount=type=cache,target=/src/target \
     RUSTUP_TOOLCHAIN=$RUST_VERSION cargo build --profile dist --locked --package danube \
-    && cp target/dist/danube /usr/local/bin/danube
+    && RUSTUP_TOOLCHAIN=$RUST_VERSION cargo build --release --locked \
+        --manifest-path lakehouse/Cargo.toml --target-dir target \
+    && cp target/dist/danube target/release/danube-lakehouse /usr/local/bin/
 
 FROM debian:bookworm-slim
 # Object stores and trace collectors are verified against the CA certificates, which the base image
@@ -24,7 +26,8 @@ RUN apt-get update \
     && useradd --system --user-group --uid 10001 --no-create-home --home-dir /var/lib/danube \
         --shell /usr/sbin/nologin danube \
     && install -d -o danube -g danube -m 0750 /var/lib/danube /var/lib/danube-shared
-COPY --from=build /usr/local/bin/danube /usr/bin/danube
+COPY --from=build /usr/local/bin/danube /usr/local/bin/danube-lakehouse /usr/bin/
+COPY deploy/examples /usr/share/doc/danube/examples
 COPY LICENSE /usr/share/doc/danube/copyright
 # Listen on all interfaces so that published ports work. Set DANUBE_ADVERTISED_ADDR to the address
 # that clients connect to.
@@ -36,7 +39,8 @@ ENV DANUBE_DATA_DIR=/var/lib/danube \
 USER 10001
 WORKDIR /var/lib/danube
 VOLUME /var/lib/danube
-EXPOSE 6650 7650 8080 50051
+# MQTT is off unless the broker is started with `--mqtt-addr 0.0.0.0:1883`.
+EXPOSE 1883 6650 7650 8080 50051
 STOPSIGNAL SIGTERM
 HEALTHCHECK --interval=10s --timeout=3s --start-period=60s --retries=3 CMD ["danube", "health"]
 ENTRYPOINT ["danube"]

@@ -27,10 +27,15 @@ before=$(in_copy sh -c 'ls -d /etc/danube /var/lib/danube /usr/bin/danube /usr/s
 [ -z "$before" ] || fail "the package is already installed: $before"
 
 echo "-- install"
-in_copy dpkg --install /danube.deb
+# Slim images configure dpkg to leave out documentation.
+in_copy dpkg --path-include='/usr/share/doc/danube/*' --install /danube.deb
 [ "$(in_copy stat -c '%U:%G %a' /var/lib/danube)" = 'danube:danube 710' ] || fail 'wrong owner or mode of the data directory'
 in_copy dpkg-query --show --showformat='${Depends}' danube | grep -qw ca-certificates || fail 'no dependency on ca-certificates'
 in_copy danube version --json
+for file in edge.md mqtt.md lakehouse.md connectors.md examples/edge.yml examples/lakehouse.yml; do
+    in_copy test -s "/usr/share/doc/danube/$file" || fail "$file was not installed"
+done
+in_copy danube-lakehouse --check --config /usr/share/doc/danube/examples/lakehouse.yml
 in_copy test -L /etc/systemd/system/multi-user.target.wants/danube.service || fail 'the service is not enabled'
 
 echo "-- check the systemd unit"
@@ -67,6 +72,7 @@ wait "$broker" || fail "the broker did not exit cleanly: $(cat /mnt/log)"
 echo "-- remove"
 in_copy dpkg --remove danube
 [ ! -e /mnt/root/usr/bin/danube ] || fail 'the binary was not removed'
+[ ! -e /mnt/root/usr/bin/danube-lakehouse ] || fail 'the exporter was not removed'
 [ -e /mnt/root/etc/danube/danube.yml ] || fail 'the configuration was deleted without a purge'
 [ -d /mnt/root/var/lib/danube/wal ] || fail 'the stored messages were deleted'
 
