@@ -1,0 +1,99 @@
+//! The types of a schema, reduced to those that a table can have.
+
+use iceberg::spec::PrimitiveType;
+use std::fmt;
+
+/// Maximum nesting of structs, lists and maps. What is deeper is stored as JSON.
+const DEPTH_MAX: usize = 16;
+/// Maximum number of columns, at all depths, that one version gives a table. A struct, list or map
+/// that would exceed it is stored as JSON.
+const COLUMNS_MAX: usize = 2000;
+
+#[derive(Debug, Clone, PartialEq)]
+pub(super) enum Shape {
+    Scalar(Scalar),
+    /// Never empty, because Parquet has no empty groups.
+    Struct(Vec<Field>),
+    List(Box<Shape>),
+    /// The keys are strings.
+    Map(Box<Shape>),
+}
+
+pub(super) const JSON: Shape = Shape::Scalar(Scalar::Json);
+
+#[derive(Debug, Clone, PartialEq)]
+pub(super) struct Field {
+    pub(super) name: String,
+    pub(super) shape: Shape,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(super) enum Scalar {
+    Boolean,
+    Long,
+    Double,
+    String,
+    Binary,
+    Date,
+    Timestamp,
+    Decimal { precision: u32, scale: u32 },
+    Json,
+}
+
+impl Scalar {
+    pub(super) fn column_type(self) -> PrimitiveType {
+        match self {
+            Scalar::Boolean => PrimitiveType::Boolean,
+            Scalar::Long => PrimitiveType::Long,
+            Scalar::Double => PrimitiveType::Double,
+            Scalar::String | Scalar::Json => PrimitiveType::String,
+            Scalar::Binary => PrimitiveType::Binary,
+            Scalar::Date => PrimitiveType::Date,
+            Scalar::Timestamp => PrimitiveType::Timestamptz,
+            Scalar::Decimal { precision, scale } => PrimitiveType::Decimal { precision, scale },
+        }
+    }
+}
+
+impl fmt::Display for Shape {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Shape::Scalar(scalar) => write!(f, "{}", scalar.column_type()),
+            Shape::Struct(_) => f.write_str("struct"),
+            Shape::List(_) => f.write_str("list"),
+            Shape::Map(_) => f.write_str("map"),
+        }
+    }
+}
+
+/// Bounds the expansion of a schema whose types, identified by `K`, refer to each other.
+pub(super) struct Expansion<K> {
+    enclosing: Vec<K>,
+    columns_left: usize,
+}
+
+impl<K: PartialEq> Expansion<K> {
+    pub(super) fn new() -> Self {
+        Expansion { enclosing: Vec::new(), columns_left: COLUMNS_MAX }
+    }
+
+    /// Expands a type with this many direct `columns`, unless it is empty, recursive or too large.
+    pub(super) fn nest(
+        &mut self,
+        of: K,
+        columns: usize,
+        expand: impl FnOnce(&mut Self) -> Shape,
+    ) -> Shape {
+        if !(1..=self.columns_left).contains(&columns)
+            || self.enclosing.len() == DEPTH_MAX
+            || self.enclosing.contains(&of)
+        {
+            return JSON;
+        }
+        self.columns_left -= columns;
+        self.enclosing.push(of);
+        let shape = expand(self);
+        self.enclosing.pop();
+        shape
+    }
+}
