@@ -61,6 +61,26 @@ service:
   admin:
     enabled: false
     port: 50051
+  # Starts the MQTT listener and adds it to the client Service. Its mappings go in `config.mqtt`.
+  # Without `auth`, anyone who reaches the port can publish.
+  mqtt:
+    enabled: false
+    port: 1883
+
+# One pod that exports topics to Iceberg tables; see docs/lakehouse.md.
+lakehouse:
+  enabled: false
+  # The exporter's configuration file, with at least `catalog` and `topics`. The chart sets
+  # `metrics_addr`, and `broker.address` defaults to the advertised address. With `auth`, mount a
+  # token and the CA, and set `broker.token_file` and `broker.ca_file`.
+  config: {}
+  # For example AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY from a Secret.
+  extraEnv: []
+  extraVolumes: []
+  extraVolumeMounts: []
+  resources:
+    requests: {cpu: 250m, memory: 512Mi}
+    limits: {memory: 1Gi}
 
 persistence:
   # In a replicated cluster, each volume holds the broker's own log and three replicas.
@@ -83,7 +103,7 @@ tolerations: []
 affinity: {}
 priorityClassName: ""
 
-# A ServiceMonitor for the Prometheus operator.
+# A ServiceMonitor for the Prometheus operator, and a PodMonitor for the exporter.
 serviceMonitor:
   # With `auth`, Prometheus needs `config.auth.open_metrics: true`, or a scrape configuration with a token.
   enabled: false

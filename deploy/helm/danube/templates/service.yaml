@@ -20,6 +20,11 @@ spec:
     - name: http
       port: {{ .Values.service.httpPort }}
       targetPort: http
+    {{- if (.Values.service.mqtt).enabled }}
+    - name: mqtt
+      port: {{ default 1883 .Values.service.mqtt.port }}
+      targetPort: mqtt
+    {{- end }}
 {{- if .Values.service.admin.enabled }}
 ---
 apiVersion: v1

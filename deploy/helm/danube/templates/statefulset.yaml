@@ -1,5 +1,6 @@
 {{- include "danube.checkUpgrade" . }}
 {{- $isCluster := include "danube.isCluster" . }}
+{{- $hasMqtt := (.Values.service.mqtt).enabled }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -59,7 +60,7 @@ spec:
         - name: danube
           image: "{{ .Values.image.repository }}:{{ default .Chart.AppVersion .Values.image.tag }}"
           imagePullPolicy: {{ .Values.image.pullPolicy }}
-          args: ["start", "--config-file", "/etc/danube/danube.yml"]
+          args: ["start", "--config-file", "/etc/danube/danube.yml"{{ if $hasMqtt }}, "--mqtt-addr", "0.0.0.0:1883"{{ end }}]
           env:
             - name: DANUBE_DATA_DIR
               value: /var/lib/danube
@@ -105,6 +106,10 @@ spec:
               containerPort: 50051
             - name: http
               containerPort: 8080
+            {{- if $hasMqtt }}
+            - name: mqtt
+              containerPort: 1883
+            {{- end }}
           # Recovery of a large log can take minutes, and the probe must not interrupt it.
           startupProbe:
             httpGet: {path: /readyz, port: http}
