@@ -231,3 +231,88 @@ tests:
             exp_annotations:
               summary: "Broker b found damage in a replica"
               action: "The damaged data is fetched again from another copy. Check that broker's disk, and replace it if this repeats."
+
+  - name: DanubeEdgeFailing
+    interval: 1m
+    input_series:
+      - {series: 'danube_edge_failing{instance="b"}', values: "0x5 1x90"}
+    alert_rule_test:
+      - {eval_time: 20m, alertname: DanubeEdgeFailing, exp_alerts: []}
+      - eval_time: 22m
+        alertname: DanubeEdgeFailing
+        exp_alerts:
+          - exp_labels: {severity: ticket, instance: b}
+            exp_annotations:
+              summary: "Edge b cannot forward to its cluster"
+              action: "Run `danube ctl edge status` for the error. Messages wait on the edge, up to edge.max_bytes."
+
+  - name: DanubeEdgeBacklogOld
+    interval: 1m
+    input_series:
+      - {series: 'danube_edge_oldest_seconds{instance="b"}', values: "0+60x90"}
+    alert_rule_test:
+      - {eval_time: 60m, alertname: DanubeEdgeBacklogOld, exp_alerts: []}
+      - eval_time: 67m
+        alertname: DanubeEdgeBacklogOld
+        exp_alerts:
+          - exp_labels: {severity: page, instance: b}
+            exp_annotations:
+              summary: "Messages have waited on edge b for over an hour"
+              action: "Run `danube ctl edge status`. If it is connected, check the uplink and edge.max_bytes_per_second."
+
+  - name: DanubeEdgeDropsMessages
+    interval: 1m
+    input_series:
+      - {series: 'danube_edge_dropped_total{instance="b"}', values: "0x5 1x90"}
+    alert_rule_test:
+      - {eval_time: 5m, alertname: DanubeEdgeDropsMessages, exp_alerts: []}
+      - eval_time: 7m
+        alertname: DanubeEdgeDropsMessages
+        exp_alerts:
+          - exp_labels: {severity: page, instance: b}
+            exp_annotations:
+              summary: "Edge b dropped messages before the cluster acknowledged them"
+              action: "Unless a topic was purged or deleted, the backlog is full. Restore the link or raise edge.max_bytes."
+
+  - name: DanubeEdgeDeadLetters
+    interval: 1m
+    input_series:
+      - {series: 'danube_edge_dead_lettered_total{instance="b"}', values: "0x5 1x90"}
+    alert_rule_test:
+      - {eval_time: 5m, alertname: DanubeEdgeDeadLetters, exp_alerts: []}
+      - eval_time: 7m
+        alertname: DanubeEdgeDeadLetters
+        exp_alerts:
+          - exp_labels: {severity: ticket, instance: b}
+            exp_annotations:
+              summary: "The cluster refused messages of edge b as invalid"
+              action: "Run `danube ctl topics peek TOPIC-dlq` on the edge to see them."
+
+  - name: DanubeMqttMessagesRejected
+    interval: 1m
+    input_series:
+      - {series: 'danube_mqtt_messages_total{instance="b",result="unmapped"}', values: "0x5 1+1x90"}
+      - {series: 'danube_mqtt_messages_total{instance="b",result="stored"}', values: "0+100x90"}
+    alert_rule_test:
+      - {eval_time: 15m, alertname: DanubeMqttMessagesRejected, exp_alerts: []}
+      - eval_time: 17m
+        alertname: DanubeMqttMessagesRejected
+        exp_alerts:
+          - exp_labels: {severity: ticket, instance: b, result: unmapped}
+            exp_annotations:
+              summary: "MQTT messages on b are unmapped"
+              action: "Check the mappings (unmapped), the schema (invalid, dead_lettered), the device's token (denied) or the broker's logs (failed)."
+
+  - name: DanubeMqttExhausted
+    interval: 1m
+    input_series:
+      - {series: 'danube_mqtt_closed_total{instance="b",reason="exhausted"}', values: "0x5 1+1x90"}
+    alert_rule_test:
+      - {eval_time: 10m, alertname: DanubeMqttExhausted, exp_alerts: []}
+      - eval_time: 12m
+        alertname: DanubeMqttExhausted
+        exp_alerts:
+          - exp_labels: {severity: page, instance: b, reason: exhausted}
+            exp_annotations:
+              summary: "Broker b disconnects MQTT clients for lack of capacity"
+              action: "Check the disk, mqtt.max_connections and, on an edge, the backlog in `danube ctl edge status`."

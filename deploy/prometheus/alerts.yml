@@ -155,3 +155,49 @@ groups:
         annotations:
           summary: "Log maintenance (segments, checkpoints or retention) keeps failing on {{ $labels.instance }}"
           action: "The broker's logs name the affected file. Disk usage grows until the problem is fixed."
+
+      - alert: DanubeEdgeFailing
+        expr: danube_edge_failing > 0
+        for: 15m
+        labels: {severity: ticket}
+        annotations:
+          summary: "Edge {{ $labels.instance }} cannot forward to its cluster"
+          action: "Run `danube ctl edge status` for the error. Messages wait on the edge, up to edge.max_bytes."
+
+      - alert: DanubeEdgeBacklogOld
+        expr: danube_edge_oldest_seconds > 3600
+        for: 5m
+        labels: {severity: page}
+        annotations:
+          summary: "Messages have waited on edge {{ $labels.instance }} for over an hour"
+          action: "Run `danube ctl edge status`. If it is connected, check the uplink and edge.max_bytes_per_second."
+
+      - alert: DanubeEdgeDropsMessages
+        expr: increase(danube_edge_dropped_total[15m]) > 0
+        labels: {severity: page}
+        annotations:
+          summary: "Edge {{ $labels.instance }} dropped messages before the cluster acknowledged them"
+          action: "Unless a topic was purged or deleted, the backlog is full. Restore the link or raise edge.max_bytes."
+
+      - alert: DanubeEdgeDeadLetters
+        expr: increase(danube_edge_dead_lettered_total[15m]) > 0
+        labels: {severity: ticket}
+        annotations:
+          summary: "The cluster refused messages of edge {{ $labels.instance }} as invalid"
+          action: "Run `danube ctl topics peek TOPIC-dlq` on the edge to see them."
+
+      - alert: DanubeMqttMessagesRejected
+        expr: rate(danube_mqtt_messages_total{result!="stored"}[5m]) > 0
+        for: 10m
+        labels: {severity: ticket}
+        annotations:
+          summary: "MQTT messages on {{ $labels.instance }} are {{ $labels.result }}"
+          action: "Check the mappings (unmapped), the schema (invalid, dead_lettered), the device's token (denied) or the broker's logs (failed)."
+
+      - alert: DanubeMqttExhausted
+        expr: rate(danube_mqtt_closed_total{reason="exhausted"}[5m]) > 0
+        for: 5m
+        labels: {severity: page}
+        annotations:
+          summary: "Broker {{ $labels.instance }} disconnects MQTT clients for lack of capacity"
+          action: "Check the disk, mqtt.max_connections and, on an edge, the backlog in `danube ctl edge status`."
