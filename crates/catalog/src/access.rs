@@ -23,7 +23,7 @@ pub enum Permission {
     Produce,
     /// Subscribe, receive and acknowledge.
     Consume,
-    /// Publish messages on behalf of other producers, as an edge device does.
+    /// Forward messages as an edge.
     Replicate,
     /// Read messages without a subscription.
     ReadPayload,
@@ -52,6 +52,9 @@ impl Permission {
         ManageBroker,
         ManageCluster,
     ];
+
+    /// The permissions that write messages to a topic. Either is enough for an edge.
+    pub const PUBLISHING: [Permission; 2] = [Produce, Permission::Replicate];
 
     /// Returns the permission's name as it is written in roles.
     pub fn as_str(self) -> &'static str {
@@ -189,6 +192,9 @@ pub const CALLS: &[Access] = &[
     row("/danube.queue.v1.Queues/FindReady", Consume, Topic, Write),
     row("/danube.queue.v1.Queues/Count", Lookup, Topic, Read),
     row("/danube.queue.v1.Queues/Read", ReadPayload, Topic, Read),
+    row("/danube.queue.v1.Queues/ListPartitions", Consume, Each, Read),
+    // A consumer could equally read every stored message through a new subscription.
+    row("/danube.queue.v1.Queues/Export", Consume, Topic, Write),
     row("/danube.Discovery/TopicLookup", Lookup, Topic, Read),
     row("/danube.Discovery/TopicPartitions", Lookup, Topic, Read),
     row("/danube.HealthCheck/HealthCheck", Lookup, Topic, Read),
@@ -301,6 +307,8 @@ pub const CALLS: &[Access] = &[
     row("/danube.control.v1.Control/DescribeTopicReplication", ManageTopic, Topic, Read),
     row("/danube.control.v1.Control/WhoAmI", Lookup, Caller, Read),
     row("/danube.control.v1.Control/CheckAccess", ManageCluster, Cluster, Read),
+    row("/danube.control.v1.Control/DescribeEdge", ManageBroker, Cluster, Read),
+    row("/danube.control.v1.Control/DescribeLakehouse", ManageBroker, Cluster, Read),
     // This opens the session. Within it, each producer needs `Produce` and each subscribed topic
     // `Consume`.
     row("/danube.stream.v1.Stream/Session", Lookup, Topic, Write),

@@ -280,6 +280,19 @@ impl AuthorizableRequest for danube::StreamMessage {
     }
 }
 
+impl AuthorizableRequest for task::ProbeTaskRequest {
+    fn resource(&self, _: &Catalog) -> Result<AuthResource, Fault> {
+        topic(&self.topic)
+    }
+
+    /// Any partition knows whether the topic has consumers, so those of dead brokers are skipped.
+    fn routing_topic(&self, view: &Catalog) -> Option<TopicName> {
+        let named = TopicName::parse(&self.topic).ok().filter(|_| self.offset.is_none())?;
+        let mut partitions = view.partitions(&named).into_iter();
+        partitions.find(|name| view.topic(name).is_some_and(|it| !view.is_declared_dead(it.owner)))
+    }
+}
+
 resources! {
     danube::ProducerRequest: |req, _| topic(&req.topic_name);
     danube::ConsumerRequest: |req, _| topic(&req.topic_name);
@@ -311,13 +324,14 @@ resources! {
     queue::FindReadyRequest: |req, _| topic(req.topics.first().map_or("", String::as_str));
     queue::CountRequest: |req, _| topic(&req.topic);
     queue::ReadRequest: |req, _| topic(&req.topic);
+    queue::ListPartitionsRequest: |_req, _| Ok(AuthResource::Unknown);
+    queue::ExportRequest: |req, _| topic(req.partition.as_ref().map_or("", |of| &of.topic));
     task::ListTasksRequest: |_req, _| Ok(AuthResource::Unknown);
     task::CancelTasksRequest: |req, _| topic(&req.topic);
     task::CreateQueueRequest: |req, _| topic(&req.topic);
     task::ParkTaskRequest: |req, _| task_topic(&req.task);
     task::UnblockTaskRequest: |req, _| task_topic(&req.task);
     task::ResumeTaskRequest: |req, _| task_topic(&req.task);
-    task::ProbeTaskRequest: |req, _| topic(&req.topic);
     task::GetResultsRequest: |req, _| topic(&req.topic);
     task::ListSchedulesRequest: |req, _| topic(&req.topic);
     // A schedule publishes on behalf of the caller that sets it.
@@ -439,7 +453,8 @@ cluster! {
     control::DescribeStorageRequest, control::DeleteTemplateRequest,
     control::WhoAmIRequest, control::CheckAccessRequest, control::DescribeClusterRequest,
     control::ForceMoveRequest, control::FinalizeUpgradeRequest,
-    control::ConfigureReplicationRequest,
+    control::ConfigureReplicationRequest, control::DescribeEdgeRequest,
+    control::DescribeLakehouseRequest,
 }
 
 /// Validates the optional namespace of a list request. The handler limits the response to topics

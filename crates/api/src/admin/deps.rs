@@ -20,10 +20,11 @@ use danube_core::Intent;
 use danube_core::WallMs;
 use danube_core::{Offset, SubscriptionId, TopicId, TopicName};
 use danube_store::Store;
+use danube_wire::proto::control::{DescribeEdgeResponse, ExporterProcess};
 use parking_lot::Mutex;
 use std::collections::{HashMap, HashSet, VecDeque};
-use std::sync::Arc;
-use tokio::sync::{Notify, Semaphore};
+use std::sync::{Arc, OnceLock};
+use tokio::sync::{Notify, Semaphore, watch};
 
 /// The handles and settings that the handlers of the admin services share.
 pub struct AdminDeps {
@@ -50,6 +51,10 @@ pub struct AdminDeps {
     pub default_intent: Option<Intent>,
     /// The configuration that this broker was started with.
     pub config_files: Option<ConfigFiles>,
+    /// Reports on the MQTT listener and the forwarder, which start after the admin services are built.
+    pub describe_edge: OnceLock<Box<dyn Fn() -> DescribeEdgeResponse + Send + Sync>>,
+    /// The state of the lakehouse exporter, if this broker runs one.
+    pub exporter: Option<watch::Receiver<ExporterProcess>>,
     pub state: AdminState,
 }
 

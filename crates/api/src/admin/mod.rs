@@ -19,9 +19,11 @@ mod describe_cluster;
 mod describe_topic;
 mod desired_state;
 mod documents;
+mod edge;
 mod explain;
 mod explain_stall;
 mod failure_policy;
+mod lakehouse;
 mod list_topics;
 mod manifests;
 mod namespace_policies;
@@ -186,6 +188,8 @@ impl Control for Admin {
     unary!("Control", finalize_upgrade, cluster::finalize_upgrade, control::FinalizeUpgradeRequest => control::FinalizeUpgradeResponse);
     unary_with_caller!("Control", configure_replication, replication::configure, control::ConfigureReplicationRequest => control::ConfigureReplicationResponse);
     unary_with_caller!("Control", describe_topic_replication, topic_replication::describe, control::DescribeTopicReplicationRequest => control::TopicReplication);
+    unary!("Control", describe_edge, edge::describe, control::DescribeEdgeRequest => control::DescribeEdgeResponse);
+    scatter_gather!("Control", describe_lakehouse, lakehouse::describe, control::DescribeLakehouseRequest => control::DescribeLakehouseResponse, lakehouse::keep_request, lakehouse::merge);
     unary!("Control", list_drift, manifests::drift, control::ListDriftRequest => control::ListDriftResponse);
     unary!("Control", list_schema_history, schemas: schema::control::history, control::ListSchemaHistoryRequest => control::ListSchemaHistoryResponse);
 }

@@ -410,7 +410,7 @@ impl ReplayPlan {
         batch.response.next = next.min(end).0;
         batch.response.end = end.0;
         batch.response.resumed = resumed;
-        batch.response.later = bounds.next.0.saturating_sub(end.0);
+        batch.response.later = self.log.count_in(end..bounds.next);
         Ok(batch)
     }
 
