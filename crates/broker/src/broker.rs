@@ -2,13 +2,14 @@
 //!
 //! Startup binds the listeners first, so that a port conflict is reported before any file changes.
 //! It then opens the catalog, checks the log against it and against remote storage, recovers the
-//! log and begins to serve. Shutdown stops the topics, drains connections, syncs the log and closes
-//! the catalog.
+//! log and begins to serve. Shutdown disconnects MQTT clients, stops the topics, drains connections,
+//! syncs the log and closes the catalog.
 //!
 //! Invariant: every write acknowledged before a shutdown survives it, and shutdown ends within five
-//! seconds.
+//! seconds of disconnecting the MQTT clients.
 
 use crate::cluster;
+use crate::edge::EdgeServices;
 use crate::error::STOP_TIMEOUT;
 use crate::error::{StartError, StopError};
 use crate::inside::{self, Inside};
@@ -49,6 +50,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 pub struct Broker {
     parts: Arc<Parts>,
     addresses: Addresses,
+    edge: EdgeServices,
     servers: JoinSet<()>,
     stop: CancellationToken,
 }
@@ -105,6 +107,9 @@ impl Broker {
         for namespace in &options.bootstrap_namespaces {
             create_namespace(&meta, namespace).await?;
         }
+        if let Some(edge) = &options.edge {
+            create_namespace(&meta, edge.name.as_str()).await?;
+        }
         // Record the start in the log before the catalog, so that a crash in between is not
         // mistaken for a mismatch.
         StartMarker { incarnation, accepted: false }.write(&OsDisk, &log_dir)?;
@@ -131,6 +136,17 @@ impl Broker {
         }
 
         let (mut servers, stop) = (JoinSet::new(), CancellationToken::new());
+        let edge = match EdgeServices::start(&options, &parts, listeners.mqtt.take()).await {
+            Ok(edge) => edge,
+            Err(fault) => {
+                let broker =
+                    Broker { parts, addresses, edge: EdgeServices::default(), servers, stop };
+                if let Err(error) = broker.stop().await {
+                    tracing::warn!(%error, "cannot stop cleanly after a failed start");
+                }
+                return Err(StartError::Options(fault.message));
+            }
+        };
         let topics = Arc::clone(&parts.topics);
         servers.spawn(async move { topics.load_backlogged().await });
         let webhooks = danube_web::webhooks::run(
@@ -144,7 +160,7 @@ impl Broker {
         let pages = pages(Inside { addresses, stopping: parts.stopping.clone(), channel });
         Servers { options: &options, parts: &parts, addresses, tasks: &mut servers, stop: &stop }
             .serve(listeners, in_process, pages);
-        Ok(Broker { parts, addresses, servers, stop })
+        Ok(Broker { parts, addresses, edge, servers, stop })
     }
 
     /// Returns the broker's components, for tests and benchmarks that bypass the network.
@@ -157,17 +173,24 @@ impl Broker {
         self.addresses
     }
 
+    /// Returns the address of the MQTT listener, if there is one.
+    pub fn mqtt_address(&self) -> Option<SocketAddr> {
+        self.edge.mqtt_address()
+    }
+
     /// Moves this broker's topics to other cluster members, waiting at most 30 seconds. The broker
     /// accepts no new topics until it restarts. A standalone broker returns immediately.
     pub async fn hand_over(&self) {
         drain::before_stop(&self.parts.catalog).await;
     }
 
-    /// Shuts the broker down within five seconds, preserving acknowledged writes.
+    /// Shuts the broker down within five seconds, preserving acknowledged writes. MQTT clients
+    /// first get up to three seconds to receive their acks.
     ///
     /// # Errors
     /// Returns [`StopError`] if shutdown times out or the log does not close cleanly.
-    pub async fn stop(self) -> Result<(), StopError> {
+    pub async fn stop(mut self) -> Result<(), StopError> {
+        std::mem::take(&mut self.edge).stop().await;
         let stopped = tokio::time::timeout(STOP_TIMEOUT, self.shut_down()).await;
         stopped.unwrap_or(Err(StopError::Timeout))
     }
@@ -203,6 +226,9 @@ fn validate_options(options: &BrokerOptions) -> Result<(), StartError> {
         return Err(StartError::Options(format!(
             "dispatch.max_unacked_messages is {window}; it can be 1 to {UNACKED_MESSAGES_MAX}"
         )));
+    }
+    if options.edge.is_some() && options.cluster.is_some() {
+        return Err(StartError::Options("an edge cannot be a member of a cluster".into()));
     }
     if options.policies.max_message_size == 0 {
         return Err(StartError::Options(

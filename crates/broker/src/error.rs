@@ -19,7 +19,7 @@ pub enum StartError {
         "cannot listen on {address} (the {what} address): {error}; stop the process that uses it, or choose another with --{what}-addr (port 0 picks a free port)"
     )]
     Listen {
-        /// Name of the listener: `broker`, `admin`, `http` or `raft`.
+        /// Name of the listener: `broker`, `admin`, `http`, `mqtt` or `raft`.
         what: &'static str,
         /// The address that could not be bound.
         address: SocketAddr,

@@ -11,6 +11,7 @@ pub(crate) struct Listeners {
     pub(crate) admin: Option<TcpListener>,
     pub(crate) extra_admin: Option<(TcpListener, SocketAddr)>,
     pub(crate) http: TcpListener,
+    pub(crate) mqtt: Option<TcpListener>,
     /// The Raft listener; `None` for a standalone broker.
     pub(crate) raft: Option<TcpListener>,
     pub(crate) addresses: Addresses,
@@ -27,6 +28,10 @@ impl Listeners {
             None => (None, broker_addr),
         };
         let (http, http_addr) = bind("http", options.http_addr).await?;
+        let mqtt = match &options.mqtt {
+            Some(mqtt) => Some(bind("mqtt", mqtt.listener).await?.0),
+            None => None,
+        };
         let raft = match &options.cluster {
             Some(cluster) => Some(bind("raft", cluster.raft_addr).await?.0),
             None => None,
@@ -37,10 +42,10 @@ impl Listeners {
             None => None,
         };
         let addresses = Addresses { broker: broker_addr, admin: admin_addr, http: http_addr };
-        Ok(Listeners { broker, admin, extra_admin, http, raft, addresses })
+        Ok(Listeners { broker, admin, extra_admin, http, mqtt, raft, addresses })
     }
 
-    /// Returns the listeners for clients and operators, which are all but the Raft listener.
+    /// Returns the gRPC and HTTP listeners for clients and operators.
     pub(crate) fn public(&self) -> Vec<&TcpListener> {
         let extra_admin = self.extra_admin.as_ref().map(|(listener, _)| listener);
         [&self.broker, &self.http].into_iter().chain(&self.admin).chain(extra_admin).collect()

@@ -11,12 +11,16 @@ use danube_broker_telemetry::logs::Logs;
 use danube_broker_telemetry::metrics::MetricsOptions;
 use danube_catalog::settings::{BrokerDefaults, Limit};
 use danube_core::Intent;
+use danube_edge::EdgeOptions;
+use danube_mqtt::MqttOptions;
 use danube_web::WebOptions;
 use danube_wire::limit::MESSAGE_LEN_MAX;
+use danube_wire::proto::control::ExporterProcess;
 use opentelemetry::global::BoxedTracer;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use tokio::sync::watch;
 
 /// All settings of one broker.
 #[derive(Debug, Clone)]
@@ -42,6 +46,10 @@ pub struct BrokerOptions {
     pub connect_url: Option<String>,
     /// Cluster settings; `None` for a standalone broker.
     pub cluster: Option<ClusterOptions>,
+    /// Makes a standalone broker an edge, which forwards a namespace to a cluster.
+    pub edge: Option<EdgeOptions>,
+    /// The MQTT listener; `None` disables it.
+    pub mqtt: Option<MqttOptions>,
     /// Whether a producer creates a missing topic on first use. Topics that match a template are
     /// created regardless.
     pub auto_create_topics: bool,
@@ -68,6 +76,8 @@ pub struct BrokerOptions {
     pub logs: Logs,
     /// The startup configuration that administrators can query.
     pub config_files: Option<ConfigFiles>,
+    /// The state of the lakehouse exporter that runs beside this broker, for administrators.
+    pub exporter: Option<watch::Receiver<ExporterProcess>>,
 }
 
 /// Default limit of unacknowledged messages for a subscription that no native protocol consumer has
@@ -175,6 +185,8 @@ impl Default for BrokerOptions {
             advertised_addr: None,
             connect_url: None,
             cluster: None,
+            edge: None,
+            mqtt: None,
             auto_create_topics: true,
             default_intent: None,
             bootstrap_namespaces: Vec::new(),
@@ -187,6 +199,7 @@ impl Default for BrokerOptions {
             tracer: None,
             logs: Logs::default(),
             config_files: None,
+            exporter: None,
         }
     }
 }

@@ -82,7 +82,7 @@ pub(crate) struct Parts {
     /// Cancelled when shutdown begins, which ends all open client streams.
     pub(crate) stopping: CancellationToken,
     rpc_deps: Arc<RpcDeps>,
-    admin_deps: Arc<AdminDeps>,
+    pub(crate) admin_deps: Arc<AdminDeps>,
     inspector: Arc<Inspector>,
     pub(crate) storage_checks: Arc<StorageChecks>,
     membership: Option<Membership>,
@@ -279,6 +279,8 @@ impl Parts {
             started_at: Clock::wall(),
             default_intent: options.default_intent,
             config_files: options.config_files.clone(),
+            describe_edge: Default::default(),
+            exporter: options.exporter.clone(),
             state: AdminState::default(),
         });
         let dispatcher = Dispatcher { gateway, access: access.clone(), metrics };
