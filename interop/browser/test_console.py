@@ -47,6 +47,8 @@ PAGES = {
     "namespace": "/namespaces/default",
     "access": "/access",
     "broker": "/broker",
+    "edge": "/edge",
+    "lakehouse": "/lakehouse",
     "cluster": "/cluster",
     "tasks": "/tasks",
     "task-blocked": f"/tasks?id={ORDERS}@40",

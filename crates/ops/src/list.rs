@@ -3,8 +3,8 @@
 use crate::operation::{Call, Op};
 use crate::overview::Overview;
 use crate::{
-    brokers, cluster, manifest, metadata, namespaces, schemas, security, serve, tasks, templates,
-    tier, topics,
+    brokers, cluster, edge, lakehouse, manifest, metadata, namespaces, schemas, security, serve,
+    tasks, templates, tier, topics,
 };
 use clap::{ArgMatches, Command};
 
@@ -24,6 +24,8 @@ pub const NOUNS: &[(&str, &str)] = &[
         "Configure the write buffer, which holds messages until they reach remote storage",
     ),
     ("tier", "Inspect the use of remote storage"),
+    ("edge", "Inspect the MQTT listener and the forwarding to a cluster"),
+    ("lakehouse", "Inspect the export to Iceberg tables"),
     ("security", "Manage authentication and authorization"),
     ("security roles", "Manage roles, which are named sets of permissions"),
     ("security bindings", "Manage bindings, which grant roles to principals within a scope"),
@@ -121,6 +123,8 @@ pub static OPS: &[Op] = &[
     Op::of::<cluster::storage::ObjectStore>(),
     Op::of::<cluster::storage::SharedFs>(),
     Op::of::<cluster::storage::Local>(),
+    Op::of::<edge::Status>(),
+    Op::of::<lakehouse::Status>(),
     Op::of::<security::WhoAmI>(),
     Op::of::<security::Check>(),
     Op::of::<security::roles::Create>(),

@@ -113,6 +113,8 @@ const TOOL_NAMES: &[ToolName] = &[
     (("cluster storage", "object-store"), "configure_object_store", &[]),
     (("cluster storage", "shared-fs"), "configure_shared_fs", &[]),
     (("cluster storage", "local"), "configure_local_storage", &[]),
+    (("edge", "status"), "get_edge_status", &[]),
+    (("lakehouse", "status"), "get_lakehouse_status", &[]),
     (("security", "whoami"), "who_am_i", &[]),
     (("security", "check"), "check_access", &[]),
     (("security roles", "create"), "create_role", &[]),

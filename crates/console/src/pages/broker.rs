@@ -41,6 +41,7 @@ pub(super) async fn show(shared: &ConsoleState) -> Result<ConsolePage, ConsoleEr
     Ok(ConsolePage {
         title: "Broker".to_owned(),
         section: "/broker",
+        tabs: super::broker_tabs("/broker"),
         live: Some(live),
         body: html! {
             div.actions { (form::link(expect_op(("brokers", "logs")), &[], "/broker", "Search the log")) }

@@ -9,6 +9,8 @@ mod charts;
 mod cluster;
 mod create;
 mod dead_letters;
+mod edge;
+mod lakehouse;
 mod messages;
 mod namespaces;
 mod operations;
@@ -72,6 +74,8 @@ pub(crate) async fn show(
         ["namespaces", name] => namespaces::detail(shared, name).await,
         ["access"] => access::show(shared, request).await,
         ["broker"] => broker::show(shared).await,
+        ["edge"] => edge::show(shared).await,
+        ["lakehouse"] => lakehouse::show(shared).await,
         ["cluster"] => cluster::show(shared).await,
         ["apply"] => Ok(apply::form(shared, "")),
         ["operations"] => Ok(operations::list()),
@@ -118,6 +122,18 @@ pub(crate) async fn rejected_form(
             Ok(operations::form(shared, op, &given, then, Some(problem)))
         }
     }
+}
+
+/// Builds the tab bar of the Broker section, for the page at the path `here`.
+fn broker_tabs(here: &str) -> Vec<Tab> {
+    let tabs = [("Status", "/broker"), ("Edge", "/edge"), ("Lakehouse", "/lakehouse")];
+    tabs.map(|(name, path)| Tab {
+        name,
+        path: path.to_owned(),
+        is_current: path == here,
+        count: String::new(),
+    })
+    .into()
 }
 
 /// Builds the tab bar of a topic's pages.

@@ -1,0 +1,5 @@
+//! Operations on an edge: one file per verb.
+
+mod status;
+
+pub use status::Status;

@@ -1,0 +1,5 @@
+//! Operations on the export to Iceberg tables: one file per verb.
+
+mod status;
+
+pub use status::Status;
