@@ -30,7 +30,12 @@ pub enum Unit {
 impl Unit {
     /// Returns the unit that the name of a configuration key, manifest key or limit states.
     pub fn of_key(name: &str) -> Unit {
-        match name.trim_end_matches("_max").rsplit(['_', '.']).next() {
+        match name
+            .trim_end_matches("_max")
+            .trim_end_matches("_per_second")
+            .rsplit(['_', '.'])
+            .next()
+        {
             Some("ms") => Unit::Milliseconds,
             Some("seconds" | "secs") => Unit::Seconds,
             Some("bytes" | "size") => Unit::Bytes,

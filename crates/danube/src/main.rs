@@ -21,6 +21,7 @@ mod demo;
 mod doctor;
 mod failure;
 mod health;
+mod lakehouse;
 mod log_buffer;
 mod log_format;
 mod manual;

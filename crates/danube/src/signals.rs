@@ -9,6 +9,11 @@ pub fn hangups() -> Result<Signal, Failure> {
     listen(SignalKind::hangup())
 }
 
+/// Returns a stream of SIGCHLD signals, which report that a child process may have exited.
+pub fn child_exits() -> Result<Signal, Failure> {
+    listen(SignalKind::child())
+}
+
 fn listen(kind: SignalKind) -> Result<Signal, Failure> {
     signal(kind)
         .map_err(|error| Failure::refused(format!("cannot install a signal handler: {error}")))

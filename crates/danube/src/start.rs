@@ -3,8 +3,9 @@
 //! The ready line goes to stdout only once all listeners accept connections; logs go to stderr. The
 //! first SIGTERM or Ctrl-C drains and stops the broker, and a second one exits immediately.
 
-use crate::config::{Flags, LogFormat, Settings};
+use crate::config::{Auth, Flags, LogFormat, NodeRole, Settings};
 use crate::failure::Failure;
+use crate::lakehouse::Exporter;
 use crate::log_buffer::LogBufferLayer;
 use crate::log_format::{JsonLines, TextFields};
 use crate::notify;
@@ -87,6 +88,12 @@ pub async fn run(arguments: Arguments) -> Result<(), Failure> {
             "ignoring environment variables that match no configuration key"
         );
     }
+    let exporter = match &settings.role {
+        NodeRole::Broker => None,
+        NodeRole::Lakehouse(config) => return run_exporter(Exporter::prepare(config)?).await,
+        NodeRole::All(config) => Some(Exporter::prepare(config)?),
+    };
+    settings.broker.exporter = exporter.as_ref().map(Exporter::watch);
     let traces = Traces::start(settings.otlp_endpoint.as_deref())?;
     settings.broker.tracer = traces.tracer();
     let mut signals = Signals::listen()?;
@@ -103,6 +110,15 @@ pub async fn run(arguments: Arguments) -> Result<(), Failure> {
             http = %settings.broker.http_addr,
             "the console shows topics and messages to any client that reaches the HTTP address; \
              disable it with --console off"
+        );
+    }
+    if let Some(mqtt) = &settings.broker.mqtt
+        && matches!(settings.auth, Auth::None { insecure: false })
+        && !mqtt.listener.ip().is_loopback()
+    {
+        tracing::warn!(
+            mqtt = %mqtt.listener,
+            "any client that reaches the MQTT address can publish; require tokens with --auth-mode"
         );
     }
     let requires_sign_in = certificates.is_some();
@@ -136,14 +152,16 @@ pub async fn run(arguments: Arguments) -> Result<(), Failure> {
         }
     };
     let at = broker.addresses();
-    let ready = output::line(format!(
-        "danube ready broker={scheme}://{} admin={scheme}://{} http={scheme}://{} data_dir={data_dir}",
-        at.broker, at.admin, at.http
+    let exporter = exporter.map(Exporter::start);
+    let mqtt_scheme = if certificates.is_some() { "mqtts" } else { "mqtt" };
+    let mqtt = broker.mqtt_address().map(|at| format!(" mqtt={mqtt_scheme}://{at}"));
+    print_ready_line(&format!(
+        "broker={scheme}://{} admin={scheme}://{} http={scheme}://{}{} data_dir={data_dir}",
+        at.broker,
+        at.admin,
+        at.http,
+        mqtt.unwrap_or_default()
     ));
-    if let Err(failure) = ready {
-        // A closed stdout is no reason to stop serving.
-        tracing::warn!(reason = failure.message, "the ready line could not be printed");
-    }
 
     if let Some(certificates) = certificates {
         if let Some(command) = certificates.first_command(at.admin) {
@@ -156,10 +174,17 @@ pub async fn run(arguments: Arguments) -> Result<(), Failure> {
     notify::stopping();
     tracing::info!(signal = name, "draining; a second signal exits immediately");
     let stop = async {
+        let exporter_stopped = exporter.map(|exporter| exporter.stop());
         // After SIGTERM the broker may not return, so hand its topics over. Ctrl-C implies a quick
         // restart.
         if name == "SIGTERM" {
             broker.hand_over().await;
+        }
+        // The exporter reports its last commit to the broker.
+        if let Some(stopped) = exporter_stopped
+            && let Err(failure) = stopped.await
+        {
+            tracing::warn!("{}", failure.message);
         }
         broker.stop().await
     };
@@ -174,6 +199,27 @@ pub async fn run(arguments: Arguments) -> Result<(), Failure> {
     })?;
     tracing::info!("stopped");
     Ok(())
+}
+
+/// Runs the lakehouse exporter without a broker, until a signal ends it.
+async fn run_exporter(exporter: Exporter) -> Result<(), Failure> {
+    let mut signals = Signals::listen()?;
+    let exporter = exporter.start();
+    print_ready_line("role=lakehouse");
+    notify::ready();
+    signals.next().await;
+    notify::stopping();
+    tokio::select! {
+        stopped = exporter.stop() => stopped,
+        name = signals.next() => Err(Failure::refused(format!("stopped by a second signal, {name}"))),
+    }
+}
+
+fn print_ready_line(fields: &str) {
+    if let Err(failure) = output::line(format!("danube ready {fields}")) {
+        // A closed stdout is no reason to stop serving.
+        tracing::warn!(reason = failure.message, "the ready line could not be printed");
+    }
 }
 
 /// Restores the log from an object store if `--restore-from` is given and no local log exists.

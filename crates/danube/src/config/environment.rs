@@ -6,8 +6,9 @@
 
 use super::CONFIG_FILE_VARIABLE;
 use super::keys::{KEYS, Key, Kind, PREFIX, variable_of};
-use super::layer::{Layer, Source};
+use super::layer::{Layer, MappingLayer, Source};
 use crate::failure::Failure;
+use crate::yaml;
 use danube_core::quantity::Unit;
 use danube_core::{Fault, choice};
 use serde_json::json;
@@ -15,7 +16,7 @@ use std::ffi::{OsStr, OsString};
 use std::path::PathBuf;
 
 /// Name prefixes of the variables that client commands use and the broker ignores.
-const CLIENT_PREFIXES: [&str; 9] = [
+const CLIENT_PREFIXES: [&str; 10] = [
     "DANUBE_ADMIN_",
     "DANUBE_SERVICE_ADDR",
     "DANUBE_MCP_",
@@ -25,6 +26,7 @@ const CLIENT_PREFIXES: [&str; 9] = [
     "DANUBE_CERT",
     "DANUBE_KEY",
     "DANUBE_TOKEN",
+    "DANUBE_LAKEHOUSE_LOG",
 ];
 
 /// Configuration read from environment variables.
@@ -92,6 +94,10 @@ fn source(name: &str, key: &Key, value: &OsStr) -> Result<Source, Failure> {
             json!(Unit::of_key(key.name).parse::<u64>(text).map_err(invalid)?)
         }
         Kind::Bool => json!(choice::boolean(text).ok_or_else(|| refuse("`true` or `false`"))?),
+        Kind::Mappings => {
+            let invalid = |why| Failure::usage(format!("environment variable {name}: {why}"));
+            json!(yaml::read::<Vec<MappingLayer>>(text).map_err(invalid)?)
+        }
         Kind::List => {
             json!(text.split(',').map(str::trim).filter(|s| !s.is_empty()).collect::<Vec<_>>())
         }

@@ -17,9 +17,10 @@ pub fn read(path: &Path) -> Result<Source, Failure> {
         Failure::usage(format!("{name} cannot be read: {error}"))
             .help("give the path of a readable YAML file, or start without --config-file")
     })?;
-    let layer: Option<Layer> = yaml::read(&text).map_err(|error| {
+    let layer = yaml::read::<Layer>(&text).and_then(|layer| layer.unwrap_or_default().unnest());
+    let layer = layer.map_err(|error| {
         Failure::usage(format!("{name}: {error}"))
             .help("fix or remove the key; the keys of a section are indented under its name")
     })?;
-    Ok(Source::new(name, layer.unwrap_or_default()))
+    Ok(Source::new(name, layer))
 }

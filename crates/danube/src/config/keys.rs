@@ -15,6 +15,8 @@ pub enum Kind {
     Number,
     Bool,
     List,
+    /// MQTT topic mappings, as a YAML or JSON list.
+    Mappings,
 }
 
 #[derive(Debug)]
@@ -34,16 +36,19 @@ const fn key(name: &'static str, kind: Kind, help: &'static str) -> Key {
     Key { name, kind, flag: None, help }
 }
 
-const fn auth(name: &'static str, flag: &'static str, kind: Kind, help: &'static str) -> Key {
+const fn with_flag(name: &'static str, flag: &'static str, kind: Kind, help: &'static str) -> Key {
     Key { name, kind, flag: Some(flag), help }
 }
+
+const NO_BATCHING: &str = "An upstream key without effect: nothing waits for a batch to fill.";
 
 /// All configuration keys, in the order of the reference page.
 pub const KEYS: &[Key] = &[
     key(
         "mode",
         Kind::Text,
-        "`standalone` or `cluster`. Setting any of the next three keys implies `cluster`.",
+        "`standalone`, `cluster` or `edge`. Setting any of the next three keys implies `cluster`, \
+         and `edge.edge_name` implies `edge`.",
     ),
     key(
         "raft_addr",
@@ -143,7 +148,7 @@ pub const KEYS: &[Key] = &[
         "Trace collector (OTLP over gRPC), such as `http://localhost:4317`. Falls back to \
          `OTEL_EXPORTER_OTLP_ENDPOINT`; tracing is off without either.",
     ),
-    auth(
+    with_flag(
         "auth.mode",
         "auth-mode",
         Kind::Text,
@@ -151,13 +156,13 @@ pub const KEYS: &[Key] = &[
          access. `auto-tls`: tokens over TLS, with certificates and secrets generated at the \
          first start. `tls`: tokens over TLS, with your own certificate and secret.",
     ),
-    auth(
+    with_flag(
         "auth.super_admins",
         "super-admins",
         Kind::List,
         "Users with full access, regardless of roles. `auto-tls` adds `bootstrap-admin`.",
     ),
-    auth(
+    with_flag(
         "auth.insecure",
         "insecure",
         Kind::Bool,
@@ -185,33 +190,33 @@ pub const KEYS: &[Key] = &[
         Kind::Bool,
         "Whether `/metrics` is served without a token or TLS when authentication is on.",
     ),
-    auth(
+    with_flag(
         "auth.tls.cert_file",
         "tls-cert",
         Kind::Text,
         "The broker's certificate (PEM), in mode `tls`.",
     ),
-    auth(
+    with_flag(
         "auth.tls.key_file",
         "tls-key",
         Kind::Text,
         "Private key of the broker's certificate (PEM).",
     ),
-    auth(
+    with_flag(
         "auth.tls.ca_file",
         "ca-cert",
         Kind::Text,
         "CA certificate (PEM). The broker verifies its own certificate against it, and names \
          the file to clients that need it.",
     ),
-    auth(
+    with_flag(
         "auth.jwt.secret_key",
         "jwt-secret",
         Kind::Secret,
         "Token signing secret in mode `tls`, at least 32 bytes. Every user of the machine \
          can read flags, so prefer a file.",
     ),
-    auth(
+    with_flag(
         "auth.jwt.secret_file",
         "jwt-secret-file",
         Kind::Text,
@@ -334,9 +339,94 @@ pub const KEYS: &[Key] = &[
         "Number of subscriptions with their own series in `/metrics`, at most 10,000; the rest \
          are summed.",
     ),
+    with_flag(
+        "edge.edge_name",
+        "edge-name",
+        Kind::Text,
+        "The name of an [edge](../edge.md), and the namespace that it forwards.",
+    ),
+    with_flag(
+        "edge.cluster_url",
+        "cloud-endpoint",
+        Kind::Text,
+        "URL of any broker of the cluster that the edge forwards to.",
+    ),
+    with_flag(
+        "edge.token",
+        "edge-token",
+        Kind::Secret,
+        "Token for the cluster, with `Replicate` or `Produce` on the edge's namespace. Every \
+         user of the machine can read flags, so prefer a file.",
+    ),
+    key(
+        "edge.token_file",
+        Kind::Text,
+        "File with the token, unless `edge.token` is set. It is read again when it changes.",
+    ),
+    key("edge.ca_file", Kind::Text, "CA certificate (PEM) of the cluster."),
+    key(
+        "edge.max_bytes",
+        Kind::Number,
+        "Maximum size of the messages that wait for the cluster, in bytes.",
+    ),
+    key(
+        "edge.when_full",
+        Kind::Text,
+        "What happens at `edge.max_bytes`: `refuse` new messages, or `drop_oldest`.",
+    ),
+    key(
+        "edge.max_bytes_per_second",
+        Kind::Number,
+        "Maximum bytes per second sent to the cluster; 0 is unlimited.",
+    ),
+    key(
+        "edge.heartbeat_interval_ms",
+        Kind::Number,
+        "How often the edge refreshes its copies of the cluster's schemas, in milliseconds.",
+    ),
+    with_flag(
+        "mqtt.listener",
+        "mqtt-addr",
+        Kind::Text,
+        "Listen address for [MQTT](../mqtt.md) clients, or `off`. The default is \
+         `127.0.0.1:1883` on an edge or with mappings, otherwise `off`.",
+    ),
+    key(
+        "mqtt.max_payload_size",
+        Kind::Number,
+        "Maximum size of an MQTT payload in bytes, at most 3 MiB.",
+    ),
+    key("mqtt.max_connections", Kind::Number, "Maximum MQTT connections."),
+    key(
+        "mqtt.topic_mappings",
+        Kind::Mappings,
+        "The [mappings](../mqtt.md#mappings) from MQTT topics to topics. The variable holds the \
+         list as JSON or YAML.",
+    ),
+    key("mqtt.ingestion.batch_size", Kind::Number, NO_BATCHING),
+    key("mqtt.ingestion.batch_timeout_ms", Kind::Number, NO_BATCHING),
+    key("replicator.batch_size", Kind::Number, NO_BATCHING),
+    key("replicator.batch_timeout_ms", Kind::Number, NO_BATCHING),
+    key(
+        "lakehouse_config",
+        Kind::Text,
+        "Configuration file of the [lakehouse exporter](../lakehouse.md). With it, the broker \
+         runs `danube-lakehouse` from its own directory as a child process, and restarts it.",
+    ),
+    key(
+        "node_role",
+        Kind::Text,
+        "What runs if `lakehouse_config` is set: `broker`, `lakehouse` (only the exporter) or \
+         `all`.",
+    ),
 ];
 
 /// Returns the name of the environment variable that sets `key`.
 pub fn variable_of(key: &str) -> String {
     format!("{PREFIX}{}", key.replace('.', "__").to_uppercase())
+}
+
+/// Returns the names of the environment variables that hold the broker's secrets.
+pub fn secret_variables() -> impl Iterator<Item = String> {
+    KEYS.iter().filter(|key| matches!(key.kind, Kind::Secret)).map(|key| variable_of(key.name))
 }

@@ -5,11 +5,12 @@
 
 use super::hidden::Hidden;
 use crate::yaml;
-use danube_broker::{BrokerOptions, ConfigFiles};
+use danube_broker::{BrokerOptions, ConfigFiles, EdgeOptions, MqttOptions};
 use danube_core::secret::redact_url;
 use figment::value::{Dict, Map};
 use figment::{Metadata, Profile, Provider};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 /// The keys of the configuration file.
@@ -58,6 +59,10 @@ pub struct Layer {
     pub cluster_secret: Option<Hidden>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub otlp_endpoint: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub node_role: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub lakehouse_config: Option<PathBuf>,
     pub auth: AuthLayer,
     pub dispatch: DispatchLayer,
     pub storage: StorageLayer,
@@ -65,14 +70,42 @@ pub struct Layer {
     pub metrics: MetricsLayer,
     pub http: HttpLayer,
     pub sqs: SqsLayer,
+    pub edge: EdgeLayer,
+    pub mqtt: MqttLayer,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub replicator: Option<BatchLayer>,
 }
 
 impl Layer {
+    /// Moves the sections that upstream's recovery file nests in `edge` to the top level.
+    pub fn unnest(mut self) -> Result<Layer, String> {
+        fn lift<T: Default + PartialEq>(
+            name: &str,
+            nested: Option<T>,
+            top: &mut T,
+        ) -> Result<(), String> {
+            let Some(nested) = nested else { return Ok(()) };
+            if *top != T::default() {
+                return Err(format!(
+                    "both `{name}` and `edge.{name}` have settings; use only `{name}`"
+                ));
+            }
+            *top = nested;
+            Ok(())
+        }
+        lift("mqtt", self.edge.mqtt.take(), &mut self.mqtt)?;
+        lift("replicator", self.edge.replicator.take().map(Some), &mut self.replicator)?;
+        let Some(edge) = self.edge.edge.take() else { return Ok(self) };
+        lift("edge", Some(*edge), &mut self.edge)?;
+        self.unnest()
+    }
+
     /// Renders this configuration as YAML and JSON files, with secrets removed.
     pub fn files(&self) -> ConfigFiles {
         const HEAD: &str = "# For danube start --config-file. Secrets and settings stored in the catalog are omitted.\n";
         let mut shown = Layer { cluster_secret: None, ..self.clone() };
         shown.auth.jwt.secret_key = None;
+        shown.edge.token = None;
         shown.otlp_endpoint = shown.otlp_endpoint.as_deref().map(redact_url);
         // Cannot fail: the layer has already been serialized for merging.
         let document = serde_json::to_value(shown).unwrap_or_default();
@@ -86,7 +119,7 @@ impl Layer {
 macro_rules! section {
     ($(#[$doc:meta])* $name:ident { $($(#[$field_doc:meta])* $field:ident: $type:ty,)+ }) => {
         $(#[$doc])*
-        #[derive(Debug, Clone, Default, Serialize, Deserialize)]
+        #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
         #[serde(deny_unknown_fields, default, expecting = "a mapping of keys to values")]
         pub struct $name {
             $($(#[$field_doc])*
@@ -188,6 +221,52 @@ section! {
     }
 }
 
+section! {
+    /// Section `edge`.
+    EdgeLayer {
+        edge_name: String,
+        cluster_url: String,
+        token: Hidden,
+        token_file: PathBuf,
+        ca_file: PathBuf,
+        max_bytes: u64,
+        when_full: String,
+        max_bytes_per_second: u64,
+        heartbeat_interval_ms: u64,
+        /// This and the next two are `None` after [`Layer::unnest`].
+        edge: Box<EdgeLayer>,
+        mqtt: MqttLayer,
+        replicator: BatchLayer,
+    }
+}
+section! {
+    /// Section `mqtt`.
+    MqttLayer {
+        listener: String,
+        max_payload_size: u32,
+        max_connections: u32,
+        topic_mappings: Vec<MappingLayer>,
+        ingestion: BatchLayer,
+    }
+}
+section! {
+    /// An entry of `mqtt.topic_mappings`.
+    MappingLayer {
+        mqtt_pattern: String,
+        danube_topic: String,
+        extract_attributes: BTreeMap<String, String>,
+        schema_subject: String,
+        validation_policy: String,
+    }
+}
+section! {
+    /// Upstream's sections `replicator` and `mqtt.ingestion`, which have no effect.
+    BatchLayer {
+        batch_size: u64,
+        batch_timeout_ms: u64,
+    }
+}
+
 /// A configuration layer and the name of its origin, for error messages.
 #[derive(Debug)]
 pub struct Source {
@@ -212,6 +291,7 @@ impl Source {
     pub fn defaults(options: &BrokerOptions) -> Source {
         let policies = &options.policies;
         let storage = &options.storage;
+        let mqtt = MqttOptions::default();
         let layer = Layer {
             mode: None,
             raft_addr: None,
@@ -234,6 +314,21 @@ impl Source {
             log_level: None,
             cluster_secret: None,
             otlp_endpoint: None,
+            node_role: Some("all".into()),
+            lakehouse_config: None,
+            edge: EdgeLayer {
+                max_bytes: Some(EdgeOptions::DEFAULT_MAX_BYTES),
+                when_full: Some("refuse".into()),
+                max_bytes_per_second: Some(0),
+                heartbeat_interval_ms: Some(30_000),
+                ..EdgeLayer::default()
+            },
+            mqtt: MqttLayer {
+                max_payload_size: Some(mqtt.max_payload_size as u32),
+                max_connections: Some(mqtt.max_connections as u32),
+                ..MqttLayer::default()
+            },
+            replicator: None,
             auth: AuthLayer { mode: Some("none".into()), ..AuthLayer::default() },
             dispatch: DispatchLayer {
                 max_unacked_messages: Some(options.dispatch.max_unacked_messages),

@@ -10,20 +10,22 @@
 //! well formed after [`Settings::load`].
 
 mod auth;
+mod edge;
 mod environment;
 mod file;
 mod hidden;
 mod keys;
 mod layer;
+mod mqtt;
 mod recovery;
 #[cfg(test)]
 mod reference;
 mod resolve;
-mod unsupported;
 mod web;
 
 pub use auth::{Auth, TokenSecret};
 pub use hidden::Hidden;
+pub use keys::secret_variables;
 
 use crate::failure::Failure;
 use danube_broker::BrokerOptions;
@@ -39,7 +41,7 @@ const CONFIG_FILE_VARIABLE: &str = "DANUBE_CONFIG_FILE";
 /// The flags of `danube start`. Each is also a key of the file and a `DANUBE_*` variable.
 #[derive(Debug, Clone, Default, clap::Args)]
 pub struct Flags {
-    /// Deployment mode: standalone or cluster [default: standalone]
+    /// Deployment mode: standalone, cluster or edge [default: standalone]
     #[arg(long, value_name = "MODE")]
     pub mode: Option<String>,
     /// Listen address for other brokers [default: port 7650 of the broker address]
@@ -125,8 +127,31 @@ pub struct Flags {
     /// Silence the warning about running without authentication
     #[arg(long)]
     pub insecure: bool,
-    #[command(flatten)]
-    unsupported: unsupported::Flags,
+    // Released versions let the flags below be repeated. The last value counts.
+    /// In mode edge, the edge's name, which is also the namespace that it forwards
+    #[arg(long, value_name = "NAME")]
+    pub edge_name: Vec<String>,
+    /// In mode edge, the URL of any broker of the cluster
+    #[arg(long, value_name = "URL")]
+    pub cloud_endpoint: Vec<String>,
+    /// In mode edge, the token for the cluster; other users of this machine can read flags
+    #[arg(long, value_name = "TOKEN")]
+    pub edge_token: Vec<Hidden>,
+    /// Listen address for MQTT clients, or off; an edge uses 127.0.0.1:1883 without it
+    #[arg(long, value_name = "ADDR:PORT")]
+    pub mqtt_addr: Vec<String>,
+    /// What to run if DANUBE_LAKEHOUSE_CONFIG is set: broker, lakehouse (the exporter) or all
+    /// [default: all]
+    #[arg(long, value_name = "ROLE")]
+    pub node_role: Vec<String>,
+}
+
+/// The programs that `danube start` runs. A path is the exporter's configuration file.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum NodeRole {
+    Broker,
+    Lakehouse(PathBuf),
+    All(PathBuf),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -139,6 +164,7 @@ pub enum LogFormat {
 /// The validated configuration of `danube start`.
 #[derive(Debug)]
 pub struct Settings {
+    pub role: NodeRole,
     pub broker: BrokerOptions,
     /// Authentication settings, applied to the broker's options once their files are loaded.
     pub auth: Auth,
@@ -159,7 +185,6 @@ impl Settings {
         flags: &Flags,
         variables: impl IntoIterator<Item = (OsString, OsString)>,
     ) -> Result<Settings, Failure> {
-        flags.unsupported.check()?;
         let environment = environment::read(variables)?;
         let config_file = flags.config_file.clone().or(environment.config_file);
         let mut figment = Figment::new().merge(Source::defaults(&BrokerOptions::default()));
@@ -189,6 +214,9 @@ impl Flags {
         };
         let path = |flag: &'static str, value: &Option<PathBuf>, set: fn(&mut Layer, PathBuf)| {
             value.clone().map(|value| Source::single(flag, |layer| set(layer, value)))
+        };
+        let last = |flag: &'static str, values: &[String], set: fn(&mut Layer, String)| {
+            text(flag, &values.last().cloned(), set)
         };
         [
             text("--mode", &self.mode, |layer, value| layer.mode = Some(value)),
@@ -237,6 +265,15 @@ impl Flags {
             }),
             self.insecure
                 .then(|| Source::single("--insecure", |layer| layer.auth.insecure = Some(true))),
+            last("--edge-name", &self.edge_name, |layer, value| layer.edge.edge_name = Some(value)),
+            last("--cloud-endpoint", &self.cloud_endpoint, |layer, value| {
+                layer.edge.cluster_url = Some(value);
+            }),
+            self.edge_token.last().map(|token| {
+                Source::single("--edge-token", |layer| layer.edge.token = Some(token.clone()))
+            }),
+            last("--mqtt-addr", &self.mqtt_addr, |layer, value| layer.mqtt.listener = Some(value)),
+            last("--node-role", &self.node_role, |layer, value| layer.node_role = Some(value)),
         ]
         .into_iter()
         .flatten()

@@ -31,7 +31,7 @@ fn parse(text: &str) -> Result<(Layer, Recovery), String> {
         yaml::read_without(text, &["super_admins", "load_manager"])?.unwrap_or_default();
     layer.auth.super_admins = admins.or(layer.auth.super_admins);
     let seeds_are_survivors = layer.seed_nodes.is_some();
-    Ok((layer, Recovery { seeds_are_survivors, load_manager }))
+    Ok((layer.unnest()?, Recovery { seeds_are_survivors, load_manager }))
 }
 
 fn load_manager(section: Value) -> Result<Option<LoadManager>, String> {

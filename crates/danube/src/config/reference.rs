@@ -55,7 +55,7 @@ fn default(defaults: &Value, key: &Key) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::super::layer::{JwtLayer, TlsLayer};
+    use super::super::layer::{BatchLayer, JwtLayer, TlsLayer};
     use super::*;
     use expect_test::expect_file;
     use std::collections::BTreeSet;
@@ -108,6 +108,15 @@ mod tests {
             layer.auth.tls = TlsLayer { cert_file: file(), key_file: file(), ca_file: file() };
             layer.auth.jwt =
                 JwtLayer { secret_key: Some(String::new().into()), secret_file: file() };
+            (layer.lakehouse_config, layer.edge.token_file) = (file(), file());
+            layer.edge.ca_file = file();
+            layer.edge.edge_name = Some("e".into());
+            layer.edge.cluster_url = Some("h:1".into());
+            layer.edge.token = Some(String::new().into());
+            layer.mqtt.listener = Some("h:1".into());
+            layer.mqtt.topic_mappings = Some(Vec::new());
+            layer.replicator = Some(BatchLayer { batch_size: Some(1), batch_timeout_ms: Some(1) });
+            layer.mqtt.ingestion = layer.replicator.clone();
         });
         let everything: Value = Figment::new()
             .merge(Source::defaults(&options))

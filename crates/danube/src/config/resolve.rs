@@ -2,16 +2,17 @@
 
 use super::auth::Auth;
 use super::layer::Layer;
-use super::{LogFormat, Settings, auth, web};
+use super::{LogFormat, NodeRole, Settings, auth, edge, mqtt, web};
 use crate::failure::Failure;
 use danube_broker::{
     BrokerOptions, CONSENSUS_LOG_TARGET, ClusterOptions, DispatchOptions, Logs, MetricsOptions,
     Policies, Quota, SecurityOptions, StorageOptions,
 };
 use danube_console::Access;
-use danube_core::{Intent, NamespaceName, choice};
+use danube_core::{Fault, Intent, NamespaceName, choice};
 use figment::Figment;
 use std::net::{SocketAddr, ToSocketAddrs};
+use std::path::PathBuf;
 use tracing::level_filters::LevelFilter;
 use tracing_subscriber::EnvFilter;
 
@@ -26,6 +27,19 @@ const RAFT_PORT: u16 = 7650;
 
 /// Upper limit of `metrics.topics_max` and `metrics.subscriptions_max`.
 const SERIES_MAX: u32 = 10_000;
+
+const MODES: [&str; 3] = ["standalone", "cluster", "edge"];
+
+/// The keys that imply a mode, and are an error in any other.
+const KEYS_OF_MODES: [(&str, &str); 7] = [
+    ("seed_nodes", "cluster"),
+    ("join", "cluster"),
+    ("raft_addr", "cluster"),
+    ("edge.edge_name", "edge"),
+    ("edge.cluster_url", "edge"),
+    ("edge.token", "edge"),
+    ("edge.token_file", "edge"),
+];
 
 /// Help text shown for an invalid log level.
 pub const LEVELS: &str = "use `error`, `warn`, `info`, `debug` or `trace`, or directives such as \
@@ -49,12 +63,13 @@ pub fn resolve(figment: &Figment) -> Result<Settings, Failure> {
     let check = ConfigValidator { figment };
     let config_files = Some(layer.files());
     let broker_addr = check.address("broker_addr", &defaulted(layer.broker_addr))?;
-    let cluster = check.cluster(
-        layer.mode.as_deref().map(|mode| choice::canonical(mode, &["standalone", "cluster"])),
-        broker_addr,
-        (layer.raft_addr, layer.seed_nodes, layer.join == Some(true)),
-        layer.zone,
-    )?;
+    let mode = check.mode(layer.mode.as_deref())?;
+    let membership = (layer.raft_addr, layer.seed_nodes, layer.join == Some(true));
+    let cluster = (mode == "cluster")
+        .then(|| check.cluster(broker_addr, membership, layer.zone))
+        .transpose()?;
+    let mut edge = (mode == "edge").then(|| edge::resolve(&check, layer.edge)).transpose()?;
+    let mqtt = mqtt::resolve(&check, layer.mqtt, edge.as_mut())?;
     let http_addr = check.address("http_addr", &defaulted(layer.http_addr))?;
     let admin_addr =
         layer.admin_addr.map(|address| check.address("admin_addr", &address)).transpose()?;
@@ -73,6 +88,14 @@ pub fn resolve(figment: &Figment) -> Result<Settings, Failure> {
     check.distinct_addresses(("http_addr", http_addr), ("broker_addr", broker_addr))?;
     if let Some(admin_addr) = admin_addr {
         check.distinct_addresses(("http_addr", http_addr), ("admin_addr", admin_addr))?;
+    }
+    if let Some(mqtt) = &mqtt {
+        let admin = admin_addr.map(|address| ("admin_addr", address));
+        let raft = cluster.as_ref().map(|cluster| ("raft_addr", cluster.raft_addr));
+        let required = [("broker_addr", broker_addr), ("http_addr", http_addr)];
+        for other in required.into_iter().chain(admin).chain(raft) {
+            check.distinct_addresses(("mqtt.listener", mqtt.listener), other)?;
+        }
     }
     let advertised_addr =
         layer.advertised_addr.map(|advertised| check.advertised(&advertised)).transpose()?;
@@ -127,6 +150,8 @@ pub fn resolve(figment: &Figment) -> Result<Settings, Failure> {
         advertised_addr,
         connect_url,
         cluster,
+        edge,
+        mqtt,
         auto_create_topics: defaulted(layer.auto_create_topics),
         default_intent: layer.default_intent.map(|name| check.intent(&name)).transpose()?,
         dispatch: DispatchOptions {
@@ -140,6 +165,7 @@ pub fn resolve(figment: &Figment) -> Result<Settings, Failure> {
         tracer: None,
         logs: Logs::default(),
         config_files,
+        exporter: None,
         metrics: MetricsOptions {
             topics_max: check.series("metrics.topics_max", defaulted(layer.metrics.topics_max))?,
             subscriptions_max: check
@@ -148,6 +174,7 @@ pub fn resolve(figment: &Figment) -> Result<Settings, Failure> {
     };
     let auth = auth::resolve(&check, layer.auth, layer.cluster_secret)?;
     Ok(Settings {
+        role: check.role(&defaulted(layer.node_role), layer.lakehouse_config)?,
         console: check.console(&defaulted(layer.console), http_addr, &auth)?,
         auth,
         broker: options,
@@ -184,38 +211,55 @@ impl ConfigValidator<'_> {
         self.figment.find_value(key).is_ok()
     }
 
-    /// Returns the cluster options, or `None` for a standalone broker.
+    /// Adds the source to a fault whose message begins with its key.
+    pub fn with_source(&self, fault: Fault) -> Failure {
+        let key = fault.message.split([' ', ':']).next().unwrap_or_default();
+        Failure::usage(format!("{}: {}", self.source(key), fault.message))
+    }
+
+    /// Returns the mode that is given or that other keys imply.
+    fn mode<'a>(&self, given: Option<&'a str>) -> Result<&'a str, Failure> {
+        let mut implied = KEYS_OF_MODES.into_iter().filter(|(key, _)| self.is_given(key));
+        let mode = match given {
+            Some(mode) => choice::canonical(mode, &MODES),
+            None => implied.next().map_or("standalone", |(_, mode)| mode),
+        };
+        if !MODES.contains(&mode) {
+            return Err(self.refuse("mode", mode.escape_debug(), "is not a valid mode").help(
+                "use `standalone` for a single broker, `cluster` for a cluster member, or `edge`",
+            ));
+        }
+        let Some((key, needed)) = implied.find(|(_, needed)| *needed != mode) else {
+            return Ok(mode);
+        };
+        let source = self.source(key);
+        Err(Failure::usage(format!(
+            "{source}: {key} requires mode `{needed}`, but the mode is `{mode}`"
+        ))
+        .help("remove one of the two settings"))
+    }
+
+    fn role(&self, role: &str, config: Option<PathBuf>) -> Result<NodeRole, Failure> {
+        let config = config.filter(|path| !path.as_os_str().is_empty());
+        match (choice::canonical(role, &["all", "broker", "lakehouse"]), config) {
+            ("broker", _) | ("all", None) => Ok(NodeRole::Broker),
+            ("all", Some(config)) => Ok(NodeRole::All(config)),
+            ("lakehouse", Some(config)) => Ok(NodeRole::Lakehouse(config)),
+            ("lakehouse", None) => Err(self
+                .refuse("node_role", "lakehouse", "needs the exporter's configuration")
+                .help("set DANUBE_LAKEHOUSE_CONFIG to the path of its file")),
+            _ => Err(self
+                .refuse("node_role", role.escape_debug(), "is not a valid role")
+                .help("use `all`, `broker` or `lakehouse`")),
+        }
+    }
+
     fn cluster(
         &self,
-        mode: Option<&str>,
         broker: SocketAddr,
         (raft, seeds, join): (Option<String>, Option<Vec<String>>, bool),
         zone: Option<String>,
-    ) -> Result<Option<ClusterOptions>, Failure> {
-        let cluster_key =
-            ["seed_nodes", "join", "raft_addr"].into_iter().find(|key| self.is_given(key));
-        let help = "use `standalone` for a single broker, or `cluster` for a cluster member";
-        match (mode, cluster_key) {
-            (None, None) | (Some("standalone"), None) => return Ok(None),
-            (None | Some("cluster"), _) => {}
-            (Some("standalone"), Some(key)) => {
-                let source = self.source(key);
-                return Err(Failure::usage(format!(
-                    "{source}: {key} requires mode `cluster`, but the mode is `standalone`"
-                ))
-                .help("remove one of the two settings"));
-            }
-            (Some("edge"), _) => {
-                return Err(self
-                    .refuse("mode", "edge", "is not available in this version")
-                    .help(help));
-            }
-            (Some(other), _) => {
-                return Err(self
-                    .refuse("mode", other.escape_debug(), "is not a valid mode")
-                    .help(help));
-            }
-        }
+    ) -> Result<ClusterOptions, Failure> {
         let raft_addr = match raft {
             Some(address) => self.address("raft_addr", &address)?,
             None => SocketAddr::new(broker.ip(), RAFT_PORT),
@@ -237,7 +281,7 @@ impl ConfigValidator<'_> {
             );
             return Err(self.refuse("zone", zone.escape_debug(), &rule));
         }
-        Ok(Some(ClusterOptions { raft_addr, seeds, join, zone, recovery: Default::default() }))
+        Ok(ClusterOptions { raft_addr, seeds, join, zone, recovery: Default::default() })
     }
 
     fn intent(&self, name: &str) -> Result<Intent, Failure> {
@@ -297,7 +341,7 @@ impl ConfigValidator<'_> {
         }
     }
 
-    fn address(&self, key: &str, text: &str) -> Result<SocketAddr, Failure> {
+    pub fn address(&self, key: &str, text: &str) -> Result<SocketAddr, Failure> {
         if let Ok(address) = text.parse() {
             return Ok(address);
         }
@@ -347,7 +391,7 @@ impl ConfigValidator<'_> {
             .help(format!("give an address that other machines can reach, such as `{example}`")))
     }
 
-    fn positive(&self, key: &str, value: u64) -> Result<u64, Failure> {
+    pub fn positive(&self, key: &str, value: u64) -> Result<u64, Failure> {
         match value {
             0 => Err(self.refuse(key, value, "must be at least 1")),
             _ => Ok(value),

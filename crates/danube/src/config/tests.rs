@@ -1,5 +1,7 @@
 //! Tests of configuration precedence and error messages.
 
+mod edge;
+
 use super::*;
 use crate::failure::Exit;
 use expect_test::{Expect, expect};
@@ -140,7 +142,7 @@ fn file_errors_name_the_key_and_line() {
     assert_file_rejected(
         "data_dir: d\ndata_dirs: d\n",
         expect![[r#"
-            config file `FILE`: unknown field `data_dirs`, expected one of `mode`, `raft_addr`, `seed_nodes`, `join`, `zone`, `data_dir`, `wal_dir`, `broker_addr`, `admin_addr`, `extra_admin_addr`, `http_addr`, `advertised_addr`, `connect_url`, `auto_create_topics`, `default_intent`, `bootstrap_namespaces`, `console`, `log_format`, `log_level`, `cluster_secret`, `otlp_endpoint`, `auth`, `dispatch`, `storage`, `policies`, `metrics`, `http`, `sqs` at line 2
+            config file `FILE`: unknown field `data_dirs`, expected one of `mode`, `raft_addr`, `seed_nodes`, `join`, `zone`, `data_dir`, `wal_dir`, `broker_addr`, `admin_addr`, `extra_admin_addr`, `http_addr`, `advertised_addr`, `connect_url`, `auto_create_topics`, `default_intent`, `bootstrap_namespaces`, `console`, `log_format`, `log_level`, `cluster_secret`, `otlp_endpoint`, `node_role`, `lakehouse_config`, `auth`, `dispatch`, `storage`, `policies`, `metrics`, `http`, `sqs`, `edge`, `mqtt`, `replicator` at line 2
             help: fix or remove the key; the keys of a section are indented under its name"#]],
     );
     assert_file_rejected(
@@ -171,7 +173,7 @@ fn file_errors_name_the_key_and_line() {
         "- data_dir\n",
         expect![[r#"
             config file `FILE`: mode `data_dir` is not a valid mode
-            help: use `standalone` for a single broker, or `cluster` for a cluster member"#]],
+            help: use `standalone` for a single broker, `cluster` for a cluster member, or `edge`"#]],
     );
     assert_file_rejected(
         "broker_addr: localhost\n",
@@ -258,15 +260,15 @@ fn flag_errors_name_the_flag() {
         &Flags { mode: text("edge"), ..Flags::default() },
         &[],
         expect![[r#"
-            --mode: mode `edge` is not available in this version
-            help: use `standalone` for a single broker, or `cluster` for a cluster member"#]],
+            --mode: mode `edge` needs --edge-name, or the key edge.edge_name
+            help: for example: --edge-name plant --cloud-endpoint https://cluster.example.org:6650"#]],
     );
     assert_rejected(
         &Flags { mode: text("clustre"), ..Flags::default() },
         &[],
         expect![[r#"
             --mode: mode `clustre` is not a valid mode
-            help: use `standalone` for a single broker, or `cluster` for a cluster member"#]],
+            help: use `standalone` for a single broker, `cluster` for a cluster member, or `edge`"#]],
     );
     assert_rejected(
         &Flags { mode: text("standalone"), join: true, ..Flags::default() },

@@ -62,7 +62,8 @@ fn help_of_start() {
             Usage: danube start [OPTIONS]
 
             Options:
-                  --mode <MODE>                   Deployment mode: standalone or cluster [default: standalone]
+                  --mode <MODE>                   Deployment mode: standalone, cluster or edge [default:
+                                                  standalone]
                   --raft-addr <ADDR:PORT>         Listen address for other brokers [default: port 7650 of the
                                                   broker address]
                   --seed-nodes <ADDRS>            Raft addresses (host:port) of the initial cluster members,
@@ -103,6 +104,15 @@ fn help_of_start() {
                   --jwt-secret-file <FILE>        In mode tls, the file with the token signing secret
                   --super-admins <NAMES>          Users with full access, regardless of roles
                   --insecure                      Silence the warning about running without authentication
+                  --edge-name <NAME>              In mode edge, the edge's name, which is also the namespace
+                                                  that it forwards
+                  --cloud-endpoint <URL>          In mode edge, the URL of any broker of the cluster
+                  --edge-token <TOKEN>            In mode edge, the token for the cluster; other users of this
+                                                  machine can read flags
+                  --mqtt-addr <ADDR:PORT>         Listen address for MQTT clients, or off; an edge uses
+                                                  127.0.0.1:1883 without it
+                  --node-role <ROLE>              What to run if DANUBE_LAKEHOUSE_CONFIG is set: broker,
+                                                  lakehouse (the exporter) or all [default: all]
                   --restore-from <URL>            If there is no local log, restore it from this object store:
                                                   s3://bucket/prefix, gs://bucket/prefix, az://container/prefix
                                                   or file:///mnt/shared
@@ -269,6 +279,8 @@ fn help_of_ctl() {
               brokers     Inspect, drain and rebalance brokers
               cluster     Manage cluster membership, settings and upgrades
               tier        Inspect the use of remote storage
+              edge        Inspect the MQTT listener and the forwarding to a cluster
+              lakehouse   Inspect the export to Iceberg tables
               security    Manage authentication and authorization
               metadata    Read the raw documents in the broker's metadata catalog
               overview    Show broker activity, the problems that need attention, and statistics for each topic

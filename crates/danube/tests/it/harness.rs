@@ -29,6 +29,8 @@ pub struct Addresses {
     pub admin: String,
     /// Base URL of `/healthz`, `/readyz` and `/metrics`.
     pub http: String,
+    /// The MQTT listener, if there is one.
+    pub mqtt: Option<String>,
 }
 
 impl Addresses {
@@ -42,6 +44,7 @@ impl Addresses {
             broker: field("broker=")?,
             admin: field("admin=")?,
             http: field("http=")?,
+            mqtt: field("mqtt="),
         })
     }
 }

@@ -44,13 +44,13 @@ fn the_admin_api_can_have_a_separate_port() {
 }
 
 #[test]
-fn flags_for_unsupported_features_are_rejected_with_a_reason() {
+fn incomplete_modes_and_roles_are_rejected_with_a_reason() {
     // The default values of these flags are accepted.
     drop(Node::start_with(&["--auth-mode", "none", "--node-role", "all", "--mode", "standalone"]));
     for (flag, reason) in [
-        ("--node-role=lakehouse", "lakehouse"),
-        ("--edge-name=e", "edge nodes"),
-        ("--mode=edge", "is not available in this version"),
+        ("--node-role=lakehouse", "DANUBE_LAKEHOUSE_CONFIG"),
+        ("--edge-name=e", "needs --cloud-endpoint"),
+        ("--mode=edge", "needs --edge-name"),
     ] {
         let run = danube(&["up", flag]);
         assert!(run.code == 2 && run.stderr.contains(reason), "{run:?}");

@@ -1,6 +1,7 @@
 //! Routine cluster operations: shutdown, rebalancing, manifests and storage changes.
 
 use super::Cluster;
+use crate::edge::status_when;
 use crate::harness::get;
 use crate::lost_machine::count_offloaded_files;
 use crate::wire::within;
@@ -177,4 +178,18 @@ fn a_broker_with_a_full_disk_hands_over_its_topics_with_all_acknowledged_message
     assert_ne!(cluster.owner(topic), 0);
     assert_eq!(cluster.member(0)["reason"], "its disk refuses writes");
     assert_eq!(cluster.payloads(topic).len(), acknowledged + 1);
+}
+
+#[test]
+fn lakehouse_status_covers_the_topics_of_other_brokers() {
+    let mut cluster = Cluster::start();
+    cluster.ok(&format!("topics create {JOBS} --intent event_stream"));
+    cluster.ok(&format!("topics create-subscription {JOBS} --subscription lakehouse"));
+    cluster.ok(&format!("topics publish {JOBS} -m row"));
+    let owner = cluster.owner(JOBS);
+    cluster.avoid(owner);
+    let asked = cluster.ctl_target;
+    assert_eq!(status_when(&cluster.nodes[asked], "lakehouse", |it| it["lag"] == 1)["total"], 1);
+    cluster.nodes[owner].kill();
+    status_when(&cluster.nodes[asked], "lakehouse", |it| it["unresponsive_brokers"][0].is_string());
 }
