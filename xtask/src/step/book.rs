@@ -8,6 +8,7 @@ use crate::terminal::{PageRunner, free_addresses};
 use crate::tour::{self, Action, Block};
 use crate::workspace::Workspace;
 use anyhow::{Context, Result, bail};
+use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 
 /// Directories under `docs/` whose code blocks are not meant to be run.
@@ -50,8 +51,17 @@ fn run_page(
     binaries: &[&Path],
     blocks: Vec<Block>,
 ) -> Result<()> {
+    // A second broker and an MQTT listener. They stay bound until the other ports are chosen.
+    let [broker, http, mqtt] = [(); 3].map(|()| TcpListener::bind("127.0.0.1:0"));
     let mut environment = free_addresses()?;
-    let ports = port_replacements(&environment);
+    let mut ports = port_replacements(&environment);
+    let mqtt = mqtt?.local_addr()?;
+    ports.extend([
+        ("127.0.0.1:6651", broker?.local_addr()?.to_string()),
+        ("127.0.0.1:8081", http?.local_addr()?.to_string()),
+        ("127.0.0.1:1883", mqtt.to_string()),
+        ("-p 1883", format!("-p {}", mqtt.port())),
+    ]);
     // Environment variables would override a CLI context that the page saves.
     let saves_context = |block: &Block| match &block.action {
         Action::Run { script, .. } => script.contains("context set mine https://127.0.0.1:6650"),
