@@ -14,9 +14,10 @@ use danube_broker_topics::scan;
 use danube_broker_topics::topic::StoredOrigins;
 use danube_catalog::change::ForgetTails;
 use danube_catalog::{Catalog, Topic, UnreplicatedSuffix};
+use danube_core::edge::is_edge_producer;
 use danube_core::intent::Persistence;
 use danube_core::task::attribute::SCHEDULE;
-use danube_core::{Fault, NodeId, Offset, TopicId};
+use danube_core::{Fault, NodeId, Offset, ProducerId, TopicId};
 use danube_store::ReadLimit;
 use danube_store::Store;
 use danube_wire::peer::Copies;
@@ -133,7 +134,11 @@ impl SuffixRecovery {
                 // either, and has already repeated it.
                 let is_scheduled = record.attribute(SCHEDULE).is_some()
                     && record.attribute(header::ORIGINAL_TOPIC).is_none();
-                Ok((!is_scheduled).then(|| record::encode_trusted(record.producer_id(), &message)))
+                // An edge sends its own messages again, in order.
+                let is_forwarded = is_edge_producer(name, record.producer_name())
+                    && record.producer_id() == ProducerId::derive(id, record.producer_name());
+                let is_missing = !is_scheduled && !is_forwarded;
+                Ok(is_missing.then(|| record::encode_trusted(record.producer_id(), &message)))
             });
             let records: Vec<_> =
                 marked.filter_map(Result::transpose).collect::<Result<_, Fault>>()?;

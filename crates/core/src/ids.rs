@@ -120,12 +120,15 @@ impl SubscriptionId {
     /// A pseudo-subscription whose deduplication entries store the seek generation of each of the
     /// topic's subscriptions.
     pub const SEEKS: SubscriptionId = SubscriptionId(u32::MAX - 5);
+    /// A pseudo-subscription on an edge, whose deduplication entries are the runs in which the topic
+    /// is forwarded.
+    pub const EDGE_RUNS: SubscriptionId = SubscriptionId(u32::MAX - 6);
 
     /// Returns whether this id denotes a pseudo-subscription, in which the broker stores its own
     /// per-topic state. Such an id is never given to a real subscription. Its state stays with the
     /// topic and does not prevent retention from deleting messages.
     pub fn is_reserved(self) -> bool {
-        self == SubscriptionId::REPLAY || self >= SubscriptionId::SEEKS
+        self == SubscriptionId::REPLAY || self >= SubscriptionId::EDGE_RUNS
     }
 }
 

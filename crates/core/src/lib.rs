@@ -9,6 +9,7 @@
 
 pub mod choice;
 pub mod delivery;
+pub mod edge;
 pub mod failure_cause;
 pub mod fault;
 pub mod idle;

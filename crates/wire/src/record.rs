@@ -20,6 +20,8 @@ use std::ops::Range;
 use thiserror::Error;
 
 mod encode;
+#[doc(hidden)]
+pub mod forwarded;
 pub mod header;
 pub mod native;
 mod task;

@@ -27,6 +27,7 @@ use danube_broker_node::CatalogClient;
 use danube_broker_telemetry::Clock;
 use danube_catalog::Catalog;
 use danube_catalog::access::{self, Access, Permission, Resource};
+use danube_core::edge::EDGE_HEADER;
 use danube_core::{Fault, FaultKind, TopicName};
 use danube_keys::{AuditEntry, PeerAuthError, TokenClaims};
 use danube_wire::peer::{CLIENT_ADDRESS, HANDED_ON};
@@ -132,7 +133,11 @@ pub async fn admit(
         let reads_usable_schema = SCHEMA_READS.contains(access)
             && control.may(&view, claims, access.permission, &AuthResource::Unknown)
             && control.may(&view, claims, Permission::Lookup, target);
-        if !reads_usable_schema {
+        let reads_schema_as_edge = access.permission == Permission::Lookup
+            && matches!(target, AuthResource::Subject(subject)
+                if control.is_edge(&view, claims, headers)
+                    && view.may_use_subject(&claims.principal, subject.as_str()));
+        if !reads_usable_schema && !reads_schema_as_edge {
             control.authorize(&view, claims, access.permission, target)?;
         }
         target.check(access)?;
@@ -169,14 +174,12 @@ pub fn admit_session(
 ) -> Result<StreamAuthorization, Fault> {
     let peer = request.extensions.get::<Peer>();
     let claims = control.identify(&request.headers, peer);
+    let view = control.catalog.view();
     let allowed = claims.as_ref().map_err(Fault::clone).and_then(|claims| match claims {
-        Some(claims) => control.authorize(
-            &control.catalog.view(),
-            claims,
-            SESSION.permission,
-            &AuthResource::Unknown,
-        ),
-        None => Ok(()),
+        Some(claims) if !control.is_edge(&view, claims, &request.headers) => {
+            control.authorize(&view, claims, SESSION.permission, &AuthResource::Unknown)
+        }
+        _ => Ok(()),
     });
     let auth = StreamAuthorization::new(claims.unwrap_or_default(), peer.cloned());
     match allowed {
@@ -411,6 +414,12 @@ impl AccessControl {
             }
     }
 
+    /// Returns whether the caller says that it is an edge, and may forward to some topic.
+    fn is_edge(&self, view: &Catalog, claims: &TokenClaims, headers: &HeaderMap) -> bool {
+        let has = |permission| self.may(view, claims, permission, &AuthResource::Unknown);
+        headers.contains_key(EDGE_HEADER) && Permission::PUBLISHING.into_iter().any(has)
+    }
+
     /// Checks that the token has `permission` on the resource.
     ///
     /// # Errors
@@ -422,7 +431,7 @@ impl AccessControl {
         permission: Permission,
         resource: &AuthResource,
     ) -> Result<(), Fault> {
-        if permission == Permission::Produce {
+        if Permission::PUBLISHING.contains(&permission) {
             resource.check_writable()?;
         }
         if self.may(view, claims, permission, resource) {

@@ -7,6 +7,7 @@
 use super::AccessControl;
 use super::{AuthResource, SESSION};
 use crate::peer::Peer;
+use axum::http::HeaderMap;
 use danube_broker_telemetry::Clock;
 use danube_catalog::access::Permission;
 use danube_core::{Fault, TopicName};
@@ -23,6 +24,8 @@ const EXPIRY_CHECK_INTERVAL_MS: u64 = 60_000;
 pub struct StreamAuthorization {
     claims: Option<TokenClaims>,
     peer: Option<Peer>,
+    /// The call that the audit log names, if not the native session.
+    call: Option<&'static str>,
     /// Whether each permission checked so far was granted on its topic.
     decisions: Mutex<BTreeMap<(Permission, TopicName), bool>>,
 }
@@ -30,7 +33,24 @@ pub struct StreamAuthorization {
 impl StreamAuthorization {
     /// Creates the authorization state of a stream that was admitted with `claims`.
     pub(crate) fn new(claims: Option<TokenClaims>, peer: Option<Peer>) -> StreamAuthorization {
-        StreamAuthorization { claims, peer, decisions: Mutex::default() }
+        StreamAuthorization { claims, peer, call: None, decisions: Mutex::default() }
+    }
+
+    /// Authenticates an MQTT connection by the token in `headers`, and audits a refusal.
+    ///
+    /// # Errors
+    /// `Unauthenticated` without a valid token, or `Exhausted` over the connection quota.
+    pub fn of_mqtt(
+        control: &AccessControl,
+        headers: &HeaderMap,
+        peer: Peer,
+    ) -> Result<StreamAuthorization, Fault> {
+        let claims = control.identify(headers, Some(&peer));
+        let auth = StreamAuthorization { peer: Some(peer), call: Some("MQTT"), ..Self::default() };
+        match claims {
+            Ok(claims) => Ok(StreamAuthorization { claims, ..auth }),
+            Err(fault) => Err(auth.refused(control, &AuthResource::Unknown, fault)),
+        }
     }
 
     /// Queues a denial for the audit log without blocking the stream, and returns `fault`.
@@ -41,7 +61,8 @@ impl StreamAuthorization {
         fault: Fault,
     ) -> Fault {
         let from = self.peer.as_ref().map(|peer| peer.address().ip().to_string());
-        let entry = super::entry(control, SESSION.call, self.claims.as_ref(), from, resource);
+        let call = self.call.unwrap_or(SESSION.call);
+        let entry = super::entry(control, call, self.claims.as_ref(), from, resource);
         control.audit.denied_without_waiting(super::ended(entry, Some(&fault)));
         fault
     }
@@ -75,6 +96,19 @@ impl StreamAuthorization {
         allowed.map_err(|fault| self.refused(control, &resource, fault))?;
         decisions.insert((permission, topic.clone()), true);
         Ok(())
+    }
+
+    /// Checks that an edge may forward to `topic`, which takes `Replicate` or `Produce`.
+    ///
+    /// # Errors
+    /// As [`allow`](Self::allow).
+    pub fn allow_edge(&self, control: &AccessControl, topic: &TopicName) -> Result<(), Fault> {
+        let (view, resource) = (control.catalog.view(), AuthResource::Topic(topic.clone()));
+        let produces = |claims| control.may(&view, claims, Permission::Produce, &resource);
+        match self.claims.as_ref().is_some_and(produces) {
+            true => self.allow(control, Permission::Produce, topic),
+            false => self.allow(control, Permission::Replicate, topic),
+        }
     }
 
     /// Returns whether the stream has `permission` on a topic that the client did not name itself.

@@ -5,6 +5,7 @@ use super::producers::{self, SessionProducer};
 use crate::discovery::remote_owner;
 use danube_broker_access::guard::StreamAuthorization;
 use danube_catalog::access::Permission;
+use danube_core::edge::is_edge_producer;
 use danube_core::{Fault, TopicName};
 use danube_wire::proto::stream::{Locate, OpenProducer, PartitionOwner, ProducerOpened};
 use std::sync::Arc;
@@ -37,7 +38,10 @@ pub(super) async fn open_or_locate(
             Err(fault) => return Err(fault),
         }
     }
-    auth.allow(&deps.access, Permission::Lookup, &topic)?;
+    match is_edge_producer(&topic, &request.producer_name) {
+        true => auth.allow_edge(&deps.access, &topic)?,
+        false => auth.allow(&deps.access, Permission::Lookup, &topic)?,
+    }
     deps.catalog.catch_up_if_missing(&topic).await;
     Ok(OpenAnswer::Located(owners(deps, &topic)))
 }

@@ -21,15 +21,17 @@ use danube_broker_topics::topic::{
 use danube_broker_topics::{FastMap, Few};
 use danube_catalog::access::Permission;
 use danube_catalog::settings::Limit;
+use danube_core::edge::{EVICTION_WARNING, is_edge_producer};
 use danube_core::name::ProducerName;
 use danube_core::prefetch::{CacheLines, Footprint};
 use danube_core::sequence::{BatchOrigin, RUNS_MAX};
-use danube_core::{Delivery, Fault, Intent, TopicId, TopicName};
+use danube_core::{Delivery, Fault, Intent, TopicId, TopicName, ValidationPolicy};
 use danube_store::{Appended, PendingAppends, RecordBatchBuilder};
 use danube_wire::convert;
 use danube_wire::limit::{check_encoded_fields, too_long};
 use danube_wire::proto::stream as proto;
 use danube_wire::record::Record;
+use danube_wire::record::forwarded::SKIP_MARKER;
 use danube_wire::record::native::{self, RecordFraming, ValidatedMessage};
 use danube_wire::stream::{Batch, EncodedMessages};
 use futures::FutureExt;
@@ -333,8 +335,16 @@ fn encode_batch(
                 is_run_open = true;
             }
             Err(fault) => {
-                producer.rejected.add(sequence);
-                topic.metrics().refused(fault.kind, 1);
+                // An edge could lose this refusal with its link, and must not resume behind the
+                // message. It sends a marker in its place once it has stored a dead letter.
+                let is_edge = is_edge_producer(&topic.identity().name, producer.name.as_str());
+                let is_marker = is_edge && bytes[range] == *SKIP_MARKER;
+                if is_marker || !is_edge {
+                    producer.rejected.add(sequence);
+                }
+                if !is_marker {
+                    topic.metrics().refused(fault.kind, 1);
+                }
                 refused.push((sequence, fault));
                 is_run_open = false;
             }
@@ -385,6 +395,29 @@ fn requested_version(version: Option<&proto::schema_reference::Version>) -> Requ
     }
 }
 
+/// Returns the id and latest version of the schema that a topic enforces.
+///
+/// # Errors
+/// The topic would refuse valid messages, which an edge would take for dead letters.
+fn enforced_schema(deps: &SessionDeps, handle: &TopicHandle) -> Result<Option<(u64, u32)>, Fault> {
+    let (view, name) = (deps.catalog.view(), &handle.identity().name);
+    let topic =
+        view.topic(name).filter(|it| it.schema.validation_policy == ValidationPolicy::Enforce);
+    let latest = |subject: &str| {
+        let found = view.subject(subject).and_then(|it| Some((it.id.0, it.latest()?.0)));
+        found.ok_or_else(|| {
+            Fault::precondition(format!(
+                "topic `{name}` enforces schema subject `{subject}`, which is not registered"
+            ))
+        })
+    };
+    let enforced = topic.and_then(|it| it.schema_subject.as_deref()).map(latest).transpose()?;
+    if enforced != handle.schema_validator().enforced_version() {
+        return Err(Fault::retry(format!("the schema of topic `{name}` is changing; try again")));
+    }
+    Ok(enforced)
+}
+
 /// Attaches a producer to its topic, creating the topic if needed. Returns it with the response for
 /// the client.
 ///
@@ -396,7 +429,11 @@ pub(super) async fn open(
     request: &proto::OpenProducer,
 ) -> Result<(SessionProducer, proto::ProducerOpened), Fault> {
     let topic = TopicName::parse(&request.topic)?;
-    auth.allow(&deps.access, Permission::Produce, &topic)?;
+    let is_edge = is_edge_producer(&topic, &request.producer_name);
+    match is_edge {
+        true => auth.allow_edge(&deps.access, &topic)?,
+        false => auth.allow(&deps.access, Permission::Produce, &topic)?,
+    }
     let name = ProducerName::parse(&request.producer_name)?;
     // Resolve the schema first, so that a rejected producer does not create the topic.
     let choice = match &request.schema {
@@ -418,13 +455,18 @@ pub(super) async fn open(
     }
     let handle = match request.task_queue && partitions.is_empty() {
         true => deps.topics.create(&topic, Delivery::Reliable, Some(Intent::TaskQueue)).await?,
+        // An edge deletes what is acknowledged, so its topics are replicated by default.
+        false if is_edge && partitions.is_empty() => {
+            deps.topics.create(&topic, Delivery::Reliable, Some(Intent::EventStream)).await?
+        }
         false => deps.topics.get_or_create(&topic, delivery).await?,
     };
     if let Some(choice) = &choice {
         schema::adopt(&deps.schemas, &topic, &name, choice).await?;
     }
+    let enforced = if is_edge { enforced_schema(deps, &handle)? } else { None };
     let OpenedProducer { id, opened } = handle.open_producer(name.clone(), mode).await?;
-    let response = proto::ProducerOpened {
+    let mut response = proto::ProducerOpened {
         producer: request.producer,
         producer_id: id.0,
         last_sequence: opened.last_sequence,
@@ -436,6 +478,13 @@ pub(super) async fn open(
         is_volatile: handle.identity().delivery == Delivery::NonReliable,
         warning: deps.catalog.view().no_subscription_warning(&topic),
     };
+    if is_edge {
+        let may_be_evicted = opened.last_sequence == 0 && handle.evicts_producers();
+        response.warning = may_be_evicted.then(|| EVICTION_WARNING.to_owned());
+        if choice.is_none() {
+            (response.schema_id, response.schema_version) = enforced.unzip();
+        }
+    }
     // A shared producer does not keep the topic loaded; the client reopens it after an unload.
     let client_kind = match mode {
         AccessMode::Exclusive => TopicClientKind::Pinning,

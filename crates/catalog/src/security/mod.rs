@@ -61,7 +61,7 @@ struct AccessRequest<'a> {
 impl<'a> AccessRequest<'a> {
     fn new(catalog: &Catalog, permission: Permission, target: Target<'a>) -> AccessRequest<'a> {
         let source = match target {
-            Target::Topic(topic) if permission != Permission::Produce => {
+            Target::Topic(topic) if !Permission::PUBLISHING.contains(&permission) => {
                 topic.source_of_dead_letters()
             }
             _ => None,

@@ -23,6 +23,7 @@ use danube_catalog::settings::Limit;
 use danube_core::name::ProducerName;
 use danube_core::ownership::DrainReason;
 use danube_core::prefetch::CacheLines;
+use danube_core::sequence::PRODUCERS_MAX;
 use danube_core::{
     ConsumerId, Delivery, Fault, Offset, ProducerId, SubscriptionName, Tick, TopicName,
 };
@@ -394,6 +395,11 @@ impl TopicHandle {
         mode: AccessMode,
     ) -> Result<OpenedProducer, Fault> {
         self.call(|reply| TopicMessage::OpenProducer { name, mode, reply }).await
+    }
+
+    /// Returns whether the topic has had so many idempotent producers that it evicts the idle ones.
+    pub fn evicts_producers(&self) -> bool {
+        self.0.log.as_ref().is_some_and(|log| log.sequences().len() >= PRODUCERS_MAX)
     }
 
     /// Stops counting a closed producer towards `max_producers_per_topic`.
