@@ -193,6 +193,7 @@ impl Topics {
                 incarnation: config.incarnation,
                 broker_url: config.broker_url,
                 publish_memory: config.publish_memory,
+                publish_gate: Default::default(),
                 lease: config.lease,
                 route: topics.clone(),
                 ready_queue: ReadyQueue::start(config.clock),
@@ -215,6 +216,11 @@ impl Topics {
             auto_create_topics: config.auto_create_topics,
             default_intent: config.default_intent,
         })
+    }
+
+    /// Makes each publish to a reliable topic pass `gate`. Only the first call has an effect.
+    pub fn set_publish_gate(&self, gate: Arc<dyn crate::topic::PublishGate>) {
+        self.deps.publish_gate.get_or_init(|| gate);
     }
 
     /// Returns the id of the named topic, or `NotFound`.

@@ -1,9 +1,12 @@
 //! Broker-wide statistics for one scrape, and their conversion to metric samples. On a system
 //! without `/proc`, the process statistics are 0.
 
+use super::mqtt::{MQTT_CLOSE_LABELS, MQTT_RESULT_LABELS, MqttStats};
+use super::edge::EdgeStats;
 use danube_core::NodeId;
 use danube_meta::MetaStats;
 use danube_store::{FLUSH_BOUNDS_US, StoreStats};
+use std::sync::Arc;
 
 /// A metric value with its labels.
 #[derive(Debug, Clone, PartialEq)]
@@ -38,6 +41,7 @@ pub struct BrokerWideStats {
     /// Number of health problems of each kind, in the order of [`HEALTH_PROBLEM_LABELS`].
     pub health_problems: [u64; HEALTH_PROBLEM_LABELS.len()],
     pub replication: ReplicationStats,
+    pub edge: EdgeStats,
     pub meta: MetaStats,
     pub process: ProcessUsage,
     /// Open and refused connections per listener, in the order of [`LISTENER_LABELS`].
@@ -47,6 +51,7 @@ pub struct BrokerWideStats {
     /// Days until the server's TLS certificate expires; `None` without TLS.
     pub certificate_days: Option<f64>,
     pub certificates_refused: u64,
+    pub mqtt: Arc<MqttStats>,
 }
 
 /// The copies of this broker's log and the replicas on this broker. Empty without replication.
@@ -116,6 +121,14 @@ impl BrokerWideStats {
         cache_bytes: store.cache_bytes;
         maintenance_failures: store.maintenance_failures;
         damaged_topics: store.topics_damaged;
+        edge_connected: edge.gauges.connected;
+        edge_failing: edge.gauges.failing;
+        edge_backlog: edge.gauges.backlog;
+        edge_backlog_bytes: edge.gauges.backlog_bytes;
+        edge_forwarded: edge.forwarded;
+        edge_sent_bytes: edge.sent_bytes;
+        edge_dropped: edge.dropped;
+        edge_dead_lettered: edge.dead_lettered;
         term: meta.term;
         elections: meta.elections;
         commit_index: meta.commit_index;
@@ -137,6 +150,20 @@ impl BrokerWideStats {
     pub(super) fn connections_refused(&self) -> Vec<Sample> {
         let counts = LISTENER_LABELS.into_iter().zip(self.connections);
         counts.map(|(address, (_, refused))| labelled_sample("address", address, refused)).collect()
+    }
+
+    pub(super) fn mqtt_connections(&self) -> Vec<Sample> {
+        integer_sample(self.mqtt.connections())
+    }
+
+    pub(super) fn mqtt_messages(&self) -> Vec<Sample> {
+        let counts = MQTT_RESULT_LABELS.into_iter().zip(&self.mqtt.messages);
+        counts.map(|(result, count)| labelled_sample("result", result, count.get())).collect()
+    }
+
+    pub(super) fn mqtt_closed(&self) -> Vec<Sample> {
+        let counts = MQTT_CLOSE_LABELS.into_iter().zip(&self.mqtt.closed);
+        counts.map(|(reason, count)| labelled_sample("reason", reason, count.get())).collect()
     }
 
     pub(super) fn handshakes_failed(&self) -> Vec<Sample> {
@@ -170,6 +197,10 @@ impl BrokerWideStats {
     pub(super) fn replication_lag(&self) -> Vec<Sample> {
         let lag_ms = self.replication.lag_ms.or(self.replication.copies.is_empty().then_some(0));
         lag_ms.map_or_else(Vec::new, |ms| float_sample(ms as f64 / 1_000.0))
+    }
+
+    pub(super) fn edge_oldest(&self) -> Vec<Sample> {
+        float_sample(self.edge.gauges.oldest_ms as f64 / 1_000.0)
     }
 
     pub(super) fn certificate_days(&self) -> Vec<Sample> {

@@ -322,6 +322,16 @@ pub(super) static METRICS: &[Metric] = &[
     metric!(Gauge "danube_replica_disk_bytes" [] "Disk space of the replicas on this broker, in bytes" Broker(BrokerWideStats::replica_disk_bytes)),
     metric!(Counter "danube_replica_scrubbed_bytes_total" [] "Bytes of the replicas on this broker whose checksums the scrub has verified" Broker(BrokerWideStats::replica_scrubbed_bytes)),
     metric!(Counter "danube_replica_repairs_total" [] "Damaged replica files on this broker that were fetched again or discarded to be rebuilt" Broker(BrokerWideStats::replica_repairs)),
+    // The forwarder of an edge.
+    metric!(Gauge "danube_edge_connected" [] "1 while this edge has a session with its cluster, 0 otherwise" Broker(BrokerWideStats::edge_connected)),
+    metric!(Gauge "danube_edge_failing" [] "1 while `edge status` shows a `last_error`, 0 otherwise" Broker(BrokerWideStats::edge_failing)),
+    metric!(Gauge "danube_edge_backlog_messages" [] "Messages on this edge that the cluster has not acknowledged" Broker(BrokerWideStats::edge_backlog)),
+    metric!(Gauge "danube_edge_backlog_bytes" [] "Stored size of this edge's backlog, which `edge.max_bytes` limits" Broker(BrokerWideStats::edge_backlog_bytes)),
+    metric!(Gauge "danube_edge_oldest_seconds" [] "Age of the oldest message in this edge's backlog; 0 if there is none" Broker(BrokerWideStats::edge_oldest)),
+    metric!(Counter "danube_edge_forwarded_total" [] "Messages for which this edge has received the cluster's ack" Broker(BrokerWideStats::edge_forwarded)),
+    metric!(Counter "danube_edge_sent_bytes_total" [] "Bytes of the messages that this edge has sent to the cluster, including retries" Broker(BrokerWideStats::edge_sent_bytes)),
+    metric!(Counter "danube_edge_dropped_total" [] "Messages that left the backlog unacknowledged: by `drop_oldest`, a purge or the deletion of their topic" Broker(BrokerWideStats::edge_dropped)),
+    metric!(Counter "danube_edge_dead_lettered_total" [] "Messages that the cluster refused as invalid, and that this edge keeps as dead letters" Broker(BrokerWideStats::edge_dead_lettered)),
     // The catalog.
     metric!(Gauge "danube_health_problems" ["problem"] "Problems of each kind that `cluster status` reports at this broker; all 0 while the cluster is healthy" Broker(BrokerWideStats::health_problems)),
     metric!(Gauge "danube_leader_election_state" [] "1 if this broker is the catalog's Raft leader, 0 otherwise" Broker(BrokerWideStats::is_leader_sample)),
@@ -330,6 +340,10 @@ pub(super) static METRICS: &[Metric] = &[
     metric!(Gauge "danube_raft_commit_index" [] "Index of the last entry of the catalog's Raft log that this broker knows to be committed" Broker(BrokerWideStats::commit_index)),
     metric!(Gauge "danube_raft_apply_lag_entries" [] "Entries of the catalog's Raft log that this broker has stored but not yet applied" Broker(BrokerWideStats::apply_lag)),
     metric!(Gauge "danube_raft_snapshot_bytes" [] "Size of the catalog's latest snapshot in bytes; 0 if there is none" Broker(BrokerWideStats::snapshot_bytes)),
+    // MQTT.
+    metric!(Gauge "danube_mqtt_connections" [] "Connected MQTT clients" Broker(BrokerWideStats::mqtt_connections)),
+    metric!(Counter "danube_mqtt_messages_total" ["result"] "MQTT messages and wills: stored, unmapped (dropped), invalid, dead_lettered, denied or failed" Broker(BrokerWideStats::mqtt_messages)),
+    metric!(Counter "danube_mqtt_closed_total" ["reason"] "MQTT connections that ended or were refused: client, protocol, too_large, denied, exhausted, timeout, replaced or stopping" Broker(BrokerWideStats::mqtt_closed)),
     // The process.
     metric!(Counter "process_cpu_seconds_total" [] "User and system CPU time of the broker process, in seconds" Broker(BrokerWideStats::cpu_seconds)),
     metric!(Gauge "process_resident_memory_bytes" [] "Resident memory of the broker process, in bytes" Broker(BrokerWideStats::resident_bytes)),

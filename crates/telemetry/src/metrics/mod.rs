@@ -12,8 +12,10 @@
 mod block;
 mod block_registry;
 mod broker_stats;
+mod edge;
 mod history;
 mod list;
+mod mqtt;
 mod ranking;
 mod reference;
 mod scrape;
@@ -25,7 +27,9 @@ pub use broker_stats::{
     BrokerWideStats, COPY_STATE_LABELS, CopyStats, HANDSHAKE_FAILURE_LABELS, HEALTH_PROBLEM_LABELS,
     LISTENER_LABELS, ProcessUsage, ReplicationStats,
 };
+pub use edge::{EdgeGauges, EdgeMetrics, EdgeStats};
 pub use history::{SAMPLE_INTERVAL, SeriesHistory};
+pub use mqtt::{MqttClose, MqttResult, MqttStats};
 pub use selector::Selector;
 
 use block::{MetricBlock, MetricBlockLayout, MetricCell};
@@ -72,6 +76,8 @@ pub struct Metrics {
     loads: MetricCell,
     unloads: Arc<MetricCell>,
     history: Mutex<MetricHistory>,
+    edge: EdgeMetrics,
+    mqtt: Arc<MqttStats>,
 }
 
 static TOPIC: MetricBlockLayout = MetricBlockLayout {
@@ -125,7 +131,17 @@ impl Metrics {
             loads: MetricCell::default(),
             unloads: Arc::default(),
             history: Mutex::default(),
+            edge: EdgeMetrics::default(),
+            mqtt: Arc::default(),
         }
+    }
+
+    pub fn mqtt(&self) -> &MqttStats {
+        &self.mqtt
+    }
+
+    pub fn edge(&self) -> &EdgeMetrics {
+        &self.edge
     }
 
     /// Counts one completed RPC.
@@ -166,6 +182,8 @@ impl Metrics {
             stats: BrokerWideStats {
                 loads: self.loads.get(),
                 unloads: self.unloads.get(),
+                edge: self.edge.stats(),
+                mqtt: Arc::clone(&self.mqtt),
                 ..stats
             },
             topics: self.topics.rows(now, wall.0),

@@ -14,7 +14,7 @@ use danube_core::{Fault, TopicId, TopicName};
 use danube_store::Store;
 use danube_wire::peer::Copies;
 use futures::future::BoxFuture;
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use tokio::sync::Semaphore;
 
 /// Lets a topic's actor reach other topics, for example to publish dead letters.
@@ -37,6 +37,15 @@ pub(crate) trait TopicRouter: Send + Sync {
     fn volatile_offsets(&self, id: TopicId) -> VolatileOffsets;
 }
 
+/// A broker-wide condition for publishing to reliable topics, such as the limit of an edge's backlog.
+pub trait PublishGate: Send + Sync {
+    /// Called before each batch is appended. Must not block.
+    ///
+    /// # Errors
+    /// The refusal for the producer.
+    fn admit(&self, topic: &TopicName, bytes: u64) -> Result<(), Fault>;
+}
+
 /// The handles that all topic actors of one broker share.
 pub(crate) struct TopicDeps {
     pub(crate) catalog: CatalogClient,
@@ -51,6 +60,7 @@ pub(crate) struct TopicDeps {
     pub(crate) broker_url: String,
     /// Memory budget for publishes that wait for the log: one permit per byte.
     pub(crate) publish_memory: Arc<Semaphore>,
+    pub(crate) publish_gate: OnceLock<Arc<dyn PublishGate>>,
     /// `None` on a standalone broker.
     pub(crate) lease: Option<Arc<dyn BrokerLease>>,
     /// Weak, because the table of topics owns the actors.

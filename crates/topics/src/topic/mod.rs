@@ -33,6 +33,7 @@ mod stream;
 mod tasks;
 
 pub(crate) use completion_tasks::CompletionTasks;
+pub use deps::PublishGate;
 pub(crate) use deps::{TopicDeps, TopicRouter};
 pub use describe::{SubscriptionDescription, TopicDescription};
 pub(crate) use fanout::{VolatileOffsets, ephemeral};
@@ -106,7 +107,7 @@ impl TopicIdentity {
     }
 
     /// Returns the topic's current fsync policy for writes to the local log.
-    fn wal_sync_mode(&self) -> WalSyncMode {
+    pub fn wal_sync_mode(&self) -> WalSyncMode {
         self.settings.load().wal_sync_mode.value
     }
 

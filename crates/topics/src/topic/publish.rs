@@ -212,6 +212,12 @@ impl TopicHandle {
             (batch.done)(Err(BatchFault::Fault(why)));
             return Ok(());
         }
+        if let Some(gate) = shared.deps.publish_gate.get()
+            && let Err(fault) = gate.admit(&shared.topic.name, batch.batch.byte_len() as u64)
+        {
+            (batch.done)(Err(BatchFault::Fault(fault)));
+            return Ok(());
+        }
         match shared.admission.admit(now, batch.producer, producer, count) {
             Ok(()) => {}
             Err(PublishAdmitError::Closed) => return Err(batch.boxed()),

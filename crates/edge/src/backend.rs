@@ -1,0 +1,18 @@
+//! The parts of its own broker that the forwarder uses.
+
+use danube_broker_node::CatalogClient;
+use danube_broker_telemetry::metrics::Metrics;
+use danube_broker_topics::Topics;
+use danube_store::Store;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+/// The parts of a standalone broker. They check no rights.
+pub struct Backend {
+    pub catalog: CatalogClient,
+    pub topics: Arc<Topics>,
+    pub store: Arc<Store>,
+    pub metrics: Arc<Metrics>,
+    /// The broker's data directory. The schema cache is in its subdirectory `edge`.
+    pub data_dir: PathBuf,
+}

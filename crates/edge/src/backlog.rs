@@ -1,0 +1,69 @@
+//! The size of a topic's backlog, and the choice of the messages that `drop_oldest` gives up.
+
+use danube_core::WallMs;
+use danube_store::StoredSpan;
+use std::collections::BTreeMap;
+
+/// The messages of one topic that wait for the cluster.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Backlog {
+    pub(crate) messages: u64,
+    pub(crate) bytes: u64,
+    /// When the first one was stored. Too late if `is_sealed`.
+    pub(crate) since: Option<WallMs>,
+    /// Whether the first one is in a sealed segment.
+    pub(crate) is_sealed: bool,
+}
+
+/// Returns the offset below which each topic must drop its messages. `spans` are the backlogs of all
+/// topics. A tenth of `bytes_max` is freed, because each drop costs a new run.
+pub(crate) fn plan_drop(
+    mut spans: Vec<(usize, StoredSpan)>,
+    bytes_max: u64,
+) -> BTreeMap<usize, u64> {
+    let total: u64 = spans.iter().map(|(_, span)| span.bytes).sum();
+    let mut excess = if total > bytes_max { total - bytes_max + bytes_max / 10 } else { 0 };
+    spans.sort_by_key(|(_, span)| span.last_time);
+    let mut cursors = BTreeMap::new();
+    for (topic, span) in spans {
+        if excess == 0 {
+            break;
+        }
+        let (len, bytes) = (span.end.0 - span.first.0, excess.min(span.bytes));
+        let count = (u128::from(len) * u128::from(bytes)).div_ceil(span.bytes.max(1).into());
+        cursors.insert(topic, span.first.0 + count as u64);
+        excess -= bytes;
+    }
+    cursors
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use danube_core::Offset;
+    use proptest::prelude::*;
+
+    proptest! {
+        #[test]
+        fn the_oldest_messages_are_dropped_and_no_more_than_needed(
+            batches in prop::collection::vec((0..3_usize, 1..20_u64), 0..40),
+            bytes_max in 1..4_000_u64,
+        ) {
+            let (mut ends, mut spans, mut messages) = ([0; 3], Vec::new(), Vec::new());
+            for (time, (topic, count)) in (0..).zip(batches) {
+                let (first, end) = (Offset(ends[topic]), Offset(ends[topic] + count));
+                let (bytes, last_time) = (10 * count, WallMs(time));
+                spans.push((topic, StoredSpan { first, end, bytes, last_time, is_sealed: false }));
+                messages.extend((first.0..end.0).map(|offset| (topic, offset)));
+                ends[topic] = end.0;
+            }
+            spans.sort_by_key(|(topic, _)| *topic);
+            let cursors = plan_drop(spans, bytes_max);
+            let is_kept = |(topic, offset): &(usize, u64)| cursors.get(topic) <= Some(offset);
+            prop_assert!(messages.iter().map(is_kept).is_sorted());
+            let total = messages.len() as u64;
+            let kept = if 10 * total > bytes_max { (bytes_max - bytes_max / 10) / 10 } else { total };
+            prop_assert_eq!(messages.into_iter().filter(is_kept).count() as u64, kept);
+        }
+    }
+}

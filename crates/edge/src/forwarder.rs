@@ -1,0 +1,275 @@
+//! Runs a sender for each forwarded topic, enforces the backlog's limit and records progress.
+//!
+//! These are separate loops, so that a log that cannot be written delays no sending.
+
+use crate::backend::Backend;
+use crate::backlog::plan_drop;
+use crate::backoff::Backoff;
+use crate::gate::Gate;
+use crate::last_error::LastError;
+use crate::link::Link;
+use crate::options::{EdgeOptions, WhenFull};
+use crate::random::random;
+use crate::schemas::SchemaCache;
+use crate::sender::Sender;
+use crate::source::Source;
+use danube_broker_telemetry::Clock;
+use danube_broker_telemetry::metrics::EdgeGauges;
+use danube_core::{Delivery, Fault, FaultKind, Offset, TopicId, TopicName};
+use futures::future::join_all;
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+use tokio_util::task::AbortOnDropHandle;
+
+/// How often the backlog is measured and the runs are saved.
+const TICK: Duration = Duration::from_millis(100);
+/// Subscriptions are moved less often, because that may cost an fsync.
+const TICKS_PER_SEEK: u64 = 5;
+
+/// The state of forwarding. Counts of past events begin at the broker's start.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct EdgeStatus {
+    /// Whether a session with the cluster is open.
+    pub connected: bool,
+    /// The messages that the cluster has not acknowledged.
+    pub backlog: u64,
+    pub backlog_bytes: u64,
+    /// The age of the oldest of them, or 0.
+    pub oldest_ms: u64,
+    /// Why the link, a topic or a schema is failing. `None` once all have recovered.
+    pub last_error: Option<String>,
+    pub forwarded: u64,
+    pub dropped: u64,
+    pub dead_lettered: u64,
+}
+
+/// The forwarder of one edge.
+pub struct Forwarder {
+    options: EdgeOptions,
+    backend: Arc<Backend>,
+    gate: Arc<Gate>,
+    link: Arc<Link>,
+    schemas: Arc<SchemaCache>,
+    sources: Mutex<BTreeMap<TopicId, Arc<Source>>>,
+    progress_error: LastError,
+}
+
+impl Forwarder {
+    /// Begins a new run in each topic. Await it before the broker accepts any message, and then spawn
+    /// [`run`](Self::run). It needs neither the cluster nor free disk space.
+    ///
+    /// # Errors
+    /// As [`EdgeOptions::check`].
+    pub async fn start(options: EdgeOptions, backend: Backend) -> Result<Arc<Forwarder>, Fault> {
+        options.check()?;
+        let gate = Arc::new(Gate::new(&options));
+        backend.topics.set_publish_gate(gate.clone());
+        let forwarder = Arc::new(Forwarder {
+            gate,
+            link: Arc::new(Link::new(&options)),
+            schemas: Arc::new(SchemaCache::load(&options, &backend.data_dir)),
+            sources: Mutex::default(),
+            progress_error: LastError::default(),
+            backend: Arc::new(backend),
+            options,
+        });
+        forwarder.find_sources().await;
+        forwarder.measure();
+        forwarder.record_progress(false).await;
+        Ok(forwarder)
+    }
+
+    /// Forwards until the future is dropped.
+    pub async fn run(self: Arc<Forwarder>) {
+        let measuring = async {
+            loop {
+                let _ = timeout(TICK, self.gate.half_full.notified()).await;
+                self.measure();
+            }
+        };
+        let recording = async {
+            let mut backoff = Backoff::default();
+            for tick in (0..TICKS_PER_SEEK).cycle() {
+                let mut seeks = tick == 0;
+                while !self.record_progress(seeks).await {
+                    // One failing topic must not hold back the subscriptions of the others.
+                    seeks = true;
+                    sleep(backoff.pause(random())).await;
+                }
+                backoff.reset();
+                sleep(TICK).await;
+            }
+        };
+        tokio::select! {
+            () = self.link.run() => {}
+            () = self.schemas.run(&self.link) => {}
+            () = self.run_senders() => {}
+            () = measuring => {}
+            () = recording => {}
+        }
+    }
+
+    /// Checks that `topic` accepts messages now. The topic checks it again, and counts their bytes.
+    ///
+    /// # Errors
+    /// `Exhausted` if the backlog is full; `Retry` if the log has not been writable since the start.
+    pub fn check_room(&self, topic: &TopicName) -> Result<(), Fault> {
+        if self.gate.forwards(topic) { self.gate.check() } else { self.check_size(topic) }
+    }
+
+    /// Dead letters are not part of the backlog, so each of their topics has `max_bytes` to itself.
+    fn check_size(&self, name: &TopicName) -> Result<(), Fault> {
+        let mut bytes = 0;
+        if let Some(topic) = self.backend.catalog.view().topic(name) {
+            let log = self.backend.topics.log_of(name, topic)?;
+            log.for_each_span(log.bounds().start, |span| bytes += span.bytes);
+        }
+        if bytes < self.options.max_bytes {
+            return Ok(());
+        }
+        Err(Fault::exhausted(format!("topic `{name}` has reached edge.max_bytes; purge it")))
+    }
+
+    /// Validates a payload against the latest cached version of `subject`, if there is one.
+    ///
+    /// # Errors
+    /// `Invalid`, with the mismatch.
+    pub fn check_payload(&self, subject: &str, payload: &[u8]) -> Result<(), Fault> {
+        self.schemas.check(subject, payload)
+    }
+
+    /// Returns the current status, which includes every message acknowledged so far.
+    pub fn status(&self) -> EdgeStatus {
+        let (sources, mut status) = (self.sources(), EdgeStatus::default());
+        for backlog in sources.iter().map(|source| source.backlog()) {
+            status.backlog += backlog.messages;
+            status.backlog_bytes += backlog.bytes;
+            let age = backlog.since.map_or(0, |since| Clock::wall().0.saturating_sub(since.0));
+            status.oldest_ms = status.oldest_ms.max(age);
+        }
+        let errors = [&self.link.error].into_iter().chain(sources.iter().map(|it| &it.error));
+        let mut errors = errors.chain([&self.progress_error, &self.schemas.error]);
+        let counts = self.backend.metrics.edge().stats();
+        EdgeStatus {
+            connected: self.link.is_connected(),
+            last_error: errors.find_map(LastError::get),
+            forwarded: counts.forwarded,
+            dropped: counts.dropped,
+            dead_lettered: counts.dead_lettered,
+            ..status
+        }
+    }
+
+    fn sources(&self) -> Vec<Arc<Source>> {
+        self.sources.lock().values().cloned().collect()
+    }
+
+    /// Brings the sources in line with the catalog. Returns false if it must be called again.
+    async fn find_sources(&self) -> bool {
+        let (view, mut is_complete) = (self.backend.catalog.view(), true);
+        self.sources.lock().retain(|id, source| {
+            let exists = view.topic_by_id(*id).is_some();
+            if !exists {
+                source.drop_below(source.log.end(), "their topic was deleted");
+            }
+            exists
+        });
+        let topics: Vec<_> = view.topics_in(&self.options.name).collect();
+        for (name, topic) in topics {
+            let is_known = self.sources.lock().contains_key(&topic.id);
+            if is_known || topic.delivery != Delivery::Reliable || !self.gate.forwards(name) {
+                continue;
+            }
+            // A branch must get its messages before anything else is written to its log.
+            if self.backend.topics.branch(topic.id).await.is_err() {
+                is_complete = false;
+                continue;
+            }
+            self.sources.lock().insert(topic.id, Arc::new(Source::new(&self.backend, name, topic)));
+        }
+        is_complete
+    }
+
+    async fn run_senders(&self) {
+        let catalog = &self.backend.catalog;
+        // Revisions omit topic creations.
+        let (mut revisions, mut created) = (catalog.watch(), catalog.meta().watch_topics());
+        let mut senders = BTreeMap::new();
+        loop {
+            let is_complete = self.find_sources().await;
+            senders.retain(|id, _| self.sources.lock().contains_key(id));
+            for source in self.sources() {
+                senders.entry(source.log.id()).or_insert_with(|| self.spawn_sender(source));
+            }
+            tokio::select! {
+                Ok(()) = revisions.changed() => {}
+                Ok(()) = created.changed() => {}
+                () = sleep(TICK), if !is_complete => {}
+                else => return,
+            }
+        }
+    }
+
+    fn spawn_sender(&self, source: Arc<Source>) -> AbortOnDropHandle<()> {
+        let subjects = &self.options.subjects;
+        let subject = subjects.get(&source.name).or(subjects.get(&source.name.base())).cloned();
+        let sender = Sender::new(source, self.link.clone(), self.schemas.clone(), subject);
+        AbortOnDropHandle::new(tokio::spawn(sender.run()))
+    }
+
+    /// Applies the backlog's limit, and updates the metrics.
+    fn measure(&self) {
+        let sources = self.sources();
+        for source in sources.iter().filter(|source| source.log.damage().is_none()) {
+            source.drop_below(source.log.bounds().start, "the edge's log no longer has them");
+        }
+        let EdgeStatus { connected, backlog, backlog_bytes, oldest_ms, last_error, .. } =
+            self.status();
+        self.gate.set_backlog(backlog_bytes);
+        let (connected, failing) = (connected.into(), last_error.is_some().into());
+        let gauges = EdgeGauges { connected, failing, backlog, backlog_bytes, oldest_ms };
+        self.backend.metrics.edge().set(gauges);
+        if self.options.when_full == WhenFull::DropOldest && backlog_bytes > self.options.max_bytes
+        {
+            let mut spans = Vec::new();
+            for (index, source) in sources.iter().enumerate() {
+                source.log.for_each_span(source.cursor(), |span| spans.push((index, span)));
+            }
+            for (index, to) in plan_drop(spans, self.options.max_bytes) {
+                sources[index].drop_below(Offset(to), "the backlog exceeds edge.max_bytes");
+            }
+        }
+    }
+
+    /// Saves the runs, and with `seeks` moves the subscriptions. Returns whether all went well.
+    async fn record_progress(&self, seeks: bool) -> bool {
+        let mut sources = self.sources();
+        // A damaged topic takes no writes at all, and its sender reports that.
+        sources.retain(|source| source.log.damage().is_none());
+        let saves: Vec<_> = sources.iter().map(|source| source.save()).collect();
+        let mut results = join_all(saves).await;
+        if results.iter().all(Result::is_ok) {
+            self.gate.open();
+        }
+        if seeks {
+            let moves: Vec<_> = sources
+                .iter()
+                .map(|source| source.update_subscription(self.link.is_connected()))
+                .collect();
+            results.extend(join_all(moves).await);
+            for source in &sources {
+                results.push(source.update_oldest().await);
+            }
+        }
+        let mut faults = results.into_iter().filter_map(Result::err);
+        let fault = faults.find(|fault| fault.kind != FaultKind::NotFound);
+        match &fault {
+            Some(fault) => self.progress_error.set(format!("cannot record progress: {fault}")),
+            None => self.progress_error.clear(),
+        }
+        fault.is_none()
+    }
+}

@@ -1,0 +1,92 @@
+//! Decides which topics are forwarded, and whether they accept more messages.
+
+use crate::options::{EdgeOptions, WhenFull};
+use danube_broker_topics::topic::PublishGate;
+use danube_catalog::{is_audit_topic, is_history_topic};
+use danube_core::{Fault, NamespaceName, TopicName};
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use tokio::sync::Notify;
+
+pub(crate) struct Gate {
+    namespace: NamespaceName,
+    bytes_max: u64,
+    when_full: WhenFull,
+    /// The backlog at the last measurement, plus what was admitted since.
+    bytes: AtomicU64,
+    /// Whether the runs of this start are on disk.
+    is_open: AtomicBool,
+    /// Asks for an early measurement, so that messages that have left since do not cause a refusal.
+    pub(crate) half_full: Notify,
+}
+
+impl Gate {
+    pub(crate) fn new(options: &EdgeOptions) -> Gate {
+        Gate {
+            namespace: options.name.clone(),
+            bytes_max: options.max_bytes,
+            when_full: options.when_full,
+            bytes: AtomicU64::new(0),
+            is_open: AtomicBool::new(false),
+            half_full: Notify::new(),
+        }
+    }
+
+    /// Returns whether a reliable topic of this name is forwarded.
+    pub(crate) fn forwards(&self, topic: &TopicName) -> bool {
+        topic.parts().next() == Some(self.namespace.as_str())
+            && !(topic.is_dead_letter() || is_history_topic(topic) || is_audit_topic(topic))
+    }
+
+    pub(crate) fn open(&self) {
+        self.is_open.store(true, Relaxed);
+    }
+
+    pub(crate) fn set_backlog(&self, bytes: u64) {
+        self.bytes.store(bytes, Relaxed);
+    }
+
+    pub(crate) fn check(&self) -> Result<(), Fault> {
+        if !self.is_open.load(Relaxed) {
+            return Err(Fault::retry("the edge cannot write to its log; check its disk"));
+        }
+        if self.when_full == WhenFull::Refuse && self.bytes.load(Relaxed) >= self.bytes_max {
+            return Err(Fault::exhausted(format!(
+                "the edge's backlog has reached edge.max_bytes ({} bytes); try again when it has \
+                 forwarded messages",
+                self.bytes_max
+            )));
+        }
+        Ok(())
+    }
+}
+
+impl PublishGate for Gate {
+    fn admit(&self, topic: &TopicName, bytes: u64) -> Result<(), Fault> {
+        if self.forwards(topic) {
+            self.check()?;
+            let before = self.bytes.fetch_add(bytes, Relaxed);
+            if (before..before + bytes).contains(&(self.bytes_max / 2)) {
+                self.half_full.notify_one();
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_forwarded_topics_are_refused_before_the_start_and_when_full() {
+        let options = EdgeOptions::new(NamespaceName::parse("e").unwrap(), String::new());
+        let gate = Gate::new(&EdgeOptions { max_bytes: 100, ..options });
+        let admits = |topic: &str| gate.admit(&TopicName::parse(topic).unwrap(), 60).is_ok();
+        assert_eq!(["/e/a", "/e/a-dlq", "/e2/a"].map(admits), [false, true, true]);
+        gate.open();
+        assert_eq!(["/e/a", "/e/b/c", "/e/a", "/e/a-dlq"].map(admits), [true, true, false, true]);
+        gate.set_backlog(99);
+        assert!(admits("/e/a"));
+    }
+}

@@ -1,0 +1,54 @@
+//! Delays the release of confirmed messages to a retention policy that may delete them at once. The
+//! cluster may acknowledge before it replicates, and a failover then needs them again.
+
+/// Number of consecutive healthy checks, half a second apart, after which a confirmation is trusted.
+/// That is longer than the cluster's replication lag plus the time to find a dead link.
+const HEALTHY_CHECKS: u32 = 40;
+
+#[derive(Debug, Default)]
+pub(crate) struct Grace {
+    released: u64,
+    /// An earlier cursor, and the healthy checks since.
+    candidate: u64,
+    checks: u32,
+}
+
+impl Grace {
+    /// Returns the offset below which messages may be deleted.
+    pub(crate) fn check(&mut self, cursor: u64, is_healthy: bool) -> u64 {
+        if !is_healthy || cursor < self.candidate {
+            (self.candidate, self.checks) = (cursor, 0);
+        } else if self.checks == HEALTHY_CHECKS {
+            self.release(self.candidate);
+            (self.candidate, self.checks) = (cursor, 0);
+        } else {
+            self.checks += 1;
+        }
+        self.released = self.released.min(cursor);
+        self.released
+    }
+
+    /// Ends the delay for the messages below `to`.
+    pub(crate) fn release(&mut self, to: u64) {
+        self.released = self.released.max(to);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn messages_are_released_only_after_an_unbroken_healthy_period() {
+        let mut grace = Grace::default();
+        let mut after = |checks: u32, cursor, is_healthy| {
+            (0..checks).map(|_| grace.check(cursor, is_healthy)).max().unwrap()
+        };
+        assert_eq!(after(HEALTHY_CHECKS, 10, true), 0);
+        assert_eq!(after(1_000, 10, false), 0);
+        assert_eq!(after(HEALTHY_CHECKS, 20, true), 0);
+        assert_eq!(after(1, 20, true), 10);
+        assert_eq!(after(1, 5, true), 5, "the cluster lost its tail");
+        assert_eq!(after(2 * HEALTHY_CHECKS + 2, 20, true), 20);
+    }
+}

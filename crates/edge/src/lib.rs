@@ -1,0 +1,40 @@
+//! Forwards the topics of an edge broker to a cluster. `docs/design/edge.md` gives the reasons.
+//!
+//! ```text
+//! forwarder ─▶ sender, one per topic ─▶ link ─▶ session, one per broker
+//!     │          │       │
+//!  backlog    source   window
+//!                │
+//!              runs
+//! ```
+//!
+//! `runs`, `window`, `backlog`, `backoff`, `grace` and `link::pacer` are pure.
+//!
+//! Invariants:
+//! - E1: an acknowledged message reaches the cluster, or is counted as dropped or dead-lettered.
+//! - E2: each local offset arrives at most once, and in order.
+//! - E3: no message stays in memory once it is sent. A retry reads the log again.
+
+// The print macros panic if stdout or stderr cannot be written.
+#![cfg_attr(not(test), warn(clippy::print_stdout, clippy::print_stderr))]
+
+mod backend;
+mod backlog;
+mod backoff;
+mod dead_letters;
+mod forwarder;
+mod gate;
+mod grace;
+mod last_error;
+mod link;
+mod options;
+mod random;
+mod runs;
+mod schemas;
+mod sender;
+mod source;
+mod window;
+
+pub use backend::Backend;
+pub use forwarder::{EdgeStatus, Forwarder};
+pub use options::{EdgeOptions, WhenFull};

@@ -1,0 +1,190 @@
+//! The uplink: one session for each broker in use, the way to a topic's owner, and the rate limit.
+
+mod body;
+mod pacer;
+mod producer;
+mod session;
+
+pub(crate) use producer::{BATCH_MESSAGES_MAX, Producer};
+pub(crate) use session::{Answer, Session, edge_request};
+
+use crate::backoff::Backoff;
+use crate::last_error::LastError;
+use crate::options::EdgeOptions;
+use crate::random::random;
+use danube_broker_telemetry::Clock;
+use danube_core::Fault;
+use danube_core::rate::RateLimit;
+use danube_wire::proto::stream::OpenProducer;
+use parking_lot::Mutex;
+use producer::Opening;
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio::sync::{OwnedMutexGuard, watch};
+use tokio_util::sync::CancellationToken;
+
+/// Number of brokers asked in one attempt to open a producer.
+const HOPS_MAX: usize = 3;
+/// A session that ends sooner counts as a failed attempt.
+const STABLE_AFTER: Duration = Duration::from_secs(1);
+
+/// Where a producer was last opened: the session, and the topic or partition.
+pub(crate) type Route = (Arc<Session>, String);
+/// Locked while connecting, so that topics share the result.
+type SessionSlot = Arc<tokio::sync::Mutex<Option<Result<Arc<Session>, (Instant, Fault)>>>>;
+
+/// The right to send one batch on a session.
+pub(crate) struct Turn {
+    pub(crate) bytes_max: usize,
+    _guard: OwnedMutexGuard<()>,
+}
+
+pub(crate) struct Link {
+    options: EdgeOptions,
+    /// The session on which topics are looked up.
+    bootstrap: watch::Sender<Option<Arc<Session>>>,
+    /// The other sessions, by broker URL.
+    others: Mutex<HashMap<String, SessionSlot>>,
+    rate: Mutex<RateLimit>,
+    clock: Clock,
+    stopped: CancellationToken,
+    pub(crate) error: LastError,
+}
+
+impl Link {
+    pub(crate) fn new(options: &EdgeOptions) -> Link {
+        let rate = u32::try_from(options.max_bytes_per_second).unwrap_or(u32::MAX);
+        Link {
+            options: options.clone(),
+            bootstrap: watch::Sender::new(None),
+            others: Mutex::default(),
+            rate: Mutex::new(RateLimit::new(rate)),
+            clock: Clock::start(),
+            stopped: CancellationToken::new(),
+            error: LastError::default(),
+        }
+    }
+
+    /// Keeps the bootstrap session open. Dropping the future ends all sessions.
+    pub(crate) async fn run(&self) {
+        let _stop = self.stopped.clone().drop_guard();
+        let (mut backoff, mut brokers) = (Backoff::default(), Vec::<String>::new());
+        loop {
+            let url = &self.options.cluster_url;
+            let mut connected = Session::connect(&self.options, url, url, &self.stopped).await;
+            if let (Err(_), Some(other)) = (&connected, pick(&brokers)) {
+                let fallback = Session::connect(&self.options, other, other, &self.stopped).await;
+                connected = fallback.or(connected);
+            }
+            let fault = match connected {
+                Ok(session) => {
+                    tracing::info!(broker = session.broker_url, "connected to the cluster");
+                    brokers.clone_from(&session.brokers);
+                    self.error.clear();
+                    self.bootstrap.send_replace(Some(Arc::clone(&session)));
+                    let (began, fault) = (Instant::now(), session.ended().await);
+                    if began.elapsed() >= STABLE_AFTER {
+                        backoff.reset();
+                    }
+                    fault
+                }
+                Err(fault) => fault,
+            };
+            self.error.set(fault.message);
+            self.bootstrap.send_replace(None);
+            tokio::time::sleep(backoff.pause(random())).await;
+        }
+    }
+
+    pub(crate) fn is_connected(&self) -> bool {
+        self.bootstrap.borrow().is_some()
+    }
+
+    /// Waits for a session with any broker.
+    pub(crate) async fn connected(&self) -> Arc<Session> {
+        let mut sessions = self.bootstrap.subscribe();
+        loop {
+            let current = sessions.borrow_and_update().clone();
+            if let Some(session) = current.filter(|session| session.is_open()) {
+                return session;
+            }
+            // Cannot fail: `self` owns the sender.
+            let _ = sessions.changed().await;
+        }
+    }
+
+    /// Opens a producer at its topic's owner. Of a partitioned topic it takes the first partition,
+    /// because only one partition can keep the order.
+    pub(crate) async fn open(
+        &self,
+        mut request: OpenProducer,
+        route: &mut Option<Route>,
+    ) -> Result<Producer, Fault> {
+        let mut session;
+        (session, request.topic) = match route.take() {
+            Some(route) => route,
+            None => (self.connected().await, request.topic),
+        };
+        for _ in 0..HOPS_MAX {
+            let owner = match Producer::open(&session, request.clone()).await? {
+                Opening::Opened(producer) => {
+                    *route = Some((session, request.topic));
+                    return Ok(producer);
+                }
+                Opening::Elsewhere(owner) => owner,
+            };
+            session = match (owner.filter(|it| !it.connect_url.is_empty()), pick(&session.brokers))
+            {
+                (Some(owner), _) => {
+                    request.topic = owner.topic;
+                    self.session(&owner.connect_url, &owner.broker_url).await?
+                }
+                // This broker may be cut off from the others.
+                (None, Some(other)) => self.session(other, other).await?,
+                (None, None) => break,
+            };
+        }
+        Err(Fault::retry("no broker of the cluster serves the topic now"))
+    }
+
+    async fn session(&self, connect_url: &str, broker_url: &str) -> Result<Arc<Session>, Fault> {
+        let bootstrap = self.bootstrap.borrow().clone();
+        if let Some(session) = bootstrap.filter(|it| it.is_open() && it.broker_url == broker_url) {
+            return Ok(session);
+        }
+        let slot = Arc::clone(self.others.lock().entry(broker_url.to_owned()).or_default());
+        let (asked, mut slot) = (Instant::now(), slot.lock().await);
+        match &*slot {
+            Some(Ok(session)) if session.is_open() => return Ok(Arc::clone(session)),
+            Some(Err((failed, fault))) if *failed > asked => return Err(fault.clone()),
+            _ => {}
+        }
+        let session = Session::connect(&self.options, connect_url, broker_url, &self.stopped).await;
+        *slot = Some(session.clone().map_err(|fault| (Instant::now(), fault)));
+        session
+    }
+
+    /// Waits, in order of arrival, until the session's window and the rate limit allow a batch.
+    pub(crate) async fn turn(&self, session: &Session) -> Turn {
+        let guard = Arc::clone(&session.turns).lock_owned().await;
+        let window = session.room().await;
+        loop {
+            let wait_ms = self.rate.lock().wait_ms(self.clock.now());
+            if wait_ms == 0 {
+                let bytes_max = pacer::batch_bytes(window, self.options.max_bytes_per_second);
+                return Turn { bytes_max, _guard: guard };
+            }
+            tokio::time::sleep(Duration::from_millis(wait_ms)).await;
+        }
+    }
+
+    /// Charges a batch to the rate limit. Call it before the turn ends.
+    pub(crate) fn charge(&self, bytes: usize) {
+        self.rate.lock().take(bytes as u64);
+    }
+}
+
+fn pick(urls: &[String]) -> Option<&String> {
+    urls.get((random() as usize).checked_rem(urls.len())?)
+}

@@ -1,0 +1,76 @@
+//! A producer on a session. Its caller supplies the sequence numbers, and does all retrying.
+
+use super::session::{Answer, Session};
+use crate::window::BATCHES_MAX;
+use danube_core::Fault;
+use danube_wire::proto::stream::{OpenProducer, PartitionOwner, ProducerOpened};
+use danube_wire::stream::{Batch, ClientFrame, EncodedMessages};
+use std::sync::Arc;
+use tokio::sync::mpsc;
+
+pub(crate) const BATCH_MESSAGES_MAX: usize = 1_024;
+
+pub(super) enum Opening {
+    Opened(Producer),
+    /// The topic's first partition, if it exists.
+    Elsewhere(Option<PartitionOwner>),
+}
+
+/// Closed when dropped.
+pub(crate) struct Producer {
+    pub(crate) session: Arc<Session>,
+    pub(crate) opened: ProducerOpened,
+    id: u32,
+    answers: mpsc::Receiver<Answer>,
+}
+
+impl Producer {
+    /// Has no timeout, because an abandoned request could fence its successor. The broker limits its
+    /// own work, and the session finds a dead link.
+    pub(super) async fn open(session: &Arc<Session>, open: OpenProducer) -> Result<Opening, Fault> {
+        // Each message in flight has at most one answer.
+        let (sender, answers) = mpsc::channel(BATCHES_MAX * BATCH_MESSAGES_MAX);
+        let (id, opened) = (session.add_producer(sender), ProducerOpened::default());
+        let mut producer = Producer { session: Arc::clone(session), opened, id, answers };
+        let mut frame = ClientFrame::default();
+        frame.rest.open_producers.push(OpenProducer { producer: id, ..open });
+        session.send(frame);
+        match producer.answer().await? {
+            Answer::Opened(opened) => {
+                producer.opened = opened;
+                Ok(Opening::Opened(producer))
+            }
+            Answer::Located(found) => Ok(Opening::Elsewhere(found.partitions.into_iter().next())),
+            Answer::Refused(refusal) if refusal.retry_after_ms == 0 => {
+                Err(Fault::precondition(refusal.reason))
+            }
+            Answer::Refused(refusal) => Err(Fault::retry(refusal.reason)),
+            Answer::Ack(_) => Err(Answer::unexpected()),
+        }
+    }
+
+    /// Returns the id and latest version of the topic's schema at the time of opening.
+    pub(crate) fn schema(&self) -> Option<(u64, u32)> {
+        self.opened.schema_id.zip(self.opened.schema_version)
+    }
+
+    pub(crate) fn send(&self, first_sequence: u64, messages: EncodedMessages) {
+        let batches = vec![Batch { producer: self.id, first_sequence, messages }];
+        self.session.send(ClientFrame { batches, ..ClientFrame::default() });
+    }
+
+    /// Waits for the next answer. Cancelling the wait loses none.
+    pub(crate) async fn answer(&mut self) -> Result<Answer, Fault> {
+        tokio::select! {
+            biased;
+            Some(answer) = self.answers.recv() => Ok(answer),
+            fault = self.session.ended() => Err(fault),
+        }
+    }
+}
+
+impl Drop for Producer {
+    fn drop(&mut self) {
+        self.session.close_producer(self.id);
+    }
+}

@@ -1,0 +1,93 @@
+//! Stores runs as entries of a pseudo-subscription in their topic's log. See `docs/formats/edge.md`.
+
+use super::{Run, Runs};
+use danube_core::delivery::ProgressRecord;
+use danube_core::delivery::records::{DedupEntry, TaskStep};
+use danube_core::receipts::StoredEntries;
+use danube_core::task::KeyHash;
+use danube_core::{Offset, SubscriptionId, WallMs};
+use std::ops::Range;
+
+impl Run {
+    fn key(&self) -> KeyHash {
+        KeyHash((u128::from(self.first) << 64 | u128::from(self.id)).to_be_bytes())
+    }
+
+    fn is_in(&self, stored: &StoredEntries) -> bool {
+        stored.contains_key(&self.key())
+    }
+
+    fn encode(&self) -> (KeyHash, DedupEntry) {
+        let after = self.target.map(|target| Offset(target.into()));
+        (self.key(), DedupEntry { offset: Offset(self.stored), until: WallMs(self.settled), after })
+    }
+
+    fn decode((key, entry): (&KeyHash, &DedupEntry)) -> Run {
+        let key = u128::from_be_bytes(key.0);
+        Run {
+            id: key as u64,
+            first: (key >> 64) as u64,
+            stored: entry.offset.0,
+            settled: entry.until.0,
+            target: entry.after.and_then(|target| u32::try_from(target.0).ok()),
+            sent: None,
+        }
+    }
+}
+
+impl Runs {
+    /// Returns the `stored` runs of a log with the offsets `log`, and a new one called `id`.
+    pub(crate) fn load(stored: &StoredEntries, log: Range<u64>, id: u64) -> Runs {
+        Runs::start(stored.iter().map(Run::decode).collect(), log, id)
+    }
+
+    /// Returns whether the run at `index` may be used: `stored` has it, and has what the runs before it
+    /// have given up. After a crash, those messages would otherwise follow this run's.
+    pub(crate) fn is_durable(&self, index: usize, stored: &StoredEntries) -> bool {
+        let is_saved =
+            |run: &Run| stored.get(&run.key()).is_some_and(|it| it.until.0 == run.settled);
+        self.0[index].is_in(stored)
+            && self.0[..index].iter().all(|run| run.stored == run.settled || is_saved(run))
+    }
+
+    /// Returns whether the [`changes`](Self::changes) are needed for using a run.
+    pub(crate) fn needs_sync(&self, stored: &StoredEntries) -> bool {
+        !self.0.iter().all(|run| run.is_in(stored)) || !self.is_durable(self.0.len() - 1, stored)
+    }
+
+    /// Returns the records that turn `stored` into these runs. Write them atomically.
+    pub(crate) fn changes(&self, stored: &StoredEntries) -> Vec<ProgressRecord> {
+        let current: StoredEntries = self.0.iter().map(Run::encode).collect();
+        let removed = stored.keys().filter(|key| !current.contains_key(key));
+        let changed = current.keys().filter(|key| stored.get(key) != current.get(key));
+        let record = |key: &KeyHash| ProgressRecord {
+            subscription: SubscriptionId::EDGE_RUNS,
+            step: TaskStep::Dedup(*key, current.get(key).copied()).into(),
+        };
+        removed.chain(changed).map(record).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    #[test]
+    fn a_run_matches_the_golden_file() {
+        let run = Run { stored: 300, settled: 302, target: Some(7), ..Run::new(0xabcd, 256) };
+        let (key, DedupEntry { offset, after, until }) = run.encode();
+        let (key, id) = (u128::from_be_bytes(key.0), SubscriptionId::EDGE_RUNS);
+        expect_test::expect_file!["../../../../docs/formats/golden/edge-run.txt"]
+            .assert_eq(&format!("{id} {key:032x} {offset} {until} {}\n", after.unwrap()));
+    }
+
+    proptest! {
+        #[test]
+        fn a_run_round_trips([id, first, stored, settled] in any::<[u64; 4]>(), target in any::<Option<u32>>()) {
+            let run = Run { id, first, stored, settled, target, sent: None };
+            let (key, entry) = run.encode();
+            prop_assert_eq!(Run::decode((&key, &entry)), run);
+        }
+    }
+}

@@ -1,0 +1,248 @@
+//! The cluster's schemas, cached on disk so that payloads can be validated without a link.
+//!
+//! New messages must match the latest version. Earlier versions are kept to tag the backlog that was
+//! accepted under them.
+
+mod file;
+
+use crate::backoff::Backoff;
+use crate::last_error::LastError;
+use crate::link::{Link, Session, edge_request};
+use crate::options::EdgeOptions;
+use crate::random::random;
+use arc_swap::ArcSwap;
+use danube_core::Fault;
+use danube_schema::{PayloadLimits, Schema, SchemaType};
+use danube_wire::limit::REQUEST_LEN_MAX;
+use danube_wire::proto::stream::get_schema_request::Which;
+use danube_wire::proto::stream::schemas_client::SchemasClient;
+use danube_wire::proto::stream::{GetSchemaRequest, GetSchemaResponse};
+use danube_wire::status::from_status;
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+use tokio::sync::Notify;
+use tokio::task::spawn_blocking;
+use tonic::Code;
+
+/// Number of cached versions of one subject.
+const VERSIONS_MAX: usize = 8;
+
+struct Version {
+    source: GetSchemaResponse,
+    /// `None` if this release cannot parse the definition. The cluster then judges alone.
+    schema: Option<Schema>,
+}
+
+/// The versions of one subject, latest first.
+type Versions = Vec<Arc<Version>>;
+
+impl Version {
+    fn parse(source: GetSchemaResponse) -> Arc<Version> {
+        let references: BTreeMap<String, Vec<u8>> =
+            source.references.iter().map(|(name, text)| (name.clone(), text.to_vec())).collect();
+        let kind = source.schema_type.parse::<SchemaType>().ok();
+        let schema =
+            kind.and_then(|kind| Schema::parse_stored(kind, &source.definition, &references).ok());
+        Arc::new(Version { source, schema })
+    }
+
+    fn tag(&self) -> (u64, u32) {
+        (self.source.schema_id, self.source.version)
+    }
+
+    fn check(&self, payload: &[u8]) -> Result<(), Fault> {
+        let Some(schema) = &self.schema else { return Ok(()) };
+        let limits = PayloadLimits { faults_max: 3, ..PayloadLimits::default() };
+        schema.validate(payload, &limits).map_err(|faults| {
+            let GetSchemaResponse { subject, version, .. } = &self.source;
+            let faults: Vec<String> = faults.iter().map(ToString::to_string).collect();
+            Fault::invalid(format!(
+                "the payload does not match schema subject `{subject}`, version {version}: {}",
+                faults.join("; ")
+            ))
+        })
+    }
+}
+
+/// Chooses the schema id and version with which a message is forwarded.
+pub(crate) struct Tagger {
+    latest: Option<(u64, u32)>,
+    /// Empty or of length one if there is no choice.
+    versions: Arc<Versions>,
+}
+
+impl Tagger {
+    /// Returns the newest version that the payload matches, or else the latest.
+    pub(crate) fn tag(&self, payload: &[u8]) -> Option<(u64, u32)> {
+        let has_choice = self.versions.len() > 1;
+        let matching = self.versions.iter().find(|it| has_choice && it.check(payload).is_ok());
+        matching.map(|version| version.tag()).or(self.latest)
+    }
+}
+
+pub(crate) struct SchemaCache {
+    dir: PathBuf,
+    refresh: Duration,
+    subjects: BTreeMap<String, ArcSwap<Versions>>,
+    is_saved: AtomicBool,
+    changed: Notify,
+    pub(crate) error: LastError,
+}
+
+impl SchemaCache {
+    /// Reads the cache in `data_dir`. An unreadable one counts as empty.
+    pub(crate) fn load(options: &EdgeOptions, data_dir: &Path) -> SchemaCache {
+        let dir = data_dir.join("edge");
+        let stored = file::read(&dir).unwrap_or_else(|error| {
+            tracing::warn!(%error, "cannot read the edge's schema cache; it will be fetched again");
+            Vec::new()
+        });
+        let versions = |subject: &String| {
+            let own = stored.iter().filter(|source| source.subject == *subject);
+            (subject.clone(), ArcSwap::from_pointee(own.cloned().map(Version::parse).collect()))
+        };
+        SchemaCache {
+            dir,
+            refresh: options.schema_refresh,
+            subjects: options.subjects.values().map(versions).collect(),
+            is_saved: AtomicBool::new(true),
+            changed: Notify::new(),
+            error: LastError::default(),
+        }
+    }
+
+    pub(crate) fn check(&self, subject: &str, payload: &[u8]) -> Result<(), Fault> {
+        let Some(versions) = self.subjects.get(subject) else { return Ok(()) };
+        versions.load().first().map_or(Ok(()), |latest| latest.check(payload))
+    }
+
+    /// Returns the tagger for a producer that was opened with the schema `latest`.
+    pub(crate) fn tagger(&self, subject: Option<&str>, latest: Option<(u64, u32)>) -> Tagger {
+        let cached = subject.and_then(|subject| self.subjects.get(subject)).map(ArcSwap::load_full);
+        let current = cached.filter(|all| all.iter().any(|version| Some(version.tag()) == latest));
+        Tagger { latest, versions: current.unwrap_or_default() }
+    }
+
+    /// Fetches `subject` now if its cached version is not `latest`.
+    pub(crate) async fn catch_up(
+        &self,
+        session: &Session,
+        subject: &str,
+        latest: (u64, u32),
+    ) -> Result<(), Fault> {
+        let cached = self.subjects[subject].load().first().map(|version| version.tag());
+        if cached != Some(latest) {
+            self.fetch(session, subject).await?;
+            self.changed.notify_one();
+        }
+        Ok(())
+    }
+
+    /// Fetches and saves the schemas on each new session, and at the refresh interval.
+    pub(crate) async fn run(&self, link: &Link) {
+        let mut backoff = Backoff::default();
+        loop {
+            let (session, mut failure) = (link.connected().await, None);
+            for subject in self.subjects.keys() {
+                if let Err(fault) = self.fetch(&session, subject).await {
+                    failure = Some(format!("cannot fetch schema subject `{subject}`: {fault}"));
+                }
+            }
+            if let Err(error) = self.save().await {
+                failure = Some(format!("cannot write to `{}`: {error}", self.dir.display()));
+            }
+            let pause = match failure {
+                Some(error) => {
+                    self.error.set(error);
+                    backoff.pause(random())
+                }
+                None => {
+                    self.error.clear();
+                    backoff.reset();
+                    self.refresh
+                }
+            };
+            tokio::select! {
+                () = tokio::time::sleep(pause) => {}
+                () = self.changed.notified() => {}
+                _ = session.ended() => {}
+            }
+        }
+    }
+
+    async fn fetch(&self, session: &Session, subject: &str) -> Result<(), Fault> {
+        let versions = &self.subjects[subject];
+        let mut client =
+            SchemasClient::new(session.channel.clone()).max_decoding_message_size(REQUEST_LEN_MAX);
+        let request =
+            GetSchemaRequest { which: Some(Which::Subject(subject.into())), version: None };
+        let response = tokio::select! {
+            response = client.get_schema(edge_request(request)) => response,
+            fault = session.ended() => return Err(fault),
+        };
+        let source = match response {
+            Ok(response) => response.into_inner(),
+            Err(status) => {
+                if status.code() == Code::NotFound && !versions.swap(Arc::default()).is_empty() {
+                    self.is_saved.store(false, Relaxed);
+                }
+                return Err(from_status(&status));
+            }
+        };
+        let before = versions.load_full();
+        if before.first().is_none_or(|latest| latest.source != source) {
+            let parsed = spawn_blocking(move || Version::parse(source)).await;
+            let latest = parsed.map_err(|error| Fault::internal(error.to_string()))?;
+            versions.store(Arc::new(with_latest(&before, latest)));
+            self.is_saved.store(false, Relaxed);
+        }
+        Ok(())
+    }
+
+    async fn save(&self) -> std::io::Result<()> {
+        if self.is_saved.swap(true, Relaxed) {
+            return Ok(());
+        }
+        let (dir, mut sources) = (self.dir.clone(), Vec::new());
+        for versions in self.subjects.values() {
+            sources.extend(versions.load().iter().map(|version| version.source.clone()));
+        }
+        let written = spawn_blocking(move || file::write(&dir, &sources)).await?;
+        written.inspect_err(|_| self.is_saved.store(false, Relaxed))
+    }
+}
+
+/// Returns `latest`, followed by the versions in `before` that precede it.
+fn with_latest(before: &Versions, latest: Arc<Version>) -> Versions {
+    let (id, number) = latest.tag();
+    let earlier = before.iter().filter(|version| ((id, 0)..(id, number)).contains(&version.tag()));
+    [latest].into_iter().chain(earlier.cloned()).take(VERSIONS_MAX).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn version(schema_id: u64, version: u32, kind: &str) -> Arc<Version> {
+        Version::parse(GetSchemaResponse {
+            schema_id,
+            version,
+            schema_type: "json_schema".into(),
+            definition: format!(r#"{{"type":"{kind}"}}"#).into_bytes().into(),
+            ..GetSchemaResponse::default()
+        })
+    }
+
+    #[test]
+    fn a_payload_is_tagged_with_the_newest_version_that_it_matches() {
+        let versions = with_latest(&vec![version(7, 1, "number")], version(7, 2, "integer"));
+        assert_eq!(with_latest(&versions, version(8, 3, "null")).len(), 1, "a new subject");
+        let tagger = Tagger { latest: Some((7, 2)), versions: Arc::new(versions) };
+        let tags = ["1", "1.5", "[]"].map(|payload| tagger.tag(payload.as_bytes()));
+        assert_eq!(tags, [(7, 2), (7, 1), (7, 2)].map(Some));
+    }
+}

@@ -1,0 +1,121 @@
+//! The task that forwards one topic. It opens the producer of a run, asks the runs where to resume,
+//! and sends until something needs a new decision. Every failure leads back to opening.
+
+mod transfer;
+
+use crate::backoff::Backoff;
+use crate::dead_letters;
+use crate::link::{Link, Producer, Route, Session};
+use crate::random::random;
+use crate::runs::{Opened, Resume};
+use crate::schemas::SchemaCache;
+use crate::source::Source;
+use danube_core::{Fault, FaultKind, ProducerId, edge};
+use danube_wire::proto::stream::{Delivery, Locate, OpenProducer, SchemaReference};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use transfer::Transfer;
+
+pub(crate) struct Sender {
+    source: Arc<Source>,
+    link: Arc<Link>,
+    schemas: Arc<SchemaCache>,
+    subject: Option<String>,
+    /// The offsets of the dead letters that the cluster has not passed yet.
+    dead: BTreeSet<u64>,
+    backoff: Backoff,
+}
+
+impl Sender {
+    pub(crate) fn new(
+        source: Arc<Source>,
+        link: Arc<Link>,
+        schemas: Arc<SchemaCache>,
+        subject: Option<String>,
+    ) -> Sender {
+        Sender {
+            source,
+            link,
+            schemas,
+            subject,
+            dead: BTreeSet::new(),
+            backoff: Backoff::default(),
+        }
+    }
+
+    pub(crate) async fn run(mut self) {
+        loop {
+            let Err(fault) = self.forward().await;
+            self.source.error.set(format!("cannot forward `{}`: {fault}", self.source.name));
+            tokio::time::sleep(self.backoff.pause(random())).await;
+        }
+    }
+
+    async fn forward(&mut self) -> Result<std::convert::Infallible, Fault> {
+        let mut index = self.source.runs.lock().first_unfinished();
+        let mut route = None;
+        // The session that has shown the runs before `index` to be finished.
+        let mut witness: Option<Arc<Session>> = None;
+        let (mut refused, mut refused_schema) = (BTreeMap::new(), None);
+        loop {
+            let mut producer = self.open(index, &mut route).await?;
+            // A refusal is final only if the messages were tagged with the topic's current schema.
+            if !refused.is_empty() && refused_schema == producer.schema() {
+                let stored = dead_letters::store(&self.source, &refused, &mut self.dead).await;
+                stored
+                    .map_err(|fault| Fault::retry(format!("cannot store dead letters: {fault}")))?;
+            }
+            refused.clear();
+            let opened = Opened {
+                last_sequence: producer.opened.last_sequence,
+                target: ProducerId(producer.opened.producer_id).topic().unwrap_or_default().0,
+                evicts: producer.opened.warning.as_deref() == Some(edge::EVICTION_WARNING),
+                follows_finished: witness.is_some_and(|it| Arc::ptr_eq(&it, &producer.session)),
+            };
+            let resume = self.source.runs.lock().resume(index, opened, &self.dead, random());
+            witness = (resume != Resume::Back).then(|| Arc::clone(&producer.session));
+            match resume {
+                Resume::Back => index -= 1,
+                Resume::Forward(next) => index = next,
+                Resume::Send(from) => {
+                    index = self.source.runs.lock().prune(index);
+                    self.dead = self.dead.split_off(&from);
+                    refused_schema = producer.schema();
+                    refused = Transfer::new(self, &mut producer, index, from).run().await?;
+                }
+            }
+        }
+    }
+
+    async fn open(&self, index: usize, route: &mut Option<Route>) -> Result<Producer, Fault> {
+        let run = self.source.durable_run(index).await?;
+        let request = OpenProducer {
+            topic: self.source.name.to_string(),
+            producer_name: edge::producer_name(&self.source.name.namespace(), run.id),
+            delivery: Delivery::Reliable.into(),
+            schema: self.subject.clone().map(|subject| SchemaReference { subject, version: None }),
+            locate: Locate::IfNeeded.into(),
+            ..OpenProducer::default()
+        };
+        let producer = self.link.open(request, route).await.map_err(|mut fault| {
+            if fault.kind == FaultKind::Precondition && self.source.name.partition().is_some() {
+                fault.message += "; the cluster's topic needs every partition that the edge's has";
+            }
+            fault
+        })?;
+        if producer.opened.is_volatile {
+            return Err(Fault::precondition(
+                "the cluster's topic is NonReliable and stores no messages; delete it there",
+            ));
+        }
+        if let (Some(subject), Some(latest)) = (&self.subject, producer.schema()) {
+            self.schemas.catch_up(&producer.session, subject, latest).await?;
+        }
+        Ok(producer)
+    }
+
+    fn mark_healthy(&mut self) {
+        self.backoff.reset();
+        self.source.error.clear();
+    }
+}

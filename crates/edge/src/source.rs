@@ -1,0 +1,208 @@
+//! One local topic that is forwarded: its log, its runs and the subscription that holds retention.
+
+use crate::backend::Backend;
+use crate::backlog::Backlog;
+use crate::grace::Grace;
+use crate::last_error::LastError;
+use crate::random::random;
+use crate::runs::{Run, Runs};
+use danube_broker_topics::scan;
+use danube_catalog::Topic;
+use danube_catalog::change::CreateSubscription;
+use danube_core::{
+    Fault, Offset, Position, SubscriptionId, SubscriptionName, SubscriptionType, TopicName,
+    WalSyncMode, WallMs,
+};
+use danube_store::{ReadLimit, TopicLog};
+use danube_wire::record::Record;
+use parking_lot::Mutex;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::oneshot;
+
+/// The local subscription that follows the cluster's acks.
+pub(crate) const SUBSCRIPTION: &str = "edge";
+/// The pause before syncing a topic that does not sync its own writes, so that a sync covers many.
+const SYNC_DELAY: Duration = Duration::from_millis(10);
+const ONE_RECORD: ReadLimit = ReadLimit { records_max: 1, bytes_max: 1 };
+
+pub(crate) struct Source {
+    pub(crate) backend: Arc<Backend>,
+    pub(crate) name: TopicName,
+    pub(crate) log: TopicLog,
+    /// Only the topic's sender adds and removes runs.
+    pub(crate) runs: Mutex<Runs>,
+    pub(crate) error: LastError,
+    /// Held from comparing the runs with the log until their changes are written.
+    saving: tokio::sync::Mutex<()>,
+    grace: Mutex<Grace>,
+    /// The last measurement, and the offsets that it covers.
+    measured: Mutex<(Range<u64>, Backlog)>,
+    /// The offset and publish time of a recent first message of the backlog.
+    oldest: Mutex<Option<(Offset, WallMs)>>,
+}
+
+impl Source {
+    /// Loads the topic's runs, and begins a new one in memory.
+    pub(crate) fn new(backend: &Arc<Backend>, name: &TopicName, topic: &Topic) -> Source {
+        let log = backend.store.topic(topic.id, topic.epoch);
+        let (bounds, id) = (log.bounds(), random());
+        let runs = log.read_entries(SubscriptionId::EDGE_RUNS, |stored| {
+            Runs::load(stored, bounds.start.0..bounds.next.0, id)
+        });
+        Source {
+            backend: Arc::clone(backend),
+            name: name.clone(),
+            log,
+            runs: Mutex::new(runs),
+            error: LastError::default(),
+            saving: tokio::sync::Mutex::default(),
+            grace: Mutex::default(),
+            measured: Mutex::default(),
+            oldest: Mutex::default(),
+        }
+    }
+
+    pub(crate) fn cursor(&self) -> Offset {
+        Offset(self.runs.lock().cursor())
+    }
+
+    /// Returns the run at `index` once it is on disk.
+    pub(crate) async fn durable_run(&self, index: usize) -> Result<Run, Fault> {
+        let runs = self.runs.lock().clone();
+        if !self
+            .log
+            .read_entries(SubscriptionId::EDGE_RUNS, |stored| runs.is_durable(index, stored))
+        {
+            self.save().await?;
+        }
+        Ok(runs.get(index))
+    }
+
+    /// Writes the changes of the runs, and syncs them if sending depends on them.
+    pub(crate) async fn save(&self) -> Result<(), Fault> {
+        let _saving = self.saving.lock().await;
+        let runs = self.runs.lock().clone();
+        let (changes, needs_sync) = self.log.read_entries(SubscriptionId::EDGE_RUNS, |stored| {
+            (runs.changes(stored), runs.needs_sync(stored))
+        });
+        if changes.is_empty() {
+            return Ok(());
+        }
+        let view = self.backend.catalog.view();
+        let (_, topic) = view.topic_by_id(self.log.id()).ok_or_else(deleted)?;
+        let sync = if needs_sync { WalSyncMode::FsyncBatch } else { WalSyncMode::OsCacheFlush };
+        let (reply, written) = oneshot::channel();
+        // A write needs the topic's current epoch.
+        let log = self.backend.store.topic(topic.id, topic.epoch);
+        log.record(changes, sync, move |result| drop(reply.send(result)));
+        let written = written.await.map_err(|_| Fault::retry("the log is closing"))?;
+        written.map_err(|error| Fault::new(error.kind(), error.to_string()))
+    }
+
+    /// Moves the subscription to the cursor, and creates it if it is missing.
+    pub(crate) async fn update_subscription(&self, is_connected: bool) -> Result<(), Fault> {
+        let (view, mut cursor) = (self.backend.catalog.view(), self.cursor());
+        let (_, topic) = view.topic_by_id(self.log.id()).ok_or_else(deleted)?;
+        let subscription = SubscriptionName::parse(SUBSCRIPTION)?;
+        let Some(record) = topic.subscriptions.get(&subscription) else {
+            let create = CreateSubscription {
+                topic: self.name.clone(),
+                subscription,
+                kind: SubscriptionType::Exclusive,
+                starts: [(self.name.clone(), self.log.bounds().start)].into(),
+            };
+            return self.backend.catalog.commit_and_wait(create).await.map(drop);
+        };
+        let current = self.log.read_subscription(record.id, record.start, |it| it.cursor());
+        let settings = self.backend.catalog.settings(&view, &self.name, topic);
+        let own_limit = topic.overrides.retention_time_ms.or(topic.overrides.retention_bytes);
+        let may_delete_soon = settings.drop_finished.value || own_limit.is_some();
+        if may_delete_soon && !self.backend.store.is_full() {
+            let is_healthy = is_connected && self.error.get().is_none();
+            let released = Offset(self.grace.lock().check(cursor.0, is_healthy));
+            cursor = cursor.min(current.max(released));
+        }
+        if self.log.count_in(current.min(cursor)..current.max(cursor)) > 0 {
+            // Retention must not delete what a restart would still count as backlog.
+            self.save().await?;
+            let handle = self.backend.topics.get_by_id(topic.id).await?.ok_or_else(deleted)?;
+            handle.seek(subscription, cursor).await?;
+        }
+        Ok(())
+    }
+
+    /// Gives up the backlog below `to`, and counts it.
+    pub(crate) fn drop_below(&self, to: Offset, why: &str) {
+        let mut runs = self.runs.lock();
+        let from = Offset(runs.cursor());
+        if from >= to {
+            return;
+        }
+        let count = self.log.count_in(from..to);
+        self.backend.metrics.edge().count_dropped(count);
+        runs.drop_below(to.0);
+        drop(runs);
+        if count > 0 {
+            self.grace.lock().release(to.0);
+            tracing::warn!(topic = %self.name, count, %from, %to, "messages will not be forwarded: {why}");
+        }
+    }
+
+    pub(crate) fn backlog(&self) -> Backlog {
+        let (from, end) = (self.cursor(), self.log.end());
+        let mut measured = self.measured.lock();
+        if measured.0 != (from.0..end.0) {
+            let mut backlog =
+                Backlog { messages: self.log.count_in(from..end), ..Backlog::default() };
+            self.log.for_each_span(from, |span| {
+                backlog.bytes += span.bytes;
+                backlog.is_sealed |= span.is_sealed;
+                backlog.since.get_or_insert(span.last_time);
+            });
+            *measured = (from.0..end.0, backlog);
+        }
+        match *self.oldest.lock() {
+            Some((_, time)) if measured.1.is_sealed && time.0 > 0 => {
+                Backlog { since: measured.1.since.min(Some(time)), ..measured.1 }
+            }
+            _ => measured.1,
+        }
+    }
+
+    /// Reads the time of the backlog's first message, unless the log has it in memory.
+    pub(crate) async fn update_oldest(&self) -> Result<(), Fault> {
+        let (cursor, known) = (self.cursor(), *self.oldest.lock());
+        if !self.backlog().is_sealed {
+            *self.oldest.lock() = None;
+        } else if known.is_none_or(|(offset, _)| offset != cursor) {
+            let first = scan::read(&self.log, cursor, ONE_RECORD).await?.records.pop();
+            let record = first.and_then(|(_, stored)| Record::parse(stored).ok());
+            *self.oldest.lock() = record.map(|record| (cursor, record.publish_time()));
+        }
+        Ok(())
+    }
+
+    /// Waits until the log ends after `from`. Returns an end that a power loss cannot take back.
+    pub(crate) async fn synced_end_after(&self, from: u64) -> Result<u64, Fault> {
+        while self.log.end().0 <= from {
+            let handle = self.backend.topics.get_by_id(self.log.id()).await?.ok_or_else(deleted)?;
+            if handle.read_next(Position::Offset(Offset(from)), ONE_RECORD).await?.is_none() {
+                tokio::task::yield_now().await;
+            }
+        }
+        if let Some(end) = self.log.end_if_synced() {
+            return Ok(end.0);
+        }
+        tokio::time::sleep(SYNC_DELAY).await;
+        let (end, store) = (self.log.end(), Arc::clone(&self.backend.store));
+        let synced = tokio::task::spawn_blocking(move || store.sync()).await;
+        let synced = synced.map_err(|error| Fault::internal(error.to_string()))?;
+        synced.map(|_| end.0).map_err(|error| Fault::retry(error.to_string()))
+    }
+}
+
+fn deleted() -> Fault {
+    Fault::not_found("the topic was deleted")
+}
