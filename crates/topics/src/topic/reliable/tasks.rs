@@ -195,14 +195,27 @@ impl ReliableTopic {
                 TaskSelector::Latest { .. } => Vec::new(),
                 TaskSelector::At(offsets) | TaskSelector::Watch(offsets, _) => offsets.clone(),
                 TaskSelector::Unfinished(len_max) => {
-                    (self.range().start.0..self.tail.0).take(*len_max).map(Offset).collect()
+                    let gaps = self.log.gaps();
+                    let skip_gaps = |offset| {
+                        gaps.iter().fold(
+                            offset,
+                            |at: Offset, gap| if gap.contains(&at) { gap.end } else { at },
+                        )
+                    };
+                    let first = skip_gaps(self.range().start);
+                    std::iter::successors(Some(first), |offset| Some(skip_gaps(offset.next())))
+                        .take_while(|offset| *offset < self.tail)
+                        .take(*len_max)
+                        .collect()
                 }
             };
-            let without_subscription = |offset| InspectedTask {
-                offset,
-                subscription: None,
-                status: TaskDeliveryStatus::default(),
-                worker: None,
+            let lost = crate::scan::lossy_gaps(&self.log);
+            let without_subscription = |offset: Offset| {
+                // No worker will ever get an offset in a gap.
+                let is_lost = lost.iter().any(|gap| gap.contains(&offset));
+                let phase = if is_lost { TaskPhase::Finished(None) } else { TaskPhase::Waiting };
+                let status = TaskDeliveryStatus { phase, ..TaskDeliveryStatus::default() };
+                InspectedTask { offset, subscription: None, status, worker: None }
             };
             inspection.tasks.extend(offsets.into_iter().map(without_subscription));
         }
