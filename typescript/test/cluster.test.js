@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { once } from "node:events";
 import { createServer } from "node:net";
 import { test } from "node:test";
-import { worker } from "danube-tasks";
+import { NoResponder, worker } from "danube-tasks";
 import { localBroker } from "danube-tasks/testing";
 import { lossyProxy } from "./proxy.js";
 import { connect, range, until } from "./support.js";
@@ -109,12 +109,42 @@ test("a submit whose response is lost is stored once through a failover", async 
 test("tasks without a key avoid a partition that is lost with its broker", async (t) => {
   const brokers = await startCluster(t);
   await brokers[0].ctl(..."topics create jobs --intent task_queue --partitions 3 --persistence wal".split(" "));
-  // The schema lookup needs the owner of the first partition.
-  const owner = await ownerOf(brokers, "jobs-part-1");
+  const owner = await ownerOf(brokers, "jobs-part-0");
   const [other] = brokers.filter((broker) => broker !== owner);
   await owner.kill();
   await until(async () => /\baway\b/.test(await other.ctl("brokers", "list").catch(() => "")));
   const client = connect(t, other);
   const tasks = await Promise.all(range(9).map(() => client.submit("jobs")));
-  assert.equal(new Set(tasks.filter((task) => !task.includes("part-1"))).size, 9);
+  assert.equal(new Set(tasks.filter((task) => !task.includes("part-0"))).size, 9);
+  const post = (action, body) =>
+    fetch(`${other.url}/v1/topics/default/jobs:${action}`, {
+      method: "POST",
+      headers: { "content-type": "application/json" },
+      body: JSON.stringify(body),
+    }).then((response) => response.json());
+  assert.deepEqual(await post("create", {}), {});
+  assert.equal((await post("attach", { subscription: "s", consumer: "c" })).topics.length, 3);
+  await assert.rejects(client.request("jobs"), NoResponder);
+});
+
+test("the offsets that a failover skips are not listed as tasks", async (t) => {
+  const brokers = await startCluster(t);
+  const first = connect(t, brokers[0]);
+  const ids = await Promise.all(range(3).map(() => first.submit("jobs")));
+  const owner = await ownerOf(brokers, "jobs");
+  const other = brokers.find((broker) => broker !== owner);
+  await owner.kill();
+  const client = connect(t, other, { timeout: "2 min" });
+  ids.push(await client.submit("jobs"));
+  assert.notEqual(ids[3], "/default/jobs@3");
+  const check = async () => {
+    const listed = (await client.tasks("jobs")).map(({ id }) => id);
+    assert.deepEqual(listed, ids);
+    const { states } = JSON.parse(await other.ctl("tasks", "list", "--output", "json"));
+    assert.deepEqual(states, { waiting: 4 });
+    await assert.rejects(client.result("jobs@3", { timeout: 60 }), { name: "ResultExpired" });
+  };
+  await check();
+  await other.ctl("topics", "create-subscription", "jobs", "--subscription", "workers");
+  await check();
 });

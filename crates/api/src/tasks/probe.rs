@@ -1,6 +1,7 @@
 //! Reports to a client that awaits a task's reply whether the reply can still arrive.
 
 use crate::tasks::deps::TaskDeps;
+use danube_broker_access::guard;
 use danube_broker_topics::topic::{InspectedTask, TaskSelector};
 use danube_core::delivery::TaskPhase;
 use danube_core::{Fault, Offset, TopicName};
@@ -10,9 +11,9 @@ pub(super) async fn call(
     deps: &TaskDeps,
     request: proto::ProbeTaskRequest,
 ) -> Result<proto::ProbeTaskResponse, Fault> {
-    let Some(first) =
-        deps.catalog.view().partitions(&TopicName::parse(&request.topic)?).into_iter().next()
-    else {
+    let named = TopicName::parse(&request.topic)?;
+    let routed = guard::topic_of(&request, &deps.catalog.view()).unwrap_or(named);
+    let Some(first) = deps.catalog.view().partitions(&routed).into_iter().next() else {
         return Ok(proto::ProbeTaskResponse { has_consumers: false, is_lost: true });
     };
     // Count dormant consumers first, because they reattach when the topic is loaded.

@@ -26,8 +26,34 @@ const CATALOG_METHODS: [&str; 4] = [
     "/danube_admin.TopicAdmin/CreatePartitionedTopic",
     "/danube.control.v1.Control/CreateTopic",
 ];
+/// Methods that only read the catalog if their topic is partitioned. The first partition's owner has
+/// the latest settings, but any broker responds while that partition is not served.
+const WHOLE_TOPIC_METHODS: [&str; 3] = [
+    "/danube_schema.SchemaRegistry/GetTopicSchemaConfig",
+    "/danube.task.v1.Tasks/CreateQueue",
+    "/danube.queue.v1.Queues/Attach",
+];
 /// The call that moves its topic to another broker.
 const UNLOAD_TOPIC: &str = "/danube_admin.TopicAdmin/UnloadTopic";
+const PUBLISH: &str = "/danube.queue.v1.Queues/Publish";
+
+/// What is known about the earlier attempts of a call.
+#[derive(Default)]
+struct Attempts {
+    /// Whether one of them may have taken effect.
+    is_in_doubt: bool,
+}
+
+impl Attempts {
+    /// Returns the error for the client. A publisher takes `ResourceExhausted` to mean that nothing
+    /// was stored, and would send its messages again with new sequence numbers.
+    fn report(&self, method: &str, status: Status) -> Status {
+        if self.is_in_doubt && method == PUBLISH && status.code() == Code::ResourceExhausted {
+            return Status::unavailable(status.message());
+        }
+        status
+    }
+}
 
 /// A type-erased client call that can be retried, locally or on another broker.
 trait RoutableCall: Send + Sync {
@@ -108,7 +134,9 @@ where
     let saved = SavedRequest { metadata, extensions, message };
     let call = LocalCall { saved, handler, gateway: PhantomData, response: Mutex::default() };
     Box::pin(async move {
-        if let Some(response) = route(gateway, access, &call).await? {
+        let mut attempts = Attempts::default();
+        let routed = route(gateway, access, &call, &mut attempts).await;
+        if let Some(response) = routed.map_err(|status| attempts.report(access.call, status))? {
             let (metadata, bytes, extensions) = response.into_parts();
             return Ok(Response::from_parts(metadata, decode(bytes)?, extensions));
         }
@@ -124,6 +152,7 @@ fn route<'a>(
     gateway: &'a Gateway,
     access: &'static Access,
     call: &'a dyn RoutableCall,
+    attempts: &'a mut Attempts,
 ) -> BoxFuture<'a, Result<Option<Response<Bytes>>, Status>> {
     Box::pin(async move {
         let is_forwarded = was_handed_on(call.request_parts().0);
@@ -139,7 +168,15 @@ fn route<'a>(
             let view = gateway.catalog.view();
             let topic = call.routing_topic(&view);
             let topic_route = match &topic {
-                Some(name) => TopicRoute::resolve(gateway, &view, name, access.call),
+                Some(name) => match TopicRoute::resolve(gateway, &view, name, access.call) {
+                    TopicRoute::Unavailable(_)
+                        if WHOLE_TOPIC_METHODS.contains(&access.call)
+                            && view.topic(name).is_none() =>
+                    {
+                        TopicRoute::Local
+                    }
+                    resolved => resolved,
+                },
                 None => TopicRoute::Local,
             };
             // An unauthorized call goes to the local handler, which rejects it as if the topic did
@@ -188,6 +225,7 @@ fn route<'a>(
                     if is_forwarded || (is_local && !is_moving) {
                         return Err(status);
                     }
+                    attempts.is_in_doubt = true;
                     status.message().to_owned()
                 }
                 (route, Some(name)) if is_forwarded => {
@@ -202,8 +240,12 @@ fn route<'a>(
                     let response = gateway.peers.forward(&url, access.call, call.forwarded());
                     let response = tokio::select! {
                         response = response => response,
-                        () = superseded(gateway, access, &name, owner) => continue,
+                        () = superseded(gateway, access, &name, owner) => {
+                            attempts.is_in_doubt = true;
+                            continue;
+                        }
                     };
+                    attempts.is_in_doubt |= response.as_ref().is_err_and(is_retryable);
                     match response {
                         Ok(response) => return Ok(Some(response)),
                         Err(status) if is_retryable(&status) => format!(
@@ -235,4 +277,19 @@ async fn superseded(gateway: &Gateway, access: &Access, name: &TopicName, owner:
         .catalog
         .until(|view| view.broker(owner).is_none_or(|broker| broker.unreachable_since.is_some()))
         .await;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_publish_that_may_be_stored_is_not_reported_as_refused() {
+        let code = |is_in_doubt, method| {
+            Attempts { is_in_doubt }.report(method, Status::resource_exhausted("full")).code()
+        };
+        assert_eq!(code(true, PUBLISH), Code::Unavailable);
+        assert_eq!(code(false, PUBLISH), Code::ResourceExhausted);
+        assert_eq!(code(true, UNLOAD_TOPIC), Code::ResourceExhausted);
+    }
 }
