@@ -11,6 +11,7 @@ export class Refused extends DanubeError {
   constructor(
     message: string,
     readonly kind = "invalid",
+    readonly reason?: string,
   ) {
     super(message);
   }

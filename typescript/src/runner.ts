@@ -64,8 +64,7 @@ export class Runner implements Receiver {
 
   fail(error: Error): void {
     // A topic that stores nothing has no leases to pull.
-    const storesNothing =
-      error instanceof Refused && error.kind === "precondition" && error.message.includes("is NonReliable");
+    const storesNothing = error instanceof Refused && error.reason === "non_reliable";
     if (storesNothing && this.#fallback && this.#feed !== this.#fallback) this.#feed = this.#fallback;
     else this.onFailure(error);
   }

@@ -28,9 +28,9 @@ export interface Settings {
 
 class Exhausted extends Unavailable {}
 
-export function errorOf({ kind, message }: Fault): DanubeError {
+export function errorOf({ kind, message, reason }: Fault): DanubeError {
   if (kind === "exhausted") return new Exhausted(message);
-  return TRANSIENT.includes(kind) ? new Unavailable(message) : new Refused(message, kind);
+  return TRANSIENT.includes(kind) ? new Unavailable(message) : new Refused(message, kind, reason);
 }
 
 /** Returns whether a request has failed at a limit or quota. */

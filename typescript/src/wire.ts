@@ -15,6 +15,7 @@ export interface Content extends Body {
 export interface Fault {
   kind: string;
   message: string;
+  reason?: string;
 }
 
 export interface SchemaTag {

@@ -6,11 +6,12 @@ use super::json::payload::Payload;
 use super::json::settle::{
     Ack, AckWithResult, Extend, Extended, Nack, NewResult, Park, SettleRequest, SettleResponse,
 };
-use super::response::json_response;
+use super::response::{error_response_with, json_response};
 use crate::backend::reply;
 use axum::response::Response;
-use danube_core::Fault;
+use danube_catalog::Catalog;
 use danube_core::task::attribute::{ANSWER, CHECKPOINT};
+use danube_core::{Delivery, Fault, FaultKind, TopicName};
 use danube_wire::proto::queue::settlement::Action;
 use danube_wire::proto::queue::{self as proto, Settlement};
 use danube_wire::proto::stream::{RetryPolicy, TaskError, TaskResult};
@@ -34,7 +35,7 @@ pub(super) async fn pull(call: Call) -> Result<Response, Fault> {
         return Err(Fault::invalid("`max` is 0; give at least 1"));
     }
     let request = call.credentials.request(proto::PullRequest {
-        topic: call.name,
+        topic: call.name.clone(),
         subscription,
         max: max.unwrap_or(1),
         wait_ms: wait_ms.unwrap_or(0),
@@ -46,9 +47,25 @@ pub(super) async fn pull(call: Call) -> Result<Response, Fault> {
         leave: leave.unwrap_or(false),
         ..proto::PullRequest::default()
     });
-    let pulled = reply(call.backend.queues.pull(request).await)?;
+    let pulled = match reply(call.backend.queues.pull(request).await) {
+        Err(fault)
+            if fault.kind == FaultKind::Precondition
+                && is_non_reliable(&call.backend.catalog.view(), &call.name) =>
+        {
+            return Ok(error_response_with(fault, Some("non_reliable")));
+        }
+        pulled => pulled?,
+    };
     let messages = pulled.messages.into_iter().map(leased_message).collect();
     Ok(json_response(&PullResponse { messages, warning: pulled.warning }))
+}
+
+fn is_non_reliable(view: &Catalog, topic: &str) -> bool {
+    let partitions = TopicName::parse(topic).map(|name| view.partitions(&name)).unwrap_or_default();
+    partitions
+        .iter()
+        .filter_map(|name| view.topic(name))
+        .any(|topic| topic.delivery == Delivery::NonReliable)
 }
 
 pub(super) fn leased_message(leased: proto::Leased) -> LeasedMessage {

@@ -17,11 +17,14 @@ pub(crate) struct Error {
     #[schemars(with = "String")]
     kind: FaultKind,
     message: String,
+    /// `non_reliable` if a pull was refused because its topic stores nothing.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub reason: Option<String>,
 }
 
 impl From<Fault> for Error {
     fn from(Fault { kind, message }: Fault) -> Error {
-        Error { kind, message }
+        Error { kind, message, reason: None }
     }
 }
 
