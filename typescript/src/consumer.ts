@@ -69,7 +69,7 @@ export class Consumer implements Feed {
       await this.#keepAttached(topic, start);
     } catch (error) {
       // A pattern outlives its topics.
-      const isMatch = this.target.topic.includes("*") && topic !== this.target.topic;
+      const isMatch = this.#isMatch(topic);
       if (!this.#isStopped && !(isMatch && error instanceof Refused && ["not_found", "denied"].includes(error.kind))) {
         this.stop();
         this.receiver.fail(asError(error));
@@ -78,6 +78,10 @@ export class Consumer implements Feed {
     this.#followed.delete(topic);
     this.#joining.delete(topic);
     this.changed.notify();
+  }
+
+  #isMatch(topic: string): boolean {
+    return this.target.topic.includes("*") && topic !== this.target.topic;
   }
 
   async #keepAttached(topic: string, start: Start): Promise<void> {
@@ -94,6 +98,11 @@ export class Consumer implements Feed {
         this.changed.notify();
         await (handle ? this.#consume(topic, handle) : sleep(REFRESH_MS, this.#closing.signal));
       } catch (error) {
+        // A topic that stores nothing refuses a pattern's position. Any other refusal comes again without it.
+        if (start.position && this.#isMatch(topic) && error instanceof Refused && error.kind === "precondition") {
+          start = {};
+          continue;
+        }
         if (!(error instanceof Unavailable)) throw error;
         if (failures === 1) this.transport.logger.warn(`cannot consume from ${topic}, retrying: ${error.message}`);
         await sleep(backoffMs(failures++), this.#closing.signal);

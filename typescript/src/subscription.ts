@@ -10,7 +10,7 @@ import type { Lease } from "./lease.js";
 import { StoredMessage } from "./message.js";
 import { uniqueName } from "./names.js";
 import { checkNames, checkWhole, choice, type Optional } from "./options.js";
-import { type Feed, Puller, type Receiver } from "./puller.js";
+import type { Feed, Receiver } from "./puller.js";
 import { LEASES_MAX } from "./worker.js";
 
 export type SubscribeOptions<T = unknown> = Optional<{
@@ -148,9 +148,6 @@ function feedOf(
   if (!["shared", "exclusive", "failover", "key_shared"].includes(type)) {
     throw new RangeError(`"${type}" is not shared, exclusive, failover or key_shared`);
   }
-  // A pull covers any number of topics with one connection, where a consumer needs one for each.
-  if (topic.includes("*") && type === "shared" && (position ?? "earliest") === "earliest")
-    return new Puller(transport, settler, { topic, subscription, worker: uniqueName() }, receiver);
   const target = { topic, subscription, consumer: uniqueName(), type, position, create_as: "reliable" } as const;
   return new Consumer(transport, settler, target, receiver);
 }

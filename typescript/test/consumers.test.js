@@ -89,7 +89,7 @@ test("a handle is valid only on its topic, and with the right count", async (t) 
   assert.equal((await post("other:receive", { handle })).status, 404);
   assert.equal((await post("raw:receive", { handle, max: 1001 })).status, 400);
   assert.equal((await post("raw:receive", { handle, wait_ms: 60_000 })).messages[0].text, "1");
-  assert.equal((await post("raw:receive", { handle, received: 0 })).status, 503);
+  assert.equal((await post("raw:receive", { handle, received: 0 })).status, 404);
 });
 
 test("each key stays with one consumer, on all partitions", async (t) => {
@@ -119,6 +119,38 @@ test("a consumer of a pattern follows new topics, and outlives deleted ones", as
   await broker.ctl("topics", "delete", "/default/tree/a", "--yes");
   await client.submit("/default/tree/b", "b");
   assert.deepEqual(await take(messages, 1), ["b"]);
+});
+
+for (const type of ["shared", "exclusive"]) {
+  test(`${type}: a pattern covers topics that store nothing, and starts where each topic would`, async (t) => {
+    const client = connect(t, broker);
+    const [live, log, queue] = ["live", "log", "queue"].map((name) => `/default/mixed-${type}/${name}`);
+    await broker.ctl("topics", "create", live, "--intent", "realtime");
+    await client.publish(log, "skipped");
+    await client.submit(queue, "queued");
+    const messages = await client.subscribe(`/default/mixed-${type}/*`, "s", { type });
+    await Promise.all([client.publish(live, "live"), client.publish(log, "new")]);
+    assert.deepEqual((await take(messages, 3)).sort(), ["live", "new", "queued"]);
+    await broker.ctl("topics", "create", `${live}2`, "--intent", "realtime");
+    await until(async () => (await (await fetch(`${broker.url}/v1/topics${live}2:probe`)).json()).has_consumers);
+    await client.publish(`${live}2`, "later");
+    assert.deepEqual(await take(messages, 1), ["later"]);
+  });
+}
+
+test("a worker recognizes a topic that stores nothing, whatever the error's text", async (t) => {
+  const reworded = async (url, init) => {
+    const response = await fetch(url, init);
+    if (response.ok) return response;
+    const { error } = await response.json();
+    return Response.json({ error: { ...error, message: "refused" } }, { status: response.status });
+  };
+  const client = connect(t, broker, { fetch: reworded });
+  for (const [topic, ...flags] of [["unstored"], ["unstored-split", "--partitions", "2"]]) {
+    await broker.ctl("topics", "create", topic, "--intent", "realtime", ...flags);
+    await client.working(worker(topic, () => 7));
+    assert.equal(await client.request(topic), 7);
+  }
 });
 
 test("only tasks and workers create a task queue, and consumers end with their topic", async (t) => {

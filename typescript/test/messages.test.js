@@ -85,7 +85,7 @@ test("a pattern may have a wildcard at any level", async (t) => {
   const client = connect(t, broker);
   const id = await client.publish("/default/deep/down");
   for (const [index, pattern] of ["/default/deep/**", "/default/*/down", "/*/deep/down"].entries()) {
-    const messages = await client.subscribe(pattern, `pattern${index}`);
+    const messages = await client.subscribe(pattern, `pattern${index}`, { start: "earliest" });
     assert.equal((await messages.receive({ timeout: 60 })).id, id);
   }
 });

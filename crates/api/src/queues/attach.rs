@@ -57,10 +57,10 @@ pub(super) fn delivery_of(delivery: stream::Delivery) -> Option<Delivery> {
 fn list(deps: &QueueDeps, caller: &Caller, text: &str) -> Result<AttachResponse, Fault> {
     let (selection, view) = (Selection::parse(text)?, deps.catalog.view());
     let topics: Vec<String> = selection
-        .between(&view, None, None)
-        .filter(|(name, _)| caller.check(&deps.access, Permission::Consume, name).is_ok())
+        .all(&view)
+        .filter(|name| caller.check(&deps.access, Permission::Consume, name).is_ok())
         .take(PULLED_TOPICS_MAX + 1)
-        .map(|(name, _)| name.to_string())
+        .map(ToString::to_string)
         .collect();
     if topics.len() > PULLED_TOPICS_MAX {
         return Err(Fault::precondition(format!(

@@ -217,7 +217,7 @@ impl Consumer {
             return std::future::pending().await;
         }
         if request.received != self.returned {
-            return Err(Fault::retry(format!(
+            return Err(Fault::not_found(format!(
                 "`received` is {}, but {} messages were sent; attach the consumer again",
                 request.received, self.returned
             )));

@@ -39,6 +39,11 @@ impl Selection {
         matches!(self.source, Source::Pattern(_))
     }
 
+    /// Yields all topics, including the non-reliable ones, from which a pattern cannot pull.
+    pub(super) fn all<'a>(&'a self, view: &'a Catalog) -> impl Iterator<Item = &'a TopicName> {
+        self.after(view, None).map(|(name, _)| name).filter(move |name| self.contains(name))
+    }
+
     /// Lazily yields the topics after `after` up to and including `last`, wrapping around at the end.
     /// `None` is the position before the first topic. Equal positions give the whole ring.
     pub(super) fn between<'a>(
@@ -51,7 +56,9 @@ impl Selection {
         let head =
             self.after(view, after).take_while(move |(name, _)| wraps || Some(*name) <= last);
         let tail = self.after(view, None).take_while(move |(name, _)| wraps && Some(*name) <= last);
-        head.chain(tail).filter(move |(name, topic)| self.contains(name, topic))
+        head.chain(tail).filter(move |(name, topic)| {
+            (topic.delivery == Delivery::Reliable || !self.is_pattern()) && self.contains(name)
+        })
     }
 
     fn after<'a>(&'a self, view: &'a Catalog, after: Option<&'a TopicName>) -> Entries<'a> {
@@ -61,14 +68,11 @@ impl Selection {
         Box::new(entries.skip_while(move |(name, _)| Some(*name) == after))
     }
 
-    fn contains(&self, name: &TopicName, topic: &Topic) -> bool {
+    fn contains(&self, name: &TopicName) -> bool {
         match &self.source {
             Source::Partitioned(base) => name.base() == *base,
             Source::Pattern(pattern) => {
-                topic.delivery == Delivery::Reliable
-                    && pattern.matches(&name.base())
-                    && !name.is_dead_letter()
-                    && !is_history_topic(name)
+                pattern.matches(&name.base()) && !name.is_dead_letter() && !is_history_topic(name)
             }
         }
     }
