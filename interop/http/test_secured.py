@@ -14,6 +14,7 @@ from harness import Api, events, wait_until
 
 PERMISSIONS = ["Produce", "Consume", "ReadPayload", "ManageTopic"]
 STATUSES = dict(INVALID_ARGUMENT=400, UNAUTHENTICATED=401, PERMISSION_DENIED=403, FAILED_PRECONDITION=409, RESOURCE_EXHAUSTED=429)
+STATUSES |= dict(NOT_FOUND=404)
 QUEUES, TASKS = "danube.queue.v1.Queues", "danube.task.v1.Tasks"
 CONTROL = "danube.control.v1.Control"
 SCHEMA_ROUTES = (":schema", "/encode", "/decode")

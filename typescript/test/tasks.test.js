@@ -156,7 +156,8 @@ test("a request returns its reply, or says why there is none", async (t) => {
     call((ctx) => ctx.finish(Promise.reject(new RangeError("no")))),
     { name: "RequestFailed", message: /RangeError: no/ },
   );
-  assert.equal((await client.get("calls@1")).state, "done");
+  // The reply is sent before the ack.
+  await untilState(client, "calls@1", "done");
   await assert.rejects(
     call((ctx) => client.cancel(ctx.id)),
     ResponderLost,
