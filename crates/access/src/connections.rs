@@ -268,6 +268,16 @@ impl LimitedListener {
         LimitedListener { incoming, slots: Arc::clone(slots), handshakes }
     }
 
+    /// Leaves out the read buffer below TLS, for many connections that each send little.
+    #[must_use]
+    pub fn with_small_buffers(mut self) -> LimitedListener {
+        if let Some(handshakes) = &mut self.handshakes {
+            // A read that is longer than the buffer bypasses it.
+            handshakes.read_len = 1;
+        }
+        self
+    }
+
     async fn next(&mut self) -> AcceptedConnection {
         let LimitedListener { incoming, slots, handshakes } = self;
         let Some(handshakes) = handshakes else {
@@ -357,6 +367,13 @@ struct ConnectionSetup {
 }
 
 impl AcceptedConnection {
+    /// Ends the timeouts of a new connection after an accepted CONNECT, which can be shorter than the
+    /// HTTP/2 preface.
+    pub fn establish_mqtt(&mut self, client_id: &str) {
+        self.setup = None;
+        self.registration.peer.observe_mqtt(client_id);
+    }
+
     fn new(
         stream: ByteStream,
         peer: Peer,

@@ -33,15 +33,17 @@ enum ClientProtocol {
     Administration,
     Compatible,
     Native,
+    Mqtt,
 }
 
 /// The name of each protocol, indexed by its discriminant.
-const PROTOCOL_NAMES: [(ClientProtocol, &str); 5] = [
+const PROTOCOL_NAMES: [(ClientProtocol, &str); 6] = [
     (ClientProtocol::Silent, ""),
     (ClientProtocol::Http, "http"),
     (ClientProtocol::Administration, "administration"),
     (ClientProtocol::Compatible, "compatible"),
     (ClientProtocol::Native, "native"),
+    (ClientProtocol::Mqtt, "mqtt"),
 ];
 
 impl ClientProtocol {
@@ -269,6 +271,12 @@ impl Peer {
         if let Some(client) = headers.get(header::USER_AGENT).and_then(|name| name.to_str().ok()) {
             self.0.client.get_or_init(|| client.chars().take(CLIENT_LEN_MAX).collect());
         }
+    }
+
+    /// Records that the client speaks MQTT. Its client id takes the place of a `User-Agent`.
+    pub(crate) fn observe_mqtt(&self, client_id: &str) {
+        self.0.wire.store(ClientProtocol::Mqtt as u8, Relaxed);
+        self.0.client.get_or_init(|| danube_core::text::excerpt(client_id, CLIENT_LEN_MAX));
     }
 
     /// Registers a handler to be queried for the client's producers and consumers until it is

@@ -61,6 +61,7 @@ pub(super) struct Handshakes {
     acceptor: TlsAcceptor,
     slots: Arc<ConnectionSlots>,
     max: usize,
+    pub(super) read_len: usize,
     pending: JoinSet<Result<AcceptedConnection, HandshakeFailure>>,
 }
 
@@ -70,6 +71,7 @@ impl Handshakes {
             acceptor: tls.into(),
             max: (slots.max / HANDSHAKE_DIVISOR).clamp(HANDSHAKE_DIVISOR, HANDSHAKES_MAX),
             slots: Arc::clone(slots),
+            read_len: READ_LEN,
             pending: JoinSet::new(),
         }
     }
@@ -79,9 +81,9 @@ impl Handshakes {
         if self.pending.len() >= self.max {
             return self.slots.failures.count(HandshakeFailure::TooMany);
         }
-        let (from, acceptor) = (connection.from, self.acceptor.clone());
+        let (from, acceptor, read_len) = (connection.from, self.acceptor.clone(), self.read_len);
         self.pending.spawn(async move {
-            let result = tokio::time::timeout(PREFACE_TIMEOUT, handshake(acceptor, connection));
+            let result = tokio::time::timeout(PREFACE_TIMEOUT, handshake(acceptor, connection, read_len));
             let result = result.await.unwrap_or(Err(HandshakeFailure::Timeout));
             if let Err(failure) = result {
                 tracing::debug!(%from, reason = HANDSHAKE_FAILURE_LABELS[failure as usize], "TLS handshake failed");
@@ -106,13 +108,14 @@ impl Handshakes {
 async fn handshake(
     acceptor: TlsAcceptor,
     connection: PendingConnection,
+    read_len: usize,
 ) -> Result<AcceptedConnection, HandshakeFailure> {
     let PendingConnection { stream, from, unauthenticated, slot } = connection;
     let mut first = [0];
     let (pipe, peer) = match stream.peek(&mut first).await {
         Ok(1..) if first[0] != TLS => (Either::Left(stream), Peer::new(from, true, Vec::new())),
         Ok(1..) => {
-            let stream = BufReader::with_capacity(READ_LEN, stream);
+            let stream = BufReader::with_capacity(read_len, stream);
             let encrypted = acceptor.accept(stream).await.map_err(|error| reason(&error))?;
             let certificates =
                 encrypted.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
