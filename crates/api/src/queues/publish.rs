@@ -18,7 +18,7 @@ use danube_broker_telemetry::Clock;
 use danube_broker_telemetry::traces::SampledTraceContext;
 use danube_broker_topics::topic::{ANONYMOUS_NAME, TopicHandle, parse_task};
 use danube_catalog::settings::Limit;
-use danube_core::{Delivery, Fault, Offset, ProducerId, TopicName};
+use danube_core::{Delivery, Fault, Offset, ProducerId, TopicName, WalSyncMode};
 use danube_wire::limit::{MESSAGE_LEN_MAX, check_message_len};
 use danube_wire::proto::danube::StreamMessage;
 use danube_wire::proto::queue::{MessageId, PublishRequest, PublishResponse, Published};
@@ -100,6 +100,11 @@ async fn at_owner(
     if request.must_store && topic.identity().delivery == Delivery::NonReliable {
         return Err(Fault::precondition(format!(
             "topic `{name}` stores no messages, because it is NonReliable; use a task_queue"
+        )));
+    }
+    if request.must_sync && topic.identity().wal_sync_mode() != WalSyncMode::FsyncBatch {
+        return Err(Fault::precondition(format!(
+            "topic `{name}` does not sync before it acknowledges; set its wal_sync_mode to fsync_batch"
         )));
     }
     if let Some(choice) = choice.as_ref().filter(|_| adopts) {

@@ -1,0 +1,166 @@
+//! The sessions by client id: the connection limit, and the takeover of a session by a new connection.
+//!
+//! The task of a connection keeps its session after the connection has ended, until it expires or is
+//! interrupted. As many sessions are kept as connections are allowed.
+
+use crate::packet::Reason;
+use crate::session::PacketIds;
+use danube_broker_telemetry::metrics::Metrics;
+use parking_lot::Mutex;
+use std::collections::{BTreeMap, HashMap};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use tokio::sync::oneshot;
+
+/// A principal, which is empty without authentication, and a client id. One principal cannot end or
+/// resume the sessions of another.
+pub(crate) type ClientKey = (Box<str>, Arc<str>);
+
+/// Why a session's task must give it up.
+enum Interrupt {
+    /// A new connection waits until `handover` is used or dropped.
+    Takeover { resumes: bool, handover: oneshot::Sender<PacketIds> },
+    /// The listener stops, or too many sessions have no connection.
+    End,
+}
+
+pub(crate) struct Clients {
+    connections_max: usize,
+    metrics: Arc<Metrics>,
+    table: Mutex<Table>,
+}
+
+#[derive(Default)]
+struct Table {
+    /// Dropping a sender means [`Interrupt::End`].
+    sessions: HashMap<ClientKey, (u64, oneshot::Sender<Interrupt>)>,
+    /// The sessions without a connection by their number, which is in order of disconnection.
+    offline: BTreeMap<u64, ClientKey>,
+    last_number: u64,
+    is_stopped: bool,
+}
+
+impl Table {
+    fn connections(&self) -> usize {
+        self.sessions.len() - self.offline.len()
+    }
+}
+
+impl Clients {
+    pub(crate) fn new(connections_max: usize, metrics: Arc<Metrics>) -> Arc<Clients> {
+        Arc::new(Clients { connections_max, metrics, table: Mutex::default() })
+    }
+
+    fn change<T>(&self, change: impl FnOnce(&mut Table) -> T) -> T {
+        let mut table = self.table.lock();
+        let result = change(&mut table);
+        self.metrics.mqtt().set_connections(table.connections() as u64);
+        result
+    }
+
+    /// Registers a connection, and waits for the previous one of the client to end. Returns the state of
+    /// the session too, if it is resumed. Replacing a connection is possible even at the limit.
+    pub(crate) async fn connect(
+        self: &Arc<Clients>,
+        key: ClientKey,
+        resumes: bool,
+    ) -> Result<(Registration, Option<PacketIds>), Reason> {
+        let (sender, receiver) = oneshot::channel();
+        let (handover, previous) = oneshot::channel();
+        let number = self.change(|table| {
+            let current = table.sessions.get(&key);
+            let replaces = current.is_some_and(|(number, _)| !table.offline.contains_key(number));
+            if table.is_stopped {
+                return Err(Reason::Unavailable);
+            } else if !replaces && table.connections() >= self.connections_max {
+                return Err(Reason::QuotaExceeded);
+            }
+            table.last_number += 1;
+            if let Some((number, task)) =
+                table.sessions.insert(key.clone(), (table.last_number, sender))
+            {
+                table.offline.remove(&number);
+                let _ = task.send(Interrupt::Takeover { resumes, handover });
+            }
+            Ok(table.last_number)
+        })?;
+        let registration =
+            Registration { clients: Arc::clone(self), key, number, receiver, interrupt: None };
+        Ok((registration, previous.await.ok()))
+    }
+
+    /// Interrupts every session, and refuses new ones.
+    pub(crate) fn stop(&self) {
+        self.change(|table| *table = Table { is_stopped: true, ..Table::default() });
+    }
+}
+
+/// A task's hold on a client id, until it is dropped.
+pub(crate) struct Registration {
+    clients: Arc<Clients>,
+    key: ClientKey,
+    number: u64,
+    receiver: oneshot::Receiver<Interrupt>,
+    interrupt: Option<Interrupt>,
+}
+
+impl Registration {
+    /// Returns the reason to disconnect with, once the session is interrupted.
+    pub(crate) fn poll_interrupt(&mut self, context: &mut Context<'_>) -> Poll<Reason> {
+        if self.interrupt.is_none() {
+            let received = ready!(Pin::new(&mut self.receiver).poll(context));
+            self.interrupt = Some(received.unwrap_or(Interrupt::End));
+        }
+        Poll::Ready(match self.interrupt {
+            Some(Interrupt::Takeover { .. }) => Reason::TakenOver,
+            _ => Reason::ShuttingDown,
+        })
+    }
+
+    pub(crate) fn is_resumed(&self) -> bool {
+        matches!(self.interrupt, Some(Interrupt::Takeover { resumes: true, .. }))
+    }
+
+    /// Frees the session's place under the connection limit.
+    pub(crate) fn disconnect(&mut self) {
+        self.clients.change(|table| {
+            let session = table.sessions.get_mut(&self.key);
+            let Some((number, _)) = session.filter(|(number, _)| *number == self.number) else {
+                return;
+            };
+            table.last_number += 1;
+            (*number, self.number) = (table.last_number, table.last_number);
+            table.offline.insert(self.number, self.key.clone());
+        });
+    }
+
+    /// Makes room for keeping this session, by ending the one that has been disconnected the longest.
+    pub(crate) fn keep(&self) {
+        self.clients.change(|table| {
+            if table.offline.len() > self.clients.connections_max
+                && let Some((_, oldest)) = table.offline.pop_first()
+            {
+                table.sessions.remove(&oldest);
+            }
+        });
+    }
+
+    /// Passes the session to the connection that resumes it, if there is one.
+    pub(crate) fn hand_over(mut self, unreleased: PacketIds) {
+        if let Some(Interrupt::Takeover { resumes: true, handover }) = self.interrupt.take() {
+            let _ = handover.send(unreleased);
+        }
+    }
+}
+
+impl Drop for Registration {
+    fn drop(&mut self) {
+        self.clients.change(|table| {
+            if table.sessions.get(&self.key).is_some_and(|(number, _)| *number == self.number) {
+                table.sessions.remove(&self.key);
+                table.offline.remove(&self.number);
+            }
+        });
+    }
+}

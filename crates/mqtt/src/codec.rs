@@ -1,0 +1,333 @@
+//! Converts between bytes and packets. Only this file names the library `mqtt5-protocol`.
+//!
+//! The library checks each length before it allocates, but accepts more than MQTT allows: trailing
+//! bytes, packet id 0, wildcards in topic names, misplaced properties, any protocol level, and version 5
+//! fields in 3.1.1. This module refuses those. It encodes replies itself, without allocating.
+
+#[cfg(test)]
+mod tests;
+
+use crate::packet::{
+    Connect, MessageProperties, Publish, Qos, Reason, Reply, Request, UNANSWERED_MAX, Version, Will,
+};
+use bytes::{BufMut, Bytes};
+use mqtt5_protocol::encoding::decode_binary;
+use mqtt5_protocol::{
+    ConnectFlags, FixedHeader, Packet, Properties, PropertyId as Id, PropertyValue as Value, QoS,
+};
+
+/// How much longer than `max_payload_size` a packet may be, for its topic and properties.
+pub(crate) const HEADERS_LEN_MAX: usize = 64 << 10;
+/// Maximum number of user properties of a message.
+const USER_PROPERTIES_MAX: usize = 1_000;
+/// Maximum length of a client id, which is stored with every message.
+const CLIENT_ID_LEN_MAX: usize = 1_024;
+/// Maximum number of filters in a SUBSCRIBE or UNSUBSCRIBE, which bounds the reply.
+const FILTERS_MAX: usize = 1_000;
+
+const PROTOCOL_NAME: &[u8] = b"\0\x04MQTT";
+const PROTOCOL_NAME_3_1: &[u8] = b"\0\x06MQIsdp";
+const CONNECT: u8 = 0x10;
+const CONNECT_PROPERTIES: &[Id] = &[
+    Id::SessionExpiryInterval,
+    Id::ReceiveMaximum,
+    Id::MaximumPacketSize,
+    Id::TopicAliasMaximum,
+    Id::RequestResponseInformation,
+    Id::RequestProblemInformation,
+];
+
+fn ensure(condition: bool, otherwise: Reason) -> Result<(), Reason> {
+    if condition { Ok(()) } else { Err(otherwise) }
+}
+
+/// Returns the length of the packet at the start of `input`, or `None` until its fixed header is there.
+pub(crate) fn packet_len(input: &[u8], len_max: usize) -> Result<Option<usize>, Reason> {
+    let mut remaining = 0;
+    for index in 0..4 {
+        let Some(byte) = input.get(1 + index) else { return Ok(None) };
+        remaining |= usize::from(byte & 0x7F) << (7 * index);
+        if byte & 0x80 == 0 {
+            let len = 2 + index + remaining;
+            return ensure(len <= len_max, Reason::TooLarge).map(|()| Some(len));
+        }
+    }
+    Err(Reason::Malformed)
+}
+
+fn split(mut packet: &[u8]) -> Result<(FixedHeader, &[u8]), Reason> {
+    let header = FixedHeader::decode(&mut packet).map_err(|_| Reason::Malformed)?;
+    Ok((header, packet))
+}
+
+fn decode_body(header: &FixedHeader, body: &mut &[u8], version: Version) -> Result<Packet, Reason> {
+    Packet::decode_from_body_with_version(header.packet_type, header, body, version as u8)
+        .map_err(|_| Reason::Malformed)
+}
+
+/// Returns the version that the first packet of a connection asks for.
+pub(crate) fn version(packet: &[u8]) -> Result<Version, Reason> {
+    ensure(packet.first() == Some(&CONNECT), Reason::ProtocolError)?;
+    let (_, body) = split(packet)?;
+    ensure(!body.starts_with(PROTOCOL_NAME_3_1), Reason::UnsupportedVersion)?;
+    match body.strip_prefix(PROTOCOL_NAME) {
+        Some([4, ..]) => Ok(Version::V3),
+        Some([5, ..]) => Ok(Version::V5),
+        Some([_, ..]) => Err(Reason::UnsupportedVersion),
+        _ => Err(Reason::Malformed),
+    }
+}
+
+/// Decodes the whole first packet of a connection.
+pub(crate) fn decode_connect(packet: &[u8], payload_len_max: usize) -> Result<Connect, Reason> {
+    let version = version(packet)?;
+    let (header, body) = split(packet)?;
+    // The library refuses a password without a user name, which version 5 allows. The password is the
+    // last field, so it is hidden from the library and read here.
+    let mut body = body.to_vec();
+    let flags = body.get_mut(PROTOCOL_NAME.len() + 1).ok_or(Reason::Malformed)?;
+    let has_password = *flags & ConnectFlags::PasswordFlag as u8 != 0;
+    *flags &= !(ConnectFlags::PasswordFlag as u8);
+    let mut rest = body.as_slice();
+    let Packet::Connect(connect) = decode_body(&header, &mut rest, version)? else {
+        return Err(Reason::ProtocolError);
+    };
+    let password = has_password.then(|| decode_binary(&mut rest)).transpose();
+    let password = password.map_err(|_| Reason::Malformed)?.map(Vec::from);
+    ensure(rest.is_empty(), Reason::Malformed)?;
+    ensure(
+        !connect.properties.contains(Id::AuthenticationMethod),
+        Reason::BadAuthenticationMethod,
+    )?;
+    allow_only(&connect.properties, CONNECT_PROPERTIES)?;
+    ensure(connect.client_id.len() <= CLIENT_ID_LEN_MAX, Reason::InvalidClientId)?;
+    if version == Version::V3 {
+        ensure(!has_password || connect.username.is_some(), Reason::Malformed)?;
+        ensure(connect.clean_start || !connect.client_id.is_empty(), Reason::InvalidClientId)?;
+    }
+    let will = match connect.will {
+        Some(will) => {
+            check_message(&will.topic, &will.payload, payload_len_max)?;
+            let publish = Publish {
+                topic: will.topic,
+                payload: Bytes::from(will.payload),
+                retain: will.retain,
+                is_will: true,
+                properties: message_properties(&connect.will_properties, true)?,
+            };
+            Some(Box::new(Will {
+                publish,
+                delay_s: will.properties.will_delay_interval.unwrap_or(0),
+            }))
+        }
+        None => None,
+    };
+    let expiry_s = match version {
+        Version::V3 if !connect.clean_start => u32::MAX,
+        _ => session_expiry(&connect.properties).unwrap_or(0),
+    };
+    Ok(Connect {
+        version,
+        client_id: connect.client_id,
+        password,
+        clean_start: connect.clean_start,
+        keep_alive_s: connect.keep_alive,
+        expiry_s,
+        will,
+    })
+}
+
+/// Decodes one whole packet after CONNECT. The result shares no memory with `packet`.
+pub(crate) fn decode(
+    packet: &[u8],
+    version: Version,
+    payload_len_max: usize,
+) -> Result<Request, Reason> {
+    let (header, mut body) = split(packet)?;
+    let decoded = decode_body(&header, &mut body, version)?;
+    ensure(body.is_empty(), Reason::Malformed)?;
+    let check_v3_len =
+        |len| ensure(version == Version::V5 || header.remaining_length == len, Reason::Malformed);
+    let id = |id: u16| ensure(id != 0, Reason::Malformed).map(|()| id);
+    let filters = |count: usize| ensure(count <= FILTERS_MAX, Reason::TooLarge).map(|()| count);
+    Ok(match decoded {
+        Packet::Publish(publish) => {
+            let properties = message_properties(&publish.properties, false)?;
+            check_message(&publish.topic_name, &publish.payload, payload_len_max)?;
+            let qos = match publish.packet_id {
+                None => Qos::Zero,
+                Some(given) if publish.qos == QoS::AtLeastOnce => Qos::One(id(given)?),
+                Some(given) => Qos::Two(id(given)?),
+            };
+            let (topic, payload, retain) = (publish.topic_name, publish.payload, publish.retain);
+            Request::Publish(qos, Publish { topic, payload, retain, is_will: false, properties })
+        }
+        Packet::PubRel(release) => {
+            check_v3_len(2)?;
+            allow_only(&release.properties, &[Id::ReasonString])?;
+            Request::PubRel(id(release.packet_id)?)
+        }
+        Packet::Subscribe(request) => {
+            allow_only(&request.properties, &[Id::SubscriptionIdentifier])?;
+            Request::Subscribe {
+                id: id(request.packet_id)?,
+                filters: filters(request.filters.len())?,
+            }
+        }
+        Packet::Unsubscribe(request) => {
+            allow_only(&request.properties, &[])?;
+            Request::Unsubscribe {
+                id: id(request.packet_id)?,
+                filters: filters(request.filters.len())?,
+            }
+        }
+        Packet::PingReq => Request::Ping,
+        Packet::Disconnect(request) => {
+            check_v3_len(0)?;
+            let allowed = [Id::SessionExpiryInterval, Id::ReasonString, Id::ServerReference];
+            allow_only(&request.properties, &allowed)?;
+            Request::Disconnect {
+                keeps_will: u8::from(request.reason_code) != Reason::Success as u8,
+                expiry_s: session_expiry(&request.properties),
+            }
+        }
+        _ => return Err(Reason::ProtocolError),
+    })
+}
+
+/// User properties are allowed everywhere.
+fn allow_only(properties: &Properties, allowed: &[Id]) -> Result<(), Reason> {
+    let is_allowed = |(id, _)| id == Id::UserProperty || allowed.contains(&id);
+    ensure(properties.iter().all(is_allowed), Reason::Malformed)
+}
+
+fn session_expiry(properties: &Properties) -> Option<u32> {
+    match properties.get(Id::SessionExpiryInterval)? {
+        Value::FourByteInteger(seconds) => Some(*seconds),
+        _ => None,
+    }
+}
+
+fn is_topic_name(name: &str) -> bool {
+    !name.is_empty() && !name.bytes().any(|byte| matches!(byte, b'+' | b'#'))
+}
+
+fn check_message(topic: &str, payload: &[u8], payload_len_max: usize) -> Result<(), Reason> {
+    ensure(is_topic_name(topic), Reason::Malformed)?;
+    ensure(payload.len() <= payload_len_max, Reason::TooLarge)
+}
+
+fn message_properties(
+    given: &Properties,
+    is_will: bool,
+) -> Result<Option<Box<MessageProperties>>, Reason> {
+    if given.is_empty() {
+        return Ok(None);
+    }
+    let mut kept = MessageProperties::default();
+    for property in given.iter() {
+        match property {
+            (Id::ContentType, Value::Utf8String(text)) => kept.content_type = Some(text.clone()),
+            (Id::ResponseTopic, Value::Utf8String(topic)) if is_topic_name(topic) => {
+                kept.response_topic = Some(topic.clone());
+            }
+            (Id::CorrelationData, Value::BinaryData(data)) => {
+                kept.correlation_data = Some(data.to_vec())
+            }
+            (Id::UserProperty, Value::Utf8StringPair(name, value)) => {
+                ensure(kept.user.len() < USER_PROPERTIES_MAX, Reason::TooLarge)?;
+                kept.user.push((name.clone(), value.clone()));
+            }
+            (Id::PayloadFormatIndicator, Value::Byte(0 | 1)) | (Id::MessageExpiryInterval, _) => {}
+            (Id::WillDelayInterval, _) if is_will => {}
+            // CONNACK allows no aliases.
+            (Id::TopicAlias, _) if !is_will => return Err(Reason::InvalidTopicAlias),
+            _ => return Err(Reason::Malformed),
+        }
+    }
+    Ok(Some(Box::new(kept)))
+}
+
+/// Appends `reply` to `out`, unless the version has no such packet.
+pub(crate) fn encode(reply: &Reply, version: Version, out: &mut Vec<u8>) {
+    let is_v5 = version == Version::V5;
+    let mut ack = |kind: u8, id: u16, reason: Reason| {
+        let [high, low] = id.to_be_bytes();
+        match is_v5 && reason != Reason::Success {
+            true => out.put_slice(&[kind, 4, high, low, reason as u8, 0]),
+            false => out.put_slice(&[kind, 2, high, low]),
+        }
+    };
+    match *reply {
+        Reply::PubAck(id, reason) => ack(0x40, id, reason),
+        Reply::PubRec(id, reason) => ack(0x50, id, reason),
+        Reply::PubComp(id, reason) => ack(0x70, id, reason),
+        Reply::Accept { session_present, ref assigned_id, packet_len_max } => {
+            with_len(out, 0x20, |out| {
+                out.put_u8(session_present.into());
+                match is_v5 {
+                    true => with_len(out, Reason::Success as u8, |out| {
+                        put_connack_properties(out, assigned_id.as_deref(), packet_len_max);
+                    }),
+                    false => out.put_u8(Reason::Success as u8),
+                }
+            });
+        }
+        Reply::Refuse(reason) if is_v5 => out.put_slice(&[0x20, 3, 0, reason as u8, 0]),
+        Reply::Refuse(reason) => {
+            out.extend(return_code(reason).into_iter().flat_map(|code| [0x20, 2, 0, code]))
+        }
+        Reply::SubAck { id, filters } => with_len(out, 0x90, |out| {
+            out.put_u16(id);
+            out.extend(is_v5.then_some(0_u8));
+            out.put_bytes(Reason::Unspecified as u8, filters);
+        }),
+        Reply::UnsubAck { id, filters } => with_len(out, 0xB0, |out| {
+            out.put_u16(id);
+            if is_v5 {
+                out.put_u8(0);
+                out.put_bytes(Reason::NoSubscriptionExisted as u8, filters);
+            }
+        }),
+        Reply::Pong => out.put_slice(&[0xD0, 0]),
+        Reply::Disconnect(reason) if is_v5 => out.put_slice(&[0xE0, 2, reason as u8, 0]),
+        Reply::Disconnect(_) => {}
+    }
+}
+
+/// Appends `first`, the length of what `write` appends as a variable byte integer, and then that.
+fn with_len(out: &mut Vec<u8>, first: u8, write: impl FnOnce(&mut Vec<u8>)) {
+    out.put_u8(first);
+    let mut at = out.len();
+    write(out);
+    let mut len = out.len() - at;
+    while len > 0x7F {
+        out.insert(at, len as u8 | 0x80);
+        (at, len) = (at + 1, len >> 7);
+    }
+    out.insert(at, len as u8);
+}
+
+fn put_connack_properties(out: &mut Vec<u8>, assigned_id: Option<&str>, packet_len_max: u32) {
+    out.put_u8(Id::ReceiveMaximum as u8);
+    out.put_u16(UNANSWERED_MAX);
+    out.put_u8(Id::MaximumPacketSize as u8);
+    out.put_u32(packet_len_max);
+    if let Some(id) = assigned_id {
+        out.put_u8(Id::AssignedClientIdentifier as u8);
+        out.put_u16(id.len() as u16);
+        out.put_slice(id.as_bytes());
+    }
+}
+
+/// Returns the CONNACK code of version 3.1.1. Without one, the connection is just closed.
+fn return_code(reason: Reason) -> Option<u8> {
+    match reason {
+        Reason::UnsupportedVersion => Some(1),
+        Reason::InvalidClientId => Some(2),
+        Reason::Unavailable | Reason::QuotaExceeded => Some(3),
+        Reason::BadPassword => Some(4),
+        Reason::NotAuthorized => Some(5),
+        _ => None,
+    }
+}

@@ -1,0 +1,117 @@
+//! Tests of the codec against packets that are spelled out from the specifications.
+
+use super::*;
+use Version::{V3, V5};
+use proptest::prelude::*;
+
+fn packet(first: u8, body: &[u8]) -> Vec<u8> {
+    let mut out = Vec::new();
+    with_len(&mut out, first, |out| out.put_slice(body));
+    out
+}
+
+#[test]
+fn packets_that_the_library_accepts_against_the_specification_are_refused() {
+    use Reason::{InvalidTopicAlias, Malformed, ProtocolError};
+    let cases: [(&str, Version, u8, &[u8], Reason); 12] = [
+        ("packet id 0", V3, 0x32, b"\0\x01a\0\0", Malformed),
+        ("empty topic", V3, 0x30, b"\0\0", Malformed),
+        ("wildcard", V3, 0x30, b"\0\x03a/+", Malformed),
+        ("ping with a body", V5, 0xC0, b"\0", Malformed),
+        ("reason in PUBREL", V3, 0x62, b"\0\x01\0", Malformed),
+        ("reason in DISCONNECT", V3, 0xE0, b"\0", Malformed),
+        ("trailing byte", V5, 0xE0, b"\0\0\0", Malformed),
+        ("subscription id", V5, 0x30, b"\0\x01a\x02\x0B\x01", Malformed),
+        ("payload format 2", V5, 0x30, b"\0\x01a\x02\x01\x02", Malformed),
+        ("topic alias", V5, 0x30, b"\0\0\x03\x23\0\x01", InvalidTopicAlias),
+        ("PUBACK", V5, 0x40, b"\0\x01", ProtocolError),
+        ("second CONNECT", V3, 0x10, b"\0\x04MQTT\x04\x02\0\0\0\0", ProtocolError),
+    ];
+    for (what, version, first, body, reason) in cases {
+        assert_eq!(decode(&packet(first, body), version, 100), Err(reason), "{what}");
+    }
+}
+
+#[test]
+fn a_connect_is_refused_with_its_reason() {
+    let cases: [(&[u8], Reason); 8] = [
+        (b"\0\x06MQIsdp\x03\x02\0\0\0\0", Reason::UnsupportedVersion),
+        (b"\0\x04MQTT\x06\x02\0\0\0\0", Reason::UnsupportedVersion),
+        (b"\0\x04MQTT\x04", Reason::Malformed),
+        (b"\0\x04MQTT\x04\x02\0\0\0\0\0", Reason::Malformed),
+        (b"\0\x04MQTT\x04\x42\0\0\0\0\0\x01p", Reason::Malformed),
+        (b"\0\x04MQTT\x04\x00\0\0\0\0", Reason::InvalidClientId),
+        (b"\0\x04MQTT\x04\x06\0\0\0\0\0\x01t\0\x02xy", Reason::TooLarge),
+        (b"\0\x04MQTT\x05\x02\0\0\x04\x15\0\x01m\0\0", Reason::BadAuthenticationMethod),
+    ];
+    for (body, reason) in cases {
+        assert_eq!(decode_connect(&packet(CONNECT, body), 1).err(), Some(reason), "{body:?}");
+    }
+}
+
+#[test]
+fn version_5_has_passwords_without_user_names() {
+    let connect = decode_connect(&packet(CONNECT, b"\0\x04MQTT\x05\x42\0\0\0\0\0\0\x01p"), 1);
+    assert_eq!(connect.unwrap().password, Some(b"p".to_vec()));
+}
+
+#[test]
+fn a_length_is_judged_before_the_body_arrives() {
+    assert_eq!(packet_len(b"\x30\x80", 131), Ok(None));
+    assert_eq!(packet_len(b"\x30\x80\x01", 131), Ok(Some(131)));
+    assert_eq!(packet_len(b"\x30\x81\x01", 131), Err(Reason::TooLarge));
+    assert_eq!(packet_len(b"\x30\x80\x80\x80\x80", 131), Err(Reason::Malformed));
+}
+
+#[test]
+fn user_properties_are_limited() {
+    for (count, refusal) in
+        [(USER_PROPERTIES_MAX, None), (USER_PROPERTIES_MAX + 1, Some(Reason::TooLarge))]
+    {
+        let mut body = vec![0, 1];
+        with_len(&mut body, b't', |out| out.extend(b"\x26\0\0\0\0".repeat(count)));
+        assert_eq!(decode(&packet(0x30, &body), V5, 0).err(), refusal);
+    }
+}
+
+proptest! {
+    #[test]
+    fn a_publish_is_decoded_up_to_the_payload_limit(
+        topic in "[^+#\\x00]{1,40}",
+        payload in prop::collection::vec(any::<u8>(), 1..400),
+        (id, retain, is_v5) in (1..=u16::MAX, any::<bool>(), any::<bool>()),
+    ) {
+        let mut body = Vec::new();
+        body.put_u16(topic.len() as u16);
+        body.put_slice(topic.as_bytes());
+        body.put_u16(id);
+        body.put_bytes(0, is_v5.into());
+        body.put_slice(&payload);
+        let bytes = packet(0x34 | u8::from(retain), &body);
+        let (version, len) = (if is_v5 { V5 } else { V3 }, payload.len());
+        let publish = Publish { topic, payload: payload.into(), retain, ..Publish::default() };
+        prop_assert_eq!(decode(&bytes, version, len), Ok(Request::Publish(Qos::Two(id), publish)));
+        prop_assert_eq!(decode(&bytes, version, len - 1), Err(Reason::TooLarge));
+    }
+
+    #[test]
+    fn the_library_decodes_every_reply(id in 1..=u16::MAX, filters in 1..=FILTERS_MAX, name in "[a-z]{1,200}") {
+        for reply in [
+            Reply::Accept { session_present: true, assigned_id: Some(name), packet_len_max: 9 },
+            Reply::Refuse(Reason::BadPassword),
+            Reply::PubAck(id, Reason::InvalidPayload),
+            Reply::PubRec(id, Reason::Success),
+            Reply::PubComp(id, Reason::PacketIdNotFound),
+            Reply::SubAck { id, filters },
+            Reply::UnsubAck { id, filters },
+            Reply::Pong,
+            Reply::Disconnect(Reason::TakenOver),
+        ] {
+            let mut bytes = Vec::new();
+            encode(&reply, V5, &mut bytes);
+            let (header, mut body) = split(&bytes).unwrap();
+            prop_assert_eq!(header.remaining_length as usize, body.len());
+            prop_assert!(decode_body(&header, &mut body, V5).is_ok() && body.is_empty(), "{:?}", reply);
+        }
+    }
+}

@@ -1,0 +1,50 @@
+//! Authenticates a connection by its password, which is a token.
+
+use crate::packet::Reason;
+use danube_broker_access::AccessControl;
+use danube_broker_access::guard::StreamAuthorization;
+use danube_broker_access::peer::Peer;
+use danube_core::FaultKind;
+use http::header::AUTHORIZATION;
+use http::{HeaderMap, HeaderValue};
+use std::sync::Arc;
+use tonic::metadata::MetadataMap;
+use tonic::{Extensions, Request};
+
+/// What a connection's publishes are made with. Empty on a broker without authentication.
+#[derive(Clone, Default, PartialEq, Eq, Hash)]
+pub(crate) struct Credentials(Option<HeaderValue>);
+
+impl Credentials {
+    fn headers(&self) -> HeaderMap {
+        self.0.iter().map(|value| (AUTHORIZATION, value.clone())).collect()
+    }
+
+    pub(crate) fn request<T>(&self, message: T) -> Request<T> {
+        Request::from_parts(MetadataMap::from_headers(self.headers()), Extensions::new(), message)
+    }
+}
+
+/// Returns the connection's credentials, and its rights if the broker checks any.
+pub(crate) fn authenticate(
+    access: &AccessControl,
+    peer: &Peer,
+    password: Option<&[u8]>,
+) -> Result<(Credentials, Option<Arc<StreamAuthorization>>), Reason> {
+    if peer.is_unexpected_plaintext() {
+        return Err(Reason::NotAuthorized);
+    }
+    if access.security().tokens.is_none() {
+        return Ok((Credentials::default(), None));
+    }
+    let credentials = Credentials(password.and_then(|token| {
+        let mut value = HeaderValue::from_bytes(&[b"Bearer ", token.trim_ascii()].concat()).ok()?;
+        value.set_sensitive(true);
+        Some(value)
+    }));
+    match StreamAuthorization::of_mqtt(access, &credentials.headers(), peer.clone()) {
+        Ok(rights) => Ok((credentials, Some(Arc::new(rights)))),
+        Err(fault) if fault.kind == FaultKind::Exhausted => Err(Reason::QuotaExceeded),
+        Err(_) => Err(Reason::BadPassword),
+    }
+}

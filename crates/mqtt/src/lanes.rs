@@ -1,0 +1,61 @@
+//! Batches the messages that all connections with the same credentials have for one topic.
+//!
+//! A lane stores one batch at a time, which keeps each connection's order. The next batch is whatever
+//! has arrived meanwhile, so nothing waits for a batch to fill.
+
+use crate::credentials::Credentials;
+use crate::store::{Queued, Store};
+use parking_lot::Mutex;
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+/// The most messages that `Queues/Publish` takes.
+const BATCH_MAX: usize = 1_000;
+/// A batch takes no further message once it has this many bytes.
+const BATCH_BYTES_MAX: usize = 1 << 20;
+
+/// The lanes of one token. The queues are bounded by the memory permits of their messages.
+pub(crate) struct Lanes {
+    credentials: Credentials,
+    /// The queue of each topic whose lane has a task.
+    queues: Mutex<Vec<(usize, VecDeque<Queued>)>>,
+}
+
+impl Lanes {
+    pub(crate) fn new(credentials: Credentials) -> Arc<Lanes> {
+        Arc::new(Lanes { credentials, queues: Mutex::default() })
+    }
+
+    pub(crate) fn push(self: &Arc<Lanes>, store: &Arc<Store>, message: Queued) {
+        let topic = message.route.topic;
+        let mut queues = self.queues.lock();
+        if let Some((_, queue)) = queues.iter_mut().find(|(of, _)| *of == topic) {
+            return queue.push_back(message);
+        }
+        queues.push((topic, VecDeque::from([message])));
+        drop(queues);
+        let (lanes, store) = (Arc::clone(self), Arc::clone(store));
+        tokio::spawn(async move {
+            while let Some(batch) = lanes.next_batch(topic) {
+                store.write(&lanes.credentials, topic, batch).await;
+            }
+        });
+    }
+
+    /// Takes the next batch, or else removes the lane.
+    fn next_batch(&self, topic: usize) -> Option<Vec<Queued>> {
+        let mut queues = self.queues.lock();
+        let index = queues.iter().position(|(of, _)| *of == topic)?;
+        let (_, queue) = &mut queues[index];
+        let (mut count, mut bytes) = (0, 0);
+        while count < queue.len().min(BATCH_MAX) && bytes < BATCH_BYTES_MAX {
+            bytes += queue[count].memory.num_permits();
+            count += 1;
+        }
+        if count == 0 {
+            queues.swap_remove(index);
+            return None;
+        }
+        Some(queue.drain(..count).collect())
+    }
+}

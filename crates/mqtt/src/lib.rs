@@ -1,0 +1,40 @@
+//! An MQTT 3.1.1 and 5 listener that stores what devices publish in a broker's topics.
+//!
+//! ```text
+//! listener ─▶ connection ─▶ ingest ─▶ lanes ─▶ store ─▶ Queues/Publish
+//!              │   │          │
+//!           codec session  mapping
+//! ```
+//!
+//! `codec`, `session` and `mapping` are pure. A connection is one task. A lane collects the messages
+//! that all connections with one token have for one topic, and stores them in batches.
+//!
+//! Invariant: a message is acknowledged as stored only after the log has synced it, and after every
+//! earlier message of its connection has been answered.
+
+// The print macros panic if stdout or stderr cannot be written.
+#![cfg_attr(not(test), warn(clippy::print_stdout, clippy::print_stderr))]
+
+mod backend;
+mod clients;
+mod codec;
+mod connection;
+mod credentials;
+mod framing;
+#[cfg(test)]
+mod fuzzing;
+mod ingest;
+mod lanes;
+mod listener;
+mod mailbox;
+mod mapping;
+mod options;
+mod packet;
+mod session;
+mod store;
+mod topics;
+
+pub use backend::{Backend, Gate};
+pub use listener::{MqttServer, MqttStatus};
+pub use mapping::TopicMapping;
+pub use options::MqttOptions;

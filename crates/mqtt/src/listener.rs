@@ -1,0 +1,100 @@
+//! Starts and stops the listener.
+
+use crate::backend::Backend;
+use crate::connection::{self, Shared};
+use crate::options::MqttOptions;
+use danube_broker_access::connections::LimitedListener;
+use danube_broker_telemetry::metrics::MqttResult;
+use danube_core::Fault;
+use futures::StreamExt;
+use std::net::SocketAddr;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::net::TcpListener;
+use tokio_util::sync::DropGuard;
+
+/// How long a stop waits for the messages that have been received to be stored and acknowledged.
+const STOP_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// A running listener. It holds the broker's services until it is dropped, which also stops it.
+pub struct MqttServer {
+    address: SocketAddr,
+    shared: Arc<Shared>,
+    _stop: DropGuard,
+}
+
+/// The state of a listener. Messages are counted since the start.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct MqttStatus {
+    pub address: SocketAddr,
+    pub connections: u64,
+    pub stored: u64,
+    /// Messages that were dropped because no mapping matched.
+    pub unmapped: u64,
+    /// Messages that were invalid, were not authorized or could not be stored.
+    pub refused: u64,
+    /// Why a message was last refused.
+    pub last_error: Option<String>,
+}
+
+impl MqttServer {
+    /// Serves `listener`, with TLS if the broker has it. A standalone broker creates the mapped topics
+    /// first; in a cluster, which may have no quorum yet, the first message does.
+    ///
+    /// # Errors
+    /// `Invalid` as [`MqttOptions::check`], or `Precondition` if a mapped topic stores no messages.
+    pub async fn start(
+        listener: TcpListener,
+        options: &MqttOptions,
+        backend: Backend,
+    ) -> Result<MqttServer, Fault> {
+        options.check()?;
+        let address = listener.local_addr().map_err(|error| {
+            Fault::internal(format!("the MQTT listener has no address: {error}"))
+        })?;
+        let tls = backend.access.security().tls.as_ref().map(|tls| {
+            let mut config = Arc::unwrap_or_clone(tls.config());
+            // Devices offer `mqtt`, a vendor's name or nothing.
+            config.alpn_protocols.clear();
+            Arc::new(config)
+        });
+        let listener = LimitedListener::new(listener, &backend.client_slots, tls);
+        let shared = Arc::new(Shared::new(options, backend)?);
+        shared.ingest.store.prepare_topics().await?;
+        shared.tasks.spawn(accept(listener.with_small_buffers(), Arc::clone(&shared)));
+        Ok(MqttServer { address, _stop: shared.stopping.clone().drop_guard(), shared })
+    }
+
+    pub fn status(&self) -> MqttStatus {
+        use MqttResult::{DeadLettered, Denied, Failed, Invalid, Stored, Unmapped};
+        let stats = self.shared.ingest.store.stats();
+        let count = |result| stats.messages(result);
+        MqttStatus {
+            address: self.address,
+            connections: stats.connections(),
+            stored: count(Stored),
+            unmapped: count(Unmapped),
+            refused: [Invalid, DeadLettered, Denied, Failed].into_iter().map(count).sum(),
+            last_error: self.shared.ingest.store.last_error(),
+        }
+    }
+
+    /// Stops reading, answers what has been received and disconnects the devices. Call it before the
+    /// broker stops serving publishes.
+    pub async fn stop(&self) {
+        self.shared.stopping.cancel();
+        self.shared.tasks.close();
+        if tokio::time::timeout(STOP_TIMEOUT, self.shared.tasks.wait()).await.is_err() {
+            tracing::warn!("stopping before all MQTT messages were acknowledged");
+        }
+    }
+}
+
+async fn accept(listener: LimitedListener, shared: Arc<Shared>) {
+    let mut incoming = pin!(listener.stream().take_until(shared.stopping.cancelled()));
+    while let Some(Ok(stream)) = incoming.next().await {
+        shared.tasks.spawn(connection::serve(stream, Arc::clone(&shared)));
+    }
+    shared.clients.stop();
+}

@@ -1,0 +1,53 @@
+//! Carries the outcomes of publishes from the lanes back to their connection.
+
+use crate::session::{Outcome, Submission, Ticket};
+use parking_lot::Mutex;
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
+
+/// Holds at most one outcome for each unanswered publish, and no memory while it is empty.
+pub(crate) struct Mailbox {
+    pub(crate) client_id: Arc<str>,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    outcomes: Vec<(Ticket, Outcome)>,
+    waker: Option<Waker>,
+    /// The earliest publish whose outcome ends the connection.
+    failed_at: Option<Ticket>,
+}
+
+impl Mailbox {
+    pub(crate) fn new(client_id: Arc<str>) -> Arc<Mailbox> {
+        Arc::new(Mailbox { client_id, state: Mutex::default() })
+    }
+
+    pub(crate) fn post(&self, submission: &Submission, outcome: Outcome) {
+        let (mut state, ticket) = (self.state.lock(), submission.ticket);
+        state.outcomes.push((ticket, outcome));
+        if outcome.ends_connection(submission.is_refusable) {
+            state.failed_at = Some(state.failed_at.map_or(ticket, |other| other.min(ticket)));
+        }
+        let waker = state.waker.take();
+        drop(state);
+        if let Some(waker) = waker {
+            waker.wake();
+        }
+    }
+
+    /// Returns whether an earlier publish has failed. Storing this one would then reorder them.
+    pub(crate) fn has_failed_before(&self, ticket: Ticket) -> bool {
+        self.state.lock().failed_at.is_some_and(|failed| failed < ticket)
+    }
+
+    pub(crate) fn poll_take(&self, context: &Context<'_>) -> Poll<Vec<(Ticket, Outcome)>> {
+        let mut state = self.state.lock();
+        if state.outcomes.is_empty() {
+            state.waker = Some(context.waker().clone());
+            return Poll::Pending;
+        }
+        Poll::Ready(std::mem::take(&mut state.outcomes))
+    }
+}

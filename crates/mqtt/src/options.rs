@@ -1,0 +1,116 @@
+//! The listener's settings.
+
+use crate::mapping::TopicMapping;
+use danube_core::{Fault, NamespaceName, TopicName};
+use std::collections::BTreeMap;
+use std::net::{Ipv4Addr, SocketAddr};
+
+/// The highest `max_payload_size`. It leaves room for the attributes in a message.
+const PAYLOAD_LEN_MAX: usize = 3 << 20;
+
+/// The `mqtt.*` keys of the configuration.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct MqttOptions {
+    /// The address that the broker binds for [`MqttServer::start`](crate::MqttServer::start).
+    pub listener: SocketAddr,
+    /// `None` unless the broker is an edge.
+    pub edge_name: Option<NamespaceName>,
+    pub max_payload_size: usize,
+    pub max_connections: usize,
+    /// The first match wins. Without any, everything goes to the topic `ingest`.
+    pub topic_mappings: Vec<TopicMapping>,
+}
+
+impl Default for MqttOptions {
+    fn default() -> MqttOptions {
+        MqttOptions {
+            listener: (Ipv4Addr::LOCALHOST, 1883).into(),
+            edge_name: None,
+            max_payload_size: 262_144,
+            max_connections: 10_000,
+            topic_mappings: Vec::new(),
+        }
+    }
+}
+
+impl MqttOptions {
+    /// Checks the limits, and that an edge maps only to topics that it forwards.
+    ///
+    /// # Errors
+    /// `Invalid`, naming the key.
+    pub fn check(&self) -> Result<(), Fault> {
+        if !(1..=PAYLOAD_LEN_MAX).contains(&self.max_payload_size) {
+            return Err(Fault::invalid(format!(
+                "mqtt.max_payload_size is `{}`; give 1 to {PAYLOAD_LEN_MAX}",
+                self.max_payload_size
+            )));
+        }
+        if self.max_connections == 0 {
+            return Err(Fault::invalid("mqtt.max_connections is `0`; give at least 1"));
+        }
+        let Some(edge) = &self.edge_name else { return self.check_schemas() };
+        match self.topic_mappings.iter().find(|mapping| mapping.topic().namespace() != *edge) {
+            Some(mapping) => Err(Fault::invalid(format!(
+                "mqtt.topic_mappings: danube_topic `{}` is outside `/{edge}/`, so it would not be forwarded",
+                mapping.topic()
+            ))),
+            None => Ok(()),
+        }
+    }
+
+    /// Outside an edge the topic validates messages, and it has only one subject.
+    fn check_schemas(&self) -> Result<(), Fault> {
+        let mut schemas = BTreeMap::new();
+        for mapping in &self.topic_mappings {
+            if *schemas.entry(mapping.topic()).or_insert(mapping.schema()) != mapping.schema() {
+                return Err(Fault::invalid(format!(
+                    "mqtt.topic_mappings: the mappings to `{}` differ in schema_subject or validation_policy",
+                    mapping.topic()
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the edge's name, or `default`.
+    pub(crate) fn node_id(&self) -> &str {
+        self.edge_name.as_ref().map_or("default", NamespaceName::as_str)
+    }
+
+    /// Returns the configured mappings, or else the default one.
+    ///
+    /// # Errors
+    /// `Invalid` if the edge's namespace cannot have topics.
+    pub fn mappings(&self) -> Result<Vec<TopicMapping>, Fault> {
+        if !self.topic_mappings.is_empty() {
+            return Ok(self.topic_mappings.clone());
+        }
+        let topic = TopicName::parse(&format!("/{}/ingest", self.node_id()))?;
+        Ok(vec![TopicMapping::new("#", topic)?])
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_edge_maps_only_into_its_namespace() {
+        let mapping = TopicMapping::new("#", TopicName::parse("/plant2/a").unwrap()).unwrap();
+        let options = |edge: Option<&str>| MqttOptions {
+            edge_name: edge.map(|name| NamespaceName::parse(name).unwrap()),
+            topic_mappings: vec![mapping.clone()],
+            ..MqttOptions::default()
+        };
+        assert_eq!((options(None).check(), options(Some("plant2")).check()), (Ok(()), Ok(())));
+        assert!(options(Some("plant")).check().unwrap_err().message.contains("outside `/plant/`"));
+    }
+
+    #[test]
+    fn limits_out_of_range_are_refused() {
+        for (max_payload_size, max_connections) in [(0, 1), (PAYLOAD_LEN_MAX + 1, 1), (1, 0)] {
+            let options = MqttOptions { max_payload_size, max_connections, ..Default::default() };
+            assert!(options.check().is_err());
+        }
+    }
+}

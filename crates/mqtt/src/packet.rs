@@ -1,0 +1,126 @@
+//! The packets that the listener receives and sends, independent of their encoding.
+
+use bytes::Bytes;
+
+/// Maximum number of unanswered publishes of one connection. Version 5 clients are told it.
+pub(crate) const UNANSWERED_MAX: u16 = 256;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Version {
+    V3 = 4,
+    V5 = 5,
+}
+
+/// The reason codes of version 5 that the listener uses.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Reason {
+    Success = 0x00,
+    NoMatchingSubscribers = 0x10,
+    NoSubscriptionExisted = 0x11,
+    Unspecified = 0x80,
+    Malformed = 0x81,
+    ProtocolError = 0x82,
+    UnsupportedVersion = 0x84,
+    InvalidClientId = 0x85,
+    BadPassword = 0x86,
+    NotAuthorized = 0x87,
+    Unavailable = 0x88,
+    ShuttingDown = 0x8B,
+    BadAuthenticationMethod = 0x8C,
+    KeepAliveTimeout = 0x8D,
+    TakenOver = 0x8E,
+    PacketIdNotFound = 0x92,
+    InvalidTopicAlias = 0x94,
+    TooLarge = 0x95,
+    QuotaExceeded = 0x97,
+    InvalidPayload = 0x99,
+}
+
+/// The first packet of a connection.
+pub(crate) struct Connect {
+    pub(crate) version: Version,
+    /// Empty if the listener is to assign one.
+    pub(crate) client_id: String,
+    pub(crate) password: Option<Vec<u8>>,
+    pub(crate) clean_start: bool,
+    /// 0 means no timeout.
+    pub(crate) keep_alive_s: u16,
+    /// How long the session outlives the connection.
+    pub(crate) expiry_s: u32,
+    pub(crate) will: Option<Box<Will>>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Will {
+    pub(crate) publish: Publish,
+    pub(crate) delay_s: u32,
+}
+
+/// An application message.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Publish {
+    pub(crate) topic: String,
+    pub(crate) payload: Bytes,
+    pub(crate) retain: bool,
+    pub(crate) is_will: bool,
+    pub(crate) properties: Option<Box<MessageProperties>>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct MessageProperties {
+    pub(crate) content_type: Option<String>,
+    pub(crate) response_topic: Option<String>,
+    pub(crate) correlation_data: Option<Vec<u8>>,
+    pub(crate) user: Vec<(String, String)>,
+}
+
+impl Publish {
+    /// Estimates the memory that the message takes while it is being stored, in bytes.
+    pub(crate) fn memory(&self) -> usize {
+        const PER_MESSAGE: usize = 512;
+        const PER_PROPERTY: usize = 128;
+        let properties = self.properties.as_deref().map_or(0, |properties| {
+            let MessageProperties { content_type, response_topic, correlation_data, user } =
+                properties;
+            let texts = content_type.iter().chain(response_topic).map(String::len);
+            let user = user.iter().map(|(name, value)| name.len() + value.len());
+            let lengths = texts.chain(correlation_data.iter().map(Vec::len)).chain(user);
+            lengths.map(|len| len + PER_PROPERTY).sum::<usize>()
+        });
+        // The topic becomes both the key and an attribute.
+        PER_MESSAGE + 2 * self.topic.len() + self.payload.len() + properties
+    }
+}
+
+/// The quality of service of a publish, with its packet id.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Qos {
+    Zero,
+    One(u16),
+    Two(u16),
+}
+
+/// A packet from a connected client.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Request {
+    Publish(Qos, Publish),
+    PubRel(u16),
+    Subscribe { id: u16, filters: usize },
+    Unsubscribe { id: u16, filters: usize },
+    Ping,
+    Disconnect { keeps_will: bool, expiry_s: Option<u32> },
+}
+
+/// A packet to a client. Version 3.1.1 leaves out what it cannot express.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Reply {
+    Accept { session_present: bool, assigned_id: Option<String>, packet_len_max: u32 },
+    Refuse(Reason),
+    PubAck(u16, Reason),
+    PubRec(u16, Reason),
+    PubComp(u16, Reason),
+    SubAck { id: u16, filters: usize },
+    UnsubAck { id: u16, filters: usize },
+    Pong,
+    Disconnect(Reason),
+}

@@ -1,0 +1,261 @@
+//! The protocol of one connection after CONNECT, as a state machine without I/O or a clock.
+//!
+//! Invariants: publishes are answered in order of arrival, and none after one that ends the
+//! connection. A session finishes only when it knows the outcome of each, so that the next connection
+//! of the client cannot overtake them or store a QoS 2 message again.
+
+mod packet_ids;
+#[cfg(test)]
+mod tests;
+
+use crate::packet::{Connect, Publish, Qos, Reason, Reply, Request, UNANSWERED_MAX, Version, Will};
+use danube_core::Tick;
+pub(crate) use packet_ids::PacketIds;
+use std::collections::VecDeque;
+
+/// Identifies a publish within its connection. Later ones have higher tickets.
+pub(crate) type Ticket = u64;
+
+/// What became of a publish.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Outcome {
+    Stored,
+    Unmapped,
+    /// Refused by the schema, and dropped.
+    Invalid,
+    /// Refused by the schema, and stored in the dead-letter topic.
+    DeadLettered,
+    Denied,
+    TooLarge,
+    Failed,
+}
+
+impl Outcome {
+    fn reason(self) -> Reason {
+        match self {
+            Outcome::Stored | Outcome::DeadLettered => Reason::Success,
+            Outcome::Unmapped => Reason::NoMatchingSubscribers,
+            Outcome::Invalid => Reason::InvalidPayload,
+            Outcome::Denied => Reason::NotAuthorized,
+            Outcome::TooLarge => Reason::TooLarge,
+            Outcome::Failed => Reason::QuotaExceeded,
+        }
+    }
+
+    fn is_accepted(self) -> bool {
+        matches!(self, Outcome::Stored | Outcome::DeadLettered | Outcome::Unmapped)
+    }
+
+    /// A client sends a publish again only after it has reconnected.
+    pub(crate) fn ends_connection(self, is_refusable: bool) -> bool {
+        match self {
+            Outcome::Invalid | Outcome::Denied => !is_refusable,
+            _ => !self.is_accepted(),
+        }
+    }
+}
+
+/// A publish to store.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Submission {
+    pub(crate) ticket: Ticket,
+    pub(crate) publish: Publish,
+    /// Whether its ack can tell the client of a refusal.
+    pub(crate) is_refusable: bool,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Effect {
+    /// Store it, and pass the outcome to [`Session::complete`].
+    Store(Submission),
+    Send(Reply),
+}
+
+#[derive(Debug, Clone, Copy)]
+enum Unanswered {
+    Publish(Qos, Option<Outcome>),
+    /// A repeat of a QoS 2 publish, which is answered like the original.
+    Repeat(u16, Outcome),
+    Release(u16, Reason),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    Open,
+    /// No more packets are read. The reason is `None` if the client has ended the connection.
+    Draining(Option<Reason>),
+    /// A publish got no answer, so the later ones get none.
+    Silent(Reason),
+}
+
+/// What outlives a connection.
+#[derive(Debug)]
+pub(crate) struct Ended {
+    /// `None` if the client has ended the connection.
+    pub(crate) reason: Option<Reason>,
+    pub(crate) unreleased: PacketIds,
+    pub(crate) will: Option<Box<Will>>,
+    pub(crate) expiry_s: u32,
+}
+
+pub(crate) struct Session {
+    version: Version,
+    phase: Phase,
+    keep_alive_s: u16,
+    expiry_s: u32,
+    heard_at: Tick,
+    will: Option<Box<Will>>,
+    /// The QoS 2 publishes that have had neither a refusal nor a PUBREL.
+    unreleased: PacketIds,
+    unanswered: VecDeque<Unanswered>,
+    /// The ticket of the front of `unanswered`.
+    first: Ticket,
+}
+
+impl Session {
+    pub(crate) fn new(connect: Connect, unreleased: PacketIds, now: Tick) -> Session {
+        Session {
+            version: connect.version,
+            phase: Phase::Open,
+            keep_alive_s: connect.keep_alive_s,
+            expiry_s: connect.expiry_s,
+            heard_at: now,
+            will: connect.will,
+            unreleased,
+            unanswered: VecDeque::new(),
+            first: 0,
+        }
+    }
+
+    pub(crate) fn is_open(&self) -> bool {
+        self.phase == Phase::Open
+    }
+
+    pub(crate) fn wants_input(&self) -> bool {
+        self.is_open() && self.unanswered.len() < usize::from(UNANSWERED_MAX)
+    }
+
+    pub(crate) fn is_finished(&self) -> bool {
+        !self.is_open() && self.unanswered.is_empty()
+    }
+
+    /// Records that bytes have arrived.
+    pub(crate) fn hear(&mut self, now: Tick) {
+        self.heard_at = now;
+    }
+
+    /// Returns when silence ends the connection. It does not while nothing is read.
+    pub(crate) fn deadline(&self) -> Option<Tick> {
+        (self.keep_alive_s > 0 && self.wants_input())
+            .then(|| self.heard_at.after_ms(u64::from(self.keep_alive_s) * 1_500))
+    }
+
+    /// Stops reading. The first reason counts.
+    pub(crate) fn close(&mut self, reason: Option<Reason>) {
+        if self.is_open() {
+            self.phase = Phase::Draining(reason);
+        }
+    }
+
+    /// Handles a packet, while [`wants_input`](Self::wants_input).
+    pub(crate) fn receive(&mut self, request: Request) -> Option<Effect> {
+        match request {
+            Request::Publish(qos, publish) => return self.publish(qos, publish).map(Effect::Store),
+            Request::Subscribe { id, filters } => {
+                return Some(Effect::Send(Reply::SubAck { id, filters }));
+            }
+            Request::Unsubscribe { id, filters } => {
+                return Some(Effect::Send(Reply::UnsubAck { id, filters }));
+            }
+            Request::Ping => return Some(Effect::Send(Reply::Pong)),
+            Request::PubRel(id) => {
+                let is_known = self.unreleased.remove(id);
+                let reason = if is_known { Reason::Success } else { Reason::PacketIdNotFound };
+                self.unanswered.push_back(Unanswered::Release(id, reason));
+            }
+            Request::Disconnect { expiry_s: Some(1..), .. } if self.expiry_s == 0 => {
+                self.close(Some(Reason::ProtocolError));
+            }
+            Request::Disconnect { keeps_will, expiry_s } => {
+                self.will.take_if(|_| !keeps_will);
+                self.expiry_s = expiry_s.unwrap_or(self.expiry_s);
+                self.close(None);
+            }
+        }
+        None
+    }
+
+    fn publish(&mut self, qos: Qos, publish: Publish) -> Option<Submission> {
+        if let Qos::Two(id) = qos
+            && !self.unreleased.insert(id)
+        {
+            self.unanswered.push_back(Unanswered::Repeat(id, Outcome::Stored));
+            return None;
+        }
+        let ticket = self.first + self.unanswered.len() as u64;
+        self.unanswered.push_back(Unanswered::Publish(qos, None));
+        Some(Submission { ticket, publish, is_refusable: self.is_refusable(qos) })
+    }
+
+    fn is_refusable(&self, qos: Qos) -> bool {
+        self.version == Version::V5 && qos != Qos::Zero
+    }
+
+    /// Records the outcome of a submission. Outcomes may come in any order.
+    pub(crate) fn complete(&mut self, ticket: Ticket, outcome: Outcome) {
+        let index = ticket.wrapping_sub(self.first) as usize;
+        let Some(&Unanswered::Publish(qos, None)) = self.unanswered.get(index) else { return };
+        self.unanswered[index] = Unanswered::Publish(qos, Some(outcome));
+        if let Qos::Two(id) = qos
+            && !outcome.is_accepted()
+        {
+            self.unreleased.remove(id);
+            for later in self.unanswered.range_mut(index..) {
+                if matches!(later, Unanswered::Repeat(repeated, _) if *repeated == id) {
+                    *later = Unanswered::Repeat(id, outcome);
+                }
+            }
+        }
+        if outcome.ends_connection(self.is_refusable(qos)) {
+            self.close(Some(outcome.reason()));
+        }
+    }
+
+    /// Returns the next ack that is due.
+    pub(crate) fn next_reply(&mut self) -> Option<Reply> {
+        loop {
+            let reply = match *self.unanswered.front()? {
+                Unanswered::Publish(qos, outcome) => self.answer(qos, outcome?),
+                Unanswered::Repeat(id, outcome) => self.answer(Qos::Two(id), outcome),
+                Unanswered::Release(id, reason) => Some(Reply::PubComp(id, reason)),
+            };
+            self.unanswered.pop_front();
+            self.first += 1;
+            if reply.is_some() && !matches!(self.phase, Phase::Silent(_)) {
+                return reply;
+            }
+        }
+    }
+
+    fn answer(&mut self, qos: Qos, outcome: Outcome) -> Option<Reply> {
+        if outcome.ends_connection(self.is_refusable(qos))
+            && !matches!(self.phase, Phase::Silent(_))
+        {
+            self.phase = Phase::Silent(outcome.reason());
+        }
+        match qos {
+            Qos::Zero => None,
+            Qos::One(id) => Some(Reply::PubAck(id, outcome.reason())),
+            Qos::Two(id) => Some(Reply::PubRec(id, outcome.reason())),
+        }
+    }
+
+    pub(crate) fn end(self) -> Ended {
+        let reason = match self.phase {
+            Phase::Open => None,
+            Phase::Draining(reason) => reason,
+            Phase::Silent(reason) => Some(reason),
+        };
+        Ended { reason, unreleased: self.unreleased, will: self.will, expiry_s: self.expiry_s }
+    }
+}

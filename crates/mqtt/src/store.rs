@@ -1,0 +1,334 @@
+//! Stores a batch of messages through the broker, and tells each connection the outcome.
+//!
+//! Invariant: `Stored` and `DeadLettered` mean synced. The topic's owner checks its sync mode for each
+//! batch, so a change of settings cannot slip in between.
+
+use crate::backend::Backend;
+use crate::credentials::Credentials;
+use crate::mailbox::Mailbox;
+use crate::mapping::TopicMapping;
+use crate::options::MqttOptions;
+use crate::packet::Publish;
+use crate::session::{Outcome, Submission};
+use crate::topics::MappedTopic;
+use danube_broker_telemetry::Clock;
+use danube_broker_telemetry::metrics::{MqttResult, MqttStats};
+use danube_core::{Fault, FaultKind, ProducerId, TopicName, ValidationPolicy};
+use danube_wire::limit::{check_message_len, truncate_reason};
+use danube_wire::peer::Copies;
+use danube_wire::proto::danube::StreamMessage;
+use danube_wire::proto::queue::{PublishRequest, Published};
+use danube_wire::proto::stream::Message;
+use danube_wire::record::{self, header};
+use danube_wire::status::from_status;
+use parking_lot::Mutex;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::Instant;
+use tonic::Status;
+
+/// How often a batch is tried while its topic's owner has not applied a change of the catalog.
+const ATTEMPTS_MAX: u32 = 5;
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+const WARNING_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Where a message goes, as indexes into the lists of a [`Store`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Route {
+    mapping: usize,
+    pub(crate) topic: usize,
+}
+
+/// A message that waits to be stored.
+pub(crate) struct Queued {
+    pub(crate) submission: Submission,
+    pub(crate) route: Route,
+    pub(crate) mailbox: Arc<Mailbox>,
+    /// Why the edge's schema refuses it.
+    pub(crate) mismatch: Option<Fault>,
+    pub(crate) memory: OwnedSemaphorePermit,
+}
+
+impl Queued {
+    fn follows_failure(&self) -> bool {
+        self.mailbox.has_failed_before(self.submission.ticket)
+    }
+}
+
+pub(crate) struct Store {
+    pub(crate) backend: Backend,
+    node_id: String,
+    mappings: Vec<(TopicMapping, Route)>,
+    topics: Vec<MappedTopic>,
+    last_error: Mutex<Option<String>>,
+    warned_at: Mutex<Option<Instant>>,
+}
+
+impl Store {
+    pub(crate) fn new(options: &MqttOptions, backend: Backend) -> Result<Store, Fault> {
+        let (mut mappings, mut topics) = (Vec::new(), Vec::<MappedTopic>::new());
+        for (index, mapping) in options.mappings()?.into_iter().enumerate() {
+            let known = topics.iter().position(|topic| topic.name == *mapping.topic());
+            let topic = known.unwrap_or_else(|| {
+                let schema = mapping.schema().filter(|_| backend.gate.is_none());
+                let schema = schema.map(|(subject, policy)| (subject.clone(), policy));
+                topics.push(MappedTopic::new(
+                    mapping.topic().clone(),
+                    backend.catalog.clone(),
+                    schema,
+                ));
+                topics.len() - 1
+            });
+            mappings.push((mapping, Route { mapping: index, topic }));
+        }
+        let (node_id, (last_error, warned_at)) = (options.node_id().to_owned(), Default::default());
+        Ok(Store { backend, node_id, mappings, topics, last_error, warned_at })
+    }
+
+    /// Prepares the topics of a standalone broker. A passing failure, such as a full disk, does not stop
+    /// the start, since each batch tries again.
+    pub(crate) async fn prepare_topics(&self) -> Result<(), Fault> {
+        if self.backend.catalog.in_cluster() {
+            return Ok(());
+        }
+        for topic in &self.topics {
+            match topic.prepare().await {
+                Err(fault) if fault.kind == FaultKind::Precondition => return Err(fault),
+                Err(fault) => self.report(&fault),
+                Ok(()) => {}
+            }
+        }
+        Ok(())
+    }
+
+    pub(crate) fn route(&self, mqtt_topic: &str) -> Option<(Route, &TopicName)> {
+        let (mapping, route) =
+            self.mappings.iter().find(|(mapping, _)| mapping.matches(mqtt_topic))?;
+        Some((*route, mapping.topic()))
+    }
+
+    pub(crate) fn topic_count(&self) -> usize {
+        self.topics.len()
+    }
+
+    /// Stores `batch` in order, and posts one outcome for each message.
+    pub(crate) async fn write(&self, credentials: &Credentials, topic: usize, batch: Vec<Queued>) {
+        let topic = &self.topics[topic];
+        if let Err(fault) = self.check_room(&topic.name) {
+            return batch.into_iter().for_each(|queued| self.fail(queued, &fault));
+        }
+        let (mut valid, mut refused) = (Vec::with_capacity(batch.len()), Vec::new());
+        for mut queued in batch {
+            match queued.mismatch.take() {
+                None => valid.push(queued),
+                Some(fault) => refused.push((queued, Fault { kind: FaultKind::Invalid, ..fault })),
+            }
+        }
+        // These go first: if one cannot be kept, its client will send the later ones again.
+        if !refused.is_empty() {
+            Box::pin(self.refuse(topic, std::mem::take(&mut refused))).await;
+        }
+        for queued in valid.extract_if(.., |queued| queued.follows_failure()) {
+            self.finish(queued, Outcome::Failed);
+        }
+        let mut results = self.publish(credentials, topic, &valid).await.map(Vec::into_iter);
+        for queued in valid {
+            match results.as_mut().map(Iterator::next) {
+                Ok(Some(Published { id: Some(_), .. })) => self.finish(queued, Outcome::Stored),
+                Ok(Some(Published { code, error, .. })) => {
+                    refused.push((queued, from_status(&Status::new(code.into(), error))));
+                }
+                Ok(None) => self.fail(queued, &Fault::internal("a publish has no result")),
+                Err(fault) => self.fail(queued, fault),
+            }
+        }
+        if !refused.is_empty() {
+            Box::pin(self.refuse(topic, refused)).await;
+        }
+    }
+
+    fn check_room(&self, topic: &TopicName) -> Result<(), Fault> {
+        self.backend.gate.as_ref().map_or(Ok(()), |gate| gate.check_room(topic))
+    }
+
+    /// Checks the topic's size limits before the connection reads on. Otherwise the messages behind an
+    /// oversized one would be stored again at each reconnect.
+    pub(crate) fn check_len(
+        &self,
+        route: Route,
+        publish: &Publish,
+        client_id: &str,
+    ) -> Result<(), Fault> {
+        let ((mapping, _), topic) = (&self.mappings[route.mapping], &self.topics[route.topic]);
+        if topic.surely_fits(mapping.len_bound(publish) + client_id.len()) {
+            return Ok(());
+        }
+        let (partition, len_max) = topic.partition(&publish.topic);
+        check_message_len(
+            &partition,
+            &to_stored(mapping.message(publish, client_id, &self.node_id)),
+            len_max,
+        )
+    }
+
+    pub(crate) fn check_payload(&self, route: Route, payload: &[u8]) -> Result<(), Fault> {
+        let (mapping, _) = &self.mappings[route.mapping];
+        let (Some(gate), Some((subject, policy))) = (&self.backend.gate, mapping.schema()) else {
+            return Ok(());
+        };
+        let check = || gate.check_payload(subject.as_str(), payload);
+        if policy == ValidationPolicy::Warn
+            && let Err(fault) = check()
+        {
+            self.warn("accepted an invalid MQTT message", &fault);
+        }
+        if policy == ValidationPolicy::Enforce { check() } else { Ok(()) }
+    }
+
+    fn message(&self, queued: &Queued) -> Message {
+        let (mapping, _) = &self.mappings[queued.route.mapping];
+        mapping.message(&queued.submission.publish, &queued.mailbox.client_id, &self.node_id)
+    }
+
+    async fn publish(
+        &self,
+        credentials: &Credentials,
+        topic: &MappedTopic,
+        batch: &[Queued],
+    ) -> Result<Vec<Published>, Fault> {
+        if batch.is_empty() {
+            return Ok(Vec::new());
+        }
+        let mut attempt = 1;
+        loop {
+            topic.prepare().await?;
+            let request = PublishRequest {
+                topic: topic.name.to_string(),
+                messages: batch.iter().map(|queued| self.message(queued)).collect(),
+                schema_subject: topic.subject().unwrap_or_default(),
+                must_exist: true,
+                must_store: true,
+                must_sync: true,
+                ..PublishRequest::default()
+            };
+            let fault = match self.backend.queues.publish(credentials.request(request)).await {
+                Ok(response) => return Ok(response.into_inner().results),
+                Err(status) => from_status(&status),
+            };
+            // After these two, nothing has been stored.
+            if attempt == ATTEMPTS_MAX
+                || !matches!(fault.kind, FaultKind::Precondition | FaultKind::NotFound)
+            {
+                return Err(fault);
+            }
+            attempt += 1;
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    /// Finishes messages that were refused one by one. An invalid one becomes a dead letter if its
+    /// client cannot be told.
+    async fn refuse(&self, topic: &MappedTopic, refused: Vec<(Queued, Fault)>) {
+        let (mut kept, mut letters) = (Vec::new(), Vec::new());
+        for (queued, fault) in refused {
+            if fault.kind != FaultKind::Invalid {
+                self.fail(queued, &fault);
+                continue;
+            }
+            self.report(&fault);
+            let mut letter = to_stored(self.message(&queued));
+            let (partition, len_max) = topic.partition(&queued.submission.publish.topic);
+            if queued.follows_failure() {
+                self.finish(queued, Outcome::Failed);
+            } else if check_message_len(&partition, &letter, len_max).is_err() {
+                self.finish(queued, Outcome::TooLarge);
+            } else if queued.submission.is_refusable {
+                self.finish(queued, Outcome::Invalid);
+            } else {
+                letter.attributes.extend([
+                    (header::ORIGINAL_TOPIC.to_owned(), partition.to_string()),
+                    (header::FAILURE_REASON.to_owned(), truncate_reason(&fault.message).to_owned()),
+                ]);
+                kept.push(queued);
+                letters.push(letter);
+            }
+        }
+        if !kept.is_empty() {
+            match self.dead_letter(topic, &letters).await {
+                Ok(()) => {
+                    kept.into_iter().for_each(|queued| self.finish(queued, Outcome::DeadLettered))
+                }
+                Err(fault) => kept.into_iter().for_each(|queued| self.fail(queued, &fault)),
+            }
+        }
+    }
+
+    async fn dead_letter(
+        &self,
+        topic: &MappedTopic,
+        letters: &[StreamMessage],
+    ) -> Result<(), Fault> {
+        self.check_room(&topic.name.dead_letter()?)?;
+        let id = topic.dead_letters().await?;
+        let producer = ProducerId::derive(id, "");
+        let records =
+            letters.iter().map(|letter| record::encode_trusted(producer, letter)).collect();
+        // Copies are synced whatever the topic's settings.
+        self.backend
+            .topics
+            .publish_copies(Copies { topic: id.0, records, ..Copies::default() })
+            .await
+    }
+
+    fn fail(&self, queued: Queued, fault: &Fault) {
+        self.report(fault);
+        // An expired token is no reason to drop the message: the client may return with a new one.
+        let outcome =
+            if fault.kind == FaultKind::Denied { Outcome::Denied } else { Outcome::Failed };
+        self.finish(queued, outcome);
+    }
+
+    fn finish(&self, queued: Queued, outcome: Outcome) {
+        self.count(outcome);
+        queued.mailbox.post(&queued.submission, outcome);
+    }
+
+    pub(crate) fn stats(&self) -> &MqttStats {
+        self.backend.metrics.mqtt()
+    }
+
+    pub(crate) fn count(&self, outcome: Outcome) {
+        self.stats().count_message(match outcome {
+            Outcome::Stored => MqttResult::Stored,
+            Outcome::Unmapped => MqttResult::Unmapped,
+            Outcome::Invalid | Outcome::TooLarge => MqttResult::Invalid,
+            Outcome::DeadLettered => MqttResult::DeadLettered,
+            Outcome::Denied => MqttResult::Denied,
+            Outcome::Failed => MqttResult::Failed,
+        });
+    }
+
+    /// Records why a message was refused, since MQTT tells the device no more than a code.
+    pub(crate) fn report(&self, fault: &Fault) {
+        *self.last_error.lock() = Some(fault.message.clone());
+        self.warn("cannot accept an MQTT message", fault);
+    }
+
+    fn warn(&self, what: &str, fault: &Fault) {
+        let mut warned_at = self.warned_at.lock();
+        if warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
+            *warned_at = Some(Instant::now());
+            tracing::warn!("{what}: {fault}");
+        }
+    }
+
+    pub(crate) fn last_error(&self) -> Option<String> {
+        self.last_error.lock().clone()
+    }
+}
+
+fn to_stored(Message { payload, attributes, routing_key, .. }: Message) -> StreamMessage {
+    let publish_time = Clock::wall().0;
+    StreamMessage { payload, attributes, routing_key, publish_time, ..Default::default() }
+}

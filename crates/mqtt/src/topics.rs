@@ -1,0 +1,173 @@
+//! Keeps a mapped topic as the listener needs it: present, synced before each ack, and with its schema.
+
+use danube_broker_node::CatalogClient;
+use danube_catalog::TopicOverrides;
+use danube_catalog::change::{
+    Change, ConfigureTopic, ConfigureTopicSchema, CreateNamespace, CreateTopic,
+};
+use danube_catalog::settings::Limit;
+use danube_core::ids::partition_of;
+use danube_core::{
+    Delivery, Fault, FaultKind, Intent, SubjectName, TopicId, TopicName, ValidationPolicy,
+    WalSyncMode,
+};
+use danube_wire::limit::{MESSAGE_LEN_MAX, ROUTING_KEY_LEN_MAX};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
+use tokio::sync::Semaphore;
+
+pub(crate) struct MappedTopic {
+    pub(crate) name: TopicName,
+    catalog: CatalogClient,
+    /// A subject of this broker, which the topic gets once it is registered.
+    schema: Option<(SubjectName, ValidationPolicy)>,
+    /// A schema that differs is replaced only once, so that two brokers do not keep undoing each other.
+    has_set_schema: AtomicBool,
+    /// The lowest `max_message_size` of the partitions at the last batch.
+    len_max: AtomicU32,
+    /// Lets one lane at a time change the catalog.
+    turn: Semaphore,
+}
+
+impl MappedTopic {
+    pub(crate) fn new(
+        name: TopicName,
+        catalog: CatalogClient,
+        schema: Option<(SubjectName, ValidationPolicy)>,
+    ) -> MappedTopic {
+        MappedTopic {
+            name,
+            catalog,
+            schema,
+            has_set_schema: false.into(),
+            len_max: 0.into(),
+            turn: Semaphore::new(1),
+        }
+    }
+
+    /// Makes the catalog changes that the topic needs, usually none. Fails with `Precondition` if it
+    /// stores no messages.
+    pub(crate) async fn prepare(&self) -> Result<(), Fault> {
+        /// The namespace, the topic, its sync mode and its schema.
+        const CHANGES: usize = 4;
+        if self.turn.available_permits() > 0 && self.next_change()?.is_none() {
+            return Ok(());
+        }
+        let _turn = self.turn.acquire().await;
+        for _ in 0..CHANGES {
+            let Some((change, what)) = self.next_change()? else { break };
+            Box::pin(self.commit(change)).await?;
+            tracing::info!(topic = %self.name, "{what} for MQTT");
+        }
+        Ok(())
+    }
+
+    async fn commit(&self, change: Change) -> Result<(), Fault> {
+        match self.catalog.commit_and_wait(change).await {
+            Err(fault) if fault.kind != FaultKind::AlreadyExists => return Err(fault),
+            Err(_) => self.catalog.catch_up().await,
+            Ok(_) => {}
+        }
+        Ok(())
+    }
+
+    fn next_change(&self) -> Result<Option<(Change, &'static str)>, Fault> {
+        let (view, name) = (self.catalog.view(), &self.name);
+        let partitions = view.partitions(name);
+        if partitions.is_empty() {
+            return Ok(Some(match view.namespace(&name.namespace()) {
+                None => {
+                    (CreateNamespace { name: name.namespace() }.into(), "created the namespace")
+                }
+                Some(_) => (
+                    create(name).or_intent(&view, Some(Intent::EventStream)).into(),
+                    "created the topic",
+                ),
+            }));
+        }
+        let schema =
+            self.schema.as_ref().filter(|(subject, _)| view.subject(subject.as_str()).is_some());
+        let mut len_max = MESSAGE_LEN_MAX;
+        for (partition, topic) in
+            partitions.iter().filter_map(|name| Some((name, view.topic(name)?)))
+        {
+            if topic.delivery == Delivery::NonReliable {
+                return Err(Fault::precondition(format!(
+                    "topic `{name}` is NonReliable and stores no messages; delete it, or map MQTT to another topic"
+                )));
+            }
+            let settings = self.catalog.settings(&view, partition, topic);
+            len_max = len_max.min(settings.limit(Limit::MaxMessageSize).value);
+            if settings.wal_sync_mode.value != WalSyncMode::FsyncBatch {
+                let set = TopicOverrides {
+                    wal_sync_mode: Some(WalSyncMode::FsyncBatch),
+                    ..Default::default()
+                };
+                let change = ConfigureTopic { topic: name.clone(), set, clear: Vec::new() };
+                return Ok(Some((change.into(), "set wal_sync_mode to fsync_batch")));
+            }
+            let Some((subject, policy)) = schema else { continue };
+            let is_current = topic.schema_subject.as_deref() == Some(subject.as_str())
+                && topic.schema.validation_policy == *policy
+                && topic.schema.enable_payload_validation;
+            if topic.schema_subject.is_none() || !(is_current || self.has_set_schema.load(Relaxed))
+            {
+                let change = ConfigureTopicSchema {
+                    topic: name.clone(),
+                    subject: subject.clone(),
+                    validation_policy: *policy,
+                    enable_payload_validation: true,
+                    by: "mqtt.topic_mappings".to_owned(),
+                };
+                return Ok(Some((change.into(), "set the schema subject")));
+            }
+        }
+        self.has_set_schema.store(schema.is_some(), Relaxed);
+        self.len_max.store(len_max, Relaxed);
+        Ok(None)
+    }
+
+    /// Returns whether a message of this length is too short to exceed any limit.
+    pub(crate) fn surely_fits(&self, len: usize) -> bool {
+        len <= ROUTING_KEY_LEN_MAX.min(self.len_max.load(Relaxed) as usize)
+    }
+
+    /// Returns the subject to tag messages with, if the mapping has one and the topic's is registered.
+    pub(crate) fn subject(&self) -> Option<String> {
+        self.schema.as_ref()?;
+        let view = self.catalog.view();
+        let subject =
+            view.topic(view.partitions(&self.name).first()?)?.schema_subject.as_deref()?;
+        view.subject(subject).map(|_| subject.to_owned())
+    }
+
+    /// Returns the partition of `key`, and its `max_message_size`.
+    pub(crate) fn partition(&self, key: &str) -> (TopicName, u32) {
+        let view = self.catalog.view();
+        let partitions = view.partitions(&self.name);
+        let name = partitions.get(partition_of(key, partitions.len().max(1))).unwrap_or(&self.name);
+        let settings = view.topic(name).map(|topic| self.catalog.settings(&view, name, topic));
+        (name.clone(), settings.map_or(MESSAGE_LEN_MAX, |of| of.limit(Limit::MaxMessageSize).value))
+    }
+
+    /// Returns the id of `<topic>-dlq`, which it creates if necessary.
+    pub(crate) async fn dead_letters(&self) -> Result<TopicId, Fault> {
+        let name = self.name.dead_letter()?;
+        let find = || self.catalog.view().topic(&name).map(|topic| topic.id);
+        if find().is_none() {
+            self.commit(create(&name).into()).await?;
+        }
+        find().ok_or_else(|| Fault::precondition(format!("`{name}` is missing or has partitions")))
+    }
+}
+
+fn create(name: &TopicName) -> CreateTopic {
+    CreateTopic {
+        name: name.clone(),
+        partitions: None,
+        intent: None,
+        delivery: Delivery::Reliable,
+        schema_subject: None,
+        dead_letter_topic: None,
+        implicit: true,
+    }
+}
