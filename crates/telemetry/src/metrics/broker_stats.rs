@@ -1,8 +1,8 @@
 //! Broker-wide statistics for one scrape, and their conversion to metric samples. On a system
 //! without `/proc`, the process statistics are 0.
 
-use super::mqtt::{MQTT_CLOSE_LABELS, MQTT_RESULT_LABELS, MqttStats};
 use super::edge::EdgeStats;
+use super::mqtt::{MQTT_CLOSE_LABELS, MQTT_RESULT_LABELS, MqttStats};
 use danube_core::NodeId;
 use danube_meta::MetaStats;
 use danube_store::{FLUSH_BOUNDS_US, StoreStats};
