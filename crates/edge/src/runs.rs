@@ -96,6 +96,13 @@ impl Runs {
         self.0[self.first_unfinished()].settled
     }
 
+    /// Returns the offsets just before the backlog that the cluster has not passed. Skipping them after a
+    /// start avoids a new run, which a snapshot from before would not know.
+    pub(crate) fn skipped(&self) -> BTreeSet<u64> {
+        let run = self.0[self.first_unfinished()];
+        (run.stored..run.settled).rev().take(SKIPPED_MAX as usize).collect()
+    }
+
     /// Decides how to continue. `dead` has dead-lettered offsets, and `id` is for a new run.
     pub(crate) fn resume(
         &mut self,

@@ -33,14 +33,8 @@ impl Sender {
         schemas: Arc<SchemaCache>,
         subject: Option<String>,
     ) -> Sender {
-        Sender {
-            source,
-            link,
-            schemas,
-            subject,
-            dead: BTreeSet::new(),
-            backoff: Backoff::default(),
-        }
+        let dead = source.runs.lock().skipped();
+        Sender { source, link, schemas, subject, dead, backoff: Backoff::default() }
     }
 
     pub(crate) async fn run(mut self) {

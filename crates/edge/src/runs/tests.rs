@@ -61,7 +61,7 @@ impl World {
             }
             Event::Crash => {
                 self.runs = Runs::load(&self.disk.runs.tasks().keys, 0..end, self.ids);
-                self.dead.clear();
+                self.dead = self.runs.skipped();
                 self.apply(Event::Save);
             }
             Event::DropOldest => {
@@ -163,6 +163,13 @@ proptest! {
 fn a_crash_does_not_bring_back_what_was_dropped_before_a_used_run() {
     use Event::{Accept, Crash, DropOldest, Forward};
     check(vec![Accept(false), Crash, DropOldest, Accept(false), Forward(3, false), Crash]);
+}
+
+#[test]
+fn a_dead_letter_before_a_crash_begins_no_run_that_a_snapshot_lacks() {
+    use Event::{Accept, Crash, Forward, Restore, Save, Snapshot};
+    let before = [Accept(true), Forward(2, true), Save, Accept(false)];
+    check([before, [Crash, Snapshot, Forward(2, false), Restore]].concat());
 }
 
 #[test]
