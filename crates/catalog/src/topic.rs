@@ -122,6 +122,19 @@ pub struct Failover {
 }
 
 impl Topic {
+    /// Returns whether the topic has a subscription other than an exporter's. Until then, a queue
+    /// keeps its messages for its first worker.
+    pub fn is_subscribed(&self) -> bool {
+        self.subscriptions.keys().any(|name| !self.is_for_export(name))
+    }
+
+    /// Returns whether `name` is an exporter's subscription, or is free to become one. An application
+    /// that has attached a consumer under such a name has an ordinary subscription.
+    pub fn is_for_export(&self, name: &SubscriptionName) -> bool {
+        name.is_export()
+            && self.subscriptions.get(name).is_none_or(|record| record.consumers.is_empty())
+    }
+
     pub(crate) fn new(
         id: TopicId,
         created_at: WallMs,

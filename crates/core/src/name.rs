@@ -267,6 +267,18 @@ label! {
     /// The name of a subscription on a topic.
     SubscriptionName, "subscription"
 }
+
+impl SubscriptionName {
+    /// The default subscription of the lakehouse exporter.
+    pub const EXPORT: &str = "lakehouse";
+
+    /// Returns whether the subscription belongs to an exporter, which copies messages without
+    /// processing them.
+    pub fn is_export(&self) -> bool {
+        self.0.split('.').next() == Some(Self::EXPORT)
+    }
+}
+
 label! {
     /// The name of a consumer. A client that reconnects with the same name is the same consumer.
     ConsumerName, "consumer"

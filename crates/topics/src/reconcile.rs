@@ -41,7 +41,7 @@ pub fn start(topics: &Arc<Topics>, mover: Option<&Mover>) {
         .set_min_offsets(with_first_offset.map(|(_, topic)| (topic.id, topic.first_offset)));
     for (name, topic) in owned_topics().filter(|(_, topic)| topic.delivery == Delivery::Reliable) {
         let log = topics.deps.store.topic(topic.id, topic.epoch);
-        let is_subscribed = !topic.subscriptions.is_empty();
+        let is_subscribed = topic.is_subscribed();
         let settings = topics.deps.catalog.settings(&view, name, topic);
         log.set_retention(retention(&settings, &log, is_subscribed));
         log.set_persistence(settings.persistence.value);
@@ -157,7 +157,7 @@ impl ReconcilePass<'_> {
             handle.apply_catalog(view, name, topic).await;
         } else if topic.delivery == Delivery::Reliable {
             let log = topics.deps.store.topic(topic.id, topic.epoch);
-            let is_subscribed = !topic.subscriptions.is_empty();
+            let is_subscribed = topic.is_subscribed();
             let settings = topics.deps.catalog.settings(view, name, topic);
             log.set_retention(retention(&settings, &log, is_subscribed));
             log.set_persistence(settings.persistence.value);

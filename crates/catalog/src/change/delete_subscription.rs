@@ -16,6 +16,9 @@ pub(super) const OUTCOMES: &[&str] = &[
     "unknown subscription: not_found",
 ];
 
+/// The format level from which an exporter's subscription does not count as a topic's last.
+const EXPORT_LEVEL: u32 = 19;
+
 /// Removes a subscription with its failure policy, from a topic or from all its partitions that
 /// have it.
 ///
@@ -50,13 +53,20 @@ impl DeleteSubscription {
         if partitions.is_empty() {
             return Err(Fault::not_found(format!("topic `{}` does not exist", self.topic)));
         }
+        // A lone broker may stay at a lower level, but has no older replica that would disagree.
+        let knows_exports = catalog.level >= EXPORT_LEVEL || catalog.brokers().count() <= 1;
         let mut deleted = Vec::new();
         for name in partitions {
             let topic = catalog.topic_mut(&name).expect("the catalog listed it");
             let id = topic.subscriptions.get(&self.subscription).map(|existing| existing.id);
             if let Some(id) = id {
+                let was_export = topic.is_for_export(&self.subscription);
                 topic.subscriptions.remove_mut(&self.subscription);
-                if let Some(end) = self.ends.get(&name).filter(|_| topic.subscriptions.is_empty()) {
+                let was_last = match knows_exports {
+                    true => !was_export && !topic.is_subscribed(),
+                    false => topic.subscriptions.is_empty(),
+                };
+                if let Some(end) = self.ends.get(&name).filter(|_| was_last) {
                     topic.unsubscribed_from = *end;
                 }
                 deleted.push((TopicRef { name, id: topic.id }, id));

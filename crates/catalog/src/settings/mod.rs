@@ -207,7 +207,7 @@ impl TopicSettings {
         Retention {
             time_ms: limited(self.retention_time_ms.value),
             bytes: limited(self.retention_bytes.value),
-            drop_finished: self.drop_finished.value,
+            drop_finished: self.drop_finished.value && !waits,
             past_unfinished: false,
         }
     }

@@ -149,7 +149,7 @@ fn durability_and_retention_are_read_back_from_each_level() {
     let unsubscribed = settings.retention(false);
     assert_eq!(
         (unsubscribed.time_ms, unsubscribed.drop_finished),
-        (None, true),
+        (None, false),
         "retention is suspended until there is a subscription"
     );
 }

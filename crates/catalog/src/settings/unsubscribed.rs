@@ -80,7 +80,7 @@ impl Catalog {
     ) -> Offset {
         if self.expires_after_idle_ms(name).is_some() {
             retained.start
-        } else if topic.subscriptions.is_empty() && holds_for_next_subscription(name, topic) {
+        } else if !topic.is_subscribed() && holds_for_next_subscription(name, topic) {
             topic.unsubscribed_from.clamp(retained.start, retained.end)
         } else {
             retained.end

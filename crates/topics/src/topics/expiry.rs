@@ -184,7 +184,7 @@ impl Topics {
     /// Returns whether the topic has messages but no subscription.
     fn has_messages_without_subscription(&self, topic: &catalog::Topic) -> bool {
         let bounds = self.deps.store.topic(topic.id, topic.epoch).bounds();
-        topic.subscriptions.is_empty() && bounds.next > bounds.start
+        !topic.is_subscribed() && bounds.next > bounds.start
     }
 }
 

@@ -215,7 +215,13 @@ impl ReliableTopic {
 
     fn sync_log_retention(&self) {
         let settings = self.topic.settings.load();
-        let is_subscribed = !self.subscriptions.all().is_empty();
+        let is_export = |name: &SubscriptionName| {
+            name.is_export() && {
+                let view = self.deps.catalog.view();
+                view.topic(&self.topic.name).is_none_or(|topic| topic.is_for_export(name))
+            }
+        };
+        let is_subscribed = self.subscriptions.all().iter().any(|sub| !is_export(&sub.name));
         let has_trees = is_subscribed && self.signals.has(FeatureMark::Trees);
         self.log.set_retention(settings.retention(is_subscribed).with_trees(has_trees));
         self.sync_log_persistence();
