@@ -7,6 +7,7 @@ mod attach;
 mod attached;
 mod count;
 mod deps;
+mod export;
 mod find_ready;
 mod publish;
 mod publish_many;
@@ -44,6 +45,8 @@ impl Queues for QueueService {
     unary!("Queues", receive, receive::call, proto::ReceiveRequest => proto::ReceiveResponse);
     unary!("Queues", count, count::call, proto::CountRequest => proto::CountResponse);
     unary_with_caller!("Queues", find_ready, find_ready::call, proto::FindReadyRequest => proto::FindReadyResponse);
+    unary_with_caller!("Queues", list_partitions, export::list, proto::ListPartitionsRequest => proto::ListPartitionsResponse);
+    unary!("Queues", export, export::call, proto::ExportRequest => proto::ExportResponse);
     method!(read, proto::ReadRequest => proto::ReadResponse, |this, request| Box::pin(read::call(this, request)));
 }
 

@@ -59,14 +59,7 @@ async fn at_owner(
     request: ReadRequest,
 ) -> Result<ReadResponse, Fault> {
     let (name, deadline) = (TopicName::parse(&request.topic)?, deadline(request.wait_ms)?);
-    let records_max = match request.max {
-        0 => READ_DEFAULT,
-        max @ 1..=READ_MAX => max,
-        max => {
-            return Err(Fault::invalid(format!("`max` is {max}; at most {READ_MAX} is allowed")));
-        }
-    };
-    let limit = ReadLimit { records_max: records_max as usize, bytes_max: READ_BYTES_MAX };
+    let limit = limit(request.max)?;
     let partitions = deps.catalog.partitions(&name)?;
     if let Some(first) = partitions.first().filter(|first| **first != name) {
         return Err(Fault::invalid(format!(
@@ -88,6 +81,21 @@ async fn at_owner(
         batch =
             deps.wait(&auth, deadline, follow(deps, topic, from, limit)).await?.unwrap_or(batch);
     }
+    Ok(ReadResponse { next: batch.next.0, messages: messages(&name, batch)?, topic_id })
+}
+
+pub(super) fn limit(max: u32) -> Result<ReadLimit, Fault> {
+    let records_max = match max {
+        0 => READ_DEFAULT,
+        max @ 1..=READ_MAX => max,
+        max => {
+            return Err(Fault::invalid(format!("`max` is {max}; at most {READ_MAX} is allowed")));
+        }
+    };
+    Ok(ReadLimit { records_max: records_max as usize, bytes_max: READ_BYTES_MAX })
+}
+
+pub(super) fn messages(name: &TopicName, batch: FollowedBatch) -> Result<Vec<Stored>, Fault> {
     let mut messages = Vec::with_capacity(batch.records.len());
     for (offset, stored) in batch.records {
         let record = Record::parse(stored).map_err(|error| {
@@ -95,7 +103,7 @@ async fn at_owner(
         })?;
         messages.push(Stored { offset: offset.0, message: Some(record.to_native()) });
     }
-    Ok(ReadResponse { messages, next: batch.next.0, topic_id })
+    Ok(messages)
 }
 
 /// Waits for messages, and loads the topic again whenever it is unloaded.

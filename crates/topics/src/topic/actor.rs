@@ -254,6 +254,10 @@ impl TopicActor {
             }
             TopicMessage::CatalogChanged => self.apply_catalog(now),
             TopicMessage::Seek { subscription, to, before, reply } => {
+                if !self.dispatch.has_subscription(&subscription) {
+                    // The subscription may be newer than the last catalog change notification.
+                    self.apply_catalog(now);
+                }
                 if let Some(old) = self.dispatch.seek(now, &subscription, to, reply) {
                     // The caller may have dropped the receiver.
                     let _ = before.send(old);

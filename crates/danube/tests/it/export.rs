@@ -1,0 +1,75 @@
+//! The calls of the lakehouse exporter. `interop/lakehouse` tests the program itself.
+
+use crate::publish_read::{Queues, batch};
+use crate::pull::{Puller, ctl};
+use crate::tasks::start;
+use crate::wire::within;
+use danube_wire::proto::queue::{ExportRequest, ExportResponse, ListPartitionsRequest, Partition};
+use tonic::Code;
+
+const TOPIC: &str = "/default/exported";
+
+async fn list(queues: &Queues, topic: &str) -> Vec<Partition> {
+    let request = ListPartitionsRequest { topic: topic.into() };
+    let listed = within("a listing", queues.0.clone().list_partitions(request)).await;
+    listed.expect("listed").into_inner().partitions
+}
+
+async fn export(queues: &Queues, request: ExportRequest) -> Result<ExportResponse, Code> {
+    let response = within("an export", queues.0.clone().export(request)).await;
+    response.map(tonic::Response::into_inner).map_err(|status| status.code())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_export_moves_only_its_own_subscription_and_takes_no_job_from_the_first_worker() {
+    let (node, _client) = start().await;
+    let queues = Queues::connect(&node).await;
+    queues.store(batch(TOPIC, &["a", "b", "c"])).await;
+    let partition = list(&queues, TOPIC).await.remove(0);
+    let request = || ExportRequest {
+        partition: Some(partition.clone()),
+        subscription: "lakehouse".into(),
+        ..Default::default()
+    };
+    let read = export(&queues, ExportRequest { from: 1, max: 1, ..request() }).await.expect("read");
+    assert_eq!((read.messages[0].offset, read.next, read.end, read.cursor), (1, 2, 3, 0));
+    for (hold, cursor) in [(2, 2), (1, 1), (99, 3)] {
+        let held = export(&queues, ExportRequest { hold: Some(hold), ..request() }).await;
+        assert_eq!(held.map(|held| (held.cursor, held.messages.len())), Ok((cursor, 0)));
+    }
+    for name in ["workers", "lakehouses"] {
+        let foreign = ExportRequest { subscription: name.into(), hold: Some(0), ..request() };
+        assert_eq!(export(&queues, foreign).await, Err(Code::InvalidArgument));
+    }
+    let older = Some(Partition { created_at: 1, ..partition.clone() });
+    let stale = ExportRequest { partition: older, ..request() };
+    assert_eq!(export(&queues, stale).await, Err(Code::NotFound));
+    ctl(&node, &format!("topics unsubscribe {TOPIC} --subscription lakehouse"));
+    assert_eq!(export(&queues, request()).await.map(|anew| anew.cursor), Ok(0));
+    assert_eq!(Puller::connect(&node).await.take(TOPIC, 3).await.len(), 3);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn partitions_are_listed_by_name_and_by_pattern() {
+    let (node, _client) = start().await;
+    let queues = Queues::connect(&node).await;
+    ctl(&node, "topics create /default/a/b --intent event_stream --partitions 2");
+    for (topic, count) in [("a/b", 2), ("a/b-part-1", 1), ("a/*", 2), ("a", 0), ("c/**", 0)] {
+        assert_eq!(list(&queues, &format!("/default/{topic}")).await.len(), count, "{topic}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_application_that_consumes_as_lakehouse_keeps_an_ordinary_subscription() {
+    let (node, client) = start().await;
+    let queues = Queues::connect(&node).await;
+    queues.store(batch(TOPIC, &["before"])).await;
+    let _consumer = client.consumer(TOPIC, "lakehouse").subscribe().await.expect("attached");
+    let request = ExportRequest {
+        partition: list(&queues, TOPIC).await.pop(),
+        subscription: "lakehouse".into(),
+        hold: Some(1),
+        ..Default::default()
+    };
+    assert_eq!(export(&queues, request).await, Err(Code::FailedPrecondition));
+}
