@@ -1,0 +1,200 @@
+//! Validates the configuration file and fills in its defaults.
+//!
+//! Invariant: types that hold credentials do not implement `Debug`, and errors quote no line.
+
+mod file;
+#[cfg(test)]
+mod tests;
+
+use crate::storage::Settings;
+use danube_core::quantity::{Unit, finite_duration_ms};
+use danube_core::{NamespaceName, SubscriptionName, TopicName, TopicPattern};
+use danube_wire::connect::{Connector, Token};
+pub use file::Broker;
+use iceberg::{NamespaceIdent, TableIdent};
+use std::collections::BTreeMap;
+use std::io::Read;
+use std::net::SocketAddr;
+use std::path::Path;
+use std::time::Duration;
+
+const FILE_LEN_MAX: u64 = 1 << 20;
+const DEFAULT_FLUSH: Flush = Flush { size: 200 << 20, interval: Duration::from_secs(300) };
+
+pub struct Config {
+    pub broker: Broker,
+    /// `catalog.properties` without `s3.*`.
+    pub catalog: BTreeMap<String, String>,
+    pub storage: Settings,
+    pub tables: Vec<TableConfig>,
+    pub snapshot_age_ms: u64,
+    pub metrics_addr: Option<SocketAddr>,
+    /// The keys that are accepted but have no effect.
+    pub ignored: Vec<&'static str>,
+    /// The values that no log line may show.
+    pub secrets: Vec<String>,
+}
+
+#[derive(Debug, Clone)]
+pub struct TableConfig {
+    pub ident: TableIdent,
+    /// Full names and patterns.
+    pub topics: Vec<String>,
+    pub flush: Flush,
+}
+
+/// Buffered rows are committed at this size in bytes, or at this age.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Flush {
+    pub size: u64,
+    pub interval: Duration,
+}
+
+impl Config {
+    pub fn read(path: &Path) -> Result<Config, String> {
+        let mut bytes = Vec::new();
+        std::fs::File::open(path)
+            .and_then(|file| file.take(FILE_LEN_MAX + 1).read_to_end(&mut bytes))
+            .map_err(|error| format!("cannot read the file: {error}"))?;
+        if bytes.len() as u64 > FILE_LEN_MAX {
+            return Err(format!("the file has more than {FILE_LEN_MAX} bytes"));
+        }
+        Config::parse(&bytes)
+    }
+
+    fn parse(bytes: &[u8]) -> Result<Config, String> {
+        // Reading also decodes UTF-16 with a byte order mark.
+        let file: file::File = serde_saphyr::from_reader(bytes).map_err(|error| {
+            error.without_snippet().render_with_formatter(&serde_saphyr::UserMessageFormatter)
+        })?;
+        check_broker(&file.broker)?;
+        if !file.catalog.r#type.eq_ignore_ascii_case("rest") {
+            let kind = file.catalog.r#type;
+            return Err(format!("catalog.type: `{kind}` is not supported; use `rest`"));
+        }
+        let storage = file.storage.unwrap_or_default();
+        let ignored = [
+            ("catalog.name", file.catalog.name),
+            ("storage.backend", storage.backend),
+            ("storage.root", storage.root),
+            ("storage.output_prefix", storage.output_prefix),
+            ("polling.interval_seconds", file.polling.and_then(|of| of.interval_seconds)),
+        ];
+        let properties = file.catalog.properties.unwrap_or_default();
+        let options = storage.options.unwrap_or_default();
+        let age = file.snapshots.and_then(|snapshots| snapshots.max_age);
+        Ok(Config {
+            broker: file.broker,
+            secrets: secrets(properties.iter().chain(&options)),
+            storage: Settings::new(
+                &options,
+                &properties,
+                storage.instance_credentials == Some(true),
+            )?,
+            catalog: catalog(properties)?,
+            tables: tables(file.topics, flush(file.compaction, DEFAULT_FLUSH)?)?,
+            snapshot_age_ms: finite_duration_ms(age.as_deref().unwrap_or("24h"))
+                .map_err(|fault| format!("snapshots.max_age: {fault}"))?,
+            metrics_addr: (file.metrics_addr.map(|address| address.parse()).transpose()).map_err(
+                |_| "metrics_addr: use an IP address and a port, such as `127.0.0.1:9041`",
+            )?,
+            ignored: ignored.iter().filter_map(|(key, value)| value.map(|_| *key)).collect(),
+        })
+    }
+}
+
+/// Opens neither file, because a supervising broker may not have written them yet.
+fn check_broker(broker: &Broker) -> Result<(), String> {
+    let mut connector = Connector::default();
+    if broker.address.starts_with("http://") {
+        connector.credentials.token = broker.token_file.as_ref().map(|_| Token::fixed(""));
+    }
+    // Checking an `https` address would load the system's certificates.
+    let address = broker.address.strip_prefix("https://").unwrap_or(&broker.address);
+    connector.check(address).map_err(|error| format!("broker.address: {error}"))?;
+    match SubscriptionName::parse(&broker.subscription).is_ok_and(|name| name.is_export()) {
+        true => Ok(()),
+        false => Err("broker.subscription: use `lakehouse` or `lakehouse.NAME`".into()),
+    }
+}
+
+fn catalog(mut properties: BTreeMap<String, String>) -> Result<BTreeMap<String, String>, String> {
+    let is_http = |url: url::Url| matches!(url.scheme(), "http" | "https");
+    let uri = properties.get_mut("uri").filter(|uri| url::Url::parse(uri).is_ok_and(is_http));
+    let uri = uri.ok_or("catalog.properties.uri: give a URL such as `http://127.0.0.1:8181`")?;
+    uri.truncate(uri.trim_end_matches('/').len());
+    if properties.get("rest.sigv4-enabled").is_some_and(|on| on.eq_ignore_ascii_case("true")) {
+        return Err("catalog.properties.rest.sigv4-enabled: SigV4 is not supported".into());
+    }
+    properties.retain(|key, _| !key.starts_with("s3."));
+    Ok(properties)
+}
+
+fn secrets<'a>(entries: impl Iterator<Item = (&'a String, &'a String)>) -> Vec<String> {
+    let words = ["secret", "token", "credential", "password", "authorization", "key"];
+    entries
+        .filter(|(key, _)| words.iter().any(|word| key.to_lowercase().contains(word)))
+        // `ID:SECRET` and `Bearer TOKEN`.
+        .map(|(_, value)| value.split_once([':', ' ']).map_or(&**value, |(_, rest)| rest).into())
+        .collect()
+}
+
+fn flush(given: Option<file::Compaction>, default: Flush) -> Result<Flush, String> {
+    let given = given.unwrap_or_default();
+    let number = |key, unit: Unit, text: Option<String>| match text.map(|t| unit.parse::<u32>(&t)) {
+        None => Ok(None),
+        Some(Ok(0)) => Err(format!("compaction.{key}: must be at least 1")),
+        Some(Ok(number)) => Ok(Some(u64::from(number))),
+        Some(Err(fault)) => Err(format!("compaction.{key}: {fault}")),
+    };
+    let size = number("target_parquet_size_mb", Unit::Mebibytes, given.target_parquet_size_mb)?;
+    let age =
+        number("max_flush_interval_seconds", Unit::Seconds, given.max_flush_interval_seconds)?;
+    Ok(Flush {
+        size: size.map_or(default.size, |size| size << 20),
+        interval: age.map_or(default.interval, Duration::from_secs),
+    })
+}
+
+/// Entries that name the same table are merged, with the lower of their thresholds.
+fn tables(entries: Vec<file::Topic>, default: Flush) -> Result<Vec<TableConfig>, String> {
+    if entries.is_empty() {
+        return Err("topics: list at least one topic".into());
+    }
+    let mut tables: Vec<TableConfig> = Vec::new();
+    for (index, entry) in entries.into_iter().enumerate() {
+        let new = table(entry, default).map_err(|why| format!("topics[{index}].{why}"))?;
+        match tables.iter_mut().find(|table| table.ident == new.ident) {
+            Some(table) => {
+                table.topics.extend(new.topics);
+                table.flush.size = table.flush.size.min(new.flush.size);
+                table.flush.interval = table.flush.interval.min(new.flush.interval);
+            }
+            None => tables.push(new),
+        }
+    }
+    Ok(tables)
+}
+
+fn table(entry: file::Topic, default: Flush) -> Result<TableConfig, String> {
+    let file::Topic { namespace, topic, table_name, compaction } = entry;
+    NamespaceName::parse(&namespace).map_err(|fault| format!("namespace: {fault}"))?;
+    let topic = if topic.starts_with('/') { topic } else { format!("/{namespace}/{topic}") };
+    let parsed = match topic.contains('*') {
+        true => TopicPattern::parse(&topic).map(drop),
+        false => TopicName::parse(&topic).map(drop),
+    };
+    parsed.map_err(|fault| format!("topic: {fault}"))?;
+    // The library puts the name into URLs without escaping it.
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-');
+    if !(1..=255).contains(&table_name.len()) || !table_name.chars().all(is_plain) {
+        return Err(format!(
+            "table_name: `{table_name}` must be 1 to 255 letters, digits, `_` or `-`"
+        ));
+    }
+    Ok(TableConfig {
+        ident: TableIdent::new(NamespaceIdent::new(namespace), table_name),
+        topics: vec![topic],
+        flush: flush(compaction, default)?,
+    })
+}

@@ -1,0 +1,100 @@
+//! Failures, classified by what an export does next, and their text without secrets.
+
+use danube_core::{secret, text};
+use iceberg::ErrorKind;
+use std::error::Error as _;
+use tonic::Code;
+
+/// Replacing a shorter secret would garble the words of a message, and thereby reveal it.
+const SECRET_LEN_MIN: usize = 8;
+
+pub type Result<T> = std::result::Result<T, Error>;
+
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Error {
+    /// Retried without end.
+    #[error("{0}")]
+    Unavailable(String),
+    /// Needs an operator. It is retried too, except with `--once`.
+    #[error("{0}")]
+    Refused(String),
+    /// The buffered rows no longer continue the table. The export resumes at the table's offsets.
+    #[error("another writer has changed the table")]
+    Overtaken,
+}
+
+impl From<tonic::Status> for Error {
+    fn from(status: tonic::Status) -> Error {
+        let why = format!("broker: {}", status.message());
+        match status.code() {
+            Code::Unimplemented => Error::Refused("the broker is too old; upgrade it".into()),
+            Code::InvalidArgument
+            | Code::FailedPrecondition
+            | Code::PermissionDenied
+            | Code::Unauthenticated => Error::Refused(why),
+            _ => Error::Unavailable(why),
+        }
+    }
+}
+
+impl From<iceberg::Error> for Error {
+    fn from(error: iceberg::Error) -> Error {
+        let causes = || std::iter::successors(error.source(), |cause| (*cause).source());
+        if let Some(own) = causes().find_map(|cause| cause.downcast_ref::<Error>()) {
+            return own.clone();
+        }
+        // The context of a parse error is the whole response, which may contain credentials.
+        let mut why = match error.message().starts_with("Failed to parse") {
+            true => format!("catalog: {}", error.message()),
+            false => format!("catalog: {error}"),
+        };
+        if let Some(root) = causes().last().map(ToString::to_string).filter(|r| !why.contains(r)) {
+            why = format!("{why}: {root}");
+        }
+        // The library reports an HTTP status only as text.
+        let has = |code| ["status", "code"].iter().any(|of| why.contains(&format!("{of}: {code}")));
+        match error.kind() {
+            ErrorKind::CatalogCommitConflicts => Error::Overtaken,
+            ErrorKind::FeatureUnsupported => Error::Refused(why),
+            _ if [400, 401, 403, 404].into_iter().any(has) => Error::Refused(why),
+            _ => Error::Unavailable(why),
+        }
+    }
+}
+
+/// Carries an error through the library, which does not retry it.
+impl From<Error> for iceberg::Error {
+    fn from(error: Error) -> iceberg::Error {
+        iceberg::Error::new(ErrorKind::Unexpected, "export failed").with_source(error)
+    }
+}
+
+/// Returns one line of bounded length, without `secrets` and the credentials of URLs.
+pub fn printable(why: &str, secrets: &[String]) -> String {
+    let secrets = secrets.iter().filter(|secret| secret.len() >= SECRET_LEN_MIN);
+    let why = secrets.fold(why.to_owned(), |why, secret| why.replace(secret, "***"));
+    text::escape_line(&text::truncate(&secret::redact_urls(&why), text::MESSAGE_LEN_MAX)).into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn messages_show_no_credentials() {
+        let unparsed = iceberg::Error::new(ErrorKind::Unexpected, "Failed to parse response")
+            .with_context("json", "vended-key");
+        assert_eq!(Error::from(unparsed).to_string(), "catalog: Failed to parse response");
+        let line = printable("long-token at http://ann:pw@localhost/x \n", &["long-token".into()]);
+        assert!(line.starts_with("*** at") && !line.contains("pw") && !line.contains('\n'));
+    }
+
+    #[test]
+    fn errors_of_the_library_are_classified() {
+        let of =
+            |status| iceberg::Error::new(ErrorKind::Unexpected, "").with_context("status", status);
+        assert!(matches!(of("403 Forbidden").into(), Error::Refused(_)));
+        assert!(matches!(of("503 Service Unavailable").into(), Error::Unavailable(_)));
+        assert_eq!(Error::from(iceberg::Error::from(Error::Overtaken)), Error::Overtaken);
+    }
+}

@@ -1,0 +1,188 @@
+//! What one table's export keeps through failures: its settings, its partitions and its reporting.
+
+use super::ledger::Ledger;
+use super::position::Position;
+use crate::broker::Broker;
+use crate::config::{Config, TableConfig};
+use crate::error::{Error, Result, printable};
+use crate::metrics::TableMetrics;
+use crate::table::Key;
+use danube_wire::proto::queue::{ExportResponse, Partition};
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::{Duration, Instant, SystemTime};
+use tokio::sync::Notify;
+use tokio_util::sync::CancellationToken;
+
+const PARTITIONS_MAX: usize = 1_000;
+/// A failover skips more offsets than this, which never had messages.
+const JUMP_MIN: u64 = 1 << 31;
+/// A table logs at most this many different failures in each period, and each of them once.
+const LOGGED_MAX: usize = 10;
+const LOG_PERIOD: Duration = Duration::from_secs(60);
+
+pub fn now_ms() -> u64 {
+    SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64
+}
+
+/// What is known of one partition.
+struct Seen {
+    /// The stored offsets: as last seen, or with `--once` as first seen.
+    bounds: Range<u64>,
+    /// The earliest offset that was kept while this process ran.
+    earliest: u64,
+    /// Removed offsets below this one have been reported.
+    reported: u64,
+    /// The position at which the log was found to be restored. A later jump of offsets hides that.
+    rewound_at: Option<Position>,
+}
+
+pub struct Shared {
+    pub started_ms: u64,
+    pub config: Config,
+    pub broker: Broker,
+    pub once: bool,
+    pub stop: CancellationToken,
+    pub ledger: Mutex<Ledger>,
+    /// For each table, tells it that its buffers may have to be written out.
+    pub crowded: Vec<Notify>,
+}
+
+pub struct Context {
+    pub shared: Arc<Shared>,
+    pub index: usize,
+    pub metrics: TableMetrics,
+    seen: Mutex<BTreeMap<Key, Seen>>,
+    logged: Mutex<Vec<(Instant, String)>>,
+}
+
+impl Context {
+    pub fn new(shared: Arc<Shared>, index: usize, metrics: TableMetrics) -> Context {
+        Context { shared, index, metrics, seen: Mutex::default(), logged: Mutex::default() }
+    }
+
+    pub fn table(&self) -> &TableConfig {
+        &self.shared.config.tables[self.index]
+    }
+
+    /// The pause between two reads of an idle partition, and between two listings.
+    pub fn poll_interval(&self) -> Duration {
+        (self.table().flush.interval / 10).min(Duration::from_secs(2))
+    }
+
+    /// The pause between two reloads of an idle table.
+    pub fn reload_interval(&self) -> Duration {
+        (self.table().flush.interval / 10).clamp(Duration::from_secs(1), Duration::from_secs(30))
+    }
+
+    pub async fn discover(&self) -> Result<Vec<Partition>> {
+        let mut all = BTreeMap::new();
+        for topic in &self.table().topics {
+            let found = self.shared.broker.partitions(topic).await?;
+            if found.is_empty() && !topic.contains('*') {
+                let missing = Error::Refused(format!("topic `{topic}` does not exist"));
+                if self.shared.once {
+                    return Err(missing);
+                }
+                self.report(&missing);
+            }
+            all.extend(found.into_iter().map(|partition| (Key::of(&partition), partition)));
+        }
+        if all.len() > PARTITIONS_MAX {
+            return Err(Error::Refused(format!(
+                "the topics have {} partitions, but a table takes at most {PARTITIONS_MAX}",
+                all.len()
+            )));
+        }
+        self.seen.lock().retain(|key, _| all.contains_key(key));
+        Ok(all.into_values().collect())
+    }
+
+    /// Records a partition's bounds, and returns the offset at which its export ends.
+    pub fn observe(&self, key: Key, response: &ExportResponse) -> u64 {
+        let (mut all, bounds) = (self.seen.lock(), response.start..response.end);
+        let earliest = if key.0 > self.shared.started_ms { 0 } else { response.start };
+        let new = Seen { bounds: bounds.clone(), earliest, reported: 0, rewound_at: None };
+        let seen = all.entry(key).or_insert(new);
+        if self.shared.once {
+            return seen.bounds.end;
+        }
+        seen.bounds = bounds;
+        u64::MAX
+    }
+
+    /// Logs and counts removed offsets, each only once.
+    pub fn report_removed(&self, key: Key, topic: &str, removed: Range<u64>) {
+        let mut all = self.seen.lock();
+        let Some(seen) = all.get_mut(&key) else { return };
+        let from =
+            if removed.start == 0 { seen.earliest } else { removed.start }.max(seen.reported);
+        seen.reported = seen.reported.max(removed.end);
+        match removed.end.saturating_sub(from) {
+            0 => {}
+            JUMP_MIN.. => tracing::warn!(
+                topic,
+                from,
+                "the log starts after a jump of its offsets; messages before it may have been removed"
+            ),
+            count => {
+                tracing::warn!(topic, from, count, "offsets were removed before their export");
+                self.metrics.removed_offsets.inc_by(count);
+            }
+        }
+    }
+
+    /// Returns whether the log is, or has ever been, behind `position`.
+    pub fn stays_rewound(&self, key: Key, position: Position, is_rewound: bool) -> bool {
+        let mut all = self.seen.lock();
+        let Some(seen) = all.get_mut(&key) else { return is_rewound };
+        seen.rewound_at = Some(position).filter(|at| is_rewound || seen.rewound_at == Some(*at));
+        seen.rewound_at.is_some()
+    }
+
+    pub fn forget(&self, key: Key) {
+        self.seen.lock().remove(&key);
+    }
+
+    /// `read` gives the next offset of a partition that is being read. It is past any gap, unlike
+    /// the table's.
+    pub fn measure_lag(&self, buffered_rows: u64, read: impl Fn(Key) -> Option<u64>) {
+        let (ledger, seen) = (self.shared.ledger.lock(), self.seen.lock());
+        let progress = ledger.0[self.index].progress.as_ref();
+        let unread = seen.iter().map(|(key, Seen { bounds, .. })| {
+            let next = read(*key).or(progress.map(|of| of.next(*key))).unwrap_or(0);
+            bounds.end.saturating_sub(bounds.start.max(next))
+        });
+        self.metrics.lag.set((buffered_rows + unread.sum::<u64>()).cast_signed());
+    }
+
+    /// Records the size of this table's buffers, and returns whether it must write them out.
+    pub fn account(&self, buffered: u64) -> bool {
+        self.metrics.buffered_bytes.set(buffered.cast_signed());
+        let mut ledger = self.shared.ledger.lock();
+        ledger.0[self.index].buffered = buffered;
+        let largest = ledger.over_budget().inspect(|at| self.shared.crowded[*at].notify_one());
+        largest == Some(self.index)
+    }
+
+    pub fn report(&self, error: &Error) {
+        match error {
+            Error::Overtaken => self.metrics.conflicts.inc(),
+            _ => self.metrics.errors.inc(),
+        };
+        let why = printable(&error.to_string(), &self.shared.config.secrets);
+        let mut logged = self.logged.lock();
+        logged.retain(|(at, _)| at.elapsed() < LOG_PERIOD);
+        if logged.len() == LOGGED_MAX || logged.iter().any(|(_, known)| *known == why) {
+            return;
+        }
+        match error {
+            Error::Unavailable(_) => tracing::warn!("{why}; retrying"),
+            Error::Refused(_) => tracing::error!("{why}"),
+            Error::Overtaken => tracing::info!("{why}; resuming at its offsets"),
+        }
+        logged.push((Instant::now(), why));
+    }
+}

@@ -1,0 +1,173 @@
+//! Reads the partitions of one table in turn, and moves their subscriptions.
+//!
+//! Invariant: a partition has at most one read in flight, and its failure stops no other.
+
+use super::context::Context;
+use super::position::Position;
+use crate::error::{Error, Result};
+use crate::table::{Key, NEXT};
+use danube_wire::proto::queue::{ExportResponse, Partition};
+use futures::StreamExt;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep_until, timeout};
+
+/// Of one table. A response has about 2 MiB at most.
+pub const CALLS_IN_FLIGHT_MAX: usize = 8;
+const READ_MAX: u32 = 1_000;
+const HOLD_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// `None` if the partition was deleted.
+pub type Read = Result<Option<ExportResponse>>;
+
+struct Source {
+    partition: Partition,
+    position: Position,
+    /// Whether the last read has left more to read.
+    is_behind: bool,
+    /// The subscription's position, if the last read succeeded.
+    cursor: Option<u64>,
+    /// The last offset to which the subscription was moved, and the position that this gave.
+    held: Option<(u64, u64)>,
+}
+
+pub struct Reader {
+    context: Arc<Context>,
+    sources: BTreeMap<Key, Source>,
+    due: BTreeSet<(Instant, Key)>,
+    reads: JoinSet<(Key, Read)>,
+}
+
+impl Reader {
+    pub fn new(context: Arc<Context>) -> Reader {
+        Reader { context, sources: BTreeMap::new(), due: BTreeSet::new(), reads: JoinSet::new() }
+    }
+
+    pub fn keys(&self) -> impl Iterator<Item = Key> {
+        self.sources.keys().copied()
+    }
+
+    pub fn next_offset(&self, key: Key) -> Option<u64> {
+        Some(self.sources.get(&key)?.position.next)
+    }
+
+    /// Returns whether no partition will be read again.
+    pub fn is_done(&self) -> bool {
+        self.due.is_empty() && self.reads.is_empty()
+    }
+
+    /// Starts reading a partition, unless it is being read.
+    pub fn add(&mut self, partition: Partition, position: Position) {
+        self.sources.entry(Key::of(&partition)).or_insert_with_key(|key| {
+            self.due.insert((Instant::now(), *key));
+            Source { partition, position, is_behind: false, cursor: None, held: None }
+        });
+    }
+
+    /// Returns the next response. Its partition rests until `accept`, `retry` or `remove`.
+    pub async fn next(&mut self) -> (Key, Read) {
+        loop {
+            let due = self.start_reads();
+            tokio::select! {
+                Some(read) = self.reads.join_next() => return read.expect("a read does not panic"),
+                () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => {}
+                else => std::future::pending().await,
+            }
+        }
+    }
+
+    /// Moves past a response and starts the next read. Returns the partition's name.
+    pub fn accept(&mut self, key: Key, response: &mut ExportResponse) -> String {
+        let source = self.sources.get_mut(&key).expect("the partition was read");
+        let (topic, from) = (source.partition.topic.clone(), source.position.next);
+        let until = self.context.observe(key, response);
+        self.context.report_removed(key, &topic, source.position.advance(response, until));
+        source.cursor = Some(response.cursor);
+        source.is_behind = from < source.position.next && source.position.next < response.end;
+        if source.position.next < until {
+            let pause =
+                if source.is_behind { Duration::ZERO } else { self.context.poll_interval() };
+            self.due.insert((Instant::now() + pause, key));
+        }
+        self.start_reads();
+        topic
+    }
+
+    pub fn retry(&mut self, key: Key) {
+        let source = self.sources.get_mut(&key).expect("the partition was read");
+        (source.is_behind, source.cursor) = (false, None);
+        self.due.insert((Instant::now() + self.context.poll_interval(), key));
+    }
+
+    pub fn remove(&mut self, key: Key) {
+        self.sources.remove(&key);
+        self.context.forget(key);
+    }
+
+    /// Moves each subscription to the committed offset. What fails is done by a later call.
+    pub async fn hold(&mut self) {
+        let context = &*self.context;
+        let moves: Vec<_> = self.sources.values_mut().map(|source| source.hold(context)).collect();
+        let mut moves = futures::stream::iter(moves).buffer_unordered(CALLS_IN_FLIGHT_MAX);
+        while let Ok(Some(moved)) = timeout(HOLD_TIMEOUT, moves.next()).await {
+            moved.unwrap_or_else(|error| context.report(&error));
+        }
+    }
+
+    /// Returns when the next read can start, unless that waits for a response.
+    fn start_reads(&mut self) -> Option<Instant> {
+        while self.reads.len() < CALLS_IN_FLIGHT_MAX {
+            let (due, key) = *self.due.first()?;
+            if due > Instant::now() {
+                return Some(due);
+            }
+            self.due.pop_first();
+            self.reads.spawn(self.sources[&key].read(Arc::clone(&self.context)));
+        }
+        None
+    }
+}
+
+impl Source {
+    fn read(&self, context: Arc<Context>) -> impl Future<Output = (Key, Read)> + use<> {
+        let (partition, key) = (self.partition.clone(), Key::of(&self.partition));
+        let Source { position, is_behind, cursor, .. } = *self;
+        let read = async move {
+            let broker = &context.shared.broker;
+            let response = broker.read(&partition, position.next, READ_MAX).await?;
+            let Some(response) = response else { return Ok(None) };
+            // During a pause, the broker may have been restored without a call failing.
+            let resumes = cursor.is_none() || !is_behind && !response.messages.is_empty();
+            let found = match position.last.filter(|_| resumes) {
+                Some(last) => broker.read(&partition, last.offset, 1).await?,
+                None => None,
+            };
+            let is_rewound = position
+                .is_rewound(response.end, found.as_ref().and_then(|of| of.messages.first()));
+            if context.stays_rewound(key, position, is_rewound) {
+                return Err(Error::Refused(format!(
+                    "topic `{}` ends at offset {} and lacks messages that were exported up to offset \
+                     {}: the broker was restored to an earlier state. Export into a new table, or \
+                     set the table property `{NEXT}{key}` to the first offset that is used again",
+                    partition.topic, response.end, position.next
+                )));
+            }
+            Ok(Some(response))
+        };
+        async move { (key, read.await) }
+    }
+
+    async fn hold(&mut self, context: &Context) -> Result<()> {
+        let floor = context.shared.ledger.lock().floor(&self.partition);
+        if let Some((floor, cursor)) = floor.zip(self.cursor)
+            && floor != cursor
+            && self.held != Some((floor, cursor))
+        {
+            self.cursor = context.shared.broker.hold(&self.partition, floor).await?;
+            self.held = self.cursor.map(|cursor| (floor, cursor));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,152 @@
+//! Commits against the library's in-memory catalog, and the stored form of the offsets.
+
+use super::guard::Base;
+use super::*;
+use iceberg::CatalogBuilder;
+use iceberg::memory::MemoryCatalogBuilder;
+use iceberg::spec::{SnapshotReference, SnapshotRetention, TableMetadata};
+use proptest::prelude::*;
+
+const A: Key = Key(1_790_000_000_000, 7);
+const B: Key = Key(1_790_000_000_000, 8);
+
+#[async_trait::async_trait]
+impl Connect for Arc<dyn Catalog> {
+    async fn connect(&self) -> Result<Arc<dyn Catalog>> {
+        Ok(self.clone())
+    }
+}
+
+async fn open(catalog: &Arc<dyn Catalog>) -> Destination {
+    let ident = TableIdent::from_strs(["n", "t"]).unwrap();
+    Destination::open(Arc::new(catalog.clone()), &ident).await.unwrap()
+}
+
+async fn new_table() -> Destination {
+    let properties = [("warehouse".into(), "memory:///w".into())].into();
+    let catalog = MemoryCatalogBuilder::default().load("test", properties).await.unwrap();
+    catalog.create_namespace(&iceberg::NamespaceIdent::new("n".into()), [].into()).await.unwrap();
+    open(&(Arc::new(catalog) as _)).await
+}
+
+async fn write(to: &Destination, times: &[u64]) -> Vec<DataFile> {
+    let (mut batch, mut files) = (rows::Batch::new(to.schema()).unwrap(), Files::default());
+    for &publish_time_ms in times {
+        batch.push(&rows::Message { publish_time_ms, ..Default::default() }, rows::Typing::Untyped);
+    }
+    files.write(&to.table, batch.finish().unwrap()).await.unwrap();
+    files.close_all().await.unwrap();
+    files.closed
+}
+
+/// Returns the id of the new snapshot.
+async fn append(to: &mut Destination, key: Key, next: u64) -> Result<i64> {
+    let marks = [(key, Mark { offset: next - 1, hash: 0 })].into();
+    to.append(write(to, &[0]).await, &marks, &mut Orphans::default()).await?;
+    to.reload(&[key]).await?;
+    Ok(to.table.metadata().current_snapshot_id().unwrap())
+}
+
+fn rolled_back(table: &TableMetadata, to: i64) -> TableMetadata {
+    let head = SnapshotReference::new(to, SnapshotRetention::branch(None, None, None));
+    table.clone().into_builder(None).set_ref("main", head).unwrap().build().unwrap().metadata
+}
+
+#[tokio::test]
+async fn of_two_exporters_only_one_commits_an_offset() {
+    let mut first = new_table().await;
+    let (mut rival, mut neighbour) = (open(&first.catalog).await, open(&first.catalog).await);
+    append(&mut first, A, 5).await.unwrap();
+    assert_eq!(append(&mut rival, A, 9).await, Err(Error::Overtaken));
+    append(&mut neighbour, B, 3).await.unwrap();
+    assert_eq!([A, B].map(|key| neighbour.progress.next(key)), [5, 3]);
+    assert_eq!(first.reload(&[A, B]).await, Err(Error::Overtaken));
+}
+
+#[tokio::test]
+async fn a_table_made_anew_takes_no_file_of_the_old_one() {
+    let mut old = new_table().await;
+    old.catalog.drop_table(old.table.identifier()).await.unwrap();
+    open(&old.catalog).await;
+    assert_eq!(append(&mut old, A, 5).await, Err(Error::Overtaken));
+}
+
+#[tokio::test]
+async fn a_rollback_rewinds_the_offsets() {
+    let mut to = new_table().await;
+    let first = append(&mut to, A, 5).await.unwrap();
+    for (key, next) in [(A, 7), (B, 3), (A, 9)] {
+        append(&mut to, key, next).await.unwrap();
+    }
+    assert!(!to.progress.is_rolled_back());
+    let progress = Progress::of(&rolled_back(to.table.metadata(), first)).unwrap();
+    assert_eq!((progress.next(A), progress.next(B), progress.last(A)), (5, 0, None));
+    let (properties, _) = progress.advance("c", &[(A, Mark { offset: 5, hash: 0 })].into());
+    assert_eq!(properties[&format!("{NEXT}{B}")], "0");
+}
+
+#[tokio::test]
+async fn files_are_deleted_only_once_a_rival_has_won() {
+    let (mut to, mut orphans) = (new_table().await, Orphans::default());
+    let (base, files) = (Base::of(to.table.metadata()), write(&to, &[0]).await);
+    orphans.add_sent("unanswered".into(), vec![base], &files);
+    assert!(orphans.take_lost(to.table.metadata()).is_empty());
+    append(&mut to, A, 1).await.unwrap();
+    assert_eq!(orphans.take_lost(to.table.metadata()), [files[0].file_path()]);
+    let applied = to.table.metadata().properties()["danube.commit"].clone();
+    assert!(!base.has_lost(&applied, to.table.metadata()));
+}
+
+#[tokio::test]
+async fn expiry_keeps_ten_snapshots_and_the_offsets() {
+    let mut to = new_table().await;
+    let base = Base::of(to.table.metadata());
+    append(&mut to, B, 4).await.unwrap();
+    let list = to.table.metadata().current_snapshot().unwrap().manifest_list().to_owned();
+    for next in 1..=11 {
+        append(&mut to, A, next).await.unwrap();
+    }
+    let oldest_ms = to.table.metadata().snapshots().map(|of| of.timestamp_ms()).min().unwrap();
+    let cutoffs = [11, 12].map(|max| progress::cutoff_for_ranges(to.table.metadata(), max));
+    assert_eq!(cutoffs, [Some(oldest_ms + 1), None]);
+    for (cutoff_ms, left) in [(0, 12), (i64::MAX, 10)] {
+        to.expire(cutoff_ms).await.unwrap();
+        to.reload(&[A, B]).await.unwrap();
+        assert_eq!(to.table.metadata().snapshots().len(), left);
+        assert_eq!(to.table.file_io().exists(&list).await.unwrap(), left == 12);
+    }
+    assert_eq!((to.progress.next(B), to.count_manifests().await), (4, Ok(12)));
+    assert!(!base.has_lost("possibly expired", to.table.metadata()));
+}
+
+#[tokio::test]
+async fn each_day_has_its_file() {
+    let times: Vec<u64> = (0..80).map(|half| half * 43_200_000).chain([u64::MAX; 2]).collect();
+    let files = write(&new_table().await, &times).await;
+    assert_eq!(files.iter().map(DataFile::record_count).collect::<Vec<_>>(), [2; 41]);
+}
+
+#[test]
+fn the_stored_form_matches_the_golden_file() {
+    use danube_wire::proto::{queue::Stored, stream::Message};
+    let message = Some(Message { payload: "hello".into(), publish_time: 1, ..Message::default() });
+    let marks = [(A, Mark::of(&Stored { offset: 41, message }))].into();
+    let (properties, summary) = Progress::default().advance("COMMIT", &marks);
+    let golden = include_str!("../../../docs/formats/golden/lakehouse.json");
+    assert_eq!(
+        serde_json::json!({"properties": properties, "summary": summary}),
+        golden.parse::<serde_json::Value>().unwrap()
+    );
+    assert!(Progress::parse(&[(format!("{NEXT}{A}"), "-1".into())].into()).is_err());
+}
+
+proptest! {
+    #[test]
+    fn offsets_round_trip(created_at: u64, id: u32, offset in 0..u64::MAX, hash: u64) {
+        let marks = [(Key(created_at, id), Mark { offset, hash })].into();
+        let mut progress = Progress::default();
+        let (properties, _) = progress.advance("c", &marks);
+        progress.committed(&marks);
+        prop_assert_eq!(Progress::parse(&properties), Ok(progress));
+    }
+}
