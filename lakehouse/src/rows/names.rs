@@ -56,12 +56,10 @@ pub(super) fn assign(columns: &[NestedFieldRef], fields: &[Field], is_top: bool)
         .collect();
     let mut rename = |field: &Field| {
         let mut name = field.name.replace('.', "_");
-        loop {
-            match claim(&name) {
-                Some(place) => return place,
-                None => name.insert_str(0, PREFIX),
-            }
+        while !taken.insert(name.to_lowercase()) {
+            name.insert_str(0, PREFIX);
         }
+        Place::New(name)
     };
     fields
         .iter()

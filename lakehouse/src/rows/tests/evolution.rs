@@ -76,3 +76,9 @@ fn conflicting_columns_are_named() {
         assert!(conflict.contains(part), "{conflict}");
     }
 }
+
+#[test]
+fn a_field_with_a_changed_name_does_not_take_the_column_of_a_removed_field() {
+    let (old, new) = (object(json!({"a_b": {}})), object(json!({"a.b": {}})));
+    assert_eq!(columns(&table(&[&old, &new])), "a_b string, value_a_b string");
+}
