@@ -23,8 +23,8 @@ pub fn run(workspace: &Workspace) -> Result<()> {
         ])
         .run()?;
     cmd!(shell, "cargo fmt --all").run()?;
-    for interop in workspace.interop_workspaces() {
-        let manifest = interop.join("Cargo.toml");
+    for other in workspace.other_workspaces() {
+        let manifest = other.join("Cargo.toml");
         cmd!(shell, "cargo fmt --all --manifest-path {manifest}").run()?;
     }
     cargo().args(["test", "--workspace", "--no-fail-fast"]).env("UPDATE_EXPECT", "1").run()?;

@@ -43,6 +43,13 @@ impl Workspace {
         Ok(shell)
     }
 
+    /// Returns the Cargo workspaces that are formatted besides the main one.
+    pub fn other_workspaces(&self) -> Vec<PathBuf> {
+        let mut found = self.interop_workspaces();
+        found.push(self.root.join("lakehouse"));
+        found
+    }
+
     /// Returns the directories under `interop/` that are Cargo workspaces.
     pub fn interop_workspaces(&self) -> Vec<PathBuf> {
         let Ok(folders) = std::fs::read_dir(self.root.join("interop")) else { return Vec::new() };

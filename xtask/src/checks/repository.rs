@@ -81,11 +81,16 @@ impl Repository {
         files.sort_by(|a, b| a.path.cmp(&b.path));
 
         let host = cmd!(shell, "rustc --print host-tuple").quiet().read()?;
-        let metadata = MetadataCommand::new()
-            .manifest_path(workspace.root.join("Cargo.toml"))
-            .other_options(["--locked".to_string(), "--filter-platform".to_string(), host])
-            .exec()
-            .context("cargo cannot read the workspace; is Cargo.lock up to date?")?;
+        let resolve = |manifest: &str| {
+            MetadataCommand::new()
+                .manifest_path(workspace.root.join(manifest))
+                .other_options(["--locked", "--filter-platform", &host].map(String::from))
+                .exec()
+                .with_context(|| {
+                    format!("cargo cannot read {manifest}; is its lock file up to date?")
+                })
+        };
+        let (metadata, lakehouse) = (resolve("Cargo.toml")?, resolve("lakehouse/Cargo.toml")?);
         let mut interop_packages = Vec::new();
         for folder in workspace.interop_workspaces() {
             let metadata = MetadataCommand::new()
@@ -99,7 +104,7 @@ impl Repository {
             files,
             packages: packages_of(&metadata, workspace),
             interop_packages,
-            third_party: third_party(&metadata),
+            third_party: [&metadata, &lakehouse].into_iter().flat_map(third_party).collect(),
         })
     }
 

@@ -5,7 +5,7 @@
 
 use crate::workspace::Workspace;
 use anyhow::{Result, bail};
-use xshell::cmd;
+use xshell::{Shell, cmd};
 
 /// APIs that the deterministic crates must not use, each with a statement that uses it.
 const FORBIDDEN: &[(&str, &str)] = &[
@@ -38,6 +38,19 @@ pub fn run(workspace: &Workspace) -> Result<()> {
     let shell = workspace.shell()?;
     cmd!(shell, "cargo clippy --locked --workspace --all-targets -- -D warnings").run()?;
     Ok(())
+}
+
+/// Lints and then builds all targets of a small workspace with many dependencies.
+///
+/// `cargo clippy` would check every dependency, in addition to the build that compiles it. With
+/// clippy's driver as the compiler of the workspace's own crates, the two share the dependencies.
+pub fn lint_and_build(shell: &Shell) -> Result<()> {
+    let build = || cmd!(shell, "cargo build --locked --all-targets");
+    build()
+        .env("RUSTC_WORKSPACE_WRAPPER", "clippy-driver")
+        .env("CLIPPY_ARGS", "-Dwarnings")
+        .run()?;
+    Ok(build().run()?)
 }
 
 /// Checks that the clippy configuration of `crates/core` rejects every forbidden API.

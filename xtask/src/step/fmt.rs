@@ -1,4 +1,4 @@
-//! Step `fmt`: checks the formatting of the main workspace and of those under `interop/`.
+//! Step `fmt`: checks the formatting of the main workspace, `lakehouse/` and `interop/`.
 
 use crate::workspace::Workspace;
 use anyhow::{Context, Result};
@@ -8,8 +8,8 @@ pub fn run(workspace: &Workspace) -> Result<()> {
     let shell = workspace.shell()?;
     let advice = "some files are not formatted; run `cargo xtask fix`";
     cmd!(shell, "cargo fmt --all --check").run().context(advice)?;
-    for interop in workspace.interop_workspaces() {
-        let manifest = interop.join("Cargo.toml");
+    for other in workspace.other_workspaces() {
+        let manifest = other.join("Cargo.toml");
         cmd!(shell, "cargo fmt --all --check --manifest-path {manifest}").run().context(advice)?;
     }
     Ok(())

@@ -4,7 +4,7 @@
 //! The tests are under `interop/` and `python/`, and find the binary through `DANUBE_BIN`. Each
 //! `setup_` function installs the tools of a step ahead of the test phase.
 
-use super::{build, tools};
+use super::{build, clippy, lakehouse, tools};
 use crate::workspace::Workspace;
 use anyhow::Result;
 use std::path::{Path, PathBuf};
@@ -56,6 +56,27 @@ pub fn rust_client(workspace: &Workspace) -> Result<()> {
     Ok(cmd!(shell, "cargo test --locked").run()?)
 }
 
+fn connectors_shell(workspace: &Workspace) -> Result<Shell> {
+    let shell = rust_client_shell(workspace)?;
+    // The two share most dependencies, and so one target directory.
+    shell.change_dir(workspace.root.join("interop/connect"));
+    Ok(shell)
+}
+
+pub fn setup_connectors(workspace: &Workspace) -> Result<()> {
+    clippy::lint_and_build(&connectors_shell(workspace)?)
+}
+
+pub fn connectors(workspace: &Workspace) -> Result<()> {
+    let shell = connectors_shell(workspace)?;
+    // The framework briefly binds a port on all interfaces, so give it only loopback where possible.
+    let isolated = |script: &str| cmd!(shell, "unshare --map-root-user --net sh -c {script}");
+    if isolated("ip link set lo up").quiet().ignore_stderr().run().is_ok() {
+        return Ok(isolated("ip link set lo up && cargo test --frozen").run()?);
+    }
+    Ok(cmd!(shell, "cargo test --locked").run()?)
+}
+
 pub fn setup_python_client(workspace: &Workspace) -> Result<()> {
     tools::client_python(workspace).map(drop)
 }
@@ -103,6 +124,22 @@ impl PythonSuite {
         Ok(PythonSuite { shell: test_shell(workspace, &dir)?, python })
     }
 
+    /// Also installs the packages of the suite's `package.json`.
+    fn with_node_modules(workspace: &Workspace, name: &str) -> Result<PythonSuite> {
+        let suite = PythonSuite::new(workspace, name)?;
+        let (home, node) =
+            (workspace.target.join(format!("interop-{name}")), tools::node(workspace)?);
+        node.install(&suite.shell, &home)?;
+        suite.shell.set_var("NODE", node.program);
+        suite.shell.set_var("NODE_PATH", home.join("node_modules"));
+        Ok(suite)
+    }
+
+    fn run_rounds(&self, rounds: u32) -> Result<()> {
+        set_default_rounds(&self.shell, rounds);
+        self.run()
+    }
+
     fn run(&self) -> Result<()> {
         unittest(&self.shell, &self.python)
     }
@@ -145,12 +182,7 @@ pub fn http(workspace: &Workspace) -> Result<()> {
 }
 
 fn sqs_suite(workspace: &Workspace) -> Result<PythonSuite> {
-    let suite = PythonSuite::new(workspace, "sqs")?;
-    let (home, node) = (workspace.target.join("interop-sqs"), tools::node(workspace)?);
-    node.install(&suite.shell, &home)?;
-    suite.shell.set_var("NODE", node.program);
-    suite.shell.set_var("NODE_PATH", home.join("node_modules"));
-    Ok(suite)
+    PythonSuite::with_node_modules(workspace, "sqs")
 }
 
 pub fn setup_sqs(workspace: &Workspace) -> Result<()> {
@@ -159,6 +191,48 @@ pub fn setup_sqs(workspace: &Workspace) -> Result<()> {
 
 pub fn sqs(workspace: &Workspace) -> Result<()> {
     sqs_suite(workspace)?.run()
+}
+
+fn edge_suite(workspace: &Workspace) -> Result<PythonSuite> {
+    let suite = PythonSuite::with_node_modules(workspace, "edge")?;
+    tools::mosquitto_clients(&suite.shell)?;
+    Ok(suite)
+}
+
+pub fn setup_book(workspace: &Workspace) -> Result<()> {
+    tools::mosquitto_clients(&workspace.shell()?)?;
+    setup_python_tasks(workspace)
+}
+
+pub fn setup_edge(workspace: &Workspace) -> Result<()> {
+    edge_suite(workspace).map(drop)
+}
+
+pub fn edge(workspace: &Workspace) -> Result<()> {
+    edge_suite(workspace)?.run()
+}
+
+pub fn edge_rounds(workspace: &Workspace, rounds: u32) -> Result<()> {
+    edge_suite(workspace)?.run_rounds(rounds)
+}
+
+fn lakehouse_suite(workspace: &Workspace) -> Result<PythonSuite> {
+    let suite = PythonSuite::new(workspace, "lakehouse")?;
+    suite.shell.set_var("DANUBE_LAKEHOUSE_BIN", lakehouse::debug_binary(workspace));
+    Ok(suite)
+}
+
+pub fn setup_lakehouse(workspace: &Workspace) -> Result<()> {
+    lakehouse_suite(workspace).map(drop)
+}
+
+pub fn lakehouse(workspace: &Workspace) -> Result<()> {
+    lakehouse::unit_tests(workspace)?;
+    lakehouse_suite(workspace)?.run()
+}
+
+pub fn lakehouse_rounds(workspace: &Workspace, rounds: u32) -> Result<()> {
+    lakehouse_suite(workspace)?.run_rounds(rounds)
 }
 
 fn browser_suite(workspace: &Workspace) -> Result<PythonSuite> {
@@ -196,9 +270,7 @@ pub fn storage(workspace: &Workspace) -> Result<()> {
 
 /// Runs the S3 and Valkey tests with the given number of rounds of random failures.
 pub fn storage_rounds(workspace: &Workspace, rounds: u32) -> Result<()> {
-    let suite = storage_suite(workspace)?;
-    set_default_rounds(&suite.shell, rounds);
-    suite.run()
+    storage_suite(workspace)?.run_rounds(rounds)
 }
 
 pub fn setup_deploy(workspace: &Workspace) -> Result<()> {
@@ -206,7 +278,9 @@ pub fn setup_deploy(workspace: &Workspace) -> Result<()> {
 }
 
 pub fn deploy(workspace: &Workspace) -> Result<()> {
-    PythonSuite::new(workspace, "deploy")?.run()
+    let suite = PythonSuite::new(workspace, "deploy")?;
+    suite.shell.set_var("DANUBE_LAKEHOUSE_BIN", lakehouse::debug_binary(workspace));
+    suite.run()
 }
 
 pub fn setup_prometheus(workspace: &Workspace) -> Result<()> {
@@ -216,6 +290,7 @@ pub fn setup_prometheus(workspace: &Workspace) -> Result<()> {
 /// Tests the alert rules and dashboard queries on a Prometheus server that scrapes a broker.
 pub fn prometheus(workspace: &Workspace) -> Result<()> {
     let shell = test_shell(workspace, "interop/observability")?;
+    shell.set_var("DANUBE_LAKEHOUSE_BIN", lakehouse::debug_binary(workspace));
     shell.set_var("PROMETHEUS_BIN", tools::prometheus(workspace)?);
     unittest(&shell, Path::new("python3"))
 }

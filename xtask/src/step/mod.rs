@@ -6,6 +6,7 @@ mod clippy;
 mod fmt;
 mod fuzz;
 mod interop;
+mod lakehouse;
 mod newcomer;
 mod package;
 mod soak;
@@ -19,6 +20,7 @@ use crate::runner::{Step, Suite};
 use newcomer::Optimisation;
 
 const BINARY: &[&str] = &["binary"];
+const BOTH_BINARIES: &[&str] = &["binary", "lakehouse-binary"];
 
 /// The steps of `cargo xtask verify`. The longest tests come first, so that the short ones fill
 /// the remaining time.
@@ -44,6 +46,12 @@ pub const VERIFY: Suite = Suite {
             newcomer::build_release(workspace, Optimisation::Off)
         })
         .uses(CleanClone),
+        Step::new(
+            Build,
+            "lakehouse-binary",
+            "lints and debug build of the exporter",
+            lakehouse::build,
+        ),
         Step::new(Build, "fuzz", "each fuzz target for a few seconds", fuzz::short)
             .opt_in("runs in `cargo xtask soak`, or with `cargo xtask verify fuzz`"),
         Step::new(Test, "test", "unit, property and process tests", build::tests).needs(&[
@@ -60,16 +68,25 @@ pub const VERIFY: Suite = Suite {
         .setup(interop::setup_storage)
         .needs(BINARY),
         Step::new(Test, "book", "the commands in docs/", book::run)
-            .setup(interop::setup_python_tasks)
+            .setup(interop::setup_book)
             .needs(BINARY),
         Step::new(Test, "browser", "the console in Chromium", interop::browser)
             .setup(interop::setup_browser)
+            .needs(BINARY),
+        Step::new(Test, "lakehouse", "Iceberg export to a real catalog and S3", interop::lakehouse)
+            .setup(interop::setup_lakehouse)
+            .needs(BOTH_BINARIES),
+        Step::new(Test, "edge", "MQTT clients, and forwarding through faults", interop::edge)
+            .setup(interop::setup_edge)
             .needs(BINARY),
         Step::new(Test, "python-client", "the upstream Python client", interop::python_client)
             .setup(interop::setup_python_client)
             .needs(BINARY),
         Step::new(Test, "rust-client", "the upstream Rust client", interop::rust_client)
             .setup(interop::setup_rust_client)
+            .needs(BINARY),
+        Step::new(Test, "connectors", "the upstream connector framework", interop::connectors)
+            .setup(interop::setup_connectors)
             .needs(BINARY),
         Step::new(Test, "python-tasks", "the danube-tasks Python package", interop::python_tasks)
             .setup(interop::setup_python_tasks)
@@ -82,7 +99,7 @@ pub const VERIFY: Suite = Suite {
             .needs(BINARY),
         Step::new(Test, "deploy", "Helm chart, Dockerfile and systemd unit", interop::deploy)
             .setup(interop::setup_deploy)
-            .needs(BINARY),
+            .needs(BOTH_BINARIES),
         Step::new(Test, "sqs", "boto3, Celery and the JavaScript clients of SQS", interop::sqs)
             .setup(interop::setup_sqs)
             .needs(BINARY),
@@ -91,7 +108,7 @@ pub const VERIFY: Suite = Suite {
             .needs(BINARY),
         Step::new(Test, "observability", "alerts and dashboard on Prometheus", interop::prometheus)
             .setup(interop::setup_prometheus)
-            .needs(BINARY),
+            .needs(BOTH_BINARIES),
         Step::new(Test, "newcomer", "the README's tour in a clean clone", |workspace| {
             newcomer::run(workspace, Optimisation::Off)
         })
@@ -101,7 +118,7 @@ pub const VERIFY: Suite = Suite {
             package::run(workspace, Optimisation::Off)
         })
         .setup(package::setup)
-        .needs(&["release"])
+        .needs(&["release", "lakehouse-binary"])
         .uses(CleanClone),
     ],
 };
@@ -113,6 +130,12 @@ pub const SOAK: Suite = Suite {
     jobs: 1,
     steps: &[
         Step::new(Build, "binary", "debug build with all tests", build::debug).uses(DebugBuild),
+        Step::new(
+            Build,
+            "lakehouse-binary",
+            "lints and debug build of the exporter",
+            lakehouse::build,
+        ),
         Step::new(Test, "cluster", "random faults in a cluster", soak::cluster).needs(BINARY),
         Step::new(Test, "disasters", "power loss and damage with replication", soak::disasters)
             .needs(BINARY),
@@ -121,6 +144,12 @@ pub const SOAK: Suite = Suite {
         Step::new(Test, "storage", "random S3, Valkey and broker failures", soak::storage)
             .setup(interop::setup_storage)
             .needs(BINARY),
+        Step::new(Test, "edge", "cut links, killed brokers and a full disk", soak::edge)
+            .setup(interop::setup_edge)
+            .needs(BINARY),
+        Step::new(Test, "lakehouse", "killed and competing exporters", soak::lakehouse)
+            .setup(interop::setup_lakehouse)
+            .needs(BOTH_BINARIES),
         Step::new(Test, "properties", "property tests with new seeds", soak::properties)
             .needs(BINARY),
         Step::new(Test, "power-loss", "the log on a simulated failing disk", soak::power_loss),

@@ -4,6 +4,7 @@
 //! `deploy/debian/try.sh` installs the package in an in-memory overlay of the root file system, so
 //! the machine is not changed. That requires Debian and root.
 
+use super::lakehouse;
 use super::newcomer::{CleanClone, Optimisation};
 use crate::runner::skip;
 use crate::workspace::Workspace;
@@ -21,7 +22,7 @@ const CARGO_DEB_VERSION: &str = "3.8.0";
 /// before raising it.
 fn binary_mb_max(optimisation: Optimisation) -> u64 {
     match optimisation {
-        Optimisation::Off => 140,
+        Optimisation::Off => 155,
         Optimisation::On => 90,
     }
 }
@@ -33,14 +34,30 @@ pub fn run(workspace: &Workspace, optimisation: Optimisation) -> Result<()> {
     shell.set_var("CARGO_TARGET_DIR", &clone.target);
     let binary = clone.target.join("release/danube");
     check_binary(&shell, &binary, binary_mb_max(optimisation))?;
+    let exporter = binary.with_file_name(lakehouse::PROGRAM);
+    match optimisation {
+        // Another unoptimised build of the exporter would only repeat the debug build.
+        Optimisation::Off => {
+            shell.remove_path(&exporter)?;
+            shell.copy_file(lakehouse::debug_binary(workspace), &exporter)?;
+        }
+        Optimisation::On => {
+            cmd!(shell, "cargo build --release --locked --manifest-path lakehouse/Cargo.toml")
+                .run()?
+        }
+    }
+    check_binary(&shell, &exporter, binary_mb_max(optimisation))?;
     if !has_dpkg(&shell) {
         return skip("the binary was checked, but building the package requires dpkg");
     }
     let package = build_package(&shell, workspace)?;
     let contents = cmd!(shell, "dpkg-deb --contents {package}").read()?;
-    for file in
-        ["./usr/bin/danube", "./etc/danube/danube.yml", "./usr/lib/systemd/system/danube.service"]
-    {
+    for file in [
+        "./usr/bin/danube",
+        "./usr/bin/danube-lakehouse",
+        "./etc/danube/danube.yml",
+        "./usr/lib/systemd/system/danube.service",
+    ] {
         if !contents.lines().any(|line| line.ends_with(file)) {
             bail!("the package lacks `{file}`; it contains:\n{contents}");
         }

@@ -13,6 +13,8 @@ const DISASTER_ROUNDS: u32 = 1_000;
 const REPLICA_HISTORIES: &str = "1000";
 const LOST_MACHINE_ROUNDS: u32 = 100;
 const STORAGE_ROUNDS: u32 = 80;
+const EDGE_ROUNDS: u32 = 200;
+const LAKEHOUSE_ROUNDS: u32 = 200;
 /// How often the library tests are repeated, each time with another seed.
 const PROPERTY_PASSES: u64 = 5;
 /// The number of generated hostile strings that are sent through every admin operation.
@@ -48,6 +50,14 @@ pub fn crashes(workspace: &Workspace) -> Result<()> {
 
 pub fn storage(workspace: &Workspace) -> Result<()> {
     interop::storage_rounds(workspace, STORAGE_ROUNDS)
+}
+
+pub fn edge(workspace: &Workspace) -> Result<()> {
+    interop::edge_rounds(workspace, EDGE_ROUNDS)
+}
+
+pub fn lakehouse(workspace: &Workspace) -> Result<()> {
+    interop::lakehouse_rounds(workspace, LAKEHOUSE_ROUNDS)
 }
 
 /// Repeats the library tests with consecutive seeds. Raising `PROPTEST_CASES` instead would give

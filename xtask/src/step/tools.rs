@@ -1,7 +1,8 @@
 //! Finds or installs the external programs that the tests need.
 //!
-//! Everything except Chromium and systemd is installed under the target directory. A stamp file
-//! records what was installed. It is written last, so an interrupted installation is repeated.
+//! Everything except Chromium, systemd and `mosquitto_pub` is installed under the target directory.
+//! A stamp file records what was installed. It is written last, so an interrupted installation is
+//! repeated.
 
 use crate::node::Node;
 use crate::workspace::Workspace;
@@ -76,6 +77,16 @@ pub fn systemd(shell: &Shell) -> Result<()> {
     apt_install(shell, "systemd").context(
         "the systemd unit tests need systemd-analyze and libseccomp; install them (Debian \
          package `systemd`)",
+    )
+}
+
+/// Installs `mosquitto_pub` if it is missing.
+pub fn mosquitto_clients(shell: &Shell) -> Result<()> {
+    if cmd!(shell, "which mosquitto_pub").quiet().ignore_stdout().run().is_ok() {
+        return Ok(());
+    }
+    apt_install(shell, "mosquitto-clients").context(
+        "the MQTT tests need mosquitto_pub; install it (Debian package `mosquitto-clients`)",
     )
 }
 
