@@ -64,7 +64,7 @@ class Server:
             f"-master.port={master}", f"-volume.port={volume}", "-filer", f"-filer.port={filer}",
             "-s3", f"-s3.port={s3}", "-master.volumeSizeLimitMB=64", "-volume.max=20",
             # Alone it has nobody to be elected by, and is back sooner. No port but ours.
-            "-master.peers=none", "-s3.port.iceberg=0",
+            "-master.peers=none", "-s3.port.iceberg=0", "-s3.port.lance=0", "-master.telemetry=false",
         ]
         with open(self.home / "server.log", "ab") as log:
             self.process = subprocess.Popen(arguments, stdout=log, stderr=log, cwd=self.home)
