@@ -16,6 +16,9 @@ use serde_json::{Map, Value};
 /// Decoding may produce one JSON value per payload byte, plus this many. The limit stops a payload
 /// that declares a huge number of zero-byte values, such as nulls in an array.
 const FREE_VALUES_MAX: u64 = 100_000;
+/// Maximum number of values in typed JSON. A record takes several hundred bytes of memory, and a
+/// compressed container of a few kilobytes can hold millions.
+const TYPED_VALUES_MAX: u64 = 400_000;
 /// Number of bytes of output text (field names, enum symbols, decimals) that count as one value
 /// against the limit on decoded values.
 const TEXT_LEN_PER_VALUE: usize = 256;
@@ -35,6 +38,7 @@ pub(super) fn decode_typed(
     payload: &[u8],
     limits: &PayloadLimits,
 ) -> Result<Value, PayloadFault> {
+    let limits = &PayloadLimits { work_max: limits.work_max.min(TYPED_VALUES_MAX), ..*limits };
     let bare = || bare_datum(schema, payload, AvroJson::Natural, true, limits);
     if !payload.starts_with(container::MAGIC) {
         return bare();

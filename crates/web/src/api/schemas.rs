@@ -1,4 +1,4 @@
-//! `:schema`, `/v1/encode` and `/v1/decode`. Whoever may fetch a schema may convert with it.
+//! `:schema`, `/v1/encode` and `/v1/decode`. Converting needs the permission to fetch the schema.
 
 use super::call::Call;
 use super::json::error::Error;

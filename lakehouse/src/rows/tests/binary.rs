@@ -77,6 +77,14 @@ fn avro_loses_nothing() {
 }
 
 #[test]
+fn avro_with_too_many_values_becomes_an_error_row() {
+    let schema = record(json!({"type": "array", "items": "boolean"}));
+    let row_of = |len: usize| encoded_row(Avro, &schema, json!({"a": vec![true; len]}));
+    assert_eq!(row_of(399_000)["a"].as_array().map(Vec::len), Some(399_000));
+    assert_error(&row_of(400_000), "than the limit allows");
+}
+
+#[test]
 fn each_protobuf_type_has_its_column() {
     assert_eq!(
         columns(&table(&[&parse(Protobuf, MESSAGE)])),
