@@ -5,6 +5,7 @@
 
 import argparse
 import asyncio
+import gc
 import json
 import random
 import statistics
@@ -74,9 +75,12 @@ class Benchmark(LakeCase):
         return self.catalog.create_table((self.namespace, f"table{next(NUMBERS)}"), model.schema(), partition_spec=model.spec())
 
     def timed(self, table: str, work: Callable[[], object]) -> float:
+        # Garbage collection would take half of the Python consumer's time.
+        gc.disable()
         begun = time.perf_counter()
         work()
         elapsed = time.perf_counter() - begun
+        gc.enable()
         self.assertEqual(len(self.table(table).scan("error IS NULL", ("offset",)).to_arrow()), self.rows)
         return self.rows / elapsed
 
