@@ -4,6 +4,7 @@ import contextlib
 import socket
 import threading
 import time
+from collections.abc import Callable
 from typing import Self
 
 from harness import free_address, host_port
@@ -22,6 +23,8 @@ class Proxy:
         self.swallowed: tuple[str, ...] = ()
         #: The speed towards the cluster; 0 is unlimited.
         self.bytes_per_second = 0
+        #: Changes the data on its way to the cluster.
+        self.rewrite: Callable[[bytes], bytes] = bytes
         self.connections = 0
 
     def cut(self) -> None:
@@ -65,7 +68,7 @@ class Proxy:
                 if (speed := self.bytes_per_second) and direction == "up":
                     time.sleep(len(data) / speed)
                 if not is_silent:
-                    sink.sendall(data)
+                    sink.sendall(self.rewrite(data) if direction == "up" else data)
         if not is_silent:
             shut_down(sink)
 

@@ -1,5 +1,6 @@
 """What an edge forwards, and how it resumes, one situation at a time."""
 
+import re
 import time
 import unittest
 
@@ -158,7 +159,7 @@ class Forwarding(UplinkCase):
         with Device(edge) as device:
             self.assertEqual([device.publish("t", each) for each in (b"late", b"2")], [("ack", 0x99), ("ack", 0)])
 
-    def test_a_backlog_waits_for_its_subject_and_keeps_its_version(self) -> None:
+    def test_a_backlog_waits_for_its_subject_and_keeps_its_version_when_a_fetch_fails(self) -> None:
         edge = self.start_edge({"mqtt_pattern": "#", "danube_topic": TOPIC, "schema_subject": "plant/readings"})
         publish(edge, [b"1"])
         wait_for_error(edge, "`plant/readings` not found")
@@ -168,8 +169,27 @@ class Forwarding(UplinkCase):
         publish(edge, [b"2"])
         self.cluster.ctl("schemas", "set-compatibility", "plant/readings", "--mode", "none")
         self.cluster.register_schema("plant/readings", {"type": "array"})
+        # Only a GetSchema request is a gRPC message of just the subject. Invalid UTF-8 makes it fail.
+        self.proxy.rewrite = lambda data: re.sub(rb"(?s)(?<=\0\0\0\x10.\x0e)plant", b"\xff" * 5, data)
+        self.proxy.heal()
+        wait_until(lambda: re.match("cannot forward.*UTF-8", edge.status()["last_error"] or ""))
+        self.assertEqual(edge.status()["backlog"], 1)
+        self.proxy.rewrite = bytes
+        self.assert_forwarded(edge, [b"1", b"2"])
+
+    def test_the_cluster_cannot_enforce_a_missing_subject_on_a_backlog(self) -> None:
+        self.proxy.cut()
+        edge = self.start_edge()
+        publish(edge, [b"1", b"word", b"2"])
+        for command in (("configure-schema", TOPIC, "--subject"), ("create", "/plant/new", "--schema-subject")):
+            with self.assertRaisesRegex(AssertionError, "register a version of it first"):
+                self.cluster.ctl("topics", *command, "plant/readings")
+        enforce_integers(self.cluster)
+        with self.assertRaisesRegex(AssertionError, "must keep at least one version"):
+            self.cluster.ctl("schemas", "delete", "plant/readings", "--all", "--yes")
         self.proxy.heal()
         self.assert_forwarded(edge, [b"1", b"2"])
+        self.assertEqual(edge.payloads(f"{TOPIC}-dlq"), [b"word"])
 
     def test_a_full_backlog_refuses_until_it_drains(self) -> None:
         self.proxy.cut()

@@ -144,12 +144,16 @@ class Listener:
         self.assertGreater(acked, 5)
         self.assertEqual([each.attributes["edge.node_id"] for each in edge.messages("/plant/ingest")], ["plant"] * acked)
 
-    def test_acks_wait_for_the_sync(self) -> None:
+    def broker_with_sync_faults(self, **options: Any) -> tuple[Broker, Path, Path]:
+        """Also returns the files whose existence makes the broker's syncs wait, and fail."""
         folder = Path(self.enterContext(tempfile.TemporaryDirectory()))
         library, hold, fail = folder / "faults.so", folder / "hold", folder / "fail"
         subprocess.run(["cc", "-shared", "-fPIC", "-o", library, Path(__file__).with_name("sync_faults.c")], check=True)
         environment = {"LD_PRELOAD": str(library), "HOLD_SYNC": str(hold), "FAIL_SYNC": str(fail)}
-        broker = self.enterContext(Broker(mqtt=True, environment=environment))
+        return self.enterContext(Broker(mqtt=True, environment=environment, **options)), hold, fail
+
+    def test_acks_wait_for_the_sync(self) -> None:
+        broker, hold, fail = self.broker_with_sync_faults()
         broker.ctl("topics", "configure", INGEST, "--wal-sync-mode", "async")
         connection = self.raw(broker)
         self.assertEqual(connection.ask(self.packet(b"first")), ack(PUBACK, 1))
@@ -311,6 +315,35 @@ class Version3(Listener, unittest.TestCase):
         # Opened now, so that the timeout passes during the other tests.
         cls.connected = cls.enterClassContext(Connection(cls.broker, packets.connect(V3, "")))
         cls.unfinished = [cls.enterClassContext(Connection(cls.broker, first)) for first in (b"", b"\x10\x7f" + bytes(50))]
+
+    def test_a_stalled_topic_takes_only_its_share_of_the_memory(self) -> None:
+        broker, hold, _ = self.broker_with_sync_faults(config={"mqtt": {"topic_mappings": [mapping("a"), mapping("b")]}})
+        flood, other, payload = self.raw(broker, "flood"), self.raw(broker, "other"), bytes(262_144)
+        # Each unmapped message shows that the one before it has been queued.
+        pair = packets.publish(V3, "a", payload) + packets.publish(V3, "unmapped", b"", 0)
+        pool = self.enterContext(ThreadPoolExecutor(1))
+        hold.touch()
+        sending = pool.submit(flood.send, pair * 130)
+        wait_until(lambda: counted(broker, "unmapped") >= 63)
+        self.assertEqual(other.ask(packets.publish(V3, "b", payload), PING), PONG)
+        self.assertEqual(counted(broker, "unmapped"), 63, "half of 32 MiB")
+        hold.unlink()
+        sending.result()
+        self.assertEqual({other.next(), *(flood.next() for _ in range(130))}, {ack(PUBACK, 1)})
+
+    def test_dead_letters_of_an_edge_count_against_the_quota(self) -> None:
+        cluster = self.enterContext(Broker())
+        cluster.ctl("namespaces", "create", "plant")
+        cluster.register_schema("remote", SCHEMA)
+        typed = mapping("typed", "plant", schema_subject="remote", validation_policy="enforce")
+        config = {"mqtt": {"topic_mappings": [typed]}, "auth": {"max_publish_rate": 1}}
+        edge = self.enterContext(Edge(cluster.url, secured=True, config=config))
+        wait_until((edge.data / "edge/schemas").exists)
+        device = self.device(edge, token=edge.grant("device", "Produce", "topic", "/plant/typed"))
+        acked = next((count for count in range(100) if device.publish("typed", b"{}") != ACKED), 100)
+        self.assertIn(acked, range(1, 100))
+        self.assertEqual(edge.payloads("/plant/typed-dlq"), [b"{}"] * acked)
+        self.assertIn("auth.max_publish_rate", json.dumps(edge.status()))
 
     def test_without_connect_a_connection_is_closed(self) -> None:
         self.assertEqual([connection.rest() for connection in self.unfinished], [b"", b""])
