@@ -137,6 +137,10 @@ impl Value for Datum<'_> {
         self.json.is_null()
     }
 
+    fn is_ambiguous(&self) -> bool {
+        self.is_ambiguous
+    }
+
     fn scalar(&self, of: Scalar, is_lossy: &mut bool) -> Fit<Cell<'_>> {
         self.cell(of, is_lossy).ok_or_else(|| Misfit::not_a(of))
     }

@@ -1,5 +1,6 @@
 //! Finds the columns that a schema version adds to a table. Columns are never changed or removed.
 
+use super::comment;
 use super::names::{self, Place};
 use super::shape::{Field, Shape};
 use super::version::Version;
@@ -45,7 +46,7 @@ fn in_struct(
             Place::Column(at) => in_column(&of.fields()[at], &field.shape, parent, missing),
             Place::New(name) => {
                 let mut column = NestedField::optional(0, name, new_type(&field.shape));
-                column.doc = names::doc(&field.name, &column.name);
+                column.doc = comment::new(field, &column.name);
                 missing.push(NewColumn { parent: parent.map(str::to_owned), field: column });
             }
         }

@@ -12,6 +12,7 @@
 mod avro;
 mod batch;
 mod column;
+mod comment;
 mod evolve;
 mod fixed;
 mod json;

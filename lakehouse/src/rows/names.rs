@@ -4,13 +4,13 @@
 //! is taken. Most engines ignore case, so a name is taken in every case. The `doc` of a column with
 //! a changed name records its field, so that a later field of that name does not get the column.
 
+use super::comment;
 use super::fixed::{FIXED, PARTITION_FIELD};
 use super::shape::Field;
 use iceberg::spec::NestedFieldRef;
 use std::collections::{HashMap, HashSet};
 
 const PREFIX: &str = "value_";
-const DOC_PREFIX: &str = "Danube field: ";
 /// The columns that engines add to every Iceberg table.
 const METADATA: [&str; 7] = [
     "_file",
@@ -36,7 +36,7 @@ pub(super) fn assign(columns: &[NestedFieldRef], fields: &[Field], is_top: bool)
     let mut taken: HashSet<String> = reserved.filter(|_| is_top).map(str::to_owned).collect();
     let (mut by_doc, mut by_name) = (HashMap::new(), HashMap::new());
     for (at, column) in columns.iter().enumerate().filter(|(_, of)| !taken.contains(&of.name)) {
-        match column.doc.as_deref().and_then(|doc| doc.strip_prefix(DOC_PREFIX)) {
+        match comment::field(column) {
             Some(field) => by_doc.insert(field, at),
             None => by_name.insert(column.name.as_str(), at),
         };
@@ -66,10 +66,6 @@ pub(super) fn assign(columns: &[NestedFieldRef], fields: &[Field], is_top: bool)
         .zip(unchanged)
         .map(|(field, place)| place.unwrap_or_else(|| rename(field)))
         .collect()
-}
-
-pub(super) fn doc(field: &str, column: &str) -> Option<String> {
-    (field != column).then(|| format!("{DOC_PREFIX}{field}"))
 }
 
 /// Returns a column's full name.

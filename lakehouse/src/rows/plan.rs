@@ -1,6 +1,7 @@
 //! Matches a schema version's fields with a table's columns once, and writes values by that plan.
 
 use super::column::Column;
+use super::comment;
 use super::fixed::Conflict;
 use super::names::{self, Place};
 use super::shape::{Field, Scalar, Shape};
@@ -13,7 +14,7 @@ use std::collections::HashMap;
 const ROW_SIZE_MAX: usize = 128 << 20;
 
 /// Fails if a column has another type than its field in `version`. A message with a value in such
-/// a field becomes an error row.
+/// a field becomes an error row, unless the value is a string for a string column.
 pub fn check_version(table: &Schema, version: &Version) -> Result<(), Conflict> {
     let mut conflicts = Vec::new();
     Targets::new(table.as_struct(), &version.fields, None, &mut conflicts);
@@ -38,6 +39,8 @@ struct Targets(HashMap<String, (usize, Step)>);
 enum Step {
     Scalar(Scalar),
     LongAsDouble,
+    /// A field of several types has a column of plain strings. Other values have this conflict.
+    OnlyString(String),
     Struct(Targets),
     List(Box<Step>),
     Map(Box<Step>),
@@ -54,7 +57,8 @@ impl Targets {
         let places = names::assign(of.fields(), fields, parent.is_none());
         let targets = fields.iter().zip(places).filter_map(|(field, place)| {
             let Place::Column(at) = place else { return None };
-            let step = Step::new(&of.fields()[at], &field.shape, parent, conflicts);
+            let column = &of.fields()[at];
+            let step = Step::new(column, comment::is_json(column), &field.shape, parent, conflicts);
             Some((field.name.clone(), (at, step)))
         });
         Targets(targets.collect())
@@ -64,6 +68,7 @@ impl Targets {
 impl Step {
     fn new(
         column: &NestedField,
+        is_json: bool,
         shape: &Shape,
         parent: Option<&str>,
         conflicts: &mut Vec<String>,
@@ -78,13 +83,24 @@ impl Step {
         };
         let mut conflict = |why: String| {
             conflicts.push(why.clone());
-            Step::Conflict(why)
+            why
         };
         if let Some(inner) = required {
             let name = names::path(path, &inner.name);
-            return conflict(format!("column `{name}` is required, but must be optional"));
+            let why = format!("column `{name}` is required, but must be optional");
+            return Step::Conflict(conflict(why));
         }
+        let mut mismatch = |of: &Type| {
+            let of = if of.is_struct() { "struct".to_owned() } else { of.to_string() };
+            conflict(format!("column `{name}` is {of}, but the schema has {shape}"))
+        };
         match (&*column.field_type, shape) {
+            // The column decides between JSON text and plain strings, so it never holds both.
+            (Type::Primitive(PrimitiveType::String), _) if is_json => Step::Scalar(Scalar::Json),
+            (
+                of @ Type::Primitive(PrimitiveType::String),
+                Shape::Scalar(Scalar::Json) | Shape::Struct(_),
+            ) => Step::OnlyString(mismatch(of)),
             (Type::Primitive(of), Shape::Scalar(scalar)) if *of == scalar.column_type() => {
                 Step::Scalar(*scalar)
             }
@@ -96,25 +112,18 @@ impl Step {
                 &Type::Primitive(PrimitiveType::Decimal { precision, scale }),
                 Shape::Scalar(Scalar::Decimal { .. }),
             ) => Step::Scalar(Scalar::Decimal { precision, scale }),
-            // An open or empty object has gained its first declared field.
-            (Type::Primitive(PrimitiveType::String), Shape::Struct(_)) => {
-                Step::Scalar(Scalar::Json)
-            }
             (Type::Struct(of), Shape::Struct(fields)) => {
                 Step::Struct(Targets::new(of, fields, path, conflicts))
             }
             (Type::List(of), Shape::List(item)) => {
-                Step::List(Step::new(&of.element_field, item, path, conflicts).into())
+                Step::List(Step::new(&of.element_field, is_json, item, path, conflicts).into())
             }
             (Type::Map(of), Shape::Map(value))
                 if *of.key_field.field_type == Type::Primitive(PrimitiveType::String) =>
             {
-                Step::Map(Step::new(&of.value_field, value, path, conflicts).into())
+                Step::Map(Step::new(&of.value_field, is_json, value, path, conflicts).into())
             }
-            (of, _) => {
-                let of = if of.is_struct() { "struct".to_owned() } else { of.to_string() };
-                conflict(format!("column `{name}` is {of}, but the schema has {shape}"))
-            }
+            (of, _) => Step::Conflict(mismatch(of)),
         }
     }
 }
@@ -178,6 +187,14 @@ impl Writer {
             Step::Conflict(why) => return Err(Misfit::new(why)),
             Step::Scalar(scalar) => {
                 let cell = value.scalar(*scalar, &mut self.is_lossy)?;
+                self.spend(cell.heap_size())?;
+                column.push(&cell);
+            }
+            Step::OnlyString(why) => {
+                let cell = value
+                    .scalar(Scalar::String, &mut self.is_lossy)
+                    .map_err(|_| Misfit::new(why))?;
+                self.is_lossy |= value.is_ambiguous();
                 self.spend(cell.heap_size())?;
                 column.push(&cell);
             }

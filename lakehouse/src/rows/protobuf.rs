@@ -117,6 +117,11 @@ impl Decoded<'_> {
                 let symbol = self.kind.as_enum()?.get_value(*number);
                 Cell::string(symbol.map_or_else(|| number.to_string(), |of| of.name().to_owned()))
             }
+            (Scalar::String, Reflected::Message(union))
+                if union.descriptor().full_name() == "google.protobuf.Value" =>
+            {
+                Cell::text(union.fields().next()?.1.as_str()?)
+            }
             (Scalar::Binary, Reflected::Bytes(bytes)) => Cell::Bytes(bytes[..].into()),
             (Scalar::Timestamp, Reflected::Message(at)) => {
                 let seconds = at.get_field_by_number(1)?.as_i64()?;

@@ -55,9 +55,20 @@ impl Scalar {
     }
 }
 
+impl Shape {
+    /// Returns whether this is JSON text, or lists and maps of it.
+    pub(super) fn holds_json(&self) -> bool {
+        match self {
+            Shape::List(inner) | Shape::Map(inner) => inner.holds_json(),
+            other => *other == JSON,
+        }
+    }
+}
+
 impl fmt::Display for Shape {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Shape::Scalar(Scalar::Json) => f.write_str("JSON"),
             Shape::Scalar(scalar) => write!(f, "{}", scalar.column_type()),
             Shape::Struct(_) => f.write_str("struct"),
             Shape::List(_) => f.write_str("list"),

@@ -1,6 +1,7 @@
 //! A table in memory, whose columns and rows the tests compare as text and JSON.
 
 mod binary;
+mod encodings;
 mod evolution;
 mod json;
 mod properties;
@@ -63,7 +64,9 @@ fn add(table: &Schema, new: &[NewColumn]) -> Schema {
         old.iter().map(|field| &**field).chain(added).cloned().map(rebuild_one).collect()
     }
     let fields = rebuild(table.as_struct().fields(), None, new, &mut table.highest_field_id());
-    Schema::builder().with_fields(fields).build().unwrap()
+    let table = Schema::builder().with_fields(fields).build().unwrap();
+    // Only what a catalog stores survives a restart.
+    serde_json::from_value(serde_json::to_value(table).unwrap()).unwrap()
 }
 
 /// Describes the columns after the fixed ones.

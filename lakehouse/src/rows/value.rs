@@ -11,6 +11,10 @@ pub(super) type EachItem<'a> = &'a mut dyn FnMut(&dyn Value) -> Fit;
 
 pub(super) trait Value {
     fn is_null(&self) -> bool;
+    /// Returns whether, as the value of a union, it may not show which branch it is of.
+    fn is_ambiguous(&self) -> bool {
+        false
+    }
     /// Converts to a cell of that type. Sets `is_lossy` if the cell is only an approximation.
     fn scalar(&self, of: Scalar, is_lossy: &mut bool) -> Fit<Cell<'_>>;
     /// Visits the fields of a struct or the entries of a map.
