@@ -181,10 +181,13 @@ class Faults(UplinkCase):
         self.assert_forwarded(edge, payloads)
         self.assertEqual(self.proxy.connections, 1)
 
-    def evict_the_producer(self) -> None:
+    def crowd_the_topic(self) -> None:
         edge = self.start_edge()
-        publish(edge, numbered(0, 10))
+        publish(edge, numbered(0, 9))
         drain(edge)
+        self.proxy.swallow("down")
+        publish(edge, [b"9"])
+        wait_until(lambda: len(self.cluster.payloads(TOPIC)) == 10)
         self.proxy.cut()
         self.cluster.ctl("topics", "configure", TOPIC, "--wal-sync-mode", "os_cache_flush")
 
@@ -198,10 +201,11 @@ class Faults(UplinkCase):
             list(threads.map(publish_as, (range(first, 10_000, 4) for first in range(4))))
         producer = self.cluster.ctl_json("topics", "peek", TOPIC)[0]["producer"]
         self.cluster.ctl("topics", "purge", TOPIC, "--yes")
+        self.cluster.restart()
         self.proxy.heal()
         publish(edge, numbered(10, 20))
         self.assert_forwarded(edge, numbered(10, 20))
-        self.assertNotEqual(self.cluster.messages(TOPIC)[0].fields["producer"], producer)
+        self.assertEqual(self.cluster.messages(TOPIC)[0].fields["producer"], producer)
 
     def grow_the_backlog(self) -> None:
         self.proxy.cut()
@@ -219,7 +223,7 @@ class Faults(UplinkCase):
     # 600 MB of messages and 10,000 producers take too long for a quick run.
     if ROUNDS:
         test_memory_does_not_grow_with_the_backlog = grow_the_backlog
-        test_a_producer_that_the_cluster_has_evicted_repeats_nothing = evict_the_producer
+        test_a_lost_ack_repeats_nothing_after_10_000_other_producers = crowd_the_topic
 
 
 def wait_for_progress(edge: Edge) -> None:
@@ -227,23 +231,47 @@ def wait_for_progress(edge: Edge) -> None:
     wait_until(lambda: edge.metric("danube_edge_forwarded_total") > before)
 
 
-class Failover(unittest.TestCase):
-    def test_a_secured_cluster_moves_the_topic_and_loses_its_owner(self) -> None:
+class Cluster(unittest.TestCase):
+    def setUp(self) -> None:
         peers, secret = [free_address() for _ in range(3)], {"DANUBE_CLUSTER_SECRET": secrets.token_hex(32)}
         seeds = ["--seed-nodes", ",".join(peers)]
-        brokers = [Broker("--raft-addr", peer, *seeds, secured=True, environment=secret) for peer in peers]
+        config = {"mqtt": {"topic_mappings": [{"mqtt_pattern": "#", "danube_topic": TOPIC}]}}
+        brokers = [Broker("--raft-addr", at, *seeds, mqtt=True, config=config, secured=True, environment=secret) for at in peers]
         with ThreadPoolExecutor(3) as threads:
             first, *_ = threads.map(self.enterContext, brokers)
-        by_id = {int(each.ctl_json("cluster", "status")["consensus"]["self_node_id"]): each for each in brokers}
-
-        def owner(asked: Broker) -> Broker:
-            return next(by_id[int(row["broker_id"])] for row in asked.ctl_json("topics", "list") if row["topic"] == TOPIC)
-
+        self.by_id = {int(each.ctl_json("cluster", "status")["consensus"]["self_node_id"]): each for each in brokers}
         first.ctl("namespaces", "create", "plant")
+
+    def owner(self, asked: Broker) -> Broker:
+        return next(self.by_id[int(row["broker_id"])] for row in asked.ctl_json("topics", "list") if row["topic"] == TOPIC)
+
+    def test_each_member_takes_mqtt_messages_wherever_the_topic_is(self) -> None:
+        first, *_ = brokers = list(self.by_id.values())
+        token, sent = first.grant("device", "Produce", "topic", TOPIC), []
+        wait_until(lambda: all("device" in each.ctl("security", "bindings", "list") for each in brokers))
+        devices = [self.enterContext(Device(each, V3, token=token)) for each in brokers]
+
+        def publish_at_each(*invalid: bytes) -> None:
+            for device in devices:
+                sent.extend(numbered(len(sent), len(sent) + 100))
+                self.assertEqual(device.publish_all("hall/1", [*invalid, *sent[-100:]]), len(invalid) + 100)
+
+        publish_at_each()
+        before = self.owner(first)
+        before.ctl("topics", "unload", TOPIC)
+        publish_at_each()
+        wait_until(lambda: self.owner(first) is not before)
+        enforce_integers(self.owner(first))
+        publish_at_each(b"word")
+        self.assertEqual(first.payloads(TOPIC), sent)
+        self.assertEqual(first.payloads(f"{TOPIC}-dlq"), [b"word"] * 3)
+
+    def test_a_secured_cluster_moves_the_topic_and_loses_its_owner(self) -> None:
+        first, *_ = brokers = list(self.by_id.values())
         first.ctl("topics", "create", TOPIC, "--intent", "event_stream")
         enforce_integers(first)
         keys = {"token": first.grant("plant", "Replicate", "namespace", "plant"), "ca_file": str(first.ca)}
-        victim = owner(first)
+        victim = self.owner(first)
         others = [each for each in brokers if each is not victim]
         edge = self.enterContext(Edge(victim.url, config={"edge": keys}))
         wait_until(lambda: first.ctl_json("cluster", "status")["health"] == "healthy")
@@ -262,8 +290,8 @@ class Failover(unittest.TestCase):
             victim.start()
             wait_until(lambda: victim.ctl_json("cluster", "status")["health"] == "healthy")
             load.advance(100)
-            successor = owner(victim)
+            successor = self.owner(victim)
             successor.ctl("topics", "unload", TOPIC)
-            wait_until(lambda: owner(victim) is not successor)
+            wait_until(lambda: self.owner(victim) is not successor)
             load.advance(100)
         check(self, load, victim)

@@ -180,6 +180,8 @@ impl ConsumerId {
     }
 }
 
+const EDGE_RUN_PREFIX: u64 = 0xffff << 48;
+
 impl ProducerId {
     /// Derives the stable id of `producer` on `topic`.
     pub fn derive(topic: TopicId, producer: &str) -> ProducerId {
@@ -191,6 +193,17 @@ impl ProducerId {
     pub fn streamless(principal: &str, producer: &str) -> ProducerId {
         let parts: [&[u8]; 3] = [principal.as_bytes(), &[0xff], producer.as_bytes()];
         ProducerId(parts.into_iter().fold(FNV_OFFSET_BASIS, fnv1a_64) | (1 << 63))
+    }
+
+    /// Derives the id under which a log deduplicates the run of an edge that is called `producer`.
+    pub fn edge_run(producer: &str) -> ProducerId {
+        ProducerId(fnv1a_64(FNV_OFFSET_BASIS, producer.as_bytes()) | EDGE_RUN_PREFIX)
+    }
+
+    /// Returns whether this has the form of an [`edge_run`](Self::edge_run). So does one streamless id
+    /// in 32,768, which is then only remembered for longer.
+    pub fn is_edge_run(self) -> bool {
+        self.0 >= EDGE_RUN_PREFIX
     }
 
     /// Returns the topic id encoded in this producer id, or `None` if the value is out of range.
@@ -250,6 +263,7 @@ mod tests {
     fn derived_ids_are_pinned() {
         assert_eq!(ConsumerId::derive(TopicId(7), "s", "c"), ConsumerId(15_407_054_124));
         assert_eq!(ProducerId::derive(TopicId(7), "p"), ProducerId(16_682_552_983));
+        assert_eq!(ProducerId::edge_run("a"), ProducerId(0xffff_dc4c_8601_ec8c));
         assert_eq!(ProducerId::streamless("u", "p"), ProducerId(14_611_829_043_834_425_623));
     }
 

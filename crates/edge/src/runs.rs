@@ -43,7 +43,7 @@ impl Run {
 pub(crate) struct Opened {
     pub(crate) last_sequence: u64,
     pub(crate) target: u32,
-    /// Whether the topic has had so many producers that it forgets some.
+    /// Whether the topic has had so many runs that it forgets some.
     pub(crate) evicts: bool,
     /// Whether the same session has shown that the earlier runs are finished.
     pub(crate) follows_finished: bool,

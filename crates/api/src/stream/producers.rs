@@ -25,7 +25,7 @@ use danube_core::edge::{EVICTION_WARNING, is_edge_producer};
 use danube_core::name::ProducerName;
 use danube_core::prefetch::{CacheLines, Footprint};
 use danube_core::sequence::{BatchOrigin, RUNS_MAX};
-use danube_core::{Delivery, Fault, Intent, TopicId, TopicName, ValidationPolicy};
+use danube_core::{Delivery, Fault, Intent, ProducerId, TopicId, TopicName, ValidationPolicy};
 use danube_store::{Appended, PendingAppends, RecordBatchBuilder};
 use danube_wire::convert;
 use danube_wire::limit::{check_encoded_fields, too_long};
@@ -54,6 +54,7 @@ const REJECTED_RANGES_MAX: usize = RUNS_MAX;
 /// A producer that is open in a session.
 pub(super) struct SessionProducer {
     topic: ClientHandle,
+    id: ProducerId,
     name: ProducerName,
     framing: RecordFraming,
     origin: BatchOrigin,
@@ -121,7 +122,7 @@ impl Producers {
     pub(super) fn close(&mut self, number: u32) {
         let producer = self.open.remove(&number);
         if let Some(closed) = &producer {
-            closed.topic.close_producer(closed.origin.producer);
+            closed.topic.close_producer(closed.id);
         }
         let pending = producer.map_or_else(Arc::default, |producer| producer.pending);
         self.outbox.close_producer(number, pending);
@@ -188,7 +189,7 @@ impl Producers {
             Box::new(TracedMessages { deps, topic, messages: traced })
         });
         let publish = PublishBatch {
-            producer: producer.origin.producer,
+            producer: producer.id,
             batch,
             arrived,
             permit,
@@ -465,7 +466,8 @@ pub(super) async fn open(
         schema::adopt(&deps.schemas, &topic, &name, choice).await?;
     }
     let enforced = if is_edge { enforced_schema(deps, &handle)? } else { None };
-    let OpenedProducer { id, opened } = handle.open_producer(name.clone(), mode).await?;
+    let OpenedProducer { id: producer, opened } = handle.open_producer(name.clone(), mode).await?;
+    let id = ProducerId::derive(handle.identity().id, name.as_str());
     let mut response = proto::ProducerOpened {
         producer: request.producer,
         producer_id: id.0,
@@ -479,7 +481,7 @@ pub(super) async fn open(
         warning: deps.catalog.view().no_subscription_warning(&topic),
     };
     if is_edge {
-        let may_be_evicted = opened.last_sequence == 0 && handle.evicts_producers();
+        let may_be_evicted = opened.last_sequence == 0 && handle.evicts_edge_runs();
         response.warning = may_be_evicted.then(|| EVICTION_WARNING.to_owned());
         if choice.is_none() {
             (response.schema_id, response.schema_version) = enforced.unzip();
@@ -498,8 +500,9 @@ pub(super) async fn open(
         footprint,
         topic,
         framing,
+        id,
         name,
-        origin: BatchOrigin { producer: id, epoch: opened.epoch, after: 0, first_sequence: 0 },
+        origin: BatchOrigin { producer, epoch: opened.epoch, after: 0, first_sequence: 0 },
         pending,
         rejected: RejectedSequences::default(),
     };

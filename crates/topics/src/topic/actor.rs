@@ -21,6 +21,7 @@ use crate::Few;
 use danube_catalog as catalog;
 use danube_catalog::change::{Change, DeleteSubscription};
 use danube_catalog::settings::{Limit, Setting};
+use danube_core::edge::is_edge_producer;
 use danube_core::name::{ConsumerName, ProducerName};
 use danube_core::ownership::DrainReason;
 use danube_core::prefetch::{CacheLines, Footprint};
@@ -219,10 +220,12 @@ impl TopicActor {
             }
             TopicMessage::Publish(name, batch) => self.on_publish(now, &name, *batch),
             TopicMessage::OpenProducer { name, mode, reply } => {
+                let is_edge = is_edge_producer(&self.shared.topic.name, name.as_str());
+                let run = is_edge.then(|| ProducerId::edge_run(name.as_str()));
                 match self.attach_producer(now, name, mode) {
                     Ok(id) => {
                         self.shared.admission.mark_streaming(id);
-                        self.dispatch.open_producer(id, reply);
+                        self.dispatch.open_producer(run.unwrap_or(id), reply);
                     }
                     Err(fault) => drop(reply.send(Err(fault))),
                 }

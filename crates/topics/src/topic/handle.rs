@@ -23,7 +23,6 @@ use danube_catalog::settings::Limit;
 use danube_core::name::ProducerName;
 use danube_core::ownership::DrainReason;
 use danube_core::prefetch::CacheLines;
-use danube_core::sequence::PRODUCERS_MAX;
 use danube_core::{
     ConsumerId, Delivery, Fault, Offset, ProducerId, SubscriptionName, Tick, TopicName,
 };
@@ -397,9 +396,9 @@ impl TopicHandle {
         self.call(|reply| TopicMessage::OpenProducer { name, mode, reply }).await
     }
 
-    /// Returns whether the topic has had so many idempotent producers that it evicts the idle ones.
-    pub fn evicts_producers(&self) -> bool {
-        self.0.log.as_ref().is_some_and(|log| log.sequences().len() >= PRODUCERS_MAX)
+    /// Returns whether the topic has had so many runs of edges that it evicts the idle ones.
+    pub fn evicts_edge_runs(&self) -> bool {
+        self.0.log.as_ref().is_some_and(|log| log.sequences().evicts_edge_runs())
     }
 
     /// Stops counting a closed producer towards `max_producers_per_topic`.

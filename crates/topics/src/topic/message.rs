@@ -90,6 +90,7 @@ impl From<BatchFault> for Fault {
 /// The result of opening an idempotent producer (one that sends sequence numbers).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct OpenedProducer {
+    /// The id under which the log deduplicates its batches.
     pub id: ProducerId,
     pub opened: sequence::OpenedProducer,
 }
