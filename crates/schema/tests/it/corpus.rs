@@ -1,5 +1,5 @@
 //! Runs the fuzz targets as ordinary tests, on the corpus and on mutated copies of it. For real
-//! fuzzing, use nightly Rust and cargo-fuzz: `cd fuzz && cargo fuzz run schema_pair`.
+//! fuzzing, run `cargo xtask soak fuzz`.
 
 use danube_schema::fuzzing;
 use std::fs;

@@ -1,5 +1,5 @@
 //! Runs the fuzz targets as ordinary tests, on the corpus and on a few thousand mutations of it.
-//! For real fuzzing, run `cd fuzz && cargo fuzz run open` with nightly Rust and cargo-fuzz.
+//! For real fuzzing, run `cargo xtask soak fuzz`.
 
 use crate::sim::random::Random;
 use danube_store::fuzzing;
