@@ -94,10 +94,9 @@ class Console(Scene):
         await page.locator("main button.danger").click()
         await expect(page.get_by_text("2 cancelled")).to_be_visible()
 
-    async def open_page(self, size=WIDE, dark=False, script=True):
+    async def open_page(self, script=True):
         context = await self.browser.new_context(
-            base_url=self.console, viewport=size, java_script_enabled=script,
-            color_scheme="dark" if dark else "light",
+            base_url=self.console, viewport=WIDE, java_script_enabled=script,
         )
         self.addAsyncCleanup(context.close)
         page = await context.new_page()
@@ -120,7 +119,7 @@ class Console(Scene):
             page.complaints.append(f"asked elsewhere: {request.url}")
 
     async def picture(self, page, name):
-        await page.screenshot(path=self.pictures / f"{name}.png", full_page=True)
+        await page.screenshot(path=self.pictures / f"{name}.png", full_page=True, animations="disabled")
 
     async def test_a_person_mends_a_blocked_ledger(self):
         page = await self.open_page()
@@ -274,17 +273,19 @@ class Console(Scene):
 
     async def test_every_page_is_readable_by_everybody(self):
         faults = []
-        for look, size, dark in [
-            ("wide", WIDE, False), ("dark", WIDE, True), ("phone", PHONE, False), ("phone-dark", PHONE, True),
-        ]:
-            page = await self.open_page(size=size, dark=dark)
-            for name, path in PAGES.items():
-                await page.goto(path)
+        page = await self.open_page()
+        for name, path in PAGES.items():
+            await page.goto(path)
+            await page.evaluate(AXE_SCRIPT)
+            for look, size, dark in [
+                ("wide", WIDE, False), ("dark", WIDE, True), ("phone", PHONE, False), ("phone-dark", PHONE, True),
+            ]:
+                await page.set_viewport_size(size)
+                await page.emulate_media(color_scheme="dark" if dark else "light")
                 await self.picture(page, f"{name}-{look}")
                 overflow = await page.evaluate("document.documentElement.scrollWidth - innerWidth")
                 if overflow > 0:
                     faults.append(f"{name} {look}: {overflow} pixels wider than the window")
-                await page.evaluate(AXE_SCRIPT)
                 found = await page.evaluate("axe.run(document, {resultTypes: ['violations']})")
                 for violation in found["violations"]:
                     if violation["impact"] in ("serious", "critical"):
@@ -293,8 +294,7 @@ class Console(Scene):
                 text = await page.locator("body").inner_text()
                 if not text.strip():
                     faults.append(f"{name} {look}: nothing is on it")
-            faults += [f"{look}: {complaint}" for complaint in page.complaints]
-            await page.context.close()
+        faults += page.complaints
         self.assertEqual(faults, [], "\n".join(faults))
 
 
