@@ -13,10 +13,10 @@ pub fn debug_binary(workspace: &Workspace) -> PathBuf {
     workspace.target.join("debug/danube")
 }
 
-/// Builds the `danube` binary, the examples and all tests.
+/// Builds the `danube` binary and all tests. Clippy checks the examples and benchmarks.
 pub fn debug(workspace: &Workspace) -> Result<()> {
     let shell = workspace.shell()?;
-    cmd!(shell, "cargo test --locked --workspace --no-run").run()?;
+    cmd!(shell, "cargo test --locked --workspace --tests --no-run").run()?;
     let binary = debug_binary(workspace);
     if !binary.is_file() {
         bail!("the build succeeded, but `{}` does not exist", binary.display());
