@@ -38,8 +38,9 @@ impl Workspace {
         shell.change_dir(&self.root);
         shell.set_var("CARGO_TARGET_DIR", &self.target);
         shell.set_var("CARGO_TERM_COLOR", color());
-        // Keep `__pycache__` directories out of the checkout.
-        shell.set_var("PYTHONDONTWRITEBYTECODE", "1");
+        // Cache Python's bytecode, but outside the checkout.
+        shell.set_var("PYTHONDONTWRITEBYTECODE", "");
+        shell.set_var("PYTHONPYCACHEPREFIX", self.target.join("pycache"));
         Ok(shell)
     }
 

@@ -31,6 +31,8 @@ pub fn virtualenv(workspace: &Workspace, name: &str, dir: &str) -> Result<PathBu
         "failed to create a Python virtual environment; on Debian, install python3-venv",
     )?;
     cmd!(shell, "{python} -m pip install --quiet --disable-pip-version-check -r {requirements}")
+        // Python compiles the few modules that the tests use when it first imports them.
+        .arg("--no-compile")
         .run()
         .with_context(|| format!("failed to install the packages in {}", requirements.display()))?;
     shell.write_file(home.join(STAMP), stamp)?;
