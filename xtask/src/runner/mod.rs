@@ -103,8 +103,14 @@ fn plan(steps: &[&'static Step]) -> Vec<Job> {
 fn next_job(pending: &[Job], running: &[Job], limit: usize) -> Option<usize> {
     let phase = running.first().or(pending.first())?.phase();
     let is_free = |resource| running.iter().all(|job| job.resource() != Some(resource));
+    // A background job takes no slot, unless jobs run one at a time and share the terminal.
+    let takes_slot = |job: &Job| limit == 1 || !job.is_background();
+    let has_free_slot = running.iter().copied().filter(takes_slot).count() < limit;
     pending.iter().position(|job| {
-        running.len() < limit && job.phase() == phase && job.resource().is_none_or(is_free)
+        (has_free_slot || !takes_slot(job))
+            && job.phase() == phase
+            && job.resource().is_none_or(is_free)
+            && !running.iter().chain(pending).any(|other| job.waits_for(*other))
     })
 }
 
@@ -208,8 +214,8 @@ mod tests {
                 for name in step.needs {
                     let needed = steps[..index].iter().find(|other| other.name == *name);
                     let needed = needed.expect("a needed step is listed earlier");
-                    let is_serial = needed.resource.is_some() && needed.resource == step.resource;
-                    assert!(needed.phase < step.phase || is_serial, "{}", step.name);
+                    let phase = |step| Job { step, is_setup: false }.phase();
+                    assert!(phase(needed) <= phase(step), "{}", step.name);
                 }
             }
         }
@@ -217,19 +223,33 @@ mod tests {
 
     #[test]
     fn jobs_overlap_only_within_a_phase_and_on_different_resources() {
-        let [clippy, binary, release, newcomer] = jobs(&["clippy", "binary", "newcomer"])[..]
-        else {
+        let [clippy, binary, setup, browser] = jobs(&["clippy", "browser"])[..] else {
             panic!("expected four jobs")
         };
-        assert_eq!(next_job(&[binary, release, newcomer], &[clippy], 3), Some(1));
-        assert_eq!(next_job(&[binary, release, newcomer], &[clippy], 1), None);
-        assert_eq!(next_job(&[newcomer], &[binary], 3), None);
-        assert_eq!(next_job(&[newcomer], &[], 3), Some(0));
+        assert_eq!(next_job(&[binary, setup, browser], &[clippy], 3), Some(1));
+        assert_eq!(next_job(&[binary, setup, browser], &[clippy], 1), None);
+        assert_eq!(next_job(&[browser], &[clippy], 3), None);
+        assert_eq!(next_job(&[browser], &[], 3), Some(0));
+    }
+
+    #[test]
+    fn a_background_build_runs_beside_the_tests_and_delays_only_its_dependants() {
+        let [binary, _, _, storage, browser, setup, client, release, newcomer] =
+            jobs(&["storage", "browser", "rust-client", "newcomer"])[..]
+        else {
+            panic!("expected nine jobs")
+        };
+        let pending = [setup, client, release, newcomer];
+        assert_eq!(next_job(&pending, &[binary], 2), None);
+        assert_eq!(next_job(&pending, &[storage, browser], 2), Some(0));
+        assert_eq!(next_job(&pending, &[storage], 1), None);
+        assert_eq!(next_job(&[client, release, newcomer], &[setup], 2), None);
+        assert_eq!(next_job(&[newcomer, client], &[storage, release], 2), Some(1));
     }
 
     #[test]
     fn a_failure_skips_its_dependants_or_all_later_steps() {
-        let [_release, fuzz, newcomer] = jobs(&["fuzz", "newcomer"])[..] else {
+        let [fuzz, _release, newcomer] = jobs(&["fuzz", "newcomer"])[..] else {
             panic!("expected three jobs")
         };
         let mut options =

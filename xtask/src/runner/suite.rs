@@ -17,7 +17,7 @@ pub struct Suite {
 }
 
 /// A stage of a run. Each phase finishes before the next one starts, because tests with timeouts
-/// become flaky while a compiler saturates the CPU.
+/// become flaky while they compete with a compiler for the CPU.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Phase {
     Check,
@@ -34,6 +34,8 @@ pub enum Resource {
     CleanClone,
     /// The system's package manager and the Python virtual environments.
     Installer,
+    /// The CPU time that the tests leave idle.
+    Background,
 }
 
 /// A named check, build or test run.
@@ -44,8 +46,10 @@ pub struct Step {
     pub run: StepFn,
     /// Installs or compiles the step's tools during the build phase.
     pub setup: Option<StepFn>,
-    /// Steps that must pass first. Each is in an earlier phase, or uses the same resource and is
-    /// listed earlier.
+    /// Whether the step's build or setup runs during the test phase instead, at the lowest priority.
+    /// It then uses the CPU time that the tests leave while they wait.
+    pub builds_in_background: bool,
+    /// Steps that must pass first. Each is listed earlier, and not in a later phase.
     pub needs: &'static [&'static str],
     pub resource: Option<Resource>,
     /// If set, the step runs only when named, and is otherwise skipped with this reason.
@@ -54,11 +58,25 @@ pub struct Step {
 
 impl Step {
     pub const fn new(phase: Phase, name: &'static str, about: &'static str, run: StepFn) -> Step {
-        Step { name, about, phase, run, setup: None, needs: &[], resource: None, opt_in: None }
+        Step {
+            name,
+            about,
+            phase,
+            run,
+            setup: None,
+            builds_in_background: false,
+            needs: &[],
+            resource: None,
+            opt_in: None,
+        }
     }
 
     pub const fn setup(self, setup: StepFn) -> Step {
         Step { setup: Some(setup), ..self }
+    }
+
+    pub const fn in_background(self) -> Step {
+        Step { builds_in_background: true, ..self }
     }
 
     pub const fn needs(self, needs: &'static [&'static str]) -> Step {

@@ -42,10 +42,6 @@ pub const VERIFY: Suite = Suite {
         Step::new(Build, "previous-release", "build for the upgrade test", build::previous_release)
             .needs(BINARY)
             .uses(DebugBuild),
-        Step::new(Build, "release", "unoptimised release build in a clean clone", |workspace| {
-            newcomer::build_release(workspace, Optimisation::Off)
-        })
-        .uses(CleanClone),
         Step::new(
             Build,
             "lakehouse-binary",
@@ -84,9 +80,11 @@ pub const VERIFY: Suite = Suite {
             .needs(BINARY),
         Step::new(Test, "rust-client", "the upstream Rust client", interop::rust_client)
             .setup(interop::setup_rust_client)
+            .in_background()
             .needs(BINARY),
         Step::new(Test, "connectors", "the upstream connector framework", interop::connectors)
             .setup(interop::setup_connectors)
+            .in_background()
             .needs(BINARY),
         Step::new(Test, "python-tasks", "the danube-tasks Python package", interop::python_tasks)
             .setup(interop::setup_python_tasks)
@@ -109,6 +107,10 @@ pub const VERIFY: Suite = Suite {
         Step::new(Test, "observability", "alerts and dashboard on Prometheus", interop::prometheus)
             .setup(interop::setup_prometheus)
             .needs(BOTH_BINARIES),
+        Step::new(Build, "release", "unoptimised release build in a clean clone", |workspace| {
+            newcomer::build_release(workspace, Optimisation::Off)
+        })
+        .in_background(),
         Step::new(Test, "newcomer", "the README's tour in a clean clone", |workspace| {
             newcomer::run(workspace, Optimisation::Off)
         })
@@ -118,6 +120,7 @@ pub const VERIFY: Suite = Suite {
             package::run(workspace, Optimisation::Off)
         })
         .setup(package::setup)
+        .in_background()
         .needs(&["release", "lakehouse-binary"])
         .uses(CleanClone),
     ],
