@@ -9,7 +9,9 @@ use danube_wire::proto::queue::{ExportRequest, ExportResponse, ListPartitionsReq
 use danube_wire::proto::stream::get_schema_request::Which;
 use danube_wire::proto::stream::schemas_client::SchemasClient;
 use danube_wire::proto::stream::{GetSchemaRequest, GetSchemaResponse};
+use std::error::Error as _;
 use std::path::Path;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 use tokio::sync::OnceCell;
 use tonic::{Code, Response, Status};
@@ -17,10 +19,11 @@ use tonic::{Code, Response, Status};
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub struct Broker {
-    address: String,
+    addresses: Vec<(String, OnceCell<Channel>)>,
+    /// The index of the address in use.
+    current: AtomicUsize,
     subscription: String,
     connector: Connector,
-    channel: OnceCell<Channel>,
 }
 
 impl Broker {
@@ -35,14 +38,18 @@ impl Broker {
             credentials.token = Some(Token::renewed(move || read_file("token_file", &path)));
         }
         let connector = Connector { client: "danube-lakehouse", credentials, ..Default::default() };
-        connector.check(&config.address).map_err(|error| format!("broker: {error}"))?;
-        let (address, subscription) = (config.address.clone(), config.subscription.clone());
-        Ok(Broker { address, subscription, connector, channel: OnceCell::new() })
+        let mut addresses = Vec::new();
+        for address in config.addresses() {
+            connector.check(address).map_err(|error| format!("broker: {error}"))?;
+            addresses.push((address.into(), OnceCell::new()));
+        }
+        let subscription = config.subscription.clone();
+        Ok(Broker { addresses, current: AtomicUsize::new(0), subscription, connector })
     }
 
     pub async fn partitions(&self, topic: &str) -> Result<Vec<Partition>> {
         let request = ListPartitionsRequest { topic: topic.into() };
-        let listed = answer(self.queues().await?.list_partitions(request)).await?;
+        let listed = self.call(|to| async { queues(to).list_partitions(request).await }).await?;
         Ok(listed.unwrap_or_default().partitions)
     }
 
@@ -54,19 +61,19 @@ impl Broker {
         from: u64,
         max: u32,
     ) -> Result<Option<ExportResponse>> {
-        answer(self.queues().await?.export(ExportRequest { from, max, ..self.request(of) })).await
+        self.export(ExportRequest { from, max, ..self.request(of) }).await
     }
 
     /// Moves the subscription, and returns its new position.
     pub async fn hold(&self, of: &Partition, offset: u64) -> Result<Option<u64>> {
         let request = ExportRequest { hold: Some(offset), ..self.request(of) };
-        Ok(answer(self.queues().await?.export(request)).await?.map(|response| response.cursor))
+        Ok(self.export(request).await?.map(|response| response.cursor))
     }
 
     pub async fn schema(&self, id: u64, version: Option<u32>) -> Result<Option<GetSchemaResponse>> {
-        let client = SchemasClient::new(self.channel().await?);
+        let client = |to| SchemasClient::new(to).max_decoding_message_size(usize::MAX);
         let request = GetSchemaRequest { which: Some(Which::SchemaId(id)), version };
-        answer(client.max_decoding_message_size(usize::MAX).get_schema(request)).await
+        self.call(|to| async move { client(to).get_schema(request).await }).await
     }
 
     fn request(&self, partition: &Partition) -> ExportRequest {
@@ -74,32 +81,42 @@ impl Broker {
         ExportRequest { partition, subscription, ..ExportRequest::default() }
     }
 
-    async fn queues(&self) -> Result<QueuesClient> {
-        Ok(QueuesClient::new(self.channel().await?).max_decoding_message_size(REQUEST_LEN_MAX))
+    async fn export(&self, request: ExportRequest) -> Result<Option<ExportResponse>> {
+        self.call(|to| async { queues(to).export(request).await }).await
     }
 
-    async fn channel(&self) -> Result<Channel> {
-        let channel = self.channel.get_or_try_init(|| self.connector.connect(&self.address)).await;
-        channel.cloned().map_err(|error| match error {
-            ConnectError::Unreachable { .. } => Error::Unavailable(error.to_string()),
-            _ => Error::Refused(error.to_string()),
-        })
+    /// Returns `None` for `NOT_FOUND`. If the broker does not answer, later calls go to the next one.
+    async fn call<T, F>(&self, send: impl FnOnce(Channel) -> F) -> Result<Option<T>>
+    where
+        F: Future<Output = std::result::Result<Response<T>, Status>>,
+    {
+        let at = self.current.load(Relaxed);
+        let (address, channel) = &self.addresses[at];
+        let error = match channel.get_or_try_init(|| self.connector.connect(address)).await {
+            Ok(channel) => match tokio::time::timeout(CALL_TIMEOUT, send(channel.clone())).await {
+                Ok(Ok(response)) => return Ok(Some(response.into_inner())),
+                Ok(Err(status)) if status.code() == Code::NotFound => return Ok(None),
+                // Only a failure of the transport has a source.
+                Ok(Err(status)) if status.source().is_none() => return Err(status.into()),
+                Ok(Err(status)) => status.into(),
+                Err(_) => Error::Unavailable(format!("broker: no answer within {CALL_TIMEOUT:?}")),
+            },
+            Err(error @ ConnectError::Unreachable { .. }) => Error::Unavailable(error.to_string()),
+            Err(error) => Error::Refused(error.to_string()),
+        };
+        // Of the calls that fail together, only the first moves on.
+        let _ =
+            self.current.compare_exchange(at, (at + 1) % self.addresses.len(), Relaxed, Relaxed);
+        Err(error)
     }
+}
+
+fn queues(channel: Channel) -> QueuesClient {
+    QueuesClient::new(channel).max_decoding_message_size(REQUEST_LEN_MAX)
 }
 
 fn read_file(key: &str, path: &Path) -> std::result::Result<String, String> {
     let text = std::fs::read_to_string(path)
         .map_err(|error| format!("broker.{key}: cannot read `{}`: {error}", path.display()))?;
     Ok(text.trim_start_matches('\u{feff}').into())
-}
-
-/// Returns `None` for `NOT_FOUND`.
-async fn answer<T>(
-    call: impl Future<Output = std::result::Result<Response<T>, Status>>,
-) -> Result<Option<T>> {
-    match tokio::time::timeout(CALL_TIMEOUT, call).await {
-        Ok(Err(status)) if status.code() == Code::NotFound => Ok(None),
-        Ok(response) => Ok(Some(response?.into_inner())),
-        Err(_) => Err(Error::Unavailable(format!("broker: no answer within {CALL_TIMEOUT:?}"))),
-    }
 }

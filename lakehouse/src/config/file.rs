@@ -28,6 +28,12 @@ pub struct Broker {
     pub subscription: String,
 }
 
+impl Broker {
+    pub fn addresses(&self) -> impl Iterator<Item = &str> {
+        self.address.split(',').map(str::trim)
+    }
+}
+
 fn default_subscription() -> String {
     danube_core::SubscriptionName::EXPORT.into()
 }

@@ -105,13 +105,15 @@ impl Config {
 
 /// Opens neither file, because a supervising broker may not have written them yet.
 fn check_broker(broker: &Broker) -> Result<(), String> {
-    let mut connector = Connector::default();
-    if broker.address.starts_with("http://") {
-        connector.credentials.token = broker.token_file.as_ref().map(|_| Token::fixed(""));
+    for address in broker.addresses() {
+        let mut connector = Connector::default();
+        if address.starts_with("http://") {
+            connector.credentials.token = broker.token_file.as_ref().map(|_| Token::fixed(""));
+        }
+        // Checking an `https` address would load the system's certificates.
+        let address = address.strip_prefix("https://").unwrap_or(address);
+        connector.check(address).map_err(|error| format!("broker.address: {error}"))?;
     }
-    // Checking an `https` address would load the system's certificates.
-    let address = broker.address.strip_prefix("https://").unwrap_or(&broker.address);
-    connector.check(address).map_err(|error| format!("broker.address: {error}"))?;
     match SubscriptionName::parse(&broker.subscription).is_ok_and(|name| name.is_export()) {
         true => Ok(()),
         false => Err("broker.subscription: use `lakehouse` or `lakehouse.NAME`".into()),

@@ -50,6 +50,8 @@ fn a_refusal_names_its_cause_and_no_secret() {
         ("hunter2'}", "hunter2']", "line 3"),
         ("http://127", "127", "catalog.properties.uri"),
         ("'127.0.0.1:1'", "'ftp://x'", "broker.address"),
+        ("'127.0.0.1:1'", "'127.0.0.1:1, ftp://x'", "broker.address"),
+        ("'127.0.0.1:1'", "'127.0.0.1:1,'", "broker.address"),
         (":1'", ":1', subscription: workers", "broker.subscription"),
         ("orders", "'a b'", "topics[0].topic"),
         ("sales", "../x", "topics[0].table_name"),
