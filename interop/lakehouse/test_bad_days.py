@@ -35,20 +35,60 @@ class BadDays(LakeCase):
             self.broker.ctl("topics", "delete", self.topic)
         self.assertCountEqual(map(int, self.table().scan().to_arrow()["payload"].to_pylist()), range(4))
 
-    def test_a_restored_broker_is_refused_until_the_offset_is_set(self) -> None:
+    def lose_exported_messages(self, *names: str) -> None:
+        """Exports four messages of each topic to its own table, and restores the broker to the first two."""
         broker = self.broker = self.enterContext(Broker()).start()
         self.new_namespace()
-        self.create_topic()
-        self.publish(2)
+        topics = [self.create_topic(name=name) for name in names]
+        for topic in topics:
+            broker.produce(topic, [0, 1])
         broker.stop()
         shutil.copytree(broker.home / "data", broker.home / "backup")
         broker.start()
-        self.publish(2)
-        self.export()
+        for topic in topics:
+            broker.produce(topic, [2, 3])
+        self.published = 4
+        self.export(topics=[self.entry(name, name) for name in names])
         broker.stop()
         shutil.rmtree(broker.home / "data")
         (broker.home / "backup").rename(broker.home / "data")
         broker.start()
+
+    def payloads(self, table: str = "events") -> list[int]:
+        return sorted(map(int, self.table(table).scan().to_arrow()["payload"].to_pylist()))
+
+    def test_a_jump_of_offsets_hides_no_restore_and_a_lost_tail_stops_nothing(self) -> None:
+        self.lose_exported_messages("events", "tail")
+        broker, topics = self.broker, [self.topic, f"/{self.namespace}/tail"]
+        self.publish(1)
+        # A restore from shared storage makes the offsets jump.
+        (shared := broker.home / "shared").mkdir()
+        broker.ctl("cluster", "storage", "shared-fs", "--root", shared)
+        for topic in topics:
+            broker.ctl("topics", "configure", topic, "--persistence", "wal_shipped")
+        broker.stop()
+        broker.start()
+        broker.produce(self.create_topic("--persistence", "tier", name="uploaded"), [0])
+        broker.kill()
+        shutil.rmtree(broker.home / "data")
+        broker.start("--restore-from", shared.as_uri(), "--restore-owner", "ended")
+        [key] = [key for key in self.table().properties if key.startswith("danube.next.")]
+        both = self.exporter(topics=[self.entry(), self.entry("tail", "tail")])
+        # The jump comes with the next publish. Until then, both logs end before their tables.
+        both.start().wait_until(lambda: all(f"topic `{topic}`" in both.log() for topic in topics))
+        for topic in topics:
+            broker.produce(topic, [5])
+        both.wait_until(lambda: both.metric("commits_total"))
+        both.stop()
+        self.assertIn(f"not fully exported: {self.namespace}.events\n", both.start("--once").finish(1))
+        both.start().wait_until(lambda: key in both.log())
+        self.assertEqual([self.payloads(), self.payloads("tail")], [[0, 1, 2, 3], [0, 1, 2, 3, 5]])
+        self.table().transaction().set_properties({key: "2"}).commit_transaction()
+        both.wait_until(lambda: both.metric("rows_total") == 2)
+        self.assertEqual(self.payloads(), list(range(6)))
+
+    def test_a_restored_broker_is_refused_until_the_offset_is_set(self) -> None:
+        self.lose_exported_messages("events")
         [key] = [key for key in self.table().properties if key.startswith("danube.next.")]
         for count in (1, 3):
             self.publish(count)

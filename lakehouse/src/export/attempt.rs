@@ -4,11 +4,12 @@
 
 use super::buffer::Buffer;
 use super::context::{Context, now_ms};
+use super::continuity::{self, Continuity};
 use super::position::Position;
 use super::reader::{Read, Reader};
 use super::versions::{Id, Versions};
 use crate::error::{Error, Result};
-use crate::table::{Destination, Key, Mark, Orphans};
+use crate::table::{Destination, Key, Mark, Orphans, has_row};
 use danube_wire::proto::queue::Partition;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -138,21 +139,28 @@ impl<'a> Attempt<'a> {
     }
 
     async fn on_read(&mut self, key: Key, read: Read) -> Result<()> {
-        let mut response = match read {
-            Ok(Some(response)) => response,
+        let (mut response, continuity) = match read {
+            Ok(Some(read)) => read,
             Ok(None) => {
                 self.reader.remove(key);
                 return Ok(());
-            }
-            // If only buffered rows are ahead of a restored log, the table can continue without them.
-            Err(error @ Error::Refused(_)) if self.buffer.marks.contains_key(&key) => {
-                return Err(error);
             }
             Err(error) => {
                 self.on_failure(key, error);
                 return Ok(());
             }
         };
+        // If the log has lost only buffered rows, the table can continue without them.
+        if continuity != Continuity::Intact && self.buffer.marks.contains_key(&key) {
+            let topic = self.reader.topic(key);
+            return Err(Error::Unavailable(format!(
+                "topic `{topic}` has lost its newest messages"
+            )));
+        }
+        if let Err(error) = self.confirm(key, continuity).await {
+            self.on_failure(key, error);
+            return Ok(());
+        }
         let fetched = self.versions.fetch(&self.context.shared.broker, &response).await;
         let Ok(ids) = fetched.map_err(|error| self.on_failure(key, error)) else { return Ok(()) };
         // A message that names another subject must not shape the table.
@@ -175,6 +183,19 @@ impl<'a> Attempt<'a> {
             self.due = Some(carried.map_or(regular, |due| due.min(regular)));
         }
         Ok(())
+    }
+
+    /// Fails unless the partition's log continues the table.
+    async fn confirm(&mut self, key: Key, continuity: Continuity) -> Result<()> {
+        let continues = match continuity {
+            Continuity::Intact => true,
+            Continuity::Short => return Err(continuity::pause(self.reader.topic(key), key)),
+            Continuity::Rewound => false,
+            Continuity::GapAfter(stored) => {
+                has_row(&self.to.table, self.reader.topic(key), &stored).await?
+            }
+        };
+        if continues { Ok(()) } else { Err(self.reader.refuse(key)) }
     }
 
     fn on_failure(&mut self, key: Key, error: Error) {

@@ -35,7 +35,7 @@ struct Seen {
     earliest: u64,
     /// Removed offsets below this one have been reported.
     reported: u64,
-    /// The position at which the log was found to be restored. A later jump of offsets hides that.
+    /// The position at which the log was found to be restored.
     rewound_at: Option<Position>,
 }
 

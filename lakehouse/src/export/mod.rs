@@ -3,9 +3,12 @@
 mod attempt;
 mod buffer;
 mod context;
+mod continuity;
 mod ledger;
 mod position;
 mod reader;
+#[cfg(test)]
+mod tests;
 mod versions;
 
 use crate::broker::Broker;

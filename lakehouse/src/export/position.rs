@@ -1,7 +1,7 @@
 //! Where an export is in one partition, and what a read means for it. No I/O.
 
 use crate::table::Mark;
-use danube_wire::proto::queue::{ExportResponse, Stored};
+use danube_wire::proto::queue::ExportResponse;
 use std::ops::Range;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -13,13 +13,6 @@ pub struct Position {
 }
 
 impl Position {
-    /// Returns whether a log that ends at `end`, and has `found` at or after the last message that
-    /// was read, has gone back in time. A missing message proves nothing: retention removes them.
-    pub fn is_rewound(&self, end: u64, found: Option<&Stored>) -> bool {
-        let marks = self.last.zip(found.map(Mark::of));
-        end < self.next || marks.is_some_and(|(ours, its)| ours.offset == its.offset && ours != its)
-    }
-
     /// Moves past a response, and drops its messages from `until` on. Returns the offsets
     /// that were removed before they could be read.
     pub fn advance(&mut self, response: &mut ExportResponse, until: u64) -> Range<u64> {
@@ -35,6 +28,7 @@ impl Position {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use danube_wire::proto::queue::Stored;
     use danube_wire::proto::stream::Message;
 
     fn stored(offset: u64, publish_time: u64) -> Stored {
@@ -51,14 +45,5 @@ mod tests {
             assert_eq!(position, Position { next: 12, last: Some(Mark::of(&stored(11, 0))) });
             assert_eq!(response.messages.len(), 2);
         }
-    }
-
-    #[test]
-    fn a_restored_log_is_detected_even_after_it_has_grown() {
-        let position = Position { next: 5, last: Some(Mark::of(&stored(4, 100))) };
-        assert!(position.is_rewound(4, None));
-        assert!(position.is_rewound(9, Some(&stored(4, 200))));
-        assert!(!position.is_rewound(5, Some(&stored(4, 100))));
-        assert!(!position.is_rewound(9, Some(&stored(7, 200))));
     }
 }

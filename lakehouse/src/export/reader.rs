@@ -3,9 +3,10 @@
 //! Invariant: a partition has at most one read in flight, and its failure stops no other.
 
 use super::context::Context;
+use super::continuity::{self, Continuity};
 use super::position::Position;
 use crate::error::{Error, Result};
-use crate::table::{Key, NEXT};
+use crate::table::{Key, Mark};
 use danube_wire::proto::queue::{ExportResponse, Partition};
 use futures::StreamExt;
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,16 +18,22 @@ use tokio::time::{Instant, sleep_until, timeout};
 /// Of one table. A response has about 2 MiB at most.
 pub const CALLS_IN_FLIGHT_MAX: usize = 8;
 const READ_MAX: u32 = 1_000;
+/// The average time between two reads of a table's idle partitions is at least this.
+const IDLE_READ_SPACING: Duration = Duration::from_millis(5);
 const HOLD_TIMEOUT: Duration = Duration::from_secs(5);
+/// No broker is restored within this time, so reads that follow each other closely need no check.
+const UNCHECKED_TIME: Duration = Duration::from_millis(500);
 
 /// `None` if the partition was deleted.
-pub type Read = Result<Option<ExportResponse>>;
+pub type Read = Result<Option<(ExportResponse, Continuity)>>;
 
 struct Source {
     partition: Partition,
     position: Position,
     /// Whether the last read has left more to read.
     is_behind: bool,
+    /// When the last read was started.
+    read_at: Instant,
     /// The subscription's position, if the last read succeeded.
     cursor: Option<u64>,
     /// The last offset to which the subscription was moved, and the position that this gave.
@@ -62,7 +69,8 @@ impl Reader {
     pub fn add(&mut self, partition: Partition, position: Position) {
         self.sources.entry(Key::of(&partition)).or_insert_with_key(|key| {
             self.due.insert((Instant::now(), *key));
-            Source { partition, position, is_behind: false, cursor: None, held: None }
+            let read_at = Instant::now();
+            Source { partition, position, is_behind: false, read_at, cursor: None, held: None }
         });
     }
 
@@ -80,6 +88,7 @@ impl Reader {
 
     /// Moves past a response and starts the next read. Returns the partition's name.
     pub fn accept(&mut self, key: Key, response: &mut ExportResponse) -> String {
+        let idle_pause = IDLE_READ_SPACING * self.sources.len() as u32;
         let source = self.sources.get_mut(&key).expect("the partition was read");
         let (topic, from) = (source.partition.topic.clone(), source.position.next);
         let until = self.context.observe(key, response);
@@ -87,17 +96,33 @@ impl Reader {
         source.cursor = Some(response.cursor);
         source.is_behind = from < source.position.next && source.position.next < response.end;
         if source.position.next < until {
-            let pause =
-                if source.is_behind { Duration::ZERO } else { self.context.poll_interval() };
+            let pause = match (source.is_behind, response.messages.is_empty()) {
+                (true, _) => Duration::ZERO,
+                (false, false) => self.context.poll_interval(),
+                (false, true) => self.context.poll_interval().max(idle_pause),
+            };
             self.due.insert((Instant::now() + pause, key));
         }
         self.start_reads();
         topic
     }
 
+    pub fn topic(&self, key: Key) -> &str {
+        &self.sources[&key].partition.topic
+    }
+
+    /// Records that a partition's log was rewound, and returns what the operator must do.
+    pub fn refuse(&self, key: Key) -> Error {
+        let position = self.sources[&key].position;
+        self.context.stays_rewound(key, position, true);
+        continuity::refusal(self.topic(key), key, position)
+    }
+
     pub fn retry(&mut self, key: Key) {
         let source = self.sources.get_mut(&key).expect("the partition was read");
         (source.is_behind, source.cursor) = (false, None);
+        // A restored log may have messages where there was a gap.
+        source.position.next = source.position.last.map_or(source.position.next, Mark::next);
         self.due.insert((Instant::now() + self.context.poll_interval(), key));
     }
 
@@ -124,37 +149,39 @@ impl Reader {
                 return Some(due);
             }
             self.due.pop_first();
-            self.reads.spawn(self.sources[&key].read(Arc::clone(&self.context)));
+            let source = self.sources.get_mut(&key).expect("a due partition is known");
+            self.reads.spawn(source.read(Arc::clone(&self.context)));
         }
         None
     }
 }
 
 impl Source {
-    fn read(&self, context: Arc<Context>) -> impl Future<Output = (Key, Read)> + use<> {
+    fn read(&mut self, context: Arc<Context>) -> impl Future<Output = (Key, Read)> + use<> {
         let (partition, key) = (self.partition.clone(), Key::of(&self.partition));
-        let Source { position, is_behind, cursor, .. } = *self;
+        let Source { position, is_behind, cursor, read_at, .. } = *self;
+        self.read_at = Instant::now();
         let read = async move {
             let broker = &context.shared.broker;
             let response = broker.read(&partition, position.next, READ_MAX).await?;
             let Some(response) = response else { return Ok(None) };
-            // During a pause, the broker may have been restored without a call failing.
-            let resumes = cursor.is_none() || !is_behind && !response.messages.is_empty();
-            let found = match position.last.filter(|_| resumes) {
-                Some(last) => broker.read(&partition, last.offset, 1).await?,
-                None => None,
-            };
-            let is_rewound = position
-                .is_rewound(response.end, found.as_ref().and_then(|of| of.messages.first()));
-            if context.stays_rewound(key, position, is_rewound) {
-                return Err(Error::Refused(format!(
-                    "topic `{}` ends at offset {} and lacks messages that were exported up to offset \
-                     {}: the broker was restored to an earlier state. Export into a new table, or \
-                     set the table property `{NEXT}{key}` to the first offset that is used again",
-                    partition.topic, response.end, position.next
-                )));
+            let is_short = response.end < position.next;
+            // Without a mark, nothing would show later that the offsets were used again.
+            if context.stays_rewound(key, position, is_short && position.last.is_none()) {
+                return Ok(Some((response, Continuity::Rewound)));
             }
-            Ok(Some(response))
+            // During a pause, the broker may have been restored without a call failing.
+            let has_paused = !is_behind || read_at.elapsed() > UNCHECKED_TIME;
+            let resumes =
+                cursor != Some(response.cursor) || has_paused && response.next > position.next;
+            let continuity = match position.last.filter(|_| resumes) {
+                _ if is_short => Continuity::Short,
+                Some(last) => {
+                    continuity::check(last, |from| broker.read(&partition, from, 1)).await?
+                }
+                None => Continuity::Intact,
+            };
+            Ok(Some((response, continuity)))
         };
         async move { (key, read.await) }
     }

@@ -5,6 +5,7 @@
 mod connect;
 mod files;
 mod guard;
+mod lookup;
 mod orphans;
 mod progress;
 #[cfg(test)]
@@ -20,6 +21,7 @@ use iceberg::spec::{DataFile, FormatVersion, PartitionSpec, Schema, Transform};
 use iceberg::table::Table;
 use iceberg::transaction::{ApplyTransactionAction, Transaction};
 use iceberg::{Catalog, TableCreation, TableIdent};
+pub use lookup::has_row;
 pub use orphans::Orphans;
 pub use progress::{Key, Mark, NEXT, Progress};
 use std::collections::BTreeMap;

@@ -104,7 +104,8 @@ impl Progress {
     /// Checks that rows of `keys` which continue this progress also continue `found`.
     pub fn check(&self, found: &Progress, keys: &[Key]) -> Result<()> {
         let is_same = (self.table, &self.rewound) == (found.table, &found.rewound)
-            && keys.iter().all(|key| self.next(*key) == found.next(*key));
+            && keys.iter().all(|key| self.next(*key) == found.next(*key))
+            && keys.iter().all(|key| self.last(*key) == found.last(*key));
         if is_same { Ok(()) } else { Err(Error::Overtaken) }
     }
 

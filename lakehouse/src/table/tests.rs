@@ -126,6 +126,43 @@ async fn each_day_has_its_file() {
     assert_eq!(files.iter().map(DataFile::record_count).collect::<Vec<_>>(), [2; 41]);
 }
 
+#[tokio::test]
+async fn the_encoders_of_a_wide_table_are_counted_and_limited() {
+    let fields: serde_json::Map<_, _> =
+        (0..190).map(|at| (format!("f{at}"), serde_json::json!({"type": "integer"}))).collect();
+    let schema = serde_json::json!({"type": "object", "properties": fields}).to_string();
+    let version = Version::parse(
+        "json_schema".parse().unwrap(),
+        schema.as_bytes(),
+        &BTreeMap::<String, Vec<u8>>::new(),
+    );
+    let (mut to, mut files) = (new_table().await, Files::default());
+    to.add_columns(&version.unwrap(), &[]).await.unwrap();
+    let mut batch = rows::Batch::new(to.schema()).unwrap();
+    for publish_time_ms in (0..5).map(|day| day * 86_400_000) {
+        batch.push(&rows::Message { publish_time_ms, ..Default::default() }, rows::Typing::Untyped);
+    }
+    files.write(&to.table, batch.finish().unwrap()).await.unwrap();
+    assert_eq!((files.closed.len(), files.buffered() >> 20, files.size() >> 20), (3, 25, 0));
+}
+
+#[tokio::test]
+async fn a_row_is_found_only_by_its_own_message() {
+    use danube_wire::proto::{queue::Stored, stream::Message};
+    let mut to = new_table().await;
+    append(&mut to, A, 1).await.unwrap();
+    for (topic, offset, publish_time, payload, is_found) in [
+        ("", 0, 0, "", true),
+        ("other", 0, 0, "", false),
+        ("", 1, 0, "", false),
+        ("", 0, 1, "", false),
+        ("", 0, 0, "other", false),
+    ] {
+        let message = Some(Message { payload: payload.into(), publish_time, ..Message::default() });
+        assert_eq!(has_row(&to.table, topic, &Stored { offset, message }).await, Ok(is_found));
+    }
+}
+
 #[test]
 fn the_stored_form_matches_the_golden_file() {
     use danube_wire::proto::{queue::Stored, stream::Message};
