@@ -178,3 +178,19 @@ class Running(LakeCase):
         broker.stop()
         self.assertRaises(ProcessLookupError, os.kill, second, 0)
         self.assert_exactly_once()
+
+    def test_node_roles_separate_the_broker_from_the_exporter(self) -> None:
+        broker, node = self.enterContext(Broker()), self.enterContext(Broker())
+        self.broker = broker
+        program = shutil.copy(DANUBE, node.home / "danube")
+        (node.home / "danube-lakehouse").symlink_to(LAKEHOUSE)
+        exporter = self.exporter(compaction={})
+        options = {"program": program, "DANUBE_LAKEHOUSE_CONFIG": str(exporter.config)}
+        broker.start("--node-role", "broker", **options).ctl("namespaces", "create", self.namespace)
+        self.create_topic()
+        self.publish(5)
+        self.assertEqual(subprocess.run(["pgrep", "-P", str(broker.process.pid)]).returncode, 1)
+        node.launch("--node-role", "lakehouse", **options).wait_until(lambda: exporter.metric("buffered_bytes"))
+        self.assertFalse((node.home / "data").exists())
+        node.stop()
+        self.assert_exactly_once()

@@ -141,6 +141,31 @@ class Tables(LakeCase):
         first = {"value_offset": 1, "a_b": 2, "id": 3, "größe in m": 4}
         self.assertEqual(self.read(), [first, {"value_value_offset": 5, "value_a_b": 6, "value_ID": 7}])
 
+    def test_string_columns_keep_their_encoding_across_restarts(self) -> None:
+        def nested(text: str) -> dict[str, Any]:
+            return {"one": text, "many": [text]}
+
+        union = {"type": ["string", "integer"]}
+        strings, unions = (object_of(one=of, many={"type": "array", "items": of}) for of in (STRING, union))
+        for schema in (object_of(a=strings, b=unions), object_of(a=unions, b=strings)):
+            version = self.register("json_schema", schema)
+            self.send(json.dumps({"a": nested("tea"), "b": nested("tea")}).encode(), **version)
+            self.send(b'{"a":{"many":[42]}}', **version)
+            self.export()
+        first, _, second, number = self.read()
+        self.assertEqual([first, second], [{"a": nested("tea"), "b": nested('"tea"')}] * 2)
+        self.assertIn("column `a.many.element` is string, but the schema has JSON", number["error"])
+
+    def test_a_message_of_another_subject_adds_no_columns(self) -> None:
+        own = self.register("json_schema", object_of(amount=INTEGER))
+        schema = json.dumps(object_of(amount=STRING, card=STRING))
+        other = self.broker.ctl("schemas", "register", "payments", "--schema-type", "json_schema", "--schema", schema)
+        self.send(stray := b'{"amount":"x","card":"y"}', schema_id=other["schema_id"], schema_version=1)
+        self.export()
+        self.send(b'{"amount":1}', **own)
+        self.export()
+        self.assertEqual(self.read(), [{"payload": stray}, {"amount": 1}])
+
     def test_messages_that_do_not_fit_become_error_rows(self) -> None:
         old = self.register("json_schema", object_of(a=INTEGER, id=INTEGER))
         self.send(b'{"id":1}', **old)
