@@ -188,16 +188,24 @@ impl Control {
 
     /// Waits until a consumer has a stream open.
     pub async fn connected(&mut self, topic: &str, subscription: &str, consumer: &str) {
-        let waiting = async {
-            loop {
-                let described = self.describe(topic).await.subscriptions;
-                let mut found = described.iter().filter(|s| s.name == subscription);
-                if found.any(|s| s.consumers.iter().any(|c| c.name == consumer && c.connected)) {
-                    break;
-                }
-                tokio::time::sleep(Duration::from_millis(10)).await;
+        let waiting = self.until_stream(topic, subscription, consumer, true);
+        within("the consumer to connect", waiting).await;
+    }
+
+    /// Waits until the broker has noticed that a consumer's stream is closed.
+    pub async fn disconnected(&mut self, topic: &str, subscription: &str, consumer: &str) {
+        let waiting = self.until_stream(topic, subscription, consumer, false);
+        within("the consumer to disconnect", waiting).await;
+    }
+
+    async fn until_stream(&mut self, topic: &str, subscription: &str, name: &str, is_open: bool) {
+        loop {
+            let described = self.describe(topic).await.subscriptions;
+            let mut found = described.iter().filter(|s| s.name == subscription);
+            if found.any(|s| s.consumers.iter().any(|c| c.name == name && c.connected)) == is_open {
+                break;
             }
-        };
-        tokio::time::timeout(TIMEOUT, waiting).await.expect("the consumer connects");
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
     }
 }

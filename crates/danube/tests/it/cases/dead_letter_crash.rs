@@ -66,6 +66,9 @@ async fn each_message_is_dead_lettered_exactly_once_across_kills() {
                 wire.consumers.nack(nack_request(&message)).await.expect("nacked");
             }
         }
+        // A message of the next round would use up its only attempt on a stream that is closing.
+        drop(stream);
+        control.disconnected(TOPIC, "s", "c").await;
     }
     let mut copies = BTreeMap::new();
     let peeked = block_in_place(|| topics_json(&node, &["peek", DEAD_LETTERS, "-n", "1000"]));
