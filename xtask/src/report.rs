@@ -69,6 +69,26 @@ impl Report {
     }
 }
 
+/// Returns the first panic and assertion messages in a step's log, each line after a line break.
+/// The summary repeats them, because CI systems often show only the end of the output.
+pub fn failure_messages(log: &str) -> String {
+    const FAILURES_MAX: usize = 4;
+    const LINES_EACH: usize = 4;
+    const LINE_CHARS_MAX: usize = 300;
+    let lines: Vec<&str> = log.lines().collect();
+    let is_start =
+        |line: &str| line.contains(" panicked at ") || line.starts_with("AssertionError");
+    let is_message = |line: &&str| !line.is_empty() && !line.contains("backtrace");
+    let mut text = String::new();
+    for start in (0..lines.len()).filter(|at| is_start(lines[*at])).take(FAILURES_MAX) {
+        for line in lines[start..].iter().copied().take(LINES_EACH).take_while(is_message) {
+            text.push_str("\n   ");
+            text.extend(line.chars().take(LINE_CHARS_MAX));
+        }
+    }
+    text
+}
+
 fn seconds(elapsed: Duration) -> String {
     format!("{:.1} s", elapsed.as_secs_f64())
 }
@@ -76,6 +96,16 @@ fn seconds(elapsed: Duration) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn failure_messages_are_taken_from_rust_and_python_logs() {
+        let log = "test a ... ok\nthread 'b' panicked at b.rs:1:\ntimed out\nstack backtrace:\n\
+                   AssertionError: 1 != 2\n\nRan 2 tests\n";
+        let expected =
+            "\n   thread 'b' panicked at b.rs:1:\n   timed out\n   AssertionError: 1 != 2";
+        assert_eq!(failure_messages(log), expected);
+        assert_eq!(failure_messages("test a ... ok\n"), "");
+    }
 
     #[test]
     fn the_summary_says_what_failed_and_how_to_repeat_it() {

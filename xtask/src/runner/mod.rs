@@ -6,7 +6,7 @@ mod suite;
 pub use job::{JobOptions, SEED_VARIABLES, run_job, seed};
 pub use suite::{Phase, Resource, Step, Suite, skip};
 
-use crate::report::{Outcome, Report};
+use crate::report::{Outcome, Report, failure_messages};
 use crate::workspace::Workspace;
 use anyhow::{Context, Result, bail};
 use job::{Job, Launcher};
@@ -160,11 +160,16 @@ fn run_jobs(
                         outcome.unwrap_or_else(|error| Outcome::Failed(format!("{error:#}")));
                     let _ = sender.send((job, outcome, started.elapsed()));
                 });
-            } else if let Ok((job, outcome, elapsed)) = finished.recv_timeout(PROGRESS_INTERVAL) {
+            } else if let Ok((job, mut outcome, elapsed)) = finished.recv_timeout(PROGRESS_INTERVAL)
+            {
                 running.retain(|other| other.label() != job.label());
                 if launcher.captures_output {
                     let log = std::fs::read(launcher.log_path(job)).unwrap_or_default();
-                    eprint!("\n== {}: output\n{}", job.label(), String::from_utf8_lossy(&log));
+                    let log = String::from_utf8_lossy(&log);
+                    eprint!("\n== {}: output\n{log}", job.label());
+                    if let Outcome::Failed(error) = &mut outcome {
+                        error.push_str(&failure_messages(&log));
+                    }
                 }
                 report.add(job.step.name, job.label(), outcome, elapsed);
             } else if launcher.captures_output {
