@@ -46,7 +46,7 @@ def wait(what, holds):
     while not holds():
         if time.monotonic() - begun > PATIENCE:
             raise AssertionError(f"waited {PATIENCE} s in vain for {what}")
-        time.sleep(0.05)
+        time.sleep(min(0.3, 0.05 + (time.monotonic() - begun) / 4))
 
 
 class Server:

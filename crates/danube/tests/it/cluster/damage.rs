@@ -34,6 +34,7 @@ fn until(what: &str, condition: impl Fn() -> bool) {
     let begun = Instant::now();
     while !condition() {
         assert!(begun.elapsed() < TIMEOUT, "timed out waiting until {what}");
+        super::pause_between_polls();
     }
 }
 

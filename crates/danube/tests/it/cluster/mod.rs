@@ -44,6 +44,12 @@ use tempfile::TempDir;
 /// Timeout for anything that a test waits for. It expires only if something hangs.
 const TIMEOUT: Duration = Duration::from_secs(90);
 
+/// Most conditions start a `danube ctl` process, so polling without a pause would occupy a core.
+#[expect(clippy::disallowed_methods, reason = "the callers already block on child processes")]
+fn pause_between_polls() {
+    std::thread::sleep(Duration::from_millis(200));
+}
+
 /// A three-broker cluster. Methods identify a broker by its index in `nodes`.
 struct Cluster {
     nodes: Vec<Node>,
@@ -202,16 +208,24 @@ impl Cluster {
 
     #[track_caller]
     fn until(&self, what: &str, condition: impl Fn(&Cluster) -> bool) {
+        self.poll(what, pause_between_polls, condition);
+    }
+
+    #[track_caller]
+    fn poll(&self, what: &str, pause: fn(), condition: impl Fn(&Cluster) -> bool) {
         let begun = Instant::now();
         while !condition(self) {
             let status = || self.ctl("cluster status").stdout + &self.ctl("brokers moves").stdout;
             assert!(begun.elapsed() < TIMEOUT, "timed out waiting until {what}:\n{}", status());
+            pause();
         }
     }
 
+    /// Polls without a pause, so that the caller can act while the failover is still running.
     #[track_caller]
     fn until_declared_dead(&self, at: usize) {
-        self.until("the broker is declared dead", |cluster| cluster.member(at)["state"] == "away");
+        let is_dead = |cluster: &Cluster| cluster.member(at)["state"] == "away";
+        self.poll("the broker is declared dead", || (), is_dead);
     }
 
     #[track_caller]
