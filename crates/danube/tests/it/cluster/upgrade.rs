@@ -41,7 +41,16 @@ fn build_previous_binary() -> String {
         nice cargo build --quiet --locked --bin danube --target-dir target
         mv target/debug/danube "$1"
         rm -r "$1.source""#;
-    let built = Command::new("sh").args(["-c", build, PREVIOUS, &binary]).status();
+    let mut command = Command::new("sh");
+    // The build script of `ring` watches these variables, which Cargo sets for a test. With them,
+    // this build would make Cargo compile `ring` and most of the workspace a second time.
+    let watched = ["CARGO_MANIFEST_", "CARGO_PKG_", "OUT_DIR"];
+    for (name, _) in std::env::vars_os() {
+        if watched.iter().any(|prefix| name.to_string_lossy().starts_with(prefix)) {
+            command.env_remove(name);
+        }
+    }
+    let built = command.args(["-c", build, PREVIOUS, &binary]).status();
     assert!(
         built.expect("sh is installed").success(),
         "failed to build the previous version; in a shallow clone, run git fetch --unshallow"
