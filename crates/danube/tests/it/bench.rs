@@ -8,13 +8,11 @@ fn a_bench_deletes_what_it_created() {
     let (admin, broker) = (node.addresses().admin.as_str(), node.addresses().broker.as_str());
     let ctl = |arguments: &[&str]| danube_ok(&[&["ctl", "--endpoint", admin], arguments].concat());
     ctl(&["topics", "create", "/default/mine", "--intent", "event_stream"]);
-    // Compare names only, because the list also has each topic's current publish rate.
-    let topics = || -> Vec<String> {
-        let listed = ctl(&["topics", "list"]);
-        listed.split_whitespace().filter(|word| word.starts_with('/')).map(str::to_owned).collect()
-    };
-    let subjects = || ctl(&["schemas", "list-subjects"]);
-    let subjects_before = subjects();
+    // The list's last column is the current publish rate, which a benchmark changes.
+    let without_rate = |row: &str| row.trim_end().rsplit_once(' ').expect("columns").0.to_owned();
+    let topics = || ctl(&["topics", "list"]).lines().map(without_rate).collect::<Vec<_>>();
+    let state = || (topics(), ctl(&["schemas", "list-subjects"]));
+    let before = state();
     let at = ["--service-addr", broker, "--endpoint", admin, "--size", "32", "--warm-up", "1"];
     for arguments in [
         &["publish", "--count", "50"][..],
@@ -29,7 +27,6 @@ fn a_bench_deletes_what_it_created() {
         &["request", "--count", "50", "--non-reliable"],
     ] {
         danube_ok(&[&["bench"], arguments, &at].concat());
-        assert_eq!(topics(), ["/default/mine", "/default/mine-dlq"], "{arguments:?}");
-        assert_eq!(subjects(), subjects_before, "{arguments:?}");
+        assert_eq!(state(), before, "{arguments:?}");
     }
 }
