@@ -27,12 +27,21 @@ pub fn virtualenv(workspace: &Workspace, name: &str, dir: &str) -> Result<PathBu
     shell.remove_path(&home)?;
     shell.create_dir(&home)?;
     let venv = home.join("venv");
-    cmd!(shell, "python3 -m venv {venv}").run().context(
-        "failed to create a Python virtual environment; on Debian, install python3-venv",
-    )?;
-    cmd!(shell, "{python} -m pip install --quiet --disable-pip-version-check -r {requirements}")
-        // Python compiles the few modules that the tests use when it first imports them.
-        .arg("--no-compile")
+    let install = if name == "uv" {
+        cmd!(shell, "python3 -m venv {venv}").run().context(
+            "failed to create a Python virtual environment; on Debian, install python3-venv",
+        )?;
+        cmd!(shell, "{python} -m pip install --disable-pip-version-check")
+    } else {
+        // uv needs a fraction of pip's time, and unpacks a package once for all environments.
+        let uv = virtualenv(workspace, "uv", "xtask/uv")?.with_file_name("uv");
+        let cache = workspace.target.join("uv/cache");
+        cmd!(shell, "python3 -m venv --without-pip {venv}").run()?;
+        cmd!(shell, "{uv} pip install --system-certs --cache-dir {cache} --python {python}")
+    };
+    install
+        .args(["--quiet", "-r"])
+        .arg(&requirements)
         .run()
         .with_context(|| format!("failed to install the packages in {}", requirements.display()))?;
     shell.write_file(home.join(STAMP), stamp)?;
