@@ -282,6 +282,7 @@ const ALLOWED: &[Allowed] = &[
         internal: &["danube-catalog", "danube-core", "danube-protocol"],
         external: Some(&[]),
     },
+    Allowed { name: "workspace-hack", internal: &[], external: None },
     Allowed { name: "xtask", internal: &[], external: None },
 ];
 

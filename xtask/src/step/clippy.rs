@@ -5,7 +5,8 @@
 
 use crate::workspace::Workspace;
 use anyhow::{Result, bail};
-use xshell::{Shell, cmd};
+use std::path::Path;
+use xshell::{Cmd, Shell, cmd};
 
 /// APIs that the deterministic crates must not use, each with a statement that uses it.
 const FORBIDDEN: &[(&str, &str)] = &[
@@ -33,24 +34,23 @@ const FORBIDDEN: &[(&str, &str)] = &[
     ("std::process::exit", "let _ = || std::process::exit(1);"),
 ];
 
-/// Runs clippy on all targets of the workspace and treats warnings as errors.
+/// Runs clippy on all targets of the main workspace.
 pub fn run(workspace: &Workspace) -> Result<()> {
-    let shell = workspace.shell()?;
-    cmd!(shell, "cargo clippy --locked --workspace --all-targets -- -D warnings").run()?;
-    Ok(())
+    Ok(lint(workspace, &workspace.shell()?, &workspace.target).run()?)
 }
 
-/// Lints and then builds all targets of a small workspace with many dependencies.
+/// Returns a command that lints all targets of the Cargo workspace in the shell's directory, and
+/// treats warnings as errors.
 ///
-/// `cargo clippy` would check every dependency, in addition to the build that compiles it. With
-/// clippy's driver as the compiler of the workspace's own crates, the two share the dependencies.
-pub fn lint_and_build(shell: &Shell) -> Result<()> {
-    let build = || cmd!(shell, "cargo build --locked --all-targets");
-    build()
-        .env("RUSTC_WORKSPACE_WRAPPER", "clippy-driver")
-        .env("CLIPPY_ARGS", "-Dwarnings")
-        .run()?;
-    Ok(build().run()?)
+/// The result is that of `cargo clippy --workspace --all-targets -- -D warnings`. That command
+/// would type-check every dependency a second time, while this one uses the debug build of the
+/// dependencies in `build_dir`.
+pub fn lint<'a>(workspace: &Workspace, shell: &'a Shell, build_dir: &Path) -> Cmd<'a> {
+    cmd!(shell, "cargo build --locked --workspace --all-targets")
+        .env("RUSTC_WORKSPACE_WRAPPER", workspace.root.join("xtask/lint-wrapper.sh"))
+        .env("CARGO_BUILD_BUILD_DIR", build_dir)
+        // The wrapper's empty outputs must not replace the real programs.
+        .env("CARGO_TARGET_DIR", build_dir.join("lint"))
 }
 
 /// Checks that the clippy configuration of `crates/core` rejects every forbidden API.
@@ -66,9 +66,10 @@ pub fn fence(workspace: &Workspace) -> Result<()> {
     let body: String = FORBIDDEN.iter().map(|(_, line)| format!("    {line}\n")).collect();
     shell.write_file(probe.join("src/lib.rs"), format!("pub fn probe() {{\n{body}}}\n"))?;
     shell.change_dir(&probe);
-    let output = cmd!(shell, "cargo clippy --offline --message-format short")
+    cmd!(shell, "cargo generate-lockfile --offline").run()?;
+    let output = lint(workspace, &shell, &probe.join("target"))
+        .arg("--message-format=short")
         .env("CLIPPY_CONF_DIR", workspace.root.join("crates/core"))
-        .env("CARGO_TARGET_DIR", probe.join("target"))
         .env("CARGO_TERM_COLOR", "never")
         .ignore_status()
         .read_stderr()?;
@@ -89,4 +90,43 @@ pub fn fence(workspace: &Workspace) -> Result<()> {
     }
     eprintln!("clippy rejected all {} forbidden APIs", FORBIDDEN.len());
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_warning_fails_in_every_kind_of_target_and_the_built_program_stays() -> Result<()> {
+        let dir = tempfile::tempdir()?;
+        let workspace = Workspace { target: dir.path().join("target"), ..Workspace::find()? };
+        let shell = workspace.shell()?;
+        shell.change_dir(dir.path());
+        let manifest = "[package]\nname = 'probe'\nedition = '2024'\n[workspace]";
+        shell.write_file("Cargo.toml", manifest)?;
+        let program = "fn main() { probe::greet() }";
+        let files = [
+            ("build.rs", "fn main() {}"),
+            ("src/lib.rs", r#"pub fn greet() { println!("hello") }"#),
+            ("src/main.rs", program),
+            ("examples/example.rs", program),
+            ("tests/test.rs", "#[test] fn greets() { probe::greet() }"),
+        ];
+        files.iter().try_for_each(|(path, text)| shell.write_file(path, text))?;
+        cmd!(shell, "cargo build --quiet --offline").run()?;
+        let lint = || lint(&workspace, &shell, &workspace.target);
+
+        for (path, text) in files {
+            shell.write_file(path, format!("{text} pub fn one() -> u8 {{ return 1; }}"))?;
+            let output = lint().ignore_status().output()?;
+            let errors = String::from_utf8(output.stderr)?;
+            assert!(!output.status.success(), "{errors}");
+            assert!(errors.contains("needless_return") && errors.contains(path), "{errors}");
+            shell.write_file(path, text)?;
+        }
+        assert!(lint().read_stderr()?.contains("Compiling"));
+        assert!(!lint().read_stderr()?.contains("Compiling"), "the result is cached");
+        assert_eq!(shell.cmd(workspace.target.join("debug/probe")).read()?, "hello");
+        Ok(())
+    }
 }

@@ -12,6 +12,8 @@ use xshell::{Shell, cmd};
 
 /// Rounds of the storage failure test in `verify`: the fewest that include each kind of round.
 const STORAGE_ROUNDS: u32 = 16;
+/// The directory, under the main target directory, for the builds with the upstream Rust client.
+const RUST_CLIENT_TARGET: &str = "interop-rust";
 
 /// Returns a shell in the given directory of the checkout, with `DANUBE_BIN` set.
 fn test_shell(workspace: &Workspace, dir: &str) -> Result<Shell> {
@@ -42,7 +44,7 @@ pub fn ruff(workspace: &Workspace) -> Result<()> {
 fn rust_client_shell(workspace: &Workspace) -> Result<Shell> {
     let shell = test_shell(workspace, "interop/rust")?;
     // The client has other dependency versions and features, and its own lock on this directory.
-    shell.set_var("CARGO_TARGET_DIR", workspace.target.join("interop-rust"));
+    shell.set_var("CARGO_TARGET_DIR", workspace.target.join(RUST_CLIENT_TARGET));
     Ok(shell)
 }
 
@@ -64,7 +66,9 @@ fn connectors_shell(workspace: &Workspace) -> Result<Shell> {
 }
 
 pub fn setup_connectors(workspace: &Workspace) -> Result<()> {
-    clippy::lint_and_build(&connectors_shell(workspace)?)
+    let shell = connectors_shell(workspace)?;
+    cmd!(shell, "cargo test --locked --no-run").run()?;
+    Ok(clippy::lint(workspace, &shell, &workspace.target.join(RUST_CLIENT_TARGET)).run()?)
 }
 
 pub fn connectors(workspace: &Workspace) -> Result<()> {

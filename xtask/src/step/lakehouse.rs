@@ -17,11 +17,15 @@ fn shell(workspace: &Workspace) -> Result<Shell> {
     let shell = workspace.shell()?;
     shell.change_dir("lakehouse");
     shell.set_var("CARGO_TARGET_DIR", workspace.target.join("lakehouse"));
+    // Most dependencies are those of the main workspace; see xtask/workspace-hack.
+    shell.set_var("CARGO_BUILD_BUILD_DIR", &workspace.target);
     Ok(shell)
 }
 
 pub fn build(workspace: &Workspace) -> Result<()> {
-    clippy::lint_and_build(&shell(workspace)?)
+    let shell = shell(workspace)?;
+    clippy::lint(workspace, &shell, &workspace.target).run()?;
+    Ok(cmd!(shell, "cargo build --locked --all-targets").run()?)
 }
 
 pub fn unit_tests(workspace: &Workspace) -> Result<()> {

@@ -31,14 +31,17 @@ fn build_previous_binary() -> String {
         echo "building the previous version, $0" >&2
         mkdir -p "$1.source"
         git -C ../.. archive "$0" | tar -xm -C "$1.source"
-        # With today's profiles and build directory, most dependencies are compiled already.
+        # With today's profiles, features and build directory, most dependencies are compiled already.
         git show "$0:Cargo.toml" | sed '/^\[profile/,$d' > "$1.source/Cargo.toml"
         sed -e '/^\[profile/,$!d' -e '/^danube-/d' ../../Cargo.toml >> "$1.source/Cargo.toml"
         export CARGO_BUILD_BUILD_DIR="${1%/tmp/*}"
         # Cargo hashes this wrapper into its file names, so the old crates do not replace today's.
         export RUSTC_WORKSPACE_WRAPPER=nice
+        features="$PWD/../../xtask/workspace-hack"
         cd "$1.source"
-        nice cargo build --quiet --locked --bin danube --target-dir target
+        cargo fetch --quiet --locked
+        cargo add --quiet --offline --package danube --path "$features"
+        nice cargo build --quiet --offline --bin danube --target-dir target
         mv target/debug/danube "$1"
         rm -r "$1.source""#;
     let mut command = Command::new("sh");
