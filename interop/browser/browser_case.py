@@ -15,6 +15,8 @@ class BrowserCase(unittest.IsolatedAsyncioTestCase):
     broker_arguments: tuple[str, ...] = ()
 
     async def asyncSetUp(self) -> None:
+        # Debug mode, which the base class turns on, records a stack trace for every callback.
+        asyncio.get_running_loop().set_debug(False)
         self.broker = await Broker.start(*self.broker_arguments)
         self.addAsyncCleanup(self.broker.close)
         self.environment = {"DANUBE_ADMIN_ENDPOINT": self.broker.admin_url, "HOME": self.broker.home}

@@ -201,6 +201,8 @@ class BrokerTestCase(unittest.IsolatedAsyncioTestCase):
     arguments = ()
 
     async def asyncSetUp(self):
+        # Debug mode, which the base class turns on, records a stack trace for every callback.
+        asyncio.get_running_loop().set_debug(False)
         self.broker = await Broker.start(*self.arguments)
         self.addAsyncCleanup(self.broker.close)
         self.client = await self.new_client()
