@@ -44,9 +44,6 @@ impl Job {
     }
 
     pub fn phase(self) -> Phase {
-        if self.is_background() {
-            return Phase::Test;
-        }
         if self.is_setup { Phase::Build } else { self.step.phase }
     }
 

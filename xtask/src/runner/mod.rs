@@ -101,14 +101,16 @@ fn plan(steps: &[&'static Step]) -> Vec<Job> {
 
 /// Returns the index of the first pending job that may start next to the running jobs.
 fn next_job(pending: &[Job], running: &[Job], limit: usize) -> Option<usize> {
-    let phase = running.first().or(pending.first())?.phase();
+    // A background job does not keep the next phase from starting.
+    let foreground = running.iter().chain(pending).find(|job| !job.is_background());
+    let phase = foreground.map_or(Phase::Test, |job| job.phase());
     let is_free = |resource| running.iter().all(|job| job.resource() != Some(resource));
     // A background job takes no slot, unless jobs run one at a time and share the terminal.
     let takes_slot = |job: &Job| limit == 1 || !job.is_background();
     let has_free_slot = running.iter().copied().filter(takes_slot).count() < limit;
     pending.iter().position(|job| {
         (has_free_slot || !takes_slot(job))
-            && job.phase() == phase
+            && job.phase() <= phase
             && job.resource().is_none_or(is_free)
             && !running.iter().chain(pending).any(|other| job.waits_for(*other))
     })
@@ -238,18 +240,18 @@ mod tests {
     }
 
     #[test]
-    fn a_background_build_runs_beside_the_tests_and_delays_only_its_dependants() {
-        let [binary, _, _, storage, browser, setup, client, release, newcomer] =
-            jobs(&["storage", "browser", "rust-client", "newcomer"])[..]
+    fn a_background_build_runs_beside_builds_and_tests_and_delays_only_its_dependants() {
+        let [house, binary, _, _, release, setup, storage, newcomer, _] =
+            jobs(&["house", "storage", "newcomer", "package"])[..]
         else {
             panic!("expected nine jobs")
         };
-        let pending = [setup, client, release, newcomer];
-        assert_eq!(next_job(&pending, &[binary], 2), None);
-        assert_eq!(next_job(&pending, &[storage, browser], 2), Some(0));
-        assert_eq!(next_job(&pending, &[storage], 1), None);
-        assert_eq!(next_job(&[client, release, newcomer], &[setup], 2), None);
-        assert_eq!(next_job(&[newcomer, client], &[storage, release], 2), Some(1));
+        assert_eq!(next_job(&[release, storage], &[house], 2), None);
+        assert_eq!(next_job(&[release, storage], &[binary], 2), Some(0));
+        assert_eq!(next_job(&[release, storage], &[binary], 1), None);
+        assert_eq!(next_job(&[setup, storage], &[release, binary], 2), None);
+        assert_eq!(next_job(&[setup, newcomer, storage], &[release], 2), Some(2));
+        assert_eq!(next_job(&[release], &[], 2), Some(0));
     }
 
     #[test]

@@ -34,7 +34,7 @@ pub enum Resource {
     CleanClone,
     /// The system's package manager and the Python virtual environments.
     Installer,
-    /// The CPU time that the tests leave idle.
+    /// The CPU time that the other steps leave idle.
     Background,
 }
 
@@ -46,8 +46,8 @@ pub struct Step {
     pub run: StepFn,
     /// Installs or compiles the step's tools during the build phase.
     pub setup: Option<StepFn>,
-    /// Whether the step's build or setup runs during the test phase instead, at the lowest priority.
-    /// It then uses the CPU time that the tests leave while they wait.
+    /// Whether the step's build or setup runs at the lowest priority, and may continue during the
+    /// test phase. It then uses the CPU time that the other steps leave idle.
     pub builds_in_background: bool,
     /// Steps that must pass first. Each is listed earlier, and not in a later phase.
     pub needs: &'static [&'static str],

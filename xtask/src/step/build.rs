@@ -35,10 +35,16 @@ pub fn previous_release(workspace: &Workspace) -> Result<()> {
     matching_tests(&workspace.shell()?, "previous_release_builds")
 }
 
-/// Runs all unit and integration tests of the workspace.
-pub fn tests(workspace: &Workspace) -> Result<()> {
+/// Runs the tests in each crate's `src/`.
+pub fn unit_tests(workspace: &Workspace) -> Result<()> {
     let shell = workspace.shell()?;
-    Ok(cmd!(shell, "cargo test --locked --workspace --tests --no-fail-fast").run()?)
+    Ok(cmd!(shell, "cargo test --locked --workspace --lib --bins --no-fail-fast").run()?)
+}
+
+/// Runs the tests in each crate's `tests/`.
+pub fn integration_tests(workspace: &Workspace) -> Result<()> {
+    let shell = workspace.shell()?;
+    Ok(cmd!(shell, "cargo test --locked --workspace --test * --no-fail-fast").run()?)
 }
 
 /// Runs the tests under `tests/it` whose names contain `filter`. Fails if there are none, so that

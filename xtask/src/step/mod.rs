@@ -47,14 +47,12 @@ pub const VERIFY: Suite = Suite {
             "lakehouse-binary",
             "lints and debug build of the exporter",
             lakehouse::build,
-        ),
+        )
+        .uses(DebugBuild),
         Step::new(Build, "fuzz", "each fuzz target for a few seconds", fuzz::short)
             .opt_in("runs in `cargo xtask soak`, or with `cargo xtask verify fuzz`"),
-        Step::new(Test, "test", "unit, property and process tests", build::tests).needs(&[
-            "binary",
-            "doc-test",
-            "previous-release",
-        ]),
+        Step::new(Test, "test", "integration and process tests", build::integration_tests)
+            .needs(&["binary", "doc-test", "previous-release"]),
         Step::new(
             Test,
             "storage",
@@ -69,6 +67,7 @@ pub const VERIFY: Suite = Suite {
         Step::new(Test, "browser", "the console in Chromium", interop::browser)
             .setup(interop::setup_browser)
             .needs(BINARY),
+        Step::new(Test, "unit-test", "unit and property tests", build::unit_tests).needs(BINARY),
         Step::new(Test, "lakehouse", "Iceberg export to a real catalog and S3", interop::lakehouse)
             .setup(interop::setup_lakehouse)
             .needs(BOTH_BINARIES),
@@ -80,11 +79,9 @@ pub const VERIFY: Suite = Suite {
             .needs(BINARY),
         Step::new(Test, "rust-client", "the upstream Rust client", interop::rust_client)
             .setup(interop::setup_rust_client)
-            .in_background()
             .needs(BINARY),
         Step::new(Test, "connectors", "the upstream connector framework", interop::connectors)
             .setup(interop::setup_connectors)
-            .in_background()
             .needs(BINARY),
         Step::new(Test, "python-tasks", "the danube-tasks Python package", interop::python_tasks)
             .setup(interop::setup_python_tasks)
