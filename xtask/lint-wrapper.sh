@@ -1,6 +1,8 @@
-#!/bin/sh
+#!/usr/bin/env bash
 # A RUSTC_WORKSPACE_WRAPPER that makes `cargo build` lint the workspace's crates instead of
 # compiling them. `lint` in src/step/clippy.rs says why.
+#
+# It needs bash, because dash drops variables such as `CARGO_BIN_EXE_a-b` from the environment.
 set -eu
 
 name='' dir='' suffix='' is_library='' previous=''

@@ -108,9 +108,9 @@ mod tests {
         let files = [
             ("build.rs", "fn main() {}"),
             ("src/lib.rs", r#"pub fn greet() { println!("hello") }"#),
-            ("src/main.rs", program),
+            ("src/bin/a-b.rs", program),
             ("examples/example.rs", program),
-            ("tests/test.rs", "#[test] fn greets() { probe::greet() }"),
+            ("tests/test.rs", r#"pub const PROGRAM: &str = env!("CARGO_BIN_EXE_a-b");"#),
         ];
         files.iter().try_for_each(|(path, text)| shell.write_file(path, text))?;
         cmd!(shell, "cargo build --quiet --offline").run()?;
@@ -126,7 +126,7 @@ mod tests {
         }
         assert!(lint().read_stderr()?.contains("Compiling"));
         assert!(!lint().read_stderr()?.contains("Compiling"), "the result is cached");
-        assert_eq!(shell.cmd(workspace.target.join("debug/probe")).read()?, "hello");
+        assert_eq!(shell.cmd(workspace.target.join("debug/a-b")).read()?, "hello");
         Ok(())
     }
 }
