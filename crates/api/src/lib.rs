@@ -10,6 +10,7 @@ pub mod admin;
 mod discovery;
 mod dispatch;
 pub mod http;
+mod lazy_service;
 pub mod queues;
 mod replication_report;
 mod retry_policy;

@@ -1,6 +1,7 @@
 //! The gRPC services of one listener, with health checks and server reflection that know their
 //! names.
 
+use crate::lazy_service::LazyService;
 use crate::status::BrokerStatus;
 use danube_broker_access::health::Readiness;
 use std::convert::Infallible;
@@ -62,14 +63,19 @@ impl Services {
             let names = self.names.iter().chain(&STANDARD);
             names.fold(builder, |builder, name| builder.with_service_name(*name))
         };
-        let v1 = reflection().build_v1().expect("the descriptors are compiled in");
-        let v1alpha = reflection().build_v1alpha().expect("the descriptors are compiled in");
+        // Decoding the descriptors would be a large part of a broker's start, and few clients ask.
+        let (v1, v1alpha) = (reflection(), reflection());
+        let v1 = LazyService::new(|| {
+            let service = v1.build_v1().expect("the descriptors are compiled in");
+            service.max_decoding_message_size(REFLECTION_REQUEST_LEN_MAX)
+        });
+        let v1alpha = LazyService::new(|| {
+            let service = v1alpha.build_v1alpha().expect("the descriptors are compiled in");
+            service.max_decoding_message_size(REFLECTION_REQUEST_LEN_MAX)
+        });
         let (stopping, status) = (status.stopping.clone(), Arc::clone(status));
         let is_ready = Arc::new(move || status.why_not_ready().is_none());
         let health = Readiness { is_ready, services: self.names.into(), stopping };
-        self.routes
-            .add_service(health.into_server())
-            .add_service(v1.max_decoding_message_size(REFLECTION_REQUEST_LEN_MAX))
-            .add_service(v1alpha.max_decoding_message_size(REFLECTION_REQUEST_LEN_MAX))
+        self.routes.add_service(health.into_server()).add_service(v1).add_service(v1alpha)
     }
 }
