@@ -84,15 +84,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Number of interleavings to try with each scheduler.
-const INTERLEAVINGS: usize = 5_000;
+/// `DANUBE_TEST_INTERLEAVINGS` overrides it.
+const INTERLEAVINGS: usize = 1_000;
 const CALLERS: usize = 3;
 const ITEMS_EACH: usize = 4;
 /// A linger time that never elapses in real time.
 const LINGER: Duration = Duration::from_secs(1_000_000);
 
 fn check_interleavings(scenario: fn()) {
-    shuttle::check_random(scenario, INTERLEAVINGS);
-    shuttle::check_pct(scenario, INTERLEAVINGS, 3);
+    #[expect(clippy::disallowed_methods, reason = "a setting of the test, not of the log")]
+    let count = std::env::var("DANUBE_TEST_INTERLEAVINGS")
+        .map_or(INTERLEAVINGS, |text| text.parse().expect("a number"));
+    shuttle::check_random(scenario, count);
+    shuttle::check_pct(scenario, count, 3);
 }
 
 /// Pushes one caller's items and returns the accepted ones. The first two are pushed as a batch,

@@ -43,7 +43,8 @@ use table::{Handle, Table, Unavailable};
 use tokio::sync::oneshot;
 
 /// Number of interleavings explored per scenario and scheduler.
-const INTERLEAVINGS: usize = 2_000;
+/// `DANUBE_TEST_INTERLEAVINGS` overrides it.
+const INTERLEAVINGS: usize = 500;
 /// The topic that is never deleted.
 const KEPT: TopicId = TopicId(0);
 /// The topic that the scenarios delete.
@@ -229,8 +230,10 @@ async fn join<T>(task: JoinHandle<T>) -> T {
 /// Runs `scenario` under shuttle's random scheduler and its PCT scheduler, which targets bugs that
 /// need only a few preemptions.
 fn explore_interleavings(scenario: fn()) {
-    shuttle::check_random(scenario, INTERLEAVINGS);
-    shuttle::check_pct(scenario, INTERLEAVINGS, 3);
+    let count = std::env::var("DANUBE_TEST_INTERLEAVINGS")
+        .map_or(INTERLEAVINGS, |text| text.parse().expect("a number"));
+    shuttle::check_random(scenario, count);
+    shuttle::check_pct(scenario, count, 3);
 }
 
 #[test]

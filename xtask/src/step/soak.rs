@@ -17,6 +17,8 @@ const EDGE_ROUNDS: u32 = 200;
 const LAKEHOUSE_ROUNDS: u32 = 200;
 /// How often the library tests are repeated, each time with another seed.
 const PROPERTY_PASSES: u64 = 5;
+/// Thread interleavings per scenario and scheduler in each of those passes.
+const INTERLEAVINGS: &str = "5000";
 /// The number of generated hostile strings that are sent through every admin operation.
 const HOSTILE_STRINGS: &str = "20";
 const POWER_LOSS_HISTORIES: &str = "20000";
@@ -65,6 +67,7 @@ pub fn lakehouse(workspace: &Workspace) -> Result<()> {
 pub fn properties(workspace: &Workspace) -> Result<()> {
     let shell = workspace.shell()?;
     let first = seed()?;
+    shell.set_var("DANUBE_TEST_INTERLEAVINGS", INTERLEAVINGS);
     for seed in first..first + PROPERTY_PASSES {
         eprintln!("-- library tests with seed {seed}");
         cmd!(shell, "cargo test --quiet --locked --workspace --exclude danube --tests")
