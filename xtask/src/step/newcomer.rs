@@ -27,6 +27,8 @@ impl Optimisation {
             Optimisation::Off => vec![
                 ("CARGO_PROFILE_RELEASE_OPT_LEVEL", "0".to_owned()),
                 ("CARGO_PROFILE_RELEASE_LTO", "off".to_owned()),
+                // Unwinding code is a fifth of this build, and nothing in the tour may panic.
+                ("CARGO_PROFILE_RELEASE_PANIC", "abort".to_owned()),
             ],
             Optimisation::On => Vec::new(),
         }

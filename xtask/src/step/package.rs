@@ -50,7 +50,7 @@ pub fn run(workspace: &Workspace, optimisation: Optimisation) -> Result<()> {
     if !has_dpkg(&shell) {
         return skip("the binary was checked, but building the package requires dpkg");
     }
-    let package = build_package(&shell, workspace)?;
+    let package = build_package(&shell, workspace, optimisation)?;
     let contents = cmd!(shell, "dpkg-deb --contents {package}").read()?;
     for file in [
         "./usr/bin/danube",
@@ -133,10 +133,20 @@ pub fn setup(workspace: &Workspace) -> Result<()> {
     .context("failed to install cargo-deb")
 }
 
-fn build_package(shell: &Shell, workspace: &Workspace) -> Result<PathBuf> {
+fn build_package(
+    shell: &Shell,
+    workspace: &Workspace,
+    optimisation: Optimisation,
+) -> Result<PathBuf> {
+    let compression: &[&str] = match optimisation {
+        // The default, xz, is slow on the large unoptimised programs.
+        Optimisation::Off => &["--compress-type=gz", "--compress-system"],
+        Optimisation::On => &[],
+    };
     let cargo_deb = workspace.target.join("tools/bin/cargo-deb");
     let package = workspace.target.join("debian/danube.deb");
     cmd!(shell, "{cargo_deb} --package danube --no-build --fast --locked --output {package}")
+        .args(compression)
         .run()?;
     Ok(package)
 }
