@@ -37,6 +37,7 @@ fn build_previous_binary() -> String {
         export CARGO_BUILD_BUILD_DIR="${1%/tmp/*}"
         # Cargo hashes this wrapper into its file names, so the old crates do not replace today's.
         export RUSTC_WORKSPACE_WRAPPER=nice
+        export CARGO_PROFILE_DEV_DEBUG_ASSERTIONS=false
         features="$PWD/../../xtask/workspace-hack"
         cd "$1.source"
         cargo fetch --quiet --locked
