@@ -22,7 +22,7 @@ const CARGO_DEB_VERSION: &str = "3.8.0";
 /// before raising it.
 fn binary_mb_max(optimisation: Optimisation) -> u64 {
     match optimisation {
-        Optimisation::Off => 155,
+        Optimisation::Off => 122,
         Optimisation::On => 90,
     }
 }
