@@ -17,7 +17,7 @@ fn main() {
     set_build_env("DANUBE_BUILD_RUSTC", rustc);
     set_build_env("DANUBE_BUILD_TARGET", variable("TARGET"));
     set_build_env("DANUBE_BUILD_EPOCH", variable("SOURCE_DATE_EPOCH"));
-    // A position-independent debug binary spends half of a short command on its 400,000
+    // A position-independent debug binary spends a quarter of a short command on its 400,000
     // relocations, and the tests start it thousands of times.
     if !is_release && variable("TARGET").is_some_and(|target| target.ends_with("-linux-gnu")) {
         println!("cargo:rustc-link-arg-bins=-no-pie");
