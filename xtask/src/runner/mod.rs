@@ -205,6 +205,7 @@ mod tests {
     #[test]
     fn steps_run_in_list_order_after_their_builds_and_setups() {
         assert_eq!(labels(&["clippy", "house"]), ["house", "clippy"]);
+        assert_eq!(labels(&["test"])[3..], ["integration", "unit-test", "test"]);
         assert_eq!(labels(&["browser", "house"]), ["house", "binary", "browser-setup", "browser"]);
     }
 
@@ -252,6 +253,7 @@ mod tests {
         assert_eq!(next_job(&[setup, storage], &[release, binary], 2), None);
         assert_eq!(next_job(&[setup, newcomer, storage], &[release], 2), Some(2));
         assert_eq!(next_job(&[release], &[], 2), Some(0));
+        assert_eq!(next_job(&[setup], &[storage, newcomer], 2), Some(0), "it takes no slot");
     }
 
     #[test]

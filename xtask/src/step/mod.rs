@@ -51,7 +51,7 @@ pub const VERIFY: Suite = Suite {
         .uses(DebugBuild),
         Step::new(Build, "fuzz", "each fuzz target for a few seconds", fuzz::short)
             .opt_in("runs in `cargo xtask soak`, or with `cargo xtask verify fuzz`"),
-        Step::new(Test, "test", "integration and process tests", build::integration_tests)
+        Step::new(Test, "integration", "integration and process tests", build::integration_tests)
             .needs(&["binary", "doc-test", "previous-release"]),
         Step::new(
             Test,
@@ -68,6 +68,8 @@ pub const VERIFY: Suite = Suite {
             .setup(interop::setup_browser)
             .needs(BINARY),
         Step::new(Test, "unit-test", "unit and property tests", build::unit_tests).needs(BINARY),
+        Step::new(Test, "test", "selects `integration` and `unit-test`", |_| Ok(()))
+            .needs(&["integration", "unit-test"]),
         Step::new(Test, "lakehouse", "Iceberg export to a real catalog and S3", interop::lakehouse)
             .setup(interop::setup_lakehouse)
             .needs(BOTH_BINARIES),
