@@ -3,6 +3,7 @@
 //! Every command selects the whole workspace. With another selection, Cargo would unify features
 //! differently and compile most dependencies a second time.
 
+use super::clippy;
 use crate::workspace::Workspace;
 use anyhow::{Result, bail};
 use std::path::PathBuf;
@@ -13,9 +14,16 @@ pub fn debug_binary(workspace: &Workspace) -> PathBuf {
     workspace.target.join("debug/danube")
 }
 
+/// Returns a shell whose Cargo commands share the debug build with the `clippy` step.
+pub fn shell(workspace: &Workspace) -> Result<Shell> {
+    let shell = workspace.shell()?;
+    clippy::lint_while_compiling(workspace, &shell);
+    Ok(shell)
+}
+
 /// Builds the `danube` binary and all tests. Clippy checks the examples and benchmarks.
 pub fn debug(workspace: &Workspace) -> Result<()> {
-    let shell = workspace.shell()?;
+    let shell = shell(workspace)?;
     cmd!(shell, "cargo test --locked --workspace --tests --no-run").run()?;
     let binary = debug_binary(workspace);
     if !binary.is_file() {
@@ -26,24 +34,24 @@ pub fn debug(workspace: &Workspace) -> Result<()> {
 
 /// Runs the doc tests. They belong to the build phase, because compiling them is most of the work.
 pub fn doc_tests(workspace: &Workspace) -> Result<()> {
-    let shell = workspace.shell()?;
+    let shell = shell(workspace)?;
     Ok(cmd!(shell, "cargo test --locked --workspace --doc").run()?)
 }
 
 /// Builds the previous Danube release for the rolling upgrade test, unless it is cached.
 pub fn previous_release(workspace: &Workspace) -> Result<()> {
-    matching_tests(&workspace.shell()?, "previous_release_builds")
+    matching_tests(&shell(workspace)?, "previous_release_builds")
 }
 
 /// Runs the tests in each crate's `src/`.
 pub fn unit_tests(workspace: &Workspace) -> Result<()> {
-    let shell = workspace.shell()?;
+    let shell = shell(workspace)?;
     Ok(cmd!(shell, "cargo test --locked --workspace --lib --bins --no-fail-fast").run()?)
 }
 
 /// Runs the tests in each crate's `tests/`.
 pub fn integration_tests(workspace: &Workspace) -> Result<()> {
-    let shell = workspace.shell()?;
+    let shell = shell(workspace)?;
     Ok(cmd!(shell, "cargo test --locked --workspace --test * --no-fail-fast").run()?)
 }
 

@@ -3,10 +3,13 @@
 //! `crates/core/clippy.toml` forbids clocks, randomness, threads and I/O. A mistyped path there
 //! would silently forbid nothing, so `fence` lints a probe crate that uses each forbidden API.
 
+use super::build;
 use crate::workspace::Workspace;
 use anyhow::{Result, bail};
-use std::path::Path;
-use xshell::{Cmd, Shell, cmd};
+use cargo_metadata::{CompilerMessage, Message};
+use std::collections::BTreeSet;
+use std::process::{Command, Stdio};
+use xshell::{Shell, cmd};
 
 /// APIs that the deterministic crates must not use, each with a statement that uses it.
 const FORBIDDEN: &[(&str, &str)] = &[
@@ -36,21 +39,41 @@ const FORBIDDEN: &[(&str, &str)] = &[
 
 /// Runs clippy on all targets of the main workspace.
 pub fn run(workspace: &Workspace) -> Result<()> {
-    Ok(lint(workspace, &workspace.shell()?, &workspace.target).run()?)
+    lint(&build::shell(workspace)?)
 }
 
-/// Returns a command that lints all targets of the Cargo workspace in the shell's directory, and
-/// treats warnings as errors.
+/// Makes the shell's Cargo commands compile the workspace's own crates with `clippy-driver`.
 ///
-/// The result is that of `cargo clippy --workspace --all-targets -- -D warnings`. That command
-/// would type-check every dependency a second time, while this one uses the debug build of the
-/// dependencies in `build_dir`.
-pub fn lint<'a>(workspace: &Workspace, shell: &'a Shell, build_dir: &Path) -> Cmd<'a> {
-    cmd!(shell, "cargo build --locked --workspace --all-targets")
-        .env("RUSTC_WORKSPACE_WRAPPER", workspace.root.join("xtask/lint-wrapper.sh"))
-        .env("CARGO_BUILD_BUILD_DIR", build_dir)
-        // The wrapper's empty outputs must not replace the real programs.
-        .env("CARGO_TARGET_DIR", build_dir.join("lint"))
+/// That adds a tenth to their build time. A separate `cargo clippy` would add half, and also
+/// type-check every dependency a second time.
+pub fn lint_while_compiling(workspace: &Workspace, shell: &Shell) {
+    shell.set_var("RUSTC_WORKSPACE_WRAPPER", workspace.root.join("xtask/lint-wrapper.sh"));
+}
+
+/// Builds all targets in a shell that [`lint_while_compiling`] has set up, and fails on a warning.
+pub fn lint(shell: &Shell) -> Result<()> {
+    let found = diagnostics(shell)?;
+    found.iter().for_each(|text| eprint!("{text}"));
+    if !found.is_empty() {
+        bail!("clippy reported warnings or errors; `cargo xtask fix` corrects some of them");
+    }
+    Ok(())
+}
+
+/// Builds all targets and returns the warnings and errors. Cargo repeats those of cached crates.
+fn diagnostics(shell: &Shell) -> Result<BTreeSet<String>> {
+    let build = cmd!(shell, "cargo build --locked --workspace --all-targets --message-format=json");
+    let output = Command::from(build).stderr(Stdio::inherit()).output()?;
+    let mut found = BTreeSet::new();
+    for message in Message::parse_stream(output.stdout.as_slice()) {
+        if let Message::CompilerMessage(CompilerMessage { message, .. }) = message? {
+            found.insert(message.rendered.unwrap_or(message.message));
+        }
+    }
+    if found.is_empty() && !output.status.success() {
+        bail!("the build failed ({})", output.status);
+    }
+    Ok(found)
 }
 
 /// Checks that the clippy configuration of `crates/core` rejects every forbidden API.
@@ -67,12 +90,10 @@ pub fn fence(workspace: &Workspace) -> Result<()> {
     shell.write_file(probe.join("src/lib.rs"), format!("pub fn probe() {{\n{body}}}\n"))?;
     shell.change_dir(&probe);
     cmd!(shell, "cargo generate-lockfile --offline").run()?;
-    let output = lint(workspace, &shell, &probe.join("target"))
-        .arg("--message-format=short")
-        .env("CLIPPY_CONF_DIR", workspace.root.join("crates/core"))
-        .env("CARGO_TERM_COLOR", "never")
-        .ignore_status()
-        .read_stderr()?;
+    shell.set_var("CARGO_TARGET_DIR", probe.join("target"));
+    shell.set_var("CLIPPY_CONF_DIR", workspace.root.join("crates/core"));
+    lint_while_compiling(workspace, &shell);
+    let output: String = diagnostics(&shell)?.into_iter().collect();
     let unreported: Vec<&str> = FORBIDDEN
         .iter()
         .map(|(path, _)| *path)
@@ -97,35 +118,39 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_warning_fails_in_every_kind_of_target_and_the_built_program_stays() -> Result<()> {
+    fn a_warning_fails_in_every_kind_of_target_and_the_program_is_built() -> Result<()> {
         let dir = tempfile::tempdir()?;
         let workspace = Workspace { target: dir.path().join("target"), ..Workspace::find()? };
-        let shell = workspace.shell()?;
+        let shell = build::shell(&workspace)?;
         shell.change_dir(dir.path());
-        let manifest = "[package]\nname = 'probe'\nedition = '2024'\n[workspace]";
-        shell.write_file("Cargo.toml", manifest)?;
+        shell.write_file("Cargo.toml", "[workspace]\nmembers = ['crates/*']\nresolver = '3'")?;
+        shell.change_dir(shell.create_dir("crates/probe")?);
+        shell.write_file("Cargo.toml", "[package]\nname = 'probe'\nedition = '2024'")?;
         let program = "fn main() { probe::greet() }";
         let files = [
             ("build.rs", "fn main() {}"),
             ("src/lib.rs", r#"pub fn greet() { println!("hello") }"#),
             ("src/bin/a-b.rs", program),
             ("examples/example.rs", program),
+            ("benches/bench.rs", ""),
             ("tests/test.rs", r#"pub const PROGRAM: &str = env!("CARGO_BIN_EXE_a-b");"#),
         ];
         files.iter().try_for_each(|(path, text)| shell.write_file(path, text))?;
-        cmd!(shell, "cargo build --quiet --offline").run()?;
-        let lint = || lint(&workspace, &shell, &workspace.target);
+        assert!(lint(&shell).is_err(), "the lock file is missing");
+        cmd!(shell, "cargo generate-lockfile --offline").run()?;
 
         for (path, text) in files {
             shell.write_file(path, format!("{text} pub fn one() -> u8 {{ return 1; }}"))?;
-            let output = lint().ignore_status().output()?;
-            let errors = String::from_utf8(output.stderr)?;
-            assert!(!output.status.success(), "{errors}");
+            let errors: String = diagnostics(&shell)?.into_iter().collect();
             assert!(errors.contains("needless_return") && errors.contains(path), "{errors}");
+            assert!(lint(&shell).is_err(), "a cached warning still fails");
             shell.write_file(path, text)?;
         }
-        assert!(lint().read_stderr()?.contains("Compiling"));
-        assert!(!lint().read_stderr()?.contains("Compiling"), "the result is cached");
+        lint(&shell)?;
+        for command in [&["build", "--all-targets"][..], &["test", "--tests", "--no-run"]] {
+            let progress = cmd!(shell, "cargo {command...}").read_stderr()?;
+            assert!(!progress.contains("Compiling"), "{progress}");
+        }
         assert_eq!(shell.cmd(workspace.target.join("debug/a-b")).read()?, "hello");
         Ok(())
     }

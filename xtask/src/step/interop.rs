@@ -62,13 +62,12 @@ fn connectors_shell(workspace: &Workspace) -> Result<Shell> {
     let shell = rust_client_shell(workspace)?;
     // The two share most dependencies, and so one target directory.
     shell.change_dir(workspace.root.join("interop/connect"));
+    clippy::lint_while_compiling(workspace, &shell);
     Ok(shell)
 }
 
 pub fn setup_connectors(workspace: &Workspace) -> Result<()> {
-    let shell = connectors_shell(workspace)?;
-    cmd!(shell, "cargo test --locked --no-run").run()?;
-    Ok(clippy::lint(workspace, &shell, &workspace.target.join(RUST_CLIENT_TARGET)).run()?)
+    clippy::lint(&connectors_shell(workspace)?)
 }
 
 pub fn connectors(workspace: &Workspace) -> Result<()> {

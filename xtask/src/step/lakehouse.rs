@@ -1,6 +1,6 @@
 //! Builds, lints and unit-tests `danube-lakehouse`, which is a Cargo workspace of its own.
 
-use super::clippy;
+use super::{build, clippy};
 use crate::workspace::Workspace;
 use anyhow::Result;
 use std::path::PathBuf;
@@ -14,7 +14,7 @@ pub fn debug_binary(workspace: &Workspace) -> PathBuf {
 }
 
 fn shell(workspace: &Workspace) -> Result<Shell> {
-    let shell = workspace.shell()?;
+    let shell = build::shell(workspace)?;
     shell.change_dir("lakehouse");
     shell.set_var("CARGO_TARGET_DIR", workspace.target.join("lakehouse"));
     // Most dependencies are those of the main workspace; see xtask/workspace-hack.
@@ -23,9 +23,7 @@ fn shell(workspace: &Workspace) -> Result<Shell> {
 }
 
 pub fn build(workspace: &Workspace) -> Result<()> {
-    let shell = shell(workspace)?;
-    clippy::lint(workspace, &shell, &workspace.target).run()?;
-    Ok(cmd!(shell, "cargo build --locked --all-targets").run()?)
+    clippy::lint(&shell(workspace)?)
 }
 
 pub fn unit_tests(workspace: &Workspace) -> Result<()> {

@@ -26,25 +26,25 @@ const ENGINE_HISTORIES: &str = "10000";
 const CLUSTER_HISTORIES: &str = "100000";
 
 pub fn cluster(workspace: &Workspace) -> Result<()> {
-    let shell = workspace.shell()?;
+    let shell = build::shell(workspace)?;
     interop::set_default_rounds(&shell, CLUSTER_ROUNDS);
     build::matching_tests(&shell, "cluster::lab::")
 }
 
 pub fn disasters(workspace: &Workspace) -> Result<()> {
-    let shell = workspace.shell()?;
+    let shell = build::shell(workspace)?;
     interop::set_default_rounds(&shell, DISASTER_ROUNDS);
     build::matching_tests(&shell, "cluster::disasters::")
 }
 
 pub fn replica_simulation(workspace: &Workspace) -> Result<()> {
-    let shell = workspace.shell()?;
+    let shell = build::shell(workspace)?;
     shell.set_var("DANUBE_TEST_HISTORIES", REPLICA_HISTORIES);
     Ok(cmd!(shell, "cargo test --quiet --locked -p danube-replica").run()?)
 }
 
 pub fn crashes(workspace: &Workspace) -> Result<()> {
-    let shell = workspace.shell()?;
+    let shell = build::shell(workspace)?;
     interop::set_default_rounds(&shell, LOST_MACHINE_ROUNDS);
     build::matching_tests(&shell, "lost_machine::")?;
     build::matching_tests(&shell, "crash")
@@ -65,7 +65,7 @@ pub fn lakehouse(workspace: &Workspace) -> Result<()> {
 /// Repeats the library tests with consecutive seeds. Raising `PROPTEST_CASES` instead would give
 /// cheap and expensive properties the same number of cases.
 pub fn properties(workspace: &Workspace) -> Result<()> {
-    let shell = workspace.shell()?;
+    let shell = build::shell(workspace)?;
     let first = seed()?;
     shell.set_var("DANUBE_TEST_INTERLEAVINGS", INTERLEAVINGS);
     for seed in first..first + PROPERTY_PASSES {
