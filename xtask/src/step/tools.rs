@@ -68,13 +68,16 @@ pub fn chromium(shell: &Shell) -> Result<PathBuf> {
         return Ok(path.into());
     }
     let find = || {
-        ["chromium", "chromium-browser", "google-chrome"]
+        // The headless shell has the same engine, and needs a third less CPU time.
+        ["chromium-headless-shell", "chromium", "chromium-browser", "google-chrome"]
             .iter()
             .find_map(|name| cmd!(shell, "which {name}").quiet().ignore_stderr().read().ok())
             .map(PathBuf::from)
     };
     if find().is_none() && cmd!(shell, "id -u").quiet().read().is_ok_and(|id| id == "0") {
-        apt_install(shell, "chromium").context(MISSING)?;
+        apt_install(shell, "chromium-headless-shell")
+            .or_else(|_| apt_install(shell, "chromium"))
+            .context(MISSING)?;
     }
     find().context(MISSING)
 }
