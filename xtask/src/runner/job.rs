@@ -89,6 +89,10 @@ impl Launcher<'_> {
         for name in cargo_run_variables() {
             command.env_remove(name);
         }
+        if cfg!(target_os = "linux") && job.phase() == Phase::Build {
+            // With huge pages in its allocator, jemalloc, rustc needs about 5 % less time.
+            command.env("MALLOC_CONF", "thp:always,metadata_thp:always");
+        }
         if self.captures_output {
             let log = File::create(self.log_path(job)).context("failed to create the log file")?;
             command.stdout(log.try_clone()?).stderr(log);
