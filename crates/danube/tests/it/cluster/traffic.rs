@@ -13,8 +13,16 @@ use tokio::task::JoinHandle;
 use tokio::time::{MissedTickBehavior, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 
-/// Interval between two publishes to a topic.
-const PUBLISH_INTERVAL: Duration = Duration::from_millis(25);
+/// Returns the interval between two publishes to a topic, and the length of the payload's prefix.
+///
+/// A short run shares the machine with other tests, so it sends fewer and larger messages. They
+/// fill the journal files as fast as those of a long run.
+fn pace() -> (Duration, usize) {
+    match std::env::var_os("DANUBE_TEST_ROUNDS") {
+        Some(_) => (Duration::from_millis(25), 1),
+        None => (Duration::from_millis(100), 1_500),
+    }
+}
 
 type Histories = watch::Sender<BTreeMap<&'static str, History>>;
 
@@ -104,14 +112,15 @@ async fn produce(
     stop: CancellationToken,
 ) -> u64 {
     let producer = client.producer(topic).timeout(TIMEOUT).open().await.expect("opens");
-    let mut ticker = tokio::time::interval(PUBLISH_INTERVAL);
+    let (interval, prefix_len) = pace();
+    let mut ticker = tokio::time::interval(interval);
     ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut number = 0;
     loop {
         ticker.tick().await;
         let is_last = stop.is_cancelled();
         let id = producer
-            .send(payload("p", number), None)
+            .send(payload(&"p".repeat(prefix_len), number), None)
             .await
             .expect("the client retries through faults");
         histories.send_modify(|all| {
@@ -133,13 +142,12 @@ fn delivered(message: &Message) -> Delivered {
 
 /// Consumes and acks all topics with one pattern consumer, and records each delivery.
 async fn work(client: Client, histories: Histories) {
+    let (interval, _) = pace();
     let consumer =
         client.consumer("/default/lab/*", "workers").subscribe().await.expect("subscribes");
     loop {
-        let batch = consumer
-            .next_batch(500, PUBLISH_INTERVAL)
-            .await
-            .expect("the client retries through faults");
+        let batch =
+            consumer.next_batch(500, interval).await.expect("the client retries through faults");
         let mut acks = Vec::new();
         histories.send_modify(|all| {
             for message in &batch {

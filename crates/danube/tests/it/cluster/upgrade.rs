@@ -36,7 +36,10 @@ fn build_previous_binary() -> String {
         sed -e '/^\[profile/,$!d' -e '/^danube-/d' ../../Cargo.toml >> "$1.source/Cargo.toml"
         export CARGO_BUILD_BUILD_DIR="${1%/tmp/*}"
         # Cargo hashes this wrapper into its file names, so the old crates do not replace today's.
-        export RUSTC_WORKSPACE_WRAPPER=nice
+        export RUSTC_WORKSPACE_WRAPPER="$1.source/wrapper"
+        # Unwinding code would be a fifth of their build time.
+        printf '#!/bin/sh\nexec "$@" -C panic=abort\n' > "$RUSTC_WORKSPACE_WRAPPER"
+        chmod +x "$RUSTC_WORKSPACE_WRAPPER"
         export CARGO_PROFILE_DEV_DEBUG_ASSERTIONS=false
         features="$PWD/../../xtask/workspace-hack"
         cd "$1.source"
