@@ -6,6 +6,7 @@ mod probe;
 pub(crate) mod relay;
 pub(crate) mod replica_streams;
 mod routes;
+mod search;
 pub(crate) mod tunnel;
 
 pub use links::PeerConnections;
@@ -137,8 +138,11 @@ impl Peers {
     /// Names the brokers that this one calls through a relay, if there are any.
     pub(crate) fn relayed_links(&self) -> Option<String> {
         let relayed = self.links.as_ref()?.routes().relayed().into_iter();
-        let links: Vec<_> =
-            relayed.map(|(to, relay)| format!("broker {to} only through broker {relay}")).collect();
+        let describe = |(to, relays): (NodeId, Vec<NodeId>)| {
+            let relays: Vec<_> = relays.iter().map(|relay| format!("broker {relay}")).collect();
+            format!("broker {to} only through {}", relays.join(" and then "))
+        };
+        let links: Vec<_> = relayed.map(describe).collect();
         (!links.is_empty()).then(|| format!("it reaches {}", links.join(", and ")))
     }
 

@@ -4,6 +4,7 @@ use super::relay;
 use danube_keys::{Certificate, TlsServer};
 use danube_wire::connect::peer::PeerConnectError;
 use danube_wire::connect::{Channel, Connector};
+use futures::future::BoxFuture;
 use hyper_util::rt::TokioIo;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -17,10 +18,20 @@ use tonic::transport::Endpoint;
 /// One way to reach an address.
 #[derive(Debug, Default)]
 pub(super) struct Path {
-    /// The Raft address of the broker that relays the connections, unless they are direct.
-    pub relay: Option<String>,
+    /// The Raft addresses of the brokers that relay the connections, nearest first.
+    pub relays: Vec<String>,
     /// Ends all connections on this path.
     pub closed: CancellationToken,
+}
+
+impl Path {
+    pub(super) fn through(relays: Vec<String>) -> Arc<Path> {
+        Arc::new(Path { relays, ..Path::default() })
+    }
+
+    pub(super) fn is_direct(&self) -> bool {
+        self.relays.is_empty()
+    }
 }
 
 pub(super) struct Dialer {
@@ -48,19 +59,14 @@ impl Dialer {
         path: &Arc<Path>,
         ping_timeout: Option<Duration>,
     ) -> Result<Channel, PeerConnectError> {
-        let connector = self.connector();
-        let target = Arc::new(Target {
-            connector: connector.clone(),
+        let target = Target {
+            connector: self.connector(),
             address: address.to_owned(),
-            path: Arc::clone(path),
+            relays: path.relays.clone(),
+            closed: path.closed.clone(),
             ping_timeout,
-        });
-        let connect = |endpoint| async move {
-            let endpoint = target.tune(endpoint);
-            let open = tower::service_fn(move |_| Arc::clone(&target).open());
-            endpoint.connect_with_connector(open).await
         };
-        connector.connect_to_peer_by(address, connect).await
+        target.connect().await
     }
 }
 
@@ -68,11 +74,26 @@ impl Dialer {
 struct Target {
     connector: Connector,
     address: String,
-    path: Arc<Path>,
+    relays: Vec<String>,
+    closed: CancellationToken,
     ping_timeout: Option<Duration>,
 }
 
 impl Target {
+    /// Boxed, because a relay is connected to in the same way, through the relays before it.
+    fn connect(self) -> BoxFuture<'static, Result<Channel, PeerConnectError>> {
+        Box::pin(async move {
+            let target = Arc::new(self);
+            let opener = Arc::clone(&target);
+            let connect = |endpoint| async move {
+                let endpoint = opener.tune(endpoint);
+                let open = tower::service_fn(move |_| Arc::clone(&opener).open());
+                endpoint.connect_with_connector(open).await
+            };
+            target.connector.connect_to_peer_by(&target.address, connect).await
+        })
+    }
+
     fn tune(&self, endpoint: Endpoint) -> Endpoint {
         match self.ping_timeout {
             Some(ping_timeout) => endpoint.keep_alive_timeout(ping_timeout),
@@ -81,7 +102,7 @@ impl Target {
     }
 
     async fn open(self: Arc<Self>) -> io::Result<TokioIo<Connection>> {
-        let closed = self.path.closed.clone();
+        let closed = self.closed.clone();
         let stream = tokio::select! {
             biased;
             () = closed.cancelled() => return Err(path_closed()),
@@ -91,11 +112,17 @@ impl Target {
     }
 
     async fn open_stream(&self) -> io::Result<Box<dyn ByteStream>> {
-        let Some(relay) = &self.path.relay else {
+        let Some((last, before)) = self.relays.split_last() else {
             return Ok(Box::new(relay::dial(&self.address).await?));
         };
-        let connect = |endpoint| async move { self.tune(endpoint).connect().await };
-        let channel = self.connector.connect_to_peer_by(relay, connect).await;
+        let last_relay = Target {
+            connector: self.connector.clone(),
+            address: last.clone(),
+            relays: before.to_vec(),
+            closed: self.closed.clone(),
+            ping_timeout: self.ping_timeout,
+        };
+        let channel = last_relay.connect().await;
         let channel = channel.map_err(|failed| io::Error::other(failed.error.to_string()))?;
         Ok(Box::new(relay::connect(channel, self.address.clone()).await?))
     }

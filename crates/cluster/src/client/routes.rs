@@ -1,15 +1,14 @@
-//! Chooses how this broker reaches each address of another member: directly, or through a relay.
+//! Chooses how this broker reaches each address of another member: directly, or through relays.
 //!
-//! Each address that has been called is probed on a connection of its own. If a link is cut while a third broker
-//! reaches both ends, all calls go through that broker, and no topic needs to fail over. Calls
+//! Each address that has been called is probed on a connection of its own. If a link is cut while other brokers
+//! connect both ends, all calls go through those brokers, and no topic needs to fail over. Calls
 //! between brokers can therefore do without deadlines: a dead link closes its connections.
 
 use super::dialer::{Dialer, Path};
 use super::probe::{Probe, Probed};
+use super::search::Search;
 use danube_core::NodeId;
 use danube_meta::MemberAddresses;
-use futures::StreamExt;
-use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::convert::Infallible;
@@ -29,8 +28,10 @@ const LAST_CHANCE: Duration = Duration::from_millis(400);
 const SILENCE_MAX: Duration = Duration::from_secs(6);
 /// The pause between searches for a path to a broker that is down.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(1);
-/// Maximum number of relays that one search tries.
-const RELAYS_MAX: usize = 4;
+/// How long a path that has missed a probe is kept if no other one is found.
+const MISSED_PATH_KEPT: Duration = Duration::from_secs(9);
+/// The shortest time between two searches of all members for the same address.
+const FULL_SEARCH_INTERVAL: Duration = Duration::from_secs(4);
 /// Consecutive probes that the direct link must answer before a relay is given up.
 const PROBES_BEFORE_RETURN: u32 = 10;
 /// How long calls may continue on a relay after the direct link has returned.
@@ -98,13 +99,14 @@ impl Routes {
         Ok(())
     }
 
-    /// Returns the brokers that this one reaches only through a relay, with that relay.
-    pub(crate) fn relayed(&self) -> BTreeMap<NodeId, NodeId> {
+    /// Returns the brokers that this one reaches only through relays, with those relays.
+    pub(crate) fn relayed(&self) -> BTreeMap<NodeId, Vec<NodeId>> {
         let in_use = self.in_use.lock();
-        let relay_of = |(address, route): (&String, &Route)| {
-            Some((self.member_at(address)?, self.member_at(route.path.relay.as_ref()?)?))
+        let relays_of = |(address, route): (&String, &Route)| {
+            let relays = route.path.relays.iter().map(|relay| self.member_at(relay));
+            Some((self.member_at(address)?, relays.collect::<Option<_>>()?))
         };
-        in_use.iter().filter_map(relay_of).collect()
+        in_use.iter().filter(|(_, route)| !route.path.is_direct()).filter_map(relays_of).collect()
     }
 
     /// Follows the cluster's members, and monitors the addresses that are in use.
@@ -123,6 +125,7 @@ impl Routes {
                         dialer: Arc::clone(&dialer),
                         address: address.clone(),
                         searches: 0,
+                        next_full_search: Instant::now(),
                     };
                     monitors.spawn(monitor.run(Arc::clone(&route.path)));
                 }
@@ -139,13 +142,14 @@ struct Monitor {
     dialer: Arc<Dialer>,
     address: String,
     searches: usize,
+    next_full_search: Instant,
 }
 
 impl Monitor {
     async fn run(mut self, path: Arc<Path>) {
         let mut current = Probe::new(&self.dialer, &self.address, path);
         // While a relay is in use: the direct link, and the probes that it has answered in a row.
-        let mut direct = self.probe_through(None);
+        let mut direct = self.direct_probe();
         let mut answered = 0;
         let mut retiring = JoinSet::new();
         while self.is_needed() {
@@ -156,7 +160,7 @@ impl Monitor {
                     self.switch(&current.path, &next.path);
                     current = next;
                 }
-            } else if current.path.relay.is_some() {
+            } else if !current.path.is_direct() {
                 match direct.wait(PROBE_INTERVAL).await {
                     Probed::Answered => answered += 1,
                     Probed::Pending if direct.silence() < 2 * PROBE_TIMEOUT => {}
@@ -164,7 +168,7 @@ impl Monitor {
                 }
                 if answered >= PROBES_BEFORE_RETURN {
                     answered = 0;
-                    let next = std::mem::replace(&mut direct, self.probe_through(None));
+                    let next = std::mem::replace(&mut direct, self.direct_probe());
                     self.switch(&current.path, &next.path);
                     retiring.spawn(retire(std::mem::replace(&mut current, next)));
                 }
@@ -174,9 +178,9 @@ impl Monitor {
         }
     }
 
-    /// Returns a probe on a new path.
-    fn probe_through(&self, relay: Option<String>) -> Probe {
-        Probe::new(&self.dialer, &self.address, Arc::new(Path { relay, ..Path::default() }))
+    /// Returns a probe on a new, direct path.
+    fn direct_probe(&self) -> Probe {
+        Probe::new(&self.dialer, &self.address, Arc::default())
     }
 
     /// Forgets the route if its address no longer belongs to a member.
@@ -196,57 +200,45 @@ impl Monitor {
             let last_chance = begun.elapsed().clamp(LAST_CHANCE, PROBE_TIMEOUT);
             return (!current.answers(last_chance).await).then_some(other);
         }
-        match current.wait(SILENCE_MAX).await {
+        match current.wait(MISSED_PATH_KEPT.saturating_sub(begun.elapsed()).min(SILENCE_MAX)).await
+        {
             Probed::Answered => None,
-            Probed::Failed if current.path.relay.is_none() && current.silence() < SILENCE_MAX => {
+            Probed::Failed if current.path.is_direct() && current.silence() < SILENCE_MAX => {
                 sleep(SEARCH_INTERVAL).await;
                 None
             }
-            Probed::Failed | Probed::Pending => Some(self.probe_through(None)),
+            Probed::Failed | Probed::Pending => Some(self.direct_probe()),
         }
     }
 
-    /// Returns the first new path that answers. A direct one is always tried, because a firewall may
-    /// have dropped only the established connections.
+    /// Returns the first new path that answers.
     async fn search(&mut self, failing: &Path) -> Option<Probe> {
         let target = self.routes.member_at(&self.address);
         let members = self.routes.members.lock().clone();
         let others = members.into_iter().filter(|member| Some(member.node) != target);
-        let mut relays: Vec<_> = others.map(|member| Some(member.raft)).collect();
-        // Successive searches try different relays.
-        let skipped = self.searches * RELAYS_MAX % relays.len().max(1);
+        let mut others: Vec<_> = others.map(|member| member.raft).collect();
+        // Successive searches begin with different relays.
+        let skipped = self.searches % others.len().max(1);
+        others.rotate_left(skipped);
         self.searches += 1;
-        relays.rotate_left(skipped);
-        relays.truncate(RELAYS_MAX);
-        relays.retain(|relay| *relay != failing.relay);
-        let mut probes: FuturesUnordered<_> = relays
-            .into_iter()
-            .chain([None])
-            .map(|relay| self.probe_through(relay))
-            .map(|mut probe| async move { probe.answers(2 * PROBE_TIMEOUT).await.then_some(probe) })
-            .collect();
-        while let Some(probed) = probes.next().await {
-            if probed.is_some() {
-                return probed;
-            }
+        let is_full = Instant::now() >= self.next_full_search;
+        if is_full {
+            self.next_full_search = Instant::now() + FULL_SEARCH_INTERVAL;
         }
-        None
+        let search = Search { dialer: &self.dialer, address: &self.address, others, failing };
+        search.run(is_full).await
     }
 
     fn switch(&self, from: &Path, to: &Arc<Path>) {
         let address = &self.address;
-        match &to.relay {
-            Some(relay) => {
-                tracing::warn!(
-                    address,
-                    relay,
-                    "cannot reach a broker directly; calling it through another broker"
-                );
-            }
-            None if from.relay.is_some() => {
-                tracing::info!(address, "calling a broker directly again");
-            }
-            None => {}
+        if !to.is_direct() {
+            tracing::warn!(
+                address,
+                relay = to.relays.join(", "),
+                "cannot reach a broker directly; calling it through another broker"
+            );
+        } else if !from.is_direct() {
+            tracing::info!(address, "calling a broker directly again");
         }
         if let Some(route) = self.routes.in_use.lock().get_mut(address) {
             route.path = Arc::clone(to);

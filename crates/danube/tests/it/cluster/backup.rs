@@ -131,7 +131,7 @@ impl Cluster {
     }
 
     /// Runs the marked block of a section of the page. Returns the flags of each `danube start`.
-    fn run_section(&self, heading: &str, raft: &[String; 3]) -> Vec<Vec<String>> {
+    fn run_section(&self, heading: &str, raft: &[String]) -> Vec<Vec<String>> {
         let dir = self.backup_dir().display().to_string();
         let examples = [
             ("/mnt/backups", dir.as_str()),
@@ -307,7 +307,8 @@ fn a_standalone_broker_becomes_a_replicated_cluster() {
         .unwrap();
     let raft = [(); 3].map(|()| raft_address());
     let nodes = vec![Node::start()];
-    let mut cluster = Cluster { nodes, ids: vec![], raft, ctl_target: 0, is_secured: false, home };
+    let mut cluster =
+        Cluster { nodes, ids: vec![], raft: raft.into(), ctl_target: 0, is_secured: false, home };
     cluster.create_queue(JOBS, "");
     let messages = Messages::at(&cluster.nodes[0]);
     messages.publish(JOBS, 0..5);

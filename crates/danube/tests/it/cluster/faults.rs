@@ -63,21 +63,34 @@ impl Faults {
             .arg("-ldl")
             .status();
         assert!(built.expect("`cc` is installed, because Rust links with it").success());
+        let faults = Faults(dir);
         let cluster = Cluster::start_with_launcher(is_secured, &|at, flags| {
-            let file = dir.path().join(at.to_string());
-            std::fs::write(&file, [0; CONTROL_BYTES]).expect("written");
-            let (preload, file) =
-                (format!("LD_PRELOAD={}", library.display()), format!("FAULTS={}", file.display()));
-            let variables = variables(at);
-            let wrapper =
-                ["env", &preload, &file].into_iter().chain(variables.iter().map(String::as_str));
-            let wrapper = Vec::from_iter(wrapper);
+            let wrapper = [faults.wrapper(at), variables(at)].concat();
+            let wrapper = Vec::from_iter(wrapper.iter().map(String::as_str));
             match disks.get(at) {
                 Some(disk) => Node::start_in(&disk.data_dir(), &wrapper, flags),
                 None => Node::start_under(&wrapper, flags),
             }
         });
-        (cluster, Faults(dir))
+        (cluster, faults)
+    }
+
+    /// Adds a broker that can have faults too, and returns its index.
+    pub(super) fn add_broker(&self, cluster: &mut Cluster) -> usize {
+        let wrapper = self.wrapper(cluster.nodes.len());
+        let wrapper = Vec::from_iter(wrapper.iter().map(String::as_str));
+        cluster.add_learner(|flags| Node::start_under(&wrapper, flags))
+    }
+
+    /// Creates the control file of broker `at`, and returns the command that must start that broker.
+    fn wrapper(&self, at: usize) -> Vec<String> {
+        let file = self.0.path().join(at.to_string());
+        std::fs::write(&file, [0; CONTROL_BYTES]).expect("written");
+        vec![
+            "env".to_owned(),
+            format!("LD_PRELOAD={}", self.0.path().join("faults.so").display()),
+            format!("FAULTS={}", file.display()),
+        ]
     }
 
     /// Replaces the current fault of broker `at`.
@@ -107,7 +120,8 @@ impl Faults {
 
     /// Ends the faults of all brokers.
     pub(super) fn clear(&self) {
-        (0..3).for_each(|at| self.write(at, Vec::new()));
+        let has_file = |at: &usize| self.0.path().join(at.to_string()).exists();
+        (0..).take_while(has_file).for_each(|at| self.write(at, Vec::new()));
     }
 
     fn write(&self, at: usize, mut bytes: Vec<u8>) {

@@ -20,7 +20,7 @@ fn owners(cluster: &Cluster) -> [usize; 3] {
 }
 
 fn until_every_broker_publishes_to_every_topic(cluster: &mut Cluster) {
-    for at in 0..3 {
+    for at in 0..cluster.nodes.len() {
         cluster.ctl_target = at;
         for topic in ["/default/a", "/default/b", "/default/c"] {
             let publish = format!("topics publish {topic} -m through-{at}");
@@ -56,6 +56,30 @@ fn queues_serve_while_the_link_between_an_owner_and_the_catalog_leader_is_cut() 
 #[test]
 fn queues_serve_while_a_link_between_two_followers_of_a_secured_cluster_is_cut() {
     a_third_broker_bridges_a_cut_link(true, false);
+}
+
+#[test]
+fn queues_serve_while_five_brokers_are_connected_only_in_a_line() {
+    const LINE: [usize; 5] = [0, 3, 1, 4, 2];
+    let (mut cluster, faults) = Faults::start(false);
+    for topic in ["/default/a", "/default/b", "/default/c"] {
+        cluster.ok(&format!("topics create {topic} --intent task_queue"));
+    }
+    faults.add_broker(&mut cluster);
+    faults.add_broker(&mut cluster);
+    let traffic = Traffic::start(&cluster, &TOPICS);
+    cluster.until_healthy();
+    for (place, at) in LINE.into_iter().enumerate() {
+        let distant = (0..LINE.len()).filter(|other| other.abs_diff(place) > 1);
+        let distant = Vec::from_iter(distant.map(|other| LINE[other]));
+        faults.set(&cluster, at, Fault::PartitionedFrom(&distant));
+    }
+    until_every_broker_publishes_to_every_topic(&mut cluster);
+    cluster.until_status_says("and then broker");
+    traffic.await_progress(&cluster, TOPICS.len());
+    faults.clear();
+    cluster.until_healthy();
+    traffic.check(&cluster);
 }
 
 #[test]

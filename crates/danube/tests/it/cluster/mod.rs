@@ -72,7 +72,7 @@ struct Cluster {
     nodes: Vec<Node>,
     ids: Vec<u64>,
     /// The peer (Raft) address of each broker.
-    raft: [String; 3],
+    raft: Vec<String>,
     /// Index of the broker that `ctl` commands are sent to.
     ctl_target: usize,
     is_secured: bool,
@@ -131,13 +131,31 @@ impl Cluster {
         let mut cluster = Cluster {
             nodes: nodes.into(),
             ids: vec![],
-            raft: addresses,
+            raft: addresses.into(),
             ctl_target: 0,
             is_secured,
             home,
         };
         cluster.ids = (0..3).map(|at| cluster.id_of(at)).collect();
         cluster
+    }
+
+    /// Adds a broker, which `start` starts with the given flags, as a learner without topics.
+    fn add_learner(&mut self, start: impl FnOnce(&[&str]) -> Node + Send) -> usize {
+        let raft = raft_address();
+        let node = std::thread::scope(|scope| {
+            let starting = scope.spawn(|| start(&["--raft-addr", &raft, "--join"]));
+            self.until("it is added", |cluster| {
+                cluster.ctl(&format!("cluster add-node --node-addr {raft}")).code == 0
+            });
+            starting.join().expect("the broker starts")
+        });
+        let at = self.nodes.len();
+        self.nodes.push(node);
+        self.raft.push(raft);
+        let id = self.id_of(at);
+        self.ids.push(id);
+        at
     }
 
     fn id_of(&mut self, at: usize) -> u64 {

@@ -151,7 +151,7 @@ impl Operator {
         for (at, flags) in self.run("Changing addresses", &examples).iter().enumerate() {
             self.prepare(at, flags, true);
         }
-        self.cluster.raft = raft;
+        self.cluster.raft = raft.to_vec();
         self.cluster.restart_all();
         self.cluster.until_healthy();
     }

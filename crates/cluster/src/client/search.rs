@@ -1,0 +1,97 @@
+//! Searches for a path to an address whose current path has missed a probe.
+//!
+//! A few relays are tried at once, which mends a single cut link. If none of them works, the search
+//! goes breadth first over all members, so it finds a path whenever brokers connect both ends.
+
+use super::dialer::{Dialer, Path};
+use super::probe::Probe;
+use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::sleep;
+
+/// The number of relays that are tried before all members are.
+const FIRST_RELAYS: usize = 4;
+/// How long shorter paths have to answer before longer ones are tried too.
+const HEAD_START: Duration = Duration::from_millis(400);
+/// How long a new path has to answer its first probe.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// One search for a path to `address`.
+pub(super) struct Search<'a> {
+    pub dialer: &'a Arc<Dialer>,
+    pub address: &'a str,
+    /// The Raft addresses of the members that could be relays.
+    pub others: Vec<String>,
+    /// The path that has missed a probe.
+    pub failing: &'a Path,
+}
+
+enum Step {
+    Found(Probe),
+    /// The last of these relays has answered, through the ones before it.
+    Reached(Vec<String>),
+    /// It is time to try the members that have not answered yet through these relays.
+    Extend(Vec<String>),
+    NoAnswer,
+}
+
+impl Search<'_> {
+    /// Returns the first path that answers. Only the first relays are tried unless `is_full`.
+    pub(super) async fn run(self, is_full: bool) -> Option<Probe> {
+        let first = &self.others[..self.others.len().min(FIRST_RELAYS)];
+        let mut steps = FuturesUnordered::new();
+        // A firewall may have dropped only the established connections.
+        steps.push(self.try_address(Vec::new()));
+        steps.extend(first.iter().map(|relay| self.try_address(vec![relay.clone()])));
+        if is_full && self.others.len() > 1 {
+            steps.push(extend_later(Vec::new()));
+        }
+        let mut unreached: BTreeSet<&String> = self.others.iter().collect();
+        while let Some(step) = steps.next().await {
+            match step {
+                Step::Found(probe) => return Some(probe),
+                Step::Reached(relays) => {
+                    if !relays.last().is_some_and(|relay| unreached.remove(relay)) {
+                        continue;
+                    }
+                    if !matches!(&relays[..], [only] if first.contains(only)) {
+                        steps.push(self.try_address(relays.clone()));
+                    }
+                    steps.push(extend_later(relays));
+                }
+                Step::Extend(relays) => {
+                    steps.extend(unreached.iter().map(|next| self.try_relay(&relays, next)));
+                }
+                Step::NoAnswer => {}
+            }
+        }
+        None
+    }
+
+    fn try_address(&self, relays: Vec<String>) -> BoxFuture<'static, Step> {
+        if !relays.is_empty() && relays == self.failing.relays {
+            return std::future::ready(Step::NoAnswer).boxed();
+        }
+        let mut probe = Probe::new(self.dialer, self.address, Path::through(relays));
+        Box::pin(async move {
+            if probe.answers(ANSWER_TIMEOUT).await { Step::Found(probe) } else { Step::NoAnswer }
+        })
+    }
+
+    fn try_relay(&self, before: &[String], next: &str) -> BoxFuture<'static, Step> {
+        let mut relays = before.to_vec();
+        let mut probe = Probe::new(self.dialer, next, Path::through(relays.clone()));
+        relays.push(next.to_owned());
+        Box::pin(async move {
+            if probe.answers(ANSWER_TIMEOUT).await { Step::Reached(relays) } else { Step::NoAnswer }
+        })
+    }
+}
+
+fn extend_later(relays: Vec<String>) -> BoxFuture<'static, Step> {
+    sleep(HEAD_START).map(|()| Step::Extend(relays)).boxed()
+}
