@@ -14,6 +14,8 @@ use std::sync::Arc;
 
 /// The format level of replication.
 pub const REPLICATION_LEVEL: u32 = 17;
+/// The format level from which the catalog records [`AcceptedLoss`].
+const ACCEPTED_LOSS_LEVEL: u32 = 20;
 /// The number of brokers that hold each log, including its owner.
 pub const COPIES: usize = 3;
 /// How long a broker must be unreachable before its copies are rebuilt on other brokers.
@@ -31,6 +33,19 @@ pub(crate) struct Replication {
     pub zones: BTreeMap<NodeId, String>,
     /// Unreachable brokers whose disks an operator has declared lost.
     pub lost: BTreeSet<NodeId>,
+    /// By the owner of the log. An entry outlives that broker, since a replica may return much later.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub accepted_losses: BTreeMap<NodeId, AcceptedLoss>,
+}
+
+/// Records that a log went on without its owner and without some of its replicas.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct AcceptedLoss {
+    /// Replicas of earlier epochs may have acknowledged writes that were left behind.
+    epoch: u64,
+    /// The brokers whose replicas were available, so that nothing of theirs was left behind.
+    survivors: BTreeSet<NodeId>,
 }
 
 /// The brokers that hold one broker's log.
@@ -198,6 +213,47 @@ impl Catalog {
         if self.replicates() && self.broker(node).is_some() && self.is_declared_dead(node) {
             self.replication_mut().lost.insert(node);
         }
+    }
+
+    /// Replaces the replica set of `owner`, and notes whether that leaves writes behind.
+    pub(crate) fn set_replicas(&mut self, owner: NodeId, after: ReplicaSet) {
+        let before = self.recorded_replica_set(owner);
+        if after.is_incomplete && after.epoch > before.epoch && self.is_declared_dead(owner) {
+            self.record_accepted_loss(owner, after.epoch);
+        } else if before.is_incomplete && !after.is_incomplete {
+            // The owner has uploaded its whole log again.
+            self.replication_mut().accepted_losses.remove(&owner);
+        }
+        self.replication_mut().sets.insert(owner, after);
+    }
+
+    /// Notes that topics of `owner` continue empty, if no replica of its log is available.
+    pub(crate) fn accept_loss_of_all_replicas(&mut self, owner: NodeId) {
+        if let Some(set) = self.replica_set(owner)
+            && set.members.iter().all(|member| self.is_declared_dead(*member))
+        {
+            self.record_accepted_loss(owner, set.epoch + 1);
+        }
+    }
+
+    fn record_accepted_loss(&mut self, owner: NodeId, epoch: u64) {
+        if self.level < ACCEPTED_LOSS_LEVEL {
+            return;
+        }
+        let mut survivors = match self.replication.accepted_losses.get(&owner) {
+            Some(earlier) => earlier.survivors.clone(),
+            None => self.recorded_replica_set(owner).members,
+        };
+        survivors.retain(|member| !self.is_declared_dead(*member));
+        self.replication_mut().accepted_losses.insert(owner, AcceptedLoss { epoch, survivors });
+    }
+
+    /// Returns whether the replica on `node`, from `epoch`, may have acknowledged writes that the log
+    /// of `owner` went on without. The owner's own replica has nothing that its log lacks.
+    pub fn was_replica_left_behind(&self, node: NodeId, owner: NodeId, epoch: u64) -> bool {
+        self.replication.accepted_losses.get(&owner).is_some_and(|loss| {
+            node != owner && (1..loss.epoch).contains(&epoch) && !loss.survivors.contains(&node)
+        })
     }
 
     /// Returns the topics whose persistence level needs remote storage or replication.

@@ -1,8 +1,8 @@
-//! Keeps and reports the replicas whose committed entries their group has taken back.
+//! Keeps and reports the replicas that may have the only copy of acknowledged writes.
 //!
-//! That takes two faults at once: a voter is put back to an older copy of its files, and helps to
-//! elect a leader while the other replica that has the entries is away. That replica may then have
-//! the only copy of acknowledged writes. Only an operator deletes it.
+//! There are two causes. A voter is put back to an older copy of its files, and helps to elect a
+//! leader while the other replica that has the entries is away. Or an operator accepts the loss of
+//! a replica that later returns. Only an operator deletes such a replica.
 
 use crate::group::Groups;
 use crate::storage::blocking;
@@ -24,7 +24,7 @@ pub(crate) async fn move_files(groups: &Groups, owner: NodeId, replica: u64) -> 
     let target = groups.options.dir.join(format!("{owner}{INFIX}{replica}"));
     let path = target.clone();
     blocking(move || dir.move_to(path)).await?;
-    tracing::error!(%owner, dir = %target.display(), "the other replicas of a broker's log have lost writes that this one has; it was set aside and is rebuilt from them");
+    tracing::error!(%owner, dir = %target.display(), "the other replicas of a broker's log may have lost writes that this one has; it was set aside");
     groups.set_aside.send_modify(|dirs| {
         if !dirs.contains(&target) {
             dirs.push(target);

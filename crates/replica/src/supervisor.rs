@@ -1,9 +1,12 @@
 //! The life of one replica: opening or founding it, rebuilding it after damage, and deleting it once
 //! this broker has left the group.
+//!
+//! Invariant: a replica is deleted only if its group is known to have all its committed entries.
 
 mod poll;
 
 use crate::blobs::Blobs;
+use crate::client::GroupClient;
 use crate::group::Groups;
 use crate::index::ObjectIndex;
 use crate::maintenance;
@@ -16,6 +19,7 @@ use danube_catalog::Catalog;
 use danube_core::NodeId;
 use danube_meta::raft_proto::{log_id, members};
 use danube_protocol::replica_group::{GroupHealth, Start, start};
+use danube_wire::peer::{GetObject, ReplicaState};
 use openraft::{BasicNode, EntryPayload, LogIdOptionExt};
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -31,6 +35,13 @@ const READ_ATTEMPTS: u32 = 30;
 /// How soon an idle replica stores its last commit.
 const MARK_INTERVAL: Duration = Duration::from_millis(250);
 
+/// What followed once a broker had left a group.
+enum Departure {
+    /// The group no longer depends on its replica.
+    Replaced,
+    Rejoined,
+}
+
 /// Runs this broker's replica of the log of `owner`.
 pub(crate) struct Supervisor {
     pub groups: Arc<Groups>,
@@ -41,6 +52,25 @@ pub(crate) struct Supervisor {
 impl Supervisor {
     /// Returns when the broker stops, or once it has deleted a replica that is no longer needed.
     pub(crate) async fn run(self) {
+        loop {
+            self.host().await;
+            match self.stopping.run_until_cancelled(self.until_replaced()).await {
+                Some(Departure::Replaced) => break,
+                Some(Departure::Rejoined) if !self.stopping.is_cancelled() => {}
+                Some(Departure::Rejoined) | None => return,
+            }
+        }
+        let owner = self.owner;
+        match self.delete().await {
+            Ok(()) => tracing::info!(%owner, "deleted a replica that this broker no longer needs"),
+            Err(error) => {
+                tracing::warn!(%owner, %error, "cannot delete a replica that this broker no longer needs")
+            }
+        }
+    }
+
+    /// Keeps the replica running until the broker stops or leaves the group.
+    async fn host(&self) {
         let (options, owner) = (&self.groups.options, self.owner);
         let (mut last_error, mut failed_reads) = (None, 0);
         while options.cluster.view().hosts_replica(options.node, owner) {
@@ -61,13 +91,48 @@ impl Supervisor {
             }
         }
         self.groups.replicas.write().remove(&owner);
-        let dir = self.groups.dir(owner);
-        match blocking(move || dir.delete()).await {
-            Ok(()) => tracing::info!(%owner, "deleted a replica that this broker no longer needs"),
-            Err(error) => {
-                tracing::warn!(%owner, %error, "cannot delete a replica that this broker no longer needs")
+    }
+
+    async fn stored_state(&self) -> Option<ReplicaState> {
+        let dir = self.groups.dir(self.owner);
+        blocking(move || dir.read_state()).await.ok()
+    }
+
+    /// Waits until the group has a majority without this replica, or has left its epoch. A broker
+    /// that an operator has removed leaves the catalog's list before its copy is replaced.
+    async fn until_replaced(&self) -> Departure {
+        let options = &self.groups.options;
+        let epoch = self.stored_state().await.map(|state| state.epoch);
+        let client = GroupClient::new(Arc::clone(&self.groups), self.owner, epoch);
+        loop {
+            let view = options.cluster.view();
+            if view.hosts_replica(options.node, self.owner) {
+                return Departure::Rejoined;
             }
+            let is_current =
+                view.replica_set(self.owner).is_some_and(|set| Some(set.epoch) == epoch);
+            // Only a leader with a majority answers a read.
+            if !is_current || client.get(GetObject::default()).await.is_ok() {
+                return Departure::Replaced;
+            }
+            tokio::time::sleep(REOPEN_DELAY).await;
         }
+    }
+
+    async fn delete(&self) -> io::Result<()> {
+        if let Some(state) = self.stored_state().await {
+            self.set_aside_if_left_behind(state.epoch, state.replica).await?;
+        }
+        let dir = self.groups.dir(self.owner);
+        blocking(move || dir.delete()).await
+    }
+
+    async fn set_aside_if_left_behind(&self, epoch: u64, replica: u64) -> io::Result<()> {
+        let options = &self.groups.options;
+        if options.cluster.view().was_replica_left_behind(options.node, self.owner, epoch) {
+            set_aside::move_files(&self.groups, self.owner, replica).await?;
+        }
+        Ok(())
     }
 
     fn withdraw(&self, why: String) {
@@ -137,6 +202,7 @@ impl Supervisor {
             Start::Resume => {}
             Start::Join { epoch } => {
                 if storage.epoch() > 0 {
+                    self.set_aside_if_left_behind(storage.epoch(), storage.id()).await?;
                     (storage, index) = self.open_files(true).await?;
                 }
                 storage.save_state(epoch, Vote::new(0, 0)).await?;

@@ -161,7 +161,7 @@ pub(super) async fn remove(
     }
     let mut message = format!(
         "broker {broker} was removed from the cluster; stop it, and delete its data directory \
-         before it rejoins"
+         before it rejoins, but not before the cluster is healthy"
     );
     if broker == deps.catalog.node() {
         // This broker gets no more catalog changes, so it cannot see the leader finish the removal.

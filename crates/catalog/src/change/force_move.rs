@@ -50,6 +50,7 @@ impl ForceMove {
                 None => !is_audit_topic(name),
             })
         });
+        catalog.accept_loss_of_all_replicas(broker);
         if self.topic.is_none() {
             catalog.declare_lost(broker);
         }

@@ -41,7 +41,7 @@ impl UpdateReplication {
                         "the replicas of broker {owner} have changed meanwhile"
                     )));
                 }
-                catalog.replication_mut().sets.insert(*owner, after.clone());
+                catalog.set_replicas(*owner, after.clone());
             }
             UpdateReplication::Zone { zone } => {
                 catalog.broker(stamp.node).ok_or_else(|| unknown_broker(stamp.node))?;

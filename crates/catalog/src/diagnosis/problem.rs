@@ -106,7 +106,7 @@ impl ProblemKind {
             ProblemKind::StorageNotShared => "cannot use remote storage for failovers",
             ProblemKind::UnderReplicated => "has too few up-to-date copies of its log",
             ProblemKind::ReplicaDiverged => {
-                "has set aside writes that the other replicas have lost"
+                "has set aside writes that the other replicas may have lost"
             }
             ProblemKind::LinkDown => "cannot reach every broker directly",
             ProblemKind::Recovering => "is republishing messages after a failover",

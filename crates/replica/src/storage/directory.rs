@@ -39,7 +39,7 @@ impl ReplicaDir {
         self.raft().join("state")
     }
 
-    pub(super) fn read_state(&self) -> io::Result<ReplicaState> {
+    pub(crate) fn read_state(&self) -> io::Result<ReplicaState> {
         let state: ReplicaState = record::read_file(&*self.disk, &self.state())?;
         if state.version != FORMAT_VERSION {
             let (path, version) = (self.path.display(), state.version);

@@ -1,8 +1,8 @@
 //! Three brokers without shared storage, which replicate their logs to each other.
 
 use super::operator_errors::{JOBS, assert_has, put_back};
-use super::{Cluster, TIMEOUT};
-use crate::harness::Node;
+use super::{Cluster, TIMEOUT, pause_between_polls};
+use crate::harness::{Node, danube};
 use crate::publish_read::{Queues, texts};
 use crate::wire::within;
 use danube_sdk::Position;
@@ -328,6 +328,71 @@ fn the_last_replica_is_used_only_once_an_operator_accepts_a_loss() {
     cluster.until_status_says("Only 1 of the 3 brokers");
 }
 
+/// Accepts the loss of a message that only the owner and one follower had, and has `bring_back` start
+/// that follower again.
+fn the_last_copy_is_set_aside(bring_back: impl Fn(&mut Cluster, usize)) {
+    const MESSAGE: &str = "only-on-the-owner-and-one-follower";
+    let (mut cluster, owner) = Cluster::replicated("audit_log");
+    // With five voters, the catalog keeps its quorum without two of the log's three brokers.
+    for _ in 0..2 {
+        let at = cluster.add_learner(Node::start_with);
+        cluster.ok(&format!("cluster promote-node --node-id {}", cluster.ids[at]));
+    }
+    let followers = |cluster: &Cluster| {
+        Vec::from_iter((0..5).filter(|at| *at != owner && cluster.replica_dir(*at, owner).exists()))
+    };
+    cluster.until_healthy();
+    cluster.until("the copies have moved", |cluster| followers(cluster).len() == 2);
+    let [behind, away] = followers(&cluster)[..] else { panic!("the copies are moving again") };
+    cluster.nodes[behind].kill();
+    cluster.ctl_target = owner;
+    let publish = format!("topics publish {JOBS} -m {MESSAGE}");
+    cluster.until(&publish, |cluster| cluster.ctl(&publish).code == 0);
+    cluster.nodes[away].kill();
+    cluster.lose_disk(owner);
+    cluster.nodes[behind].restart();
+    cluster.ctl_target = behind;
+    cluster.until_declared_dead(away);
+    cluster.until_declared_dead(owner);
+    cluster.ok(&format!("topics force-move --accept-loss --broker-id {}", cluster.ids[owner]));
+    cluster.until_moves_finish();
+    assert!(cluster.payloads(JOBS).is_empty());
+
+    bring_back(&mut cluster, away);
+    let name = format!("{}.diverged-", cluster.ids[owner]);
+    cluster.until_status_says(&name);
+    let has_message = |path: &PathBuf| {
+        path.to_string_lossy().contains(&name)
+            && String::from_utf8_lossy(&std::fs::read(path).expect("readable")).contains(MESSAGE)
+    };
+    assert!(files_below(&cluster.nodes[away].data_dir().join("replicas")).iter().any(has_message));
+}
+
+#[test]
+fn a_replica_that_returns_after_its_loss_was_accepted_is_set_aside() {
+    the_last_copy_is_set_aside(|cluster, away| cluster.nodes[away].restart());
+}
+
+#[test]
+fn a_broker_that_was_removed_and_is_added_again_sets_the_last_copy_aside() {
+    the_last_copy_is_set_aside(|cluster, away| {
+        let id = cluster.ids[away];
+        let remove = format!("cluster remove-node --node-id {id} --yes");
+        cluster.until(&remove, |cluster| {
+            cluster.ctl(&remove).code == 0 || cluster.member(away).is_null()
+        });
+        let admin = cluster.nodes[cluster.ctl_target].addresses().admin.clone();
+        let raft = cluster.raft[away].clone();
+        let add = ["ctl", "cluster", "add-node", "--node-addr", &raft, "--endpoint", &admin];
+        std::thread::scope(|scope| {
+            let starting = scope.spawn(|| cluster.nodes[away].restart());
+            while !starting.is_finished() && danube(&add).code != 0 {
+                pause_between_polls();
+            }
+        });
+    });
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_fourth_broker_takes_a_share_of_the_copies_and_zones_keep_them_apart() {
     let zones = ["a", "b", "c"];
@@ -336,18 +401,9 @@ async fn a_fourth_broker_takes_a_share_of_the_copies_and_zones_keep_them_apart()
     });
     cluster.ok(&format!("topics create {JOBS} --intent audit_log"));
     cluster.publish_large(0..30).await;
-    let (owner, raft) = (cluster.owner(JOBS), super::raft_address());
-    let fourth = std::thread::scope(|scope| {
-        let starting = scope
-            .spawn(|| Node::start_with(&["--raft-addr", &raft, "--join", "--zone", zones[owner]]));
-        cluster.until("it is added", |cluster| {
-            cluster.ctl(&format!("cluster add-node --node-addr {raft}")).code == 0
-        });
-        starting.join().unwrap()
-    });
-    cluster.nodes.push(fourth);
-    let id = cluster.id_of(3);
-    cluster.ids.push(id);
+    let owner = cluster.owner(JOBS);
+    cluster.add_learner(|flags| Node::start_with(&[flags, &["--zone", zones[owner]]].concat()));
+    let id = cluster.ids[3];
     cluster.until("each log has one copy in each zone", |cluster| {
         let has = |at, log| cluster.replica_dir(at, log).exists();
         cluster.json("cluster status")["health"] == "healthy"
