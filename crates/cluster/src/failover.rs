@@ -4,7 +4,7 @@
 
 use crate::background::{RETRY_DELAY, blocking};
 use crate::storage_checks::StorageChecks;
-use crate::transfer::{Transfers, append_frames, read_frames};
+use crate::transfer::{Transfers, read_frames};
 use bytes::Bytes;
 use danube_broker_node::CatalogClient;
 use danube_broker_node::data_dir;
@@ -231,17 +231,20 @@ impl RestoredLog {
             (failovers.transfers.first_needed(&from).max(to.bounds().next), from.bounds().next);
         let mut last = Vec::new();
         while at < end {
-            let ExportedFrames { frames, next } = read_frames(&from, at, self.part_bytes).await?;
+            let upload_limit = failovers.storage.write_bytes_max().unwrap_or(usize::MAX);
+            let bytes = self.part_bytes.min(upload_limit);
+            let ExportedFrames { frames, next } = read_frames(&from, at, bytes).await?;
             // Write the last batch together with the topic's state, to save an fsync.
             if next < end {
-                append_frames(&to, frames.into()).await?
+                failovers.transfers.append_frames(&to, frames.into()).await?
             } else {
                 last = frames
             }
             at = next;
         }
         self.log.set_min_offsets([(topic.id, topic.first_offset_after(end))]);
-        append_frames(&to, [last, from.export_state()].concat().into()).await?;
+        let rest = [last, from.export_state()].concat();
+        failovers.transfers.append_frames(&to, rest.into()).await?;
         Ok(end)
     }
 }

@@ -71,6 +71,20 @@ pub struct Transfers {
     pause: Arc<SnapshotPause>,
 }
 
+/// The largest part that the target of a move has last asked for, if it has a limit.
+#[derive(Default)]
+struct TargetLimit(Option<usize>);
+
+impl TargetLimit {
+    fn update(&mut self, taken: &PartTaken) {
+        self.0 = usize::try_from(taken.part_bytes_max).ok().filter(|bytes| *bytes > 0);
+    }
+
+    fn limit(&self, bytes: usize) -> usize {
+        self.0.map_or(bytes, |limit| limit.min(bytes))
+    }
+}
+
 /// Reads about `bytes` of encoded frames from a topic's log, for appending to another log.
 pub(crate) async fn read_frames(
     log: &TopicLog,
@@ -81,14 +95,6 @@ pub(crate) async fn read_frames(
     log.export_messages(from, bytes, move |copied: Result<_, ReadError>| drop(tx.send(copied)));
     let copied = rx.await.map_err(|_| Fault::retry("the log is closing"))?;
     Ok(copied?)
-}
-
-/// Appends frames read from another log.
-pub(crate) async fn append_frames(log: &TopicLog, frames: Bytes) -> Result<(), Fault> {
-    let log = log.clone();
-    blocking(move || log.import_frames(&frames))
-        .await?
-        .map_err(|error| Fault::retry(error.to_string()))
 }
 
 impl TopicMover for Transfers {
@@ -185,17 +191,18 @@ impl Transfers {
         let id = attempt.topic.id;
         let log = self.store.topic(id, attempt.topic.epoch);
         let (mut suspended, mut large_permit, mut has_sent) = (None, None, false);
+        let mut target = TargetLimit::default();
         let mut effect = attempt.start(self.storage.is_log_current(), &self.catalog.view());
         loop {
             let event = match effect {
-                Effect::Begin => self.begin_sending(attempt).await,
+                Effect::Begin => self.begin_sending(attempt, &mut target).await,
                 Effect::SendMessages { from, bytes } => {
                     // A stopped topic must not wait for other moves.
                     if has_sent && suspended.is_none() && large_permit.is_none() {
                         large_permit = self.large_move_permits.acquire().await.ok();
                     }
                     has_sent = true;
-                    self.send_messages(attempt, &log, from, bytes).await
+                    self.send_messages(attempt, &log, from, bytes, &mut target).await
                 }
                 Effect::StopTopic => {
                     self.pause.until_moves_resume().await;
@@ -233,11 +240,16 @@ impl Transfers {
         }
     }
 
-    async fn begin_sending(&self, attempt: &OutgoingMove) -> Result<Event, Fault> {
+    async fn begin_sending(
+        &self,
+        attempt: &OutgoingMove,
+        target: &mut TargetLimit,
+    ) -> Result<Event, Fault> {
         self.topics.branch(attempt.topic.id).await?;
-        let next =
+        let taken =
             self.send_part(attempt, LogPart { is_first: true, ..LogPart::default() }).await?;
-        Ok(Event::Begun { next })
+        target.update(&taken);
+        Ok(Event::Begun { next: Offset(taken.next) })
     }
 
     async fn send_messages(
@@ -246,25 +258,25 @@ impl Transfers {
         log: &TopicLog,
         from: Offset,
         bytes: usize,
+        target: &mut TargetLimit,
     ) -> Result<Event, Fault> {
-        let ExportedFrames { frames, next } = read_frames(log, from, bytes).await?;
+        let ExportedFrames { frames, next } = read_frames(log, from, target.limit(bytes)).await?;
         let bytes = frames.len();
         if bytes > 0 {
-            self.send_part(attempt, LogPart { frames: frames.into(), ..LogPart::default() })
-                .await?;
+            let part = LogPart { frames: frames.into(), ..LogPart::default() };
+            target.update(&self.send_part(attempt, part).await?);
         }
         Ok(Event::MessagesSent { next, bytes })
     }
 
-    /// Sends one part and returns the next offset that the target broker expects.
-    async fn send_part(&self, attempt: &OutgoingMove, part: LogPart) -> Result<Offset, Fault> {
+    async fn send_part(&self, attempt: &OutgoingMove, part: LogPart) -> Result<PartTaken, Fault> {
         let (topic, epoch) = (attempt.topic.id.0, attempt.next_epoch().0);
         let part = LogPart { topic, epoch, attempt: attempt.attempt, ..part };
         let bytes = part.frames.len();
         let taken = self
             .peers
             .call_with_messages(attempt.to, bytes, |mut peer| async move { peer.take(part).await });
-        Ok(Offset(taken.await?.next))
+        taken.await
     }
 
     /// Returns the first offset that must be copied. A topic that deletes finished messages needs
@@ -285,7 +297,8 @@ impl Transfers {
     pub(crate) async fn receive_part(&self, part: LogPart) -> Result<PartTaken, Fault> {
         let id = TopicId(part.topic);
         let attempt = Attempt { topic: id, epoch: Epoch(part.epoch), number: part.attempt };
-        let taken = |log: &TopicLog| PartTaken { next: log.bounds().next.0 };
+        let part_bytes_max = self.storage.write_bytes_max().unwrap_or(0) as u64;
+        let taken = move |log: &TopicLog| PartTaken { next: log.bounds().next.0, part_bytes_max };
         self.wait_for_space(part.frames.len() as u64).await?;
         if part.is_first {
             self.catch_up.run(self.catalog.meta().catch_up()).await?;
@@ -294,6 +307,10 @@ impl Transfers {
             return incoming
                 .begin_move(attempt, &self.catalog.view(), empty_log)
                 .map(|log| taken(&log));
+        }
+        // The last part has only the state, and its topic is stopped.
+        if !part.is_last {
+            self.topics.pace_copy(part.frames.len()).await;
         }
         let permit = Arc::clone(&self.import_permits).acquire_owned().await;
         let write = self.incoming.lock().begin_write(attempt, &self.catalog.view())?;
@@ -324,6 +341,15 @@ impl Transfers {
             tokio::time::sleep(SPACE_RETRY_DELAY).await;
         }
         space.admit_publish(bytes)
+    }
+
+    /// Appends frames that a failover has read from another log, at the rate of the upload.
+    pub(crate) async fn append_frames(&self, log: &TopicLog, frames: Bytes) -> Result<(), Fault> {
+        self.topics.pace_copy(frames.len()).await;
+        let log = log.clone();
+        blocking(move || log.import_frames(&frames))
+            .await?
+            .map_err(|error| Fault::retry(error.to_string()))
     }
 
     /// Returns an empty local log for the failover that the catalog entry `planned` records.

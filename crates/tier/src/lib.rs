@@ -53,7 +53,7 @@ pub use local_damage::{
     mark_repaired,
 };
 pub use location::{RemoteBackend, StorageLocation, StorageLocationError};
-pub use monitored::{RemoteRequestCounts, RemoteStoreHealth, monitor, open_monitored};
+pub use monitored::{RemoteRequestCounts, RemoteStoreHealth, monitor_replicas, open_monitored};
 pub use objects::OBJECT_VERSION;
 pub use owner::{
     LogOwner, OWNER_FILE, OwnershipError, RESTORED_FILE, accept_local_log, begin_generation,

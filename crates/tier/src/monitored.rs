@@ -37,6 +37,9 @@ pub struct RemoteStoreHealth {
     /// reads are tracked separately because a full object store still serves reads.
     failing: [Mutex<Option<(Instant, String)>>; 2],
     damage: Mutex<Option<String>>,
+    /// Whether the store fails its own requests once its servers are silent. A request that its
+    /// caller gives up has then only waited behind others.
+    detects_silence: bool,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -158,7 +161,10 @@ impl RequestGuard {
 
 impl Drop for RequestGuard {
     fn drop(&mut self) {
-        if let Some(health) = self.health.take().filter(|_| self.began.elapsed() >= OVERDUE) {
+        if let Some(health) = self.health.take()
+            && !health.detects_silence
+            && self.began.elapsed() >= OVERDUE
+        {
             health.fail(self.kind, "the request timed out");
         }
     }
@@ -173,12 +179,17 @@ pub fn open_monitored(
     location: &StorageLocation,
     redact: impl Fn(&str) -> String + Send + Sync + 'static,
 ) -> Result<(RemoteStore, Arc<RemoteStoreHealth>), StorageLocationError> {
-    Ok(monitor(Arc::new(RedactingStore::new(location.open()?, redact))))
+    let store = Arc::new(RedactingStore::new(location.open()?, redact));
+    Ok(monitor(store, RemoteStoreHealth::default()))
 }
 
-/// Adds health tracking to a store whose errors contain no secrets.
-pub fn monitor(store: RemoteStore) -> (RemoteStore, Arc<RemoteStoreHealth>) {
-    let health = Arc::new(RemoteStoreHealth::default());
+/// Adds health tracking to the store of a replicated log. Its errors contain no secrets.
+pub fn monitor_replicas(store: RemoteStore) -> (RemoteStore, Arc<RemoteStoreHealth>) {
+    monitor(store, RemoteStoreHealth { detects_silence: true, ..RemoteStoreHealth::default() })
+}
+
+fn monitor(store: RemoteStore, health: RemoteStoreHealth) -> (RemoteStore, Arc<RemoteStoreHealth>) {
+    let health = Arc::new(health);
     (Arc::new(MonitoredStore { store, health: Arc::clone(&health) }), health)
 }
 
@@ -303,6 +314,15 @@ mod tests {
         overdue.began -= OVERDUE;
         drop(overdue);
         assert_eq!(health.failing().unwrap().1, "the request timed out");
+    }
+
+    #[test]
+    fn an_overdue_request_to_replicas_is_no_failure() {
+        let (_, health) = monitor_replicas(Arc::new(InMemory::new()));
+        let mut overdue = RequestGuard::write(&health);
+        overdue.began -= OVERDUE;
+        drop(overdue);
+        assert!(health.failing().is_none());
     }
 
     #[tokio::test]

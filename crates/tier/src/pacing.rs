@@ -9,6 +9,9 @@ use tokio::time::Instant;
 
 /// The backlog that is always allowed. It lets an idle upload show how fast it is.
 const BACKLOG_BYTES_MIN: u64 = 4 << 20;
+/// The same for replicas. Their round trips are short, so the allowance grows quickly, and a link
+/// of 1 Mbit/s carries this much in a second.
+const REPLICA_BACKLOG_BYTES_MIN: u64 = 128 << 10;
 /// The time over which the upload's rate is averaged, and for which the backlog may last.
 const BACKLOG_TIME: Duration = Duration::from_secs(1);
 /// The most that writers must make up for having passed their limit, as they do during an outage.
@@ -46,9 +49,17 @@ impl UnreadMarks {
     }
 }
 
+/// The upload of one object.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Transfer {
+    pub(crate) bytes: u64,
+    pub(crate) duration: Duration,
+}
+
 /// Computes the limit, in bytes journaled, from which writers must wait.
 #[derive(Default)]
 pub(crate) struct Pacer {
+    is_for_replicas: bool,
     /// The bytes uploaded in about the last [`BACKLOG_TIME`], as a decaying sum.
     recent_bytes: f64,
     updated_at: Option<Instant>,
@@ -58,20 +69,33 @@ pub(crate) struct Pacer {
 }
 
 impl Pacer {
-    /// Records that `bytes` more are uploaded, which completes the journal up to `reached`. Returns
-    /// the new limit, given that `journaled` bytes have been written.
+    pub(crate) fn for_replicas() -> Pacer {
+        Pacer { is_for_replicas: true, ..Pacer::default() }
+    }
+
+    /// Returns the backlog, in bytes, that writers may currently build up.
+    pub(crate) fn allowance(&self) -> u64 {
+        let floor =
+            if self.is_for_replicas { REPLICA_BACKLOG_BYTES_MIN } else { BACKLOG_BYTES_MIN };
+        floor.max(self.recent_bytes as u64)
+    }
+
+    /// Records a transfer, which completes the journal up to `reached`. Returns the new limit, given
+    /// that `journaled` bytes have been written.
     pub(crate) fn on_progress(
         &mut self,
         now: Instant,
-        bytes: u64,
+        Transfer { bytes, duration }: Transfer,
         reached: Option<JournalMark>,
         journaled: u64,
     ) -> u64 {
         let elapsed = self.updated_at.replace(now).map_or(Duration::ZERO, |before| now - before);
         let decay = (-elapsed.div_duration_f64(BACKLOG_TIME)).exp();
-        self.recent_bytes = self.recent_bytes * decay + bytes as f64;
+        // Counting all of a long transfer as recent would make the next one longer still.
+        let recent_share = BACKLOG_TIME.div_duration_f64(duration.max(BACKLOG_TIME));
+        self.recent_bytes = self.recent_bytes * decay + bytes as f64 * recent_share;
         self.uploaded_bytes = reached.map_or(self.uploaded_bytes, |mark| mark.bytes);
-        let allowed = self.uploaded_bytes + BACKLOG_BYTES_MIN.max(self.recent_bytes as u64);
+        let allowed = self.uploaded_bytes + self.allowance();
         // While a larger backlog drains, writers get half of the upload's rate.
         let used = self.limit.clamp(journaled.saturating_sub(EXCESS_BYTES_CHARGED), journaled);
         self.limit = allowed.max(used + bytes / 2);
@@ -114,7 +138,8 @@ mod tests {
                 self.uploaded += bytes;
                 self.now += Duration::from_millis(100);
                 let reached = self.marks.on_chunk(mark, self.uploaded);
-                let limit = self.pacer.on_progress(self.now, bytes, reached, self.journaled);
+                let transfer = Transfer { bytes, duration: Duration::from_millis(100) };
+                let limit = self.pacer.on_progress(self.now, transfer, reached, self.journaled);
                 self.journaled = self.journaled.max(limit);
             }
             self.journaled - self.uploaded
@@ -129,6 +154,24 @@ mod tests {
             assert!(backlog <= BACKLOG_BYTES_MIN.max(rate * 11 / 10), "{backlog} at {rate}");
             assert!(link.uploaded >= 19 * rate, "{} at {rate}", link.uploaded);
         }
+    }
+
+    #[test]
+    fn the_backlog_of_replicas_lasts_about_a_second_on_slow_and_on_fast_links() {
+        for rate in [125_000, MB, 500 * MB] {
+            let mut link = Link { pacer: Pacer::for_replicas(), ..Link::with_backlog(0) };
+            let backlog = link.run(20, rate);
+            assert!(backlog <= rate * 11 / 10, "{backlog} at {rate}");
+            assert!(link.uploaded >= 18 * rate, "{} at {rate}", link.uploaded);
+        }
+    }
+
+    #[test]
+    fn a_large_object_that_took_long_does_not_raise_the_allowance() {
+        let mut pacer = Pacer::for_replicas();
+        let transfer = Transfer { bytes: 750_000, duration: Duration::from_secs(6) };
+        pacer.on_progress(Instant::now(), transfer, None, 750_000);
+        assert_eq!(pacer.allowance(), REPLICA_BACKLOG_BYTES_MIN);
     }
 
     #[test]

@@ -6,6 +6,9 @@ use tokio::time::Instant;
 
 /// Time without a committed object after which an upload counts as stalled.
 const STALLED_AFTER: Duration = Duration::from_secs(5);
+/// The same for replicas. One Raft entry can take this long on a slow link, and polls find a group
+/// without a majority much sooner.
+const REPLICAS_STALLED_AFTER: Duration = Duration::from_secs(15);
 /// The lag at its last commit up to which an upload was not slow.
 const PROMPT_LAG: Duration = Duration::from_secs(1);
 
@@ -30,6 +33,10 @@ pub struct UploadProgress {
     /// Pacing threshold, in total bytes journaled. Beyond it, more data waits than the upload carries
     /// in about a second, and further writes would delay those that wait for their upload.
     pub pace_at: Option<u64>,
+    /// The backlog in bytes that pacing allows, which is also the largest sensible single write.
+    pub backlog_allowance: u64,
+    /// Whether the upload goes to replicas on other brokers.
+    pub is_replicated: bool,
 }
 
 impl UploadProgress {
@@ -42,7 +49,8 @@ impl UploadProgress {
         let lag = self.safe_at.map(|at| at.elapsed());
         let idle = lag.filter(|lag| *lag <= since_commit + PROMPT_LAG).unwrap_or(since_commit);
         let has_only_failed = failing_for.is_some_and(|failing| failing > PROMPT_LAG);
-        idle <= STALLED_AFTER && !(has_only_failed && since_commit > PROMPT_LAG)
+        let limit = if self.is_replicated { REPLICAS_STALLED_AFTER } else { STALLED_AFTER };
+        idle <= limit && !(has_only_failed && since_commit > PROMPT_LAG)
     }
 }
 

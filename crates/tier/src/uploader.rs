@@ -18,7 +18,7 @@ use crate::objects::{
     ObjectKind, RETRY_DELAY, create, encode_object, generation_prefix, identify_object,
     log_object_path, random_write_id,
 };
-use crate::pacing::{JournalMark, Pacer, UnreadMarks};
+use crate::pacing::{JournalMark, Pacer, Transfer, UnreadMarks};
 use crate::pack::Packer;
 use crate::progress::{CatalogSnapshotFn, UploadProgress};
 use crate::remote_checkpoint::{self, UploadedCheckpoint};
@@ -126,6 +126,7 @@ struct InFlightObject {
     /// For a WAL chunk: the log sequence number of the first frame after it.
     end: Option<u64>,
     covers_until: Option<JournalMark>,
+    started: Instant,
 }
 
 /// Uploads one log generation to the object store: WAL chunks, catalog snapshots and remote
@@ -300,6 +301,8 @@ impl LogUploader {
         self.packer.object_bytes_max = REPLICA_PACKED_BYTES_MAX;
         self.upload_interval = URGENT_UPLOAD_INTERVAL;
         self.chunk_bytes = REPLICA_CHUNK_BYTES;
+        self.pacer = Pacer::for_replicas();
+        self.progress.is_replicated = true;
         self
     }
 
@@ -549,17 +552,23 @@ impl LogUploader {
         match self.queue.back_mut().map(|next| &mut next.covers_until).or(last_in_flight) {
             Some(covers_until) => *covers_until = Some(mark),
             None => {
-                self.record_progress(0, Some(mark), mark.bytes);
+                self.record_progress(Transfer::default(), Some(mark), mark.bytes);
                 self.publish_progress();
             }
         }
     }
 
-    /// Records that `bytes` more are committed, which completes the journal up to `reached`.
+    /// Records a committed transfer, which completes the journal up to `reached`.
     /// `journaled` is the total size of the journal's writes.
-    fn record_progress(&mut self, bytes: u64, reached: Option<JournalMark>, journaled: u64) {
+    fn record_progress(
+        &mut self,
+        transfer: Transfer,
+        reached: Option<JournalMark>,
+        journaled: u64,
+    ) {
         let now = Instant::now();
-        self.progress.pace_at = Some(self.pacer.on_progress(now, bytes, reached, journaled));
+        self.progress.pace_at = Some(self.pacer.on_progress(now, transfer, reached, journaled));
+        self.progress.backlog_allowance = self.pacer.allowance();
         self.progress.safe_at = reached.map(|mark| mark.at).or(self.progress.safe_at);
         self.progress.advanced_at = Some(now);
     }
@@ -583,7 +592,8 @@ impl LogUploader {
             self.chunk_starts.push_back((number, begin, bytes));
         }
         let end = frames.map(|(_, end, _)| end);
-        self.in_flight.insert(number, InFlightObject { payload, end, covers_until });
+        self.in_flight
+            .insert(number, InFlightObject { payload, end, covers_until, started: Instant::now() });
         let request = self.sequencer.start_upload(id);
         self.spawn_request(request, Duration::ZERO);
     }
@@ -644,7 +654,7 @@ impl LogUploader {
         let stored = self.sequencer.stored();
         let uncommitted = self.in_flight.split_off(&(stored + 1));
         for (number, object) in std::mem::replace(&mut self.in_flight, uncommitted) {
-            let InFlightObject { payload, end, covers_until } = object;
+            let InFlightObject { payload, end, covers_until, started } = object;
             if let Some(scrubber) = &mut self.scrubber {
                 scrubber.add_log_object(number, payload.content_length() as u64);
             }
@@ -653,7 +663,8 @@ impl LogUploader {
                 payload.content_length() as u64 + self.packer.add(number, &payload);
             self.progress.end = end.unwrap_or(self.progress.end);
             let bytes = payload.content_length() as u64;
-            self.record_progress(bytes, covers_until, wal_reader.bytes_journaled());
+            let transfer = Transfer { bytes, duration: started.elapsed() };
+            self.record_progress(transfer, covers_until, wal_reader.bytes_journaled());
         }
         wal_reader.mark_uploaded(self.progress.end);
         self.journal_end.send_replace(self.progress.end);

@@ -277,6 +277,13 @@ impl RemoteStorage {
             && self.why_no_majority().is_none()
     }
 
+    /// Returns the size up to which a single write does not hold up the upload for long, if known.
+    pub fn write_bytes_max(&self) -> Option<usize> {
+        let UploadState::Uploading(upload) = &*self.state.borrow() else { return None };
+        let allowance = upload.progress.borrow().backlog_allowance;
+        (allowance > 0).then_some(allowance as usize)
+    }
+
     /// Makes the uploader work at once, and waits briefly for its next progress.
     pub async fn next_progress(&self) {
         let UploadState::Uploading(mut upload) = self.state.borrow().clone() else { return };

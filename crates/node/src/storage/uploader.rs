@@ -21,7 +21,7 @@ use danube_store::{LogSnapshotter, WalReader};
 use danube_tier::{
     CatalogSnapshotFn, LocalRetention, LogUploader, OwnershipError, RemoteBackend, RemoteStore,
     RemoteStoreHealth, StorageLocation, StorageLocationError, UploadError, UploadProgress,
-    ValkeyWriter, WriteBufferError, begin_generation, monitor, open_monitored,
+    ValkeyWriter, WriteBufferError, begin_generation, monitor_replicas, open_monitored,
 };
 use parking_lot::Mutex;
 use std::convert::Infallible;
@@ -257,7 +257,9 @@ impl UploadSupervisor {
             Destination::Storage(storage) => {
                 open_monitored(&log_location(&storage, node)?, move |text| storage.redact(text))?
             }
-            Destination::Replicas(_) => monitor(destination.open(node, self.shared.replicas())?),
+            Destination::Replicas(_) => {
+                monitor_replicas(destination.open(node, self.shared.replicas())?)
+            }
         };
         if let Some(previous) = last_health.replace(Arc::clone(&health)) {
             health.inherit_damage(&previous);

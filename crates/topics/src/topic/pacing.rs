@@ -1,4 +1,5 @@
-//! Slows publishes down to the rate at which the log is uploaded.
+//! Slows publishes, and the copies that moves and failovers write, down to the rate at which the log
+//! is uploaded.
 //!
 //! All topics share one journal, which is uploaded in order. A burst on any topic would otherwise
 //! stand in front of the writes that wait for their upload.
@@ -6,6 +7,7 @@
 //! Invariant: a publish waits here only while the upload advances and another topic depends on it.
 
 use super::{TopicDeps, TopicHandle};
+use crate::Topics;
 use danube_broker_node::CALL_TIMEOUT;
 use danube_catalog::is_audit_topic;
 use danube_core::Fault;
@@ -59,6 +61,22 @@ impl TopicDeps {
         self.storage.is_outpaced_by(journaled) && self.has_upload_dependents()
     }
 
+    async fn pace(&self, bytes: usize) {
+        let mut reservation = self.pacing.turn.lock().await;
+        *self.pacing.waiting_since.lock() = Some(Instant::now());
+        loop {
+            let reserved = reservation.filter(|last| last.at.elapsed() < RESERVATION_TIME);
+            let reserved = reserved.map_or(0, |last| last.journaled);
+            let journaled = self.store.bytes_journaled().max(reserved);
+            if !self.must_pace_at(journaled) {
+                let journaled = journaled + bytes as u64;
+                *reservation = Some(Reservation { journaled, at: Instant::now() });
+                return;
+            }
+            self.storage.next_progress().await;
+        }
+    }
+
     fn has_upload_dependents(&self) -> bool {
         let revision = *self.catalog.watch().borrow();
         let mut cached = self.pacing.dependents.lock();
@@ -75,6 +93,14 @@ impl TopicDeps {
     }
 }
 
+impl Topics {
+    /// Waits until the upload has room for `bytes` of a topic that is copied from another broker.
+    /// Many copies start at once, so each takes its turn even if the upload is not behind yet.
+    pub async fn pace_copy(&self, bytes: usize) {
+        self.deps.pace(bytes).await;
+    }
+}
+
 impl TopicHandle {
     /// Returns whether a publish of `bytes` must call [`pace`](Self::pace) first.
     pub fn must_pace(&self, bytes: usize) -> bool {
@@ -88,20 +114,7 @@ impl TopicHandle {
 
     /// Waits until the upload has room for a publish of `bytes`, or has stopped working.
     pub async fn pace(&self, bytes: usize) {
-        let deps = &self.0.deps;
-        let mut reservation = deps.pacing.turn.lock().await;
-        *deps.pacing.waiting_since.lock() = Some(Instant::now());
-        loop {
-            let reserved = reservation.filter(|last| last.at.elapsed() < RESERVATION_TIME);
-            let reserved = reserved.map_or(0, |last| last.journaled);
-            let journaled = deps.store.bytes_journaled().max(reserved);
-            if !deps.must_pace_at(journaled) {
-                let journaled = journaled + bytes as u64;
-                *reservation = Some(Reservation { journaled, at: Instant::now() });
-                return;
-            }
-            deps.storage.next_progress().await;
-        }
+        self.0.deps.pace(bytes).await;
     }
 
     /// Like [`pace`](Self::pace), for a call that cannot wait indefinitely.

@@ -1,8 +1,10 @@
-//! A burst on a `wal` topic shares the broker's log, and its upload, with replicated queues.
+//! A burst on a `wal` topic, and the copy that a failover writes, share the broker's log and its
+//! upload with replicated queues.
 
 use super::confirmations::consume_all;
 use super::faults::{Fault, Faults};
 use super::operator_errors::JOBS;
+use super::replication::files_below;
 use super::{Cluster, TIMEOUT};
 use crate::publish_read::{Queues, batch};
 use crate::wire::within;
@@ -82,4 +84,45 @@ async fn queues_keep_serving_during_a_burst_over_slow_links() {
         assert_eq!(message.payload().len(), MESSAGE_BYTES);
         consumer.ack(&message).await.expect("acknowledged");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_queue_keeps_serving_while_a_failover_copies_over_a_slow_link() {
+    /// Without pacing, the copy puts the upload 15 s behind.
+    const COPIED_BYTES: usize = 3_000_000;
+    const PART_BYTES: usize = 50_000;
+    const LOST: usize = 1;
+    const FOLLOWER: usize = 2;
+    // With journal files of this size, a failover copies the messages and adopts no segment.
+    let (mut cluster, faults) = Faults::start_on(&[], false, &|_| {
+        vec!["DANUBE_STORAGE__JOURNAL_FILE_BYTES=67108864".to_owned()]
+    });
+    cluster.create_on_first_broker(&[format!("{JOBS} --intent task_queue")]);
+    cluster.ok(&format!("brokers unload --broker-id {}", cluster.ids[FOLLOWER]));
+    cluster.ok(&format!("topics create {BULK} --intent audit_log"));
+    assert_eq!(cluster.owner(BULK), LOST);
+    let queues = Queues::connect(&cluster.nodes[0]).await;
+    for _ in 0..COPIED_BYTES / PART_BYTES {
+        queues.store(batch(BULK, &[&"x".repeat(PART_BYTES)])).await;
+    }
+    cluster.until("every copy has the messages", |cluster| {
+        let files = files_below(&cluster.replica_dir(FOLLOWER, LOST));
+        let filled = files.iter().flat_map(std::fs::read).flatten().filter(|byte| *byte == b'x');
+        filled.count() >= COPIED_BYTES
+    });
+
+    faults.set(&cluster, 0, Fault::Slow(200_000));
+    cluster.nodes[LOST].kill();
+    cluster.ctl_target = 0;
+    cluster.until_declared_dead(LOST);
+    let mut acknowledged = Vec::new();
+    while cluster.owner(BULK) == LOST {
+        let payload = format!("job-{}", acknowledged.len());
+        queues.store(batch(JOBS, &[&payload])).await;
+        acknowledged.push(payload);
+    }
+    // Behind the whole copy, only the first and the last publish would be acknowledged.
+    assert!(acknowledged.len() > 4, "{acknowledged:?}");
+    faults.clear();
+    assert_eq!(consume_all(&cluster.nodes[0], JOBS).await, acknowledged);
 }
