@@ -7,7 +7,6 @@
 //! Invariant: a publish waits here only while the upload advances and another topic depends on it.
 
 use super::{TopicDeps, TopicHandle};
-use crate::Topics;
 use danube_broker_node::CALL_TIMEOUT;
 use danube_catalog::is_audit_topic;
 use danube_core::Fault;
@@ -61,7 +60,7 @@ impl TopicDeps {
         self.storage.is_outpaced_by(journaled) && self.has_upload_dependents()
     }
 
-    async fn pace(&self, bytes: usize) {
+    pub(crate) async fn pace(&self, bytes: usize) {
         let mut reservation = self.pacing.turn.lock().await;
         *self.pacing.waiting_since.lock() = Some(Instant::now());
         loop {
@@ -90,14 +89,6 @@ impl TopicDeps {
         });
         *cached = Some(Dependents { revision, exist });
         exist
-    }
-}
-
-impl Topics {
-    /// Waits until the upload has room for `bytes` of a topic that is copied from another broker.
-    /// Many copies start at once, so each takes its turn even if the upload is not behind yet.
-    pub async fn pace_copy(&self, bytes: usize) {
-        self.deps.pace(bytes).await;
     }
 }
 

@@ -65,6 +65,12 @@ async fn mark_replayed(handle: &TopicHandle, records: &[Bytes]) {
 }
 
 impl Topics {
+    /// Waits until the upload has room for `bytes` of a topic that is copied from another broker.
+    /// Many copies start at once, so each takes its turn even if the upload is not behind yet.
+    pub async fn pace_copy(&self, bytes: usize) {
+        self.deps.pace(bytes).await;
+    }
+
     /// Publishes copies through the target topic's owner. Returns once they are as durable as that
     /// topic promises.
     pub async fn publish_copies(&self, copies: Copies) -> Result<(), Fault> {
