@@ -19,7 +19,7 @@ export class Backend {
   readonly replies: Replies;
   /** The running workers and open subscriptions. */
   readonly consumers = new Set<{ close(): Promise<void> }>();
-  /** The probes under way, by topic, which concurrent requests share. */
+  /** The pending calls that ask whether a topic has consumers, by topic. Concurrent requests share one call. */
   readonly probes = new Map<string, Promise<{ has_consumers: boolean }>>();
 
   constructor(settings: Settings) {

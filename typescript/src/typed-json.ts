@@ -10,7 +10,7 @@ export function isBinary(schemaType: string | undefined): boolean {
   return schemaType === "avro" || schemaType === "protobuf";
 }
 
-/** Stands in for a value whose JSON form depends on the schema. */
+/** Returns a placeholder string for a value whose JSON form depends on the schema. `unmark` replaces it later. */
 export function mark(value: Uint8Array | bigint | number): string {
   return `${MARK}:${typeof value === "object" ? `bytes:${toBase64(value)}` : `${typeof value}:${value}`}`;
 }

@@ -1,4 +1,4 @@
-//! The parts of its own broker that the forwarder uses.
+//! The services of the local broker that the forwarder uses.
 
 use danube_broker_node::CatalogClient;
 use danube_broker_telemetry::metrics::Metrics;
@@ -7,7 +7,7 @@ use danube_store::Store;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// The parts of a standalone broker. They check no rights.
+/// Handles to the services of the local, standalone broker. Calls through them are not authorized.
 pub struct Backend {
     pub catalog: CatalogClient,
     pub topics: Arc<Topics>,

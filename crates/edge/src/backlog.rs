@@ -1,22 +1,23 @@
-//! The size of a topic's backlog, and the choice of the messages that `drop_oldest` gives up.
+//! The size of a topic's backlog, and the choice of the messages that `drop_oldest` discards.
 
 use danube_core::WallMs;
 use danube_store::StoredSpan;
 use std::collections::BTreeMap;
 
-/// The messages of one topic that wait for the cluster.
+/// The messages of one topic that have not been forwarded to the cluster yet.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Backlog {
     pub(crate) messages: u64,
     pub(crate) bytes: u64,
-    /// When the first one was stored. Too late if `is_sealed`.
+    /// When the oldest message was stored. If `is_sealed`, the true time may be earlier than this.
     pub(crate) since: Option<WallMs>,
-    /// Whether the first one is in a sealed segment.
+    /// Whether the oldest message is in a sealed segment.
     pub(crate) is_sealed: bool,
 }
 
-/// Returns the offset below which each topic must drop its messages. `spans` are the backlogs of all
-/// topics. A tenth of `bytes_max` is freed, because each drop costs a new run.
+/// Returns, by topic index, the offset below which messages must be dropped to bring the backlog
+/// within `bytes_max`. `spans` are the backlogs of all topics. An extra tenth of `bytes_max` is
+/// freed, because each drop starts a new producer epoch.
 pub(crate) fn plan_drop(
     mut spans: Vec<(usize, StoredSpan)>,
     bytes_max: u64,

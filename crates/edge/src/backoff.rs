@@ -1,4 +1,4 @@
-//! The pause between two attempts.
+//! The delay between retries.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ pub(crate) struct Backoff {
 }
 
 impl Backoff {
-    /// Counts a failure and returns the pause after it.
+    /// Counts a failure and returns the delay before the next attempt.
     pub(crate) fn pause(&mut self, random: u64) -> Duration {
         self.failures = (self.failures + 1).min(u32::BITS);
         let half = (PAUSE_MS_MIN << self.failures).min(PAUSE_MS_MAX) / 2;

@@ -15,7 +15,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 const READ_LIMIT: ReadLimit = ReadLimit { records_max: 1_000, bytes_max: 1 << 20 };
 
-/// Stores the messages at the offsets of `reasons`, and adds each offset to `dead` once it is synced.
+/// Copies the messages whose offsets are the keys of `reasons` to the dead-letter topic, and adds
+/// each offset to `dead` once its copy is synced.
 pub(crate) async fn store(
     source: &Source,
     reasons: &BTreeMap<u64, String>,
@@ -49,7 +50,7 @@ pub(crate) async fn store(
     Ok(())
 }
 
-/// Returns the dead-letter topic, which it creates if necessary.
+/// Returns the id of the source's dead-letter topic, creating the topic if necessary.
 async fn target(source: &Source) -> Result<TopicId, Fault> {
     let name = source.name.dead_letter()?;
     if let Ok(id) = source.backend.topics.id_of(&name) {

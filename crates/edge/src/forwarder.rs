@@ -1,6 +1,7 @@
 //! Runs a sender for each forwarded topic, enforces the backlog's limit and records progress.
 //!
-//! These are separate loops, so that a log that cannot be written delays no sending.
+//! These three jobs run in separate loops, so that sending continues while the local log cannot be
+//! written.
 
 use crate::backend::Backend;
 use crate::backlog::plan_drop;
@@ -24,20 +25,20 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
-/// How often the backlog is measured and the runs are saved.
+/// Interval at which the backlog is measured and each topic's forwarding progress is saved.
 const TICK: Duration = Duration::from_millis(100);
-/// Subscriptions are moved less often, because that may cost an fsync.
+/// Number of ticks between updates of the `edge` subscriptions' cursors, which may cost an fsync.
 const TICKS_PER_SEEK: u64 = 5;
 
-/// The state of forwarding. Counts of past events begin at the broker's start.
+/// The status of forwarding. The message counters start at zero when the broker starts.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct EdgeStatus {
     /// Whether a session with the cluster is open.
     pub connected: bool,
-    /// The messages that the cluster has not acknowledged.
+    /// The number of messages that the cluster has not acknowledged.
     pub backlog: u64,
     pub backlog_bytes: u64,
-    /// The age of the oldest of them, or 0.
+    /// The age of the oldest message in the backlog, or 0 if the backlog is empty.
     pub oldest_ms: u64,
     /// Why the link, a topic or a schema is failing. `None` once all have recovered.
     pub last_error: Option<String>,
@@ -46,7 +47,7 @@ pub struct EdgeStatus {
     pub dead_lettered: u64,
 }
 
-/// The forwarder of one edge.
+/// Forwards the reliable topics of an edge broker's namespace to the cluster.
 pub struct Forwarder {
     options: EdgeOptions,
     backend: Arc<Backend>,
@@ -58,11 +59,12 @@ pub struct Forwarder {
 }
 
 impl Forwarder {
-    /// Begins a new run in each topic. Await it before the broker accepts any message, and then spawn
-    /// [`run`](Self::run). It needs neither the cluster nor free disk space.
+    /// Creates the forwarder and starts a new producer epoch in each topic. Await it before the
+    /// broker accepts any message, and then spawn [`run`](Self::run). It needs neither the cluster
+    /// nor free disk space.
     ///
     /// # Errors
-    /// As [`EdgeOptions::check`].
+    /// Fails if [`EdgeOptions::check`] rejects the options.
     pub async fn start(options: EdgeOptions, backend: Backend) -> Result<Arc<Forwarder>, Fault> {
         options.check()?;
         let gate = Arc::new(Gate::new(&options));
@@ -82,7 +84,7 @@ impl Forwarder {
         Ok(forwarder)
     }
 
-    /// Forwards until the future is dropped.
+    /// Forwards messages until the future is dropped.
     pub async fn run(self: Arc<Forwarder>) {
         let measuring = async {
             loop {
@@ -112,7 +114,8 @@ impl Forwarder {
         }
     }
 
-    /// Checks that `topic` accepts messages now. The topic checks it again, and counts their bytes.
+    /// Checks that `topic` has capacity for more messages, without reserving any. A publish to a
+    /// forwarded topic repeats the check, and adds its bytes to the backlog.
     ///
     /// # Errors
     /// `Exhausted` if the backlog is full; `Retry` if the log has not been writable since the start.
@@ -120,7 +123,9 @@ impl Forwarder {
         if self.gate.forwards(topic) { self.gate.check() } else { self.check_size(topic) }
     }
 
-    /// Dead letters are not part of the backlog, so each of their topics has `max_bytes` to itself.
+    /// Fails if a topic that is not forwarded, such as a dead-letter topic, has reached
+    /// `max_bytes`. Such topics are not part of the backlog, so the limit applies to each
+    /// separately.
     fn check_size(&self, name: &TopicName) -> Result<(), Fault> {
         let mut bytes = 0;
         if let Some(topic) = self.backend.catalog.view().topic(name) {
@@ -136,12 +141,12 @@ impl Forwarder {
     /// Validates a payload against the latest cached version of `subject`, if there is one.
     ///
     /// # Errors
-    /// `Invalid`, with the mismatch.
+    /// `Invalid` if the payload does not match the schema. The message says why.
     pub fn check_payload(&self, subject: &str, payload: &[u8]) -> Result<(), Fault> {
         self.schemas.check(subject, payload)
     }
 
-    /// Returns the current status, which includes every message acknowledged so far.
+    /// Returns the current status. Its backlog covers every publish that was acknowledged so far.
     pub fn status(&self) -> EdgeStatus {
         let (sources, mut status) = (self.sources(), EdgeStatus::default());
         for backlog in sources.iter().map(|source| source.backlog()) {
@@ -167,7 +172,8 @@ impl Forwarder {
         self.sources.lock().values().cloned().collect()
     }
 
-    /// Brings the sources in line with the catalog. Returns false if it must be called again.
+    /// Adds a source for each new forwarded topic in the catalog, and removes those of deleted
+    /// topics. Returns false if a topic is not ready yet, and the call must be repeated.
     async fn find_sources(&self) -> bool {
         let (view, mut is_complete) = (self.backend.catalog.view(), true);
         self.sources.lock().retain(|id, source| {
@@ -183,7 +189,8 @@ impl Forwarder {
             if is_known || topic.delivery != Delivery::Reliable || !self.gate.forwards(name) {
                 continue;
             }
-            // A branch must get its messages before anything else is written to its log.
+            // A branch must receive its inherited messages before anything else is written to its
+            // log.
             if self.backend.topics.branch(topic.id).await.is_err() {
                 is_complete = false;
                 continue;
@@ -195,7 +202,7 @@ impl Forwarder {
 
     async fn run_senders(&self) {
         let catalog = &self.backend.catalog;
-        // Revisions omit topic creations.
+        // Creating a topic does not notify the revision channel, so watch both channels.
         let (mut revisions, mut created) = (catalog.watch(), catalog.meta().watch_topics());
         let mut senders = BTreeMap::new();
         loop {
@@ -220,7 +227,7 @@ impl Forwarder {
         AbortOnDropHandle::new(tokio::spawn(sender.run()))
     }
 
-    /// Applies the backlog's limit, and updates the metrics.
+    /// Measures the backlog, updates admission control and the metrics, and applies `drop_oldest`.
     fn measure(&self) {
         let sources = self.sources();
         for source in sources.iter().filter(|source| source.log.damage().is_none()) {
@@ -244,7 +251,8 @@ impl Forwarder {
         }
     }
 
-    /// Saves the runs, and with `seeks` moves the subscriptions. Returns whether all went well.
+    /// Saves each topic's producer epochs and, if `seeks` is set, advances its `edge` subscription.
+    /// Returns whether that succeeded for every topic.
     async fn record_progress(&self, seeks: bool) -> bool {
         let mut sources = self.sources();
         // A damaged topic takes no writes at all, and its sender reports that.

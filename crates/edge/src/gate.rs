@@ -1,4 +1,4 @@
-//! Decides which topics are forwarded, and whether they accept more messages.
+//! Admission control: decides which topics are forwarded, and whether they accept more messages.
 
 use crate::options::{EdgeOptions, WhenFull};
 use danube_broker_topics::topic::PublishGate;
@@ -12,11 +12,12 @@ pub(crate) struct Gate {
     namespace: NamespaceName,
     bytes_max: u64,
     when_full: WhenFull,
-    /// The backlog at the last measurement, plus what was admitted since.
+    /// The backlog's size at the last measurement, plus the bytes admitted since.
     bytes: AtomicU64,
-    /// Whether the runs of this start are on disk.
+    /// Whether the producer epochs begun at startup are on disk. Publishes are refused until then.
     is_open: AtomicBool,
-    /// Asks for an early measurement, so that messages that have left since do not cause a refusal.
+    /// Notified when `bytes` reaches half of the limit. That triggers an early measurement, so that
+    /// messages which have already been forwarded do not cause a refusal.
     pub(crate) half_full: Notify,
 }
 

@@ -1,20 +1,21 @@
-//! Delays the release of confirmed messages to a retention policy that may delete them at once. The
-//! cluster may acknowledge before it replicates, and a failover then needs them again.
+//! Protects forwarded messages from retention for a grace period after the cluster has confirmed
+//! them. The cluster may acknowledge a message before replicating it, and after a failover the edge
+//! must then send it again.
 
-/// Number of consecutive healthy checks, half a second apart, after which a confirmation is trusted.
-/// That is longer than the cluster's replication lag plus the time to find a dead link.
+/// Number of consecutive healthy checks, half a second apart, after which a confirmation is
+/// trusted. That is longer than the cluster's replication lag plus the time to detect a dead link.
 const HEALTHY_CHECKS: u32 = 40;
 
 #[derive(Debug, Default)]
 pub(crate) struct Grace {
     released: u64,
-    /// An earlier cursor, and the healthy checks since.
+    /// The offset to release next, once `checks` has reached [`HEALTHY_CHECKS`].
     candidate: u64,
     checks: u32,
 }
 
 impl Grace {
-    /// Returns the offset below which messages may be deleted.
+    /// Records one health check, and returns the offset below which retention may delete messages.
     pub(crate) fn check(&mut self, cursor: u64, is_healthy: bool) -> u64 {
         if !is_healthy || cursor < self.candidate {
             (self.candidate, self.checks) = (cursor, 0);
@@ -28,7 +29,7 @@ impl Grace {
         self.released
     }
 
-    /// Ends the delay for the messages below `to`.
+    /// Ends the grace period for the messages below offset `to`.
     pub(crate) fn release(&mut self, to: u64) {
         self.released = self.released.max(to);
     }

@@ -1,8 +1,8 @@
-//! The current error of an operation that is retried for ever.
+//! The most recent error of an operation that is retried indefinitely.
 
 use parking_lot::Mutex;
 
-/// Logs an error once, however often it repeats.
+/// Holds the most recent error for status reports, and logs it only when it changes.
 #[derive(Debug, Default)]
 pub(crate) struct LastError(Mutex<Option<String>>);
 

@@ -1,4 +1,4 @@
-//! Forwards the topics of an edge broker to a cluster. `docs/design/edge.md` gives the reasons.
+//! Forwards the topics of an edge broker to a cluster. `docs/design/edge.md` explains the design.
 //!
 //! ```text
 //! forwarder ─▶ sender, one per topic ─▶ link ─▶ session, one per broker

@@ -1,4 +1,5 @@
-//! The uplink: one session for each broker in use, the way to a topic's owner, and the rate limit.
+//! The connection to the cluster: one session for each broker in use, the lookup of a topic's
+//! owner, and the rate limit.
 
 mod body;
 mod pacer;
@@ -24,17 +25,19 @@ use std::time::{Duration, Instant};
 use tokio::sync::{OwnedMutexGuard, watch};
 use tokio_util::sync::CancellationToken;
 
-/// Number of brokers asked in one attempt to open a producer.
+/// Maximum number of brokers that one attempt to open a producer contacts.
 const HOPS_MAX: usize = 3;
-/// A session that ends sooner counts as a failed attempt.
+/// A session that lasts at least this long resets the reconnect backoff.
 const STABLE_AFTER: Duration = Duration::from_secs(1);
 
 /// Where a producer was last opened: the session, and the topic or partition.
 pub(crate) type Route = (Arc<Session>, String);
-/// Locked while connecting, so that topics share the result.
+/// The result of the last attempt to connect to one broker. It is locked while connecting, so that
+/// concurrent senders share one attempt.
 type SessionSlot = Arc<tokio::sync::Mutex<Option<Result<Arc<Session>, (Instant, Fault)>>>>;
 
-/// The right to send one batch on a session.
+/// Permission to send one batch of about `bytes_max` bytes. Other topics on the same session wait
+/// until it is dropped.
 pub(crate) struct Turn {
     pub(crate) bytes_max: usize,
     _guard: OwnedMutexGuard<()>,
@@ -42,9 +45,10 @@ pub(crate) struct Turn {
 
 pub(crate) struct Link {
     options: EdgeOptions,
-    /// The session on which topics are looked up.
+    /// The bootstrap session, on which the owners of topics are looked up. `None` while
+    /// disconnected.
     bootstrap: watch::Sender<Option<Arc<Session>>>,
-    /// The other sessions, by broker URL.
+    /// The sessions other than the bootstrap session, by broker URL.
     others: Mutex<HashMap<String, SessionSlot>>,
     rate: Mutex<RateLimit>,
     clock: Clock,
@@ -114,8 +118,8 @@ impl Link {
         }
     }
 
-    /// Opens a producer at its topic's owner. Of a partitioned topic it takes the first partition,
-    /// because only one partition can keep the order.
+    /// Opens a producer on the broker that owns its topic. If the cluster's topic is partitioned,
+    /// it uses the first partition, because order is kept only within a partition.
     pub(crate) async fn open(
         &self,
         mut request: OpenProducer,
@@ -140,7 +144,7 @@ impl Link {
                     request.topic = owner.topic;
                     self.session(&owner.connect_url, &owner.broker_url).await?
                 }
-                // This broker may be cut off from the others.
+                // No owner was named. This broker may be cut off from the others, so try another.
                 (None, Some(other)) => self.session(other, other).await?,
                 (None, None) => break,
             };
@@ -179,7 +183,7 @@ impl Link {
         }
     }
 
-    /// Charges a batch to the rate limit. Call it before the turn ends.
+    /// Charges a batch's bytes to the rate limit. Call it before dropping the [`SendPermit`].
     pub(crate) fn charge(&self, bytes: usize) {
         self.rate.lock().take(bytes as u64);
     }

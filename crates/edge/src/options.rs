@@ -1,4 +1,4 @@
-//! The `edge.*` settings, and the credentials that they name.
+//! The `edge.*` settings, and the loading of the token and CA files that they name.
 
 use danube_core::{Fault, NamespaceName, Secret, TopicName};
 use danube_schema::utf16_to_utf8;
@@ -7,10 +7,11 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// An HTTP/2 ping waits behind the messages on a slow link, and its timeout is fixed. Sessions have
-/// their own pings, so this one only closes abandoned connections.
+/// The HTTP/2 keep-alive interval. It is long because such a ping queues behind messages on a slow
+/// link, and has a fixed timeout. Sessions send their own pings, so this one only closes abandoned
+/// connections.
 const HTTP2_PING_INTERVAL: Duration = Duration::from_secs(2 * 60 * 60);
-/// The time for connecting to a broker and starting a session.
+/// Timeout for connecting to a broker and starting a session.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What happens when the backlog reaches [`EdgeOptions::max_bytes`].
@@ -30,11 +31,12 @@ pub struct EdgeOptions {
     pub name: NamespaceName,
     pub cluster_url: String,
     pub token: Option<Secret>,
-    /// When its content changes, the edge connects again. Ignored if `token` is set.
+    /// A file with the token. The edge reconnects when its content changes. Ignored if `token` is
+    /// set.
     pub token_file: Option<PathBuf>,
-    /// Read again for each connection.
+    /// A file with the CA certificates for the cluster. It is read again for each connection.
     pub ca_file: Option<PathBuf>,
-    /// The stored size of the messages that may wait, in all topics together.
+    /// Maximum size of the backlog in stored bytes, summed over all forwarded topics.
     pub max_bytes: u64,
     pub when_full: WhenFull,
     /// Limits the encoded messages sent to the cluster. 0 means no limit.
@@ -67,7 +69,7 @@ impl EdgeOptions {
     /// Validates the settings and the files that they name, without connecting.
     ///
     /// # Errors
-    /// `Invalid`, with the key.
+    /// `Invalid`, naming the configuration key at fault.
     pub fn check(&self) -> Result<(), Fault> {
         if self.max_bytes == 0 {
             return Err(Fault::invalid(
@@ -95,7 +97,7 @@ impl EdgeOptions {
         }
     }
 
-    /// Returns a connector with the current contents of the files.
+    /// Returns a connector with the current token and CA certificates, read from their files.
     pub(crate) fn connector(&self) -> Result<Connector, Fault> {
         let ca = self.ca_file.as_ref().map(|path| read_text("edge.ca_file", path)).transpose()?;
         let credentials = Credentials {

@@ -1,10 +1,11 @@
-//! The runs of one topic, and where to resume after opening a run's producer.
+//! The producer epochs of one topic, and the decision where to resume sending after a reconnect.
 //!
-//! A run covers the offsets from its first to the next run's first. Its messages have the sequence
-//! numbers `offset - first + 1`, under a producer name of its own.
+//! A producer epoch is a range of the local log that is forwarded under one producer name. It
+//! extends from its first offset to the next epoch's first offset, and its messages have the
+//! sequence numbers `offset - first + 1`. It is unrelated to the ownership epoch of a topic.
 //!
-//! Invariants: a sequence number of a run never stands for two messages, and a run is sent only when
-//! all earlier runs are finished.
+//! Invariants: within an epoch, a sequence number never identifies two different messages, and an
+//! epoch is sent only when all earlier epochs are finished.
 
 mod format;
 #[cfg(test)]
@@ -12,23 +13,26 @@ mod tests;
 
 use std::collections::BTreeSet;
 
-/// Number of finished runs that are kept, to send them again if the cluster loses its tail.
+/// Number of finished epochs that are kept, to send them again if the cluster loses the end of its
+/// log.
 const FINISHED_RUNS_MAX: usize = 16;
-/// Number of consecutive dead letters that a run skips on resuming. More begin a new run.
+/// Maximum number of consecutive dead-lettered offsets that are skipped on resuming. A longer gap
+/// starts a new epoch.
 const SKIPPED_MAX: u64 = 256;
 
-/// Invariant: `first <= stored <= settled <=` the next run's `first`.
+/// A range of the local log that is forwarded under one producer name, and its progress. Invariant:
+/// `first <= stored <= settled <=` the next epoch's `first`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Run {
     pub(crate) id: u64,
     pub(crate) first: u64,
     /// The offset after the last message that the cluster has confirmed.
     stored: u64,
-    /// Each message below is in the cluster, dead-lettered or dropped.
+    /// Every message below this offset has been forwarded, dead-lettered or dropped.
     pub(crate) settled: u64,
-    /// The id of the cluster's topic.
+    /// The id of the destination topic in the cluster, once it is known.
     target: Option<u32>,
-    /// The offset after the last message ever sent. `None` for a run of an earlier start.
+    /// The offset after the last message ever sent. `None` if the epoch was loaded from disk.
     sent: Option<u64>,
 }
 
@@ -38,34 +42,36 @@ impl Run {
     }
 }
 
-/// The cluster's answer to opening a run's producer.
+/// What the cluster reported when an epoch's producer was opened.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Opened {
     pub(crate) last_sequence: u64,
     pub(crate) target: u32,
-    /// Whether the topic has had so many runs that it forgets some.
+    /// Whether the cluster's topic has seen so many edge producers that it evicts their state.
     pub(crate) evicts: bool,
-    /// Whether the same session has shown that the earlier runs are finished.
+    /// Whether the cluster has confirmed, on the same session, that all earlier epochs are
+    /// finished.
     pub(crate) follows_finished: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Resume {
-    /// Open the previous run, whose tail may be lost too.
+    /// Open the previous epoch first, because the cluster may have lost its last messages too.
     Back,
-    /// Open the run at this index. The ones before it are finished.
+    /// Open the epoch at this index. All earlier epochs are finished.
     Forward(usize),
     /// Send from this offset.
     Send(u64),
 }
 
-/// The runs of one topic in offset order. There is at least one, and the last has no end.
+/// The producer epochs of one topic in offset order. There is at least one, and the last is
+/// open-ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Runs(Vec<Run>);
 
 impl Runs {
-    /// Ends the `stored` runs at the end of the log, and begins a new one. A copy of this data directory
-    /// may have sent other messages under the offsets from there on.
+    /// Ends the `stored` epochs at the end of the log, and starts a new epoch there. A copy of this
+    /// data directory may already have sent different messages at the later offsets.
     fn start(mut stored: Vec<Run>, log: std::ops::Range<u64>, id: u64) -> Runs {
         let first = if stored.is_empty() { log.start } else { log.end };
         stored.retain(|run| run.first < first);
@@ -96,14 +102,16 @@ impl Runs {
         self.0[self.first_unfinished()].settled
     }
 
-    /// Returns the offsets just before the backlog that the cluster has not passed. Skipping them after a
-    /// start avoids a new run, which a snapshot from before would not know.
+    /// Returns the offsets just before the backlog that were dead-lettered or dropped after the
+    /// last message that the cluster confirmed. Sending skip markers for them after a restart
+    /// avoids a new epoch, which an earlier snapshot of this disk would not know of.
     pub(crate) fn skipped(&self) -> BTreeSet<u64> {
         let run = self.0[self.first_unfinished()];
         (run.stored..run.settled).rev().take(SKIPPED_MAX as usize).collect()
     }
 
-    /// Decides how to continue. `dead` has dead-lettered offsets, and `id` is for a new run.
+    /// Decides how to continue after the producer of the epoch at `index` was opened. `dead` holds
+    /// the dead-lettered offsets, and `id` is used if a new epoch must be started.
     pub(crate) fn resume(
         &mut self,
         index: usize,
@@ -111,7 +119,8 @@ impl Runs {
         dead: &BTreeSet<u64>,
         id: u64,
     ) -> Resume {
-        // The cluster loses only a suffix of its log, so one stored message vouches for earlier runs.
+        // The cluster loses only a suffix of its log, so if it has any message of this epoch, it
+        // also has the earlier epochs.
         if opened.last_sequence == 0 && index > 0 && !opened.follows_finished {
             return Resume::Back;
         }
@@ -135,7 +144,8 @@ impl Runs {
         if gap.end < end && can_skip { Resume::Send(next) } else { self.end_early(index, id) }
     }
 
-    /// Gives the unsettled rest of a run, if it has any, to a new run.
+    /// Ends the epoch at `index` at its settled offset, and moves any remaining messages to a new
+    /// epoch with the given `id`.
     fn end_early(&mut self, index: usize, id: u64) -> Resume {
         let Run { first, settled, .. } = self.0[index];
         if settled == first {
@@ -148,13 +158,14 @@ impl Runs {
         Resume::Forward(index + 1)
     }
 
-    /// Records that the messages below `end` may reach the cluster.
+    /// Records that the messages below offset `end` were sent, and so may reach the cluster.
     pub(crate) fn mark_sent(&mut self, index: usize, end: u64) {
         let run = &mut self.0[index];
         run.sent = run.sent.map(|sent| sent.max(end));
     }
 
-    /// Records that the cluster has stored the message before `stored`.
+    /// Records that the cluster has confirmed the messages below offset `stored`. The dead-lettered
+    /// offsets that directly follow become settled too.
     pub(crate) fn confirm(&mut self, index: usize, stored: u64, dead: &BTreeSet<u64>) {
         let end = self.end(index);
         let run = &mut self.0[index];
@@ -165,14 +176,15 @@ impl Runs {
         }
     }
 
-    /// Gives up the messages below `to`.
+    /// Marks the messages below offset `to` as settled, so that they are not sent.
     pub(crate) fn drop_below(&mut self, to: u64) {
         for index in 0..self.0.len() {
             self.0[index].settled = self.0[index].settled.max(to.min(self.end(index)));
         }
     }
 
-    /// Forgets old runs before the one that is being sent, and returns the new index of that one.
+    /// Removes old finished epochs before the one at index `current`, and returns that epoch's new
+    /// index.
     pub(crate) fn prune(&mut self, current: usize) -> usize {
         let rest = self.0.split_off(current);
         self.0.retain(|run| run.stored > run.first);

@@ -1,4 +1,4 @@
-//! The cluster's schemas, cached on disk so that payloads can be validated without a link.
+//! The cluster's schemas, cached on disk so that payloads can be validated while disconnected.
 //!
 //! New messages must match the latest version. Earlier versions are kept to tag the backlog that was
 //! accepted under them.
@@ -33,7 +33,8 @@ const VERSIONS_MAX: usize = 8;
 
 struct Version {
     source: GetSchemaResponse,
-    /// `None` if this release cannot parse the definition. The cluster then judges alone.
+    /// `None` if this release cannot parse the definition. Only the cluster validates payloads
+    /// then.
     schema: Option<Schema>,
 }
 
@@ -71,12 +72,13 @@ impl Version {
 /// Chooses the schema id and version with which a message is forwarded.
 pub(crate) struct Tagger {
     latest: Option<(u64, u32)>,
-    /// Empty or of length one if there is no choice.
+    /// The cached versions to choose from, latest first. With fewer than two, `latest` is used.
     versions: Arc<Versions>,
 }
 
 impl Tagger {
-    /// Returns the newest version that the payload matches, or else the latest.
+    /// Returns the schema id and version for a payload: the newest cached version that it matches,
+    /// or else the latest.
     pub(crate) fn tag(&self, payload: &[u8]) -> Option<(u64, u32)> {
         let has_choice = self.versions.len() > 1;
         let matching = self.versions.iter().find(|it| has_choice && it.check(payload).is_ok());
@@ -216,7 +218,8 @@ impl SchemaCache {
     }
 }
 
-/// Returns `latest`, followed by the versions in `before` that precede it.
+/// Returns a new list of versions: `latest`, followed by the older versions of the same schema in
+/// `before`.
 fn with_latest(before: &Versions, latest: Arc<Version>) -> Versions {
     let (id, number) = latest.tag();
     let earlier = before.iter().filter(|version| ((id, 0)..(id, number)).contains(&version.tag()));

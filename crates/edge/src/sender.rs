@@ -1,5 +1,6 @@
-//! The task that forwards one topic. It opens the producer of a run, asks the runs where to resume,
-//! and sends until something needs a new decision. Every failure leads back to opening.
+//! The task that forwards one topic. It opens the producer of the current epoch, works out where to
+//! resume, and sends until it reaches the epoch's end, a gap or an invalid message. After any
+//! failure it opens the producer again.
 
 mod transfer;
 
@@ -21,7 +22,7 @@ pub(crate) struct Sender {
     link: Arc<Link>,
     schemas: Arc<SchemaCache>,
     subject: Option<String>,
-    /// The offsets of the dead letters that the cluster has not passed yet.
+    /// The dead-lettered offsets for which skip markers may still have to be sent to the cluster.
     dead: BTreeSet<u64>,
     backoff: Backoff,
 }
@@ -48,7 +49,7 @@ impl Sender {
     async fn forward(&mut self) -> Result<std::convert::Infallible, Fault> {
         let mut index = self.source.runs.lock().first_unfinished();
         let mut route = None;
-        // The session that has shown the runs before `index` to be finished.
+        // The session on which the cluster confirmed that the epochs before `index` are finished.
         let mut witness: Option<Arc<Session>> = None;
         let (mut refused, mut refused_schema) = (BTreeMap::new(), None);
         loop {

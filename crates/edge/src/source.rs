@@ -1,4 +1,5 @@
-//! One local topic that is forwarded: its log, its runs and the subscription that holds retention.
+//! One local topic that is forwarded: its log, its producer epochs, and the subscription that keeps
+//! retention from deleting its backlog.
 
 use crate::backend::Backend;
 use crate::backlog::Backlog;
@@ -21,9 +22,10 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// The local subscription that follows the cluster's acks.
+/// The name of the local subscription whose cursor follows the cluster's acks.
 pub(crate) const SUBSCRIPTION: &str = "edge";
-/// The pause before syncing a topic that does not sync its own writes, so that a sync covers many.
+/// The delay before an fsync for a topic that does not sync its own writes, so that one fsync
+/// covers many messages.
 const SYNC_DELAY: Duration = Duration::from_millis(10);
 const ONE_RECORD: ReadLimit = ReadLimit { records_max: 1, bytes_max: 1 };
 
@@ -31,15 +33,16 @@ pub(crate) struct Source {
     pub(crate) backend: Arc<Backend>,
     pub(crate) name: TopicName,
     pub(crate) log: TopicLog,
-    /// Only the topic's sender adds and removes runs.
+    /// The topic's producer epochs. Only the topic's sender adds and removes epochs.
     pub(crate) runs: Mutex<Runs>,
     pub(crate) error: LastError,
-    /// Held from comparing the runs with the log until their changes are written.
+    /// Serializes saves. Held from computing the epochs' changes until those are written.
     saving: tokio::sync::Mutex<()>,
     grace: Mutex<Grace>,
-    /// The last measurement, and the offsets that it covers.
+    /// The last measurement of the backlog, with the range of offsets that it was computed for.
     measured: Mutex<(Range<u64>, Backlog)>,
-    /// The offset and publish time of a recent first message of the backlog.
+    /// The offset and publish time of the backlog's oldest message, when it was last read from
+    /// disk.
     oldest: Mutex<Option<(Offset, WallMs)>>,
 }
 
@@ -80,7 +83,7 @@ impl Source {
         Ok(runs.get(index))
     }
 
-    /// Writes the changes of the runs, and syncs them if sending depends on them.
+    /// Writes the changed epochs to the log, with an fsync if sending depends on them.
     pub(crate) async fn save(&self) -> Result<(), Fault> {
         let _saving = self.saving.lock().await;
         let runs = self.runs.lock().clone();
@@ -101,7 +104,8 @@ impl Source {
         written.map_err(|error| Fault::new(error.kind(), error.to_string()))
     }
 
-    /// Moves the subscription to the cursor, and creates it if it is missing.
+    /// Moves the `edge` subscription towards the start of the backlog, or creates it if it is
+    /// missing.
     pub(crate) async fn update_subscription(&self, is_connected: bool) -> Result<(), Fault> {
         let (view, mut cursor) = (self.backend.catalog.view(), self.cursor());
         let (_, topic) = view.topic_by_id(self.log.id()).ok_or_else(deleted)?;
@@ -133,7 +137,7 @@ impl Source {
         Ok(())
     }
 
-    /// Gives up the backlog below `to`, and counts it.
+    /// Drops the unforwarded messages below offset `to`, and counts and logs them.
     pub(crate) fn drop_below(&self, to: Offset, why: &str) {
         let mut runs = self.runs.lock();
         let from = Offset(runs.cursor());
@@ -171,7 +175,8 @@ impl Source {
         }
     }
 
-    /// Reads the time of the backlog's first message, unless the log has it in memory.
+    /// Reads the publish time of the backlog's oldest message from disk, if that message is in a
+    /// sealed segment. The log has the times of newer messages in memory.
     pub(crate) async fn update_oldest(&self) -> Result<(), Fault> {
         let (cursor, known) = (self.cursor(), *self.oldest.lock());
         if !self.backlog().is_sealed {
@@ -184,7 +189,8 @@ impl Source {
         Ok(())
     }
 
-    /// Waits until the log ends after `from`. Returns an end that a power loss cannot take back.
+    /// Waits until the log has a message at or after offset `from`, and returns an end offset up to
+    /// which the log is fsynced.
     pub(crate) async fn synced_end_after(&self, from: u64) -> Result<u64, Fault> {
         while self.log.end().0 <= from {
             let handle = self.backend.topics.get_by_id(self.log.id()).await?.ok_or_else(deleted)?;

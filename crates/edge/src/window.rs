@@ -1,4 +1,5 @@
-//! The unanswered batches of one open producer.
+//! The send window of one producer: the batches that the cluster has neither acknowledged nor
+//! refused yet.
 //!
 //! The window starts at one batch and grows with each answered one, because the cluster discards
 //! everything that follows a refusal.
@@ -6,7 +7,8 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 
-/// Half of the window that a broker grants, in batches and in bytes.
+/// Maximum number of batches in flight. This and `BYTES_MAX` are half of what a broker allows a
+/// producer.
 pub(crate) const BATCHES_MAX: usize = 32;
 const BYTES_MAX: usize = 8 << 20;
 
@@ -15,7 +17,8 @@ struct SentBatch {
     offsets: Range<u64>,
     bytes: usize,
     unanswered: u64,
-    /// The cluster splits a batch at each skip marker, and each part counts against its window.
+    /// Whether the batch has skip markers. The cluster splits a batch at each marker and counts
+    /// every part against its own window, so no further batch is sent until this one is answered.
     has_skips: bool,
 }
 
@@ -52,7 +55,7 @@ impl Window {
         self.batches.push_back(SentBatch { offsets, bytes, unanswered: count, has_skips });
     }
 
-    /// Records an ack or a refusal. Returns false if it covers messages that await no answer.
+    /// Records an ack or a refusal for `offsets`. Returns false if any of them was not in flight.
     pub(crate) fn answer(&mut self, offsets: &Range<u64>) -> bool {
         let mut matched = 0;
         for batch in &mut self.batches {

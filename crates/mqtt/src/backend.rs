@@ -1,4 +1,4 @@
-//! What the listener needs from its broker, and from the edge if the broker is one.
+//! The broker services that the MQTT listener uses, and the extra checks of an edge broker.
 
 use danube_broker_access::AccessControl;
 use danube_broker_access::connections::ConnectionSlots;
@@ -12,29 +12,33 @@ use std::sync::Arc;
 /// The services of one broker. A publish is authorized and forwarded like one over gRPC.
 pub struct Backend {
     pub queues: Arc<dyn Queues>,
-    /// Creates the mapped topics and their namespaces, and keeps them at `fsync_batch`.
+    /// Used to create the mapped topics and their namespaces, and to set their sync mode to
+    /// `fsync_batch`.
     pub catalog: CatalogClient,
-    /// Stores dead letters, for which a device needs no right of its own.
+    /// Used to store dead letters directly, so that a device needs no permission on the dead-letter
+    /// topic.
     pub topics: Arc<Topics>,
     pub access: Arc<AccessControl>,
     pub metrics: Arc<Metrics>,
-    /// The clients' share of the file descriptors, which MQTT connections count against.
+    /// The broker's limit on client connections, which MQTT connections count against.
     pub client_slots: Arc<ConnectionSlots>,
-    /// `None` unless the broker is an edge. A mapping's schema subject is then one of this broker.
+    /// The checks of an edge broker. If `None`, the broker is not an edge, and the schema subjects
+    /// of mappings refer to its own registry.
     pub gate: Option<Arc<dyn Gate>>,
 }
 
-/// An edge's conditions for accepting messages. The methods must not block.
+/// The checks with which an edge broker admits messages. The methods must not block.
 pub trait Gate: Send + Sync {
-    /// Called before each batch is stored in a topic or a dead-letter topic.
+    /// Checks that `topic` has capacity for more messages. Called before each batch is stored in a
+    /// topic or a dead-letter topic.
     ///
     /// # Errors
-    /// If the backlog is full. The devices are disconnected without an ack.
+    /// Fails if the backlog is full. The batch's devices are then disconnected without an ack.
     fn check_room(&self, topic: &TopicName) -> Result<(), Fault>;
 
-    /// Validates a payload against the cached schema of `subject`. Succeeds while none is known.
+    /// Validates a payload against the cached schema of `subject`. Succeeds if no schema is cached.
     ///
     /// # Errors
-    /// Why the payload does not match.
+    /// Fails if the payload does not match, and says why.
     fn check_payload(&self, subject: &str, payload: &[u8]) -> Result<(), Fault>;
 }

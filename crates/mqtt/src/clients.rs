@@ -1,7 +1,8 @@
-//! The sessions by client id: the connection limit, and the takeover of a session by a new connection.
+//! The registry of sessions by client id. It enforces the connection limit, and lets a new
+//! connection take over a session.
 //!
-//! The task of a connection keeps its session after the connection has ended, until it expires or is
-//! interrupted. As many sessions are kept as connections are allowed.
+//! After a connection has ended, its task keeps the session until that expires or is interrupted.
+//! The connection limit also bounds the number of these offline sessions.
 
 use crate::packet::Reason;
 use crate::session::PacketIds;
@@ -13,15 +14,15 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use tokio::sync::oneshot;
 
-/// A principal, which is empty without authentication, and a client id. One principal cannot end or
-/// resume the sessions of another.
+/// Identifies a session: the principal, which is empty without authentication, and the client id.
+/// One principal therefore cannot end or resume the sessions of another.
 pub(crate) type ClientKey = (Box<str>, Arc<str>);
 
-/// Why a session's task must give it up.
+/// The reason for which a task must release its session.
 enum Interrupt {
-    /// A new connection waits until `handover` is used or dropped.
+    /// A new connection has the same client id. It waits until `handover` is used or dropped.
     Takeover { resumes: bool, handover: oneshot::Sender<PacketIds> },
-    /// The listener stops, or too many sessions have no connection.
+    /// The listener is stopping, or the session was evicted because too many are offline.
     End,
 }
 
@@ -33,9 +34,11 @@ pub(crate) struct Clients {
 
 #[derive(Default)]
 struct Table {
-    /// Dropping a sender means [`Interrupt::End`].
+    /// Each session's registration number, and the channel that interrupts its task. Dropping the
+    /// sender means [`Interrupt::End`].
     sessions: HashMap<ClientKey, (u64, oneshot::Sender<Interrupt>)>,
-    /// The sessions without a connection by their number, which is in order of disconnection.
+    /// The sessions without a connection, by registration number. A session gets a new number when
+    /// it disconnects, so the first has been offline the longest.
     offline: BTreeMap<u64, ClientKey>,
     last_number: u64,
     is_stopped: bool,
@@ -59,8 +62,9 @@ impl Clients {
         result
     }
 
-    /// Registers a connection, and waits for the previous one of the client to end. Returns the state of
-    /// the session too, if it is resumed. Replacing a connection is possible even at the limit.
+    /// Registers a connection, and waits for the client's previous connection to end. If the
+    /// session is resumed, also returns its unreleased QoS 2 packet ids. A client can replace its
+    /// own connection even at the connection limit.
     pub(crate) async fn connect(
         self: &Arc<Clients>,
         key: ClientKey,
@@ -96,7 +100,7 @@ impl Clients {
     }
 }
 
-/// A task's hold on a client id, until it is dropped.
+/// A task's ownership of a client id. Dropping it removes the session from the registry.
 pub(crate) struct Registration {
     clients: Arc<Clients>,
     key: ClientKey,
@@ -106,7 +110,8 @@ pub(crate) struct Registration {
 }
 
 impl Registration {
-    /// Returns the reason to disconnect with, once the session is interrupted.
+    /// Polls for an interrupt of the session, and returns the reason code for the DISCONNECT
+    /// packet.
     pub(crate) fn poll_interrupt(&mut self, context: &mut Context<'_>) -> Poll<Reason> {
         if self.interrupt.is_none() {
             let received = ready!(Pin::new(&mut self.receiver).poll(context));
@@ -122,7 +127,7 @@ impl Registration {
         matches!(self.interrupt, Some(Interrupt::Takeover { resumes: true, .. }))
     }
 
-    /// Frees the session's place under the connection limit.
+    /// Marks the session as offline, so that it no longer counts against the connection limit.
     pub(crate) fn disconnect(&mut self) {
         self.clients.change(|table| {
             let session = table.sessions.get_mut(&self.key);
@@ -135,7 +140,8 @@ impl Registration {
         });
     }
 
-    /// Makes room for keeping this session, by ending the one that has been disconnected the longest.
+    /// Evicts the session that has been offline the longest, if keeping this one would exceed the
+    /// limit.
     pub(crate) fn keep(&self) {
         self.clients.change(|table| {
             if table.offline.len() > self.clients.connections_max

@@ -1,4 +1,4 @@
-//! Converts between bytes and packets. Only this file names the library `mqtt5-protocol`.
+//! Converts between bytes and MQTT packets. Only this file uses the library `mqtt5-protocol`.
 //!
 //! The library checks each length before it allocates, but accepts more than MQTT allows: trailing
 //! bytes, packet id 0, wildcards in topic names, misplaced properties, any protocol level, and version 5
@@ -41,7 +41,8 @@ fn ensure(condition: bool, otherwise: Reason) -> Result<(), Reason> {
     if condition { Ok(()) } else { Err(otherwise) }
 }
 
-/// Returns the length of the packet at the start of `input`, or `None` until its fixed header is there.
+/// Returns the length of the packet at the start of `input`, or `None` if its fixed header is
+/// incomplete.
 pub(crate) fn packet_len(input: &[u8], len_max: usize) -> Result<Option<usize>, Reason> {
     let mut remaining = 0;
     for index in 0..4 {
@@ -65,7 +66,7 @@ fn decode_body(header: &FixedHeader, body: &mut &[u8], version: Version) -> Resu
         .map_err(|_| Reason::Malformed)
 }
 
-/// Returns the version that the first packet of a connection asks for.
+/// Returns the protocol version that a CONNECT packet requests.
 pub(crate) fn version(packet: &[u8]) -> Result<Version, Reason> {
     ensure(packet.first() == Some(&CONNECT), Reason::ProtocolError)?;
     let (_, body) = split(packet)?;
@@ -78,7 +79,7 @@ pub(crate) fn version(packet: &[u8]) -> Result<Version, Reason> {
     }
 }
 
-/// Decodes the whole first packet of a connection.
+/// Decodes a complete CONNECT packet, which must be the first packet of a connection.
 pub(crate) fn decode_connect(packet: &[u8], payload_len_max: usize) -> Result<Connect, Reason> {
     let version = version(packet)?;
     let (header, body) = split(packet)?;
@@ -195,7 +196,7 @@ pub(crate) fn decode(
     })
 }
 
-/// User properties are allowed everywhere.
+/// Fails if `properties` has any that is not in `allowed`. User properties are always allowed.
 fn allow_only(properties: &Properties, allowed: &[Id]) -> Result<(), Reason> {
     let is_allowed = |(id, _)| id == Id::UserProperty || allowed.contains(&id);
     ensure(properties.iter().all(is_allowed), Reason::Malformed)
@@ -240,7 +241,7 @@ fn message_properties(
             }
             (Id::PayloadFormatIndicator, Value::Byte(0 | 1)) | (Id::MessageExpiryInterval, _) => {}
             (Id::WillDelayInterval, _) if is_will => {}
-            // CONNACK allows no aliases.
+            // The listener's CONNACK does not offer topic aliases.
             (Id::TopicAlias, _) if !is_will => return Err(Reason::InvalidTopicAlias),
             _ => return Err(Reason::Malformed),
         }
@@ -248,7 +249,7 @@ fn message_properties(
     Ok(Some(Box::new(kept)))
 }
 
-/// Appends `reply` to `out`, unless the version has no such packet.
+/// Encodes `reply` and appends it to `out`. Appends nothing if `version` has no such packet.
 pub(crate) fn encode(reply: &Reply, version: Version, out: &mut Vec<u8>) {
     let is_v5 = version == Version::V5;
     let mut ack = |kind: u8, id: u16, reason: Reason| {
@@ -295,7 +296,8 @@ pub(crate) fn encode(reply: &Reply, version: Version, out: &mut Vec<u8>) {
     }
 }
 
-/// Appends `first`, the length of what `write` appends as a variable byte integer, and then that.
+/// Appends the byte `first` and then the output of `write`, prefixed with its length as an MQTT
+/// variable byte integer.
 fn with_len(out: &mut Vec<u8>, first: u8, write: impl FnOnce(&mut Vec<u8>)) {
     out.put_u8(first);
     let mut at = out.len();
@@ -320,7 +322,8 @@ fn put_connack_properties(out: &mut Vec<u8>, assigned_id: Option<&str>, packet_l
     }
 }
 
-/// Returns the CONNACK code of version 3.1.1. Without one, the connection is just closed.
+/// Returns the MQTT 3.1.1 CONNACK return code for `reason`. If there is none, the connection is
+/// closed without a CONNACK.
 fn return_code(reason: Reason) -> Option<u8> {
     match reason {
         Reason::UnsupportedVersion => Some(1),

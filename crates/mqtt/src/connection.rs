@@ -1,4 +1,5 @@
-//! The task of one connection: CONNECT, driving the session, and then its will and its expiry.
+//! The task of one connection. It handles CONNECT and drives the session. After the disconnect, it
+//! publishes the will and keeps the session until that expires.
 
 use crate::backend::Backend;
 use crate::clients::{Clients, Registration};
@@ -28,12 +29,12 @@ use tokio_util::task::TaskTracker;
 use tonic::transport::server::Connected;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Maximum length of a CONNECT packet, which has room for the longest will payload.
+/// Maximum length of a CONNECT packet, which is enough for the longest will payload.
 const CONNECT_LEN_MAX: usize = 96 << 10;
-/// Maximum memory of the large packets that are being received, over all connections. CONNECT packets
-/// have as much again, so that strangers cannot hold up the clients.
+/// Memory budget for partly received large packets, over all connections. CONNECT packets have a
+/// separate budget of the same size, so that unauthenticated peers cannot stall connected clients.
 const RECEIVING_BYTES_MAX: usize = 32 << 20;
-/// Maximum memory of all wills.
+/// Memory budget for the will messages of all sessions.
 const WILL_BYTES_MAX: usize = 64 << 20;
 
 /// What the connections of a listener share.
@@ -68,7 +69,7 @@ impl Shared {
         self.payload_len_max + HEADERS_LEN_MAX
     }
 
-    /// Counts the end of a connection, and closes it in the background.
+    /// Records in the metrics why a connection ended, and closes its socket in the background.
     fn close(&self, framed: Framed, reason: Option<Reason>) {
         let peer = framed.stream.connect_info();
         tracing::debug!(from = %peer.address(), client = peer.client(), ?reason, "MQTT connection ended");
@@ -86,7 +87,8 @@ impl Shared {
     }
 }
 
-/// The steps before and after `run` are boxed, so that an idle connection does not hold their memory.
+/// Serves one connection and its session. The futures before and after `run` are boxed, so that an
+/// idle connection does not hold their memory.
 pub(crate) async fn serve(stream: AcceptedConnection, shared: Arc<Shared>) {
     let mut framed = Framed::new(stream);
     let mut client = match Box::pin(accept(&mut framed, &shared)).await {
@@ -102,7 +104,8 @@ pub(crate) async fn serve(stream: AcceptedConnection, shared: Arc<Shared>) {
     Box::pin(client.end(framed, &shared)).await;
 }
 
-/// Fails with `None` if the client has gone.
+/// Reads the CONNECT packet. Fails with a reason code, or with `None` if the client has
+/// disconnected.
 async fn read_connect(framed: &mut Framed, shared: &Shared) -> Result<Connect, Option<Reason>> {
     loop {
         if let Some(packet) = framed.next_packet(CONNECT_LEN_MAX)? {
@@ -154,7 +157,8 @@ struct Client {
     session: Session,
     publisher: Publisher,
     registration: Registration,
-    /// Completes when the token expires or loses a right that it has used.
+    /// Completes when the client's token expires, or loses a permission that the connection has
+    /// used.
     revoked: Option<BoxFuture<'static, Fault>>,
     will_memory: Option<OwnedSemaphorePermit>,
 }
@@ -190,7 +194,8 @@ impl Client {
         }
     }
 
-    /// Queues a publish. While it waits for memory, the earlier ones are still answered.
+    /// Queues a publish for storage. While it waits for the memory budget, it keeps sending the
+    /// acks of earlier publishes.
     async fn submit(&mut self, submission: Submission, framed: &mut Framed, shared: &Shared) {
         let (ticket, session) = (submission.ticket, &mut self.session);
         let submitted =
@@ -210,8 +215,9 @@ impl Client {
         }
     }
 
-    /// Writes replies, and passes the next event to the session. Input comes before the reasons to close,
-    /// so that a takeover or a pause of this process does not discard what a client has sent.
+    /// Flushes replies, and passes the next event to the session. It polls for input before
+    /// interrupts and timeouts, so that a takeover or a pause of this process does not discard what
+    /// a client has already sent.
     fn poll_event(
         &mut self,
         context: &mut Context<'_>,
@@ -288,7 +294,8 @@ async fn is_resumed_by(registration: &mut Registration, deadline: Instant) -> bo
     registration.is_resumed()
 }
 
-/// Waits for a deadline that each packet moves. The timer follows it only when it fires.
+/// Polls for a deadline that every received packet postpones. To avoid resetting `timer` for each
+/// packet, it is moved to a later deadline only after it has fired.
 fn poll_deadline(
     context: &mut Context<'_>,
     mut timer: Pin<&mut Sleep>,

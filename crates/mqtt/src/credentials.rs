@@ -11,7 +11,8 @@ use std::sync::Arc;
 use tonic::metadata::MetadataMap;
 use tonic::{Extensions, Request};
 
-/// What a connection's publishes are made with. Empty on a broker without authentication.
+/// The `Authorization` header for a connection's publish RPCs. Empty on a broker without
+/// authentication.
 #[derive(Clone, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Credentials(Option<HeaderValue>);
 
@@ -25,7 +26,8 @@ impl Credentials {
     }
 }
 
-/// Returns the connection's credentials, and its rights if the broker checks any.
+/// Verifies the password as a token. Returns the connection's credentials and, if the broker
+/// requires authentication, its authorization state.
 pub(crate) fn authenticate(
     access: &AccessControl,
     peer: &Peer,

@@ -1,7 +1,7 @@
 //! Splits a socket's bytes into packets, and buffers the replies.
 //!
-//! Invariant: an idle connection has no buffer. A connection buffers more than [`READ_LEN`] bytes of
-//! input only with a reservation from a budget that all share.
+//! Invariant: an idle connection has no buffer. A connection buffers more than [`READ_LEN`] bytes
+//! of input only after reserving them from a memory budget that all connections share.
 
 use crate::codec;
 use crate::packet::{Reason, Reply, Version};
@@ -18,11 +18,12 @@ use tokio::sync::{AcquireError, OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout};
 
 const READ_LEN: usize = 8 << 10;
-/// The amount of unsent replies at which a connection stops reading.
+/// The size of the unsent replies, in bytes, at which a connection stops reading.
 const OUTPUT_LEN_MAX: usize = 2 << 10;
-/// How long a packet may hold its reservation, so that stalled clients do not keep the budget.
+/// Timeout for receiving a large packet, so that a stalled client does not hold its memory
+/// reservation indefinitely.
 const LARGE_PACKET_TIMEOUT: Duration = Duration::from_secs(120);
-/// How long a closing connection waits for the client to take the last replies.
+/// How long a closing connection waits for the client to receive the last replies.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 enum Reservation {
@@ -33,7 +34,7 @@ enum Reservation {
 
 pub(crate) struct Framed {
     pub(crate) stream: AcceptedConnection,
-    /// 3.1.1 until the client has named its version.
+    /// The protocol version in which replies are encoded. It is 3.1.1 until CONNECT has been read.
     pub(crate) version: Version,
     input: Vec<u8>,
     consumed: usize,
@@ -68,8 +69,8 @@ impl Framed {
         Ok(packet)
     }
 
-    /// Reads more, after [`next_packet`](Self::next_packet) has returned `None`. Returns `false` at the
-    /// end of the stream.
+    /// Reads more input from the socket. Call it after [`next_packet`](Self::next_packet) has
+    /// returned `None`. Returns `false` at the end of the stream or after an error.
     pub(crate) fn poll_read(
         &mut self,
         context: &mut Context<'_>,
@@ -103,7 +104,8 @@ impl Framed {
         Poll::Ready(result.is_ok() && !buffer.filled().is_empty())
     }
 
-    /// Returns when the connection times out, given when it would by its keep-alive.
+    /// Returns when the connection times out: the earlier of the keep-alive deadline and that of a
+    /// large packet being received. There is no timeout while it waits for the memory budget.
     pub(crate) fn deadline(&self, keep_alive: Option<Instant>) -> Option<Instant> {
         match self.reservation {
             Reservation::None => keep_alive,
@@ -121,8 +123,8 @@ impl Framed {
         self.output.len() >= OUTPUT_LEN_MAX
     }
 
-    /// Writes the replies. After an error they are dropped, since what the client has sent can still be
-    /// read.
+    /// Writes the buffered replies to the socket. A write error discards them and is not reported,
+    /// because the packets that the client has already sent can still be read.
     pub(crate) fn poll_flush(&mut self, context: &mut Context<'_>) -> Poll<()> {
         while !self.output.is_empty() {
             match ready!(Pin::new(&mut self.stream).poll_write(context, &self.output)) {
@@ -137,8 +139,8 @@ impl Framed {
         Poll::Ready(())
     }
 
-    /// Sends the last replies, and reads to the end: closing with unread input resets the connection,
-    /// and the client may then lose them.
+    /// Sends the last replies, and drains the input before closing. Closing a socket with unread
+    /// input resets the connection, and the client could then lose those replies.
     pub(crate) async fn close(mut self) {
         (self.input, self.reservation) = (Vec::new(), Reservation::None);
         let closing = async {

@@ -19,27 +19,30 @@ use tokio::sync::Semaphore;
 
 /// Maximum memory of the messages that have been received and not yet stored, over all connections.
 const QUEUED_BYTES_MAX: usize = 32 << 20;
-/// Each topic has an equal share, so that a stalled one holds up no other. The longest message fits in this.
+/// Minimum share of [`QUEUED_BYTES_MAX`] for one topic, which is enough for the largest message.
+/// Each topic has its own equal share, so that a stalled topic does not block the others.
 const SHARE_MIN: usize = 4 << 20;
 
 pub(crate) struct Ingest {
     pub(crate) store: Arc<Store>,
-    /// The share of each topic.
+    /// The memory budget of each mapped topic, by topic index.
     memory: Vec<Arc<Semaphore>>,
     lanes: Mutex<HashMap<Credentials, Weak<Lanes>>>,
 }
 
-/// One client's way into the topics.
+/// The state with which one client publishes: its authorization, its batcher and its mailbox.
 pub(crate) struct Publisher {
     pub(crate) mailbox: Arc<Mailbox>,
     lanes: Arc<Lanes>,
     rights: Option<Arc<StreamAuthorization>>,
-    /// The topics that `rights` has allowed. The connection ends if that changes.
+    /// The indexes of the topics for which `rights` has allowed publishing. The connection ends if
+    /// one of these permissions is revoked.
     allowed: Vec<usize>,
 }
 
 impl Publisher {
-    /// Keeps what a will needs. That excludes the connection's share of its principal's quota.
+    /// Returns a publisher for the client's will. It drops `rights`, so that the closed connection
+    /// no longer counts against its principal's quota.
     pub(crate) fn after_disconnect(self) -> Publisher {
         let mailbox = Mailbox::new(Arc::clone(&self.mailbox.client_id));
         Publisher { mailbox, rights: None, ..self }
@@ -71,7 +74,8 @@ impl Ingest {
         Publisher { mailbox: Mailbox::new(client_id), lanes, rights, allowed: Vec::new() }
     }
 
-    /// Fails with `Unmapped` or `Denied`. The broker authorizes each batch again.
+    /// Finds the route for an MQTT topic, and checks that the client may publish there. Fails with
+    /// `Unmapped` or `Denied`. The broker authorizes each batch again.
     pub(crate) fn route(&self, publisher: &mut Publisher, topic: &str) -> Result<Route, Outcome> {
         let (route, name) = self.store.route(topic).ok_or(Outcome::Unmapped)?;
         if let Some(rights) = &publisher.rights
@@ -87,7 +91,8 @@ impl Ingest {
         Ok(route)
     }
 
-    /// Makes the checks that need no waiting. Returns the route, and why the edge's schema refuses the message.
+    /// Checks a publish's route, permission, size and schema, without waiting. Returns the route
+    /// and, on an edge, the schema violation if there is one.
     fn admit(
         &self,
         publisher: &mut Publisher,
@@ -104,15 +109,16 @@ impl Ingest {
             .check_len(route, publish, &publisher.mailbox.client_id)
             .map_err(refuse(Outcome::TooLarge))?;
         let mismatch = self.store.check_payload(route, &publish.payload).err();
-        // The broker charges the quota only for the messages that reach it.
+        // An invalid message is not published through the broker, so charge its quota here.
         if let (Some(_), Some(rights)) = (&mismatch, &publisher.rights) {
             rights.publish(&self.store.backend.access, 1).map_err(refuse(Outcome::Failed))?;
         }
         Ok((route, mismatch))
     }
 
-    /// Waits for memory and queues a publish, whose outcome then goes to the mailbox. Otherwise it
-    /// returns the outcome. While it waits, it calls `meanwhile` at each wake-up.
+    /// Waits for the memory budget and queues a publish. Returns `None` if it was queued, in which
+    /// case its outcome arrives in the mailbox, and otherwise the outcome of the refusal. While it
+    /// waits, it calls `meanwhile` at each wake-up.
     pub(crate) async fn submit(
         &self,
         publisher: &mut Publisher,

@@ -1,7 +1,7 @@
-//! Batches the messages that all connections with the same credentials have for one topic.
+//! Batches messages by topic, across all connections that have the same credentials.
 //!
-//! A lane stores one batch at a time, which keeps each connection's order. The next batch is whatever
-//! has arrived meanwhile, so nothing waits for a batch to fill.
+//! Each topic has one batch in flight at a time, which keeps each connection's order. The next
+//! batch consists of the messages that arrived meanwhile, so nothing waits for a batch to fill.
 
 use crate::credentials::Credentials;
 use crate::store::{Queued, Store};
@@ -9,15 +9,17 @@ use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// The most messages that `Queues/Publish` takes.
+/// Maximum number of messages in a batch, which is the limit of the RPC `Queues/Publish`.
 const BATCH_MAX: usize = 1_000;
 /// A batch takes no further message once it has this many bytes.
 const BATCH_BYTES_MAX: usize = 1 << 20;
 
-/// The lanes of one token. The queues are bounded by the memory permits of their messages.
+/// Batches the messages that are published with one token. Its queues are bounded, because each
+/// message holds a memory permit.
 pub(crate) struct Lanes {
     credentials: Credentials,
-    /// The queue of each topic whose lane has a task.
+    /// The queued messages, by topic index. A topic has an entry exactly while a task writes its
+    /// batches.
     queues: Mutex<Vec<(usize, VecDeque<Queued>)>>,
 }
 
@@ -42,7 +44,8 @@ impl Lanes {
         });
     }
 
-    /// Takes the next batch, or else removes the lane.
+    /// Takes the next batch of `topic`. If no message is queued, removes the queue and returns
+    /// `None`.
     fn next_batch(&self, topic: usize) -> Option<Vec<Queued>> {
         let mut queues = self.queues.lock();
         let index = queues.iter().position(|(of, _)| *of == topic)?;

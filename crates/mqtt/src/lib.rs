@@ -6,8 +6,8 @@
 //!           codec session  mapping
 //! ```
 //!
-//! `codec`, `session` and `mapping` are pure. A connection is one task. A lane collects the messages
-//! that all connections with one token have for one topic, and stores them in batches.
+//! `codec`, `session` and `mapping` are pure. Each connection is one task. A batcher collects the
+//! messages of all connections that have the same token, and stores them in batches by topic.
 //!
 //! Invariant: a message is acknowledged as stored only after the log has synced it, and after every
 //! earlier message of its connection has been answered.

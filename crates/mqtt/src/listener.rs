@@ -24,7 +24,7 @@ pub struct MqttServer {
     _stop: DropGuard,
 }
 
-/// The state of a listener. Messages are counted since the start.
+/// The status of a listener. The message counters start at zero when the listener starts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MqttStatus {
     pub address: SocketAddr,
@@ -39,11 +39,13 @@ pub struct MqttStatus {
 }
 
 impl MqttServer {
-    /// Serves `listener`, with TLS if the broker has it. A standalone broker creates the mapped topics
-    /// first; in a cluster, which may have no quorum yet, the first message does.
+    /// Starts serving MQTT on `listener`, with TLS if the broker has it. A standalone broker
+    /// creates the mapped topics first. A cluster may have no quorum yet, so there each topic is
+    /// created for its first message.
     ///
     /// # Errors
-    /// `Invalid` as [`MqttOptions::check`], or `Precondition` if a mapped topic stores no messages.
+    /// `Invalid` if [`MqttOptions::check`] rejects the options, or `Precondition` if a mapped topic
+    /// is NonReliable.
     pub async fn start(
         listener: TcpListener,
         options: &MqttOptions,
@@ -55,7 +57,7 @@ impl MqttServer {
         })?;
         let tls = backend.access.security().tls.as_ref().map(|tls| {
             let mut config = Arc::unwrap_or_clone(tls.config());
-            // Devices offer `mqtt`, a vendor's name or nothing.
+            // Disable ALPN, because devices offer `mqtt`, a vendor's protocol name or nothing.
             config.alpn_protocols.clear();
             Arc::new(config)
         });

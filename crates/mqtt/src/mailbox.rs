@@ -1,11 +1,12 @@
-//! Carries the outcomes of publishes from the lanes back to their connection.
+//! Carries the outcomes of publishes from the batch-writing tasks back to their connection.
 
 use crate::session::{Outcome, Submission, Ticket};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
-/// Holds at most one outcome for each unanswered publish, and no memory while it is empty.
+/// The queue of publish outcomes for one connection. It holds at most one for each unanswered
+/// publish, and no memory while it is empty.
 pub(crate) struct Mailbox {
     pub(crate) client_id: Arc<str>,
     state: Mutex<State>,
@@ -37,7 +38,8 @@ impl Mailbox {
         }
     }
 
-    /// Returns whether an earlier publish has failed. Storing this one would then reorder them.
+    /// Returns whether a publish before `ticket` has failed. The client will resend that one, so
+    /// storing this one now would reorder them.
     pub(crate) fn has_failed_before(&self, ticket: Ticket) -> bool {
         self.state.lock().failed_at.is_some_and(|failed| failed < ticket)
     }

@@ -22,7 +22,7 @@ pub struct TopicMapping {
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum AttributeValue {
     Constant(String),
-    /// The level of the MQTT topic at this index.
+    /// The value is the level of the message's MQTT topic at this index.
     Level(usize),
 }
 
@@ -97,13 +97,15 @@ impl TopicMapping {
         self.schema.as_ref().map(|(subject, policy)| (subject, *policy))
     }
 
-    /// Returns the index of the level that has the `+` with this number.
+    /// Returns the index of the filter level that holds the Nth `+`, where `number` is N, counted
+    /// from 1.
     fn wildcard(&self, number: &str) -> Option<usize> {
         let earlier = number.parse::<usize>().ok()?.checked_sub(1)?;
         (0..self.levels.len()).filter(|index| self.levels[*index] == "+").nth(earlier)
     }
 
-    /// As in MQTT, a leading wildcard does not match a topic that begins with `$`.
+    /// Returns whether the MQTT topic matches this mapping's filter. As MQTT specifies, a leading
+    /// wildcard does not match a topic that begins with `$`.
     pub(crate) fn matches(&self, topic: &str) -> bool {
         let mut given = topic.split('/');
         for (index, level) in self.levels.iter().enumerate() {
@@ -124,11 +126,12 @@ impl TopicMapping {
             AttributeValue::Constant(text) => FRAMING + name.len() + text.len(),
             AttributeValue::Level(_) => FRAMING + name.len() + publish.topic.len(),
         });
-        // Doubled for base64.
+        // Doubled, because correlation data grows when it is stored as base64.
         2 * publish.memory() + extracted.sum::<usize>()
     }
 
-    /// Converts a publish whose topic matches.
+    /// Converts a publish whose topic matches this mapping into a broker message with its
+    /// attributes.
     pub(crate) fn message(&self, publish: &Publish, client_id: &str, node_id: &str) -> Message {
         let Publish { topic, payload, retain, is_will, properties } = publish;
         let mut attributes = BTreeMap::new();

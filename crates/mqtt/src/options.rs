@@ -5,7 +5,8 @@ use danube_core::{Fault, NamespaceName, TopicName};
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
 
-/// The highest `max_payload_size`. It leaves room for the attributes in a message.
+/// The highest allowed `max_payload_size`. It leaves space for attributes within the broker's limit
+/// on a message.
 const PAYLOAD_LEN_MAX: usize = 3 << 20;
 
 /// The `mqtt.*` keys of the configuration.
@@ -13,11 +14,12 @@ const PAYLOAD_LEN_MAX: usize = 3 << 20;
 pub struct MqttOptions {
     /// The address that the broker binds for [`MqttServer::start`](crate::MqttServer::start).
     pub listener: SocketAddr,
-    /// `None` unless the broker is an edge.
+    /// The edge's name, or `None` if the broker is not an edge.
     pub edge_name: Option<NamespaceName>,
     pub max_payload_size: usize,
     pub max_connections: usize,
-    /// The first match wins. Without any, everything goes to the topic `ingest`.
+    /// The first mapping that matches a message applies. If the list is empty, all messages go to
+    /// the topic `ingest`.
     pub topic_mappings: Vec<TopicMapping>,
 }
 
@@ -58,7 +60,8 @@ impl MqttOptions {
         }
     }
 
-    /// Outside an edge the topic validates messages, and it has only one subject.
+    /// Checks that all mappings to one topic have the same schema settings. On a broker that is not
+    /// an edge, the topic itself validates messages, and a topic has only one subject.
     fn check_schemas(&self) -> Result<(), Fault> {
         let mut schemas = BTreeMap::new();
         for mapping in &self.topic_mappings {

@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 
-/// Maximum number of unanswered publishes of one connection. Version 5 clients are told it.
+/// Maximum number of unanswered publishes of one connection. MQTT 5 clients get it in CONNACK as
+/// the Receive Maximum.
 pub(crate) const UNANSWERED_MAX: u16 = 256;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -39,11 +40,11 @@ pub(crate) enum Reason {
 /// The first packet of a connection.
 pub(crate) struct Connect {
     pub(crate) version: Version,
-    /// Empty if the listener is to assign one.
+    /// The client id, or empty if the listener must assign one.
     pub(crate) client_id: String,
     pub(crate) password: Option<Vec<u8>>,
     pub(crate) clean_start: bool,
-    /// 0 means no timeout.
+    /// The keep-alive interval in seconds. 0 disables the timeout.
     pub(crate) keep_alive_s: u16,
     /// How long the session outlives the connection.
     pub(crate) expiry_s: u32,
@@ -87,7 +88,7 @@ impl Publish {
             let lengths = texts.chain(correlation_data.iter().map(Vec::len)).chain(user);
             lengths.map(|len| len + PER_PROPERTY).sum::<usize>()
         });
-        // The topic becomes both the key and an attribute.
+        // The topic is stored twice: as the routing key and as an attribute.
         PER_MESSAGE + 2 * self.topic.len() + self.payload.len() + properties
     }
 }
@@ -111,7 +112,7 @@ pub(crate) enum Request {
     Disconnect { keeps_will: bool, expiry_s: Option<u32> },
 }
 
-/// A packet to a client. Version 3.1.1 leaves out what it cannot express.
+/// A packet to a client. For MQTT 3.1.1, the encoder omits what that version cannot express.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Reply {
     Accept { session_present: bool, assigned_id: Option<String>, packet_len_max: u32 },

@@ -1,8 +1,9 @@
 //! The protocol of one connection after CONNECT, as a state machine without I/O or a clock.
 //!
-//! Invariants: publishes are answered in order of arrival, and none after one that ends the
-//! connection. A session finishes only when it knows the outcome of each, so that the next connection
-//! of the client cannot overtake them or store a QoS 2 message again.
+//! Invariants: publishes are acknowledged in order of arrival, and none is acknowledged after one
+//! whose failure ends the connection. A session finishes only when it knows the outcome of every
+//! publish, so that the client's next connection cannot overtake them or store a QoS 2 message
+//! again.
 
 mod packet_ids;
 #[cfg(test)]
@@ -16,7 +17,7 @@ use std::collections::VecDeque;
 /// Identifies a publish within its connection. Later ones have higher tickets.
 pub(crate) type Ticket = u64;
 
-/// What became of a publish.
+/// The result of handling a publish.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Outcome {
     Stored,
@@ -46,7 +47,9 @@ impl Outcome {
         matches!(self, Outcome::Stored | Outcome::DeadLettered | Outcome::Unmapped)
     }
 
-    /// A client sends a publish again only after it has reconnected.
+    /// Returns whether this outcome closes the connection, which is the only way to make a client
+    /// resend a publish. An invalid or denied publish keeps it open if the ack can carry the
+    /// refusal.
     pub(crate) fn ends_connection(self, is_refusable: bool) -> bool {
         match self {
             Outcome::Invalid | Outcome::Denied => !is_refusable,
@@ -60,13 +63,13 @@ impl Outcome {
 pub(crate) struct Submission {
     pub(crate) ticket: Ticket,
     pub(crate) publish: Publish,
-    /// Whether its ack can tell the client of a refusal.
+    /// Whether the ack can carry a refusal, which needs MQTT 5 and QoS 1 or 2.
     pub(crate) is_refusable: bool,
 }
 
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Effect {
-    /// Store it, and pass the outcome to [`Session::complete`].
+    /// The caller must store this publish, and pass the outcome to [`Session::complete`].
     Store(Submission),
     Send(Reply),
 }
@@ -84,14 +87,14 @@ enum Phase {
     Open,
     /// No more packets are read. The reason is `None` if the client has ended the connection.
     Draining(Option<Reason>),
-    /// A publish got no answer, so the later ones get none.
+    /// A publish has failed without an ack. No later ack is sent, and the connection closes.
     Silent(Reason),
 }
 
-/// What outlives a connection.
+/// The state of a session that remains after its connection has ended.
 #[derive(Debug)]
 pub(crate) struct Ended {
-    /// `None` if the client has ended the connection.
+    /// Why the listener closed the connection, or `None` if the client did.
     pub(crate) reason: Option<Reason>,
     pub(crate) unreleased: PacketIds,
     pub(crate) will: Option<Box<Will>>,
@@ -105,10 +108,11 @@ pub(crate) struct Session {
     expiry_s: u32,
     heard_at: Tick,
     will: Option<Box<Will>>,
-    /// The QoS 2 publishes that have had neither a refusal nor a PUBREL.
+    /// The packet ids of the QoS 2 publishes that were not refused and whose PUBREL has not
+    /// arrived.
     unreleased: PacketIds,
     unanswered: VecDeque<Unanswered>,
-    /// The ticket of the front of `unanswered`.
+    /// The ticket of the first entry in `unanswered`.
     first: Ticket,
 }
 
@@ -144,20 +148,21 @@ impl Session {
         self.heard_at = now;
     }
 
-    /// Returns when silence ends the connection. It does not while nothing is read.
+    /// Returns the keep-alive deadline, or `None` if keep-alive is off or reading is paused.
     pub(crate) fn deadline(&self) -> Option<Tick> {
         (self.keep_alive_s > 0 && self.wants_input())
             .then(|| self.heard_at.after_ms(u64::from(self.keep_alive_s) * 1_500))
     }
 
-    /// Stops reading. The first reason counts.
+    /// Stops reading packets. If it is called more than once, the first reason is kept.
     pub(crate) fn close(&mut self, reason: Option<Reason>) {
         if self.is_open() {
             self.phase = Phase::Draining(reason);
         }
     }
 
-    /// Handles a packet, while [`wants_input`](Self::wants_input).
+    /// Handles a packet from the client. Call it only while [`wants_input`](Self::wants_input) is
+    /// true.
     pub(crate) fn receive(&mut self, request: Request) -> Option<Effect> {
         match request {
             Request::Publish(qos, publish) => return self.publish(qos, publish).map(Effect::Store),

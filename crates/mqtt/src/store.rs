@@ -1,7 +1,8 @@
 //! Stores a batch of messages through the broker, and tells each connection the outcome.
 //!
-//! Invariant: `Stored` and `DeadLettered` mean synced. The topic's owner checks its sync mode for each
-//! batch, so a change of settings cannot slip in between.
+//! Invariant: the outcomes `Stored` and `DeadLettered` mean that the message was fsynced. The
+//! topic's owner checks its sync mode for each batch, so a concurrent change of settings cannot
+//! break this.
 
 use crate::backend::Backend;
 use crate::credentials::Credentials;
@@ -28,7 +29,8 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 use tonic::Status;
 
-/// How often a batch is tried while its topic's owner has not applied a change of the catalog.
+/// Maximum number of attempts to publish a batch while the topic's owner has not yet applied a
+/// catalog change.
 const ATTEMPTS_MAX: u32 = 5;
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
@@ -45,7 +47,7 @@ pub(crate) struct Queued {
     pub(crate) submission: Submission,
     pub(crate) route: Route,
     pub(crate) mailbox: Arc<Mailbox>,
-    /// Why the edge's schema refuses it.
+    /// The schema violation that the edge's validation found, if any.
     pub(crate) mismatch: Option<Fault>,
     pub(crate) memory: OwnedSemaphorePermit,
 }
@@ -86,8 +88,8 @@ impl Store {
         Ok(Store { backend, node_id, mappings, topics, last_error, warned_at })
     }
 
-    /// Prepares the topics of a standalone broker. A passing failure, such as a full disk, does not stop
-    /// the start, since each batch tries again.
+    /// On a standalone broker, creates and configures the mapped topics. A transient failure, such
+    /// as a full disk, does not prevent startup, because each batch tries again.
     pub(crate) async fn prepare_topics(&self) -> Result<(), Fault> {
         if self.backend.catalog.in_cluster() {
             return Ok(());
@@ -125,7 +127,8 @@ impl Store {
                 Some(fault) => refused.push((queued, Fault { kind: FaultKind::Invalid, ..fault })),
             }
         }
-        // These go first: if one cannot be kept, its client will send the later ones again.
+        // Handle invalid messages first. If one cannot be dead-lettered, its client will resend the
+        // later messages, which therefore must not be stored.
         if !refused.is_empty() {
             Box::pin(self.refuse(topic, std::mem::take(&mut refused))).await;
         }
@@ -152,8 +155,9 @@ impl Store {
         self.backend.gate.as_ref().map_or(Ok(()), |gate| gate.check_room(topic))
     }
 
-    /// Checks the topic's size limits before the connection reads on. Otherwise the messages behind an
-    /// oversized one would be stored again at each reconnect.
+    /// Checks a publish against its topic's size limits, before the connection reads the next
+    /// packet. Otherwise the messages after an oversized one would be stored again at each
+    /// reconnect.
     pub(crate) fn check_len(
         &self,
         route: Route,
@@ -216,7 +220,7 @@ impl Store {
                 Ok(response) => return Ok(response.into_inner().results),
                 Err(status) => from_status(&status),
             };
-            // After these two, nothing has been stored.
+            // Only `Precondition` and `NotFound` are safe to retry: nothing has been stored.
             if attempt == ATTEMPTS_MAX
                 || !matches!(fault.kind, FaultKind::Precondition | FaultKind::NotFound)
             {
@@ -227,8 +231,8 @@ impl Store {
         }
     }
 
-    /// Finishes messages that were refused one by one. An invalid one becomes a dead letter if its
-    /// client cannot be told.
+    /// Reports the outcomes of messages that were refused individually. An invalid message is
+    /// dead-lettered if its ack cannot carry the refusal.
     async fn refuse(&self, topic: &MappedTopic, refused: Vec<(Queued, Fault)>) {
         let (mut kept, mut letters) = (Vec::new(), Vec::new());
         for (queued, fault) in refused {
@@ -274,7 +278,7 @@ impl Store {
         let producer = ProducerId::derive(id, "");
         let records =
             letters.iter().map(|letter| record::encode_trusted(producer, letter)).collect();
-        // Copies are synced whatever the topic's settings.
+        // `publish_copies` always fsyncs, whatever the dead-letter topic's sync mode.
         self.backend
             .topics
             .publish_copies(Copies { topic: id.0, records, ..Copies::default() })
@@ -283,7 +287,8 @@ impl Store {
 
     fn fail(&self, queued: Queued, fault: &Fault) {
         self.report(fault);
-        // An expired token is no reason to drop the message: the client may return with a new one.
+        // Only `Denied` drops the message. After an expired token, the client may resend it with a
+        // new one.
         let outcome =
             if fault.kind == FaultKind::Denied { Outcome::Denied } else { Outcome::Failed };
         self.finish(queued, outcome);

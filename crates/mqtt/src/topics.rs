@@ -1,4 +1,5 @@
-//! Keeps a mapped topic as the listener needs it: present, synced before each ack, and with its schema.
+//! Creates and configures a mapped topic: it must exist, fsync before each ack, and have the
+//! mapping's schema subject.
 
 use danube_broker_node::CatalogClient;
 use danube_catalog::TopicOverrides;
@@ -18,13 +19,15 @@ use tokio::sync::Semaphore;
 pub(crate) struct MappedTopic {
     pub(crate) name: TopicName,
     catalog: CatalogClient,
-    /// A subject of this broker, which the topic gets once it is registered.
+    /// The schema subject and policy to set on the topic, once the subject is in this broker's
+    /// registry.
     schema: Option<(SubjectName, ValidationPolicy)>,
-    /// A schema that differs is replaced only once, so that two brokers do not keep undoing each other.
+    /// Whether the topic has had this mapping's schema settings. Different settings are overwritten
+    /// only once, so that two brokers with different mappings do not keep undoing each other.
     has_set_schema: AtomicBool,
-    /// The lowest `max_message_size` of the partitions at the last batch.
+    /// The lowest `max_message_size` among the topic's partitions, as of the last batch.
     len_max: AtomicU32,
-    /// Lets one lane at a time change the catalog.
+    /// Lets only one task at a time change the catalog for this topic.
     turn: Semaphore,
 }
 
@@ -44,10 +47,10 @@ impl MappedTopic {
         }
     }
 
-    /// Makes the catalog changes that the topic needs, usually none. Fails with `Precondition` if it
-    /// stores no messages.
+    /// Makes the catalog changes that the topic needs, usually none. Fails with `Precondition` if
+    /// the topic is NonReliable.
     pub(crate) async fn prepare(&self) -> Result<(), Fault> {
-        /// The namespace, the topic, its sync mode and its schema.
+        /// At most one change each for the namespace, the topic, its sync mode and its schema.
         const CHANGES: usize = 4;
         if self.turn.available_permits() > 0 && self.next_change()?.is_none() {
             return Ok(());
@@ -131,7 +134,8 @@ impl MappedTopic {
         len <= ROUTING_KEY_LEN_MAX.min(self.len_max.load(Relaxed) as usize)
     }
 
-    /// Returns the subject to tag messages with, if the mapping has one and the topic's is registered.
+    /// Returns the schema subject to tag messages with. That is the topic's subject, if the mapping
+    /// has a schema and the subject is registered.
     pub(crate) fn subject(&self) -> Option<String> {
         self.schema.as_ref()?;
         let view = self.catalog.view();

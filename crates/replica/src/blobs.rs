@@ -28,7 +28,7 @@ static WRITES: AtomicU64 = AtomicU64::new(0);
 
 pub(crate) struct Blobs {
     dir: ReplicaDir,
-    /// The blobs that have a file, and whether it has passed every check so far.
+    /// For each blob that has a file, whether that file has passed every checksum check so far.
     files: Mutex<HashMap<Blob, bool>>,
     threads: Arc<Semaphore>,
 }
@@ -49,7 +49,8 @@ fn block_checksum(blob: &Blob, number: usize, block: &[u8]) -> [u8; CHECKSUM_BYT
 }
 
 impl Blobs {
-    /// Lists the blobs, and deletes the files of interrupted writes. Blocks.
+    /// Indexes the blob files in `dir`, and deletes the files of interrupted writes. Blocks on the
+    /// disk.
     pub(crate) fn open(dir: ReplicaDir) -> io::Result<Arc<Blobs>> {
         let mut files = HashMap::new();
         dir.disk.make_dir(&dir.blobs())?;

@@ -1,10 +1,10 @@
 //! Reads and writes the objects of one group, from any broker.
 //!
-//! A request is repeated until a leader responds. As with a bucket, a create that is repeated can
-//! therefore find its own object.
+//! A request is retried until a leader responds. As with a cloud object store, a retried create can
+//! therefore fail because its own first attempt has stored the object.
 //!
-//! A call has no deadline for as long as its broker answers status requests. Repeating it would only
-//! add to the queue of a slow link or disk.
+//! An RPC has no deadline for as long as its target broker answers status requests. Retrying it
+//! would only add to the queue of a slow link or disk.
 
 use crate::group::Groups;
 use crate::network::{GroupLink, unexpected_reply, within};
@@ -33,14 +33,15 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
 
-/// How long a request looks for a leader, and how long it waits for a broker that is silent.
+/// Timeout for finding a group's leader, and for a broker that answers no status request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
-/// How long a request waits for a silent broker that has been declared dead.
+/// Timeout for an unresponsive broker that the cluster has declared dead.
 const DEAD_BROKER_TIMEOUT: Duration = Duration::from_secs(1);
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 /// Interval between the status requests to a broker that has not responded to a call yet.
 const STATUS_INTERVAL: Duration = Duration::from_millis(500);
-/// Maximum number of blobs in flight to one broker. A slower one fetches the others later.
+/// Maximum number of blobs in flight to one broker. A broker that falls behind fetches the
+/// remaining blobs itself later.
 const BLOBS_IN_FLIGHT_MAX: usize = 4;
 
 pub(crate) struct GroupClient {
@@ -62,7 +63,8 @@ fn is_dead(groups: &Groups, broker: NodeId) -> bool {
     broker != groups.options.node && groups.options.cluster.view().is_declared_dead(broker)
 }
 
-/// Sends a request to `member`, and waits for the reply unless that broker falls silent.
+/// Sends a request to `member` and waits for the reply. Fails if that broker stops answering status
+/// requests.
 async fn call(groups: &Groups, link: &GroupLink, member: NodeId, rpc: Rpc) -> Result<Reply, Fault> {
     tokio::select! {
         biased;
@@ -76,7 +78,8 @@ async fn until_silent(groups: &Groups, link: &GroupLink, member: NodeId) -> Faul
     loop {
         sleep(STATUS_INTERVAL).await;
         let limit = if is_dead(groups, member) { DEAD_BROKER_TIMEOUT } else { REQUEST_TIMEOUT };
-        // A full interval at least, because this process may have been paused.
+        // Wait at least one interval, because the time may have elapsed while this process was
+        // paused.
         let left = limit.saturating_sub(answered_at.elapsed()).max(STATUS_INTERVAL);
         match within(left, groups.call(link, member, Rpc::Status(Empty {}))).await {
             Ok(_) => answered_at = Instant::now(),
@@ -113,7 +116,8 @@ impl GroupClient {
         is_dead(&self.groups, broker)
     }
 
-    /// Returns the members in the order in which to ask them.
+    /// Returns the members in the order in which to try them: this broker, then live brokers before
+    /// dead ones, with the last known leader first.
     fn by_preference(&self, set: &ReplicaSet) -> Vec<NodeId> {
         let (mut members, leader) =
             (Vec::from_iter(set.members.iter().copied()), *self.leader.lock());
@@ -218,7 +222,8 @@ impl GroupClient {
         Err(describe("no reachable replica has an intact copy", causes))
     }
 
-    /// Returns whether every member either says that it lacks `blob` or has been abandoned.
+    /// Returns whether `blob` is permanently lost: every member either reports that it lacks the
+    /// blob, or is dead and its replica has been abandoned.
     pub(crate) async fn is_lost(&self, blob: Blob) -> bool {
         let Ok((link, set)) = self.group() else { return false };
         for member in set.members {
@@ -254,7 +259,8 @@ impl GroupClient {
         }
     }
 
-    /// Gives up blobs that no object will refer to. If that fails, their reservations expire.
+    /// Cancels the reservations of blobs that no object will refer to. Errors are ignored, because
+    /// reservations also expire.
     pub(crate) async fn release(&self, blobs: impl Iterator<Item = &Blob>) {
         let release = DeleteObjects {
             names: Vec::new(),
@@ -263,7 +269,8 @@ impl GroupClient {
         let _ = self.propose(Command::Delete(release), Bytes::new()).await;
     }
 
-    /// Reserves an id for a blob with the length and checksum of `content`, and sends `request`.
+    /// Reserves an id for a blob with the length and checksum of `content`, and stores the blob on
+    /// a majority by sending them `request`.
     async fn store_blob(&self, content: Blob, request: StoreBlob) -> Result<Blob, Fault> {
         let (link, _) = self.group()?;
         let reserved = self.propose(Command::Reserve(Empty {}), Bytes::new()).await?;
@@ -286,7 +293,7 @@ impl GroupClient {
         let brokers: BTreeSet<_> =
             members.nodes.values().map(|address| broker_at(address)).collect();
         let mut sends = FuturesUnordered::new();
-        // A link is only a shortcut, and not worth waiting for a dead broker.
+        // A hard link is only an optimisation, so it is not worth waiting for a dead broker.
         let is_link = request.source.is_some();
         for broker in brokers.into_iter().filter(|broker| !(is_link && self.is_dead(*broker))) {
             let new_permits = || Arc::new(Semaphore::new(BLOBS_IN_FLIGHT_MAX));
@@ -296,7 +303,8 @@ impl GroupClient {
                 (Arc::clone(&self.groups), link.clone(), Rpc::StoreBlob(request.clone()));
             sends.push(async move {
                 let permit = permits.acquire_owned().await;
-                // A task, so that the transfer continues once a majority has the blob.
+                // Spawned, so that the transfer to a slow broker continues after a majority has the
+                // blob.
                 let sent = self.groups.runtime.spawn(async move {
                     let _permit = permit;
                     call(&groups, &link, broker, rpc).await

@@ -11,12 +11,13 @@ use std::sync::Arc;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// The catalog, the other brokers, the wall clock and randomness.
+/// The broker's services to replication: the catalog, RPCs to other brokers, the wall clock and
+/// random numbers.
 pub trait Cluster: Send + Sync + 'static {
     /// Returns this broker's copy of the catalog, which has caught up with the leader at least once
     /// since the process started.
     fn view(&self) -> Arc<Catalog>;
-    /// Returns a channel that changes with the view.
+    /// Returns a channel that is notified whenever [`view`](Self::view) changes.
     fn watch(&self) -> watch::Receiver<u64>;
     /// Commits a change to the catalog. On success, the view includes it.
     fn commit(&self, change: UpdateReplication) -> BoxFuture<'_, Result<(), Fault>>;
@@ -36,6 +37,6 @@ pub struct ReplicaOptions {
     pub dir: PathBuf,
     /// Size at which a replica starts a new Raft log file.
     pub file_bytes: u64,
-    /// When the broker began to wait for the other brokers.
+    /// The time, during startup, at which this broker began to wait for the other brokers.
     pub started: Instant,
 }

@@ -31,21 +31,21 @@ pub struct ReplicaCounters {
 /// The disk space of one replica on this broker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ReplicaUsage {
-    /// The broker whose log it holds.
+    /// The broker whose log this replica is a copy of.
     pub owner: NodeId,
     pub disk_bytes: u64,
 }
 
-/// The groups that this broker is a member of.
+/// The shared state of all replica groups that this broker is a member of.
 pub(crate) struct Groups {
     pub options: ReplicaOptions,
     pub runtime: Handle,
     /// Each replica, or why it is not running, by the owner of its log.
     pub replicas: RwLock<BTreeMap<NodeId, Result<Arc<Replica>, String>>>,
-    /// The result of the last poll of this broker's own group.
+    /// The health of the group that replicates this broker's own log, as of the last poll.
     pub health: RwLock<Option<GroupHealth>>,
     pub counters: Mutex<ReplicaCounters>,
-    /// The directories of the replicas that the `set_aside` module keeps.
+    /// The directories of diverged replicas, which the `set_aside` module keeps for the operator.
     pub set_aside: watch::Sender<Vec<PathBuf>>,
     pub space: Space,
 }
@@ -117,7 +117,8 @@ impl Groups {
         }
     }
 
-    /// Refuses a request to the replica of the log of `owner` if its data must not be stored.
+    /// Fails if `rpc` would write to the replica of `owner`'s log and the disk has no space for
+    /// that write.
     fn check_space(&self, owner: NodeId, rpc: &Rpc) -> Result<(), Fault> {
         let (bytes, is_blob) = match rpc {
             Rpc::StoreBlob(request) => (request.data.len(), true),

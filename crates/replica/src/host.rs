@@ -24,8 +24,8 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-/// Maximum number of objects that are copied between groups at once. It bounds the memory of blobs
-/// that cannot be linked.
+/// Maximum number of objects that are copied between groups at once. It bounds the memory for blobs
+/// that cannot be hard-linked and must be read.
 const COPIES_MAX: usize = 8;
 
 /// This broker's replicas, and its access to the replicated log of any broker. Cheap to clone.
@@ -38,7 +38,7 @@ pub struct Replicas {
 }
 
 impl Replicas {
-    /// Starts following the catalog on `runtime`.
+    /// Spawns the tasks that start and stop replicas as the catalog changes, on `runtime`.
     pub fn start(options: ReplicaOptions, runtime: Handle) -> Replicas {
         let (replicas, health, counters, set_aside) = Default::default();
         let space = Space::new(&options);
@@ -109,14 +109,15 @@ impl Replicas {
         self.groups.health.read().as_ref()?.why_no_majority.clone()
     }
 
-    /// Returns the space on the disks of this broker's log, or `None` if it is not replicated.
+    /// Returns the free space on the disks that hold this broker's log, or `None` if the log is not
+    /// replicated.
     pub fn space(&self) -> Option<LogSpace> {
         let view = self.groups.options.cluster.view();
         let set = view.replica_set(self.groups.options.node).filter(|_| view.replicates())?;
         Some(self.groups.space.of_log(&set.members))
     }
 
-    /// Returns the disk space of each running replica on this broker.
+    /// Returns the disk space that each running replica on this broker uses.
     pub fn usage(&self) -> Vec<ReplicaUsage> {
         let replicas = self.groups.replicas.read();
         replicas

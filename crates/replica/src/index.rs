@@ -9,10 +9,10 @@ use openraft::{EntryPayload, LogIdOptionExt};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
-/// Objects up to this size are kept in the index. That includes the fences and claims, which are
-/// never deleted and would otherwise keep the Raft log from being purged.
+/// Objects up to this size are stored inline in the index. That includes the uploader's fence and
+/// claim objects, which are never deleted and would otherwise keep the Raft log from being purged.
 const INLINE_BYTES_MAX: usize = 256;
-/// How long a blob stays reserved if no object comes to refer to it, in microseconds.
+/// How long a blob's reservation lasts if no object refers to the blob, in microseconds.
 const RESERVATION_US: u64 = 3_600_000_000;
 /// Maximum number of objects in one response to a listing.
 const PAGE_OBJECTS: usize = 10_000;
@@ -36,7 +36,8 @@ pub(crate) struct ObjectIndex {
 }
 
 impl ObjectIndex {
-    /// Applies the next committed entry, and returns whether its condition held.
+    /// Applies the next committed entry. Returns false if its command was rejected, such as a
+    /// create of an object that exists.
     pub(crate) fn apply(&mut self, entry: Entry) -> bool {
         self.applied = Some(entry.log_id);
         match entry.payload {
@@ -167,8 +168,8 @@ impl ObjectIndex {
             .map(|(name, _)| name.clone())
     }
 
-    /// Returns whether no object refers to `blob` or ever will. An entry of the current `epoch` must
-    /// have been applied.
+    /// Returns whether no object refers to `blob` or ever will. Call it only after an entry of the
+    /// current `epoch` has been applied.
     pub(crate) fn is_garbage(&self, blob: &Blob, epoch: u64) -> bool {
         let may_be_pending =
             blob.index >= self.applied.next_index() || self.reserved.contains_key(&blob.index);

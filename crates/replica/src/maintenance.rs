@@ -19,16 +19,17 @@ use tokio::time::{Instant, sleep};
 /// Interval between checks for missing and unneeded files.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 const SCRUB_BYTES_PER_SECOND: f64 = (32 << 20) as f64;
-/// Interval between measurements of the disk.
+/// Interval between measurements of the free disk space.
 const MEASURE_INTERVAL: Duration = Duration::from_millis(250);
 /// Delay before a blob that could not be stored is fetched again.
 const WRITE_RETRY_DELAY: Duration = Duration::from_secs(10);
-/// Interval at which a replica on a low disk asks its leader which objects are deleted.
+/// Interval at which a replica that is low on disk space lists its leader's objects, to find those
+/// that were deleted.
 const LISTING_INTERVAL: Duration = Duration::from_secs(5);
 /// A Raft log file is this many times smaller than the largest journal file that the disk allows.
 const FILES_PER_JOURNAL_FILE: u64 = 4;
 
-/// Measures the disk of this broker's replicas. Never returns.
+/// Periodically measures the free space on the disk of this broker's replicas. Never returns.
 pub(crate) async fn measure_space(groups: Arc<Groups>) {
     loop {
         let replicas = Vec::from_iter(groups.replicas.read().values().flatten().cloned());
@@ -48,7 +49,8 @@ pub(crate) async fn measure_space(groups: Arc<Groups>) {
     }
 }
 
-/// Runs until the replica's files are found to be damaged or unusable.
+/// Runs a replica's background work, and returns an error once its files are found to be damaged or
+/// unusable.
 pub(crate) async fn run(groups: &Arc<Groups>, replica: &Replica) -> io::Error {
     tokio::select! {
         biased;
@@ -64,7 +66,8 @@ async fn fetch_missing(groups: &Arc<Groups>, replica: &Replica) -> Infallible {
     loop {
         let missing: Vec<_> =
             replica.index.read().blobs().filter(|blob| !replica.blobs.has(blob)).copied().collect();
-        // Some of them may be on their way here.
+        // Wait before fetching, because some of the missing blobs may still be in transit to this
+        // broker.
         sleep(CHECK_INTERVAL).await;
         for blob in missing {
             if replica.blobs.has(&blob)
@@ -92,8 +95,9 @@ async fn fetch_missing(groups: &Arc<Groups>, replica: &Replica) -> Infallible {
     }
 }
 
-/// Deletes the object of a blob that was lost with the majority of an earlier epoch. The owner's scrub
-/// then uploads it again, and a failover sees it as missing instead of waiting for it.
+/// Deletes the object that `blob` belongs to, if the blob was lost along with a majority of an
+/// earlier epoch's replicas. The owner's scrub then uploads the object again, and a failover treats
+/// it as missing instead of waiting for it.
 async fn delete_if_lost(client: &GroupClient, replica: &Replica, blob: Blob) {
     if !replica.is_leader() || blob.epoch == replica.link.epoch || !client.is_lost(blob).await {
         return;
@@ -116,7 +120,8 @@ async fn free_space(groups: &Groups, replica: &Replica) -> io::Result<Infallible
         if replica.storage.ranges().iter().any(|file| freeable.contains(&file.start)) {
             replica.raft.trigger().snapshot().await.map_err(io::Error::other)?;
         }
-        // Until then, entries that are still to be applied may refer to blobs of an earlier epoch.
+        // Delete no blobs until an entry of the current leader has been applied. Before that,
+        // unapplied entries may still refer to blobs of an earlier epoch.
         let applied_by = replica.index.read().applied.map(|applied| applied.leader_id);
         if applied_by != Some(replica.storage.vote().leader_id) {
             continue;
@@ -129,8 +134,8 @@ async fn free_space(groups: &Groups, replica: &Replica) -> io::Result<Infallible
     }
 }
 
-/// Deletes the blobs of objects that the leader no longer has. A replica on a full disk may be unable
-/// to store the entries that would tell it so.
+/// Deletes the blobs of objects that the leader no longer has. A replica on a full disk may be
+/// unable to store the Raft entries that delete those objects.
 async fn free_space_while_behind(
     groups: &Arc<Groups>,
     replica: &Replica,
@@ -143,7 +148,8 @@ async fn free_space_while_behind(
         if !is_low || replica.is_leader() || replica.index.read().applied != applied {
             continue;
         }
-        // The listing is linearizable and comes second, so an object that it lacks has been deleted.
+        // Read the local index before the leader's listing. The listing is linearizable, so a local
+        // object that it lacks has been deleted.
         let known = replica.index.read().blobs_by_name();
         if known.is_empty() {
             continue;

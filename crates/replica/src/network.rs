@@ -30,14 +30,15 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 /// Delay between attempts to reach a replica.
 const UNREACHABLE_BACKOFF: Duration = Duration::from_millis(100);
-/// How long a request that only announces a commit waits for an append that announces it too.
+/// How long an empty append that only advances the commit index is held back, in case an append
+/// with entries follows and replaces it.
 const COMMIT_NOTICE_DELAY: Duration = Duration::from_millis(50);
 
 /// The error with which a replica rejects an RPC that it does not know. It must not change.
 pub(crate) const UNKNOWN_RPC: &str = "unknown request to a replica";
 
-/// The kinds of requests that need connections of their own, so that none queues behind a larger
-/// kind on a slow link.
+/// The traffic class of a request. Each class uses its own connection, so that on a slow link small
+/// requests do not queue behind large ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Traffic {
     /// Polls, votes and heartbeats.
@@ -135,7 +136,8 @@ impl RaftNetworkFactory<Types> for Network {
 
 impl Peer {
     async fn call(&self, rpc: Rpc) -> Result<Reply, Fault> {
-        // A leader that cannot commit must let its lease expire, or no other replica gets a vote.
+        // A leader with a stalled disk cannot commit. It must stop sending heartbeats so that its
+        // lease expires, or no other replica could be elected.
         if self.network.storage.is_stalled() {
             return Err(Fault::retry("the local disk is not responding"));
         }
@@ -145,8 +147,9 @@ impl Peer {
     }
 }
 
-/// Merges the requests that only announce a commit into the next append, which they would delay.
-/// The first request of a stream is a heartbeat or a probe, and is never held back.
+/// Merges empty appends, which only advance the commit index, into the next append with entries,
+/// which they would otherwise delay. The first request of a stream is a heartbeat or a probe, and
+/// is never held back.
 fn merge_commit_notices(
     requests: impl Stream<Item = AppendEntriesRequest<Types>> + Send + Unpin + 'static,
 ) -> BoxStream<'static, AppendEntriesRequest<Types>> {
@@ -236,7 +239,8 @@ impl RaftNetworkV2<Types> for Peer {
         _: RPCOption,
     ) -> RpcResult<VoteResponse<Types>> {
         match self.call(Rpc::PreVote(raft_proto::encode_request_vote(&request))).await {
-            // Release 829d86ec does not know this RPC. The election itself then decides.
+            // Release 829d86ec has no pre-vote RPC. Count the pre-vote as granted, and let the real
+            // election decide.
             Err(fault) if fault.message == UNKNOWN_RPC => {
                 Ok(VoteResponse::new(request.vote, None, true))
             }

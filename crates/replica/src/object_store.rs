@@ -26,7 +26,7 @@ use std::time::{Duration, SystemTime};
 
 /// Maximum number of objects that one Raft entry deletes.
 const DELETES_MAX: usize = 2_000;
-/// Blobs of one object that are copied concurrently.
+/// Maximum number of blobs of one object that are copied concurrently.
 const CONCURRENT_COPIES: usize = 2;
 
 #[derive(Clone)]
@@ -265,7 +265,7 @@ impl ObjectStore for ReplicatedStore {
 struct Upload {
     store: ReplicatedStore,
     at: Path,
-    /// The blobs of each part, once it is stored.
+    /// The blobs of each part of the upload, or `None` for a part that is not stored yet.
     parts: Arc<Mutex<Vec<Option<Vec<Blob>>>>>,
 }
 

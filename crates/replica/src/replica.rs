@@ -37,8 +37,9 @@ const QUEUE_LEN: u64 = 4_096;
 const NO_MAJORITY: &str = "it cannot reach a majority of the replicas";
 /// Maximum number of entries that wait for their commit.
 const UNCOMMITTED_ENTRIES_MAX: u64 = 1_024;
-/// How long after its broker's start a replica makes elections wait for all members, unless it
-/// catches up with a leader first. Its files may be an older copy.
+/// How long after its broker's start a replica reports that it may be outdated, unless it catches
+/// up with a leader first. Its files may have been restored from an older copy, so elections wait
+/// for all members during this time.
 const RESTART_GRACE: Duration = Duration::from_secs(10);
 
 pub(crate) struct Replica {
@@ -57,13 +58,14 @@ pub(crate) struct Replica {
 /// What the supervisor has learned from polling the other replicas.
 #[derive(Debug, Default)]
 pub(crate) struct Polled {
-    /// Whether this replica has adopted their highest vote, in case it has forgotten it.
+    /// Whether this replica has adopted the group's highest vote, which it may have lost with its
+    /// files. It refuses Raft RPCs until then.
     pub has_adopted_vote: bool,
     pub has_skipped_terms: bool,
     pub has_caught_up: bool,
     pub leader: Option<NodeId>,
     pub reaches_majority: bool,
-    /// The replicas that this one neither follows nor votes for.
+    /// The ids of the replicas whose appends, snapshots and vote requests this replica refuses.
     pub sidelined: Vec<u64>,
 }
 
@@ -91,7 +93,7 @@ impl Replica {
             api_channel_size: Some(QUEUE_LEN),
             notification_channel_size: Some(QUEUE_LEN),
             broadcast_submitted_on_append: Some(true),
-            // A follower's files may be put back to an older copy.
+            // A follower's log can go backwards, if its files are restored from an older copy.
             allow_log_reversion: Some(true),
             ..Config::default()
         };
@@ -162,7 +164,7 @@ impl Replica {
                 .sum(),
             disk_bytes: self.disk_bytes(),
             reaches_majority: Some(reaches_majority),
-            // The broker's replicas share one disk, so `Groups` adds this.
+            // `Groups` fills in the free space, because all of a broker's replicas share one disk.
             room: None,
         })
     }
@@ -195,7 +197,8 @@ impl Replica {
                 )
             }
             _ if !has_adopted_vote => return Err(Fault::retry("its replica is starting")),
-            // Otherwise the leader's retries would pile up in openraft's queue.
+            // Refuse while the disk is stalled, or the leader's retries would pile up in openraft's
+            // queue.
             _ if self.storage.is_stalled() => {
                 return Err(Fault::retry("its disk is not responding"));
             }
@@ -233,7 +236,8 @@ impl Replica {
         Reply::NotLeader(NotLeader { leader: self.polled.lock().leader.map(|leader| leader.0) })
     }
 
-    /// Refuses a leader or candidate that the group must go on without.
+    /// Refuses a request from a leader or candidate whose broker this replica considers dead or cut
+    /// off.
     fn check_sender(&self, vote: Vote) -> Result<(), Fault> {
         if self.polled.lock().sidelined.contains(&vote.leader_id.node_id) {
             return Err(Fault::retry("it takes this broker for dead or cut off"));
@@ -247,7 +251,8 @@ impl Replica {
         self.check_sender(request.vote).map(|()| request)
     }
 
-    /// Keeps a log from reaching openraft once it has contradicted a committed entry.
+    /// Marks this replica as diverged if a leader's log contradicts a committed entry. From then on
+    /// it fails, so that no further entries or snapshots reach openraft.
     fn check_log(&self, is_contradicted: bool) -> Result<(), Fault> {
         if is_contradicted {
             self.diverged.cancel();
@@ -261,7 +266,8 @@ impl Replica {
     async fn append(&self, request: AppendEntries) -> Result<Reply, Fault> {
         let request = raft_proto::decode_append::<Types>(request).map_err(retry)?;
         self.check_sender(request.vote)?;
-        // In this order, and not from the metrics, so that the vote is as new as the commit.
+        // Read the commit before the vote, and both from storage instead of the lagging metrics, so
+        // that the vote is at least as recent as the commit.
         let committed = self.storage.committed();
         let vote = self.storage.vote();
         self.check_log(append_contradicts(&request, vote, committed))?;
@@ -293,7 +299,8 @@ impl Replica {
         if confirmed { Ok(()) } else { Err(Fault::retry(NO_MAJORITY)) }
     }
 
-    /// A request waits for as long as a majority answers heartbeats, however slow the link is.
+    /// Completes once this leader has lost its lease. It serves as the timeout of requests, which
+    /// thus wait for as long as a majority answers heartbeats, however slow the link is.
     async fn until_lease_expires(&self) {
         sleep(Duration::from_millis(LEADER_LEASE_MS)).await;
         while self.has_lease() {
@@ -315,7 +322,7 @@ impl Replica {
         let response = match written {
             Ok(response) => response,
             Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward))) => {
-                // Without another leader to name, its lease has expired.
+                // If openraft names no other leader, this leader's lease has expired.
                 let refusal = forward.leader_id.map(|_| self.not_leader());
                 return refusal.ok_or_else(|| Fault::retry(NO_MAJORITY));
             }
@@ -329,7 +336,7 @@ impl Replica {
         }))
     }
 
-    /// Returns an object as this replica has it, which may be out of date.
+    /// Returns an object from this replica's local state, which may be out of date.
     pub(crate) async fn get(&self, request: &GetObject) -> Result<Option<StoredObject>, Fault> {
         let find = || self.index.read().get(&request.name).cloned();
         let Some(object) = find() else { return Ok(None) };

@@ -13,12 +13,13 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Separates the owner's id from the replica's in the name of a replica that was set aside.
+/// Separates the owner's id from the replica's id in the directory name of a diverged replica.
 const INFIX: &str = ".diverged-";
-/// Interval between checks whether the operator has deleted those replicas.
+/// Interval between checks whether the operator has deleted the diverged replicas.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Moves the files of a replica that is not running, so that it is rebuilt at its next start.
+/// Moves the files of a stopped, diverged replica to a directory of their own. The replica is
+/// rebuilt from its group at its next start.
 pub(crate) async fn move_files(groups: &Groups, owner: NodeId, replica: u64) -> io::Result<()> {
     let dir = groups.dir(owner);
     let target = groups.options.dir.join(format!("{owner}{INFIX}{replica}"));
@@ -33,7 +34,7 @@ pub(crate) async fn move_files(groups: &Groups, owner: NodeId, replica: u64) -> 
     Ok(())
 }
 
-/// Keeps the list in `groups` equal to the directories that exist.
+/// Keeps `groups.set_aside` in step with the directories of diverged replicas on disk.
 pub(crate) async fn track(groups: Arc<Groups>) -> Infallible {
     let mut changes = groups.set_aside.subscribe();
     loop {

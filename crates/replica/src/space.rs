@@ -1,5 +1,5 @@
-//! The disk space of the replicas on this broker, and that of the followers of its log.
-//! `danube_protocol::space` decides what follows from the measurements.
+//! Tracks the free disk space on this broker and on the followers of its log.
+//! `danube_protocol::space` derives the write limits from these measurements.
 
 mod reserved_disk;
 mod volume;
@@ -19,22 +19,23 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How long a follower's report counts.
+/// How long a follower's report of its free space stays valid.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The space on the disks that hold this broker's log.
 #[derive(Debug, Clone)]
 pub struct LogSpace {
-    /// This broker's data directory, or `None` if that cannot be measured.
+    /// The state of the disk with this broker's data directory, or `None` if it cannot be measured.
     pub own: Option<DiskState>,
-    /// The room of each follower that responds.
+    /// The remaining capacity of each follower that has reported recently.
     pub followers: BTreeMap<NodeId, Room>,
     /// The number of the log's replicas.
     pub members: usize,
 }
 
 impl LogSpace {
-    /// Returns the room that the log has on this broker and a majority of its replicas.
+    /// Returns the capacity for further writes that both this broker and a majority of the log's
+    /// replicas have.
     pub fn room(&self) -> Room {
         let majority = Room::of_majority(self.members, self.followers.values().copied());
         self.own.map_or(majority, |own| own.room.min(majority))
@@ -76,7 +77,8 @@ impl Space {
         *self.state.lock() = state.unwrap_or_default();
     }
 
-    /// Gives up the reserve and all limits, because this broker holds no replicas.
+    /// Deletes the reserve file and lifts the write limits. Called when the cluster does not
+    /// replicate logs.
     pub(crate) async fn forget(&self) {
         if self.state.lock().take().is_some() {
             let volume = Arc::clone(&self.volume);
@@ -88,7 +90,8 @@ impl Space {
         }
     }
 
-    /// Fails if the space that `write` needs is kept for something more important.
+    /// Fails if the disk is too full for `write`, because the remaining space is reserved for
+    /// writes of a higher priority.
     pub(crate) fn admit(&self, write: ReplicaWrite) -> Result<(), Fault> {
         if self.state.lock().as_mut().is_none_or(|state| state.admit(write)) {
             Ok(())
@@ -97,7 +100,7 @@ impl Space {
         }
     }
 
-    /// Returns what this broker tells the others about its disk.
+    /// Returns this disk's remaining capacity, as reported to other brokers in status replies.
     pub(crate) fn report(&self) -> Option<DiskRoom> {
         self.state().map(|state| DiskRoom { bytes: state.room.bytes, is_low: state.room.is_low })
     }

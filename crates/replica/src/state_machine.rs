@@ -1,8 +1,8 @@
 //! openraft's state machine traits, on the object index.
 //!
-//! The Raft log is the only place that has the content of small objects. A snapshot therefore ends
-//! before the oldest entry whose object still exists, and contains no such content. The objects
-//! whose content it lacks are all deleted by later committed entries.
+//! The content of small objects is stored only in the Raft log, never in a snapshot. A snapshot
+//! therefore ends before the oldest entry that holds the content of a live object. Any object in
+//! the snapshot whose content was in a purged entry is deleted by a later committed entry.
 
 use crate::index::ObjectIndex;
 use crate::storage::{Storage, blocking, record};

@@ -30,9 +30,10 @@ use tokio_util::sync::CancellationToken;
 
 /// Delay before a replica that has failed is opened again.
 const REOPEN_DELAY: Duration = Duration::from_secs(1);
-/// Consecutive attempts to read a replica's files after which it counts as damaged.
+/// Number of consecutive failures to read a replica's files after which it counts as damaged.
 const READ_ATTEMPTS: u32 = 30;
-/// How soon an idle replica stores its last commit.
+/// Interval at which a replica writes its last committed entry's id to disk, if no append has done
+/// so.
 const MARK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// What followed once a broker had left a group.
@@ -50,7 +51,8 @@ pub(crate) struct Supervisor {
 }
 
 impl Supervisor {
-    /// Returns when the broker stops, or once it has deleted a replica that is no longer needed.
+    /// Runs the replica, and reopens it after each failure. Returns when the broker stops, or after
+    /// deleting a replica that is no longer needed.
     pub(crate) async fn run(self) {
         loop {
             self.host().await;

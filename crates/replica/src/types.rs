@@ -1,8 +1,8 @@
 //! openraft type configuration and aliases.
 //!
 //! A Raft node id identifies one replica's files, not its broker. A replica that loses its files
-//! gets a new id, so it can never vote in place of what it has forgotten. The node's address is the
-//! id of its broker.
+//! gets a new id, so it cannot contradict votes that it no longer remembers. The node's address is
+//! the id of its broker.
 
 use bytes::Bytes;
 use danube_core::NodeId;
@@ -13,7 +13,7 @@ use prost::Message;
 use std::fmt;
 
 openraft::declare_raft_types!(
-    /// The response to a command is whether its condition held.
+    /// The response to a command is false if the state machine rejected it.
     pub(crate) Types: D = Proposal, R = bool, NodeId = u64, Node = BasicNode,
 );
 

@@ -290,9 +290,10 @@ pub fn uncompared_end(location: &str, dir: &std::path::Path) -> Option<u64> {
     OwnershipFile::read(dir, location).resumed_at
 }
 
-/// Lets the local log in `dir`, which ends at `end`, replace what the starts before `start` have
-/// written to `location`. With `overrides_claims`, it may also replace generations that this disk
-/// did not begin. Later starts are excluded, because this file may be put back from a snapshot.
+/// Allows the local log in `dir`, which ends at `end`, to replace what the broker uploaded to
+/// `location` in incarnations (process lifetimes) before `start`. With `overrides_claims`, it may
+/// also replace generations that this disk did not begin. Uploads of later incarnations stay
+/// protected, because the ownership file may be restored from a snapshot.
 ///
 /// # Errors
 /// Fails if the ownership file cannot be written.

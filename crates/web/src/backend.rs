@@ -35,7 +35,8 @@ pub struct Backend {
     pub topic_admin: Arc<dyn TopicAdmin>,
     pub registry: Arc<dyn SchemaRegistry>,
     pub native_schemas: Arc<dyn NativeSchemas>,
-    /// Checks no rights: convert only with a schema that `native_schemas` has given to the caller.
+    /// Encodes and decodes payloads without authorization. Use it only with a schema that the
+    /// caller has just fetched through `native_schemas`.
     pub schemas: Arc<Schemas>,
     pub catalog: CatalogReader,
     pub access: Arc<AccessControl>,
@@ -64,10 +65,11 @@ impl Backend {
         result.unwrap_or_else(|| Err(Fault::retry("the broker is stopping; try again")))
     }
 
-    /// Reads a request body. Keep the result for as long as the data parsed from it.
+    /// Reads a request body. Keep the result alive for as long as the data parsed from it, because
+    /// it holds the memory reservation.
     ///
-    /// An authenticated connection counts as a client's from then on, so that long polls cannot use up
-    /// the few connections of probes and the console.
+    /// An authenticated connection is moved to the clients' connection limit, so that long polls
+    /// cannot use up the few connection slots for health probes and the console.
     ///
     /// # Errors
     /// `Invalid` if it is too large, incomplete or late; `Exhausted` without memory or a connection slot.
@@ -93,8 +95,8 @@ impl Backend {
     }
 }
 
-/// Read access to this broker's replica of the catalog. It checks no rights: reveal its contents only
-/// to a caller that an RPC has authorized.
+/// Read access to this broker's copy of the catalog, without authorization. Reveal its contents
+/// only to a caller that an RPC has authorized.
 #[derive(Clone)]
 pub struct CatalogReader(CatalogClient);
 
@@ -123,8 +125,8 @@ impl CatalogReader {
     }
 }
 
-/// The parts of an HTTP request that its RPCs carry. Other headers are left out, because some have a
-/// meaning between brokers.
+/// The parts of an HTTP request that are passed on to its RPCs. Other headers are left out, so that
+/// a caller cannot set those that brokers use between themselves.
 #[derive(Clone, Default)]
 pub(crate) struct Credentials {
     headers: HeaderMap,
@@ -146,7 +148,7 @@ impl Credentials {
     /// Replaces the `Authorization` header with a token that the request carried elsewhere.
     ///
     /// # Errors
-    /// `Unauthenticated` if it has control characters.
+    /// `Unauthenticated` if the token has control characters.
     pub(crate) fn with_token(mut self, token: &str) -> Result<Credentials, Fault> {
         let mut value = HeaderValue::try_from(format!("Bearer {token}")).map_err(|_| {
             Fault::new(FaultKind::Unauthenticated, "the token contains control characters")

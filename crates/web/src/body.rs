@@ -18,8 +18,8 @@ const HTTP_BODIES_LEN_MAX: usize = 128 << 20;
 const JSON_VALUES_MAX: usize = 200_000;
 const BODY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The memory for request bodies. Callers without a valid token have a share of their own, so that
-/// they cannot starve the others.
+/// The memory budgets for request bodies. Callers without a valid token have a separate budget, so
+/// that they cannot starve authenticated callers.
 pub struct BodyMemory {
     authenticated: Arc<Semaphore>,
     anonymous: Arc<Semaphore>,
@@ -53,14 +53,15 @@ impl BodyMemory {
     }
 }
 
-/// Reserves memory as the data arrives, so that a `Content-Length` alone holds none.
+/// Reads a whole body. Memory is reserved as the data arrives, so that a large `Content-Length`
+/// alone reserves none.
 async fn collect(pool: &Arc<Semaphore>, body: Body) -> Result<RequestBody, Fault> {
     let announced = usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX);
     let mut chunks = body.into_data_stream();
     let mut received = 0;
     let mut collected = check_len(announced).and_then(|()| Ok((Vec::new(), reserve(pool, 0)?)));
-    // A refused body is read to its end, within reason: a client that is still sending when the
-    // connection closes sees a reset instead of the error.
+    // Even a refused body is drained, up to twice the size limit: a client that is still sending
+    // when the connection closes sees a reset instead of the error.
     while announced.max(received) <= 2 * HTTP_BODY_LEN_MAX
         && let Some(chunk) = chunks.next().await
     {
@@ -117,7 +118,8 @@ pub(crate) fn parse_json<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Fault> 
         .map_err(|error| Fault::invalid(format!("the request body is invalid: {error}")))
 }
 
-/// Turns numbers such as `1500.0` into integers, which they are in JSON Schema. Returns their count.
+/// Converts numbers such as `1500.0` to integers, because JSON Schema counts them as integers.
+/// Returns how many it converted.
 fn convert_whole_floats(value: &mut Value) -> usize {
     const EXACT: std::ops::Range<f64> = 0.0..1e15;
     let float = value.as_f64().filter(|_| value.is_f64());
@@ -147,7 +149,8 @@ fn check_json(bytes: &[u8]) -> Result<(), Fault> {
     Ok(())
 }
 
-/// Counts the members of all arrays and objects. An empty one counts as having one.
+/// Counts the members of all arrays and objects in a JSON text, without parsing it. An empty array
+/// or object counts as having one member.
 fn count_values(json: &[u8]) -> usize {
     let (mut count, mut in_string) = (0, false);
     let mut bytes = json.iter();

@@ -5,11 +5,11 @@ use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
 use danube_core::{Fault, FaultKind};
 
-/// Returns the request's origin, if it has one.
+/// Checks the request's `Origin` header against `allowed`, and returns it if there is one.
 ///
 /// # Errors
-/// `Denied` unless it is in `allowed`. The listener's own origin is no exception, because a page can
-/// obtain it by DNS rebinding.
+/// `Denied` if the origin is not in `allowed`. The listener's own origin is no exception, because a
+/// page can obtain it by DNS rebinding.
 pub(crate) fn check_origin(
     headers: &HeaderMap,
     allowed: &[String],
@@ -28,7 +28,8 @@ pub(crate) fn is_preflight(request: &Request) -> bool {
         && request.headers().contains_key(header::ACCESS_CONTROL_REQUEST_METHOD)
 }
 
-/// Allows all requested headers, since attributes can have any name.
+/// Answers a CORS preflight request. It allows all requested headers, because the headers for
+/// message attributes can have any name.
 pub(crate) fn preflight_response(request: &HeaderMap) -> Response {
     let mut response = StatusCode::NO_CONTENT.into_response();
     let headers = response.headers_mut();
@@ -40,7 +41,7 @@ pub(crate) fn preflight_response(request: &HeaderMap) -> Response {
     response
 }
 
-/// Lets a page of `origin` read a response.
+/// Adds the CORS headers that let a page from `origin` read a response.
 pub(crate) fn share(response: &mut HeaderMap, origin: HeaderValue) {
     response.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
     response.insert(header::ACCESS_CONTROL_EXPOSE_HEADERS, HeaderValue::from_static("*"));

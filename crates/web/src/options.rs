@@ -30,8 +30,8 @@ impl Default for WebOptions {
 /// When the HTTP and SQS APIs are served.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ApiMode {
-    /// On a loopback address, or if the broker requires tokens. A port that was opened for metrics
-    /// must not give access to messages.
+    /// Serve them only on a loopback address, or if the broker requires tokens. A port that was
+    /// opened for metrics must not give access to messages.
     Auto,
     On,
     Off,
@@ -50,7 +50,7 @@ impl ApiMode {
 /// Returns an origin as a browser sends it: in lower case, without a default port or a final slash.
 ///
 /// # Errors
-/// Describes the expected form.
+/// Fails if `text` is not an origin, with a message that describes the expected form.
 pub fn parse_origin(text: &str) -> Result<String, String> {
     let normalized = || {
         let lower = text.strip_suffix('/').unwrap_or(text).to_ascii_lowercase();

@@ -67,7 +67,8 @@ impl WebServer {
             Protocol::Http => api::handle(&self.backend, &self.watchers, request).await,
             Protocol::Sqs => Box::pin(sqs::handle(&self.backend, request)).await,
         };
-        // A refused client that keeps retrying must not hold a connection slot of the probes.
+        // Close the connection unless it counts as a client's. Otherwise a refused client that
+        // keeps retrying would hold one of the connection slots for health probes.
         if !is_preflight && http1_peer.is_some_and(|peer| !self.backend.client_slots.holds(&peer)) {
             response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
         }
@@ -77,7 +78,8 @@ impl WebServer {
         response
     }
 
-    /// Returns the origin of an admitted request, if it has one.
+    /// Checks the request's host and origin, and that the APIs are on. Returns the origin, if there
+    /// is one.
     fn admit(&self, request: &Request) -> Result<Option<HeaderValue>, Fault> {
         let denied = |reason: &str| Fault::new(FaultKind::Denied, reason.trim_end());
         self.guard.check_host(request).map_err(denied)?;

@@ -84,7 +84,9 @@ struct Parts<'a> {
 }
 
 impl Parts<'_> {
-    /// Adds a subschema and those that it applies in place. Returns the types that it allows.
+    /// Adds the subschema at `at` to `found`, along with the subschemas that it applies to the same
+    /// value through `$ref`, `allOf`, or an `anyOf` or `oneOf` with one non-null branch. Returns
+    /// the JSON types that it allows, as a bit set.
     fn add(&mut self, at: SchemaLocation) -> u8 {
         let Some(schema) = self.documents.value(&at).filter(|_| self.left > 0) else { return ANY };
         self.left -= 1;

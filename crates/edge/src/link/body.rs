@@ -1,7 +1,7 @@
 //! Splits a request body into small HTTP/2 frames.
 //!
-//! A broker pings a client from which no complete frame has come for 20 s. On a slow link the reply
-//! would wait behind a large message, and come too late.
+//! A broker pings a client from which it has received no complete frame for 20 s. On a slow link,
+//! the reply to that ping would queue behind a large frame and arrive too late.
 
 use bytes::Bytes;
 use http_body::Frame;

@@ -1,8 +1,9 @@
-//! Limits the bytes in flight on a session, and tells a slow link from a dead one.
+//! Flow control for one session: limits the bytes in flight, and distinguishes a slow link from a
+//! dead one.
 //!
-//! The broker confirms each frame when it reads it. The window is what the link has been seen to
-//! carry in a few seconds, so a longer silence means a dead link. A frame that exceeds it gets the time
-//! that the slowest supported link needs.
+//! The broker confirms each frame when it reads it. The window is the number of bytes that the link
+//! has been observed to carry in a few seconds, so a longer silence means a dead link. A frame that
+//! exceeds the window gets as much extra time as the slowest supported link would need.
 
 use danube_core::Tick;
 use std::collections::VecDeque;
@@ -17,7 +18,8 @@ const BYTES_PER_SECOND_MIN: u64 = 1_000;
 const PING_AFTER_SECONDS: u64 = 5;
 const SILENT_SECONDS_MAX: u64 = 7;
 
-/// Returns the size of a batch: a part of the window and of the rate, so that topics take turns.
+/// Returns the maximum size of a batch in bytes. It is a fraction of the window and of the rate
+/// limit, so that the topics on a session take turns.
 pub(super) fn batch_bytes(window: u64, bytes_per_second: u64) -> usize {
     let budget = if bytes_per_second == 0 { window } else { window.min(bytes_per_second) };
     (budget / 4).clamp(1, BATCH_BYTES_MAX) as usize
@@ -26,7 +28,7 @@ pub(super) fn batch_bytes(window: u64, bytes_per_second: u64) -> usize {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Liveness {
     Alive,
-    /// Send an empty frame.
+    /// The session is idle, and the caller must send an empty frame to test the link.
     Ping,
     Dead,
 }
@@ -35,7 +37,7 @@ pub(super) enum Liveness {
 struct SentFrame {
     at: Tick,
     bytes: u64,
-    /// The bytes in flight when it was sent, including its own.
+    /// The bytes in flight when this frame was sent, including the frame itself.
     in_flight: u64,
     silent_seconds_max: u64,
 }
@@ -50,7 +52,7 @@ pub(super) struct Pacer {
 }
 
 impl Pacer {
-    /// Returns the window if it has room.
+    /// Returns the window's size in bytes, or `None` if the window is full.
     pub(super) fn room(&self) -> Option<u64> {
         let window = self.capacity.clamp(WINDOW_BYTES_MIN, WINDOW_BYTES_MAX);
         (self.in_flight < window).then_some(window)
@@ -71,7 +73,8 @@ impl Pacer {
         let Some(frame) = self.frames.pop_front() else { return };
         (self.in_flight, self.silent_seconds) = (self.in_flight - frame.bytes, 0);
         let took_ms = now.0.saturating_sub(frame.at.0);
-        // A quick answer may come from a traffic shaper's burst, so it counts at most fourfold.
+        // A fast confirmation may be due to a traffic shaper's burst allowance, so the estimate is
+        // capped at four times the bytes that were in flight.
         let carried = frame.in_flight * WINDOW_MS / took_ms.max(WINDOW_MS / 4);
         self.capacity = if took_ms <= WINDOW_MS {
             self.capacity.max(carried)
@@ -80,7 +83,8 @@ impl Pacer {
         };
     }
 
-    /// Call once a second. Calls are counted, so that a pause of this process is not taken for silence.
+    /// Checks the link's liveness; call it once a second. It counts calls instead of reading a
+    /// clock, so that a pause of this process is not mistaken for a silent link.
     pub(super) fn on_second(&mut self) -> Liveness {
         self.silent_seconds += 1;
         match self.frames.front() {

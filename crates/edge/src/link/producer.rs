@@ -12,11 +12,11 @@ pub(crate) const BATCH_MESSAGES_MAX: usize = 1_024;
 
 pub(super) enum Opening {
     Opened(Producer),
-    /// The topic's first partition, if it exists.
+    /// This broker does not serve the topic. Holds the owner of its first partition, if it has one.
     Elsewhere(Option<PartitionOwner>),
 }
 
-/// Closed when dropped.
+/// An open producer on one session. Dropping it closes the producer.
 pub(crate) struct Producer {
     pub(crate) session: Arc<Session>,
     pub(crate) opened: ProducerOpened,
@@ -25,8 +25,9 @@ pub(crate) struct Producer {
 }
 
 impl Producer {
-    /// Has no timeout, because an abandoned request could fence its successor. The broker limits its
-    /// own work, and the session finds a dead link.
+    /// Asks the session's broker to open a producer. There is no timeout, because an abandoned
+    /// request could arrive late and fence the producer opened after it. The broker bounds its own
+    /// work, and the session detects a dead link.
     pub(super) async fn open(session: &Arc<Session>, open: OpenProducer) -> Result<Opening, Fault> {
         // Each message in flight has at most one answer.
         let (sender, answers) = mpsc::channel(BATCHES_MAX * BATCH_MESSAGES_MAX);
@@ -59,7 +60,7 @@ impl Producer {
         self.session.send(ClientFrame { batches, ..ClientFrame::default() });
     }
 
-    /// Waits for the next answer. Cancelling the wait loses none.
+    /// Waits for the broker's next answer to this producer. Cancel-safe.
     pub(crate) async fn answer(&mut self) -> Result<Answer, Fault> {
         tokio::select! {
             biased;

@@ -25,17 +25,18 @@ use tonic::metadata::MetadataValue;
 use tonic::{Request, Streaming};
 use tower::util::MapRequest;
 
-/// Each frame closes this producer, which is never open. The broker confirms that at once, which
-/// makes it a ping.
+/// The id of a producer that is never opened. Every frame includes a request to close it, which the
+/// broker confirms at once, so that the request serves as a ping.
 const PING: u32 = 0;
-/// Number of frames that may wait for the connection. The window keeps batches well below it.
+/// Capacity of the queue of outgoing frames. The flow-control window keeps the number of batches
+/// well below it.
 const FRAMES_MAX: usize = 1 << 17;
-/// What a frame costs on the link in addition to its messages.
+/// The estimated size of a frame on the wire, excluding its messages.
 const FRAME_OVERHEAD_BYTES: usize = 128;
-/// Names the target broker of a call through a proxy.
+/// The header that tells a proxy which broker a call is for.
 const BROKER_HEADER: &str = "x-danube-broker-url";
 
-/// Returns a request that the cluster authorizes as an edge's.
+/// Wraps `message` in a request with the header that makes the cluster authorize it as an edge's.
 pub(crate) fn edge_request<T>(message: T) -> Request<T> {
     let mut request = Request::new(message);
     request.metadata_mut().insert(EDGE_HEADER, MetadataValue::from_static("1"));
@@ -68,7 +69,7 @@ pub(crate) struct Session {
     pub(super) broker_url: String,
     /// The URLs of the cluster's brokers. Empty for a standalone broker.
     pub(super) brokers: Vec<String>,
-    /// The queue of the topics that want to send.
+    /// A fair lock at which the topics that want to send a batch queue up.
     pub(super) turns: Arc<tokio::sync::Mutex<()>>,
     frames: mpsc::Sender<ClientFrame>,
     state: Mutex<State>,
@@ -79,7 +80,8 @@ pub(crate) struct Session {
 }
 
 impl Session {
-    /// Connects to the broker `broker_url` at `url`. The session ends with `stopped` at the latest.
+    /// Opens a session with the broker `broker_url` by connecting to `url`, which may be a proxy.
+    /// Cancelling `stopped` ends the session.
     pub(super) async fn connect(
         options: &EdgeOptions,
         url: &str,
@@ -147,7 +149,7 @@ impl Session {
         self.end.cancel();
     }
 
-    /// Waits until the window has room, and returns its size.
+    /// Waits until the flow-control window is no longer full, and returns its size in bytes.
     pub(super) async fn room(&self) -> u64 {
         loop {
             let confirmed = self.confirmed.notified();

@@ -1,4 +1,5 @@
-//! Stores runs as entries of a pseudo-subscription in their topic's log. See `docs/formats/edge.md`.
+//! Stores producer epochs as deduplication entries of a reserved subscription in their topic's log.
+//! See `docs/formats/edge.md`.
 
 use super::{Run, Runs};
 use danube_core::delivery::ProgressRecord;
@@ -36,13 +37,15 @@ impl Run {
 }
 
 impl Runs {
-    /// Returns the `stored` runs of a log with the offsets `log`, and a new one called `id`.
+    /// Decodes the `stored` epochs of a log that has the offsets `log`, and starts a new epoch with
+    /// the given `id`.
     pub(crate) fn load(stored: &StoredEntries, log: Range<u64>, id: u64) -> Runs {
         Runs::start(stored.iter().map(Run::decode).collect(), log, id)
     }
 
-    /// Returns whether the run at `index` may be used: `stored` has it, and has what the runs before it
-    /// have given up. After a crash, those messages would otherwise follow this run's.
+    /// Returns whether the epoch at `index` may be sent: `stored` must contain it, and must record
+    /// every message that earlier epochs have dropped or dead-lettered. Otherwise a crash could
+    /// cause those messages to be sent after this epoch's.
     pub(crate) fn is_durable(&self, index: usize, stored: &StoredEntries) -> bool {
         let is_saved =
             |run: &Run| stored.get(&run.key()).is_some_and(|it| it.until.0 == run.settled);
@@ -50,7 +53,8 @@ impl Runs {
             && self.0[..index].iter().all(|run| run.stored == run.settled || is_saved(run))
     }
 
-    /// Returns whether the [`changes`](Self::changes) are needed for using a run.
+    /// Returns whether the [`changes`](Self::changes) must be fsynced, because an epoch cannot be
+    /// sent until they are durable.
     pub(crate) fn needs_sync(&self, stored: &StoredEntries) -> bool {
         !self.0.iter().all(|run| run.is_in(stored)) || !self.is_durable(self.0.len() - 1, stored)
     }

@@ -8,7 +8,7 @@ use std::io::{self, ErrorKind, Write};
 use std::path::Path;
 
 const NAME: &str = "schemas";
-/// Ends with the format version.
+/// The file's header. Its last byte is the format version.
 const MAGIC: &[u8] = b"DANUBESC\x01";
 
 pub(super) fn read(dir: &Path) -> io::Result<Vec<GetSchemaResponse>> {

@@ -17,14 +17,15 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The idle time after which the producer is opened once more. A failover need not end the session,
-/// and no further message would reveal a lost tail.
+/// The idle time after which the producer is reopened, to check that the cluster still has every
+/// confirmed message. A failover can lose messages without ending the session, and on an idle topic
+/// no publish would reveal that.
 const RECHECK_DELAY: Duration = Duration::from_secs(30);
 
 pub(super) struct Transfer<'a> {
     sender: &'a mut Sender,
     producer: &'a mut Producer,
-    /// The run's index and offsets.
+    /// The index of the producer epoch that is being sent.
     index: usize,
     run: Range<u64>,
     window: Window,
@@ -59,7 +60,8 @@ impl<'a> Transfer<'a> {
         }
     }
 
-    /// Sends up to the run's end, a gap or an invalid message. Returns the refused offsets.
+    /// Sends messages until the epoch's end, a gap in the log or an invalid message. Returns the
+    /// offsets that the cluster refused as invalid, with the reasons.
     pub(super) async fn run(mut self) -> Result<BTreeMap<u64, String>, Fault> {
         if self.sender.source.cursor() >= self.sender.source.log.end() {
             self.sender.mark_healthy();
@@ -90,7 +92,8 @@ impl<'a> Transfer<'a> {
         let (source, link) = (Arc::clone(&self.sender.source), Arc::clone(&self.sender.link));
         let session = Arc::clone(&self.producer.session);
         let (next, known) = (self.window.next(), self.synced_end);
-        // Pinned outside the loop, so that an answer does not cost the place in the queue.
+        // Pinned outside the loop, so that handling an answer does not lose this topic's position
+        // in the session's send queue.
         let mut ready = pin!(async move {
             let end = if next < known { known } else { source.synced_end_after(next).await? };
             Ok::<_, Fault>((end, link.turn(&session).await))
@@ -177,7 +180,7 @@ impl<'a> Transfer<'a> {
         Ok(())
     }
 
-    /// Returns the offsets that an answer covers.
+    /// Records an ack or a refusal in the window, and returns the local offsets that it covers.
     fn mark_answered(&mut self, first_sequence: u64, count: u32) -> Result<Range<u64>, Fault> {
         let first = self.run.start.saturating_add(first_sequence.wrapping_sub(1));
         let offsets = first..first.saturating_add(count.into());

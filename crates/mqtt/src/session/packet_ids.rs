@@ -11,7 +11,7 @@ fn position(id: u16) -> (usize, u64) {
 }
 
 impl PacketIds {
-    /// Returns whether `id` is new.
+    /// Adds `id` to the set, and returns whether it was absent.
     pub(super) fn insert(&mut self, id: u16) -> bool {
         let (word, bit) = position(id);
         if word >= self.bits.len() {
@@ -23,7 +23,7 @@ impl PacketIds {
         is_new
     }
 
-    /// Returns whether `id` was in the set.
+    /// Removes `id` from the set, and returns whether it was present.
     pub(super) fn remove(&mut self, id: u16) -> bool {
         let (word, bit) = position(id);
         let Some(word) = self.bits.get_mut(word).filter(|word| **word & bit != 0) else {

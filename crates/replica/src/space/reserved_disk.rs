@@ -1,4 +1,5 @@
-//! A disk that releases the reserve when it runs out of space, and then repeats the operation.
+//! A disk wrapper that deletes the reserve file when the disk is full, and then retries the
+//! operation.
 
 use super::Volume;
 use danube_store::disk::{Disk, DiskFile, is_full};
@@ -6,7 +7,8 @@ use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// More than one, because a measurement may take the space back before the operation is repeated.
+/// Number of retries on a full disk. One is not enough, because a concurrent measurement may
+/// recreate the reserve file before the retry.
 const RETRIES: usize = 3;
 
 pub(super) struct ReservedDisk {
@@ -91,7 +93,8 @@ impl DiskFile for ReservedFile {
         using_reserve(&self.volume, || self.file.write_at(at, &mut slices.to_vec()))
     }
 
-    /// Is not repeated: after a failed fsync, another one can succeed without storing the data.
+    /// Syncs without retrying: after a failed fsync, another one can succeed without storing the
+    /// data.
     fn sync_data(&self) -> io::Result<()> {
         self.file.sync_data()
     }

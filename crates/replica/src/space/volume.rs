@@ -17,7 +17,8 @@ const RESERVE_FILE: &str = "space.reserve";
 pub struct Volume {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
-    /// Also held while the reserve changes.
+    /// Derives the disk's state from measurements. Its lock also serializes changes to the reserve
+    /// file.
     watermark: Mutex<Watermark>,
 }
 
@@ -26,7 +27,8 @@ impl Volume {
         Volume { disk, dir, watermark: Mutex::new(Watermark::new(role)) }
     }
 
-    /// Deletes the reserve that an earlier run has left in `dir`, so that a start can use its space.
+    /// Deletes the reserve file that an earlier process left in `dir`, so that startup can use its
+    /// space.
     pub fn delete_reserve(disk: &dyn Disk, dir: &Path) {
         let _ = disk.remove(&dir.join(RESERVE_FILE));
     }
@@ -37,8 +39,9 @@ impl Volume {
         Volume::delete_reserve(&*self.disk, &self.dir);
     }
 
-    /// Measures the available space and resizes the reserve. `usage` supplies the other numbers.
-    /// Returns `None` if the file system does not report its free space.
+    /// Measures the available space and resizes the reserve file. `usage` supplies every input
+    /// except the available space. Returns `None` if the file system does not report its free
+    /// space.
     pub fn measure(&self, usage: DiskUsage, now: Duration) -> Option<DiskState> {
         let mut watermark = self.watermark.lock();
         let free = self.disk.free_bytes(&self.dir).ok()?;
@@ -47,7 +50,7 @@ impl Volume {
         let held = file.as_ref().map_or(0, |file| file.len().unwrap_or(0));
         let state = watermark.on_usage(DiskUsage { available: free + held, ..usage }, now);
         match file.and_then(|file| resize(&*file, held, state.reserve_bytes)) {
-            // The free space does not show a quota, or a lack of inodes.
+            // The disk is full although it reports free space, as with a quota or a lack of inodes.
             Err(error) if is_full(&error) => {
                 Some(watermark.on_usage(DiskUsage { available: held, ..usage }, now))
             }

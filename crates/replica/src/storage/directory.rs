@@ -66,7 +66,8 @@ impl ReplicaDir {
         let disk = &*self.disk;
         disk.make_dir(&self.raft())?;
         disk.make_dir(&self.blobs())?;
-        // First, so that an interrupted reset leaves no identity with only part of its data.
+        // Remove the state file first, so that an interrupted reset cannot leave a replica id with
+        // only part of its data.
         unless_missing(disk.remove(&self.state()))?;
         disk.sync_dir(&self.raft())?;
         if self.has_log()? {

@@ -18,8 +18,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-/// Written after a small append that extends its file. The next appends then change no file
-/// metadata, which makes their fsyncs cheaper.
+/// Padding that is written after a small append that extends its file. The next appends overwrite
+/// it without changing file metadata, which makes their fsyncs cheaper.
 static ZEROS: [u8; 256 << 10] = [0; 256 << 10];
 
 pub(super) struct LogFiles {
@@ -29,7 +29,7 @@ pub(super) struct LogFiles {
     marker: MarkerFile,
     /// The last entry that is known to be committed, and the last one that the marker names.
     committed: Mutex<Committed>,
-    /// Never locked during I/O.
+    /// The log's files, oldest first. This lock is never held during I/O.
     files: Mutex<VecDeque<LogFile>>,
 }
 
@@ -113,7 +113,8 @@ impl LogFiles {
             return Err(damaged(dir));
         }
         if let Some(last) = files.back_mut() {
-            // After a failed fsync, the page cache can have entries that it will never write back.
+            // Write the unsynced entries again: after a failed fsync, the page cache can have
+            // entries that it will never write back.
             let from = last.offset(synced_end);
             last.len = last.offset(end);
             if from < last.len {
@@ -165,7 +166,7 @@ impl LogFiles {
         end.map_or(Ok(()), |end| self.mark_synced(end))
     }
 
-    /// Returns the entries of each file.
+    /// Returns the range of entry indexes in each file.
     pub(super) fn ranges(&self) -> Vec<Range<u64>> {
         self.files.lock().iter().map(|file| file.first..file.end()).collect()
     }
@@ -223,8 +224,9 @@ impl LogFiles {
         Ok(handle)
     }
 
-    /// Reads the first entries of `range` from one file: about `bytes_max` of them, and none if the
-    /// log lacks the first. It opens the file by name, so that it notices a deleted one.
+    /// Reads entries from the start of `range`, up to about `bytes_max` bytes and from one file
+    /// only. Returns none if the log lacks the first entry. It reopens the file by name, so that it
+    /// notices if the file was deleted.
     pub(super) fn read(&self, range: Range<u64>, bytes_max: usize) -> io::Result<Vec<Entry>> {
         let files = self.files.lock();
         let Some(file) = files.iter().find(|file| (file.first..file.end()).contains(&range.start))

@@ -23,7 +23,7 @@ const UNPADDED_BODY_BYTES_MAX: usize = 11;
 pub(super) struct Marker {
     /// All entries below this index have been fsynced.
     pub end: u64,
-    /// The last of them that is known to be committed.
+    /// The last fsynced entry that is known to be committed.
     pub committed: Option<LogId>,
 }
 
@@ -39,14 +39,15 @@ impl Marker {
         if let Some((SyncedMarker { end, committed, .. }, _)) = record::decode(bytes) {
             return Some(Marker { end, committed: committed.map(decode_log_id) });
         }
-        // An unpadded marker that grew just before a power loss says nothing about the log.
+        // Release 829d86ec did not pad the marker, so a power loss just after it grew can truncate
+        // it. Treat that as an empty marker, not as damage.
         let declared = record::declared_len(bytes)?;
         let is_cut_short = bytes.len() < record::HEADER_BYTES + declared;
         (declared <= UNPADDED_BODY_BYTES_MAX && is_cut_short).then(Marker::default)
     }
 }
 
-/// The open file. Every function blocks on the disk.
+/// The open marker file. Every function blocks on the disk.
 pub(super) struct MarkerFile(Arc<dyn DiskFile>);
 
 fn path(dir: &Path) -> PathBuf {

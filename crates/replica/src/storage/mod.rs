@@ -41,7 +41,7 @@ pub(crate) async fn blocking<T: Send + 'static>(
 
 #[cfg(test)]
 thread_local! {
-    /// The simulated time that all disk I/O takes in addition.
+    /// A simulated delay that is added to every disk operation.
     pub(crate) static SLOW_DISKS: std::cell::Cell<Duration> = const { std::cell::Cell::new(Duration::ZERO) };
 }
 
@@ -66,9 +66,11 @@ pub(crate) struct Storage {
     writing: Arc<tokio::sync::Mutex<()>>,
     writing_since: Mutex<Option<Instant>>,
     last_write: Mutex<Duration>,
-    /// Held exclusively while entries are removed, so that a reader does not take that for damage.
+    /// Held exclusively while entries are removed, so that a reader does not mistake a removed
+    /// entry for damage.
     removing: RwLock<()>,
-    /// The last entry that the stored snapshot includes. It also changes with `failure`.
+    /// The last entry that the stored snapshot includes. Its watchers are also woken when `failure`
+    /// is set.
     snapshot: watch::Sender<Option<LogId>>,
     failure: OnceLock<io::Error>,
 }
@@ -86,7 +88,8 @@ struct Tail {
 }
 
 impl Tail {
-    /// Returns the entries from `index` on, or `None` if only the disk has the first.
+    /// Returns the cached entries from `index` on, or `None` if entry `index` is no longer in the
+    /// cache.
     fn from(&self, index: u64) -> Option<impl Iterator<Item = &Entry>> {
         let skipped = index.checked_sub(self.last.next_index() - self.cached.len() as u64)?;
         Some(self.cached.range(self.cached.len().min(skipped as usize)..))
@@ -103,7 +106,8 @@ impl Tail {
 }
 
 impl Storage {
-    /// Opens and checks the replica's files. Returns the index in the snapshot too. Blocks.
+    /// Opens and checks the replica's files. Also returns the object index from the stored
+    /// snapshot. Blocks on the disk.
     pub(crate) fn open(
         dir: ReplicaDir,
         file_bytes: u64,
@@ -154,7 +158,7 @@ impl Storage {
         self.tail.lock().last
     }
 
-    /// Returns the entries of each log file.
+    /// Returns the range of entry indexes in each log file.
     pub(crate) fn ranges(&self) -> Vec<Range<u64>> {
         self.files.ranges()
     }
@@ -172,7 +176,7 @@ impl Storage {
         self.snapshot.borrow().next_index()
     }
 
-    /// Returns the first error, if there was one.
+    /// Fails with the storage's first error, if it has had one or was closed.
     pub(crate) fn check(&self) -> io::Result<()> {
         self.failure
             .get()
@@ -197,7 +201,8 @@ impl Storage {
         self.files.set_committed(entry);
     }
 
-    /// Stores the last commit, unless an append has done so or is about to.
+    /// Writes the last committed entry's id to the marker file, unless it is there already or
+    /// another write is in progress.
     pub(crate) async fn mark_committed(self: &Arc<Self>) -> io::Result<()> {
         let Ok(writing) = Arc::clone(&self.writing).try_lock_owned() else { return Ok(()) };
         if self.files.is_commit_marked() {
@@ -230,7 +235,8 @@ impl Storage {
         blocking(move || work(&storage).inspect_err(|error| storage.fail(error))).await
     }
 
-    /// Fsyncs the appended entries and then runs `work`, unless the result `is_done` by then.
+    /// Takes the write lock, fsyncs the appended entries and then runs `work`. Does nothing if
+    /// `is_done` returns true before or after waiting for the lock.
     async fn write(
         self: &Arc<Self>,
         is_done: impl Fn() -> bool,
@@ -297,8 +303,8 @@ impl Storage {
         .await
     }
 
-    /// Returns the first entries of `range`: about `bytes_max` of them, and none if the log lacks
-    /// the first.
+    /// Reads entries from the start of `range`, up to about `bytes_max` bytes. Returns none if the
+    /// log lacks the first entry.
     pub(crate) async fn read(
         self: &Arc<Self>,
         range: Range<u64>,
@@ -377,7 +383,7 @@ impl Storage {
         self.write(|| *self.snapshot.borrow() >= last, save).await
     }
 
-    /// Checks every file except those of the log's entries.
+    /// Verifies the snapshot, state and marker files, but not the log entries.
     pub(crate) async fn verify_metadata(self: &Arc<Self>) -> io::Result<()> {
         self.read_snapshot().await?;
         self.write(

@@ -53,7 +53,8 @@ impl RaftLogReader<Types> for RaftLog {
         self.read(range).try_collect().await
     }
 
-    /// After a start, openraft applies the whole log from one stream.
+    /// Streams entries in small batches, because at startup openraft applies the whole log from one
+    /// stream.
     async fn entries_stream<R: RangeBounds<u64> + Clone + Debug + Send>(
         &mut self,
         range: R,
@@ -65,8 +66,9 @@ impl RaftLogReader<Types> for RaftLog {
         self.storage.read(start..end, ENTRY_BYTES_MAX).await
     }
 
-    /// Returns the vote as if its election had not been won. The files may be an older copy, and
-    /// that leader's lease would keep the replica from adopting the votes that it has forgotten.
+    /// Returns the stored vote, marked as not committed. The files may be an older copy, and a
+    /// committed vote would give its leader a lease that keeps this replica from adopting the newer
+    /// votes that it has lost.
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
         Ok(Some(Vote { committed: false, ..self.storage.vote() }))
     }

@@ -10,10 +10,11 @@ use std::path::Path;
 /// Length of a record's header: the checksum, then the length of the body.
 pub(super) const HEADER_BYTES: usize = 8;
 
-/// The error number of a read that the device has failed.
+/// The `errno` value of an I/O error from the device.
 pub(crate) const EIO: i32 = 5;
 
-/// A read that the device has failed. The cause may be a bad sector, or an outage that passes.
+/// A read that failed with an I/O error from the device. The cause may be a bad sector or a
+/// transient outage.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot read a file: {0}")]
 struct Unreadable(io::Error);

@@ -32,13 +32,14 @@ const POLL_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a poll waits for a broker that has been declared dead.
 const DEAD_BROKER_TIMEOUT: Duration = Duration::from_millis(200);
 const ACTION_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long a first election may take, in addition to its writes. Each further one in a row gets
-/// this much more, up to [`ELECTION_WAIT_MAX`].
+/// How long a candidate waits for its first election, excluding disk writes. Each consecutive
+/// election waits this much longer, up to [`ELECTION_WAIT_MAX`].
 const ELECTION_WAIT: Duration = Duration::from_millis(50);
 const ELECTION_WAIT_MAX: Duration = Duration::from_secs(1);
-/// The votes that an election stores in series, with a margin.
+/// Number of sequential disk writes that an election needs to store its votes, with a margin.
 const WRITES_PER_ELECTION: u32 = 4;
-/// A write that took longer has stalled, and says nothing about the next one.
+/// Caps the write latency from which election time is estimated. A slower write was a stall, and
+/// does not predict the next one.
 const WRITE_TIME_MAX: Duration = Duration::from_secs(3);
 /// The shortest time between two transfers of the leadership, each of which holds up writes.
 const TRANSFER_INTERVAL: Duration = Duration::from_secs(5);
@@ -84,7 +85,7 @@ async fn wait_to_lead(replica: &Replica, limit: Duration) {
 }
 
 impl Supervisor {
-    /// Polls and acts until the replica fails.
+    /// Polls the group and carries out the resulting actions, until the replica fails.
     pub(super) async fn poll(&self, replica: &Replica) -> io::Result<Infallible> {
         let (options, owner) = (&self.groups.options, self.owner);
         let (mut interval, mut elections, mut may_have_discarded) = (POLL_INTERVAL_MIN, 0, true);
@@ -185,7 +186,8 @@ impl Supervisor {
         join_all(requests).await.into_iter().collect()
     }
 
-    /// Adopts the highest vote in the group, which this replica may have forgotten or missed.
+    /// Updates the replica from a poll's results. That includes adopting the highest vote in the
+    /// group, which this replica may have lost or missed.
     async fn learn(
         &self,
         replica: &Replica,
@@ -202,7 +204,8 @@ impl Supervisor {
         {
             end_leader_lease(&replica.raft, vote).await;
         }
-        // A leader's election timer runs only after a transfer has failed, and begins a new term.
+        // Enable openraft's election timer only on the leader. There it fires only after a
+        // leadership transfer has failed, and then starts a new term.
         replica.raft.runtime_config().elect(replica.is_leader());
         let Polled { has_caught_up, has_skipped_terms, .. } = *replica.polled.lock();
         let must_skip = !has_caught_up && !has_skipped_terms;

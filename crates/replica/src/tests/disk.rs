@@ -23,7 +23,7 @@ pub(super) struct Content {
 #[derive(Default)]
 pub(super) struct Device {
     pub content: Content,
-    /// Only the handles of this process work.
+    /// The current simulated process. File handles from earlier processes fail.
     pub process: u64,
     /// If set, the calls that succeed before the process ends.
     pub calls_left: Option<usize>,

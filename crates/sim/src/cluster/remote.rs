@@ -36,7 +36,7 @@ impl StoredClaim {
 pub(super) struct RemoteLog {
     /// By generation and number. Object 0 is the generation's claim.
     pub objects: BTreeMap<(u64, u64), Object>,
-    /// By generation.
+    /// The checkpoint that each generation of the log has uploaded, by generation number.
     pub checkpoints: BTreeMap<u64, Checkpoint>,
     pub marker: Option<Marker>,
     /// How many restores and forced recoveries have led to the cluster that writes each generation.

@@ -71,7 +71,8 @@ impl Pass {
         Ok(if is_fenced { PassOutcome::Fenced } else { PassOutcome::Checked(losses) })
     }
 
-    /// Returns the log objects that neither a pack nor a listing accounts for.
+    /// Returns the log objects that may be lost, and so must be checked individually: those that
+    /// are not in an intact pack, and that no listing of the store shows at their expected length.
     async fn unlisted_log_objects(&self) -> Result<Vec<ExpectedObject>, Error> {
         let Pass { store, needed, .. } = self;
         let packed = pack::intact(store, needed.generation, needed.from, &self.packs).await?;

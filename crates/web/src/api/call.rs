@@ -22,7 +22,8 @@ pub(super) struct Call {
     pub body: RequestBody,
 }
 
-/// Bounds the requests that stay open outside the queue service, which has its own limit.
+/// Limits the concurrent event streams and waits for task results. Pulls are limited separately, by
+/// the queue service.
 #[derive(Clone)]
 pub(crate) struct Watchers(Arc<Semaphore>);
 

@@ -96,7 +96,8 @@ pub(super) async fn attach(call: Call) -> Result<Response, Fault> {
     Ok(json_response(&AttachResponse { handle, topics: attached.topics }))
 }
 
-/// The server drops this future when the caller disconnects, which detaches the consumer.
+/// Handles `:receive`. The server drops this future when the caller disconnects, which detaches the
+/// consumer.
 pub(super) async fn receive(call: Call) -> Result<Response, Fault> {
     let ReceiveRequest { handle, received, max, wait_ms, close } = call.body.json()?;
     drop(call.body);

@@ -1,6 +1,7 @@
 //! `:events`: one partition as server-sent events.
 //!
-//! The next `Read` starts only when the client has taken the last one, and is authorized anew.
+//! The next `Read` RPC starts only when the client has consumed the previous page, and each is
+//! authorized again.
 //!
 //! Invariant: a client that resumes with `Last-Event-ID` sees no gap and no repeat.
 
@@ -39,7 +40,8 @@ pub(super) async fn follow(mut call: Call) -> Result<Response, Fault> {
     let from = start(call.query.get("from"), last_id.as_deref())?;
     let body = match open(call, from).await {
         Ok(body) => body,
-        // An `EventSource` never reconnects after an error status.
+        // Send the error as an event, because an `EventSource` never reconnects after an error
+        // status.
         Err(fault) if last_id.is_some() && is_transient(&fault) => error_event(fault).into(),
         Err(fault) => return Err(fault),
     };
@@ -67,7 +69,8 @@ pub(super) fn start(from: Option<&str>, last_id: Option<&str>) -> Result<At, Fau
 
 async fn open(call: Call, from: At) -> Result<Body, Fault> {
     let first = read(&call, from, 0).await?;
-    // A token in the URL has not been verified until now.
+    // A token in the URL was first verified by that read, so only now can the connection count as a
+    // client's.
     call.backend.count_as_client(&call.credentials)?;
     if let At::Offset(offset) = from
         && first.messages.is_empty()
@@ -126,8 +129,8 @@ impl Follower {
     }
 }
 
-/// Encodes messages, or a comment if there are none. JSON escapes line breaks, so a payload cannot end
-/// its event.
+/// Encodes messages as server-sent events, or as a keep-alive comment if there are none. JSON
+/// escapes line breaks, so a payload cannot end its event.
 pub(super) fn message_events(topic: &str, messages: Vec<Stored>) -> String {
     if messages.is_empty() {
         return ":\n\n".to_owned();
@@ -139,7 +142,8 @@ pub(super) fn message_events(topic: &str, messages: Vec<Stored>) -> String {
     messages.into_iter().map(event).collect()
 }
 
-/// Gives a client an id to resume from before its first message. Some clients ignore an id without data.
+/// Returns an event that gives a client an id to resume from before it has received any message.
+/// The event has data, because some clients ignore an id without data.
 pub(super) fn position_event(next: u64) -> String {
     format!("id: {}\nevent: position\ndata: {{\"next\":{next}}}\n\n", i128::from(next) - 1)
 }

@@ -16,8 +16,8 @@ use danube_wire::proto::queue::settlement::Action;
 use danube_wire::proto::queue::{self as proto, Settlement};
 use danube_wire::proto::stream::{RetryPolicy, TaskError, TaskResult};
 
-/// The RPC must run in this future, which the server drops when the caller disconnects. A spawned one
-/// would lease messages to a caller that has left.
+/// Handles `:pull`. The RPC must run in this future, which the server drops when the caller
+/// disconnects. In a spawned task, it would lease messages to a caller that has left.
 pub(super) async fn pull(call: Call) -> Result<Response, Fault> {
     let PullRequest {
         subscription,

@@ -46,7 +46,8 @@ async fn dispatch(
 ) -> Result<Response, Fault> {
     let (request, body) = request.into_parts();
     let credentials = Credentials::of(&request);
-    // Read first: an error that leaves the body unread would close the connection.
+    // Read the body before routing: an error response that leaves it unread would close the
+    // connection.
     let body = backend.read_body(&credentials, body).await?;
     let path = url::decode_path(request.uri.path())?;
     let (target, name) = Target::parse(&path);

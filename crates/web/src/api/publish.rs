@@ -60,14 +60,15 @@ fn is_copied(header: &str) -> bool {
     header.starts_with("ce-") || matches!(header, "content-type" | "content-encoding")
 }
 
-/// `curl -d` labels every body as a form. With that label, workers would not decode JSON or text.
+/// Returns whether the content type claims a URL-encoded form but the payload is not one. `curl -d`
+/// labels every body as a form, and with that label workers would not decode JSON or text.
 fn is_mislabelled_form(content_type: &str, payload: &[u8]) -> bool {
     let is_encoded = |byte: &u8| byte.is_ascii_graphic() && *byte != b'"';
     content_type == "application/x-www-form-urlencoded"
         && !(payload.contains(&b'=') && payload.iter().all(is_encoded))
 }
 
-/// Translates a `:publish`, except for its topic.
+/// Builds the RPC request for a `:publish` from its headers and body. The caller sets the topic.
 pub(super) fn from_headers(
     headers: &HeaderMap,
     payload: Bytes,
@@ -122,7 +123,7 @@ fn attribute_name(header: &str) -> Result<&str, Fault> {
     })
 }
 
-/// Translates a `:batch`, except for its topic.
+/// Builds the RPC request for a `:batch` from its JSON body. The caller sets the topic.
 pub(super) fn from_batch(
     batch: BatchRequest,
     headers: &HeaderMap,

@@ -12,7 +12,7 @@ use schemars::{JsonSchema, Schema, SchemaGenerator};
 use std::ops::RangeInclusive;
 
 pub(super) struct Route {
-    /// The method's name in generated clients.
+    /// The OpenAPI `operationId`, which becomes the method's name in generated clients.
     pub id: &'static str,
     pub target: Target<'static>,
     pub description: &'static str,
@@ -24,7 +24,8 @@ pub(super) struct Route {
 }
 
 impl Route {
-    /// Returns whether a success names the brokers. Other routes may succeed without any permission.
+    /// Returns whether a successful response has the header that lists the cluster's brokers. Only
+    /// topic and task routes do, because the others can succeed without any permission.
     pub(super) fn lists_brokers(&self) -> bool {
         matches!(self.target, Target::Topic(_) | Target::Task)
     }
@@ -49,7 +50,7 @@ pub(super) fn schema<T: JsonSchema>(generator: &mut SchemaGenerator) -> Schema {
 
 pub(super) struct Parameter {
     pub name: &'static str,
-    /// `None` for text.
+    /// The allowed range of a numeric parameter, or `None` for a text parameter.
     pub range: Option<RangeInclusive<u64>>,
     pub description: &'static str,
 }

@@ -1,4 +1,5 @@
-//! `:schema`, `/v1/encode` and `/v1/decode`. Converting needs the permission to fetch the schema.
+//! `:schema`, `/v1/encode` and `/v1/decode`. Encoding and decoding need the same permission as
+//! fetching the schema.
 
 use super::call::Call;
 use super::json::error::Error;

@@ -15,7 +15,8 @@ use tokio::time::Instant;
 pub(super) const WAIT_MS: RangeInclusive<u64> = 0..=60_000;
 pub(super) const LIMIT: RangeInclusive<u64> = 1..=1_000;
 
-/// Returns a task when it has ended or the wait is over. One RPC waits for only a few seconds.
+/// Returns a task when it has ended or `wait_ms` has elapsed. It repeats the RPC, because one call
+/// waits for only a few seconds.
 pub(super) async fn get(call: Call) -> Result<Response, Fault> {
     let id: TaskId = call.name.parse()?;
     let deadline = Instant::now() + Duration::from_millis(call.query.number("wait_ms", WAIT_MS)?);
@@ -70,7 +71,7 @@ async fn get_results(
     })
 }
 
-/// Returns the error for offsets in `topic`, if that is a partitioned topic.
+/// If `topic` is partitioned, returns an error that tells the caller to name the task's partition.
 fn partition_required(call: &Call, topic: &str) -> Option<Fault> {
     let name = TopicName::parse(topic).ok()?;
     let partitions = call.backend.catalog.view().partitions(&name);

@@ -28,7 +28,8 @@ impl Target<'_> {
     }
 }
 
-/// Returns the name that follows `prefix`. A name begins with a slash, so `PREFIX/$NAME` has two.
+/// Returns the topic name or task id that follows `prefix` in `path`. A name begins with a slash,
+/// so a doubled slash, as from `PREFIX/$NAME` in a script, is accepted too.
 fn name_after<'a>(path: &'a str, prefix: &str) -> Option<&'a str> {
     let rest = path.strip_prefix(prefix)?;
     rest.strip_prefix('/').map(|name| if name.starts_with('/') { name } else { rest })
@@ -41,7 +42,8 @@ pub(super) fn decode_path(path: &str) -> Result<Cow<'_, str>, Fault> {
 pub(super) struct Query(BTreeMap<&'static str, String>);
 
 impl Query {
-    /// Refuses unknown and repeated parameters. Errors quote nothing of the query, which may hold a token.
+    /// Parses a query string, and refuses unknown and repeated parameters. Errors quote nothing of
+    /// the query, which may hold a token.
     pub(super) fn parse(query: &str, allowed: &[&'static str]) -> Result<Query, Fault> {
         let mut values = BTreeMap::new();
         for (given, value) in form_urlencoded::parse(query.as_bytes()) {

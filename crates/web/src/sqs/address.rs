@@ -3,7 +3,7 @@
 use super::error::{ErrorCode, SqsError, invalid};
 use danube_core::TopicName;
 
-/// The account of every queue. A request may name any other.
+/// The AWS account id in the URL and ARN of every queue. The account id in a request is ignored.
 pub(super) const ACCOUNT: &str = "000000000000";
 /// Maximum length of a queue's name and of the id of a batch entry.
 pub(super) const SQS_NAME_LEN_MAX: usize = 80;
@@ -37,7 +37,8 @@ pub(super) fn topic_of_name(namespace: &str, name: &str) -> Result<TopicName, Sq
     Ok(topic)
 }
 
-/// Uses only the last segment, so that a URL of another broker or of Amazon works, and a bare name too.
+/// Returns the topic that a queue URL names. Only the last path segment is used, so a URL of
+/// another broker or of Amazon works, and so does a bare queue name.
 pub(super) fn topic_of_url(namespace: &str, url: &str) -> Result<TopicName, SqsError> {
     let name = url.trim_end_matches('/').rsplit('/').next().unwrap_or_default();
     topic_of_name(namespace, name)
@@ -57,7 +58,7 @@ pub(super) fn arn(region: &str, topic: &TopicName) -> String {
     format!("arn:aws:sqs:{region}:{ACCOUNT}:{}", topic.topic())
 }
 
-/// The parts of an AWS `Authorization` header that are used. The signature is not among them.
+/// The access key and region from an AWS `Authorization` header. The signature is not verified.
 pub(super) struct CredentialScope<'a> {
     pub access_key: &'a str,
     pub region: &'a str,

@@ -19,7 +19,7 @@ use danube_wire::proto::queue::CountRequest;
 
 /// The access rule for finding a queue and reading its attributes.
 pub(super) const LOOKUP: &Access = &of_method("Queues", "count");
-/// The longest host name, with a port.
+/// Maximum length of a host name with a port.
 const AUTHORITY_LEN: usize = 260;
 
 pub(super) struct Call<'a> {
@@ -74,7 +74,8 @@ impl<'a> Call<'a> {
         Ok(())
     }
 
-    /// Admits a caller that may look up any topic, and returns it for checks on single ones.
+    /// Authenticates the caller with the access rule for listing topics, and returns its identity
+    /// for permission checks on individual topics.
     pub(super) async fn identify(&self) -> Result<Caller, SqsError> {
         const LIST: &Access = &of_method("Control", "list_topics");
         let about = ListTopicsRequest::default();
@@ -97,7 +98,8 @@ impl<'a> Call<'a> {
         }
     }
 
-    /// Like [`queue`](Self::queue), with all changes that were complete before the request.
+    /// Like [`queue`](Self::queue), but first waits for the catalog changes that completed before
+    /// this request.
     pub(super) async fn latest_queue(
         &self,
         rule: &'static Access,

@@ -9,7 +9,8 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use std::hash::{BuildHasher, RandomState};
 
-/// Each variant is spelled as the error's `__type`.
+/// The SQS error codes. A variant's name is sent as the error's `__type`, so it must not be
+/// changed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ErrorCode {
     AccessDenied,
@@ -118,7 +119,8 @@ impl SqsError {
         response
     }
 
-    /// Returns an item of a batch's `Failed`. Applications retry those that are not the sender's fault.
+    /// Converts the error to an entry of a batch response's `Failed` list. Applications retry the
+    /// entries whose `SenderFault` is false.
     pub(super) fn into_batch_entry(self, id: &str) -> Value {
         let SqsError { code, message } = self;
         let is_final = code.status().is_client_error() && code != ErrorCode::RequestThrottled;

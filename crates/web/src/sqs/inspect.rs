@@ -70,8 +70,8 @@ async fn count(call: &Call<'_>, queue: &Queue) -> Result<CountResponse, SqsError
         let request =
             CountRequest { topic: partition.to_string(), subscription: SUBSCRIPTION.to_string() };
         if may_consume {
-            // This makes an idle subscription read its log, where it finds delays and duplicates. If it
-            // fails, they count as waiting.
+            // `FindReady` makes an idle subscription read its log, and so discover delayed and
+            // duplicate messages. If the call fails, those are counted as waiting.
             let find = FindReadyRequest {
                 topics: vec![request.topic.clone()],
                 subscription: request.subscription.clone(),

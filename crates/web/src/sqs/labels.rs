@@ -31,7 +31,8 @@ pub(super) struct LabelChange {
 impl LabelChange {
     /// Replaces an attribute of the `current` labels. An empty value removes it.
     pub(super) fn set_attribute(&mut self, current: &TextMap, name: &str, mut value: &str) {
-        // One part more than fits, so that `check` refuses a value instead of truncating it.
+        // Go one part beyond the label limit, so that `check` refuses an oversized value instead of
+        // it being truncated.
         for key in (0..=LABELS_MAX).map(|index| key(name, index)) {
             let (part, rest) = value.split_at(value.floor_char_boundary(TOPIC_LABEL_LEN_MAX));
             value = rest;
@@ -59,7 +60,8 @@ impl LabelChange {
         Ok(LabelChange { set: tags, remove: Vec::new() })
     }
 
-    /// Checks that the result fits, so that an action of several catalog changes does not fail halfway.
+    /// Checks that the changed labels stay within a topic's limit. Call it first, so that an action
+    /// of several catalog changes does not fail halfway.
     pub(super) fn check(&self, current: &TextMap) -> Result<(), SqsError> {
         let kept =
             current.keys().filter(|key| !self.set.contains_key(*key) && !self.remove.contains(key));

@@ -23,7 +23,8 @@ const CONFIGURE: &Access = &of_method("Control", "configure_topic");
 const PURGE: &Access = &of_method("Control", "purge_topic");
 const DELETE: &Access = &of_method("TopicAdmin", "delete_topic");
 
-/// Needs only `Lookup` if the queue exists, because many applications call it at each start.
+/// Handles `CreateQueue`. If the queue exists, it needs only the `Lookup` permission, because many
+/// applications call it at each start.
 pub(super) async fn create(call: &Call<'_>, mut params: Params) -> Result<Value, SqsError> {
     let topic = topic_of_name(call.namespace, &params.required("QueueName")?)?;
     let given = params.text_map("Attributes")?;
@@ -50,8 +51,9 @@ pub(super) async fn create(call: &Call<'_>, mut params: Params) -> Result<Value,
     Ok(json!({ "QueueUrl": call.url(&topic) }))
 }
 
-/// Creates the subscription last, so that the queue appears with all its settings. A repeated request
-/// completes an interrupted one.
+/// Creates a queue's topic, settings and subscription. The subscription comes last, so that the
+/// queue becomes visible only with all its settings. A repeated request completes an interrupted
+/// one.
 async fn create_missing(
     call: &Call<'_>,
     topic: &TopicName,
@@ -92,7 +94,9 @@ async fn create_missing(
     created(reply(control.create_subscription(call.credentials.request(request)).await).map(drop))
 }
 
-/// Accepts that a concurrent request was first, and does not report a missing namespace as a missing queue.
+/// Converts the result of creating a topic or subscription. `AlreadyExists` is a success, since a
+/// concurrent request may have won. `NotFound`, such as for a missing namespace, becomes an invalid
+/// parameter instead of a missing queue.
 fn created(result: Result<(), Fault>) -> Result<(), SqsError> {
     match result {
         Err(fault) if fault.kind == FaultKind::AlreadyExists => Ok(()),

@@ -14,9 +14,9 @@ const SQS_ATTRIBUTES_MAX: usize = 10;
 /// Maximum length of an attribute's name and of its type.
 const SQS_ATTRIBUTE_NAME_LEN_MAX: usize = 256;
 const TYPE_PREFIX: &str = "x-sqs-type-";
-/// Precedes an application's attribute whose name the broker uses too.
+/// The prefix under which an application's attribute is stored if the broker reserves its name.
 const ESCAPE_PREFIX: &str = "x-sqs-attr-";
-/// Holds the system attribute `AWSTraceHeader`.
+/// The stored attribute that holds the SQS system attribute `AWSTraceHeader`.
 pub(super) const TRACE_HEADER: &str = "x-sqs-trace-header";
 
 fn is_internal(name: &str) -> bool {
@@ -35,7 +35,8 @@ fn is_valid_name(name: &str) -> bool {
 
 /// Returns the first character that SQS refuses, because XML cannot carry it.
 pub(super) fn forbidden_char(text: &str) -> Option<char> {
-    // Without an early exit this loop is vectorised, and most bodies need no other.
+    // A fast check for bytes that can begin a forbidden character. It has no early exit, so that
+    // the compiler vectorises it, and most bodies need no further check.
     if !text.bytes().fold(false, |found, byte| found | (byte < 0x20) | (byte == 0xef)) {
         return None;
     }
@@ -45,7 +46,7 @@ pub(super) fn forbidden_char(text: &str) -> Option<char> {
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct TypedValue {
     data_type: String,
-    /// Base64 for a binary type.
+    /// The value as text, which is base64 for a binary type.
     text: String,
     binary: Option<Vec<u8>>,
 }

@@ -14,7 +14,8 @@ pub(super) static SUBSCRIPTION: LazyLock<SubscriptionName> =
 pub(super) struct Queue {
     pub view: Arc<Catalog>,
     pub topic: TopicName,
-    /// The topic itself or its first partition, whose settings stand for all.
+    /// The topic itself or, if it is partitioned, its first partition. The queue's settings are
+    /// read from it.
     first: TopicName,
     created_ms: u64,
 }
@@ -67,7 +68,8 @@ impl Queue {
         })
     }
 
-    /// Returns a UUID. The creation time keeps the ids of different clusters apart.
+    /// Derives a message's SQS id, in the form of a UUID. It includes the queue's creation time, so
+    /// that ids differ between clusters.
     pub(super) fn message_id(&self, topic_id: u32, offset: u64) -> String {
         let parts = [self.created_ms, topic_id.into(), offset].map(u64::to_be_bytes);
         let hex = md5_hex(parts.as_flattened());
@@ -76,7 +78,8 @@ impl Queue {
     }
 }
 
-/// Returns a number of 20 digits, so that it sorts as text too.
+/// Returns the SQS `SequenceNumber` for an offset. It always has 20 digits, so that it also sorts
+/// correctly as text.
 pub(super) fn sequence_number(offset: u64) -> String {
     (10_u128.pow(19) + u128::from(offset)).to_string()
 }

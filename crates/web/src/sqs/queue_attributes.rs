@@ -16,9 +16,10 @@ use serde_json::{Map, Value, json};
 pub(super) const SQS_MESSAGE_LEN_MAX: u64 = 1 << 20;
 pub(super) const VISIBILITY_SECONDS_MAX: u64 = 43_200;
 pub(super) const WAIT_SECONDS_MAX: u64 = 20;
-/// The largest integer of the protocol.
+/// Maximum `DelaySeconds`, which is the largest integer in the SQS protocol.
 pub(super) const DELAY_SECONDS_MAX: u64 = (1 << 31) - 1;
-/// Stands for a visibility timeout of 0, which neither a lease nor an ack timeout can be.
+/// The lease that represents a visibility timeout of 0, because a lease or an ack timeout cannot be
+/// 0.
 pub(super) const SHORTEST_LEASE_MS: u64 = 1;
 pub(super) const LAST_MODIFIED: &str = "LastModifiedTimestamp";
 
@@ -33,7 +34,8 @@ enum Kind {
 const BOOLEAN: Kind = Kind::OneOf(&["true", "false"]);
 
 impl Kind {
-    /// Returns the value in the form in which it is reported.
+    /// Validates an attribute's value, and returns it in the canonical form in which it is
+    /// reported.
     fn normalize(self, name: &str, value: &str) -> Result<String, SqsError> {
         let refuse = |expected: String| {
             ErrorCode::InvalidAttributeValue
@@ -63,7 +65,7 @@ impl Kind {
 pub(super) struct StoredAttribute {
     name: &'static str,
     kind: Kind,
-    /// Empty if the attribute is reported only when it is set.
+    /// The default value, or empty if the attribute is reported only when it is set.
     default: &'static str,
 }
 
@@ -104,7 +106,8 @@ fn stored_attributes(is_fifo: bool) -> impl Iterator<Item = &'static StoredAttri
 }
 
 impl StoredAttribute {
-    /// Returns the value, or the default if an operator has put an invalid one into the label.
+    /// Returns the attribute's value from `labels`, or its default if the label is missing or
+    /// invalid.
     pub(super) fn text(&self, labels: &TextMap) -> String {
         labels::attribute(labels, self.name)
             .and_then(|value| self.kind.normalize(self.name, &value).ok())
@@ -116,7 +119,8 @@ impl StoredAttribute {
     }
 }
 
-/// Returns all attributes except the message counts. One that is not set is empty.
+/// Returns all of a queue's attributes except the message counts. An unset attribute has an empty
+/// value.
 pub(super) fn report(queue: &Queue, region: &str) -> TextMap {
     let (labels, policy, is_fifo) = (queue.labels(), queue.policy(), is_fifo(&queue.topic));
     let mut all = TextMap::new();
@@ -190,7 +194,7 @@ impl AttributeChange {
         Ok(AttributeChange { policy, stored })
     }
 
-    /// Returns the name of an attribute whose value this would change.
+    /// Returns the name of an attribute of `queue` that this change would alter, if there is one.
     pub(super) fn difference(&self, queue: &Queue) -> Option<&'static str> {
         if self.policy.ack_timeout_ms != queue.policy().ack_timeout_ms {
             return Some("VisibilityTimeout");

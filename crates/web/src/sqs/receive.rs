@@ -26,7 +26,8 @@ use serde_json::Value;
 use std::sync::Arc;
 
 const PULL: &Access = &of_method("Queues", "pull");
-/// Marks a payload that was published through another API and is not UTF-8.
+/// The attribute that marks a body as base64. It is set on payloads that were published through
+/// another API and are not UTF-8.
 const BODY_ENCODING: &str = "x-danube-body-encoding";
 
 #[derive(Serialize, Default)]
@@ -79,7 +80,8 @@ pub(super) async fn messages(
     let mut response = ReceiveResponse::default();
     if !pulled.is_empty() {
         end_shortest_leases(call, &pulled).await;
-        // The source of a dead letter may have been created during the wait.
+        // Use the current catalog, because a dead letter's source queue may have been created
+        // during the wait.
         let queue = Queue::find(call.backend.catalog.view(), &queue.topic).unwrap_or(queue);
         let renderer =
             MessageRenderer { queue, region: call.region, system_names, attribute_names };
@@ -156,7 +158,8 @@ impl MessageRenderer<'_> {
             }
         };
         let stored = |name: &str| message.attributes.get(name).cloned();
-        // The time of an earlier delivery is not kept.
+        // The time of the first delivery is not stored, so a redelivery reports the publish time
+        // instead.
         let first_received = if attempt == 1 { Clock::wall().0 } else { message.publish_time };
         add("SenderId", Some(ACCOUNT.to_owned()));
         add("SentTimestamp", Some(message.publish_time.to_string()));

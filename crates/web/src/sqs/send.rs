@@ -54,7 +54,7 @@ pub(super) async fn batch(
     Ok(batch::response(ids, publish(call, &queue, entries).await?))
 }
 
-/// Returns one outcome for each entry.
+/// Validates the entries and publishes the valid ones. Returns one outcome for each entry.
 async fn publish(
     call: &Call<'_>,
     queue: &Queue,
@@ -212,7 +212,7 @@ impl SendRules {
                 ));
             }
         };
-        // Neither id can contain a space.
+        // A space is a safe separator, because neither id can contain one.
         let key = if self.dedups_per_group { format!("{group} {dedup_id}") } else { dedup_id };
         message.attributes.insert(DEDUP_KEY.to_owned(), key);
         message.routing_key = Some(group);

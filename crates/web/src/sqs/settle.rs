@@ -39,7 +39,7 @@ pub(super) async fn batch(
     Ok(batch::response(ids, settle(call, &queue, entries, operation).await?))
 }
 
-/// Returns one outcome for each entry.
+/// Applies `operation` to the receipt of each entry, and returns one outcome for each.
 async fn settle(
     call: &Call<'_>,
     queue: &Queue,
@@ -86,7 +86,8 @@ fn parse(queue: &Queue, mut entry: Params, operation: Operation) -> Result<Settl
     Ok(Settlement { receipt, action: Some(action) })
 }
 
-/// Returns the action that makes a message visible after `seconds`. Its attempt counts in either case.
+/// Returns the settlement action that makes a message visible again after `seconds`. For 0 it is a
+/// nack, so that the delivery still counts as an attempt.
 pub(super) fn visibility(seconds: u64) -> Action {
     match seconds {
         0 => Action::Nack(Nack {

@@ -14,15 +14,17 @@ use tokio::time::timeout;
 
 /// How long a response's body is read and discarded, so that its connection can be reused.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(50);
-/// Many servers close an idle connection after a few seconds, which could fail a request.
+/// How long an idle connection is kept for reuse. It is short because many servers close idle
+/// connections after a few seconds, which could fail a request.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Built on first use, because loading the trust store is slow.
+/// The HTTP client for webhooks. It is built on first use, because loading the trust store is slow.
 #[derive(Default)]
 pub(super) struct WebhookClient(OnceCell<Client>);
 
 pub(super) struct Failure {
-    /// Quotes neither the URL nor the response's body, which may hold secrets.
+    /// Why the request failed. It quotes neither the URL nor the response's body, which may hold
+    /// secrets.
     pub reason: String,
     pub delay_ms: Option<u64>,
 }
@@ -38,7 +40,8 @@ impl WebhookClient {
         client.map_err(|why| Fault::internal(format!("cannot set up the HTTP client: {why}")))
     }
 
-    /// Succeeds if the endpoint responds with a 2xx status within `limit`.
+    /// Posts `body` to `url`, and succeeds if the endpoint responds with a 2xx status within
+    /// `limit`.
     pub(super) async fn post(
         &self,
         url: Url,

@@ -10,7 +10,7 @@ use serde::de::IgnoredAny;
 
 /// Maximum size of the headers for a message's key and attributes. Many servers refuse 8 KiB.
 const METADATA_BYTES_MAX: usize = 4 << 10;
-/// Maximum number of those headers. Many servers refuse more than 100.
+/// Maximum number of headers for a message's key and attributes. Many servers refuse more than 100.
 const METADATA_HEADERS_MAX: usize = 64;
 
 /// Returns the headers that describe a message. Omits a key or attribute that HTTP cannot carry,
@@ -39,7 +39,8 @@ pub(super) fn metadata(record: &Record, attempt: u32) -> HeaderMap {
             "application/octet-stream"
         })
     });
-    // The client would omit a length of 0, which some servers require.
+    // Set explicitly, because the HTTP client would omit a `Content-Length` of 0, which some
+    // servers require.
     headers.insert(CONTENT_LENGTH, record.payload().len().into());
     headers.insert("danube-attempt", attempt.into());
     headers
@@ -64,7 +65,8 @@ fn is_standard(name: &str) -> bool {
         || matches!(name, "content-encoding" | "traceparent" | "tracestate")
 }
 
-/// Returns false if the name or the value is not valid in a header.
+/// Inserts a header. Returns false, and inserts nothing, if the name or the value is not valid in
+/// HTTP.
 fn insert(headers: &mut HeaderMap, name: &str, value: &str) -> bool {
     let (Ok(name), Ok(value)) =
         (HeaderName::try_from(name), HeaderValue::from_str(value.trim_ascii()))

@@ -23,7 +23,8 @@ pub async fn run(catalog: CatalogClient, topics: Arc<Topics>, policy: Arc<PushPo
     let pusher = Arc::new(Pusher::new(catalog.clone(), topics, policy));
     let mut running: HashMap<TopicId, HashMap<SubscriptionId, AbortOnDropHandle<()>>> =
         HashMap::new();
-    // Revisions omit topic creations, and a partition that a producer creates inherits webhooks.
+    // Watch topic creations too: they do not notify the revision channel, and a partition that a
+    // producer creates inherits webhooks.
     let (mut revisions, mut created) = (catalog.watch(), catalog.meta().watch_topics());
     let mut view = catalog.view();
     let mut affected: BTreeSet<TopicId> = view.topics().map(|(_, topic)| topic.id).collect();

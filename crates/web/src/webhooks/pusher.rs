@@ -89,7 +89,7 @@ impl Pusher {
         requests: &mut JoinSet<()>,
     ) -> Result<(), Fault> {
         let Source { topic, subscription } = source;
-        // A suspended webhook must not keep its topic loaded.
+        // Fail early if the webhook is suspended, so that it does not keep its topic loaded.
         self.destination(source)?;
         self.topics.until_ready(topic, subscription, true).await?;
         self.client.get().await?;
@@ -110,7 +110,8 @@ impl Pusher {
         Ok(())
     }
 
-    /// Waits until at least one more request may start, and returns a permit for each that may.
+    /// Waits until at least one more request may start, and returns one permit for each request
+    /// that may start now.
     async fn reserve(
         &self,
         concurrency: usize,
@@ -154,7 +155,8 @@ impl Pusher {
         })
     }
 
-    /// Returns false if the topic or the subscription was deleted, even if its name is in use again.
+    /// Returns whether the topic and subscription that issued `receipt` still exist. It is false
+    /// after a deletion, even if the name is in use again.
     fn is_current(&self, source: &Source, receipt: LeaseReceipt) -> bool {
         let view = self.catalog.view();
         let record = view

@@ -54,7 +54,8 @@ impl Payload {
         }
     }
 
-    /// Returns the bytes of a request's payload. `list` and `index` locate it in an error.
+    /// Returns the bytes of a request's payload, which must have exactly one of `text` and
+    /// `base64`. An error names the payload as `list[index]`.
     pub(crate) fn into_bytes(self, list: &str, index: usize) -> Result<Vec<u8>, Fault> {
         match (self.text, self.base64) {
             (Some(text), None) => Ok(text.into_bytes()),
@@ -66,7 +67,7 @@ impl Payload {
     }
 }
 
-/// Adds the rule of [`Payload::into_bytes`] to a schema.
+/// Makes a JSON schema require exactly one of `text` and `base64`, as [`Payload::into_bytes`] does.
 pub(crate) fn require_one_payload(schema: &mut Schema) {
     let with = |name: &str| serde_json::json!({"required": [name], "properties": {name: {"type": "string"}}});
     schema.insert("oneOf".to_owned(), vec![with("text"), with("base64")].into());
