@@ -92,7 +92,16 @@ impl RemoteLog {
             let buffered = buffer.buffered_end(&location, end.generation);
             match tokio::time::timeout(BUFFER_TIMEOUT, buffered).await {
                 Ok(Ok(buffered)) => end.end = end.end.max(buffered.unwrap_or(0)),
-                _ => tracing::warn!("cannot compare the local log with the write buffer"),
+                Ok(Err(error)) => {
+                    tracing::warn!(%error, "cannot compare the local log with the write buffer");
+                }
+                Err(_) => {
+                    tracing::warn!(
+                        error = "the write buffer did not respond in time",
+                        timeout = ?BUFFER_TIMEOUT,
+                        "cannot compare the local log with the write buffer"
+                    );
+                }
             }
         }
         Ok(Some(RemoteLog {

@@ -322,7 +322,16 @@ impl UploadSupervisor {
             }
             Ok(Ok(_)) => {}
             // Waiting would stop every topic in remote storage while the buffer is down.
-            _ => tracing::warn!("cannot compare the local log with the write buffer"),
+            Ok(Err(error)) => {
+                tracing::warn!(%error, "cannot compare the local log with the write buffer");
+            }
+            Err(_) => {
+                tracing::warn!(
+                    error = "the write buffer did not respond in time",
+                    timeout = ?BUFFER_TIMEOUT,
+                    "cannot compare the local log with the write buffer"
+                );
+            }
         }
         Ok(())
     }
