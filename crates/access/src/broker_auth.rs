@@ -5,7 +5,7 @@ use axum::http::HeaderMap;
 use danube_broker_telemetry::Clock;
 use danube_core::{Fault, FaultKind};
 use danube_keys::{BrokerTrust, PeerAuthError};
-use danube_wire::peer::HANDED_ON;
+use danube_wire::peer::FORWARDED;
 
 /// Verifies the TLS certificate and the identity header of another broker. If the cluster has no
 /// authentication, accepts every caller.
@@ -25,7 +25,7 @@ impl BrokerAuth {
         let peer = peer.ok_or_else(|| not_a_broker(PeerAuthError::NoCertificate))?;
         if !peer.is_broker() {
             let header =
-                headers.get(HANDED_ON).and_then(|header| header.to_str().ok()).unwrap_or_default();
+                headers.get(FORWARDED).and_then(|header| header.to_str().ok()).unwrap_or_default();
             trust.check(peer.certificates(), header, Clock::wall()).map_err(not_a_broker)?;
             peer.authenticate_as_broker();
         }

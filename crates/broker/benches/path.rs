@@ -10,7 +10,9 @@
 //! copy of every payload therefore shows as 1 byte per payload byte, while a copy into a connection
 //! buffer barely shows.
 
-use danube_broker::measured::{Delivering, FanningOut, Load, Publishing, Queues, Round, Stand};
+use danube_broker::bench_support::{
+    BenchBroker, Delivering, FanningOut, Load, Publishing, Queues, Round,
+};
 use stats_alloc::{INSTRUMENTED_SYSTEM, Region, StatsAlloc};
 use std::alloc::System;
 use std::num::NonZeroU8;
@@ -121,22 +123,23 @@ fn main() -> ExitCode {
 /// Runs a scenario on a new broker and returns its figures as `name=value` pairs.
 fn run(scenario: Scenario, options: &Options) -> String {
     let dir = tempfile::tempdir().expect("a directory");
-    let stand = Stand::start(dir.path(), !matches!(scenario, Scenario::Heap { has_cache: false }));
+    let broker =
+        BenchBroker::start(dir.path(), !matches!(scenario, Scenario::Heap { has_cache: false }));
     let figures = match scenario {
-        Scenario::Publish(load) => measure(Publishing::new(&stand, &load), &load, 1, options),
+        Scenario::Publish(load) => measure(Publishing::new(&broker, &load), &load, 1, options),
         Scenario::Deliver(load, count) => {
-            measure(Delivering::new(&stand, &load, count), &load, count, options)
+            measure(Delivering::new(&broker, &load, count), &load, count, options)
         }
         Scenario::FanOut(load, count) => {
-            measure(FanningOut::new(&stand, &load, count), &load, count, options)
+            measure(FanningOut::new(&broker, &load, count), &load, count, options)
         }
         Scenario::Queues { topics, has_consumer } => {
-            let queues = Queues::new(&stand, &QUEUE_LOAD, topics, options.frames, has_consumer);
+            let queues = Queues::new(&broker, &QUEUE_LOAD, topics, options.frames, has_consumer);
             measure(queues, &QUEUE_LOAD, 1, options)
         }
-        Scenario::Heap { .. } => measure_heap(&stand, options),
+        Scenario::Heap { .. } => measure_heap(&broker, options),
     };
-    stand.stop();
+    broker.stop();
     figures
 }
 
@@ -169,10 +172,10 @@ fn measure(mut round: impl Round, load: &Load, copies: u32, options: &Options) -
 /// Measures the live heap that a queue adds: a topic with a producer and a consumer, after one
 /// message was published and acknowledged. That includes its catalog entries, 36 bytes of the
 /// benchmark's own, and the cached message if the log has a cache.
-fn measure_heap(stand: &Stand, options: &Options) -> String {
+fn measure_heap(broker: &BenchBroker, options: &Options) -> String {
     let load = Load { messages: HEAP_QUEUES, ..QUEUE_LOAD };
     let region = Region::new(COUNTING);
-    let mut queues = Queues::new(stand, &load, HEAP_QUEUES, options.frames, true);
+    let mut queues = Queues::new(broker, &load, HEAP_QUEUES, options.frames, true);
     queues.prepare();
     queues.run();
     let stats = region.change();

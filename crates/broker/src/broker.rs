@@ -12,7 +12,7 @@ use crate::cluster;
 use crate::edge::EdgeServices;
 use crate::error::STOP_TIMEOUT;
 use crate::error::{StartError, StopError};
-use crate::inside::{self, Inside};
+use crate::in_process::{self, InProcessAccess};
 use crate::listeners::Listeners;
 use crate::log_end::LogEndRecorder;
 use crate::log_identity;
@@ -81,7 +81,7 @@ impl Broker {
     /// See [`StartError`].
     pub async fn start_with_pages(
         mut options: BrokerOptions,
-        pages: impl FnOnce(Inside) -> axum::Router + Send,
+        pages: impl FnOnce(InProcessAccess) -> axum::Router + Send,
         mut progress: impl FnMut(String) + Send,
     ) -> Result<Broker, StartError> {
         validate_options(&options)?;
@@ -175,8 +175,8 @@ impl Broker {
         );
         let stopping = parts.stopping.clone();
         servers.spawn(async move { _ = stopping.run_until_cancelled(webhooks).await });
-        let (channel, in_process) = inside::pair();
-        let pages = pages(Inside { addresses, stopping: parts.stopping.clone(), channel });
+        let (channel, in_process) = in_process::pair();
+        let pages = pages(InProcessAccess { addresses, stopping: parts.stopping.clone(), channel });
         Servers { options: &options, parts: &parts, addresses, tasks: &mut servers, stop: &stop }
             .serve(listeners, in_process, pages);
         Ok(Broker { parts, addresses, options, edge, servers, stop })
@@ -210,7 +210,7 @@ impl Broker {
     /// See [`StartError`].
     pub async fn restart(
         self,
-        pages: impl FnOnce(Inside) -> axum::Router + Send + Clone,
+        pages: impl FnOnce(InProcessAccess) -> axum::Router + Send + Clone,
         mut progress: impl FnMut(String) + Send,
     ) -> Result<Broker, StartError> {
         let options = self.options.clone();

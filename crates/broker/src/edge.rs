@@ -84,15 +84,15 @@ fn mqtt_backend(parts: &Parts, forwarder: Option<Arc<Forwarder>>) -> danube_mqtt
         access: parts.access.clone(),
         metrics: parts.dispatcher.metrics.clone(),
         client_slots: client_slots.clone(),
-        gate: forwarder.map(|forwarder| Arc::new(ForwarderGate(forwarder)) as _),
+        admission: forwarder.map(|forwarder| Arc::new(ForwarderAdmission(forwarder)) as _),
     }
 }
 
-struct ForwarderGate(Arc<Forwarder>);
+struct ForwarderAdmission(Arc<Forwarder>);
 
-impl danube_mqtt::Gate for ForwarderGate {
-    fn check_room(&self, topic: &TopicName) -> Result<(), Fault> {
-        self.0.check_room(topic)
+impl danube_mqtt::EdgeAdmission for ForwarderAdmission {
+    fn check_capacity(&self, topic: &TopicName) -> Result<(), Fault> {
+        self.0.check_capacity(topic)
     }
 
     fn check_payload(&self, subject: &str, payload: &[u8]) -> Result<(), Fault> {

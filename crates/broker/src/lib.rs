@@ -7,18 +7,18 @@
 // The print macros panic if stdout or stderr cannot be written.
 #![cfg_attr(not(test), warn(clippy::print_stdout, clippy::print_stderr))]
 
+#[doc(hidden)]
+pub mod bench_support;
 mod broker;
 mod catch_up;
 mod cluster;
 mod cluster_tasks;
 mod edge;
 mod error;
-mod inside;
+mod in_process;
 mod listeners;
 mod log_end;
 mod log_identity;
-#[doc(hidden)]
-pub mod measured;
 mod open_log;
 mod options;
 mod parts;
@@ -42,6 +42,6 @@ pub use danube_meta::{CONSENSUS_LOG_QUIET, CONSENSUS_LOG_TARGET, FILE_NAME as CA
 pub use danube_mqtt::{MqttOptions, TopicMapping};
 pub use danube_web::{ApiMode, WebOptions, parse_origin};
 pub use error::{StartError, StopError};
-pub use inside::Inside;
+pub use in_process::InProcessAccess;
 pub use options::{BrokerOptions, DispatchOptions, Policies};
 pub use restore::{RestoreFailed, restore};

@@ -1,6 +1,6 @@
 //! Serves the broker's gRPC and HTTP services on its listeners.
 
-use crate::inside::InProcessIncoming;
+use crate::in_process::InProcessIncoming;
 use crate::listeners::Listeners;
 use crate::options::BrokerOptions;
 use crate::parts::Parts;

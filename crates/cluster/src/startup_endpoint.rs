@@ -14,7 +14,7 @@ use danube_broker_access::health::Readiness;
 use danube_broker_access::server;
 use danube_keys::TlsServer;
 use danube_meta::StartupWait;
-use danube_wire::peer::{HANDED_ON, not_here};
+use danube_wire::peer::{FORWARDED, not_here};
 use danube_wire::proto::danube_admin as proto;
 use danube_wire::unary;
 use std::convert::Infallible;
@@ -99,7 +99,7 @@ async fn handle_request(
         return unary::serve(Some(handler), request.map(Body::new), None).await.into_response();
     }
     let mut status = Status::unavailable(startup_message(&status_rx));
-    if request.headers().contains_key(HANDED_ON) {
+    if request.headers().contains_key(FORWARDED) {
         // The call has not run, so the broker that forwarded it can hold it and send it again.
         not_here(status.metadata_mut());
     }

@@ -9,18 +9,18 @@ pub const EDGE_HEADER: &str = "x-danube-edge";
 /// Edges compare the text, so it must not change.
 pub const EVICTION_WARNING: &str = "this topic has evicted the state of idle producers";
 
-/// Returns the name under which the edge of `namespace` forwards the run `run`.
-pub fn producer_name(namespace: &NamespaceName, run: u64) -> String {
-    format!("edge-{namespace}-{run:016x}")
+/// Returns the producer name that the edge of `namespace` uses in the producer epoch `epoch`.
+pub fn producer_name(namespace: &NamespaceName, epoch: u64) -> String {
+    format!("edge-{namespace}-{epoch:016x}")
 }
 
 /// Returns whether `producer` is a name under which an edge forwards to `topic`.
 pub fn is_edge_producer(topic: &TopicName, producer: &str) -> bool {
     let parts = producer.strip_prefix("edge-").and_then(|rest| rest.rsplit_once('-'));
-    parts.is_some_and(|(namespace, run)| {
+    parts.is_some_and(|(namespace, epoch)| {
         topic.parts().next() == Some(namespace)
-            && run.len() == 16
-            && run.bytes().all(|digit| digit.is_ascii_hexdigit())
+            && epoch.len() == 16
+            && epoch.bytes().all(|digit| digit.is_ascii_hexdigit())
     })
 }
 

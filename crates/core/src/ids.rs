@@ -120,15 +120,15 @@ impl SubscriptionId {
     /// A pseudo-subscription whose deduplication entries store the seek generation of each of the
     /// topic's subscriptions.
     pub const SEEKS: SubscriptionId = SubscriptionId(u32::MAX - 5);
-    /// A pseudo-subscription on an edge, whose deduplication entries are the runs in which the topic
+    /// A pseudo-subscription on an edge, whose deduplication entries are the producer epochs in which the topic
     /// is forwarded.
-    pub const EDGE_RUNS: SubscriptionId = SubscriptionId(u32::MAX - 6);
+    pub const EDGE_EPOCHS: SubscriptionId = SubscriptionId(u32::MAX - 6);
 
     /// Returns whether this id denotes a pseudo-subscription, in which the broker stores its own
     /// per-topic state. Such an id is never given to a real subscription. Its state stays with the
     /// topic and does not prevent retention from deleting messages.
     pub fn is_reserved(self) -> bool {
-        self == SubscriptionId::REPLAY || self >= SubscriptionId::EDGE_RUNS
+        self == SubscriptionId::REPLAY || self >= SubscriptionId::EDGE_EPOCHS
     }
 }
 
@@ -180,7 +180,7 @@ impl ConsumerId {
     }
 }
 
-const EDGE_RUN_PREFIX: u64 = 0xffff << 48;
+const EDGE_EPOCH_PREFIX: u64 = 0xffff << 48;
 
 impl ProducerId {
     /// Derives the stable id of `producer` on `topic`.
@@ -195,15 +195,15 @@ impl ProducerId {
         ProducerId(parts.into_iter().fold(FNV_OFFSET_BASIS, fnv1a_64) | (1 << 63))
     }
 
-    /// Derives the id under which a log deduplicates the run of an edge that is called `producer`.
-    pub fn edge_run(producer: &str) -> ProducerId {
-        ProducerId(fnv1a_64(FNV_OFFSET_BASIS, producer.as_bytes()) | EDGE_RUN_PREFIX)
+    /// Derives the id under which a log deduplicates an edge's producer epoch, from its producer name.
+    pub fn edge_epoch(producer: &str) -> ProducerId {
+        ProducerId(fnv1a_64(FNV_OFFSET_BASIS, producer.as_bytes()) | EDGE_EPOCH_PREFIX)
     }
 
-    /// Returns whether this has the form of an [`edge_run`](Self::edge_run). So does one streamless id
+    /// Returns whether this has the form of an [`edge_epoch`](Self::edge_epoch). So does one streamless id
     /// in 32,768, which is then only remembered for longer.
-    pub fn is_edge_run(self) -> bool {
-        self.0 >= EDGE_RUN_PREFIX
+    pub fn is_edge_epoch(self) -> bool {
+        self.0 >= EDGE_EPOCH_PREFIX
     }
 
     /// Returns the topic id encoded in this producer id, or `None` if the value is out of range.
@@ -263,7 +263,7 @@ mod tests {
     fn derived_ids_are_pinned() {
         assert_eq!(ConsumerId::derive(TopicId(7), "s", "c"), ConsumerId(15_407_054_124));
         assert_eq!(ProducerId::derive(TopicId(7), "p"), ProducerId(16_682_552_983));
-        assert_eq!(ProducerId::edge_run("a"), ProducerId(0xffff_dc4c_8601_ec8c));
+        assert_eq!(ProducerId::edge_epoch("a"), ProducerId(0xffff_dc4c_8601_ec8c));
         assert_eq!(ProducerId::streamless("u", "p"), ProducerId(14_611_829_043_834_425_623));
     }
 

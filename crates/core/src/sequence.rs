@@ -17,9 +17,9 @@ use std::fmt;
 /// Maximum number of producers tracked per topic. Beyond it, the least recently used producer is
 /// evicted and must be opened again.
 pub const PRODUCERS_MAX: usize = 10_000;
-/// Number of most recently used runs of edges that are exempt from eviction, because an edge may be
-/// away for any time.
-const EDGE_RUNS_MAX: usize = 5_000;
+/// Number of most recently used producer epochs of edges that are exempt from eviction, because an edge may be
+/// disconnected for any length of time.
+const EDGE_EPOCHS_MAX: usize = 5_000;
 /// Maximum number of sequence-to-offset mappings kept per idempotent producer. It also limits a
 /// client's unacknowledged batches, because the broker must return the original offsets of any
 /// batch that is resent.
@@ -285,14 +285,14 @@ impl ProducerSequences {
         self.producers.is_empty()
     }
 
-    /// Returns whether a run of an edge may have been evicted after it stored messages.
-    pub fn evicts_edge_runs(&self) -> bool {
-        let runs = self.producers.keys().filter(|id| self.is_used_edge_run(**id));
-        self.len() >= PRODUCERS_MAX && runs.count() >= EDGE_RUNS_MAX
+    /// Returns whether an edge's producer epoch may have been evicted after it stored messages.
+    pub fn evicts_edge_epochs(&self) -> bool {
+        let epochs = self.producers.keys().filter(|id| self.is_used_edge_epoch(**id));
+        self.len() >= PRODUCERS_MAX && epochs.count() >= EDGE_EPOCHS_MAX
     }
 
-    fn is_used_edge_run(&self, id: ProducerId) -> bool {
-        id.is_edge_run() && self.producers.get(&id).is_some_and(|state| state.written > 0)
+    fn is_used_edge_epoch(&self, id: ProducerId) -> bool {
+        id.is_edge_epoch() && self.producers.get(&id).is_some_and(|state| state.written > 0)
     }
 
     /// Returns the producer's state, creating it if needed, and marks it as most recently used.
@@ -314,8 +314,8 @@ impl ProducerSequences {
             let mut order: Vec<_> =
                 self.producers.iter().map(|(id, state)| (state.used, *id)).collect();
             order.sort_unstable_by(|one, other| other.cmp(one));
-            let runs = order.extract_if(.., |(_, id)| self.is_used_edge_run(*id));
-            runs.take(EDGE_RUNS_MAX).for_each(drop);
+            let epochs = order.extract_if(.., |(_, id)| self.is_used_edge_epoch(*id));
+            epochs.take(EDGE_EPOCHS_MAX).for_each(drop);
             self.eviction_order = order;
             return;
         };

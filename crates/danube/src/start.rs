@@ -16,7 +16,7 @@ use crate::stderr::LogWriter;
 use crate::tier;
 use crate::traces::Traces;
 use danube_broker::{
-    Broker, BrokerOptions, CONSENSUS_LOG_QUIET, CONSENSUS_LOG_TARGET, Inside, Logs,
+    Broker, BrokerOptions, CONSENSUS_LOG_QUIET, CONSENSUS_LOG_TARGET, InProcessAccess, Logs,
 };
 use danube_console::{Access, Console, Options};
 use danube_ops::flags;
@@ -130,8 +130,8 @@ pub async fn run(arguments: Arguments) -> Result<(), Failure> {
         );
     }
     let requires_sign_in = certificates.is_some();
-    let console = move |broker: Inside| {
-        let Inside { stopping, channel, .. } = broker;
+    let console = move |broker: InProcessAccess| {
+        let InProcessAccess { stopping, channel, .. } = broker;
         let options = Options { broker: channel, requires_sign_in, access, stopping };
         Console::new(options).router()
     };

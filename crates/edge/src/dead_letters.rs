@@ -32,7 +32,7 @@ pub(crate) async fn store(
             let Some(reason) = reasons.get(&offset.0) else { continue };
             let origin = DeadLetterOrigin {
                 topic: source.log.id().0,
-                subscription: SubscriptionId::EDGE_RUNS.0,
+                subscription: SubscriptionId::EDGE_EPOCHS.0,
                 offset: offset.0,
                 generation: 0,
                 cursor: source.cursor().0,

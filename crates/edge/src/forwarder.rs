@@ -3,10 +3,10 @@
 //! These three jobs run in separate loops, so that sending continues while the local log cannot be
 //! written.
 
+use crate::admission::Admission;
 use crate::backend::Backend;
 use crate::backlog::plan_drop;
 use crate::backoff::Backoff;
-use crate::gate::Gate;
 use crate::last_error::LastError;
 use crate::link::Link;
 use crate::options::{EdgeOptions, WhenFull};
@@ -51,7 +51,7 @@ pub struct EdgeStatus {
 pub struct Forwarder {
     options: EdgeOptions,
     backend: Arc<Backend>,
-    gate: Arc<Gate>,
+    admission: Arc<Admission>,
     link: Arc<Link>,
     schemas: Arc<SchemaCache>,
     sources: Mutex<BTreeMap<TopicId, Arc<Source>>>,
@@ -67,10 +67,10 @@ impl Forwarder {
     /// Fails if [`EdgeOptions::check`] rejects the options.
     pub async fn start(options: EdgeOptions, backend: Backend) -> Result<Arc<Forwarder>, Fault> {
         options.check()?;
-        let gate = Arc::new(Gate::new(&options));
-        backend.topics.set_publish_gate(gate.clone());
+        let admission = Arc::new(Admission::new(&options));
+        backend.topics.set_publish_limit(admission.clone());
         let forwarder = Arc::new(Forwarder {
-            gate,
+            admission,
             link: Arc::new(Link::new(&options)),
             schemas: Arc::new(SchemaCache::load(&options, &backend.data_dir)),
             sources: Mutex::default(),
@@ -88,7 +88,7 @@ impl Forwarder {
     pub async fn run(self: Arc<Forwarder>) {
         let measuring = async {
             loop {
-                let _ = timeout(TICK, self.gate.half_full.notified()).await;
+                let _ = timeout(TICK, self.admission.half_full.notified()).await;
                 self.measure();
             }
         };
@@ -119,8 +119,8 @@ impl Forwarder {
     ///
     /// # Errors
     /// `Exhausted` if the backlog is full; `Retry` if the log has not been writable since the start.
-    pub fn check_room(&self, topic: &TopicName) -> Result<(), Fault> {
-        if self.gate.forwards(topic) { self.gate.check() } else { self.check_size(topic) }
+    pub fn check_capacity(&self, topic: &TopicName) -> Result<(), Fault> {
+        if self.admission.forwards(topic) { self.admission.check() } else { self.check_size(topic) }
     }
 
     /// Fails if a topic that is not forwarded, such as a dead-letter topic, has reached
@@ -155,7 +155,8 @@ impl Forwarder {
             let age = backlog.since.map_or(0, |since| Clock::wall().0.saturating_sub(since.0));
             status.oldest_ms = status.oldest_ms.max(age);
         }
-        let errors = [&self.link.error].into_iter().chain(sources.iter().map(|it| &it.error));
+        let errors =
+            [&self.link.error].into_iter().chain(sources.iter().map(|source| &source.error));
         let mut errors = errors.chain([&self.progress_error, &self.schemas.error]);
         let counts = self.backend.metrics.edge().stats();
         EdgeStatus {
@@ -186,7 +187,7 @@ impl Forwarder {
         let topics: Vec<_> = view.topics_in(&self.options.name).collect();
         for (name, topic) in topics {
             let is_known = self.sources.lock().contains_key(&topic.id);
-            if is_known || topic.delivery != Delivery::Reliable || !self.gate.forwards(name) {
+            if is_known || topic.delivery != Delivery::Reliable || !self.admission.forwards(name) {
                 continue;
             }
             // A branch must receive its inherited messages before anything else is written to its
@@ -235,7 +236,7 @@ impl Forwarder {
         }
         let EdgeStatus { connected, backlog, backlog_bytes, oldest_ms, last_error, .. } =
             self.status();
-        self.gate.set_backlog(backlog_bytes);
+        self.admission.set_backlog(backlog_bytes);
         let (connected, failing) = (connected.into(), last_error.is_some().into());
         let gauges = EdgeGauges { connected, failing, backlog, backlog_bytes, oldest_ms };
         self.backend.metrics.edge().set(gauges);
@@ -260,7 +261,7 @@ impl Forwarder {
         let saves: Vec<_> = sources.iter().map(|source| source.save()).collect();
         let mut results = join_all(saves).await;
         if results.iter().all(Result::is_ok) {
-            self.gate.open();
+            self.admission.open();
         }
         if seeks {
             let moves: Vec<_> = sources

@@ -5,10 +5,10 @@
 //!     │          │       │
 //!  backlog    source   window
 //!                │
-//!              runs
+//!             epochs
 //! ```
 //!
-//! `runs`, `window`, `backlog`, `backoff`, `grace` and `link::pacer` are pure.
+//! `epochs`, `window`, `backlog`, `backoff`, `grace` and `link::pacer` are pure.
 //!
 //! Invariants:
 //! - E1: an acknowledged message reaches the cluster, or is counted as dropped or dead-lettered.
@@ -18,18 +18,18 @@
 // The print macros panic if stdout or stderr cannot be written.
 #![cfg_attr(not(test), warn(clippy::print_stdout, clippy::print_stderr))]
 
+mod admission;
 mod backend;
 mod backlog;
 mod backoff;
 mod dead_letters;
+mod epochs;
 mod forwarder;
-mod gate;
 mod grace;
 mod last_error;
 mod link;
 mod options;
 mod random;
-mod runs;
 mod schemas;
 mod sender;
 mod source;

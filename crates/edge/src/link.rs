@@ -38,7 +38,7 @@ type SessionSlot = Arc<tokio::sync::Mutex<Option<Result<Arc<Session>, (Instant, 
 
 /// Permission to send one batch of about `bytes_max` bytes. Other topics on the same session wait
 /// until it is dropped.
-pub(crate) struct Turn {
+pub(crate) struct SendPermit {
     pub(crate) bytes_max: usize,
     _guard: OwnedMutexGuard<()>,
 }
@@ -138,30 +138,33 @@ impl Link {
                 }
                 Opening::Elsewhere(owner) => owner,
             };
-            session = match (owner.filter(|it| !it.connect_url.is_empty()), pick(&session.brokers))
-            {
-                (Some(owner), _) => {
-                    request.topic = owner.topic;
-                    self.session(&owner.connect_url, &owner.broker_url).await?
-                }
-                // No owner was named. This broker may be cut off from the others, so try another.
-                (None, Some(other)) => self.session(other, other).await?,
-                (None, None) => break,
-            };
+            session =
+                match (owner.filter(|owner| !owner.connect_url.is_empty()), pick(&session.brokers))
+                {
+                    (Some(owner), _) => {
+                        request.topic = owner.topic;
+                        self.session(&owner.connect_url, &owner.broker_url).await?
+                    }
+                    // No owner was named. This broker may be cut off from the others, so try another.
+                    (None, Some(other)) => self.session(other, other).await?,
+                    (None, None) => break,
+                };
         }
         Err(Fault::retry("no broker of the cluster serves the topic now"))
     }
 
     async fn session(&self, connect_url: &str, broker_url: &str) -> Result<Arc<Session>, Fault> {
         let bootstrap = self.bootstrap.borrow().clone();
-        if let Some(session) = bootstrap.filter(|it| it.is_open() && it.broker_url == broker_url) {
+        if let Some(session) =
+            bootstrap.filter(|session| session.is_open() && session.broker_url == broker_url)
+        {
             return Ok(session);
         }
         let slot = Arc::clone(self.others.lock().entry(broker_url.to_owned()).or_default());
-        let (asked, mut slot) = (Instant::now(), slot.lock().await);
+        let (requested_at, mut slot) = (Instant::now(), slot.lock().await);
         match &*slot {
             Some(Ok(session)) if session.is_open() => return Ok(Arc::clone(session)),
-            Some(Err((failed, fault))) if *failed > asked => return Err(fault.clone()),
+            Some(Err((failed, fault))) if *failed > requested_at => return Err(fault.clone()),
             _ => {}
         }
         let session = Session::connect(&self.options, connect_url, broker_url, &self.stopped).await;
@@ -170,14 +173,14 @@ impl Link {
     }
 
     /// Waits, in order of arrival, until the session's window and the rate limit allow a batch.
-    pub(crate) async fn turn(&self, session: &Session) -> Turn {
-        let guard = Arc::clone(&session.turns).lock_owned().await;
-        let window = session.room().await;
+    pub(crate) async fn send_permit(&self, session: &Session) -> SendPermit {
+        let guard = Arc::clone(&session.send_lock).lock_owned().await;
+        let window = session.wait_for_window().await;
         loop {
             let wait_ms = self.rate.lock().wait_ms(self.clock.now());
             if wait_ms == 0 {
                 let bytes_max = pacer::batch_bytes(window, self.options.max_bytes_per_second);
-                return Turn { bytes_max, _guard: guard };
+                return SendPermit { bytes_max, _guard: guard };
             }
             tokio::time::sleep(Duration::from_millis(wait_ms)).await;
         }

@@ -81,7 +81,8 @@ impl Tagger {
     /// or else the latest.
     pub(crate) fn tag(&self, payload: &[u8]) -> Option<(u64, u32)> {
         let has_choice = self.versions.len() > 1;
-        let matching = self.versions.iter().find(|it| has_choice && it.check(payload).is_ok());
+        let matching =
+            self.versions.iter().find(|version| has_choice && version.check(payload).is_ok());
         matching.map(|version| version.tag()).or(self.latest)
     }
 }

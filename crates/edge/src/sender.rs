@@ -6,9 +6,9 @@ mod transfer;
 
 use crate::backoff::Backoff;
 use crate::dead_letters;
+use crate::epochs::{Opened, Resume};
 use crate::link::{Link, Producer, Route, Session};
 use crate::random::random;
-use crate::runs::{Opened, Resume};
 use crate::schemas::SchemaCache;
 use crate::source::Source;
 use danube_core::{Fault, FaultKind, ProducerId, edge};
@@ -34,7 +34,7 @@ impl Sender {
         schemas: Arc<SchemaCache>,
         subject: Option<String>,
     ) -> Sender {
-        let dead = source.runs.lock().skipped();
+        let dead = source.epochs.lock().skipped();
         Sender { source, link, schemas, subject, dead, backoff: Backoff::default() }
     }
 
@@ -47,10 +47,10 @@ impl Sender {
     }
 
     async fn forward(&mut self) -> Result<std::convert::Infallible, Fault> {
-        let mut index = self.source.runs.lock().first_unfinished();
+        let mut index = self.source.epochs.lock().first_unfinished();
         let mut route = None;
         // The session on which the cluster confirmed that the epochs before `index` are finished.
-        let mut witness: Option<Arc<Session>> = None;
+        let mut verified_on: Option<Arc<Session>> = None;
         let (mut refused, mut refused_schema) = (BTreeMap::new(), None);
         loop {
             let mut producer = self.open(index, &mut route).await?;
@@ -65,15 +65,16 @@ impl Sender {
                 last_sequence: producer.opened.last_sequence,
                 target: ProducerId(producer.opened.producer_id).topic().unwrap_or_default().0,
                 evicts: producer.opened.warning.as_deref() == Some(edge::EVICTION_WARNING),
-                follows_finished: witness.is_some_and(|it| Arc::ptr_eq(&it, &producer.session)),
+                follows_finished: verified_on
+                    .is_some_and(|session| Arc::ptr_eq(&session, &producer.session)),
             };
-            let resume = self.source.runs.lock().resume(index, opened, &self.dead, random());
-            witness = (resume != Resume::Back).then(|| Arc::clone(&producer.session));
+            let resume = self.source.epochs.lock().resume(index, opened, &self.dead, random());
+            verified_on = (resume != Resume::Back).then(|| Arc::clone(&producer.session));
             match resume {
                 Resume::Back => index -= 1,
                 Resume::Forward(next) => index = next,
                 Resume::Send(from) => {
-                    index = self.source.runs.lock().prune(index);
+                    index = self.source.epochs.lock().prune(index);
                     self.dead = self.dead.split_off(&from);
                     refused_schema = producer.schema();
                     refused = Transfer::new(self, &mut producer, index, from).run().await?;
@@ -83,10 +84,10 @@ impl Sender {
     }
 
     async fn open(&self, index: usize, route: &mut Option<Route>) -> Result<Producer, Fault> {
-        let run = self.source.durable_run(index).await?;
+        let epoch = self.source.durable_epoch(index).await?;
         let request = OpenProducer {
             topic: self.source.name.to_string(),
-            producer_name: edge::producer_name(&self.source.name.namespace(), run.id),
+            producer_name: edge::producer_name(&self.source.name.namespace(), epoch.id),
             delivery: Delivery::Reliable.into(),
             schema: self.subject.clone().map(|subject| SchemaReference { subject, version: None }),
             locate: Locate::IfNeeded.into(),

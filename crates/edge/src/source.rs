@@ -3,10 +3,10 @@
 
 use crate::backend::Backend;
 use crate::backlog::Backlog;
+use crate::epochs::{ProducerEpoch, ProducerEpochs};
 use crate::grace::Grace;
 use crate::last_error::LastError;
 use crate::random::random;
-use crate::runs::{Run, Runs};
 use danube_broker_topics::scan;
 use danube_catalog::Topic;
 use danube_catalog::change::CreateSubscription;
@@ -34,7 +34,7 @@ pub(crate) struct Source {
     pub(crate) name: TopicName,
     pub(crate) log: TopicLog,
     /// The topic's producer epochs. Only the topic's sender adds and removes epochs.
-    pub(crate) runs: Mutex<Runs>,
+    pub(crate) epochs: Mutex<ProducerEpochs>,
     pub(crate) error: LastError,
     /// Serializes saves. Held from computing the epochs' changes until those are written.
     saving: tokio::sync::Mutex<()>,
@@ -47,18 +47,18 @@ pub(crate) struct Source {
 }
 
 impl Source {
-    /// Loads the topic's runs, and begins a new one in memory.
+    /// Loads the topic's producer epochs, and begins a new one in memory.
     pub(crate) fn new(backend: &Arc<Backend>, name: &TopicName, topic: &Topic) -> Source {
         let log = backend.store.topic(topic.id, topic.epoch);
         let (bounds, id) = (log.bounds(), random());
-        let runs = log.read_entries(SubscriptionId::EDGE_RUNS, |stored| {
-            Runs::load(stored, bounds.start.0..bounds.next.0, id)
+        let epochs = log.read_entries(SubscriptionId::EDGE_EPOCHS, |stored| {
+            ProducerEpochs::load(stored, bounds.start.0..bounds.next.0, id)
         });
         Source {
             backend: Arc::clone(backend),
             name: name.clone(),
             log,
-            runs: Mutex::new(runs),
+            epochs: Mutex::new(epochs),
             error: LastError::default(),
             saving: tokio::sync::Mutex::default(),
             grace: Mutex::default(),
@@ -68,27 +68,27 @@ impl Source {
     }
 
     pub(crate) fn cursor(&self) -> Offset {
-        Offset(self.runs.lock().cursor())
+        Offset(self.epochs.lock().cursor())
     }
 
-    /// Returns the run at `index` once it is on disk.
-    pub(crate) async fn durable_run(&self, index: usize) -> Result<Run, Fault> {
-        let runs = self.runs.lock().clone();
+    /// Returns the producer epoch at `index` once it is on disk.
+    pub(crate) async fn durable_epoch(&self, index: usize) -> Result<ProducerEpoch, Fault> {
+        let epochs = self.epochs.lock().clone();
         if !self
             .log
-            .read_entries(SubscriptionId::EDGE_RUNS, |stored| runs.is_durable(index, stored))
+            .read_entries(SubscriptionId::EDGE_EPOCHS, |stored| epochs.is_durable(index, stored))
         {
             self.save().await?;
         }
-        Ok(runs.get(index))
+        Ok(epochs.get(index))
     }
 
     /// Writes the changed epochs to the log, with an fsync if sending depends on them.
     pub(crate) async fn save(&self) -> Result<(), Fault> {
         let _saving = self.saving.lock().await;
-        let runs = self.runs.lock().clone();
-        let (changes, needs_sync) = self.log.read_entries(SubscriptionId::EDGE_RUNS, |stored| {
-            (runs.changes(stored), runs.needs_sync(stored))
+        let epochs = self.epochs.lock().clone();
+        let (changes, needs_sync) = self.log.read_entries(SubscriptionId::EDGE_EPOCHS, |stored| {
+            (epochs.changes(stored), epochs.needs_sync(stored))
         });
         if changes.is_empty() {
             return Ok(());
@@ -119,7 +119,8 @@ impl Source {
             };
             return self.backend.catalog.commit_and_wait(create).await.map(drop);
         };
-        let current = self.log.read_subscription(record.id, record.start, |it| it.cursor());
+        let current =
+            self.log.read_subscription(record.id, record.start, |progress| progress.cursor());
         let settings = self.backend.catalog.settings(&view, &self.name, topic);
         let own_limit = topic.overrides.retention_time_ms.or(topic.overrides.retention_bytes);
         let may_delete_soon = settings.drop_finished.value || own_limit.is_some();
@@ -139,15 +140,15 @@ impl Source {
 
     /// Drops the unforwarded messages below offset `to`, and counts and logs them.
     pub(crate) fn drop_below(&self, to: Offset, why: &str) {
-        let mut runs = self.runs.lock();
-        let from = Offset(runs.cursor());
+        let mut epochs = self.epochs.lock();
+        let from = Offset(epochs.cursor());
         if from >= to {
             return;
         }
         let count = self.log.count_in(from..to);
         self.backend.metrics.edge().count_dropped(count);
-        runs.drop_below(to.0);
-        drop(runs);
+        epochs.drop_below(to.0);
+        drop(epochs);
         if count > 0 {
             self.grace.lock().release(to.0);
             tracing::warn!(topic = %self.name, count, %from, %to, "messages will not be forwarded: {why}");
@@ -178,10 +179,10 @@ impl Source {
     /// Reads the publish time of the backlog's oldest message from disk, if that message is in a
     /// sealed segment. The log has the times of newer messages in memory.
     pub(crate) async fn update_oldest(&self) -> Result<(), Fault> {
-        let (cursor, known) = (self.cursor(), *self.oldest.lock());
+        let (cursor, cached) = (self.cursor(), *self.oldest.lock());
         if !self.backlog().is_sealed {
             *self.oldest.lock() = None;
-        } else if known.is_none_or(|(offset, _)| offset != cursor) {
+        } else if cached.is_none_or(|(offset, _)| offset != cursor) {
             let first = scan::read(&self.log, cursor, ONE_RECORD).await?.records.pop();
             let record = first.and_then(|(_, stored)| Record::parse(stored).ok());
             *self.oldest.lock() = record.map(|record| (cursor, record.publish_time()));

@@ -43,7 +43,7 @@ impl Window {
         self.batches.is_empty()
     }
 
-    pub(crate) fn has_room(&self) -> bool {
+    pub(crate) fn has_capacity(&self) -> bool {
         self.batches.len() < self.batches_max
             && self.batches.iter().map(|batch| batch.bytes).sum::<usize>() < BYTES_MAX
             && self.batches.back().is_none_or(|batch| !batch.has_skips)
@@ -84,7 +84,7 @@ mod tests {
         ) {
             let (mut window, mut unanswered) = (Window::new(10), Vec::new());
             for (count, bytes, pick) in steps {
-                if window.has_room() {
+                if window.has_capacity() {
                     unanswered.extend(window.next()..window.next() + count);
                     window.push(count, bytes, pick % 9 == 0);
                 } else {

@@ -24,17 +24,17 @@ pub struct Backend {
     pub client_slots: Arc<ConnectionSlots>,
     /// The checks of an edge broker. If `None`, the broker is not an edge, and the schema subjects
     /// of mappings refer to its own registry.
-    pub gate: Option<Arc<dyn Gate>>,
+    pub admission: Option<Arc<dyn EdgeAdmission>>,
 }
 
 /// The checks with which an edge broker admits messages. The methods must not block.
-pub trait Gate: Send + Sync {
+pub trait EdgeAdmission: Send + Sync {
     /// Checks that `topic` has capacity for more messages. Called before each batch is stored in a
     /// topic or a dead-letter topic.
     ///
     /// # Errors
     /// Fails if the backlog is full. The batch's devices are then disconnected without an ack.
-    fn check_room(&self, topic: &TopicName) -> Result<(), Fault>;
+    fn check_capacity(&self, topic: &TopicName) -> Result<(), Fault>;
 
     /// Validates a payload against the cached schema of `subject`. Succeeds if no schema is cached.
     ///

@@ -247,7 +247,7 @@ impl Client {
             && let Poll::Ready(has_read) = framed.poll_read(context, &shared.packet_memory)
         {
             match has_read {
-                true => self.session.hear(shared.clock.now()),
+                true => self.session.on_input(shared.clock.now()),
                 false => self.session.close(None),
             }
         } else if let Poll::Ready(reason) = self.registration.poll_interrupt(context) {

@@ -1,7 +1,7 @@
 //! Maps and authorizes a connection's publishes, and queues them within a memory budget.
 
+use crate::batcher::Batcher;
 use crate::credentials::Credentials;
-use crate::lanes::Lanes;
 use crate::mailbox::Mailbox;
 use crate::packet::Publish;
 use crate::session::{Outcome, Submission};
@@ -27,13 +27,13 @@ pub(crate) struct Ingest {
     pub(crate) store: Arc<Store>,
     /// The memory budget of each mapped topic, by topic index.
     memory: Vec<Arc<Semaphore>>,
-    lanes: Mutex<HashMap<Credentials, Weak<Lanes>>>,
+    batchers: Mutex<HashMap<Credentials, Weak<Batcher>>>,
 }
 
 /// The state with which one client publishes: its authorization, its batcher and its mailbox.
 pub(crate) struct Publisher {
     pub(crate) mailbox: Arc<Mailbox>,
-    lanes: Arc<Lanes>,
+    batcher: Arc<Batcher>,
     rights: Option<Arc<StreamAuthorization>>,
     /// The indexes of the topics for which `rights` has allowed publishing. The connection ends if
     /// one of these permissions is revoked.
@@ -53,7 +53,7 @@ impl Ingest {
     pub(crate) fn new(store: Store) -> Ingest {
         let share = (QUEUED_BYTES_MAX / store.topic_count()).max(SHARE_MIN);
         let memory = (0..store.topic_count()).map(|_| Arc::new(Semaphore::new(share))).collect();
-        Ingest { store: Arc::new(store), memory, lanes: Mutex::default() }
+        Ingest { store: Arc::new(store), memory, batchers: Mutex::default() }
     }
 
     pub(crate) fn publisher(
@@ -62,16 +62,16 @@ impl Ingest {
         credentials: Credentials,
         rights: Option<Arc<StreamAuthorization>>,
     ) -> Publisher {
-        let mut all = self.lanes.lock();
-        let lanes = all.get(&credentials).and_then(Weak::upgrade).unwrap_or_else(|| {
+        let mut all = self.batchers.lock();
+        let batcher = all.get(&credentials).and_then(Weak::upgrade).unwrap_or_else(|| {
             if all.len() == all.capacity() {
-                all.retain(|_, lanes| lanes.strong_count() > 0);
+                all.retain(|_, batcher| batcher.strong_count() > 0);
             }
-            let lanes = Lanes::new(credentials.clone());
-            all.insert(credentials, Arc::downgrade(&lanes));
-            lanes
+            let batcher = Batcher::new(credentials.clone());
+            all.insert(credentials, Arc::downgrade(&batcher));
+            batcher
         });
-        Publisher { mailbox: Mailbox::new(client_id), lanes, rights, allowed: Vec::new() }
+        Publisher { mailbox: Mailbox::new(client_id), batcher, rights, allowed: Vec::new() }
     }
 
     /// Finds the route for an MQTT topic, and checks that the client may publish there. Fails with
@@ -145,7 +145,9 @@ impl Ingest {
             polled
         });
         let Ok(memory) = waiting.await else { return Some(Outcome::Failed) };
-        publisher.lanes.push(&self.store, Queued { submission, route, mailbox, mismatch, memory });
+        publisher
+            .batcher
+            .push(&self.store, Queued { submission, route, mailbox, mismatch, memory });
         None
     }
 

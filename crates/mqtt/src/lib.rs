@@ -1,7 +1,7 @@
 //! An MQTT 3.1.1 and 5 listener that stores what devices publish in a broker's topics.
 //!
 //! ```text
-//! listener ─▶ connection ─▶ ingest ─▶ lanes ─▶ store ─▶ Queues/Publish
+//! listener ─▶ connection ─▶ ingest ─▶ batcher ─▶ store ─▶ Queues/Publish
 //!              │   │          │
 //!           codec session  mapping
 //! ```
@@ -16,6 +16,7 @@
 #![cfg_attr(not(test), warn(clippy::print_stdout, clippy::print_stderr))]
 
 mod backend;
+mod batcher;
 mod clients;
 mod codec;
 mod connection;
@@ -24,7 +25,6 @@ mod framing;
 #[cfg(test)]
 mod fuzzing;
 mod ingest;
-mod lanes;
 mod listener;
 mod mailbox;
 mod mapping;
@@ -34,7 +34,7 @@ mod session;
 mod store;
 mod topics;
 
-pub use backend::{Backend, Gate};
+pub use backend::{Backend, EdgeAdmission};
 pub use listener::{MqttServer, MqttStatus};
 pub use mapping::TopicMapping;
 pub use options::MqttOptions;

@@ -106,7 +106,7 @@ pub(crate) struct Session {
     phase: Phase,
     keep_alive_s: u16,
     expiry_s: u32,
-    heard_at: Tick,
+    last_input_at: Tick,
     will: Option<Box<Will>>,
     /// The packet ids of the QoS 2 publishes that were not refused and whose PUBREL has not
     /// arrived.
@@ -123,7 +123,7 @@ impl Session {
             phase: Phase::Open,
             keep_alive_s: connect.keep_alive_s,
             expiry_s: connect.expiry_s,
-            heard_at: now,
+            last_input_at: now,
             will: connect.will,
             unreleased,
             unanswered: VecDeque::new(),
@@ -144,14 +144,14 @@ impl Session {
     }
 
     /// Records that bytes have arrived.
-    pub(crate) fn hear(&mut self, now: Tick) {
-        self.heard_at = now;
+    pub(crate) fn on_input(&mut self, now: Tick) {
+        self.last_input_at = now;
     }
 
     /// Returns the keep-alive deadline, or `None` if keep-alive is off or reading is paused.
     pub(crate) fn deadline(&self) -> Option<Tick> {
         (self.keep_alive_s > 0 && self.wants_input())
-            .then(|| self.heard_at.after_ms(u64::from(self.keep_alive_s) * 1_500))
+            .then(|| self.last_input_at.after_ms(u64::from(self.keep_alive_s) * 1_500))
     }
 
     /// Stops reading packets. If it is called more than once, the first reason is kept.

@@ -71,9 +71,9 @@ impl Store {
     pub(crate) fn new(options: &MqttOptions, backend: Backend) -> Result<Store, Fault> {
         let (mut mappings, mut topics) = (Vec::new(), Vec::<MappedTopic>::new());
         for (index, mapping) in options.mappings()?.into_iter().enumerate() {
-            let known = topics.iter().position(|topic| topic.name == *mapping.topic());
-            let topic = known.unwrap_or_else(|| {
-                let schema = mapping.schema().filter(|_| backend.gate.is_none());
+            let existing = topics.iter().position(|topic| topic.name == *mapping.topic());
+            let topic = existing.unwrap_or_else(|| {
+                let schema = mapping.schema().filter(|_| backend.admission.is_none());
                 let schema = schema.map(|(subject, policy)| (subject.clone(), policy));
                 topics.push(MappedTopic::new(
                     mapping.topic().clone(),
@@ -117,7 +117,7 @@ impl Store {
     /// Stores `batch` in order, and posts one outcome for each message.
     pub(crate) async fn write(&self, credentials: &Credentials, topic: usize, batch: Vec<Queued>) {
         let topic = &self.topics[topic];
-        if let Err(fault) = self.check_room(&topic.name) {
+        if let Err(fault) = self.check_capacity(&topic.name) {
             return batch.into_iter().for_each(|queued| self.fail(queued, &fault));
         }
         let (mut valid, mut refused) = (Vec::with_capacity(batch.len()), Vec::new());
@@ -151,8 +151,8 @@ impl Store {
         }
     }
 
-    fn check_room(&self, topic: &TopicName) -> Result<(), Fault> {
-        self.backend.gate.as_ref().map_or(Ok(()), |gate| gate.check_room(topic))
+    fn check_capacity(&self, topic: &TopicName) -> Result<(), Fault> {
+        self.backend.admission.as_ref().map_or(Ok(()), |admission| admission.check_capacity(topic))
     }
 
     /// Checks a publish against its topic's size limits, before the connection reads the next
@@ -178,10 +178,12 @@ impl Store {
 
     pub(crate) fn check_payload(&self, route: Route, payload: &[u8]) -> Result<(), Fault> {
         let (mapping, _) = &self.mappings[route.mapping];
-        let (Some(gate), Some((subject, policy))) = (&self.backend.gate, mapping.schema()) else {
+        let (Some(admission), Some((subject, policy))) =
+            (&self.backend.admission, mapping.schema())
+        else {
             return Ok(());
         };
-        let check = || gate.check_payload(subject.as_str(), payload);
+        let check = || admission.check_payload(subject.as_str(), payload);
         if policy == ValidationPolicy::Warn
             && let Err(fault) = check()
         {
@@ -234,32 +236,32 @@ impl Store {
     /// Reports the outcomes of messages that were refused individually. An invalid message is
     /// dead-lettered if its ack cannot carry the refusal.
     async fn refuse(&self, topic: &MappedTopic, refused: Vec<(Queued, Fault)>) {
-        let (mut kept, mut letters) = (Vec::new(), Vec::new());
+        let (mut kept, mut dead_letters) = (Vec::new(), Vec::new());
         for (queued, fault) in refused {
             if fault.kind != FaultKind::Invalid {
                 self.fail(queued, &fault);
                 continue;
             }
             self.report(&fault);
-            let mut letter = to_stored(self.message(&queued));
+            let mut dead_letter = to_stored(self.message(&queued));
             let (partition, len_max) = topic.partition(&queued.submission.publish.topic);
             if queued.follows_failure() {
                 self.finish(queued, Outcome::Failed);
-            } else if check_message_len(&partition, &letter, len_max).is_err() {
+            } else if check_message_len(&partition, &dead_letter, len_max).is_err() {
                 self.finish(queued, Outcome::TooLarge);
             } else if queued.submission.is_refusable {
                 self.finish(queued, Outcome::Invalid);
             } else {
-                letter.attributes.extend([
+                dead_letter.attributes.extend([
                     (header::ORIGINAL_TOPIC.to_owned(), partition.to_string()),
                     (header::FAILURE_REASON.to_owned(), truncate_reason(&fault.message).to_owned()),
                 ]);
                 kept.push(queued);
-                letters.push(letter);
+                dead_letters.push(dead_letter);
             }
         }
         if !kept.is_empty() {
-            match self.dead_letter(topic, &letters).await {
+            match self.dead_letter(topic, &dead_letters).await {
                 Ok(()) => {
                     kept.into_iter().for_each(|queued| self.finish(queued, Outcome::DeadLettered))
                 }
@@ -271,13 +273,15 @@ impl Store {
     async fn dead_letter(
         &self,
         topic: &MappedTopic,
-        letters: &[StreamMessage],
+        dead_letters: &[StreamMessage],
     ) -> Result<(), Fault> {
-        self.check_room(&topic.name.dead_letter()?)?;
+        self.check_capacity(&topic.name.dead_letter()?)?;
         let id = topic.dead_letters().await?;
         let producer = ProducerId::derive(id, "");
-        let records =
-            letters.iter().map(|letter| record::encode_trusted(producer, letter)).collect();
+        let records = dead_letters
+            .iter()
+            .map(|dead_letter| record::encode_trusted(producer, dead_letter))
+            .collect();
         // `publish_copies` always fsyncs, whatever the dead-letter topic's sync mode.
         self.backend
             .topics

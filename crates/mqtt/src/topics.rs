@@ -28,7 +28,7 @@ pub(crate) struct MappedTopic {
     /// The lowest `max_message_size` among the topic's partitions, as of the last batch.
     len_max: AtomicU32,
     /// Lets only one task at a time change the catalog for this topic.
-    turn: Semaphore,
+    catalog_lock: Semaphore,
 }
 
 impl MappedTopic {
@@ -43,7 +43,7 @@ impl MappedTopic {
             schema,
             has_set_schema: false.into(),
             len_max: 0.into(),
-            turn: Semaphore::new(1),
+            catalog_lock: Semaphore::new(1),
         }
     }
 
@@ -52,10 +52,10 @@ impl MappedTopic {
     pub(crate) async fn prepare(&self) -> Result<(), Fault> {
         /// At most one change each for the namespace, the topic, its sync mode and its schema.
         const CHANGES: usize = 4;
-        if self.turn.available_permits() > 0 && self.next_change()?.is_none() {
+        if self.catalog_lock.available_permits() > 0 && self.next_change()?.is_none() {
             return Ok(());
         }
-        let _turn = self.turn.acquire().await;
+        let _permit = self.catalog_lock.acquire().await;
         for _ in 0..CHANGES {
             let Some((change, what)) = self.next_change()? else { break };
             Box::pin(self.commit(change)).await?;

@@ -250,7 +250,8 @@ impl<'a> Takeover<'a> {
         let mut to_adopt = Vec::new();
         for (index, group) in self.assignment.groups.iter().enumerate() {
             let accepts_loss = group.iter().all(|pending| pending.failover.accepts_loss);
-            let damage = damage.clone().or_else(|| handed_on(group, log.catalog.as_ref()?));
+            let damage =
+                damage.clone().or_else(|| describe_reassigned_topic(group, log.catalog.as_ref()?));
             if let Some(damage) = damage.filter(|_| !accepts_loss) {
                 self.failure = Some(Fault::precondition(damage));
             } else if adopts && log.adoptable_bytes.get(index).is_some_and(|bytes| *bytes > 0) {
@@ -300,7 +301,7 @@ fn went_back(owner: NodeId, log: &RestoredLog, view: &Catalog) -> Option<String>
 
 /// Describes a topic of `group` that the log's own catalog gives to a later owner. That happens if a
 /// superseded broker's checkpoint lands after the fence, and the log may then lack the topic.
-fn handed_on(group: &[FailoverTopic], stored: &Catalog) -> Option<String> {
+fn describe_reassigned_topic(group: &[FailoverTopic], stored: &Catalog) -> Option<String> {
     group.iter().find_map(|FailoverTopic { topic, .. }| {
         let (name, later) =
             stored.topic_by_id(topic.id).filter(|(_, later)| later.epoch > topic.epoch)?;

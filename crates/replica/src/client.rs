@@ -133,9 +133,9 @@ impl GroupClient {
         while begun.elapsed() < REQUEST_TIMEOUT {
             let (link, set) = self.group()?;
             let live = self.by_preference(&set).into_iter().filter(|member| !self.is_dead(*member));
-            let (mut candidates, mut asked) = (VecDeque::from_iter(live), BTreeSet::new());
+            let (mut candidates, mut tried) = (VecDeque::from_iter(live), BTreeSet::new());
             while let Some(member) = candidates.pop_front() {
-                if set.founder.is_some() || !asked.insert(member) {
+                if set.founder.is_some() || !tried.insert(member) {
                     continue;
                 }
                 match call(&self.groups, &link, member, rpc.clone()).await {

@@ -150,12 +150,12 @@ async fn free_space_while_behind(
         }
         // Read the local index before the leader's listing. The listing is linearizable, so a local
         // object that it lacks has been deleted.
-        let known = replica.index.read().blobs_by_name();
-        if known.is_empty() {
+        let local = replica.index.read().blobs_by_name();
+        if local.is_empty() {
             continue;
         }
         let Ok(current) = client.list(ListObjects::default()).await else { continue };
-        let deleted = known.into_iter().filter(|(name, _)| !current.objects.contains_key(name));
+        let deleted = local.into_iter().filter(|(name, _)| !current.objects.contains_key(name));
         for blob in deleted.flat_map(|(_, blobs)| blobs) {
             replica.blobs.delete(blob).await?;
         }

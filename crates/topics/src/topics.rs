@@ -194,7 +194,7 @@ impl Topics {
                 broker_url: config.broker_url,
                 publish_memory: config.publish_memory,
                 pacing: Default::default(),
-                publish_gate: Default::default(),
+                publish_limit: Default::default(),
                 lease: config.lease,
                 route: topics.clone(),
                 ready_queue: ReadyQueue::start(config.clock),
@@ -219,9 +219,9 @@ impl Topics {
         })
     }
 
-    /// Makes each publish to a reliable topic pass `gate`. Only the first call has an effect.
-    pub fn set_publish_gate(&self, gate: Arc<dyn crate::topic::PublishGate>) {
-        self.deps.publish_gate.get_or_init(|| gate);
+    /// Makes each publish to a reliable topic pass `limit`. Only the first call has an effect.
+    pub fn set_publish_limit(&self, limit: Arc<dyn crate::topic::PublishLimit>) {
+        self.deps.publish_limit.get_or_init(|| limit);
     }
 
     /// Returns the id of the named topic, or `NotFound`.

@@ -316,7 +316,7 @@ pub struct Authorization {
 impl Interceptor for Authorization {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
         if let Some(introduction) = self.introduction.as_deref() {
-            request.metadata_mut().insert(crate::peer::HANDED_ON, introduction.clone());
+            request.metadata_mut().insert(crate::peer::FORWARDED, introduction.clone());
         }
         if let Some(token) = &self.token {
             request.metadata_mut().insert("authorization", token.header()?);

@@ -38,7 +38,7 @@ pub const CLIENT_ADDRESS: &str = "x-danube-client-address";
 pub const CLIENT_CONNECTION: &str = "x-danube-client-connection";
 /// Name of the header that marks a call as coming from another broker. In a secured cluster, its
 /// value is the credential that authenticates that broker.
-pub const HANDED_ON: &str = "x-danube-handed-on";
+pub const FORWARDED: &str = "x-danube-handed-on";
 /// Name of the header that marks an error as coming from a broker that does not serve the topic.
 const NOT_HERE: &str = "x-danube-not-here";
 /// Name of the header that marks a consumer's stream as ended because the consumer opened a newer
@@ -50,8 +50,8 @@ fn mark(metadata: &mut MetadataMap, name: &'static str) {
 }
 
 /// Returns whether another broker has forwarded the call.
-pub fn was_handed_on(metadata: &MetadataMap) -> bool {
-    metadata.contains_key(HANDED_ON)
+pub fn was_forwarded(metadata: &MetadataMap) -> bool {
+    metadata.contains_key(FORWARDED)
 }
 
 /// Marks an error as coming from a broker that does not serve the topic.

@@ -30,7 +30,7 @@ use danube_catalog::access::{self, Access, Permission, Resource};
 use danube_core::edge::EDGE_HEADER;
 use danube_core::{Fault, FaultKind, TopicName};
 use danube_keys::{AuditEntry, PeerAuthError, TokenClaims};
-use danube_wire::peer::{CLIENT_ADDRESS, HANDED_ON};
+use danube_wire::peer::{CLIENT_ADDRESS, FORWARDED};
 use danube_wire::status::{code_name, to_status};
 use resource::AuthResource;
 pub use resource::AuthorizableRequest;
@@ -369,7 +369,7 @@ impl AccessControl {
         peer: Option<&Peer>,
     ) -> Result<Option<TokenClaims>, Fault> {
         let Some(key) = &self.security.tokens else { return Ok(None) };
-        if headers.contains_key(HANDED_ON) {
+        if headers.contains_key(FORWARDED) {
             let brokers =
                 self.brokers.as_ref().ok_or_else(|| not_a_broker(PeerAuthError::NoCertificate))?;
             brokers.admit(headers, peer)?;

@@ -29,7 +29,7 @@ use danube_broker_topics::topic::{ClientDisposition, ClientSettlement};
 use danube_catalog::access::{self, Access};
 use danube_core::name::{ConsumerName, ProducerName};
 use danube_core::{ConsumerId, Fault, Offset, SubscriptionName, TopicName};
-use danube_wire::peer::{not_here, was_handed_on};
+use danube_wire::peer::{not_here, was_forwarded};
 use danube_wire::proto::danube as proto;
 use danube_wire::proto::danube::consumer_service_server::ConsumerService;
 use danube_wire::proto::danube::discovery_server::Discovery;
@@ -78,7 +78,7 @@ impl ConsumerService for Rpc {
         if let Some(messages) = relay(&this.dispatcher.gateway, &request) {
             return Ok(Response::new(messages));
         }
-        let was_handed_on = was_handed_on(request.metadata());
+        let is_forwarded = was_forwarded(request.metadata());
         let consumer = ConsumerId(request.get_ref().consumer_id);
         let is_elsewhere = || is_served_elsewhere(&this.dispatcher.gateway, consumer);
         // The forwarding broker may learn that this one has taken the topic over before this one does.
@@ -91,7 +91,7 @@ impl ConsumerService for Rpc {
             // Mark the error so that the forwarding broker waits for the topic's next owner.
             let should_retry = this.deps.stopping.is_cancelled()
                 || (status.code() == Code::Unavailable && (was_elsewhere || is_elsewhere()));
-            if was_handed_on && should_retry {
+            if is_forwarded && should_retry {
                 not_here(status.metadata_mut());
             }
             status

@@ -490,7 +490,7 @@ pub(super) async fn open(
         warning: deps.catalog.view().no_subscription_warning(&topic),
     };
     if is_edge {
-        let may_be_evicted = opened.last_sequence == 0 && handle.evicts_edge_runs();
+        let may_be_evicted = opened.last_sequence == 0 && handle.evicts_edge_epochs();
         response.warning = may_be_evicted.then(|| EVICTION_WARNING.to_owned());
         if choice.is_none() {
             (response.schema_id, response.schema_version) = enforced.unzip();

@@ -3,7 +3,7 @@
 use super::{Gateway, ResponseFuture, SavedRequest};
 use danube_broker_access::guard::{self, UnresponsiveBrokers};
 use danube_catalog::access::Access;
-use danube_wire::peer::was_handed_on;
+use danube_wire::peer::was_forwarded;
 use danube_wire::unary::{Message, Outgoing, decode};
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
@@ -30,7 +30,7 @@ where
     T: Message + Default,
 {
     let should_fan_out = || {
-        !was_handed_on(request.metadata())
+        !was_forwarded(request.metadata())
             && guard::is_authenticated(&gateway.access, request.metadata(), request.extensions())
     };
     if !gateway.catalog.in_cluster() || !should_fan_out() {

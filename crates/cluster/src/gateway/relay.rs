@@ -14,7 +14,7 @@ use danube_broker_topics::topic::ConsumerStream;
 use danube_catalog::access::Permission;
 use danube_core::{ConsumerId, NodeId, TopicName};
 use danube_wire::delivery::Sent;
-use danube_wire::peer::{was_handed_on, was_replaced};
+use danube_wire::peer::{was_forwarded, was_replaced};
 use danube_wire::proto::danube::ReceiveRequest;
 use danube_wire::unary::Outgoing;
 use futures::stream::{BoxStream, Stream, unfold};
@@ -72,7 +72,7 @@ struct ConsumerRelay {
 /// Returns a relayed stream for `request`, or `None` if the local handler must answer, for example
 /// because the topic is local or the caller is not authorized.
 pub fn relay(gateway: &Arc<Gateway>, request: &Request<ReceiveRequest>) -> Option<RoutedMessages> {
-    if !gateway.catalog.in_cluster() || was_handed_on(request.metadata()) {
+    if !gateway.catalog.in_cluster() || was_forwarded(request.metadata()) {
         return None;
     }
     let view = gateway.catalog.view();

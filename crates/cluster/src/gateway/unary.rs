@@ -11,7 +11,7 @@ use danube_broker_topics::in_doubt;
 use danube_catalog::Catalog;
 use danube_catalog::access::{Access, Resource};
 use danube_core::{NodeId, TopicName};
-use danube_wire::peer::{not_here, was_handed_on};
+use danube_wire::peer::{not_here, was_forwarded};
 use danube_wire::status::to_status;
 use danube_wire::unary::{Message, Outgoing, decode};
 use futures::future::BoxFuture;
@@ -164,7 +164,7 @@ fn route<'a>(
     attempts: &'a mut Attempts,
 ) -> BoxFuture<'a, Result<Option<Response<Bytes>>, Status>> {
     Box::pin(async move {
-        let is_forwarded = was_handed_on(call.request_parts().0);
+        let is_forwarded = was_forwarded(call.request_parts().0);
         let is_idempotent = call.is_idempotent(access.call);
         let (arrived, mut len) = (Instant::now(), None);
         let (view, (metadata, extensions)) = (gateway.catalog.view(), call.request_parts());

@@ -4,7 +4,7 @@
 use crate::client::tunnel::{ACK, SEND, pack_metadata, unpack_metadata};
 use crate::gateway::ResponseFuture;
 use bytes::Bytes;
-use danube_wire::peer::{HANDED_ON, Tunnelled};
+use danube_wire::peer::{FORWARDED, Tunnelled};
 use danube_wire::proto::danube::consumer_service_server::ConsumerService;
 use danube_wire::proto::danube::producer_service_server::ProducerService;
 use danube_wire::unary::{Message, Outgoing, decode};
@@ -22,8 +22,8 @@ pub(super) fn serve_calls<S: ProducerService + ConsumerService + Clone>(
 ) -> impl Stream<Item = Result<Tunnelled, Status>> + use<S> {
     let (stream_metadata, extensions, calls) = calls.into_parts();
     let forwarded_by = stream_metadata
-        .get(HANDED_ON)
-        .map(|value| [HANDED_ON.as_bytes(), value.as_bytes()].map(Bytes::copy_from_slice));
+        .get(FORWARDED)
+        .map(|value| [FORWARDED.as_bytes(), value.as_bytes()].map(Bytes::copy_from_slice));
     let responses = calls.take_until(stopping.cancelled_owned()).map(move |call| {
         let (rpc, extensions, forwarded_by) =
             (rpc.clone(), extensions.clone(), forwarded_by.clone());

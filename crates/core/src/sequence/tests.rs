@@ -95,20 +95,20 @@ fn producers_are_evicted_in_lru_order() {
 }
 
 #[test]
-fn a_run_of_an_edge_is_evicted_only_by_other_runs_that_store_messages() {
+fn an_epoch_of_an_edge_is_evicted_only_by_other_epochs_that_store_messages() {
     let mut sequences = ProducerSequences::default();
-    let run = |number: usize| ProducerId::edge_run(&number.to_string());
+    let epoch = |number: usize| ProducerId::edge_epoch(&number.to_string());
     let store = |sequences: &mut ProducerSequences, producer| {
         sequences.mark_stored(&BatchOrigin { producer, ..origin(1, 1) }, 1, Offset(0));
     };
-    for (runs, kept) in [(0..2, [true, true]), (2..EDGE_RUNS_MAX + 1, [false, true])] {
-        runs.for_each(|number| store(&mut sequences, run(number)));
+    for (epochs, kept) in [(0..2, [true, true]), (2..EDGE_EPOCHS_MAX + 1, [false, true])] {
+        epochs.for_each(|number| store(&mut sequences, epoch(number)));
         for other in PRODUCERS_MAX..2 * PRODUCERS_MAX {
-            sequences.open(run(other));
+            sequences.open(epoch(other));
             store(&mut sequences, ProducerId(other as u64));
         }
-        assert_eq!([0, 1].map(|number| sequences.last(run(number)).is_some()), kept);
-        assert_eq!((sequences.len(), sequences.evicts_edge_runs()), (PRODUCERS_MAX, !kept[0]));
+        assert_eq!([0, 1].map(|number| sequences.last(epoch(number)).is_some()), kept);
+        assert_eq!((sequences.len(), sequences.evicts_edge_epochs()), (PRODUCERS_MAX, !kept[0]));
     }
 }
 

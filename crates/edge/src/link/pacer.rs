@@ -53,7 +53,7 @@ pub(super) struct Pacer {
 
 impl Pacer {
     /// Returns the window's size in bytes, or `None` if the window is full.
-    pub(super) fn room(&self) -> Option<u64> {
+    pub(super) fn available_window(&self) -> Option<u64> {
         let window = self.capacity.clamp(WINDOW_BYTES_MIN, WINDOW_BYTES_MAX);
         (self.in_flight < window).then_some(window)
     }
@@ -110,7 +110,9 @@ mod tests {
                 due.pop_front();
                 pacer.on_confirmed(Tick(now));
             }
-            while let Some(window) = pacer.room().filter(|_| limit.wait_ms(Tick(now)) == 0) {
+            while let Some(window) =
+                pacer.available_window().filter(|_| limit.wait_ms(Tick(now)) == 0)
+            {
                 let bytes = message.max(batch_bytes(window, rate.into()) as u64);
                 pacer.on_sent(Tick(now), bytes);
                 limit.take(bytes);

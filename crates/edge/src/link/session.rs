@@ -70,7 +70,7 @@ pub(crate) struct Session {
     /// The URLs of the cluster's brokers. Empty for a standalone broker.
     pub(super) brokers: Vec<String>,
     /// A fair lock at which the topics that want to send a batch queue up.
-    pub(super) turns: Arc<tokio::sync::Mutex<()>>,
+    pub(super) send_lock: Arc<tokio::sync::Mutex<()>>,
     frames: mpsc::Sender<ClientFrame>,
     state: Mutex<State>,
     confirmed: Notify,
@@ -119,7 +119,7 @@ impl Session {
             channel,
             broker_url: broker_url.to_owned(),
             brokers: brokers.map(str::to_owned).collect(),
-            turns: Arc::default(),
+            send_lock: Arc::default(),
             frames,
             state: Mutex::default(),
             confirmed: Notify::new(),
@@ -150,10 +150,10 @@ impl Session {
     }
 
     /// Waits until the flow-control window is no longer full, and returns its size in bytes.
-    pub(super) async fn room(&self) -> u64 {
+    pub(super) async fn wait_for_window(&self) -> u64 {
         loop {
             let confirmed = self.confirmed.notified();
-            if let Some(window) = self.state.lock().pacer.room() {
+            if let Some(window) = self.state.lock().pacer.available_window() {
                 return window;
             }
             confirmed.await;
@@ -228,10 +228,12 @@ impl Session {
             state.pacer.on_confirmed(self.clock.now());
             self.confirmed.notify_waiters();
         }
-        let opened = frame.producers_opened.into_iter().map(|it| (it.producer, Answer::Opened(it)));
-        let located = frame.located.into_iter().map(|it| (it.producer, Answer::Located(it)));
-        let acks = frame.acks.into_iter().map(|it| (it.producer, Answer::Ack(it)));
-        let refusals = frame.refusals.into_iter().map(|it| (it.producer, Answer::Refused(it)));
+        let opened =
+            frame.producers_opened.into_iter().map(|item| (item.producer, Answer::Opened(item)));
+        let located = frame.located.into_iter().map(|item| (item.producer, Answer::Located(item)));
+        let acks = frame.acks.into_iter().map(|item| (item.producer, Answer::Ack(item)));
+        let refusals =
+            frame.refusals.into_iter().map(|item| (item.producer, Answer::Refused(item)));
         for (producer, answer) in opened.chain(located).chain(acks).chain(refusals) {
             if state.producers.get(&producer).is_some_and(|to| to.try_send(answer).is_err()) {
                 return self.close(&Answer::unexpected().message);

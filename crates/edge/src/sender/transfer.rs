@@ -1,7 +1,7 @@
-//! Sends the messages of one run through one open producer, and handles the cluster's answers.
+//! Sends the messages of one producer epoch through one open producer, and handles the cluster's answers.
 
 use super::Sender;
-use crate::link::{Answer, BATCH_MESSAGES_MAX, Producer, Turn};
+use crate::link::{Answer, BATCH_MESSAGES_MAX, Producer, SendPermit};
 use crate::window::Window;
 use bytes::BytesMut;
 use danube_broker_topics::scan;
@@ -27,7 +27,7 @@ pub(super) struct Transfer<'a> {
     producer: &'a mut Producer,
     /// The index of the producer epoch that is being sent.
     index: usize,
-    run: Range<u64>,
+    offsets: Range<u64>,
     window: Window,
     synced_end: u64,
     /// The reason for each offset that the cluster has refused as invalid.
@@ -44,14 +44,14 @@ impl<'a> Transfer<'a> {
         index: usize,
         from: u64,
     ) -> Transfer<'a> {
-        let runs = sender.source.runs.lock();
-        let run = runs.get(index).first..runs.end(index);
-        drop(runs);
+        let epochs = sender.source.epochs.lock();
+        let offsets = epochs.get(index).first..epochs.end(index);
+        drop(epochs);
         Transfer {
             sender,
             producer,
             index,
-            run,
+            offsets,
             window: Window::new(from),
             synced_end: from,
             refused: BTreeMap::new(),
@@ -66,8 +66,8 @@ impl<'a> Transfer<'a> {
         if self.sender.source.cursor() >= self.sender.source.log.end() {
             self.sender.mark_healthy();
         }
-        while let Some(turn) = self.next_turn().await? {
-            self.send_batch(turn).await?;
+        while let Some(permit) = self.next_permit().await? {
+            self.send_batch(permit).await?;
         }
         while !self.window.is_empty() {
             let answer = self.producer.answer().await?;
@@ -82,31 +82,32 @@ impl<'a> Transfer<'a> {
 
     fn must_stop(&self) -> bool {
         let next = self.window.next();
-        let is_dropped = next < self.sender.source.runs.lock().get(self.index).settled
+        let is_dropped = next < self.sender.source.epochs.lock().get(self.index).settled
             && !self.sender.dead.contains(&next);
-        is_dropped || next >= self.run.end || self.gap_end.is_some() || !self.refused.is_empty()
+        is_dropped || next >= self.offsets.end || self.gap_end.is_some() || !self.refused.is_empty()
     }
 
     /// Handles answers until a batch can be sent. Returns `None` if the transfer must end.
-    async fn next_turn(&mut self) -> Result<Option<Turn>, Fault> {
+    async fn next_permit(&mut self) -> Result<Option<SendPermit>, Fault> {
         let (source, link) = (Arc::clone(&self.sender.source), Arc::clone(&self.sender.link));
         let session = Arc::clone(&self.producer.session);
-        let (next, known) = (self.window.next(), self.synced_end);
+        let (next, synced_end) = (self.window.next(), self.synced_end);
         // Pinned outside the loop, so that handling an answer does not lose this topic's position
         // in the session's send queue.
         let mut ready = pin!(async move {
-            let end = if next < known { known } else { source.synced_end_after(next).await? };
-            Ok::<_, Fault>((end, link.turn(&session).await))
+            let end =
+                if next < synced_end { synced_end } else { source.synced_end_after(next).await? };
+            Ok::<_, Fault>((end, link.send_permit(&session).await))
         });
         while !self.must_stop() {
-            let is_idle = self.has_acks && self.window.is_empty() && next >= known;
+            let is_idle = self.has_acks && self.window.is_empty() && next >= synced_end;
             tokio::select! {
                 biased;
                 answer = self.producer.answer() => self.on_answer(answer?)?,
-                ready = &mut ready, if self.window.has_room() => {
-                    let (end, turn) = ready?;
+                ready = &mut ready, if self.window.has_capacity() => {
+                    let (end, permit) = ready?;
                     self.synced_end = end;
-                    return Ok((!self.must_stop()).then_some(turn));
+                    return Ok((!self.must_stop()).then_some(permit));
                 }
                 () = tokio::time::sleep(RECHECK_DELAY), if is_idle => break,
             }
@@ -114,11 +115,11 @@ impl<'a> Transfer<'a> {
         Ok(None)
     }
 
-    async fn send_batch(&mut self, turn: Turn) -> Result<(), Fault> {
+    async fn send_batch(&mut self, permit: SendPermit) -> Result<(), Fault> {
         let Sender { source, link, schemas, subject, dead, .. } = &*self.sender;
-        let (first, end) = (self.window.next(), self.synced_end.min(self.run.end));
+        let (first, end) = (self.window.next(), self.synced_end.min(self.offsets.end));
         let records_max = (end - first).min(BATCH_MESSAGES_MAX as u64) as usize;
-        let limit = ReadLimit { records_max, bytes_max: turn.bytes_max };
+        let limit = ReadLimit { records_max, bytes_max: permit.bytes_max };
         let read = scan::read(&source.log, Offset(first), limit).await?;
         let consecutive =
             read.records.iter().zip(first..).take_while(|((at, _), due)| at.0 == *due);
@@ -133,22 +134,24 @@ impl<'a> Transfer<'a> {
             return Ok(());
         }
         let tagger = schemas.tagger(subject.as_deref(), self.producer.schema());
-        let mut out = BytesMut::with_capacity(records.iter().map(|(_, it)| it.len()).sum());
+        let mut out = BytesMut::with_capacity(records.iter().map(|(_, stored)| stored.len()).sum());
         let mut has_skips = false;
         for (offset, stored) in records {
             if dead.contains(&offset.0) {
                 forwarded::put_skip_marker(&mut out);
                 has_skips = true;
-            } else if let Err(error) = forwarded::put(&mut out, stored, |it| tagger.tag(it)) {
+            } else if let Err(error) =
+                forwarded::put(&mut out, stored, |payload| tagger.tag(payload))
+            {
                 return Err(Fault::internal(format!("cannot read offset {offset}: {error}")));
             }
         }
         self.window.push(records.len() as u64, out.len(), has_skips);
-        source.runs.lock().mark_sent(self.index, self.window.next());
+        source.epochs.lock().mark_sent(self.index, self.window.next());
         link.charge(out.len());
         source.backend.metrics.edge().count_sent_bytes(out.len() as u64);
         let messages = EncodedMessages::new(out.freeze(), records.len() as u32);
-        self.producer.send(first - self.run.start + 1, messages);
+        self.producer.send(first - self.offsets.start + 1, messages);
         Ok(())
     }
 
@@ -160,7 +163,7 @@ impl<'a> Transfer<'a> {
                 self.sender.mark_healthy();
                 let Sender { source, dead, .. } = &*self.sender;
                 source.backend.metrics.edge().count_forwarded(ack.count.into());
-                source.runs.lock().confirm(self.index, end, dead);
+                source.epochs.lock().confirm(self.index, end, dead);
             }
             Answer::Refused(refusal) => {
                 let is_invalid = refusal.refusal() == Refusal::Invalid && refusal.count == 1;
@@ -182,7 +185,7 @@ impl<'a> Transfer<'a> {
 
     /// Records an ack or a refusal in the window, and returns the local offsets that it covers.
     fn mark_answered(&mut self, first_sequence: u64, count: u32) -> Result<Range<u64>, Fault> {
-        let first = self.run.start.saturating_add(first_sequence.wrapping_sub(1));
+        let first = self.offsets.start.saturating_add(first_sequence.wrapping_sub(1));
         let offsets = first..first.saturating_add(count.into());
         self.window.answer(&offsets).then_some(offsets).ok_or_else(Answer::unexpected)
     }

@@ -37,7 +37,7 @@ fn replies(session: &mut Session) -> Vec<Reply> {
 #[test]
 fn a_full_window_stops_reading_and_the_keep_alive() {
     let mut session = session();
-    session.hear(Tick(7));
+    session.on_input(Tick(7));
     for _ in 0..UNANSWERED_MAX {
         assert_eq!((session.wants_input(), session.deadline()), (true, Some(Tick(15_007))));
         publish(&mut session, Qos::Zero);

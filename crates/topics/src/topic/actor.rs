@@ -221,11 +221,11 @@ impl TopicActor {
             TopicMessage::Publish(name, batch) => self.on_publish(now, &name, *batch),
             TopicMessage::OpenProducer { name, mode, reply } => {
                 let is_edge = is_edge_producer(&self.shared.topic.name, name.as_str());
-                let run = is_edge.then(|| ProducerId::edge_run(name.as_str()));
+                let edge_id = is_edge.then(|| ProducerId::edge_epoch(name.as_str()));
                 match self.attach_producer(now, name, mode) {
                     Ok(id) => {
                         self.shared.admission.mark_streaming(id);
-                        self.dispatch.open_producer(run.unwrap_or(id), reply);
+                        self.dispatch.open_producer(edge_id.unwrap_or(id), reply);
                     }
                     Err(fault) => drop(reply.send(Err(fault))),
                 }

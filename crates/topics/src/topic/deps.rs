@@ -38,7 +38,7 @@ pub(crate) trait TopicRouter: Send + Sync {
 }
 
 /// A broker-wide condition for publishing to reliable topics, such as the limit of an edge's backlog.
-pub trait PublishGate: Send + Sync {
+pub trait PublishLimit: Send + Sync {
     /// Called before each batch is appended. Must not block.
     ///
     /// # Errors
@@ -61,7 +61,7 @@ pub(crate) struct TopicDeps {
     /// Memory budget for publishes that wait for the log: one permit per byte.
     pub(crate) publish_memory: Arc<Semaphore>,
     pub(crate) pacing: PublishPacing,
-    pub(crate) publish_gate: OnceLock<Arc<dyn PublishGate>>,
+    pub(crate) publish_limit: OnceLock<Arc<dyn PublishLimit>>,
     /// `None` on a standalone broker.
     pub(crate) lease: Option<Arc<dyn BrokerLease>>,
     /// Weak, because the table of topics owns the actors.

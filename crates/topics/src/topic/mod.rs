@@ -34,7 +34,7 @@ mod stream;
 mod tasks;
 
 pub(crate) use completion_tasks::CompletionTasks;
-pub use deps::PublishGate;
+pub use deps::PublishLimit;
 pub(crate) use deps::{TopicDeps, TopicRouter};
 pub use describe::{SubscriptionDescription, TopicDescription};
 pub(crate) use fanout::{VolatileOffsets, ephemeral};

@@ -232,8 +232,8 @@ impl TopicHandle {
             (batch.done)(Err(BatchFault::Fault(why)));
             return Ok(());
         }
-        if let Some(gate) = shared.deps.publish_gate.get()
-            && let Err(fault) = gate.admit(&shared.topic.name, batch.batch.byte_len() as u64)
+        if let Some(limit) = shared.deps.publish_limit.get()
+            && let Err(fault) = limit.admit(&shared.topic.name, batch.batch.byte_len() as u64)
         {
             (batch.done)(Err(BatchFault::Fault(fault)));
             return Ok(());

@@ -46,7 +46,7 @@ async fn stall_a_lone_write() {
     fixture.create("/default/realtime", None).await;
     let options = BrokerOptions::local(fixture._dir.path());
     let listeners = Listeners::bind(&options).await.expect("binds");
-    let (addresses, (_channel, in_process)) = (listeners.addresses, crate::inside::pair());
+    let (addresses, (_channel, in_process)) = (listeners.addresses, crate::in_process::pair());
     let (mut tasks, stop) =
         (tokio::task::JoinSet::new(), tokio_util::sync::CancellationToken::new());
     Servers { options: &options, parts: &fixture.parts, addresses, tasks: &mut tasks, stop: &stop }

@@ -8,7 +8,7 @@ use super::replication::files_below;
 use crate::harness::{Node, address};
 use crate::publish_read::{Queues, batch};
 use crate::wire::{Wire, message};
-use danube_wire::peer::{HANDED_ON, was_not_here};
+use danube_wire::peer::{FORWARDED, was_not_here};
 use danube_wire::proto::danube::ReceiveRequest;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -94,7 +94,7 @@ async fn a_relay_is_told_to_retry_by_a_broker_that_does_not_own_the_topic_yet() 
     let consumer_id = wire.subscribe(JOBS, "s", "c").await.expect("subscribed");
 
     let mut request = tonic::Request::new(ReceiveRequest { request_id: 1, consumer_id });
-    request.metadata_mut().insert(HANDED_ON, "1".parse().expect("a header value"));
+    request.metadata_mut().insert(FORWARDED, "1".parse().expect("a header value"));
     let refused = wire.consumers.receive_messages(request).await.expect_err("it is not the owner");
     assert!(was_not_here(refused.metadata()), "{refused}");
 }

@@ -88,10 +88,10 @@ impl Broker {
         let view = self.view();
         for FailoverTopic { topic, failover } in assignment.topics() {
             let stored = catalog.as_ref().and_then(|catalog| catalog.topic_by_id(topic.id));
-            let is_handed_on = stored.is_some_and(|(_, later)| later.epoch > topic.epoch);
+            let is_reassigned = stored.is_some_and(|(_, later)| later.epoch > topic.epoch);
             // The store may have lost more since the operator's consent.
             let went_back = (restored.frames.len() as u64) < view.uploaded_end_of(assignment.owner);
-            if failover.accepts_loss && (restored.is_damaged || is_handed_on || went_back) {
+            if failover.accepts_loss && (restored.is_damaged || is_reassigned || went_back) {
                 ledger::excuse(&self.world, |id, message| {
                     view.topic(&message.topic).is_some_and(|of| of.id == topic.id)
                         && !has_message(&restored.frames, topic.id, id)

@@ -1,7 +1,7 @@
 //! Stores producer epochs as deduplication entries of a reserved subscription in their topic's log.
 //! See `docs/formats/edge.md`.
 
-use super::{Run, Runs};
+use super::{ProducerEpoch, ProducerEpochs};
 use danube_core::delivery::ProgressRecord;
 use danube_core::delivery::records::{DedupEntry, TaskStep};
 use danube_core::receipts::StoredEntries;
@@ -9,7 +9,7 @@ use danube_core::task::KeyHash;
 use danube_core::{Offset, SubscriptionId, WallMs};
 use std::ops::Range;
 
-impl Run {
+impl ProducerEpoch {
     fn key(&self) -> KeyHash {
         KeyHash((u128::from(self.first) << 64 | u128::from(self.id)).to_be_bytes())
     }
@@ -23,9 +23,9 @@ impl Run {
         (self.key(), DedupEntry { offset: Offset(self.stored), until: WallMs(self.settled), after })
     }
 
-    fn decode((key, entry): (&KeyHash, &DedupEntry)) -> Run {
+    fn decode((key, entry): (&KeyHash, &DedupEntry)) -> ProducerEpoch {
         let key = u128::from_be_bytes(key.0);
-        Run {
+        ProducerEpoch {
             id: key as u64,
             first: (key >> 64) as u64,
             stored: entry.offset.0,
@@ -36,36 +36,38 @@ impl Run {
     }
 }
 
-impl Runs {
+impl ProducerEpochs {
     /// Decodes the `stored` epochs of a log that has the offsets `log`, and starts a new epoch with
     /// the given `id`.
-    pub(crate) fn load(stored: &StoredEntries, log: Range<u64>, id: u64) -> Runs {
-        Runs::start(stored.iter().map(Run::decode).collect(), log, id)
+    pub(crate) fn load(stored: &StoredEntries, log: Range<u64>, id: u64) -> ProducerEpochs {
+        ProducerEpochs::start(stored.iter().map(ProducerEpoch::decode).collect(), log, id)
     }
 
     /// Returns whether the epoch at `index` may be sent: `stored` must contain it, and must record
     /// every message that earlier epochs have dropped or dead-lettered. Otherwise a crash could
     /// cause those messages to be sent after this epoch's.
     pub(crate) fn is_durable(&self, index: usize, stored: &StoredEntries) -> bool {
-        let is_saved =
-            |run: &Run| stored.get(&run.key()).is_some_and(|it| it.until.0 == run.settled);
+        let is_saved = |epoch: &ProducerEpoch| {
+            stored.get(&epoch.key()).is_some_and(|entry| entry.until.0 == epoch.settled)
+        };
         self.0[index].is_in(stored)
-            && self.0[..index].iter().all(|run| run.stored == run.settled || is_saved(run))
+            && self.0[..index].iter().all(|epoch| epoch.stored == epoch.settled || is_saved(epoch))
     }
 
     /// Returns whether the [`changes`](Self::changes) must be fsynced, because an epoch cannot be
     /// sent until they are durable.
     pub(crate) fn needs_sync(&self, stored: &StoredEntries) -> bool {
-        !self.0.iter().all(|run| run.is_in(stored)) || !self.is_durable(self.0.len() - 1, stored)
+        !self.0.iter().all(|epoch| epoch.is_in(stored))
+            || !self.is_durable(self.0.len() - 1, stored)
     }
 
-    /// Returns the records that turn `stored` into these runs. Write them atomically.
+    /// Returns the records that turn `stored` into these epochs. Write them atomically.
     pub(crate) fn changes(&self, stored: &StoredEntries) -> Vec<ProgressRecord> {
-        let current: StoredEntries = self.0.iter().map(Run::encode).collect();
+        let current: StoredEntries = self.0.iter().map(ProducerEpoch::encode).collect();
         let removed = stored.keys().filter(|key| !current.contains_key(key));
         let changed = current.keys().filter(|key| stored.get(key) != current.get(key));
         let record = |key: &KeyHash| ProgressRecord {
-            subscription: SubscriptionId::EDGE_RUNS,
+            subscription: SubscriptionId::EDGE_EPOCHS,
             step: TaskStep::Dedup(*key, current.get(key).copied()).into(),
         };
         removed.chain(changed).map(record).collect()
@@ -78,20 +80,25 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn a_run_matches_the_golden_file() {
-        let run = Run { stored: 300, settled: 302, target: Some(7), ..Run::new(0xabcd, 256) };
-        let (key, DedupEntry { offset, after, until }) = run.encode();
-        let (key, id) = (u128::from_be_bytes(key.0), SubscriptionId::EDGE_RUNS);
+    fn an_epoch_matches_the_golden_file() {
+        let epoch = ProducerEpoch {
+            stored: 300,
+            settled: 302,
+            target: Some(7),
+            ..ProducerEpoch::new(0xabcd, 256)
+        };
+        let (key, DedupEntry { offset, after, until }) = epoch.encode();
+        let (key, id) = (u128::from_be_bytes(key.0), SubscriptionId::EDGE_EPOCHS);
         expect_test::expect_file!["../../../../docs/formats/golden/edge-run.txt"]
             .assert_eq(&format!("{id} {key:032x} {offset} {until} {}\n", after.unwrap()));
     }
 
     proptest! {
         #[test]
-        fn a_run_round_trips([id, first, stored, settled] in any::<[u64; 4]>(), target in any::<Option<u32>>()) {
-            let run = Run { id, first, stored, settled, target, sent: None };
-            let (key, entry) = run.encode();
-            prop_assert_eq!(Run::decode((&key, &entry)), run);
+        fn an_epoch_round_trips([id, first, stored, settled] in any::<[u64; 4]>(), target in any::<Option<u32>>()) {
+            let epoch = ProducerEpoch { id, first, stored, settled, target, sent: None };
+            let (key, entry) = epoch.encode();
+            prop_assert_eq!(ProducerEpoch::decode((&key, &entry)), epoch);
         }
     }
 }

@@ -1,8 +1,8 @@
 //! Scenarios on one topic with one batch in flight: publishing, delivery and fan-out.
 
+use super::bench_broker::{BenchBroker, Round};
 use super::replies::{ACKS, DELIVERIES, JOINED, LEFT, REFUSALS, Replies, SETTLED};
 use super::requests::{CONSUMER, Load, RequestFeed, credit_for, framed, messages};
-use super::stand::{Round, Stand};
 use bytes::Bytes;
 use danube_wire::proto::stream as proto;
 use danube_wire::stream::{Batch, EncodedMessages};
@@ -28,7 +28,12 @@ struct Publisher {
 }
 
 impl Publisher {
-    async fn open(stand: &Stand, topic: &str, delivery: proto::Delivery, load: &Load) -> Publisher {
+    async fn open(
+        broker: &BenchBroker,
+        topic: &str,
+        delivery: proto::Delivery,
+        load: &Load,
+    ) -> Publisher {
         let feed = RequestFeed::default();
         let open = proto::OpenProducer {
             producer: PRODUCER,
@@ -39,7 +44,7 @@ impl Publisher {
         };
         let rest = proto::ClientFrame { open_producers: vec![open], ..Default::default() };
         feed.push(framed(Vec::new(), rest));
-        let mut replies = stand.call(&feed).await;
+        let mut replies = broker.call(&feed).await;
         replies.next(|field| assert_ne!(field, REFUSALS, "the producer is refused")).await;
         let (load, messages) = (load.clone(), messages(load));
         Publisher { load, messages, feed, replies, next: 1, frames: VecDeque::new() }
@@ -81,7 +86,12 @@ struct BenchConsumer {
 }
 
 impl BenchConsumer {
-    async fn open(stand: &Stand, topic: &str, subscription: String, credit: u32) -> BenchConsumer {
+    async fn open(
+        broker: &BenchBroker,
+        topic: &str,
+        subscription: String,
+        credit: u32,
+    ) -> BenchConsumer {
         let feed = RequestFeed::default();
         let open = proto::OpenConsumer {
             consumer: CONSUMER,
@@ -96,7 +106,7 @@ impl BenchConsumer {
             ..Default::default()
         };
         feed.push(framed(Vec::new(), rest));
-        let mut replies = stand.call(&feed).await;
+        let mut replies = broker.call(&feed).await;
         let mut is_open = false;
         while !is_open {
             let each = |field| {
@@ -156,16 +166,16 @@ impl BenchConsumer {
 
 /// Benchmarks publishing, from encoded batch to ack, on a reliable topic without subscriptions.
 pub struct Publishing<'a> {
-    stand: &'a Stand,
+    broker: &'a BenchBroker,
     publisher: Publisher,
 }
 
 impl Publishing<'_> {
     /// Opens a producer on a new topic for the workload `load`.
-    pub fn new<'a>(stand: &'a Stand, load: &Load) -> Publishing<'a> {
+    pub fn new<'a>(broker: &'a BenchBroker, load: &Load) -> Publishing<'a> {
         let reliable = proto::Delivery::Reliable;
-        let publisher = stand.wait(Publisher::open(stand, &stand.topic(), reliable, load));
-        Publishing { stand, publisher }
+        let publisher = broker.wait(Publisher::open(broker, &broker.topic(), reliable, load));
+        Publishing { broker, publisher }
     }
 }
 
@@ -175,7 +185,7 @@ impl Round for Publishing<'_> {
     }
 
     fn run(&mut self) {
-        self.stand.wait(async { while self.publisher.publish().await {} });
+        self.broker.wait(async { while self.publisher.publish().await {} });
     }
 }
 
@@ -184,7 +194,7 @@ impl Round for Publishing<'_> {
 /// The backlog always exceeds a subscription's read-ahead, so each round starts and ends with the
 /// same amount prefetched.
 pub struct Delivering<'a> {
-    stand: &'a Stand,
+    broker: &'a BenchBroker,
     publisher: Publisher,
     consumers: Vec<BenchConsumer>,
 }
@@ -192,17 +202,17 @@ pub struct Delivering<'a> {
 impl Delivering<'_> {
     /// Opens a producer and `subscriptions` consumers on a new topic, and publishes an initial
     /// backlog.
-    pub fn new<'a>(stand: &'a Stand, load: &Load, subscriptions: u32) -> Delivering<'a> {
+    pub fn new<'a>(broker: &'a BenchBroker, load: &Load, subscriptions: u32) -> Delivering<'a> {
         let reliable = proto::Delivery::Reliable;
-        let (publisher, consumers) = stand.wait(open(stand, reliable, load, subscriptions, 0));
-        let mut delivering = Delivering { stand, publisher, consumers };
+        let (publisher, consumers) = broker.wait(open(broker, reliable, load, subscriptions, 0));
+        let mut delivering = Delivering { broker, publisher, consumers };
         (0..ROUNDS_AHEAD).for_each(|_| delivering.publish());
         delivering
     }
 
     fn publish(&mut self) {
         self.publisher.prepare();
-        self.stand.wait(async { while self.publisher.publish().await {} });
+        self.broker.wait(async { while self.publisher.publish().await {} });
     }
 }
 
@@ -215,28 +225,28 @@ impl Round for Delivering<'_> {
 
     fn run(&mut self) {
         let messages = self.publisher.load.messages;
-        let before = self.stand.disk_reads();
+        let before = self.broker.disk_reads();
         let consumers = self.consumers.iter_mut().map(|consumer| consumer.take_and_ack(messages));
-        self.stand.wait(futures::future::join_all(consumers));
-        assert_eq!(self.stand.disk_reads(), before, "everything is in the cache");
+        self.broker.wait(futures::future::join_all(consumers));
+        assert_eq!(self.broker.disk_reads(), before, "everything is in the cache");
     }
 }
 
 /// Benchmarks fan-out on a non-reliable topic, from an encoded batch to the responses for every
 /// subscription.
 pub struct FanningOut<'a> {
-    stand: &'a Stand,
+    broker: &'a BenchBroker,
     publisher: Publisher,
     consumers: Vec<BenchConsumer>,
 }
 
 impl FanningOut<'_> {
     /// Opens a producer and `subscriptions` consumers on a new non-reliable topic.
-    pub fn new<'a>(stand: &'a Stand, load: &Load, subscriptions: u32) -> FanningOut<'a> {
+    pub fn new<'a>(broker: &'a BenchBroker, load: &Load, subscriptions: u32) -> FanningOut<'a> {
         let volatile = proto::Delivery::NonReliable;
-        let opened = open(stand, volatile, load, subscriptions, u32::MAX);
-        let (publisher, consumers) = stand.wait(opened);
-        FanningOut { stand, publisher, consumers }
+        let opened = open(broker, volatile, load, subscriptions, u32::MAX);
+        let (publisher, consumers) = broker.wait(opened);
+        FanningOut { broker, publisher, consumers }
     }
 }
 
@@ -246,7 +256,7 @@ impl Round for FanningOut<'_> {
     }
 
     fn run(&mut self) {
-        self.stand.wait(async {
+        self.broker.wait(async {
             while self.publisher.publish().await {
                 for consumer in &mut self.consumers {
                     consumer.take(self.publisher.load.batch).await;
@@ -257,17 +267,17 @@ impl Round for FanningOut<'_> {
 }
 
 async fn open(
-    stand: &Stand,
+    broker: &BenchBroker,
     delivery: proto::Delivery,
     load: &Load,
     subscriptions: u32,
     credit: u32,
 ) -> (Publisher, Vec<BenchConsumer>) {
-    let topic = stand.topic();
-    let publisher = Publisher::open(stand, &topic, delivery, load).await;
+    let topic = broker.topic();
+    let publisher = Publisher::open(broker, &topic, delivery, load).await;
     let mut consumers = Vec::new();
     for number in 0..subscriptions {
-        consumers.push(BenchConsumer::open(stand, &topic, format!("s{number}"), credit).await);
+        consumers.push(BenchConsumer::open(broker, &topic, format!("s{number}"), credit).await);
     }
     (publisher, consumers)
 }

@@ -27,16 +27,16 @@ pub trait Round {
 }
 
 /// A broker under benchmark. Everything except the log's own threads runs on the calling thread.
-pub struct Stand {
+pub struct BenchBroker {
     runtime: Runtime,
     broker: Broker,
     server: stream::Server,
     topics: AtomicU32,
 }
 
-impl Stand {
+impl BenchBroker {
     /// Starts a broker in an empty directory, with or without the log's cache of recent messages.
-    pub fn start(dir: &Path, has_cache: bool) -> Stand {
+    pub fn start(dir: &Path, has_cache: bool) -> BenchBroker {
         let runtime = runtime::Builder::new_current_thread().enable_all().build().expect("starts");
         let mut options = BrokerOptions::local(dir);
         options.storage.journal_file_bytes = JOURNAL_FILE_BYTES;
@@ -45,7 +45,7 @@ impl Stand {
         }
         let broker = runtime.block_on(Broker::start(options, |_| {})).expect("starts");
         let server = broker.parts().sessions();
-        Stand { runtime, broker, server, topics: AtomicU32::new(0) }
+        BenchBroker { runtime, broker, server, topics: AtomicU32::new(0) }
     }
 
     /// Stops the broker.

@@ -7,13 +7,13 @@
 //!
 //! This module is not public API and may change without notice.
 
+mod bench_broker;
 mod one_topic;
 mod queues;
 mod replies;
 mod requests;
-mod stand;
 
+pub use bench_broker::{BenchBroker, Round};
 pub use one_topic::{Delivering, FanningOut, Publishing};
 pub use queues::Queues;
 pub use requests::Load;
-pub use stand::{Round, Stand};

@@ -18,7 +18,7 @@ const PIPE_LEN: usize = 64 << 10;
 
 /// Access to the broker for additional HTTP routes in the same process, such as the console.
 #[derive(Debug)]
-pub struct Inside {
+pub struct InProcessAccess {
     /// The broker's listen addresses.
     pub addresses: Addresses,
     /// Cancelled when shutdown begins. Streaming responses must end at that point.

@@ -3,11 +3,11 @@
 //! Messages go to the topics in turn, so message `n` has offset `n / topics` in topic `n % topics`.
 //! That lets every frame, including the acks, be encoded before the round.
 
+use super::bench_broker::{BenchBroker, Round};
 use super::replies::{
     ACKS, DELIVERIES, JOINED, MESSAGES, OPENED, Replies, SETTLED, count, integer, text,
 };
 use super::requests::{CONSUMER, Load, RequestFeed, credit_for, framed, messages};
-use super::stand::{Round, Stand};
 use bytes::Bytes;
 use danube_wire::proto::stream as proto;
 use danube_wire::stream::Batch;
@@ -33,7 +33,7 @@ const SETTLED_FAILURE: u64 = 5;
 /// A frame has one batch for each of its topics. It is in flight until its messages are stored or,
 /// with a consumer, until their acks are confirmed.
 pub struct Queues<'a> {
-    stand: &'a Stand,
+    broker: &'a BenchBroker,
     load: Load,
     topics: u32,
     /// Maximum number of messages in flight.
@@ -46,18 +46,18 @@ pub struct Queues<'a> {
 impl<'a> Queues<'a> {
     /// Opens a producer on each of `topics` new topics, to publish with `frames` frames in flight.
     pub fn new(
-        stand: &'a Stand,
+        broker: &'a BenchBroker,
         load: &Load,
         topics: u32,
         frames: u32,
         has_consumer: bool,
     ) -> Queues<'a> {
-        let names: Vec<String> = (0..topics).map(|_| stand.topic()).collect();
+        let names: Vec<String> = (0..topics).map(|_| broker.topic()).collect();
         let window = frames * load.batch;
-        let producers = stand.wait(open_producers(stand, &names));
-        let worker = has_consumer.then(|| stand.wait(Worker::open(stand, &names, window)));
+        let producers = broker.wait(open_producers(broker, &names));
+        let worker = has_consumer.then(|| broker.wait(Worker::open(broker, &names, window)));
         let stored = Progress::new(names.len());
-        Queues { stand, load: load.clone(), topics, window, producers, stored, worker }
+        Queues { broker, load: load.clone(), topics, window, producers, stored, worker }
     }
 
     async fn pass_messages(&mut self) {
@@ -121,8 +121,8 @@ impl Round for Queues<'_> {
     }
 
     fn run(&mut self) {
-        let stand = self.stand;
-        stand.wait(self.pass_messages());
+        let broker = self.broker;
+        broker.wait(self.pass_messages());
     }
 }
 
@@ -162,9 +162,9 @@ struct Session {
 }
 
 impl Session {
-    async fn open(stand: &Stand) -> Session {
+    async fn open(broker: &BenchBroker) -> Session {
         let feed = RequestFeed::default();
-        let replies = stand.call(&feed).await;
+        let replies = broker.call(&feed).await;
         Session { feed, replies, frames: VecDeque::new(), sent: 0 }
     }
 
@@ -197,8 +197,8 @@ impl Session {
 }
 
 /// Opens a producer on each topic, with IDs from 1.
-async fn open_producers(stand: &Stand, topics: &[String]) -> Session {
-    let mut session = Session::open(stand).await;
+async fn open_producers(broker: &BenchBroker, topics: &[String]) -> Session {
+    let mut session = Session::open(broker).await;
     let mut ids = 1..;
     for chunk in topics.chunks(OPEN_LEN) {
         let opens = chunk.iter().zip(&mut ids).map(|(topic, producer)| proto::OpenProducer {
@@ -224,8 +224,8 @@ struct Worker {
 }
 
 impl Worker {
-    async fn open(stand: &Stand, topics: &[String], window: u32) -> Worker {
-        let mut session = Session::open(stand).await;
+    async fn open(broker: &BenchBroker, topics: &[String], window: u32) -> Worker {
+        let mut session = Session::open(broker).await;
         let open = proto::OpenConsumer {
             consumer: CONSUMER,
             subscription: "s".to_owned(),

@@ -1,4 +1,4 @@
-//! Drives [`Runs`] against a model of the cluster, and checks the invariants E1 and E2.
+//! Drives [`ProducerEpochs`] against a model of the cluster, and checks the invariants E1 and E2.
 
 use super::*;
 use danube_core::delivery::Progress;
@@ -8,7 +8,7 @@ use proptest::prelude::*;
 #[derive(Debug, Clone, Default)]
 struct Disk {
     log: Vec<u64>,
-    runs: Progress,
+    epochs: Progress,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -28,9 +28,9 @@ enum Event {
 struct World {
     disk: Disk,
     snapshot: Option<Disk>,
-    runs: Runs,
+    epochs: ProducerEpochs,
     dead: BTreeSet<u64>,
-    /// The cluster's log: run, sequence number and message.
+    /// The cluster's log: epoch id, sequence number and message.
     cluster: Vec<(u64, u64, u64)>,
     invalid: BTreeSet<u64>,
     /// The dropped and dead-lettered messages.
@@ -41,8 +41,8 @@ struct World {
 impl World {
     fn new() -> World {
         let (disk, snapshot, dead, cluster, invalid, counted, ids) = Default::default();
-        let runs = Runs::start(Vec::new(), 0..0, 0);
-        World { disk, snapshot, runs, dead, cluster, invalid, counted, ids }
+        let epochs = ProducerEpochs::start(Vec::new(), 0..0, 0);
+        World { disk, snapshot, epochs, dead, cluster, invalid, counted, ids }
     }
 
     fn apply(&mut self, event: Event) {
@@ -55,18 +55,19 @@ impl World {
             }
             Event::Forward(steps, is_answered) => self.forward(steps, is_answered),
             Event::Save => {
-                for record in self.runs.changes(&self.disk.runs.tasks().keys) {
-                    self.disk.runs.apply(&record.step);
+                for record in self.epochs.changes(&self.disk.epochs.tasks().keys) {
+                    self.disk.epochs.apply(&record.step);
                 }
             }
             Event::Crash => {
-                self.runs = Runs::load(&self.disk.runs.tasks().keys, 0..end, self.ids);
-                self.dead = self.runs.skipped();
+                self.epochs =
+                    ProducerEpochs::load(&self.disk.epochs.tasks().keys, 0..end, self.ids);
+                self.dead = self.epochs.skipped();
                 self.apply(Event::Save);
             }
             Event::DropOldest => {
-                self.counted.extend(self.disk.log.get(self.runs.cursor() as usize));
-                self.runs.drop_below(end.min(self.runs.cursor() + 1));
+                self.counted.extend(self.disk.log.get(self.epochs.cursor() as usize));
+                self.epochs.drop_below(end.min(self.epochs.cursor() + 1));
             }
             Event::LoseTail(len) => self.cluster.truncate(self.cluster.len().saturating_sub(len)),
             Event::Snapshot => self.snapshot = Some(self.disk.clone()),
@@ -78,20 +79,20 @@ impl World {
     }
 
     fn forward(&mut self, steps: usize, is_answered: bool) {
-        let (mut index, mut follows_finished) = (self.runs.first_unfinished(), false);
+        let (mut index, mut follows_finished) = (self.epochs.first_unfinished(), false);
         for _ in 0..steps {
-            let run = self.runs.get(index);
-            if !self.runs.is_durable(index, &self.disk.runs.tasks().keys) {
+            let epoch = self.epochs.get(index);
+            if !self.epochs.is_durable(index, &self.disk.epochs.tasks().keys) {
                 self.apply(Event::Save);
             }
-            let last = self.cluster.iter().rfind(|stored| stored.0 == run.id);
+            let last = self.cluster.iter().rfind(|stored| stored.0 == epoch.id);
             let opened = Opened { follows_finished, ..opened(last.map_or(0, |stored| stored.1)) };
             self.ids += 1;
-            match self.runs.resume(index, opened, &self.dead, self.ids) {
+            match self.epochs.resume(index, opened, &self.dead, self.ids) {
                 Resume::Back => index -= 1,
                 Resume::Forward(next) => (index, follows_finished) = (next, true),
                 Resume::Send(from) => {
-                    (index, follows_finished) = (self.runs.prune(index), true);
+                    (index, follows_finished) = (self.epochs.prune(index), true);
                     self.send_one(index, from, is_answered);
                 }
             }
@@ -99,14 +100,14 @@ impl World {
     }
 
     fn send_one(&mut self, index: usize, from: u64, is_answered: bool) {
-        let end = self.runs.end(index).min(self.disk.log.len() as u64);
+        let end = self.epochs.end(index).min(self.disk.log.len() as u64);
         let Some(offset) = (from..end).find(|offset| !self.dead.contains(offset)) else { return };
-        let (run, message) = (self.runs.get(index), self.disk.log[offset as usize]);
-        self.runs.mark_sent(index, offset + 1);
+        let (epoch, message) = (self.epochs.get(index), self.disk.log[offset as usize]);
+        self.epochs.mark_sent(index, offset + 1);
         if !self.invalid.contains(&message) {
-            self.cluster.push((run.id, offset - run.first + 1, message));
+            self.cluster.push((epoch.id, offset - epoch.first + 1, message));
             if is_answered {
-                self.runs.confirm(index, offset + 1, &self.dead);
+                self.epochs.confirm(index, offset + 1, &self.dead);
             }
         } else if is_answered {
             self.dead.insert(offset);
@@ -139,8 +140,8 @@ fn check(events: Vec<Event>) {
     for message in &world.disk.log {
         assert!(arrived.contains(message) || world.counted.contains(message), "E1: {message}");
     }
-    assert_eq!(world.runs.cursor(), world.disk.log.len() as u64);
-    assert!(world.runs.0.len() <= FINISHED_RUNS_MAX + 1);
+    assert_eq!(world.epochs.cursor(), world.disk.log.len() as u64);
+    assert!(world.epochs.0.len() <= FINISHED_EPOCHS_MAX + 1);
 }
 
 proptest! {
@@ -160,7 +161,7 @@ proptest! {
 }
 
 #[test]
-fn a_crash_does_not_bring_back_what_was_dropped_before_a_used_run() {
+fn a_crash_does_not_bring_back_what_was_dropped_before_a_used_epoch() {
     use Event::{Accept, Crash, DropOldest, Forward};
     check(vec![Accept(false), Crash, DropOldest, Accept(false), Forward(3, false), Crash]);
 }
@@ -177,14 +178,19 @@ fn only_a_lost_tail_is_sent_again() {
     for (why, opened, resume, cursor) in [
         ("lost acks", opened(7), Resume::Send(107), 107),
         ("lost tail", opened(2), Resume::Send(102), 102),
-        ("lost run", opened(0), Resume::Send(100), 100),
+        ("lost epoch", opened(0), Resume::Send(100), 100),
         ("evicted", Opened { evicts: true, ..opened(0) }, Resume::Forward(1), 105),
         ("new topic", Opened { target: 2, ..opened(0) }, Resume::Forward(1), 105),
         ("another writer", opened(9), Resume::Forward(1), 105),
     ] {
-        let sent = Run { stored: 105, settled: 105, sent: Some(108), ..Run::new(1, 100) };
-        let mut runs = Runs(vec![Run { target: Some(1), ..sent }]);
-        assert_eq!(runs.resume(0, opened, &BTreeSet::new(), 2), resume, "{why}");
-        assert_eq!(runs.cursor(), cursor, "{why}");
+        let sent = ProducerEpoch {
+            stored: 105,
+            settled: 105,
+            sent: Some(108),
+            ..ProducerEpoch::new(1, 100)
+        };
+        let mut epochs = ProducerEpochs(vec![ProducerEpoch { target: Some(1), ..sent }]);
+        assert_eq!(epochs.resume(0, opened, &BTreeSet::new(), 2), resume, "{why}");
+        assert_eq!(epochs.cursor(), cursor, "{why}");
     }
 }

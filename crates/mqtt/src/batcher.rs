@@ -16,19 +16,19 @@ const BATCH_BYTES_MAX: usize = 1 << 20;
 
 /// Batches the messages that are published with one token. Its queues are bounded, because each
 /// message holds a memory permit.
-pub(crate) struct Lanes {
+pub(crate) struct Batcher {
     credentials: Credentials,
     /// The queued messages, by topic index. A topic has an entry exactly while a task writes its
     /// batches.
     queues: Mutex<Vec<(usize, VecDeque<Queued>)>>,
 }
 
-impl Lanes {
-    pub(crate) fn new(credentials: Credentials) -> Arc<Lanes> {
-        Arc::new(Lanes { credentials, queues: Mutex::default() })
+impl Batcher {
+    pub(crate) fn new(credentials: Credentials) -> Arc<Batcher> {
+        Arc::new(Batcher { credentials, queues: Mutex::default() })
     }
 
-    pub(crate) fn push(self: &Arc<Lanes>, store: &Arc<Store>, message: Queued) {
+    pub(crate) fn push(self: &Arc<Batcher>, store: &Arc<Store>, message: Queued) {
         let topic = message.route.topic;
         let mut queues = self.queues.lock();
         if let Some((_, queue)) = queues.iter_mut().find(|(of, _)| *of == topic) {
@@ -36,10 +36,10 @@ impl Lanes {
         }
         queues.push((topic, VecDeque::from([message])));
         drop(queues);
-        let (lanes, store) = (Arc::clone(self), Arc::clone(store));
+        let (batcher, store) = (Arc::clone(self), Arc::clone(store));
         tokio::spawn(async move {
-            while let Some(batch) = lanes.next_batch(topic) {
-                store.write(&lanes.credentials, topic, batch).await;
+            while let Some(batch) = batcher.next_batch(topic) {
+                store.write(&batcher.credentials, topic, batch).await;
             }
         });
     }

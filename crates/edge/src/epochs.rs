@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 
 /// Number of finished epochs that are kept, to send them again if the cluster loses the end of its
 /// log.
-const FINISHED_RUNS_MAX: usize = 16;
+const FINISHED_EPOCHS_MAX: usize = 16;
 /// Maximum number of consecutive dead-lettered offsets that are skipped on resuming. A longer gap
 /// starts a new epoch.
 const SKIPPED_MAX: u64 = 256;
@@ -23,7 +23,7 @@ const SKIPPED_MAX: u64 = 256;
 /// A range of the local log that is forwarded under one producer name, and its progress. Invariant:
 /// `first <= stored <= settled <=` the next epoch's `first`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Run {
+pub(crate) struct ProducerEpoch {
     pub(crate) id: u64,
     pub(crate) first: u64,
     /// The offset after the last message that the cluster has confirmed.
@@ -36,9 +36,9 @@ pub(crate) struct Run {
     sent: Option<u64>,
 }
 
-impl Run {
-    fn new(id: u64, first: u64) -> Run {
-        Run { id, first, stored: first, settled: first, target: None, sent: Some(first) }
+impl ProducerEpoch {
+    fn new(id: u64, first: u64) -> ProducerEpoch {
+        ProducerEpoch { id, first, stored: first, settled: first, target: None, sent: Some(first) }
     }
 }
 
@@ -67,25 +67,25 @@ pub(crate) enum Resume {
 /// The producer epochs of one topic in offset order. There is at least one, and the last is
 /// open-ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Runs(Vec<Run>);
+pub(crate) struct ProducerEpochs(Vec<ProducerEpoch>);
 
-impl Runs {
+impl ProducerEpochs {
     /// Ends the `stored` epochs at the end of the log, and starts a new epoch there. A copy of this
     /// data directory may already have sent different messages at the later offsets.
-    fn start(mut stored: Vec<Run>, log: std::ops::Range<u64>, id: u64) -> Runs {
+    fn start(mut stored: Vec<ProducerEpoch>, log: std::ops::Range<u64>, id: u64) -> ProducerEpochs {
         let first = if stored.is_empty() { log.start } else { log.end };
-        stored.retain(|run| run.first < first);
+        stored.retain(|epoch| epoch.first < first);
         let mut end = first;
-        for run in stored.iter_mut().rev() {
-            run.settled = run.settled.clamp(run.first, end);
-            run.stored = run.stored.clamp(run.first, run.settled);
-            end = run.first;
+        for epoch in stored.iter_mut().rev() {
+            epoch.settled = epoch.settled.clamp(epoch.first, end);
+            epoch.stored = epoch.stored.clamp(epoch.first, epoch.settled);
+            end = epoch.first;
         }
-        stored.push(Run::new(id, first));
-        Runs(stored)
+        stored.push(ProducerEpoch::new(id, first));
+        ProducerEpochs(stored)
     }
 
-    pub(crate) fn get(&self, index: usize) -> Run {
+    pub(crate) fn get(&self, index: usize) -> ProducerEpoch {
         self.0[index]
     }
 
@@ -106,8 +106,8 @@ impl Runs {
     /// last message that the cluster confirmed. Sending skip markers for them after a restart
     /// avoids a new epoch, which an earlier snapshot of this disk would not know of.
     pub(crate) fn skipped(&self) -> BTreeSet<u64> {
-        let run = self.0[self.first_unfinished()];
-        (run.stored..run.settled).rev().take(SKIPPED_MAX as usize).collect()
+        let epoch = self.0[self.first_unfinished()];
+        (epoch.stored..epoch.settled).rev().take(SKIPPED_MAX as usize).collect()
     }
 
     /// Decides how to continue after the producer of the epoch at `index` was opened. `dead` holds
@@ -125,18 +125,18 @@ impl Runs {
             return Resume::Back;
         }
         let end = self.end(index);
-        let run = &mut self.0[index];
-        let next = run.first.saturating_add(opened.last_sequence).min(end);
-        let is_forgotten = run.stored > run.first
-            && (run.target != Some(opened.target) || opened.last_sequence == 0 && opened.evicts);
-        let has_other_writer = run.sent.is_some_and(|sent| next > sent);
+        let epoch = &mut self.0[index];
+        let next = epoch.first.saturating_add(opened.last_sequence).min(end);
+        let is_forgotten = epoch.stored > epoch.first
+            && (epoch.target != Some(opened.target) || opened.last_sequence == 0 && opened.evicts);
+        let has_other_writer = epoch.sent.is_some_and(|sent| next > sent);
         if is_forgotten || has_other_writer {
             return self.end_early(index, id);
         }
-        if next < run.stored {
-            run.settled = next;
+        if next < epoch.stored {
+            epoch.settled = next;
         }
-        (run.stored, run.target) = (next, Some(opened.target));
+        (epoch.stored, epoch.target) = (next, Some(opened.target));
         self.confirm(index, next, dead);
         let gap = next..self.0[index].settled;
         let can_skip =
@@ -147,32 +147,32 @@ impl Runs {
     /// Ends the epoch at `index` at its settled offset, and moves any remaining messages to a new
     /// epoch with the given `id`.
     fn end_early(&mut self, index: usize, id: u64) -> Resume {
-        let Run { first, settled, .. } = self.0[index];
+        let ProducerEpoch { first, settled, .. } = self.0[index];
         if settled == first {
-            self.0[index] = Run::new(id, first);
+            self.0[index] = ProducerEpoch::new(id, first);
             return Resume::Forward(index);
         }
         if settled < self.end(index) {
-            self.0.insert(index + 1, Run::new(id, settled));
+            self.0.insert(index + 1, ProducerEpoch::new(id, settled));
         }
         Resume::Forward(index + 1)
     }
 
     /// Records that the messages below offset `end` were sent, and so may reach the cluster.
     pub(crate) fn mark_sent(&mut self, index: usize, end: u64) {
-        let run = &mut self.0[index];
-        run.sent = run.sent.map(|sent| sent.max(end));
+        let epoch = &mut self.0[index];
+        epoch.sent = epoch.sent.map(|sent| sent.max(end));
     }
 
     /// Records that the cluster has confirmed the messages below offset `stored`. The dead-lettered
     /// offsets that directly follow become settled too.
     pub(crate) fn confirm(&mut self, index: usize, stored: u64, dead: &BTreeSet<u64>) {
         let end = self.end(index);
-        let run = &mut self.0[index];
-        run.stored = run.stored.max(stored);
-        run.settled = run.settled.max(stored);
-        while run.settled < end && dead.contains(&run.settled) {
-            run.settled += 1;
+        let epoch = &mut self.0[index];
+        epoch.stored = epoch.stored.max(stored);
+        epoch.settled = epoch.settled.max(stored);
+        while epoch.settled < end && dead.contains(&epoch.settled) {
+            epoch.settled += 1;
         }
     }
 
@@ -187,8 +187,8 @@ impl Runs {
     /// index.
     pub(crate) fn prune(&mut self, current: usize) -> usize {
         let rest = self.0.split_off(current);
-        self.0.retain(|run| run.stored > run.first);
-        self.0.drain(..self.0.len().saturating_sub(FINISHED_RUNS_MAX));
+        self.0.retain(|epoch| epoch.stored > epoch.first);
+        self.0.drain(..self.0.len().saturating_sub(FINISHED_EPOCHS_MAX));
         let current = self.0.len();
         self.0.extend(rest);
         self.drop_below(self.0[current].first);

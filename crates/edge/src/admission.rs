@@ -1,14 +1,14 @@
 //! Admission control: decides which topics are forwarded, and whether they accept more messages.
 
 use crate::options::{EdgeOptions, WhenFull};
-use danube_broker_topics::topic::PublishGate;
+use danube_broker_topics::topic::PublishLimit;
 use danube_catalog::{is_audit_topic, is_history_topic};
 use danube_core::{Fault, NamespaceName, TopicName};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use tokio::sync::Notify;
 
-pub(crate) struct Gate {
+pub(crate) struct Admission {
     namespace: NamespaceName,
     bytes_max: u64,
     when_full: WhenFull,
@@ -21,9 +21,9 @@ pub(crate) struct Gate {
     pub(crate) half_full: Notify,
 }
 
-impl Gate {
-    pub(crate) fn new(options: &EdgeOptions) -> Gate {
-        Gate {
+impl Admission {
+    pub(crate) fn new(options: &EdgeOptions) -> Admission {
+        Admission {
             namespace: options.name.clone(),
             bytes_max: options.max_bytes,
             when_full: options.when_full,
@@ -62,7 +62,7 @@ impl Gate {
     }
 }
 
-impl PublishGate for Gate {
+impl PublishLimit for Admission {
     fn admit(&self, topic: &TopicName, bytes: u64) -> Result<(), Fault> {
         if self.forwards(topic) {
             self.check()?;
@@ -82,12 +82,12 @@ mod tests {
     #[test]
     fn only_forwarded_topics_are_refused_before_the_start_and_when_full() {
         let options = EdgeOptions::new(NamespaceName::parse("e").unwrap(), String::new());
-        let gate = Gate::new(&EdgeOptions { max_bytes: 100, ..options });
-        let admits = |topic: &str| gate.admit(&TopicName::parse(topic).unwrap(), 60).is_ok();
+        let admission = Admission::new(&EdgeOptions { max_bytes: 100, ..options });
+        let admits = |topic: &str| admission.admit(&TopicName::parse(topic).unwrap(), 60).is_ok();
         assert_eq!(["/e/a", "/e/a-dlq", "/e2/a"].map(admits), [false, true, true]);
-        gate.open();
+        admission.open();
         assert_eq!(["/e/a", "/e/b/c", "/e/a", "/e/a-dlq"].map(admits), [true, true, false, true]);
-        gate.set_backlog(99);
+        admission.set_backlog(99);
         assert!(admits("/e/a"));
     }
 }
