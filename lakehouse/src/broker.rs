@@ -85,7 +85,8 @@ impl Broker {
         self.call(|to| async { queues(to).export(request).await }).await
     }
 
-    /// Returns `None` for `NOT_FOUND`. If the broker does not answer, later calls go to the next one.
+    /// Returns `None` for `NOT_FOUND`. If the broker does not answer, later calls go to the next
+    /// one.
     async fn call<T, F>(&self, send: impl FnOnce(Channel) -> F) -> Result<Option<T>>
     where
         F: Future<Output = std::result::Result<Response<T>, Status>>,

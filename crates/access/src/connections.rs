@@ -177,7 +177,8 @@ impl ConnectionSlots {
         peer.slot().lock().as_ref().is_some_and(|slot| Arc::ptr_eq(slot.semaphore(), &self.free))
     }
 
-    /// Counts a connection against this limit instead of its listener's. Returns `false` at the limit.
+    /// Counts a connection against this limit instead of its listener's. Returns `false` at the
+    /// limit.
     pub fn adopt(&self, peer: &Peer) -> bool {
         if !self.holds(peer) {
             let Some(adopted) = self.take() else { return false };
@@ -367,8 +368,8 @@ struct ConnectionSetup {
 }
 
 impl AcceptedConnection {
-    /// Ends the timeouts of a new connection after an accepted CONNECT, which can be shorter than the
-    /// HTTP/2 preface.
+    /// Ends the timeouts of a new connection after an accepted CONNECT, which can be shorter than
+    /// the HTTP/2 preface.
     pub fn establish_mqtt(&mut self, client_id: &str) {
         self.setup = None;
         self.registration.peer.observe_mqtt(client_id);

@@ -12,7 +12,8 @@ pub(crate) fn parse(retry: proto::RetryPolicy) -> Result<RetryPolicy, Fault> {
     Ok(RetryPolicy { retries: retry.retries, backoff_ms: retry.backoff_ms })
 }
 
-/// Applies a worker's retry policy to its subscription. Returns a warning if another policy applies.
+/// Applies a worker's retry policy to its subscription. Returns a warning if another policy
+/// applies.
 pub(crate) async fn apply(
     catalog: &CatalogClient,
     topic: TopicId,

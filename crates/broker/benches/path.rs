@@ -1,4 +1,5 @@
-//! Measures the broker's time and allocations per message, and its heap per queue, without a network.
+//! Measures the broker's time and allocations per message, and its heap per queue, without a
+//! network.
 //!
 //! `cargo bench -p danube-broker --bench path -- [OPTION]... [SCENARIO]...` prints one line per
 //! scenario. `docs/testing.md` lists the scenarios and options, and `cargo xtask bench` reads the

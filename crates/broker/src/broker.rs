@@ -2,8 +2,8 @@
 //!
 //! Startup binds the listeners first, so that a port conflict is reported before any file changes.
 //! It then opens the catalog, checks the log against it and against remote storage, recovers the
-//! log and begins to serve. Shutdown disconnects MQTT clients, stops the topics, drains connections,
-//! syncs the log and closes the catalog.
+//! log and begins to serve. Shutdown disconnects MQTT clients, stops the topics, drains
+//! connections, syncs the log and closes the catalog.
 //!
 //! Invariant: every write acknowledged before a shutdown survives it, and shutdown ends within five
 //! seconds of disconnecting the MQTT clients.
@@ -108,7 +108,8 @@ impl Broker {
         }
         let OpenedLog { store, disk, incarnation, accepts_loss } =
             open_log::open(&options, &meta, replicas, &mut progress).await?;
-        // Registering cancels the failovers of this broker's topics, so the log must be usable first.
+        // Registering cancels the failovers of this broker's topics, so the log must be usable
+        // first.
         if let (Some(cluster), Some(membership)) = (&options.cluster, &membership) {
             let raft = membership.raft_address.clone();
             let advertised = cluster::advertised_addresses(&options, addresses, &broker_url, raft);
@@ -214,7 +215,8 @@ impl Broker {
         mut progress: impl FnMut(String) + Send,
     ) -> Result<Broker, StartError> {
         let options = self.options.clone();
-        // A stop that is cut short leaves the files locked, and no exit of the process releases them.
+        // A stop that is cut short leaves the files locked, and no exit of the process releases
+        // them.
         if let Err(error) = self.stop_within(RELEASE_TIMEOUT).await {
             tracing::warn!(%error, "cannot stop cleanly before the restart");
         }

@@ -82,7 +82,8 @@ impl RemoteLog {
             return Ok(None);
         }
         let Some(mut end) = danube_tier::remote_log_end(&store).await? else { return Ok(None) };
-        // Until the first upload after a replacement, it may have the only copy of what a repair took.
+        // Until the first upload after a replacement, it may have the only copy of what a repair
+        // took.
         if danube_tier::is_given_up(&location, dir, end.last_start)
             && !danube_tier::is_marked_repaired(dir)
         {

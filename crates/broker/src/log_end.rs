@@ -1,8 +1,9 @@
 //! Records the fsynced end of a cluster member's log in the catalog, so that the next start can
-//! tell the broker's disk from an older snapshot of it. Also records how far the log is uploaded, so
-//! that a failover can tell the remote log from an older snapshot.
+//! tell the broker's disk from an older snapshot of it. Also records how far the log is uploaded,
+//! so that a failover can tell the remote log from an older snapshot.
 //!
-//! Invariant: a recorded end is fsynced, so no crash or power loss leaves a log that ends before it.
+//! Invariant: a recorded end is fsynced, so no crash or power loss leaves a log that ends before
+//! it.
 
 use crate::parts::Parts;
 use danube_broker_node::CatalogClient;
@@ -47,7 +48,8 @@ impl LogEndRecorder {
         }
     }
 
-    /// Syncs the log and records its end, waiting only briefly. Does nothing on a standalone broker.
+    /// Syncs the log and records its end, waiting only briefly. Does nothing on a standalone
+    /// broker.
     pub(crate) async fn record_before_stop(self) {
         if !self.catalog.in_cluster() {
             return;

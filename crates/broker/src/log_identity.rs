@@ -1,7 +1,7 @@
 //! Records in a cluster member's log directory which broker the log belongs to.
 //!
-//! Start numbers are counted per cluster, so they cannot show that two brokers' volumes were swapped,
-//! or that a broker has joined under a new id beside its old log.
+//! Start numbers are counted per cluster, so they cannot show that two brokers' volumes were
+//! swapped, or that a broker has joined under a new id beside its old log.
 //!
 //! Invariant: a broker never opens another one's log, unless an operator has accepted that.
 
@@ -30,7 +30,8 @@ fn encode(node: NodeId) -> String {
 }
 
 /// Records that the log in `dir` belongs to `node`. Call it once the catalog records the start,
-/// or the log of a first start that is interrupted would pass for that of an earlier member. A failure, such as on a full disk, is only logged, and the next start tries again.
+/// or the log of a first start that is interrupted would pass for that of an earlier member. A
+/// failure, such as on a full disk, is only logged, and the next start tries again.
 pub(crate) fn record(dir: &Path, node: NodeId) {
     if read(dir) == Some(node) {
         return;

@@ -198,7 +198,8 @@ async fn open_with(
             Effect::Finish { overrides_remote } => {
                 let opened: OpenedLog = opened.expect("the log was opened first");
                 if overrides_remote && !accepts_loss {
-                    // The replaced log must stop looking outdated before the remote one is given up.
+                    // The replaced log must stop looking outdated before the remote one is given
+                    // up.
                     let marker = StartMarker { incarnation: opened.incarnation, accepted: false };
                     marker.write(&OsDisk, &dir)?;
                 }

@@ -275,8 +275,8 @@ fn restore_failed(error: RestoreError, mode: RestoreMode) -> RestoreFailed {
     }
 }
 
-/// Takes remote storage over from the cluster that wrote it, for a new cluster of the broker `node`.
-/// Returns the latest stored catalog and the new cluster's name.
+/// Takes remote storage over from the cluster that wrote it, for a new cluster of the broker
+/// `node`. Returns the latest stored catalog and the new cluster's name.
 async fn take_over_cluster(
     root: &StorageRoot,
     location: &StorageLocation,

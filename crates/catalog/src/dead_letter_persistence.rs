@@ -1,6 +1,7 @@
 //! Keeps a topic's own dead-letter topic (`<topic>-dlq`) as durable as the topic. From
 //! [`SPREAD_LEVEL`] on, a partition's dead letters may be in another broker's log, where only the
-//! dead-letter topic's persistence level protects them. A level that was set on it explicitly is kept.
+//! dead-letter topic's persistence level protects them. A level that was set on it explicitly is
+//! kept.
 
 use crate::placement::SPREAD_LEVEL;
 use crate::{Catalog, Topic};

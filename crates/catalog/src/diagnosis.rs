@@ -182,8 +182,8 @@ impl Catalog {
         problem(ProblemKind::BrokerDown, finding(what, next))
     }
 
-    /// Describes a broker that responds although it is declared dead. Its disk can still be reached,
-    /// so no loss is advised.
+    /// Describes a broker that responds although it is declared dead. Its disk can still be
+    /// reached, so no loss is advised.
     fn out_of_service(&self, node: NodeId, seconds: u64) -> Finding {
         let mut what =
             format!("Broker {node} responds, but has been out of service for {seconds} s.");

@@ -86,7 +86,8 @@ impl Catalog {
 
     /// Chooses a successor for each placement group of `broker` that `is_selected` accepts and that
     /// has no usable successor yet. Each group goes to a broker that need not copy its segments,
-    /// then to the one with the fewest partitions of the same topic, and then with the fewest topics.
+    /// then to the one with the fewest partitions of the same topic, and then with the fewest
+    /// topics.
     pub(crate) fn plan_failover(
         &self,
         broker: NodeId,

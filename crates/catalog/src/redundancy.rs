@@ -12,7 +12,8 @@ pub struct ObservedLog {
     /// The brokers whose copies are in sync.
     pub in_sync: Vec<NodeId>,
     pub has_majority: bool,
-    /// Whether the initial upload of the existing log has finished, and nothing of it has been lost.
+    /// Whether the initial upload of the existing log has finished, and nothing of it has been
+    /// lost.
     pub is_uploaded: bool,
 }
 

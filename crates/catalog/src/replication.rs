@@ -1,4 +1,5 @@
-//! Replication between brokers: whether a cluster uses it, and which brokers hold each broker's log.
+//! Replication between brokers: whether a cluster uses it, and which brokers hold each broker's
+//! log.
 //!
 //! A cluster of three or more brokers replicates unless it has remote storage or an operator has
 //! turned that off. Each group's own Raft log says who votes; the catalog says where to find them.
@@ -26,7 +27,8 @@ const REPLACE_AFTER_MS: u64 = 30_000;
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct Replication {
     pub is_disabled: bool,
-    /// Set when a broker leaves a replicating cluster, which then continues even with fewer than three.
+    /// Set when a broker leaves a replicating cluster, which then continues even with fewer than
+    /// three.
     pub is_active: bool,
     /// By the owner of the log. A set without members only remembers its last epoch.
     pub sets: BTreeMap<NodeId, ReplicaSet>,
@@ -89,7 +91,8 @@ impl Catalog {
         self.storage.is_none() && self.why_not_replicating().is_none()
     }
 
-    /// Returns why the brokers would not replicate without remote storage, as a clause with the remedy.
+    /// Returns why the brokers would not replicate without remote storage, as a clause with the
+    /// remedy.
     pub fn why_not_replicating(&self) -> Option<&'static str> {
         if self.brokers.size() < COPIES && !self.replication.is_active {
             Some("replication needs a cluster of at least three brokers")
@@ -107,7 +110,8 @@ impl Catalog {
         self.replication.is_disabled
     }
 
-    /// Returns whether each broker's log has a copy elsewhere: in remote storage or on other brokers.
+    /// Returns whether each broker's log has a copy elsewhere: in remote storage or on other
+    /// brokers.
     pub fn has_remote_logs(&self) -> bool {
         self.storage.is_some() || self.replicates()
     }
@@ -140,8 +144,8 @@ impl Catalog {
         }
     }
 
-    /// Returns whether a majority of the brokers with the log of `successor` are alive and have that
-    /// of `owner` too. In a failover, they adopt its segments by hard links.
+    /// Returns whether a majority of the brokers with the log of `successor` are alive and have
+    /// that of `owner` too. In a failover, they adopt its segments by hard links.
     pub(crate) fn shares_replicas(&self, owner: NodeId, successor: NodeId) -> bool {
         self.replica_set(owner).zip(self.replica_set(successor)).is_some_and(|(from, to)| {
             let shared = from.members.intersection(&to.members);

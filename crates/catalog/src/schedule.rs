@@ -57,8 +57,8 @@ enum Timing {
 }
 
 impl Schedule {
-    /// Converts the interval and the attributes from what a user typed to their stored form. Call it
-    /// before [`Schedule::check`], which reports the values that could not be converted.
+    /// Converts the interval and the attributes from what a user typed to their stored form. Call
+    /// it before [`Schedule::check`], which reports the values that could not be converted.
     #[must_use]
     pub fn into_stored(mut self) -> Schedule {
         self.every = self.every.map(|every| input::stored_duration(&every).unwrap_or(every));

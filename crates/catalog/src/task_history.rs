@@ -1,5 +1,5 @@
-//! The internal topics that hold the results and errors of tasks: `/system/tasks/<id>` for the queue
-//! or partition with that id.
+//! The internal topics that hold the results and errors of tasks: `/system/tasks/<id>` for the
+//! queue or partition with that id.
 //!
 //! Invariant: a history topic is as durable as its queue, is in its placement group, and is deleted
 //! with it.

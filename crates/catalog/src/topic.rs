@@ -128,8 +128,8 @@ impl Topic {
         self.subscriptions.keys().any(|name| !self.is_for_export(name))
     }
 
-    /// Returns whether `name` is an exporter's subscription, or is free to become one. An application
-    /// that has attached a consumer under such a name has an ordinary subscription.
+    /// Returns whether `name` is an exporter's subscription, or is free to become one. An
+    /// application that has attached a consumer under such a name has an ordinary subscription.
     pub fn is_for_export(&self, name: &SubscriptionName) -> bool {
         name.is_export()
             && self.subscriptions.get(name).is_none_or(|record| record.consumers.is_empty())

@@ -1,4 +1,5 @@
-//! The webhook of a subscription: the URL to which brokers post its messages, and the signing secret.
+//! The webhook of a subscription: the URL to which brokers post its messages, and the signing
+//! secret.
 
 use crate::Catalog;
 use crate::security::Creator;

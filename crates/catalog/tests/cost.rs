@@ -1,5 +1,5 @@
-//! Measures the bytes that changes allocate: creating topics and applying a manifest must cost linear
-//! memory, and rejecting a manifest a bounded amount.
+//! Measures the bytes that changes allocate: creating topics and applying a manifest must cost
+//! linear memory, and rejecting a manifest a bounded amount.
 
 use danube_catalog::Catalog;
 use danube_catalog::change::{

@@ -114,8 +114,8 @@ impl Backups {
     }
 
     /// Takes a backup to an [admitted](Self::admit) location, after the one in progress if there is
-    /// one. With `every_ms`, a schedule applies once it is complete. A backup that has begun goes on
-    /// if this future is dropped.
+    /// one. With `every_ms`, a schedule applies once it is complete. A backup that has begun goes
+    /// on if this future is dropped.
     ///
     /// # Errors
     /// Why the backup failed. The schedule and the earlier backups are unchanged then.

@@ -41,7 +41,8 @@ pub fn plan(
     broker: NodeId,
     is_selected: impl Fn(&TopicName) -> bool,
 ) -> Result<Vec<AssignTopic>, Fault> {
-    // A history topic is selected with its queue and moves next to it, or the queue would ask for it back.
+    // A history topic is selected with its queue and moves next to it, or the queue would ask for
+    // it back.
     let listed_as = |name: &TopicName| {
         if danube_catalog::is_history_topic(name) {
             view.placement_group(name)
@@ -159,8 +160,8 @@ async fn drain_self(catalog: &CatalogClient, reason: &str) {
 /// Drains this broker whenever its log keeps rejecting writes. Never returns.
 ///
 /// An operator must reactivate the broker. Otherwise the space freed by draining would make topics
-/// move back and forth. At the watermark of a replicated log, the topics stay unless the other brokers
-/// have ample room for them.
+/// move back and forth. At the watermark of a replicated log, the topics stay unless the other
+/// brokers have ample room for them.
 pub async fn when_failing(catalog: CatalogClient, store: Arc<Store>, storage: Arc<RemoteStorage>) {
     let space = storage.space();
     let (mut failing_secs, mut refusals) = (0, 0);

@@ -1,4 +1,5 @@
-//! Drives `danube_protocol::evacuation`, which takes topics off a broker that cannot upload its log.
+//! Drives `danube_protocol::evacuation`, which takes topics off a broker that cannot upload its
+//! log.
 
 use crate::drain::MOVES_MAX;
 use crate::storage_checks::StorageChecks;

@@ -105,8 +105,8 @@ fn untrusted_peer(address: &str, why: &str) -> PeerTransportError {
     PeerTransportError { is_refused: false, why }
 }
 
-/// Returns a function that runs the server of the Raft port. Catalog RPCs are handled on the runtime
-/// that polls its future.
+/// Returns a function that runs the server of the Raft port. Catalog RPCs are handled on the
+/// runtime that polls its future.
 pub(crate) fn serve(
     listener: TcpListener,
     tls: Option<TlsServer>,

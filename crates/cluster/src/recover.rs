@@ -5,8 +5,8 @@
 //!
 //! `danube_protocol::suffix` decides which suffixes are set aside instead.
 //!
-//! Invariant: a suffix stays on disk until the topic's new owner has all of it, or it is set aside. A
-//! crash during recovery can publish duplicates.
+//! Invariant: a suffix stays on disk until the topic's new owner has all of it, or it is set aside.
+//! A crash during recovery can publish duplicates.
 
 mod unconfirmed;
 

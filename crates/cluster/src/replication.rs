@@ -1,8 +1,8 @@
 //! Connects `danube-replica` to the catalog and to the other brokers.
 //!
-//! Replication has its own threads and connections, so that neither client traffic nor the catalog's
-//! fsyncs delay it. Those threads also serve the Raft port, because a starting broker must read its
-//! replicated log before it serves its client port.
+//! Replication has its own threads and connections, so that neither client traffic nor the
+//! catalog's fsyncs delay it. Those threads also serve the Raft port, because a starting broker
+//! must read its replicated log before it serves its client port.
 
 use crate::client::PeerConnections;
 use crate::client::replica_streams::REPLICA_STREAM_LEVEL;
@@ -166,8 +166,8 @@ impl Cluster for BrokerCluster {
         Box::pin(async move { self.meta.propose(change, Clock::wall()).await.map(drop) })
     }
 
-    /// The error has no detail, because producers see it. The catalog's transport uses the same port
-    /// and logs the cause.
+    /// The error has no detail, because producers see it. The catalog's transport uses the same
+    /// port and logs the cause.
     fn call(&self, request: ReplicaRequest) -> BoxFuture<'_, Result<ReplicaResponse, Fault>> {
         Box::pin(async move {
             self.send(request).await.ok_or_else(|| Fault::retry("it is unreachable"))

@@ -329,8 +329,8 @@ impl Transfers {
         Ok(taken)
     }
 
-    /// Holds back a part of a moving topic like a publish. Fails at the watermark, and the topic then
-    /// stays where it is.
+    /// Holds back a part of a moving topic like a publish. Fails at the watermark, and the topic
+    /// then stays where it is.
     async fn wait_for_space(&self, bytes: u64) -> Result<(), Fault> {
         let space = self.storage.space();
         for _ in 0..SPACE_ATTEMPTS {

@@ -58,8 +58,8 @@ impl ConsoleState {
         })
     }
 
-    /// Returns the namespace for names that have none: `default`, or the first namespace of a tenant
-    /// that has no binding there.
+    /// Returns the namespace for names that have none: `default`, or the first namespace of a
+    /// tenant that has no binding there.
     pub(crate) fn namespace(&self) -> &str {
         let grants =
             self.identity.iter().filter(|_| self.is_tenant()).flat_map(|user| &user.grants);

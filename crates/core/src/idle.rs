@@ -50,7 +50,8 @@ impl IdleTopics {
         }
     }
 
-    /// Makes a topic that [was due](Self::take_due) due again at `due`, unless it has been used since.
+    /// Makes a topic that [was due](Self::take_due) due again at `due`, unless it has been used
+    /// since.
     pub fn postpone(&mut self, template: &TopicPattern, topic: &TopicName, due: Tick) {
         if let Some(topics) = self.0.get_mut(template) {
             topics

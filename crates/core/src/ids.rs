@@ -120,8 +120,8 @@ impl SubscriptionId {
     /// A pseudo-subscription whose deduplication entries store the seek generation of each of the
     /// topic's subscriptions.
     pub const SEEKS: SubscriptionId = SubscriptionId(u32::MAX - 5);
-    /// A pseudo-subscription on an edge, whose deduplication entries are the producer epochs in which the topic
-    /// is forwarded.
+    /// A pseudo-subscription on an edge, whose deduplication entries are the producer epochs in
+    /// which the topic is forwarded.
     pub const EDGE_EPOCHS: SubscriptionId = SubscriptionId(u32::MAX - 6);
 
     /// Returns whether this id denotes a pseudo-subscription, in which the broker stores its own
@@ -188,20 +188,22 @@ impl ProducerId {
         ProducerId(topic_scoped_id(topic, &["producer", producer]))
     }
 
-    /// Derives the id under which a log deduplicates the requests of `principal` that name `producer`.
-    /// It has 63 bits of hash, because nothing detects a collision. No derived id is as large.
+    /// Derives the id under which a log deduplicates the requests of `principal` that name
+    /// `producer`. It has 63 bits of hash, because nothing detects a collision. No derived id is as
+    /// large.
     pub fn streamless(principal: &str, producer: &str) -> ProducerId {
         let parts: [&[u8]; 3] = [principal.as_bytes(), &[0xff], producer.as_bytes()];
         ProducerId(parts.into_iter().fold(FNV_OFFSET_BASIS, fnv1a_64) | (1 << 63))
     }
 
-    /// Derives the id under which a log deduplicates an edge's producer epoch, from its producer name.
+    /// Derives the id under which a log deduplicates an edge's producer epoch, from its producer
+    /// name.
     pub fn edge_epoch(producer: &str) -> ProducerId {
         ProducerId(fnv1a_64(FNV_OFFSET_BASIS, producer.as_bytes()) | EDGE_EPOCH_PREFIX)
     }
 
-    /// Returns whether this has the form of an [`edge_epoch`](Self::edge_epoch). So does one streamless id
-    /// in 32,768, which is then only remembered for longer.
+    /// Returns whether this has the form of an [`edge_epoch`](Self::edge_epoch). So does one
+    /// streamless id in 32,768, which is then only remembered for longer.
     pub fn is_edge_epoch(self) -> bool {
         self.0 >= EDGE_EPOCH_PREFIX
     }

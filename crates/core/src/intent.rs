@@ -123,8 +123,8 @@ pub enum Persistence {
     /// A publish is acknowledged once it is in the local journal and in the external write buffer
     /// (such as Valkey), which keeps it until it is uploaded to the object store.
     WalBuffered,
-    /// A publish is acknowledged once a majority of the replicas has synced it, or once it is in the
-    /// object store if one is configured.
+    /// A publish is acknowledged once a majority of the replicas has synced it, or once it is in
+    /// the object store if one is configured.
     Tier,
 }
 

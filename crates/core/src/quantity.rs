@@ -1,4 +1,5 @@
-//! Parses durations, sizes and rates as people type them. `docs/reference/input.md` lists the forms.
+//! Parses durations, sizes and rates as people type them. `docs/reference/input.md` lists the
+//! forms.
 //!
 //! Arithmetic is exact: no value passes through a floating-point number.
 
@@ -47,7 +48,8 @@ impl Unit {
     /// Parses a bare number of this unit, or converts a quantity that has its own, such as `2m`.
     ///
     /// # Errors
-    /// Returns [`Invalid`](crate::FaultKind::Invalid) if the result is not whole or does not fit `T`.
+    /// Returns [`Invalid`](crate::FaultKind::Invalid) if the result is not whole or does not fit
+    /// `T`.
     pub fn parse<T: TryFrom<u64>>(self, text: &str) -> Result<T, Fault> {
         let value = text.trim().replace('_', "").parse::<u64>().or_else(|_| self.convert(text))?;
         T::try_from(value).map_err(|_| invalid(text, TOO_LARGE))
@@ -79,7 +81,8 @@ impl Unit {
     }
 }
 
-/// Parses a size such as `10GiB`, `1.5 gb`, `512Mi` or `1024` into bytes. Returns 0 for `unlimited`.
+/// Parses a size such as `10GiB`, `1.5 gb`, `512Mi` or `1024` into bytes. Returns 0 for
+/// `unlimited`.
 ///
 /// # Errors
 /// Returns [`Invalid`](crate::FaultKind::Invalid), with the cause or with examples of the syntax.

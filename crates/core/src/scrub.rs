@@ -8,8 +8,8 @@ use std::time::Duration;
 /// The shortest interval between two passes, and how often to ask whether one is due.
 pub const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 const DAY: Duration = Duration::from_hours(24);
-/// Up to this size, changing data is verified at the shortest interval. Above it, the interval grows
-/// with the cube of the size, and reaches a day at 168 MiB.
+/// Up to this size, changing data is verified at the shortest interval. Above it, the interval
+/// grows with the cube of the size, and reaches a day at 168 MiB.
 const SMALL_BYTES: u64 = 8 << 20;
 
 /// The data that a scrub covers.

@@ -17,8 +17,8 @@ use std::fmt;
 /// Maximum number of producers tracked per topic. Beyond it, the least recently used producer is
 /// evicted and must be opened again.
 pub const PRODUCERS_MAX: usize = 10_000;
-/// Number of most recently used producer epochs of edges that are exempt from eviction, because an edge may be
-/// disconnected for any length of time.
+/// Number of most recently used producer epochs of edges that are exempt from eviction, because an
+/// edge may be disconnected for any length of time.
 const EDGE_EPOCHS_MAX: usize = 5_000;
 /// Maximum number of sequence-to-offset mappings kept per idempotent producer. It also limits a
 /// client's unacknowledged batches, because the broker must return the original offsets of any

@@ -24,7 +24,8 @@ const BAD_CONFIGURATION: i32 = 2;
 /// The pause before a restart doubles, and is reset by a run that outlasts the longest pause.
 const FIRST_PAUSE: Duration = Duration::from_millis(500);
 const LONGEST_PAUSE: Duration = Duration::from_secs(30);
-/// The exporter gives up its last commit after 20 seconds. One that hangs is killed after this time.
+/// The exporter gives up its last commit after 20 seconds. One that hangs is killed after this
+/// time.
 const STOP_TIMEOUT: Duration = Duration::from_secs(25);
 /// How long to wait for the last log lines of a child that has exited.
 const LOG_TIMEOUT: Duration = Duration::from_secs(1);

@@ -91,7 +91,8 @@ enum Command {
     Version(version::Arguments),
 }
 
-/// Adds the name that `danube ctl` has for the broker's address. Below `ctl`, that is a flag of its own.
+/// Adds the name that `danube ctl` has for the broker's address. Below `ctl`, that is a flag of its
+/// own.
 fn also_endpoint(address: clap::Arg) -> clap::Arg {
     address.visible_alias("endpoint")
 }

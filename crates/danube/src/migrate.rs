@@ -1,7 +1,7 @@
 //! Migrates a log of an earlier format before the broker starts.
 //!
-//! This runs before the catalog is opened. If it fails, neither log nor catalog has changed, and the
-//! release that wrote them can be started again.
+//! This runs before the catalog is opened. If it fails, neither log nor catalog has changed, and
+//! the release that wrote them can be started again.
 
 use crate::failure::Failure;
 use crate::notify;

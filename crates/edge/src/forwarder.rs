@@ -118,7 +118,8 @@ impl Forwarder {
     /// forwarded topic repeats the check, and adds its bytes to the backlog.
     ///
     /// # Errors
-    /// `Exhausted` if the backlog is full; `Retry` if the log has not been writable since the start.
+    /// `Exhausted` if the backlog is full; `Retry` if the log has not been writable since the
+    /// start.
     pub fn check_capacity(&self, topic: &TopicName) -> Result<(), Fault> {
         if self.admission.forwards(topic) { self.admission.check() } else { self.check_size(topic) }
     }

@@ -145,7 +145,8 @@ impl Link {
                         request.topic = owner.topic;
                         self.session(&owner.connect_url, &owner.broker_url).await?
                     }
-                    // No owner was named. This broker may be cut off from the others, so try another.
+                    // No owner was named. This broker may be cut off from the others, so try
+                    // another.
                     (None, Some(other)) => self.session(other, other).await?,
                     (None, None) => break,
                 };

@@ -1,7 +1,7 @@
 //! The cluster's schemas, cached on disk so that payloads can be validated while disconnected.
 //!
-//! New messages must match the latest version. Earlier versions are kept to tag the backlog that was
-//! accepted under them.
+//! New messages must match the latest version. Earlier versions are kept to tag the backlog that
+//! was accepted under them.
 
 mod file;
 

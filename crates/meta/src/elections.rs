@@ -13,10 +13,10 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 const HEARTBEAT_MS: u64 = 250;
 const ELECTION_TIMEOUT_MIN_MS: u64 = 600;
-/// The longest election timeout, which is also the leader's lease. A silent leader is replaced after
-/// its lease plus one election timeout. A leader accepts changes only within this time of sending a
-/// heartbeat that a quorum has answered, so it is also the longest round trip that the catalog
-/// tolerates.
+/// The longest election timeout, which is also the leader's lease. A silent leader is replaced
+/// after its lease plus one election timeout. A leader accepts changes only within this time of
+/// sending a heartbeat that a quorum has answered, so it is also the longest round trip that the
+/// catalog tolerates.
 const ELECTION_TIMEOUT_MAX_MS: u64 = 1_200;
 /// How long a follower misses heartbeats before it probes the leader's address.
 const FIRST_PROBE_DELAY: Duration = Duration::from_millis(400);

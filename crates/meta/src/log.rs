@@ -111,9 +111,9 @@ impl RaftLogReader<Types> for RaftLogStore {
         self.read(start..end, APPEND_BYTES_MAX)
     }
 
-    /// Returns an earlier process's vote as if its election had not been won, so that a starting broker
-    /// knows no leader. Its file may be an older copy, and that leader's lease would keep it from
-    /// adopting the votes that it has forgotten.
+    /// Returns an earlier process's vote as if its election had not been won, so that a starting
+    /// broker knows no leader. Its file may be an older copy, and that leader's lease would keep it
+    /// from adopting the votes that it has forgotten.
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
         let vote = self.file.vote().map_err(io::Error::other)?;
         let is_current = self.has_voted.load(Relaxed);

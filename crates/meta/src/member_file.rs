@@ -1,5 +1,5 @@
-//! A second record of a cluster member's identity, next to its catalog file. With it, a broker whose
-//! catalog file is corrupt starts an empty one as the same member, and the leader fills it.
+//! A second record of a cluster member's identity, next to its catalog file. With it, a broker
+//! whose catalog file is corrupt starts an empty one as the same member, and the leader fills it.
 //!
 //! Such a broker has forgotten its votes, like one whose directory was put back to an older copy.
 //! The rules for elections after a restart cover both.
@@ -63,8 +63,8 @@ impl MemberFile {
         }
     }
 
-    /// Replaces a member's corrupt or missing catalog file in `dir` with an empty one, and keeps the
-    /// corrupt one. Does nothing if there is no stored identity. Blocks on the disk.
+    /// Replaces a member's corrupt or missing catalog file in `dir` with an empty one, and keeps
+    /// the corrupt one. Does nothing if there is no stored identity. Blocks on the disk.
     ///
     /// # Errors
     /// Fails if the directory is in use or cannot be written.

@@ -31,9 +31,10 @@ pub fn append_contradicts<C: GroupTypes>(
 
 /// Passes `request` to the `raft` of a member that has stored `own_vote`.
 ///
-/// openraft remembers the commit that any request announces, even one that it rejects, and announces
-/// it again as the leader. After a voter was put back to an older copy, the new log may lack that
-/// entry. So a deposed leader is rejected here, and a leader's commits count only from its own term.
+/// openraft remembers the commit that any request announces, even one that it rejects, and
+/// announces it again as the leader. After a voter was put back to an older copy, the new log may
+/// lack that entry. So a deposed leader is rejected here, and a leader's commits count only from
+/// its own term.
 ///
 /// # Errors
 /// Fails if Raft has stopped.

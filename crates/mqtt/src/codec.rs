@@ -1,8 +1,9 @@
 //! Converts between bytes and MQTT packets. Only this file uses the library `mqtt5-protocol`.
 //!
 //! The library checks each length before it allocates, but accepts more than MQTT allows: trailing
-//! bytes, packet id 0, wildcards in topic names, misplaced properties, any protocol level, and version 5
-//! fields in 3.1.1. This module refuses those. It encodes replies itself, without allocating.
+//! bytes, packet id 0, wildcards in topic names, misplaced properties, any protocol level, and
+//! version 5 fields in 3.1.1. This module refuses those. It encodes replies itself, without
+//! allocating.
 
 #[cfg(test)]
 mod tests;
@@ -83,8 +84,8 @@ pub(crate) fn version(packet: &[u8]) -> Result<Version, Reason> {
 pub(crate) fn decode_connect(packet: &[u8], payload_len_max: usize) -> Result<Connect, Reason> {
     let version = version(packet)?;
     let (header, body) = split(packet)?;
-    // The library refuses a password without a user name, which version 5 allows. The password is the
-    // last field, so it is hidden from the library and read here.
+    // The library refuses a password without a user name, which version 5 allows. The password is
+    // the last field, so it is hidden from the library and read here.
     let mut body = body.to_vec();
     let flags = body.get_mut(PROTOCOL_NAME.len() + 1).ok_or(Reason::Malformed)?;
     let has_password = *flags & ConnectFlags::PasswordFlag as u8 != 0;

@@ -1,5 +1,5 @@
-//! The body of the fuzz target `mqtt`, which the unit tests also run. The target compiles this file,
-//! `codec`, `packet` and `session` on their own, so they must not use the other modules.
+//! The body of the fuzz target `mqtt`, which the unit tests also run. The target compiles this
+//! file, `codec`, `packet` and `session` on their own, so they must not use the other modules.
 
 use crate::codec;
 use crate::packet::Reply;

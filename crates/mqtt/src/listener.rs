@@ -82,8 +82,8 @@ impl MqttServer {
         }
     }
 
-    /// Stops reading, answers what has been received and disconnects the devices. Call it before the
-    /// broker stops serving publishes.
+    /// Stops reading, answers what has been received and disconnects the devices. Call it before
+    /// the broker stops serving publishes.
     pub async fn stop(&self) {
         self.shared.stopping.cancel();
         self.shared.tasks.close();

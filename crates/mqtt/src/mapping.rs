@@ -56,8 +56,8 @@ impl TopicMapping {
         Ok(TopicMapping { levels, topic, attributes: Vec::new(), schema: None })
     }
 
-    /// Adds an entry of `extract_attributes`. `$N` is the level that the Nth `+` matches, and a value
-    /// that does not begin with `$` is a constant.
+    /// Adds an entry of `extract_attributes`. `$N` is the level that the Nth `+` matches, and a
+    /// value that does not begin with `$` is a constant.
     ///
     /// # Errors
     /// `Invalid` if the name is reserved or the pattern has no such `+`.

@@ -21,8 +21,8 @@ const OTHER_CLUSTER: &str =
     "this broker's remote storage belongs to another cluster; see danube ctl cluster status";
 const REMOVED: &str = "this broker was removed from its cluster; connect to another broker";
 
-/// Detects, from this broker's own state (a stalled or outdated disk, or a fenced log that it cannot
-/// continue), that other brokers may have taken over its topics.
+/// Detects, from this broker's own state (a stalled or outdated disk, or a fenced log that it
+/// cannot continue), that other brokers may have taken over its topics.
 pub struct Availability {
     storage: Arc<RemoteStorage>,
     /// Whether this broker's disk has stopped responding. Always `false` on a standalone broker.

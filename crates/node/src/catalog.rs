@@ -18,8 +18,8 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Reads and changes the catalog on behalf of one broker. Cheap to clone.
 ///
-/// Only registration with the cluster proposes to [`Meta`] directly, because it first happens during
-/// startup, before this client and the reconciler exist.
+/// Only registration with the cluster proposes to [`Meta`] directly, because it first happens
+/// during startup, before this client and the reconciler exist.
 #[derive(Clone)]
 pub struct CatalogClient(Arc<Inner>);
 

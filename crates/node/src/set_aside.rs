@@ -47,7 +47,8 @@ impl SetAside {
         self.store(&format!("{MESSAGES}{topic}-{first}.jsonl"), lines)
     }
 
-    /// Durably records that a failover has used a log without the confirmed frames from `log_end` on.
+    /// Durably records that a failover has used a log without the confirmed frames from `log_end`
+    /// on.
     ///
     /// # Errors
     /// Returns the I/O error.

@@ -328,7 +328,8 @@ impl Tool {
         about
     }
 
-    /// Returns whether the tool can overwrite or remove something, which is MCP's `destructiveHint`.
+    /// Returns whether the tool can overwrite or remove something, which is MCP's
+    /// `destructiveHint`.
     pub fn overwrites(&self) -> bool {
         self.op.spec.effect != Effect::Read
             && (self.op.is_security_write() || !ADDITIVE_VERBS.contains(&self.op.spec.path.1))

@@ -109,8 +109,8 @@ impl UploadPhase {
         is_backed_up || !self.keeps_up_with(Persistence::WalShipped)
     }
 
-    /// Returns whether publishes may be slowed down to the rate of the upload. They never wait for an
-    /// upload that is not working, because `wal` topics do not depend on it.
+    /// Returns whether publishes may be slowed down to the rate of the upload. They never wait for
+    /// an upload that is not working, because `wal` topics do not depend on it.
     pub fn paces_publishes(self) -> bool {
         matches!(
             self,

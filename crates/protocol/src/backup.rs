@@ -1,9 +1,9 @@
 //! Decides whose logs a backup needs, and whether their snapshots fit the catalog.
 //!
 //! The coordinator reads the catalog, has every broker take a snapshot of its log, and reads the
-//! catalog again. The second catalog goes into the backup, so it knows every topic, subscription and
-//! schema in the snapshots. A topic is taken from the snapshot of its owner, which is complete if
-//! the topic had that owner throughout.
+//! catalog again. The second catalog goes into the backup, so it knows every topic, subscription
+//! and schema in the snapshots. A topic is taken from the snapshot of its owner, which is complete
+//! if the topic had that owner throughout.
 
 use danube_catalog::{Catalog, Topic, is_audit_topic};
 use danube_core::{Epoch, NodeId, TopicName};

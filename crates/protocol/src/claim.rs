@@ -1,10 +1,12 @@
 //! Decides whether remote storage belongs to a broker's cluster, and claims it.
 //!
 //! A cluster that supersedes another, after a restore or a forced recovery, has that cluster's name
-//! with a suffix. It creates its claim, fences every log, and only then reads the stored catalogs. A
-//! broker reads the claim after it has begun a log generation and before it acknowledges anything.
+//! with a suffix. It creates its claim, fences every log, and only then reads the stored catalogs.
+//! A broker reads the claim after it has begun a log generation and before it acknowledges
+//! anything.
 //!
-//! Invariant: a broker of a superseded cluster either sees the new claim or has its generation fenced.
+//! Invariant: a broker of a superseded cluster either sees the new claim or has its generation
+//! fenced.
 
 use danube_catalog::Catalog;
 use danube_core::NodeId;
@@ -75,7 +77,8 @@ fn next_step(
     is_member: impl Fn(NodeId) -> bool,
 ) -> Step {
     let Some(own) = cluster else {
-        // Its own generation claims protect a standalone broker's log from other standalone brokers.
+        // Its own generation claims protect a standalone broker's log from other standalone
+        // brokers.
         let is_free = claim.map_or_else(
             || logs.iter().all(NodeId::is_alone),
             |claim| claim.cluster == STANDALONE_NAME,

@@ -19,8 +19,8 @@ use std::time::Duration;
 pub const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Checks for which uploads must fail, or work again, before the broker acts.
 const CHECKS_BEFORE_ACTING: u32 = 10;
-/// How many checks one counts for while a broker is cut off from its replicas, until its topics fail
-/// over. That leaves time for followers that have failed to be declared dead.
+/// How many checks one counts for while a broker is cut off from its replicas, until its topics
+/// fail over. That leaves time for followers that have failed to be declared dead.
 const STRANDED_WEIGHT: u32 = 3;
 /// The checks of a round during which the remaining topics fail over. The broker's other topics are
 /// unavailable meanwhile, so a failover that is stuck must not last.
@@ -35,14 +35,16 @@ pub enum Observation {
     Working,
     /// Uploads fail here and work on another broker that accepts topics.
     FailingAlone,
-    /// This broker reaches no majority of its replicas although [they are alive](are_followers_alive),
-    /// and uploads work on another broker that accepts topics.
+    /// This broker reaches no majority of its replicas although
+    /// [they are alive](are_followers_alive), and uploads work on another broker that accepts
+    /// topics.
     Stranded,
     /// Uploads fail everywhere, or have only just begun.
     Undecided,
 }
 
-/// Returns whether the other replicas of the log of `owner` are a majority, and none is declared dead.
+/// Returns whether the other replicas of the log of `owner` are a majority, and none is declared
+/// dead.
 pub fn are_followers_alive(view: &Catalog, owner: NodeId) -> bool {
     view.replica_set(owner).is_some_and(|set| {
         is_majority(&set.members, |member| *member != owner)

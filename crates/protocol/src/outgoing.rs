@@ -12,9 +12,9 @@ use danube_core::{Delivery, Epoch, Fault, Incarnation, NodeId, Offset, TopicId, 
 use std::ops::Range;
 use std::time::Duration;
 
-/// A moving topic is stopped for the final copy once a part is no larger than this many bytes. It is
-/// also the size of the first part; the size then doubles, so that a slow or lossy link still makes
-/// progress.
+/// A moving topic is stopped for the final copy once a part is no larger than this many bytes. It
+/// is also the size of the first part; the size then doubles, so that a slow or lossy link still
+/// makes progress.
 const FINAL_PART_BYTES: usize = 256 << 10;
 const PART_BYTES_MAX: usize = 4 << 20;
 /// Maximum number of parts sent while a topic is still served. If producers outpace the copy for
@@ -82,8 +82,8 @@ pub struct OutgoingMove {
 }
 
 impl OutgoingMove {
-    /// Returns an attempt if `node` owns the topic and the catalog has scheduled it to move. `count`
-    /// must grow with each attempt of this incarnation.
+    /// Returns an attempt if `node` owns the topic and the catalog has scheduled it to move.
+    /// `count` must grow with each attempt of this incarnation.
     pub fn scheduled(
         view: &Catalog,
         node: NodeId,

@@ -177,7 +177,8 @@ impl<'a> Poll<'a> {
         self.own.has_quorum(|replica| self.responds(replica))
     }
 
-    /// Returns whether a member is declared dead, or cannot call the others although they can call it.
+    /// Returns whether a member is declared dead, or cannot call the others although they can call
+    /// it.
     fn is_impaired(&self, broker: NodeId) -> bool {
         self.view.is_declared_dead(broker)
             || self.report(broker).is_some_and(|report| report.reaches_majority == Some(false))
@@ -217,8 +218,8 @@ impl<'a> Poll<'a> {
         self.best_of(|_| true)
     }
 
-    /// Returns the member that leads, unless it is sidelined or one of its followers has seen a later
-    /// election.
+    /// Returns the member that leads, unless it is sidelined or one of its followers has seen a
+    /// later election.
     pub fn leader(&self) -> Option<NodeId> {
         let (broker, leader) = self
             .reports()
@@ -230,8 +231,8 @@ impl<'a> Poll<'a> {
         (!self.reports().any(|(_, report)| deposes(report))).then_some(broker)
     }
 
-    /// Returns whether the other replica that won `ballot` is known not to lead any more, so that an
-    /// election need not wait for its lease.
+    /// Returns whether the other replica that won `ballot` is known not to lead any more, so that
+    /// an election need not wait for its lease.
     pub fn is_leader_gone(&self, ballot: Ballot) -> bool {
         let Some(broker) = self.own.nodes.get(&ballot.replica).copied() else { return false };
         let has_stepped_down = self
@@ -260,8 +261,8 @@ impl<'a> Poll<'a> {
         leader.applied.filter(|applied| applied.ballot == leader.ballot)
     }
 
-    /// Returns a ballot that this replica must store: one that it may have forgotten, or one that its
-    /// next campaign must exceed.
+    /// Returns a ballot that this replica must store: one that it may have forgotten, or one that
+    /// its next campaign must exceed.
     pub fn ballot_to_adopt(&self, has_caught_up: bool) -> Option<Ballot> {
         let highest = self.reports().map(|(_, report)| report.ballot).max();
         highest.filter(|highest| {
@@ -270,8 +271,8 @@ impl<'a> Poll<'a> {
     }
 
     /// Returns a ballot above any that a silent member can have, if the others are about to elect a
-    /// leader without it. A replica that has not caught up since its start must store it once. If it
-    /// is an older copy, the silent member's log then gives way, and not the majority's.
+    /// leader without it. A replica that has not caught up since its start must store it once. If
+    /// it is an older copy, the silent member's log then gives way, and not the majority's.
     pub fn ballot_above_silent_members(&self) -> Option<Ballot> {
         let has_silent_member =
             self.set.members.iter().any(|member| self.report(*member).is_none());
@@ -335,8 +336,8 @@ impl<'a> Poll<'a> {
         is_ready.then_some(Action::TransferLeadership(owner.replica))
     }
 
-    /// Returns whether the group has lost its majority for good, and may continue without it: because
-    /// the owner still has the log, or an operator has accepted the loss.
+    /// Returns whether the group has lost its majority for good, and may continue without it:
+    /// because the owner still has the log, or an operator has accepted the loss.
     fn must_restart(&self) -> bool {
         let (best_broker, best) = self.best();
         if best.has_quorum(|replica| self.responds(replica)) {
@@ -375,8 +376,8 @@ pub fn is_copy_abandoned(view: &Catalog, owner: NodeId, broker: NodeId) -> bool 
     view.is_lost(broker) || (view.is_declared_dead(broker) && accepts_loss(view, owner))
 }
 
-/// Returns the owner of a log that would lose its majority if the live `broker` were removed, and the
-/// member of that log's group that is away.
+/// Returns the owner of a log that would lose its majority if the live `broker` were removed, and
+/// the member of that log's group that is away.
 pub fn log_that_needs(view: &Catalog, broker: NodeId) -> Option<(NodeId, NodeId)> {
     let is_away = |member: NodeId| view.is_declared_dead(member) && !view.is_lost(member);
     let owners = view.brokers().map(|(owner, _)| owner);

@@ -106,8 +106,8 @@ impl UploadSession {
         (UploadSession { node, step: Step::Open }, vec![Effect::Open])
     }
 
-    /// Returns a session that replaces one whose broker reaches neither its replicas nor the catalog
-    /// leader. It cannot see a fence then, so it must assume one.
+    /// Returns a session that replaces one whose broker reaches neither its replicas nor the
+    /// catalog leader. It cannot see a fence then, so it must assume one.
     pub fn cut_off(node: NodeId, view: &Catalog) -> (UploadSession, Vec<Effect>) {
         let mut session = UploadSession { node, step: Step::CatchUp };
         let effects =

@@ -25,8 +25,9 @@ const MARGIN_STEPS_MIN: u64 = 4;
 const RESERVE_STEPS: u64 = 3;
 /// How long the reserve keeps its size after less has become enough.
 const RESERVE_HOLD: Duration = Duration::from_secs(10);
-/// One log may use this fraction of the room before the next measurement. Three logs write to a disk,
-/// each message goes there as a WAL chunk and again in a segment, and the owner has a third copy.
+/// One log may use this fraction of the room before the next measurement. Three logs write to a
+/// disk, each message goes there as a WAL chunk and again in a segment, and the owner has a third
+/// copy.
 const SHARES: u64 = 8;
 /// How many times one message is written to its owner's disk.
 const OWNER_COPIES: u64 = 3;
@@ -133,8 +134,8 @@ impl DiskState {
         if room.is_low { bytes.min(4 * self.step) / LOW_FILE_DIVISOR } else { bytes }
     }
 
-    /// Returns how much such a log may compact before its next remote checkpoint. On a low disk only
-    /// compactions that free space run, and they may use more of the room.
+    /// Returns how much such a log may compact before its next remote checkpoint. On a low disk
+    /// only compactions that free space run, and they may use more of the room.
     pub fn compaction_bytes_max(&self, room: Room) -> u64 {
         if room.is_low { (room.bytes / 2).max(self.step / 4) } else { room.bytes / SHARES }
     }
@@ -211,8 +212,8 @@ pub struct Pacer {
 }
 
 impl Pacer {
-    /// Handles a measurement at `now`, when `admitted` bytes have been admitted in all and the upload
-    /// is behind by `lag`.
+    /// Handles a measurement at `now`, when `admitted` bytes have been admitted in all and the
+    /// upload is behind by `lag`.
     pub fn on_room(
         &mut self,
         room: Room,

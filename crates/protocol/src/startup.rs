@@ -35,12 +35,13 @@ pub struct Evidence {
     pub holds_messages: bool,
     /// The log in remote storage, if there is one that can be read and was not given up.
     pub remote: Option<RemoteEnd>,
-    /// Whether remote storage could not be read, so that it may have a log although `remote` is `None`.
+    /// Whether remote storage could not be read, so that it may have a log although `remote` is
+    /// `None`.
     pub is_remote_unreadable: bool,
     /// Whether `danube doctor --repair` has removed data that the remote log may still have.
     pub is_repaired: bool,
-    /// Whether a later start of a standalone broker wrote that log. That start may still be running,
-    /// so its log is never fenced from here.
+    /// Whether a later start of a standalone broker wrote that log. That start may still be
+    /// running, so its log is never fenced from here.
     pub is_superseded: bool,
 }
 
@@ -61,9 +62,9 @@ pub struct RemoteEnd {
 /// What the driver must do next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Effect {
-    /// Close the local log if it is open, and replace it with the one in remote storage, followed by
-    /// the local frames that continue it. That fails if less than `min_end` can be restored: objects
-    /// behind a fence show an end that is lost.
+    /// Close the local log if it is open, and replace it with the one in remote storage, followed
+    /// by the local frames that continue it. That fails if less than `min_end` can be restored:
+    /// objects behind a fence show an end that is lost.
     Replace {
         min_end: u64,
     },
@@ -219,8 +220,8 @@ impl Startup {
         Effect::Open { accept: self.evidence.local_start.filter(|_| self.evidence.accepts_loss) }
     }
 
-    /// `local_end` is the end of the frames that the replacement must not lose, as far as it is known.
-    /// A remote log of a later start has them all.
+    /// `local_end` is the end of the frames that the replacement must not lose, as far as it is
+    /// known. A remote log of a later start has them all.
     fn replace(&mut self, local_end: u64) -> Effect {
         self.has_tried_replacing = true;
         let owed_end =

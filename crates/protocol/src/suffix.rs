@@ -37,8 +37,8 @@ pub fn decide(suffix: UnreplicatedSuffix, confirmed_end: u64) -> Disposition {
     }
 }
 
-/// Returns whether `node` may record an upload that was confirmed before `view` was read. A returning
-/// owner uploads its suffixes with the rest of its log, which does not acknowledge them.
+/// Returns whether `node` may record an upload that was confirmed before `view` was read. A
+/// returning owner uploads its suffixes with the rest of its log, which does not acknowledge them.
 pub fn may_record_confirmed_end(view: &Catalog, node: NodeId) -> bool {
     let mut suffixes =
         view.broker(node).into_iter().flat_map(|me| me.unreplicated_suffixes.values());

@@ -2,8 +2,8 @@
 //!
 //! The successor fences and restores that log, copies the topics (or adopts large sealed segments
 //! without reading them), uploads the result, and then claims the topics in the catalog. Placement
-//! groups are copied concurrently and claimed as they complete, so that a large topic does not delay
-//! the others.
+//! groups are copied concurrently and claimed as they complete, so that a large topic does not
+//! delay the others.
 //!
 //! Invariant: the log is fenced only after the catalog has recorded the failover. An owner that
 //! starts a new log generation cancels all failovers before it acknowledges a write, so a completed
@@ -133,7 +133,8 @@ pub struct Takeover<'a> {
     assignment: &'a Assignment,
     incarnation: Incarnation,
     journal_file_bytes: u64,
-    /// The end of the restored log and what it has lost, if the catalog's format level can record them.
+    /// The end of the restored log and what it has lost, if the catalog's format level can record
+    /// them.
     log_end: Option<u64>,
     lost: BTreeMap<TopicId, LostOffsets>,
     to_copy: VecDeque<usize>,
@@ -299,8 +300,8 @@ fn went_back(owner: NodeId, log: &RestoredLog, view: &Catalog) -> Option<String>
     })
 }
 
-/// Describes a topic of `group` that the log's own catalog gives to a later owner. That happens if a
-/// superseded broker's checkpoint lands after the fence, and the log may then lack the topic.
+/// Describes a topic of `group` that the log's own catalog gives to a later owner. That happens if
+/// a superseded broker's checkpoint lands after the fence, and the log may then lack the topic.
 fn describe_reassigned_topic(group: &[FailoverTopic], stored: &Catalog) -> Option<String> {
     group.iter().find_map(|FailoverTopic { topic, .. }| {
         let (name, later) =

@@ -24,7 +24,8 @@ use tokio::sync::watch;
 pub struct ReplicaCounters {
     /// Bytes whose checksums the scrub has verified.
     pub scrubbed_bytes: u64,
-    /// Damaged blobs that were fetched again, and damaged Raft logs that were discarded to be rebuilt.
+    /// Damaged blobs that were fetched again, and damaged Raft logs that were discarded to be
+    /// rebuilt.
     pub repairs: u64,
 }
 

@@ -76,8 +76,8 @@ impl Replicas {
         ReplicatedStore(Arc::new(GroupClient::new(Arc::clone(&self.groups), owner, epoch)))
     }
 
-    /// Copies an object from the log of `owner` to this broker's log. Brokers that are in both groups
-    /// make hard links.
+    /// Copies an object from the log of `owner` to this broker's log. Brokers that are in both
+    /// groups make hard links.
     ///
     /// # Errors
     /// Fails if the object does not exist, or either group has no majority.

@@ -1,8 +1,8 @@
 //! Replicates each broker's log between brokers, as an object store on top of Raft.
 //!
-//! Each log has its own Raft group of up to three replicas. `danube-tier` uploads to that group, and
-//! fences and restores it, exactly as with a bucket. Small objects are Raft entries. Large ones are
-//! split into immutable blobs, which are copied to a majority before Raft commits their name.
+//! Each log has its own Raft group of up to three replicas. `danube-tier` uploads to that group,
+//! and fences and restores it, exactly as with a bucket. Small objects are Raft entries. Large ones
+//! are split into immutable blobs, which are copied to a majority before Raft commits their name.
 //! `danube_protocol::replica_group` decides who campaigns and who is a member.
 //!
 //! Invariant: a write succeeds only after a majority of the group's voters has fsynced it.

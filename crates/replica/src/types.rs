@@ -64,7 +64,8 @@ pub(crate) fn entry_bytes(entry: &Entry) -> usize {
         }
 }
 
-/// Returns the broker that hosts a Raft node, or an id that no broker has if the address is invalid.
+/// Returns the broker that hosts a Raft node, or an id that no broker has if the address is
+/// invalid.
 pub(crate) fn broker_at(address: &str) -> NodeId {
     NodeId(address.parse().unwrap_or(0))
 }

@@ -1,7 +1,8 @@
-//! Typed JSON, from which a client restores the values that plain JSON would turn into text or round.
+//! Typed JSON, from which a client restores the values that plain JSON would turn into text or
+//! round.
 //!
-//! Such a value is an object with one key that begins with `$`. A map key that begins with `$` gets a
-//! second one.
+//! Such a value is an object with one key that begins with `$`. A map key that begins with `$` gets
+//! a second one.
 
 use serde_json::{Value, json};
 

@@ -237,7 +237,8 @@ pub(crate) struct SharedLog {
     /// Whether recovery found that a power loss may have erased unsynced frames at the end of the
     /// journal, possibly including all data of some topics.
     pub tail_lost: bool,
-    /// For each topic, the end of the acknowledged offsets that recovery discarded with a torn write.
+    /// For each topic, the end of the acknowledged offsets that recovery discarded with a torn
+    /// write.
     pub torn_ends: BTreeMap<TopicId, u64>,
     /// Corruption found by recovery for which it cannot tell which topics lost frames.
     pub unattributed_damage: Option<Damage>,

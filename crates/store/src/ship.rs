@@ -191,7 +191,8 @@ impl WalReader {
         self.shared.written_lsn.load(Acquire)
     }
 
-    /// Returns whether the last error of [`next_chunk`](Self::next_chunk) was damage in the journal.
+    /// Returns whether the last error of [`next_chunk`](Self::next_chunk) was damage in the
+    /// journal.
     pub fn is_at_damage(&self) -> bool {
         self.is_at_damage
     }

@@ -319,7 +319,8 @@ impl TopicState {
         progress
     }
 
-    /// Returns the tracked progress, if [`subscription`](Self::subscription) would add nothing to it.
+    /// Returns the tracked progress, if [`subscription`](Self::subscription) would add nothing to
+    /// it.
     pub(crate) fn complete_progress(&self, id: SubscriptionId, start: Offset) -> Option<&Progress> {
         let tracked = self.progress.get(&id)?;
         let cursor = tracked.progress.cursor();

@@ -2,8 +2,9 @@
 //!
 //! Several objects are uploaded at once, so a crash can leave a gap with later objects behind it.
 //! That gap is the end of the log. A gap is damage only if the owner had seen the missing object
-//! stored. Two records show that: each WAL chunk's write id names the last object that was committed
-//! before it, and the object `committed` names a recent one, which covers the end of an idle log.
+//! stored. Two records show that: each WAL chunk's write id names the last object that was
+//! committed before it, and the object `committed` names a recent one, which covers the end of an
+//! idle log.
 
 use crate::objects::{generation_prefix, identify_object, log_object_path, random_write_id};
 use crate::pack;
@@ -23,7 +24,8 @@ const MARKER: &str = "committed";
 const IDLE_DELAY: Duration = Duration::from_millis(1_500);
 /// Interval between updates of the marker while the log keeps growing.
 const BUSY_INTERVAL: Duration = Duration::from_secs(30);
-/// The first 32 bits of a write id whose next 16 bits are the low bits of a committed object number.
+/// The first 32 bits of a write id whose next 16 bits are the low bits of a committed object
+/// number.
 const TAG: u128 = 0xc0b1_77ed;
 /// How many objects release 5f07a24, whose write ids have no tag, uploads at once.
 const UNTAGGED_IN_FLIGHT_MAX: u64 = 4;

@@ -14,7 +14,8 @@ use std::collections::BTreeSet;
 use std::io::{self, Write};
 use std::sync::Arc;
 
-/// Name of a file in the log's directory which records that the log is damaged, until it is replaced.
+/// Name of a file in the log's directory which records that the log is damaged, until it is
+/// replaced.
 pub const DAMAGED_FILE: &str = "damaged";
 /// The content of that file once a repair has removed the damage, together with what it had hit.
 const REPAIRED: &[u8] = b"repaired\n";
@@ -23,8 +24,8 @@ const READ_BYTES: usize = 1 << 20;
 /// Returns whether a topic's durability depends on the remote log.
 pub type ProtectedTopics = Arc<dyn Fn(TopicId) -> bool + Send + Sync>;
 
-/// Durably records that the log in `dir` is about to be repaired. Its next start then takes what the
-/// repair removes from the remote log.
+/// Durably records that the log in `dir` is about to be repaired. Its next start then takes what
+/// the repair removes from the remote log.
 ///
 /// # Errors
 /// Returns the I/O error of the write.
@@ -40,7 +41,8 @@ pub fn is_marked_repaired(dir: &std::path::Path) -> bool {
     std::fs::read(dir.join(DAMAGED_FILE)).is_ok_and(|content| !content.is_empty())
 }
 
-/// Checks what an upload of `snapshot` would add to `store`, and returns the snapshot or its damage.
+/// Checks what an upload of `snapshot` would add to `store`, and returns the snapshot or its
+/// damage.
 pub(crate) async fn check_snapshot(
     store: &RemoteStore,
     snapshot: LogSnapshot,

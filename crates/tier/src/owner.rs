@@ -324,12 +324,14 @@ pub fn forget_claims(location: &str, dir: &std::path::Path) -> Result<(), Owners
     .write(dir)
 }
 
-/// Returns whether [`accept_local_log`] has given up a remote log whose last writer was `last_start`.
+/// Returns whether [`accept_local_log`] has given up a remote log whose last writer was
+/// `last_start`.
 pub fn is_given_up(location: &str, dir: &std::path::Path, last_start: Incarnation) -> bool {
     OwnershipFile::read(dir, location).replaces_before > Some(last_start)
 }
 
-/// Checks that the broker whose journal is in `dir` has not begun a log at `location`, which has none.
+/// Checks that the broker whose journal is in `dir` has not begun a log at `location`, which has
+/// none.
 ///
 /// # Errors
 /// Returns [`OwnershipError::Missing`] if it has.

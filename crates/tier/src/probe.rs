@@ -191,7 +191,8 @@ impl ProbeRun<'_> {
     }
 
     /// Like [`creates`](Self::creates), but reads the object unless the response is a success. A
-    /// failed request may have taken effect, and "already exists" may answer the client's own retry.
+    /// failed request may have taken effect, and "already exists" may answer the client's own
+    /// retry.
     async fn creates_or_finds_own(&self, name: &str, content: &[u8]) -> Result<bool, Error> {
         match self.creates(name, content.to_vec()).await {
             Ok(true) => Ok(true),

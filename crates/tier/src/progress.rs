@@ -30,8 +30,8 @@ pub struct UploadProgress {
     pub backpressure_at: Option<u64>,
     /// When a log object was last committed, or nothing was left to upload.
     pub advanced_at: Option<Instant>,
-    /// Pacing threshold, in total bytes journaled. Beyond it, more data waits than the upload carries
-    /// in about a second, and further writes would delay those that wait for their upload.
+    /// Pacing threshold, in total bytes journaled. Beyond it, more data waits than the upload
+    /// carries in about a second, and further writes would delay those that wait for their upload.
     pub pace_at: Option<u64>,
     /// The backlog in bytes that pacing allows, which is also the largest sensible single write.
     pub backlog_allowance: u64,

@@ -71,8 +71,8 @@ enum SegmentUpload {
 /// Uploads the segments of `snapshot` that the object store lacks, then the remote checkpoint,
 /// named after `generation` and its next object number. Retries until it succeeds.
 ///
-/// Returns `None` if a segment keeps failing and the log has shrunk meanwhile. The store may be full,
-/// and then only a newer checkpoint, which needs fewer segments, can free its space.
+/// Returns `None` if a segment keeps failing and the log has shrunk meanwhile. The store may be
+/// full, and then only a newer checkpoint, which needs fewer segments, can free its space.
 ///
 /// `uploaded` lists the segments known to be stored; with `None`, as after a start, the object
 /// store is listed. `journal_end` reports how far this generation's WAL chunks cover the journal.

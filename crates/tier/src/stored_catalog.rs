@@ -1,4 +1,5 @@
-//! Reads the last catalog snapshot of a remote log, and records which cluster's snapshots these are.
+//! Reads the last catalog snapshot of a remote log, and records which cluster's snapshots these
+//! are.
 
 use crate::committed;
 use crate::objects::{LogObject, decode_log_object, generation_prefix, log_object_path};
@@ -23,7 +24,8 @@ pub struct StoredCatalog {
     pub recoveries: Option<usize>,
 }
 
-/// Records how many restores and forced recoveries have led to the cluster that writes `generation`.
+/// Records how many restores and forced recoveries have led to the cluster that writes
+/// `generation`.
 ///
 /// # Errors
 /// Returns the object store's error.

@@ -20,7 +20,8 @@ pub async fn sweep_partial_uploads(location: &StorageLocation) -> Infallible {
     std::future::pending().await
 }
 
-/// Removes old partial uploads from a directory that holds backups. Does nothing for other backends.
+/// Removes old partial uploads from a directory that holds backups. Does nothing for other
+/// backends.
 pub(crate) async fn sweep_backups(location: &StorageLocation) {
     if location.backend() == RemoteBackend::Filesystem {
         location.visit_directory(|root| sweep(&root.join(BACKUP_PREFIX))).await;

@@ -31,7 +31,8 @@ use stub::{STUB_EDGE_BYTES, SegmentStub};
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
-/// Limits the writes to the block cache, so that a stalled disk cannot occupy every blocking thread.
+/// Limits the writes to the block cache, so that a stalled disk cannot occupy every blocking
+/// thread.
 static CACHE_WRITES: Semaphore = Semaphore::const_new(64);
 
 /// Size in bytes of one ranged read from the object store.
@@ -87,7 +88,8 @@ impl TieredDisk {
         }
     }
 
-    /// Limits the total size of the offloaded segments that are downloaded again after one checkpoint.
+    /// Limits the total size of the offloaded segments that are downloaded again after one
+    /// checkpoint.
     pub fn limit_downloads(&self, bytes_max: u64) {
         self.download_bytes_max.store(bytes_max, Relaxed);
     }

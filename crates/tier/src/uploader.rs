@@ -64,8 +64,8 @@ const IDLE_CHECKPOINTS: u8 = 2;
 /// Minimum time between garbage collection runs. Each run reads all remote checkpoints of the last
 /// hour.
 const GC_INTERVAL: Duration = Duration::from_mins(10);
-/// Minimum time between two checkpoints, or two attempts at garbage collection, that only free space
-/// in replicas.
+/// Minimum time between two checkpoints, or two attempts at garbage collection, that only free
+/// space in replicas.
 const SHRINK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long to wait for a requested update of the `committed` marker. It exceeds the idle time that
@@ -292,8 +292,8 @@ impl LogUploader {
     }
 
     /// Adapts the upload to replicas on other brokers, where requests are cheap and space is not.
-    /// Objects are deleted as soon as a checkpoint supersedes them, and only tiny ones are packed. Call
-    /// this before [`with_offloading`](Self::with_offloading).
+    /// Objects are deleted as soon as a checkpoint supersedes them, and only tiny ones are packed.
+    /// Call this before [`with_offloading`](Self::with_offloading).
     #[must_use]
     pub fn for_replicas(mut self, protected: ProtectedTopics) -> LogUploader {
         self.protected = Some(protected);
@@ -703,8 +703,8 @@ impl LogUploader {
         })
     }
 
-    /// Frees in the replicas what the log has dropped, even if nothing is written. Returns the first
-    /// step of a checkpoint if that takes one.
+    /// Frees in the replicas what the log has dropped, even if nothing is written. Returns the
+    /// first step of a checkpoint if that takes one.
     fn shrink_replicas(
         &mut self,
         wal_reader: &WalReader,

@@ -17,10 +17,12 @@ pub trait BrokerLease: Send + Sync {
 
 /// Calls the topics that other brokers own.
 pub trait RemoteTopics: Send + Sync {
-    /// Sends dead letters or other copies to `owner`, and resolves once they are as durable as their topic promises.
+    /// Sends dead letters or other copies to `owner`, and resolves once they are as durable as
+    /// their topic promises.
     fn publish(&self, owner: NodeId, copies: Copies) -> BoxFuture<'_, Result<(), Fault>>;
 
-    /// Returns [`Topics::time_to_expiry`](crate::Topics::time_to_expiry) at the `owner` of `partition`.
+    /// Returns [`Topics::time_to_expiry`](crate::Topics::time_to_expiry) at the `owner` of
+    /// `partition`.
     fn time_to_expiry(
         &self,
         owner: NodeId,

@@ -1,7 +1,8 @@
 //! Records where a queue's history begins to have results, and an event for every worker's ack.
 //!
-//! Before that point a plain ack writes an event only with `keep_finished`, so a queue that has only had
-//! failures does not pay for its successes. After it, a done task without an event may have had a result that has expired.
+//! Before that point a plain ack writes an event only with `keep_finished`, so a queue that has
+//! only had failures does not pay for its successes. After it, a done task without an event may
+//! have had a result that has expired.
 //!
 //! Invariant: the mark is in the queue's log no later than the ack of its first result.
 
@@ -35,7 +36,8 @@ impl ResultsMark {
         ProgressRecord { subscription: SubscriptionId::TASKS, step }
     }
 
-    /// Returns whether a history that is kept from this time and this record on may have lost results.
+    /// Returns whether a history that is kept from this time and this record on may have lost
+    /// results.
     pub(crate) fn has_expired(self, kept_from: WallMs, first_record: Offset) -> bool {
         self.at < kept_from || self.record < first_record
     }

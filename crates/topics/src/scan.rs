@@ -46,8 +46,8 @@ async fn first_since(log: &TopicLog, at: WallMs) -> Result<Offset, Fault> {
     Ok(offset?)
 }
 
-/// Returns the gaps in a log in which tasks may have been lost. A power loss or a failover skips far
-/// ahead; the shorter gaps of a moved log only leave out messages that were already deleted.
+/// Returns the gaps in a log in which tasks may have been lost. A power loss or a failover skips
+/// far ahead; the shorter gaps of a moved log only leave out messages that were already deleted.
 pub fn lossy_gaps(log: &TopicLog) -> Vec<std::ops::Range<Offset>> {
     const SKIPPED_MIN: u64 = 1 << 20;
     log.gaps().into_iter().filter(|gap| gap.end.0 - gap.start.0 >= SKIPPED_MIN).collect()

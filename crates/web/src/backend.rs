@@ -72,7 +72,8 @@ impl Backend {
     /// cannot use up the few connection slots for health probes and the console.
     ///
     /// # Errors
-    /// `Invalid` if it is too large, incomplete or late; `Exhausted` without memory or a connection slot.
+    /// `Invalid` if it is too large, incomplete or late; `Exhausted` without memory or a connection
+    /// slot.
     pub(crate) async fn read_body(
         &self,
         credentials: &Credentials,

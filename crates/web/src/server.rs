@@ -1,4 +1,5 @@
-//! Takes the requests of the HTTP and SQS APIs from the HTTP listener, and applies their common checks.
+//! Takes the requests of the HTTP and SQS APIs from the HTTP listener, and applies their common
+//! checks.
 
 use crate::backend::Backend;
 use crate::{api, cors, sqs};

@@ -56,8 +56,8 @@ pub mod task {
     include!(concat!(env!("OUT_DIR"), "/danube.task.v1.rs"));
 }
 
-/// Generated code of the protobuf package `danube.queue.v1`: publishing, leasing and reading without a
-/// stream.
+/// Generated code of the protobuf package `danube.queue.v1`: publishing, leasing and reading
+/// without a stream.
 #[allow(missing_docs, clippy::all, clippy::unwrap_used, rust_2018_idioms)]
 pub mod queue {
     include!(concat!(env!("OUT_DIR"), "/danube.queue.v1.rs"));

@@ -228,8 +228,8 @@ impl Record {
         self.routing_key().unwrap_or_else(|| self.producer_name())
     }
 
-    /// Returns the [`key`](Self::key) of this record at `offset`. A message with neither a routing key
-    /// nor a producer has no order to keep, so it gets a key of its own.
+    /// Returns the [`key`](Self::key) of this record at `offset`. A message with neither a routing
+    /// key nor a producer has no order to keep, so it gets a key of its own.
     pub fn key_at(&self, offset: Offset) -> Cow<'_, str> {
         match self.key() {
             "" if self.routing_key.is_none() => format!("@{offset}").into(),

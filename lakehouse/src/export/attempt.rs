@@ -27,7 +27,8 @@ const REREAD_TIME: Duration = Duration::from_secs(10);
 #[derive(Default)]
 pub struct Carried {
     orphans: Orphans,
-    /// When the rows that it dropped were due, so that repeated failures cannot defer them for ever.
+    /// When the rows that it dropped were due, so that repeated failures cannot defer them for
+    /// ever.
     due: Option<Instant>,
 }
 

@@ -10,7 +10,8 @@ use danube_wire::proto::queue::{ExportResponse, Stored};
 #[derive(Debug, PartialEq)]
 pub enum Continuity {
     Intact,
-    /// The log ends too early. Its next message will either skip the lost offsets or use them again.
+    /// The log ends too early. Its next message will either skip the lost offsets or use them
+    /// again.
     Short,
     /// The log has used exported offsets for other messages.
     Rewound,

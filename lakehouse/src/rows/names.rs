@@ -1,8 +1,9 @@
 //! Decides which column holds which field.
 //!
-//! A column has its field's name, with `_` for each dot, and with the prefix `value_` while that name
-//! is taken. Most engines ignore case, so a name is taken in every case. The `doc` of a column with
-//! a changed name records its field, so that a later field of that name does not get the column.
+//! A column has its field's name, with `_` for each dot, and with the prefix `value_` while that
+//! name is taken. Most engines ignore case, so a name is taken in every case. The `doc` of a column
+//! with a changed name records its field, so that a later field of that name does not get the
+//! column.
 
 use super::comment;
 use super::fixed::{FIXED, PARTITION_FIELD};

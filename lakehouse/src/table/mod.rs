@@ -140,7 +140,8 @@ impl Destination {
             orphans.add_sent(commit, guard.into_sent(), &files);
             return Err(error.into());
         }
-        // Not taken from the response, which may hide another exporter's commit of other partitions.
+        // Not taken from the response, which may hide another exporter's commit of other
+        // partitions.
         self.progress.committed(marks);
         Ok(())
     }

@@ -233,8 +233,9 @@ fn dead_letter_topic_of(
     }
 }
 
-/// Implements [`AuthorizableRequest`] for request types. Each entry gives the resource to authorize; after `and`,
-/// the permission needed on a second topic; after `at`, the topic whose owner handles the request.
+/// Implements [`AuthorizableRequest`] for request types. Each entry gives the resource to
+/// authorize; after `and`, the permission needed on a second topic; after `at`, the topic whose
+/// owner handles the request.
 macro_rules! resources {
     ($($request:ty: |$self:ident, $view:pat_param| $resource:expr $(, and $secondary_topic:expr $(=> at $at:path)?)?;)+) => {$(
         impl AuthorizableRequest for $request {

@@ -53,7 +53,8 @@ pub struct AdminDeps {
     pub default_intent: Option<Intent>,
     /// The configuration that this broker was started with.
     pub config_files: Option<ConfigFiles>,
-    /// Reports on the MQTT listener and the forwarder, which start after the admin services are built.
+    /// Reports on the MQTT listener and the forwarder, which start after the admin services are
+    /// built.
     pub describe_edge: OnceLock<Box<dyn Fn() -> DescribeEdgeResponse + Send + Sync>>,
     /// The state of the lakehouse exporter, if this broker runs one.
     pub exporter: Option<watch::Receiver<ExporterProcess>>,

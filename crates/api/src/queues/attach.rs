@@ -1,4 +1,5 @@
-//! `Queues/Attach`: attaches a consumer at the owner of its topic, or lists the topics to attach to.
+//! `Queues/Attach`: attaches a consumer at the owner of its topic, or lists the topics to attach
+//! to.
 
 use super::deps::QueueDeps;
 use super::find_ready::PULLED_TOPICS_MAX;

@@ -26,7 +26,8 @@ const WAITING_CALLS_MAX: usize = 10_000;
 const TOPICS_PER_PERMIT: usize = 25;
 /// The longest that one call waits for a message.
 const WAIT_MS_MAX: u64 = 60_000;
-/// The number of round-robin counters or positions at which all start over, which drops unused ones.
+/// The number of round-robin counters or positions at which all start over, which drops unused
+/// ones.
 const COUNTERS_MAX: usize = 65_536;
 
 /// The handles that the handlers of the queue service share.
@@ -140,8 +141,8 @@ impl QueueDeps {
         })
     }
 
-    /// Returns the result of `event`, or the default value at the deadline. Fails if the broker stops or
-    /// the caller loses its rights first.
+    /// Returns the result of `event`, or the default value at the deadline. Fails if the broker
+    /// stops or the caller loses its rights first.
     pub(super) async fn wait<T: Default>(
         &self,
         auth: &StreamAuthorization,
@@ -156,8 +157,8 @@ impl QueueDeps {
         }
     }
 
-    /// Returns a number for choosing a partition. It is scrambled, so that clients whose calls alternate
-    /// do not each keep getting the same partitions.
+    /// Returns a number for choosing a partition. It is scrambled, so that clients whose calls
+    /// alternate do not each keep getting the same partitions.
     pub(super) fn next_turn(&self) -> u64 {
         self.turns.fetch_add(1, Ordering::Relaxed).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32
     }

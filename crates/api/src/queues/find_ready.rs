@@ -19,7 +19,8 @@ use tokio::time::{Instant, sleep, timeout};
 pub(super) const PULLED_TOPICS_MAX: usize = 10_000;
 /// The number of topics that are checked concurrently. The search ends once as many are ready.
 const BATCH_LEN: usize = 16;
-/// How long the search waits for one topic to read its log, and before it retries a topic that failed.
+/// How long the search waits for one topic to read its log, and before it retries a topic that
+/// failed.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) async fn call(

@@ -1,7 +1,7 @@
 //! The `danube.queue.v1` gRPC service: publishing, leasing and reading without a stream.
 //!
-//! The broker that receives a call for several partitions splits it into one call for each. Those are
-//! routed and authorized like any other.
+//! The broker that receives a call for several partitions splits it into one call for each. Those
+//! are routed and authorized like any other.
 
 mod attach;
 mod attached;

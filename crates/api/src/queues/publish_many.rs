@@ -1,7 +1,7 @@
 //! `Queues/Publish` on a partitioned topic, at the broker that receives it.
 //!
-//! Invariant: each partition gets its messages in one call, in the order of the request. A repeat of
-//! a request with a sequence number is split in the same way by every broker.
+//! Invariant: each partition gets its messages in one call, in the order of the request. A repeat
+//! of a request with a sequence number is split in the same way by every broker.
 
 use super::publish::{self, PUBLISHED_MAX, refused};
 use super::sequenced::rename_for_split;
@@ -35,7 +35,8 @@ pub(super) fn call(
     publish::call(this, request)
 }
 
-/// Fails only if all partitions fail alike. Otherwise a partition's error is the result of its messages.
+/// Fails only if all partitions fail alike. Otherwise a partition's error is the result of its
+/// messages.
 async fn split(
     this: &QueueService,
     name: TopicName,

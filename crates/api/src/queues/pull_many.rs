@@ -3,8 +3,8 @@
 //! It asks the owners which partitions are ready, and then pulls from those without waiting. It
 //! therefore never leases more than it returns.
 //!
-//! The topics of an owner take turns: a search begins where the last one ended, and stops once it can
-//! fill the pull. Only a pull that waits, and the first of a series, list all topics.
+//! The topics of an owner take turns: a search begins where the last one ended, and stops once it
+//! can fill the pull. Only a pull that waits, and the first of a series, list all topics.
 
 use super::find_ready::PULLED_TOPICS_MAX;
 use super::pull::{self, PullOptions};
@@ -149,7 +149,8 @@ impl ManyPull<'_> {
         Ok(by_owner)
     }
 
-    /// Returns all brokers, beginning with another each time, and whether each is dead. Those come last.
+    /// Returns all brokers, beginning with another each time, and whether each is dead. Those come
+    /// last.
     fn owners(&self) -> Vec<(NodeId, bool)> {
         let deps = &self.this.deps;
         let (view, local) = (deps.catalog.view(), deps.catalog.node());
@@ -178,7 +179,8 @@ impl ManyPull<'_> {
         outcome.transpose().map(Option::unwrap_or_default)
     }
 
-    /// Goes around the topics of `owner` until some give messages. Returns `None` if it has no topics.
+    /// Goes around the topics of `owner` until some give messages. Returns `None` if it has no
+    /// topics.
     async fn pull_at(&self, owner: NodeId) -> Result<Option<PullResponse>, Fault> {
         let (deps, mut has_succeeded, mut failure) = (&self.this.deps, false, None);
         let mut len =
@@ -250,7 +252,8 @@ impl ManyPull<'_> {
         window
     }
 
-    /// Waits until partitions are ready and returns them, or returns none once `partitions` is outdated.
+    /// Waits until partitions are ready and returns them, or returns none once `partitions` is
+    /// outdated.
     async fn until_ready(&self, partitions: &ByOwner) -> Result<FindReadyResponse, Fault> {
         let catalog = &self.this.deps.catalog;
         let outdated = async {

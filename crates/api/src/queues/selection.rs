@@ -44,8 +44,8 @@ impl Selection {
         self.after(view, None).map(|(name, _)| name).filter(move |name| self.contains(name))
     }
 
-    /// Lazily yields the topics after `after` up to and including `last`, wrapping around at the end.
-    /// `None` is the position before the first topic. Equal positions give the whole ring.
+    /// Lazily yields the topics after `after` up to and including `last`, wrapping around at the
+    /// end. `None` is the position before the first topic. Equal positions give the whole ring.
     pub(super) fn between<'a>(
         &'a self,
         view: &'a Catalog,

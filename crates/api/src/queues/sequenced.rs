@@ -36,8 +36,8 @@ impl Sequence {
         }
     }
 
-    /// Stores `records`, which are the messages at the ascending `positions` of the request, with one
-    /// append for each run of adjacent ones. Returns the result of each record.
+    /// Stores `records`, which are the messages at the ascending `positions` of the request, with
+    /// one append for each run of adjacent ones. Returns the result of each record.
     pub(super) async fn store(
         self,
         topic: &TopicHandle,
@@ -68,8 +68,8 @@ impl Sequence {
     }
 }
 
-/// Makes the producer's name depend on the number of partitions. After the topic has grown, a repeat is
-/// split differently, and a partition must not mistake its new messages for duplicates.
+/// Makes the producer's name depend on the number of partitions. After the topic has grown, a
+/// repeat is split differently, and a partition must not mistake its new messages for duplicates.
 pub(super) fn rename_for_split(
     request: &mut PublishRequest,
     partitions: usize,

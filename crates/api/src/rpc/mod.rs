@@ -81,7 +81,8 @@ impl ConsumerService for Rpc {
         let is_forwarded = was_forwarded(request.metadata());
         let consumer = ConsumerId(request.get_ref().consumer_id);
         let is_elsewhere = || is_served_elsewhere(&this.dispatcher.gateway, consumer);
-        // The forwarding broker may learn that this one has taken the topic over before this one does.
+        // The forwarding broker may learn that this one has taken the topic over before this one
+        // does.
         let was_elsewhere = is_elsewhere();
         let opened = admitted!(this, "ConsumerService", receive_messages, request, |admitted| {
             let caller = Caller::of(&request, admitted.claims.clone());

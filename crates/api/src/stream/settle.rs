@@ -141,7 +141,8 @@ fn add_outcome(settled: &mut proto::Settled, range: proto::Range, outcome: Settl
     }
 }
 
-/// Splits `range` so that each offset with a value is a range of its own, and passes each part to `add`.
+/// Splits `range` so that each offset with a value is a range of its own, and passes each part to
+/// `add`.
 fn split<T>(
     mut range: proto::Range,
     values: &mut BTreeMap<u64, T>,

@@ -16,8 +16,8 @@ use danube_wire::proto::stream::TaskError;
 use danube_wire::proto::task::Task;
 use std::collections::BTreeMap;
 
-/// Returns the rows of `tasks`, given those of their retained `messages`. With full detail, tasks that
-/// do not fit into one response are left out.
+/// Returns the rows of `tasks`, given those of their retained `messages`. With full detail, tasks
+/// that do not fit into one response are left out.
 pub(super) async fn rows(
     deps: &TaskDeps,
     name: &TopicName,

@@ -1,5 +1,5 @@
-//! Lists task states: all unfinished tasks, the latest finished ones, a single task, or a task tree.
-//! Each broker reports on the topics that it owns.
+//! Lists task states: all unfinished tasks, the latest finished ones, a single task, or a task
+//! tree. Each broker reports on the topics that it owns.
 //!
 //! Trees are found by scanning the newest part of each log, because an index would slow every
 //! publish for the sake of an occasional query. Reads are bounded, and the response states what was
@@ -100,8 +100,8 @@ fn wants_latest(request: &ListTasksRequest) -> bool {
         && (request.state == "failed" || has_ended(&request.state))
 }
 
-/// Checks whether a topic is a task queue that has had a task. Decides which topics are listed when the
-/// request names none.
+/// Checks whether a topic is a task queue that has had a task. Decides which topics are listed when
+/// the request names none.
 fn is_queue(name: &TopicName, topic: &Topic, log: &TopicLog) -> bool {
     let is_declared =
         topic.settings.as_ref().is_some_and(|entry| entry.intent == Intent::TaskQueue)

@@ -1,8 +1,8 @@
 //! Replaces a broker's log with its remote copy, followed by the local frames that were never
 //! uploaded.
 //!
-//! Invariant: the replaced files are kept. They are set aside and reported unless the new log is known
-//! to have all their frames. An interrupted replacement is repeated at the next start.
+//! Invariant: the replaced files are kept. They are set aside and reported unless the new log is
+//! known to have all their frames. An interrupted replacement is repeated at the next start.
 
 use super::RemoteLog;
 use crate::error::StartError;
@@ -189,7 +189,8 @@ impl RemoteLog {
                 return Ok(rebuilt);
             }
         };
-        // A disk that was written to after it went back in time has other frames under the same numbers.
+        // A disk that was written to after it went back in time has other frames under the same
+        // numbers.
         let diverged_at = danube_tier::uncompared_end(&self.location, dir);
         let diverged_at = diverged_at.filter(|end| *end < restored.end);
         if diverged_at.is_none()

@@ -59,7 +59,8 @@ pub(super) async fn restore(
     Ok(RestoredBackup { catalog, last_start: INCARNATION, bytes })
 }
 
-/// Reads all of the downloaded log, so that a corrupt segment is found now instead of by a consumer.
+/// Reads all of the downloaded log, so that a corrupt segment is found now instead of by a
+/// consumer.
 async fn check_intact(dir: &Path, log: &RestoredLog, number: u64) -> Result<(), RestoreFailed> {
     let disk: Arc<dyn Disk> = Arc::new(OsDisk);
     let dir = dir.to_owned();

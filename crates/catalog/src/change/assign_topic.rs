@@ -98,8 +98,8 @@ pub(super) fn assigned(catalog: &Catalog, name: TopicName) -> Outcome {
 }
 
 impl Catalog {
-    /// Returns the moves that bring the partitions of `base` and their history topics to the owner of
-    /// the first partition. Only a broker that has them all can expire the topic.
+    /// Returns the moves that bring the partitions of `base` and their history topics to the owner
+    /// of the first partition. Only a broker that has them all can expire the topic.
     pub fn plan_gather(&self, base: &TopicName) -> Vec<AssignTopic> {
         let names = self.partitions(base);
         let mut partitions = names.iter().filter_map(|name| self.topic(name)).peekable();

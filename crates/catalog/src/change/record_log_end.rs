@@ -9,7 +9,8 @@ use serde::{Deserialize, Serialize};
 
 /// The format level of [`RecordLogEnd`].
 pub const LOG_END_LEVEL: u32 = 16;
-/// The format level of [`RecordLogEnd::uploaded`] and [`TakeOver::log_end`](super::TakeOver::log_end).
+/// The format level of [`RecordLogEnd::uploaded`] and
+/// [`TakeOver::log_end`](super::TakeOver::log_end).
 pub const UPLOADED_END_LEVEL: u32 = 20;
 
 /// Labels for the possible outcomes of this change. Tests check that each one is reached.

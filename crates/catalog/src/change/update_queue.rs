@@ -1,4 +1,5 @@
-//! The changes that a queue's workers cause: its history topic, their subscription and retry policy.
+//! The changes that a queue's workers cause: its history topic, their subscription and retry
+//! policy.
 
 use super::{Outcome, Stamp, TopicRef};
 use crate::{Catalog, ObjectKey, Topic, history_topic, is_history_topic};

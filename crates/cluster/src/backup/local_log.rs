@@ -207,8 +207,8 @@ impl LocalLogBackup {
             .map_err(failed_at(&storage))
     }
 
-    /// Returns once the deleted ones of `files` hold more space than the disk has left, or any space
-    /// while publishes are refused for lack of it.
+    /// Returns once the deleted ones of `files` hold more space than the disk has left, or any
+    /// space while publishes are refused for lack of it.
     async fn until_space_is_needed(&self, files: Vec<(PathBuf, u64)>) -> Fault {
         let files = Arc::new(files);
         loop {

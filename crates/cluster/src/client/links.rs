@@ -36,8 +36,8 @@ pub struct PeerConnections {
     channels: Mutex<HashMap<String, CachedChannel>>,
 }
 
-/// A channel reconnects with the certificate and on the path that it was created with, so it must be
-/// replaced when either changes.
+/// A channel reconnects with the certificate and on the path that it was created with, so it must
+/// be replaced when either changes.
 struct CachedChannel {
     channel: Channel,
     replica_streams: Arc<ReplicaStreams>,

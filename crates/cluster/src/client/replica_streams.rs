@@ -1,7 +1,7 @@
 //! Carries requests to another broker's replicas on streams that stay open between them.
 //!
-//! A gRPC call for each append would cost both brokers more than the append itself. A stream has one
-//! request in flight, so none waits behind another, and dropping a call cancels its request.
+//! A gRPC call for each append would cost both brokers more than the append itself. A stream has
+//! one request in flight, so none waits behind another, and dropping a call cancels its request.
 
 use danube_wire::connect::Channel;
 use danube_wire::peer::peer_client::PeerClient;

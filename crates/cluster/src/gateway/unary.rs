@@ -28,8 +28,8 @@ const CATALOG_METHODS: [&str; 4] = [
     "/danube_admin.TopicAdmin/CreatePartitionedTopic",
     "/danube.control.v1.Control/CreateTopic",
 ];
-/// Methods that only read the catalog if their topic is partitioned. The first partition's owner has
-/// the latest settings, but any broker responds while that partition is not served.
+/// Methods that only read the catalog if their topic is partitioned. The first partition's owner
+/// has the latest settings, but any broker responds while that partition is not served.
 const WHOLE_TOPIC_METHODS: [&str; 3] = [
     "/danube_schema.SchemaRegistry/GetTopicSchemaConfig",
     "/danube.task.v1.Tasks/CreateQueue",
@@ -306,8 +306,8 @@ async fn superseded(
     if is_idempotent && access.call != UNLOAD_TOPIC {
         return owner_changed(gateway, name, owner).await;
     }
-    // Only the former owner can tell whether the call ran before the topic moved. `UnloadTopic` moves
-    // the topic itself, so resending it to each new owner would move the topic forever.
+    // Only the former owner can tell whether the call ran before the topic moved. `UnloadTopic`
+    // moves the topic itself, so resending it to each new owner would move the topic forever.
     gateway
         .catalog
         .until(|view| view.broker(owner).is_none_or(|broker| broker.unreachable_since.is_some()))

@@ -1,5 +1,5 @@
-//! The suffixes of topics whose publishes wait for their upload: keeps the record that shows whether
-//! one was acknowledged, and sets aside those that seem not to be.
+//! The suffixes of topics whose publishes wait for their upload: keeps the record that shows
+//! whether one was acknowledged, and sets aside those that seem not to be.
 
 use super::{END, LeftMessages, SuffixRecovery};
 use crate::background::blocking;

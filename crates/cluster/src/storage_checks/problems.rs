@@ -68,8 +68,8 @@ impl StorageChecks {
         };
     }
 
-    /// Describes the data that this broker has set aside. Returns nothing if its disk is stalled, on
-    /// which at most one thread waits.
+    /// Describes the data that this broker has set aside. Returns nothing if its disk is stalled,
+    /// on which at most one thread waits.
     pub(crate) async fn describe_set_aside(&self) -> BTreeMap<String, String> {
         let set_aside = SetAside::of_log(&self.log_dir);
         let listed = async {

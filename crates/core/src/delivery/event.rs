@@ -91,8 +91,8 @@ pub enum EngineEvent {
     /// lease that it did not renew is for a delivery that never reached it, so that message is
     /// redelivered.
     LeasesReclaimed { consumer: ConsumerId },
-    /// A client without a stream asks for messages. It gets the `Deliver` effects of this step that go to
-    /// [`ConsumerId::PULL`], so a step may have only one such event.
+    /// A client without a stream asks for messages. It gets the `Deliver` effects of this step that
+    /// go to [`ConsumerId::PULL`], so a step may have only one such event.
     Pulled(super::PullDemand),
     /// The network connection has taken `count` messages from the front of a consumer's send queue,
     /// which frees their capacity.

@@ -1,9 +1,11 @@
 //! Accepts the ack of a pulled delivery that has timed out or was nacked, as Amazon SQS does.
 //!
-//! Attempt numbers repeat after a seek or a release, so the engine remembers which delivery ended last.
-//! That is not journaled: for a delivery that ended before a restart, the attempt number alone decides.
+//! Attempt numbers repeat after a seek or a release, so the engine remembers which delivery ended
+//! last. That is not journaled: for a delivery that ended before a restart, the attempt number
+//! alone decides.
 //!
-//! Invariant: a late ack never finishes a message that is dispatched, parked or being dead-lettered.
+//! Invariant: a late ack never finishes a message that is dispatched, parked or being
+//! dead-lettered.
 
 use super::event::{AttemptId, EventOutcome};
 use super::history::Ending;

@@ -220,7 +220,8 @@ pub struct DeliveryEngine {
     uses_leases: bool,
     /// What the pull of the current step still asks for.
     pull: PullDemand,
-    /// For each pending message whose pulled delivery has ended, the delivery that may still ack it.
+    /// For each pending message whose pulled delivery has ended, the delivery that may still ack
+    /// it.
     ended_pulls: LazyBox<BTreeMap<Offset, Option<AttemptId>>>,
     deferred: LazyBox<DeferredMessages>,
     /// Maps each pending task that has been read to the id of its root task, for cancelling a whole

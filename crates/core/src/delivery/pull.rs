@@ -1,8 +1,8 @@
 //! Pulls: leases for clients that have no stream.
 //!
 //! All pulls of a subscription are the consumer [`ConsumerId::PULL`]. Its stream has capacity only
-//! during the step that handles a pull, so nothing is prefetched. The driver detaches it when the pulls
-//! have stopped, which does not affect its leases.
+//! during the step that handles a pull, so nothing is prefetched. The driver detaches it when the
+//! pulls have stopped, which does not affect its leases.
 //!
 //! Invariant: a pulled lease is journaled with its deadline, and no restart ends it earlier.
 
@@ -28,8 +28,8 @@ pub struct PullDemand {
 }
 
 impl DeliveryEngine {
-    /// Returns whether a pull is likely to get a message. It may not, because of a rate limit or because
-    /// the message's key belongs to another consumer.
+    /// Returns whether a pull is likely to get a message. It may not, because of a rate limit or
+    /// because the message's key belongs to another consumer.
     pub fn has_pullable(&self) -> bool {
         self.has_window() && self.may_lease_more() && self.dispatcher.has_sendable(&self.slots)
     }
@@ -94,8 +94,8 @@ impl DeliveryEngine {
         });
     }
 
-    /// Returns the rest of a pulled lease after a restart. A clock that was set back cannot make that
-    /// longer than the whole lease.
+    /// Returns the rest of a pulled lease after a restart. A clock that was set back cannot make
+    /// that longer than the whole lease.
     pub(super) fn pulled_lease_left_ms(&self, now: Tick, lease: &Lease) -> u64 {
         lease.until.0.saturating_sub(self.wall(now).max(lease.since).0)
     }

@@ -47,8 +47,8 @@ pub enum TaskPhase {
     Parked(ParkState),
     /// The task has exhausted its redeliveries, and is blocked or being dead-lettered.
     Blocked,
-    /// The task has exhausted its redeliveries, and a restart or a move came before its poison policy.
-    /// That is applied once a consumer connects.
+    /// The task has exhausted its redeliveries, and a restart or a move came before its poison
+    /// policy. That is applied once a consumer connects.
     Exhausted,
     /// The task has ended, for the given reason. `None` means that it was acknowledged, or that the
     /// reason is no longer on record.
@@ -116,9 +116,9 @@ impl DeliveryEngine {
         }
     }
 
-    /// Returns the offsets of the latest `len_max` tasks in `state`, which is `blocked` or a finished
-    /// state. Offsets below `start` and those in gaps of the log are not tasks of this subscription.
-    /// A replayed task is left out, because its copy has taken its place.
+    /// Returns the offsets of the latest `len_max` tasks in `state`, which is `blocked` or a
+    /// finished state. Offsets below `start` and those in gaps of the log are not tasks of this
+    /// subscription. A replayed task is left out, because its copy has taken its place.
     pub fn latest_in(
         &self,
         state: &str,

@@ -1,7 +1,8 @@
 //! Follows a topic from a position without a subscription, so it leaves no state on the broker.
 //!
-//! Each partition has one waiting `Queues/Read`. Where that call is not served, as on an older broker
-//! or a separate admin port, the partition is polled instead. Its messages are returned once and in order.
+//! Each partition has one waiting `Queues/Read`. Where that call is not served, as on an older
+//! broker or a separate admin port, the partition is polled instead. Its messages are returned once
+//! and in order.
 
 use crate::channel::{self, Target, call};
 use crate::compat::GROWTH_CHECK_INTERVAL;

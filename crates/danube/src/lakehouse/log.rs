@@ -1,5 +1,5 @@
-//! Copies the exporter's stderr into this process's log, so that its lines have the configured format
-//! and appear in `danube ctl brokers logs`.
+//! Copies the exporter's stderr into this process's log, so that its lines have the configured
+//! format and appear in `danube ctl brokers logs`.
 
 use std::io::{BufRead, BufReader, Read};
 use std::process::ChildStderr;

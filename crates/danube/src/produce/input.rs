@@ -150,7 +150,8 @@ fn unreadable(error: &std::io::Error) -> Failure {
     Failure::refused(format!("standard input cannot be read: {error}"))
 }
 
-/// Reads the lines of `input`. UTF-16, as Windows PowerShell saves it, is converted as a whole first.
+/// Reads the lines of `input`. UTF-16, as Windows PowerShell saves it, is converted as a whole
+/// first.
 fn read(mut input: BufReader<impl Read>, outgoing: &mpsc::Sender<std::io::Result<LineBatch>>) {
     match input.fill_buf() {
         Ok([]) => return,

@@ -1,4 +1,5 @@
-//! Runs programs that use only the API of a release. If one stops compiling, fix the API and not the program.
+//! Runs programs that use only the API of a release. If one stops compiling, fix the API and not
+//! the program.
 
 mod release_5f07a24;
 mod release_7d52b48;

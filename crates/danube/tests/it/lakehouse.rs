@@ -29,7 +29,8 @@ impl Installation {
     }
 
     fn with_exporter(self) -> Installation {
-        // If this process wrote it, another test's fork could hold it open, and it could not be run.
+        // If this process wrote it, another test's fork could hold it open, and it could not be
+        // run.
         let script = r#"printf %s "$0" > danube-lakehouse && chmod +x danube-lakehouse"#;
         let written =
             Command::new("sh").args(["-c", script, EXPORTER]).current_dir(&self.0).status();

@@ -46,7 +46,8 @@ impl Archive {
         self.0.path().join(name).display().to_string()
     }
 
-    /// Starts a broker on a data directory of the archive, with the archive as its working directory.
+    /// Starts a broker on a data directory of the archive, with the archive as its working
+    /// directory.
     pub fn start(&self, data_dir: &str, flags: &[&str]) -> Node {
         self.start_with_config(data_dir, "danube.yml", flags)
     }

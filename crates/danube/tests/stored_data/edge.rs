@@ -1,5 +1,5 @@
-//! Tests that an edge of an earlier release keeps its schema cache, and forwards its backlog exactly
-//! once to the cluster of that release.
+//! Tests that an edge of an earlier release keeps its schema cache, and forwards its backlog
+//! exactly once to the cluster of that release.
 
 use crate::archive::{Archive, TIMEOUT, payloads, succeeds, until};
 use crate::harness::{Node, address};

@@ -1,4 +1,5 @@
-//! Sends the messages of one producer epoch through one open producer, and handles the cluster's answers.
+//! Sends the messages of one producer epoch through one open producer, and handles the cluster's
+//! answers.
 
 use super::Sender;
 use crate::link::{Answer, BATCH_MESSAGES_MAX, Producer, SendPermit};

@@ -37,7 +37,8 @@ impl Destination {
         }
     }
 
-    /// Opens the log of `owner`, without sending a request. `replicas` is `None` on a standalone broker.
+    /// Opens the log of `owner`, without sending a request. `replicas` is `None` on a standalone
+    /// broker.
     ///
     /// # Errors
     /// Fails if the storage cannot be opened, or the replica group is not formed.

@@ -69,8 +69,8 @@ fn as_claim(claim: &ClusterClaim) -> Claim<'_> {
 /// The location of a log, and what it has lost.
 type LogDamage = (String, String);
 
-/// Returns the latest of the catalogs stored in the logs at the given locations, and any damage that
-/// may hide a later one.
+/// Returns the latest of the catalogs stored in the logs at the given locations, and any damage
+/// that may hide a later one.
 ///
 /// # Errors
 /// Fails if a snapshot cannot be decoded.
@@ -163,8 +163,8 @@ impl StorageRoot {
         Ok(())
     }
 
-    /// Takes the storage from the cluster that has it, for a restored cluster called `name`. Returns
-    /// the latest catalog in it.
+    /// Takes the storage from the cluster that has it, for a restored cluster called `name`.
+    /// Returns the latest catalog in it.
     ///
     /// # Errors
     /// `Foreign` if another restore or recovery has claimed it meanwhile, or an I/O error.
@@ -219,8 +219,8 @@ impl StorageRoot {
         }
     }
 
-    /// Fences all logs but that of `own`, and returns the latest catalog in them and any damage that
-    /// may hide a later one. If `view` names a write buffer, the catalogs there count too.
+    /// Fences all logs but that of `own`, and returns the latest catalog in them and any damage
+    /// that may hide a later one. If `view` names a write buffer, the catalogs there count too.
     async fn fence_logs(
         &self,
         own: Option<NodeId>,

@@ -54,8 +54,8 @@ impl SpaceGate {
         self.admit_copy(bytes)
     }
 
-    /// Admits `bytes` of the broker's own copies, such as dead letters. They may pass the watermark,
-    /// because they let their originals be deleted.
+    /// Admits `bytes` of the broker's own copies, such as dead letters. They may pass the
+    /// watermark, because they let their originals be deleted.
     ///
     /// # Errors
     /// `Exhausted` if they would take the space that acks need.

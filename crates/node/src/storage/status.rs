@@ -1,5 +1,5 @@
-//! The status of the upload to remote storage. `danube_protocol::admission` decides what follows from
-//! it.
+//! The status of the upload to remote storage. `danube_protocol::admission` decides what follows
+//! from it.
 
 use super::SpaceGate;
 use danube_broker_telemetry::Clock;
@@ -202,8 +202,8 @@ impl RemoteStorage {
         self.state.borrow().phase()
     }
 
-    /// Returns whether the local log is known to be at least as recent as the one in remote storage.
-    /// That is unknown after a start during which remote storage could not be read.
+    /// Returns whether the local log is known to be at least as recent as the one in remote
+    /// storage. That is unknown after a start during which remote storage could not be read.
     pub fn is_log_current(&self) -> bool {
         self.is_log_current.load(Ordering::Acquire)
     }

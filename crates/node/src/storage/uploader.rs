@@ -245,7 +245,8 @@ impl UploadSupervisor {
         });
     }
 
-    /// Opens remote storage. `last_health` carries a report of damage over from the previous attempt.
+    /// Opens remote storage. `last_health` carries a report of damage over from the previous
+    /// attempt.
     async fn open(
         &self,
         destination: &Destination,

@@ -50,8 +50,8 @@ impl ClientPort {
         Ok(ClientPort { channel, address })
     }
 
-    /// Uses the session's own connection, for a caller that may not look up the owner. The connected
-    /// broker forwards the calls, unless the address serves only administration.
+    /// Uses the session's own connection, for a caller that may not look up the owner. The
+    /// connected broker forwards the calls, unless the address serves only administration.
     pub(super) async fn of_session(session: &Session) -> Result<ClientPort, OpError> {
         Ok(ClientPort { channel: session.channel().await?, address: String::new() })
     }

@@ -61,7 +61,8 @@ impl Poll<'_> {
             .find(|voter| self.own.nodes.get(voter) == Some(&broker))
     }
 
-    /// Returns whether a replica has the log up to the last membership change, and the leader's blobs.
+    /// Returns whether a replica has the log up to the last membership change, and the leader's
+    /// blobs.
     fn has_copied(&self, report: &Report) -> bool {
         report.applied >= self.own.membership_at && report.missing_bytes <= self.own.missing_bytes
     }
@@ -81,8 +82,8 @@ impl Poll<'_> {
         leaving.sort_by_key(|voter| !self.responds(*voter));
         leaving.truncate(self.wanted.len() - voters.len());
         voters.extend(leaving);
-        // A leader that restarted while it removed itself could neither campaign nor grant its vote.
-        // The owner removes it later.
+        // A leader that restarted while it removed itself could neither campaign nor grant its
+        // vote. The owner removes it later.
         voters.insert(self.own.replica);
         let has_copied = |voter: &u64| {
             self.reports().any(|(_, report)| report.replica == *voter && self.has_copied(report))

@@ -1,8 +1,8 @@
 //! The append-only files of a Raft log. All methods except the accessors block on the disk, and the
 //! caller runs at most one of those that write at a time.
 //!
-//! A torn write and a corrupt entry look the same. The file `synced` tells them apart: it is updated
-//! after each fsync, so an unreadable entry below the index in it is damage.
+//! A torn write and a corrupt entry look the same. The file `synced` tells them apart: it is
+//! updated after each fsync, so an unreadable entry below the index in it is damage.
 
 use super::marker::{Marker, MarkerFile};
 use super::record::{self, damaged, unless_missing};
@@ -76,7 +76,8 @@ impl LogFiles {
         MarkerFile::create(disk, dir, Marker::default())
     }
 
-    /// Opens a log that must have no gap from entry `start` on, and removes a torn write at its end.
+    /// Opens a log that must have no gap from entry `start` on, and removes a torn write at its
+    /// end.
     pub(super) fn open(
         disk: Arc<dyn Disk>,
         dir: &Path,

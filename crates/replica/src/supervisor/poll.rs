@@ -227,7 +227,8 @@ impl Supervisor {
     async fn act(&self, replica: &Replica, action: Action, elections: u32) -> Result<(), Fault> {
         let change = match action {
             Action::Campaign => {
-                // With a pre-vote, so that a member that is cut off from the leader cannot depose it.
+                // With a pre-vote, so that a member that is cut off from the leader cannot depose
+                // it.
                 let before = replica.vote();
                 replica.raft.trigger().elect(true).await.map_err(retry)?;
                 wait_to_lead(replica, ELECTION_WAIT_MAX.min(ELECTION_WAIT * elections)).await;

@@ -1,4 +1,5 @@
-//! Tests of a replica's files: their exact bytes, and the difference between a torn write and damage.
+//! Tests of a replica's files: their exact bytes, and the difference between a torn write and
+//! damage.
 
 use super::disk::MemoryDisk;
 use crate::blobs::Blobs;

@@ -1,7 +1,7 @@
 //! Backlogs and other programs fill disks of a limited capacity.
 //!
-//! Each broker uses its log as the uploader does: it stores WAL chunks, replaces them with a segment,
-//! and deletes a segment after storing the acks of its messages.
+//! Each broker uses its log as the uploader does: it stores WAL chunks, replaces them with a
+//! segment, and deletes a segment after storing the acks of its messages.
 
 use super::world::{World, wait_ms};
 use bytes::Bytes;

@@ -1,5 +1,5 @@
-//! Converts a message to typed JSON. Unlike in the JSON mapping, fields keep their declared names and
-//! all are present: an unset one is its default, or null if it tracks presence.
+//! Converts a message to typed JSON. Unlike in the JSON mapping, fields keep their declared names
+//! and all are present: an unset one is its default, or null if it tracks presence.
 
 use crate::error::PayloadFault;
 use crate::typed;

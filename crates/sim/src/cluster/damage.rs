@@ -1,4 +1,5 @@
-//! Operator actions that take acknowledged messages from one copy of a log while the other has them.
+//! Operator actions that take acknowledged messages from one copy of a log while the other has
+//! them.
 
 use super::broker;
 use super::consensus::current_catalog;

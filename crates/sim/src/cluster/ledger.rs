@@ -39,7 +39,8 @@ impl Ledger {
         })
     }
 
-    /// Returns a `tier` message of `topic` that was acknowledged before `time` and that a log lacks.
+    /// Returns a `tier` message of `topic` that was acknowledged before `time` and that a log
+    /// lacks.
     pub fn missing_tier_message(
         &self,
         topic: &TopicName,
@@ -75,8 +76,8 @@ pub(super) fn excuse(world: &World, is_selected: impl Fn(MessageId, &Message) ->
     }
 }
 
-/// Records that a remote log has lost `frames`. Unless the catalog shows that, their messages are only
-/// as safe as the disk that has them, and can be missing while it is away.
+/// Records that a remote log has lost `frames`. Unless the catalog shows that, their messages are
+/// only as safe as the disk that has them, and can be missing while it is away.
 pub(super) fn roll_back(world: &World, frames: &[Frame], is_noticed: bool) {
     let mut ledger = world.ledger.borrow_mut();
     for frame in frames {
@@ -90,8 +91,8 @@ pub(super) fn roll_back(world: &World, frames: &[Frame], is_noticed: bool) {
     }
 }
 
-/// Excuses the messages in `frames` that a remote log has lost and not regained. Their disk has lost
-/// them too, and the catalog has not recorded them, so nothing shows that they existed.
+/// Excuses the messages in `frames` that a remote log has lost and not regained. Their disk has
+/// lost them too, and the catalog has not recorded them, so nothing shows that they existed.
 pub(super) fn excuse_rolled_back(world: &World, frames: &[Frame]) {
     let catalog = current_catalog(world);
     excuse(world, |id, message| {

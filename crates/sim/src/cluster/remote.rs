@@ -43,7 +43,8 @@ pub(super) struct RemoteLog {
     pub recoveries: BTreeMap<u64, usize>,
 }
 
-/// Records that a generation's objects up to `objects`, with the frames before `end`, were committed.
+/// Records that a generation's objects up to `objects`, with the frames before `end`, were
+/// committed.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Marker {
     pub generation: u64,

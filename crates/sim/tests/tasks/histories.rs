@@ -1,5 +1,6 @@
 //! Model-based tests with workers that freeze, crash or use another worker's lease, a slow disk,
-//! pulls, and restarts and failovers between any two steps. A failing history shrinks to a minimal one.
+//! pulls, and restarts and failovers between any two steps. A failing history shrinks to a minimal
+//! one.
 //!
 //! G1 to G8 label the guarantees for which a bug is injected, in the order of the `Fault` variants.
 

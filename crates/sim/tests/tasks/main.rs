@@ -127,8 +127,8 @@ impl Driver {
         ]);
     }
 
-    /// Pulls as the broker does: again after each log read, until there are messages. Returns whether
-    /// there were any.
+    /// Pulls as the broker does: again after each log read, until there are messages. Returns
+    /// whether there were any.
     fn pull(&mut self, messages: u32, lease_ms: u64) -> bool {
         for _ in 0..1_000 {
             self.step(vec![EngineEvent::Pulled(PullDemand {

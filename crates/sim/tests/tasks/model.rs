@@ -63,8 +63,8 @@ impl Entry {
         self.state = state;
     }
 
-    /// Marks the task's worker as disconnected and limits the lease to the reconnect grace period. A
-    /// pulled lease keeps its deadline, or expires now if that has passed during an outage.
+    /// Marks the task's worker as disconnected and limits the lease to the reconnect grace period.
+    /// A pulled lease keeps its deadline, or expires now if that has passed during an outage.
     pub(super) fn disconnect(&mut self, now: u64, is_restart: bool) {
         if let State::Running { by, until, is_disconnected, .. } = &mut self.state {
             if by.consumer == ConsumerId::PULL {

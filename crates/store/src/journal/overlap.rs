@@ -1,7 +1,7 @@
 //! Runs the fsync of a group commit on a long-lived thread, while the writer writes the next group.
 //!
-//! Invariant: no other sync of the file runs meanwhile, because the kernel reports a failure to only
-//! one caller, and the active file stays the same.
+//! Invariant: no other sync of the file runs meanwhile, because the kernel reports a failure to
+//! only one caller, and the active file stays the same.
 
 use super::Journal;
 use super::group::FrameGroup;
@@ -41,8 +41,8 @@ pub(super) struct OverlappedSync {
 }
 
 impl Journal {
-    /// Returns how many bytes can be written during a sync: those that need no new file, no more disk
-    /// space and none of the headroom for a full disk.
+    /// Returns how many bytes can be written during a sync: those that need no new file, no more
+    /// disk space and none of the headroom for a full disk.
     pub(super) fn overlap_room(&self) -> u64 {
         let shared = &*self.shared;
         let Some(active) = &self.active else { return 0 };
@@ -61,8 +61,8 @@ impl Journal {
         room.min(active.available_bytes(shared, WritePriority::Large))
     }
 
-    /// Starts to sync the frames below `next_lsn`, which are all that are written. Returns `None` if
-    /// there is no thread for it.
+    /// Starts to sync the frames below `next_lsn`, which are all that are written. Returns `None`
+    /// if there is no thread for it.
     pub(super) fn start_overlapped_sync(&mut self, next_lsn: u64) -> Option<OverlappedSync> {
         let active = self.active.as_ref()?;
         let thread = self.sync_thread.take().or_else(|| SyncThread::spawn().ok())?;
@@ -100,8 +100,8 @@ impl Journal {
     pub(super) fn abandon_from(&mut self, position: u64, error: &AppendError) {
         let Some(active) = self.active.take() else { return };
         tracing::warn!(%error, "journal file failed; switching to a new file");
-        // The overlapped sync may have made these frames durable, so sync their removal too. Nothing
-        // relies on the result: the next file's header invalidates them anyway.
+        // The overlapped sync may have made these frames durable, so sync their removal too.
+        // Nothing relies on the result: the next file's header invalidates them anyway.
         let _ = active.file.set_len(position).and_then(|()| active.file.sync_data());
         self.mark_sync_failed(active.sequence);
     }

@@ -177,8 +177,8 @@ impl Writer {
         let start_tip = self.tip;
         let tombstones: Vec<_> =
             deleted.iter().map(|topic| self.frame_tombstone(topic, file)).collect();
-        // Sequence numbers are checked after the space, so that no batch overtakes a rejected one of
-        // the same producer.
+        // Sequence numbers are checked after the space, so that no batch overtakes a rejected one
+        // of the same producer.
         let before_sync = self.frame_all(before_sync, start_tip, file, start);
         let early_tip = self.tip;
         let early_len = self.group.len();

@@ -30,8 +30,8 @@ impl fmt::Debug for Completion {
 
 /// Receives completions, so that they run on a thread of the caller's choice.
 pub trait CompletionSink: Send + Sync {
-    /// Drains `completions`, which must be run in order and after those of earlier calls. Any thread
-    /// may call this, including the writer, so it must not block.
+    /// Drains `completions`, which must be run in order and after those of earlier calls. Any
+    /// thread may call this, including the writer, so it must not block.
     fn deliver(&self, completions: &mut Vec<Completion>);
 }
 

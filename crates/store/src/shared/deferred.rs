@@ -56,8 +56,8 @@ struct State {
     pending: VecDeque<(u64, AckCallback)>,
     /// All frames below this log sequence number are stored remotely.
     stored_below: u64,
-    /// Whether a thread is completing acknowledgements. Others leave theirs in `due` for it, so that
-    /// none overtakes an earlier one.
+    /// Whether a thread is completing acknowledgements. Others leave theirs in `due` for it, so
+    /// that none overtakes an earlier one.
     completing: bool,
     due: Vec<(AckCallback, Result<(), AppendError>)>,
     notifier: Option<WaiterNotifier>,

@@ -221,8 +221,8 @@ impl<T> Queue<T> {
         Some(taken)
     }
 
-    /// Lets a busy worker take more items without blocking: the first ones that fit in `bytes_max` if
-    /// `accepts` holds for all of them, and otherwise none.
+    /// Lets a busy worker take more items without blocking: the first ones that fit in `bytes_max`
+    /// if `accepts` holds for all of them, and otherwise none.
     pub(crate) fn take_if_all(&self, bytes_max: usize, accepts: impl Fn(&T) -> bool) -> Vec<T> {
         let mut state = self.state.lock();
         let (mut count, mut bytes) = (0, 0);
@@ -239,7 +239,8 @@ impl<T> Queue<T> {
         state.items.drain(..count).map(|(item, _)| item).collect()
     }
 
-    /// Returns the last items that the worker took to the front of the queue, regardless of the limits.
+    /// Returns the last items that the worker took to the front of the queue, regardless of the
+    /// limits.
     pub(crate) fn put_back(&self, items: Vec<T>, size_of: impl Fn(&T) -> usize) {
         if items.is_empty() {
             return;

@@ -222,8 +222,8 @@ impl TopicLog {
         self.topic.state.lock().subscription(id, start)
     }
 
-    /// Passes [`subscription`](Self::subscription) to `read`, usually without copying it. The topic is
-    /// locked meanwhile, so `read` must not use the log.
+    /// Passes [`subscription`](Self::subscription) to `read`, usually without copying it. The topic
+    /// is locked meanwhile, so `read` must not use the log.
     pub fn read_subscription<T>(
         &self,
         id: SubscriptionId,

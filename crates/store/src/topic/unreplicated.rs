@@ -10,7 +10,8 @@ pub(crate) struct PendingBatch {
     pub first: u64,
 }
 
-/// In the order of the journal. Each batch has a deferred acknowledgement, which bounds their number.
+/// In the order of the journal. Each batch has a deferred acknowledgement, which bounds their
+/// number.
 #[derive(Debug, Default)]
 pub(crate) struct Unreplicated(VecDeque<PendingBatch>);
 

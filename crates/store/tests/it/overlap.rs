@@ -58,8 +58,8 @@ impl Fixture {
         fixture
     }
 
-    /// Stops with the sync of message 1 and the write of 2 both under way, and 3 queued. Odd seeds use
-    /// direct I/O.
+    /// Stops with the sync of message 1 and the write of 2 both under way, and 3 queued. Odd seeds
+    /// use direct I/O.
     fn overlapping(seed: u64) -> Fixture {
         let direct_batch_bytes_min = if seed % 2 == 1 { 0 } else { 1 << 20 };
         let fixture = Fixture::start(seed, StoreOptions { direct_batch_bytes_min, ..options() });

@@ -1,4 +1,5 @@
-//! Puts a checkpoint's sealed segments into a restored log, and goes on without those that are lost.
+//! Puts a checkpoint's sealed segments into a restored log, and goes on without those that are
+//! lost.
 
 use super::{RestoreError, RestoreMode};
 use crate::objects::{self, DownloadError};
@@ -29,9 +30,9 @@ enum PlacedSegment {
     Damaged(String),
 }
 
-/// Downloads each segment, or writes a stub for it, depending on `mode`. `segments` maps local paths
-/// to object names, and `progress` receives the size of each download. Returns a description of the
-/// segments that are missing or truncated.
+/// Downloads each segment, or writes a stub for it, depending on `mode`. `segments` maps local
+/// paths to object names, and `progress` receives the size of each download. Returns a description
+/// of the segments that are missing or truncated.
 pub(crate) async fn place_all(
     store: &RemoteStore,
     segments: &BTreeMap<PathBuf, String>,

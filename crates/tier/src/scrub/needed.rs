@@ -115,8 +115,8 @@ impl NeededObjects {
         }
     }
 
-    /// Decides what to report and repair. `losses` may come from a pass that began before the newest
-    /// checkpoint, so objects that are no longer needed are ignored.
+    /// Decides what to report and repair. `losses` may come from a pass that began before the
+    /// newest checkpoint, so objects that are no longer needed are ignored.
     pub(super) fn assess(&self, mut losses: Vec<Loss>) -> Option<Finding> {
         losses.retain(|Loss { object, .. }| match object.role {
             ObjectRole::Claim => true,

@@ -1,7 +1,8 @@
-//! Runs the callbacks of the topics' log writes on the serving threads, so that the log's one writer
-//! only hands over lists.
+//! Runs the callbacks of the topics' log writes on the serving threads, so that the log's one
+//! writer only hands over lists.
 //!
-//! Invariant: all callbacks of a topic run on one task, in the order in which the log delivers them.
+//! Invariant: all callbacks of a topic run on one task, in the order in which the log delivers
+//! them.
 
 use super::TopicIdentity;
 use danube_catalog::queue_of_history;

@@ -37,7 +37,8 @@ pub(crate) trait TopicRouter: Send + Sync {
     fn volatile_offsets(&self, id: TopicId) -> VolatileOffsets;
 }
 
-/// A broker-wide condition for publishing to reliable topics, such as the limit of an edge's backlog.
+/// A broker-wide condition for publishing to reliable topics, such as the limit of an edge's
+/// backlog.
 pub trait PublishLimit: Send + Sync {
     /// Called before each batch is appended. Must not block.
     ///

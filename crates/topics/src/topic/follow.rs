@@ -44,7 +44,8 @@ impl TopicHandle {
         })?
     }
 
-    /// Waits, without a timeout, for at least one message. Returns `None` if the topic is unloaded first.
+    /// Waits, without a timeout, for at least one message. Returns `None` if the topic is unloaded
+    /// first.
     ///
     /// # Errors
     /// As [`read_available`](Self::read_available).

@@ -406,7 +406,8 @@ impl TopicHandle {
         self.call(|reply| TopicMessage::OpenProducer { name, mode, reply }).await
     }
 
-    /// Returns whether the topic has had so many producer epochs of edges that it evicts the idle ones.
+    /// Returns whether the topic has had so many producer epochs of edges that it evicts the idle
+    /// ones.
     pub fn evicts_edge_epochs(&self) -> bool {
         self.0.log.as_ref().is_some_and(|log| log.sequences().evicts_edge_epochs())
     }

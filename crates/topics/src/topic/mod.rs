@@ -81,10 +81,11 @@ pub struct TopicIdentity {
     writes: TaskTracker,
     /// The dead letters that are being written to this topic.
     pending_receipts: Mutex<PendingReceipts>,
-    /// Whether other brokers hold copies of the topic, from which it fails over if its log is damaged.
+    /// Whether other brokers hold copies of the topic, from which it fails over if its log is
+    /// damaged.
     is_replicated: AtomicBool,
-    /// Set from a failed write of progress until its rewrite. Later writes may succeed meanwhile, but
-    /// the log lacks state on which their responses rest.
+    /// Set from a failed write of progress until its rewrite. Later writes may succeed meanwhile,
+    /// but the log lacks state on which their responses rest.
     is_progress_unwritten: AtomicBool,
 }
 

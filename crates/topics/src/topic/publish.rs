@@ -39,8 +39,8 @@ impl TopicHandle {
         self.publish_from(producer, &producer_name, None, records).await?.map_err(Fault::from)
     }
 
-    /// Like [`publish`](Self::publish), with optional sequence numbers. The inner result is the topic's
-    /// answer.
+    /// Like [`publish`](Self::publish), with optional sequence numbers. The inner result is the
+    /// topic's answer.
     pub(super) async fn publish_from(
         &self,
         producer: ProducerId,

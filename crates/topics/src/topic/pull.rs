@@ -24,7 +24,8 @@ pub(crate) struct PullCall {
     pub(super) demand: PullDemand,
     /// Whether the response must wait for a message.
     pub(super) waits: bool,
-    /// Gets `None` if there is no message. A pull of 0 messages gets an empty batch if there is one.
+    /// Gets `None` if there is no message. A pull of 0 messages gets an empty batch if there is
+    /// one.
     pub(super) reply: Reply<Option<PulledBatch>>,
 }
 
@@ -34,7 +35,8 @@ pub struct PulledMessage {
     pub record: Record,
 }
 
-/// Leased messages on their way to a client. Dropping the batch releases them, and counts no attempt.
+/// Leased messages on their way to a client. Dropping the batch releases them, and counts no
+/// attempt.
 #[derive(Default)]
 pub(crate) struct PulledBatch {
     pub(super) messages: Vec<PulledMessage>,

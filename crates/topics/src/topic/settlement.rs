@@ -108,7 +108,8 @@ impl ClientSettlement {
         }
     }
 
-    /// Returns the size of the result or error that must be stored with this settlement, if it has one.
+    /// Returns the size of the result or error that must be stored with this settlement, if it has
+    /// one.
     pub(super) fn history_bytes(&self) -> Option<usize> {
         match &self.disposition {
             ClientDisposition::Complete(result) => Some(result.payload.len()),

@@ -95,7 +95,8 @@ impl Topics {
         let deleted = || Fault::not_found(format!("topic number {id} was deleted"));
         let handle = self.get_by_id(id).await?.ok_or_else(deleted)?;
         if danube_catalog::is_history_topic(&handle.identity().name) && copies.producer.is_none() {
-            // A former owner's unreplicated results are void, because their acks were lost with them.
+            // A former owner's unreplicated results are void, because their acks were lost with
+            // them.
             return Ok(());
         }
         check_target(&handle.identity().name)?;

@@ -145,7 +145,8 @@ impl Topics {
         Ok(is_empty)
     }
 
-    /// Returns whether the topic is finished, and this broker keeps no results or errors of its tasks.
+    /// Returns whether the topic is finished, and this broker keeps no results or errors of its
+    /// tasks.
     async fn can_expire(&self, view: &Catalog, name: &TopicName) -> bool {
         if !self.is_finished(view, name) {
             return false;

@@ -148,7 +148,8 @@ impl Topics {
     }
 }
 
-/// Reads `records` in runs of bounded size and indexes them. Returns the last run and its first offset.
+/// Reads `records` in runs of bounded size and indexes them. Returns the last run and its first
+/// offset.
 async fn read_last_run(
     log: &TopicLog,
     records: Range<u64>,

@@ -66,7 +66,8 @@ impl Topics {
         self.deps.catalog.commit(create).await.map(drop)
     }
 
-    /// Leases messages, and returns them once their leases are journaled. With `waits`, there is at least one.
+    /// Leases messages, and returns them once their leases are journaled. With `waits`, there is at
+    /// least one.
     ///
     /// # Errors
     /// `NotFound`, `Precondition` if an exclusive consumer holds the subscription, or `Retry`.

@@ -1,4 +1,5 @@
-//! The HTTP API below `/v1/`. The table in [`routes`] drives both dispatch and the OpenAPI document.
+//! The HTTP API below `/v1/`. The table in [`routes`] drives both dispatch and the OpenAPI
+//! document.
 
 mod call;
 mod consumers;
@@ -89,7 +90,8 @@ async fn dispatch(
     Ok(response)
 }
 
-/// Lists the HTTP addresses of a cluster's brokers, except those that clients reach through a proxy.
+/// Lists the HTTP addresses of a cluster's brokers, except those that clients reach through a
+/// proxy.
 fn broker_urls(backend: &Backend) -> Option<HeaderValue> {
     let view = backend.catalog.view();
     let direct = view.brokers().filter(|(_, broker)| broker.at.proxy.is_none());

@@ -15,7 +15,8 @@ pub(super) fn response(content_type: &'static str, body: Body) -> Response {
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
-    // Payloads are served from the console's origin, and must never be taken for a page or a script.
+    // Payloads are served from the console's origin, and must never be taken for a page or a
+    // script.
     headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     response
 }

@@ -1,7 +1,7 @@
 //! One request's caller, and its access to the queues in the catalog.
 //!
-//! Invariant: a queue is looked up only after the caller is authorized for it, so that no error reveals
-//! another tenant's queue.
+//! Invariant: a queue is looked up only after the caller is authorized for it, so that no error
+//! reveals another tenant's queue.
 
 use super::address::{ACCOUNT, CredentialScope, is_identifier, topic_of_url};
 use super::error::{ErrorCode, SqsError};
@@ -84,7 +84,8 @@ impl<'a> Call<'a> {
         Ok(Caller::of(&request, admitted.claims))
     }
 
-    /// Returns the queue that `QueueUrl` names. Its settings may lag a change made through another broker.
+    /// Returns the queue that `QueueUrl` names. Its settings may lag a change made through another
+    /// broker.
     pub(super) async fn queue(
         &self,
         rule: &'static Access,

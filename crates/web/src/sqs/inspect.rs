@@ -1,4 +1,5 @@
-//! The actions that find and describe queues. They need `Lookup`, which producers and consumers have.
+//! The actions that find and describe queues. They need `Lookup`, which producers and consumers
+//! have.
 
 use super::address::{is_queue_name, topic_of_url};
 use super::call::{Call, LOOKUP, no_queue};
@@ -106,7 +107,8 @@ pub(super) async fn dead_letter_sources(
     Ok(response)
 }
 
-/// Returns the URLs of queues that the caller may see, and a response with the token of the next page.
+/// Returns the URLs of queues that the caller may see, and a response with the token of the next
+/// page.
 async fn page(
     call: &Call<'_>,
     mut params: Params,

@@ -1,7 +1,7 @@
 //! Stores a queue's tags and attributes as the labels of its topic.
 //!
-//! A tag is the label of the same name. An attribute is the label `sqs.NAME`, and a long one continues
-//! in `sqs.NAME.1`, `sqs.NAME.2` and so on.
+//! A tag is the label of the same name. An attribute is the label `sqs.NAME`, and a long one
+//! continues in `sqs.NAME.1`, `sqs.NAME.2` and so on.
 
 use super::error::{SqsError, invalid};
 use super::params::TextMap;

@@ -1,4 +1,5 @@
-//! Converts between the typed attributes of SQS messages and the text attributes of stored messages.
+//! Converts between the typed attributes of SQS messages and the text attributes of stored
+//! messages.
 
 use super::error::{SqsError, invalid};
 use super::params::{Params, TextMap};
@@ -115,7 +116,8 @@ impl MessageAttributes {
         Ok(parsed)
     }
 
-    /// Returns the `selected` attributes of a stored message, without those that SQS cannot express.
+    /// Returns the `selected` attributes of a stored message, without those that SQS cannot
+    /// express.
     pub(super) fn load(stored: &TextMap, selected: &[String]) -> MessageAttributes {
         let mut loaded = MessageAttributes::default();
         for (key, text) in stored {

@@ -1,4 +1,5 @@
-//! Takes typed parameters from a JSON object. As in SQS, unknown ones are ignored and `null` is absent.
+//! Takes typed parameters from a JSON object. As in SQS, unknown ones are ignored and `null` is
+//! absent.
 
 use super::error::{SqsError, invalid, missing};
 use serde_json::{Map, Value};
@@ -43,7 +44,8 @@ impl Params {
         self.text(name)?.filter(|text| !text.is_empty()).ok_or_else(|| missing(name))
     }
 
-    /// Takes a whole number. The JavaScript SDK sends it as a string if the application gave it one.
+    /// Takes a whole number. The JavaScript SDK sends it as a string if the application gave it
+    /// one.
     pub(super) fn number(
         &mut self,
         name: &str,

@@ -1,7 +1,7 @@
 //! Validates and reports queue attributes.
 //!
-//! `VisibilityTimeout` and `RedrivePolicy` are the subscription's failure policy, and `FifoQueue` follows
-//! from the name. The others are [labels](super::labels).
+//! `VisibilityTimeout` and `RedrivePolicy` are the subscription's failure policy, and `FifoQueue`
+//! follows from the name. The others are [labels](super::labels).
 
 use super::address::{arn, is_fifo, topic_of_arn};
 use super::error::{ErrorCode, SqsError, invalid};

@@ -141,7 +141,8 @@ impl MessageRenderer<'_> {
         }
     }
 
-    /// Returns the id that a dead letter had in its source queue, unless that has been deleted since.
+    /// Returns the id that a dead letter had in its source queue, unless that has been deleted
+    /// since.
     fn original_id(&self, message: &Message) -> Option<String> {
         let (partition, view) = (source_partition(message)?, &self.queue.view);
         let source = Queue::find(Arc::clone(view), &partition.base())

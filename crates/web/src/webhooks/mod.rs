@@ -1,4 +1,5 @@
-//! Webhooks: the owner of a partition pulls the messages of a subscription and posts them to its URL.
+//! Webhooks: the owner of a partition pulls the messages of a subscription and posts them to its
+//! URL.
 //!
 //! The response becomes an ack or a nack. Retries and dead letters are left to the subscription's
 //! failure policy. A request that a stop or a move interrupts is repeated when its lease expires.

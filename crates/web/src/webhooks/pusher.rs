@@ -21,8 +21,8 @@ use tokio::time::{sleep, timeout};
 
 /// Maximum number of concurrent requests for one subscription of one partition.
 const PARTITION_REQUESTS_MAX: usize = 16;
-/// Maximum number of concurrent requests of one broker. Half are reserved for subscriptions that have
-/// no request in progress, so that a few slow endpoints do not hold up the others.
+/// Maximum number of concurrent requests of one broker. Half are reserved for subscriptions that
+/// have no request in progress, so that a few slow endpoints do not hold up the others.
 const BROKER_REQUESTS_MAX: usize = 512;
 /// Delay after a failed pull, and between the checks of a suspended webhook.
 const RETRY_DELAY: Duration = Duration::from_secs(1);

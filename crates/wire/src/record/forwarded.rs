@@ -1,5 +1,5 @@
-//! Turns stored records into the messages of a batch without decoding them, for an edge that forwards
-//! its log to a cluster.
+//! Turns stored records into the messages of a batch without decoding them, for an edge that
+//! forwards its log to a cluster.
 
 use super::{
     ATTRIBUTES, HEADER_LEN, PAYLOAD, PUBLISH_TIME, ROUTING_KEY, RecordError, SCHEMA_ID,
@@ -11,8 +11,8 @@ use std::ops::Range;
 
 /// The field `messages` of `danube.stream.v1.Batch`.
 const MESSAGES: u32 = 3;
-/// The message with which an edge uses up a sequence number. It has only the `producer_name` `skip`,
-/// so it is invalid and never stored.
+/// The message with which an edge uses up a sequence number. It has only the `producer_name`
+/// `skip`, so it is invalid and never stored.
 pub const SKIP_MARKER: &[u8] = b"\x2a\x04skip";
 
 /// Appends [`SKIP_MARKER`] to the buffer of a batch.

@@ -19,8 +19,8 @@ const ATTENTION_ITEMS_MAX: usize = 50;
 /// Number of failed delivery attempts from which a message is reported.
 const ATTEMPTS_MIN: u32 = 3;
 
-/// Adds the problems of `parts` to `items`. Returns the most urgent items and the total count before
-/// truncation.
+/// Adds the problems of `parts` to `items`. Returns the most urgent items and the total count
+/// before truncation.
 pub(super) async fn collect(
     deps: &Arc<AdminDeps>,
     parts: &[PartitionSnapshot<'_>],

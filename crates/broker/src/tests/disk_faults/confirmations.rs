@@ -1,9 +1,9 @@
 //! A simulation of one broker's confirmations, with the real handlers, topics and log.
 //!
 //! A history has a topic for every pair of persistence level and sync mode. Clients send requests
-//! and repeat them, while the disk stalls or fails, the broker restarts and settings change. The test
-//! plays the uploader, so remote storage has only what it has chosen to upload. Each confirmation is
-//! then compared with the log that a failure at that moment would have left.
+//! and repeat them, while the disk stalls or fails, the broker restarts and settings change. The
+//! test plays the uploader, so remote storage has only what it has chosen to upload. Each
+//! confirmation is then compared with the log that a failure at that moment would have left.
 //!
 //! A seed repeats a history's choices, but not its timing. `DANUBE_TEST_ROUNDS` sets the number of
 //! histories, and `DANUBE_TEST_SEED` the first seed.

@@ -1,5 +1,5 @@
-//! Records the HTTP API: the operations in the broker's OpenAPI document, and the status and kind of
-//! some errors.
+//! Records the HTTP API: the operations in the broker's OpenAPI document, and the status and kind
+//! of some errors.
 
 use super::broker::Broker;
 use super::facts::{Claim, Facts};

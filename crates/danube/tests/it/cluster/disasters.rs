@@ -1,6 +1,6 @@
-//! Faults that destroy data, in a replicated cluster under traffic: power loss, corrupt and truncated
-//! files, lost disks, and membership changes during a partition. Long runs add bad networks and slow
-//! disks. Nothing acknowledged may be lost.
+//! Faults that destroy data, in a replicated cluster under traffic: power loss, corrupt and
+//! truncated files, lost disks, and membership changes during a partition. Long runs add bad
+//! networks and slow disks. Nothing acknowledged may be lost.
 //!
 //! `DANUBE_TEST_ROUNDS` sets the number of rounds. `DANUBE_TEST_SEED` repeats the faults.
 
@@ -240,8 +240,8 @@ impl Scene<'_> {
         self.cluster.nodes[victim].restart();
     }
 
-    /// Damages about half of the matching files of the victim's own log and of its replicas. Killing
-    /// all brokers keeps the victim's topics from failing over first.
+    /// Damages about half of the matching files of the victim's own log and of its replicas.
+    /// Killing all brokers keeps the victim's topics from failing over first.
     fn damage(&mut self, victim: usize, names: &[&str], truncates: bool) {
         let kills_all = self.pick(2) == 0;
         if kills_all {
@@ -259,8 +259,8 @@ impl Scene<'_> {
         if kills_all { self.cluster.restart_all() } else { self.cluster.nodes[victim].restart() }
     }
 
-    /// Has another program fill every disk, perhaps kills brokers, and frees the space only once the
-    /// workers have finished what was published.
+    /// Has another program fill every disk, perhaps kills brokers, and frees the space only once
+    /// the workers have finished what was published.
     fn fill_disks(&mut self, victim: usize) {
         self.disks.iter().for_each(SmallDisk::fill_at_once);
         last_for(self.random.below(2_000));

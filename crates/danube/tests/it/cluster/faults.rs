@@ -47,8 +47,8 @@ impl Faults {
         Faults::start_on(&[], is_secured, &|_| Vec::new())
     }
 
-    /// Like [`start`](Self::start), with further `NAME=value` variables for each broker, and the data
-    /// directories of the first brokers on `disks`.
+    /// Like [`start`](Self::start), with further `NAME=value` variables for each broker, and the
+    /// data directories of the first brokers on `disks`.
     pub(super) fn start_on(
         disks: &[SmallDisk],
         is_secured: bool,

@@ -1,5 +1,5 @@
-//! Replicas that go back in time while their owner is away. The failover waits, or the returning owner
-//! recovers what it lacks. An ordinary failover neither waits nor duplicates.
+//! Replicas that go back in time while their owner is away. The failover waits, or the returning
+//! owner recovers what it lacks. An ordinary failover neither waits nor duplicates.
 
 use super::operator_errors::{JOBS, put_back};
 use super::replication::{files_below, pause};
@@ -41,7 +41,8 @@ impl Cluster {
         entry["uploaded_end"].as_u64().unwrap_or(0)
     }
 
-    /// Waits until the cluster is healthy, and deletes the replicas that the returned `owner` set aside.
+    /// Waits until the cluster is healthy, and deletes the replicas that the returned `owner` set
+    /// aside.
     fn until_healthy_without_diverged_replicas(&self, owner: usize) {
         self.until("the cluster is healthy", |cluster| {
             let replicas = std::fs::read_dir(cluster.nodes[owner].data_dir().join("replicas"));

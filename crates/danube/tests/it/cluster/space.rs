@@ -1,5 +1,5 @@
-//! The disk space of a replicated cluster: full disks refuse publishes and nothing else, and replicas
-//! shrink with their log.
+//! The disk space of a replicated cluster: full disks refuse publishes and nothing else, and
+//! replicas shrink with their log.
 
 use super::replication::files_below;
 use super::{Cluster, TIMEOUT};

@@ -107,7 +107,8 @@ fn upgrade_and_roll_back(has_shared_storage: bool) {
     let producer = runtime.block_on(client.producer(JOBS).timeout(TIMEOUT).open()).expect("opens");
     let consumer = runtime.block_on(client.consumer(JOBS, "workers").subscribe());
     let consumer = consumer.expect("subscribes");
-    // Each step writes enough data to seal a segment, and finds any message that is delivered again.
+    // Each step writes enough data to seal a segment, and finds any message that is delivered
+    // again.
     let round_trips = async |step: usize| {
         for payload in (0..12).map(|number| format!("{step} {number:02} ").repeat(20_000)) {
             producer.send(payload.clone(), None).await.expect("published");
@@ -120,7 +121,8 @@ fn upgrade_and_roll_back(has_shared_storage: bool) {
     let binaries = [DANUBE, &previous];
     let steps = binaries.into_iter().flat_map(|binary| [0, 1, 2].map(|at| (at, binary)));
     for (step, (at, binary)) in steps.enumerate() {
-        // Always replace the topic's owner, so that the topic moves and fails over between versions.
+        // Always replace the topic's owner, so that the topic moves and fails over between
+        // versions.
         cluster.avoid(at);
         cluster.move_jobs_to(at);
         if step % 2 == 0 {

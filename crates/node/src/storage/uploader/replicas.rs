@@ -18,8 +18,8 @@ const ISOLATION_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 const DAMAGE_RETRY_DELAY: Duration = Duration::from_hours(1);
 
 impl UploadSupervisor {
-    /// Waits until a broker that still serves its topics reaches neither a majority of its replicas nor
-    /// the catalog leader.
+    /// Waits until a broker that still serves its topics reaches neither a majority of its replicas
+    /// nor the catalog leader.
     pub(super) async fn until_isolated(&self) {
         let lacks_majority = || {
             self.shared.why_no_majority().is_some()

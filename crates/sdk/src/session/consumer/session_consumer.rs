@@ -75,8 +75,8 @@ struct ConsumerOutput {
 #[derive(Debug, Default)]
 struct QueueSettlements {
     acks: DeliveryRanges,
-    /// The other unsent requests: acks with results, nacks, lease extensions, task progress reports,
-    /// and requests to park (suspend) a task.
+    /// The other unsent requests: acks with results, nacks, lease extensions, task progress
+    /// reports, and requests to park (suspend) a task.
     rest: Settle,
     /// The frame capacity that the task data in `rest` takes.
     reserved: Vec<OwnedSemaphorePermit>,

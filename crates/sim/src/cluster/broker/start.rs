@@ -156,7 +156,8 @@ impl Broker {
         }
     }
 
-    /// Replaces the local log with the one in remote storage, and the local frames that continue it.
+    /// Replaces the local log with the one in remote storage, and the local frames that continue
+    /// it.
     async fn replace_log(&self, evidence: Evidence, min_end: u64) -> Result<Event, StoreError> {
         let Some(generation) = self.store.fence_log(self.node).await? else {
             return Ok(Event::ReplaceFailed);

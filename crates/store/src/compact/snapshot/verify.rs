@@ -10,8 +10,8 @@ use std::io;
 use std::sync::Arc;
 
 impl LogSnapshot {
-    /// Describes damage to a topic that `is_selected` accepts: damage that is already known, or that
-    /// reading the segments `files` finds. Blocks on the disk.
+    /// Describes damage to a topic that `is_selected` accepts: damage that is already known, or
+    /// that reading the segments `files` finds. Blocks on the disk.
     ///
     /// # Errors
     /// Returns the I/O error of a read.
@@ -56,7 +56,8 @@ impl LogSnapshot {
 }
 
 impl SnapshotSegment {
-    /// Returns the byte offset up to which the file consists of valid frames, reading as far as `end`.
+    /// Returns the byte offset up to which the file consists of valid frames, reading as far as
+    /// `end`.
     fn intact_end(&self, end: u64) -> io::Result<u64> {
         let mut scanner = FrameScanner::new(Arc::clone(&self.file), original_number(self.number))?;
         let mut at = FILE_HEADER_LEN as u64;

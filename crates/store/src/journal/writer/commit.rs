@@ -1,5 +1,5 @@
-//! Syncs and acknowledges the writes that wait for an fsync. If more such writes are already queued,
-//! they are written while the sync runs, and the next sync covers them.
+//! Syncs and acknowledges the writes that wait for an fsync. If more such writes are already
+//! queued, they are written while the sync runs, and the next sync covers them.
 //!
 //! Invariant: nothing that follows a frame which waits for its sync is acknowledged, rejected or
 //! visible before that frame. Any failure is therefore undone by one truncation.
@@ -27,8 +27,8 @@ pub(super) struct PendingCommit {
 }
 
 impl Writer {
-    /// Syncs and completes `pending`. With `overlap`, continues with the queued groups for as long as
-    /// each can be written during the sync of the one before.
+    /// Syncs and completes `pending`. With `overlap`, continues with the queued groups for as long
+    /// as each can be written during the sync of the one before.
     pub(super) fn commit(&mut self, mut pending: PendingCommit, overlap: bool) {
         while !pending.writes.is_empty() {
             let queued = if overlap { self.take_overlapping(0) } else { Vec::new() };

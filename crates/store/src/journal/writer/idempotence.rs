@@ -44,8 +44,8 @@ pub(super) fn check_sequence(state: &mut TopicState, batch: &RecordBatch) -> Res
     }
 }
 
-/// Acknowledges a duplicate batch with its original offsets, or rejects one that is out of sequence.
-/// `tip` is the journal's tip before the current group.
+/// Acknowledges a duplicate batch with its original offsets, or rejects one that is out of
+/// sequence. `tip` is the journal's tip before the current group.
 pub(super) fn complete_skipped(
     write: WriteRequest,
     skipped: Skipped,

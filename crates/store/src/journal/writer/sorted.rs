@@ -144,8 +144,8 @@ pub(crate) fn records(work: &WritePayload) -> u64 {
     }
 }
 
-/// Returns whether `write` may be in either of two overlapping groups. Imports and branches may not,
-/// because publishing them changes how the topic's next write is framed.
+/// Returns whether `write` may be in either of two overlapping groups. Imports and branches may
+/// not, because publishing them changes how the topic's next write is framed.
 pub(super) fn can_overlap(write: &WriteRequest) -> bool {
     write.sync == WalSyncMode::FsyncBatch
         && matches!(

@@ -45,8 +45,8 @@ impl JournalSuffix {
         Ok(suffix)
     }
 
-    /// Appends the frames up to the first unreadable one to the rebuilt log in `dir`, which must end
-    /// where this suffix begins. Returns the new end of that log.
+    /// Appends the frames up to the first unreadable one to the rebuilt log in `dir`, which must
+    /// end where this suffix begins. Returns the new end of that log.
     ///
     /// # Errors
     /// Returns [`RebuildError`] if a read or a write fails.

@@ -25,9 +25,9 @@ use std::sync::{Arc, Weak};
 const LONE_FRAME_BYTES: usize = 16 << 10;
 
 impl TopicLog {
-    /// Returns a handle whose writes, producer opens and barriers complete through `sink`. A request
-    /// that is rejected before it is queued still completes on the caller's thread. Reads are not
-    /// affected.
+    /// Returns a handle whose writes, producer opens and barriers complete through `sink`. A
+    /// request that is rejected before it is queued still completes on the caller's thread. Reads
+    /// are not affected.
     pub fn completing_on(self, sink: Arc<dyn CompletionSink>) -> TopicLog {
         TopicLog { sink: Some(sink), ..self }
     }
@@ -90,8 +90,8 @@ impl TopicLog {
         appends.writes.push(write);
     }
 
-    /// Calls `then` once every append acknowledged so far is readable or has failed, in the same way
-    /// as the callback of an [`append`](Self::append).
+    /// Calls `then` once every append acknowledged so far is readable or has failed, in the same
+    /// way as the callback of an [`append`](Self::append).
     pub fn once_written(&self, then: impl FnOnce() + Send + 'static) {
         // Bypassing the queue limit is safe: there is at most one of these per append of a group.
         let pushed =
@@ -102,8 +102,8 @@ impl TopicLog {
     }
 
     /// Calls `done` once the topic's earlier writes are as durable as a new write with `sync` would
-    /// be. A request that changes nothing must wait for this before it reports the topic's state. An
-    /// earlier write that failed has told its own caller, and does not fail this.
+    /// be. A request that changes nothing must wait for this before it reports the topic's state.
+    /// An earlier write that failed has told its own caller, and does not fail this.
     pub fn confirm(
         &self,
         sync: WalSyncMode,

@@ -27,8 +27,8 @@ impl TopicLog {
         count_in(&self.topic.state.lock(), offsets.start.0, offsets.end.0)
     }
 
-    /// Visits the messages from `from` on, in order. The size of a span that `from` cuts is prorated.
-    /// The topic is locked meanwhile, so `visit` must not use the log.
+    /// Visits the messages from `from` on, in order. The size of a span that `from` cuts is
+    /// prorated. The topic is locked meanwhile, so `visit` must not use the log.
     pub fn for_each_span(&self, from: Offset, mut visit: impl FnMut(StoredSpan)) {
         let state = self.topic.state.lock();
         let extents = state.extents.range(state.extents.partition_point(|it| it.end <= from.0)..);
@@ -45,7 +45,8 @@ impl TopicLog {
         }
     }
 
-    /// Returns the [`end`](Self::end) if the last append waited for an fsync, which covers all before.
+    /// Returns the [`end`](Self::end) if the last append waited for an fsync, which covers all
+    /// before.
     pub fn end_if_synced(&self) -> Option<Offset> {
         let state = self.topic.state.lock();
         state.synced_mode.then_some(Offset(state.committed_end))

@@ -3,8 +3,8 @@
 //! Every mutation (write, sync, truncate, create, rename, remove) is a numbered operation. The
 //! [`Plan`] gives the numbers at which operations fail and at which the process crashes. After a
 //! crash, every call fails until the next process starts. Directory entries, including those of
-//! directories, are durable only after a sync of the directory that has them. Pages and file lengths
-//! are durable only after a file sync (see [`Inode`]).
+//! directories, are durable only after a sync of the directory that has them. Pages and file
+//! lengths are durable only after a file sync (see [`Inode`]).
 //!
 //! Invariant: the disk's behaviour depends only on its seed and the sequence of operations.
 

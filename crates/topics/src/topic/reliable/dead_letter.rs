@@ -221,8 +221,8 @@ async fn create(deps: &TopicDeps, target: &TopicName) -> Fault {
     }
 }
 
-/// Rejects an audit log or a history topic as the target of dead letters or replays. A catalog written by an earlier
-/// version may name one as a dead-letter topic.
+/// Rejects an audit log or a history topic as the target of dead letters or replays. A catalog
+/// written by an earlier version may name one as a dead-letter topic.
 pub fn check_target(name: &TopicName) -> Result<(), Fault> {
     if is_history_topic(name) {
         return Err(Fault::precondition(format!(

@@ -87,7 +87,8 @@ struct Unwritten {
 }
 
 impl Unwritten {
-    /// Forgets the events with these numbers. Unless they `are_written`, the required ones are queued again.
+    /// Forgets the events with these numbers. Unless they `are_written`, the required ones are
+    /// queued again.
     fn finish(&mut self, numbers: Vec<u64>, are_written: bool) {
         for number in numbers {
             if !are_written && self.events.get(&number).is_some_and(|event| event.is_required) {
@@ -234,7 +235,8 @@ impl HistoryWriter {
     /// Takes the events that can be written now, with new progress or with a rewrite of all of it.
     ///
     /// # Errors
-    /// Fails if a required event cannot be written, so that the queue's progress must not be either.
+    /// Fails if a required event cannot be written, so that the queue's progress must not be
+    /// either.
     pub(super) fn take_write(
         &mut self,
         link: &HistoryLink<'_>,
@@ -291,8 +293,8 @@ impl HistoryWriter {
         events.map(|pending| Offset(pending.event.offset)).collect()
     }
 
-    /// Calls `send` once the events so far of the tasks that `is_selected` accepts are durable. Drops it
-    /// if too many replies are waiting.
+    /// Calls `send` once the events so far of the tasks that `is_selected` accepts are durable.
+    /// Drops it if too many replies are waiting.
     pub(super) fn when_durable(
         &mut self,
         is_selected: impl Fn(Offset) -> bool,

@@ -417,7 +417,8 @@ impl Dispatch for ReliableTopic {
         };
         let log = self.log.clone();
         self.log.open_producer(id, move |result| match result {
-            // A producer may take the last sequence number to confirm its messages, as an edge does.
+            // A producer may take the last sequence number to confirm its messages, as an edge
+            // does.
             Ok(opened) if opened.last_sequence > 0 => {
                 log.confirm(sync, move |confirmed| respond(confirmed.map(|()| opened)));
             }

@@ -46,8 +46,8 @@ pub(super) struct ProgressJournal {
 
 impl ProgressJournal {
     /// Writes the collected progress to the journal. `restate` returns the topic's complete
-    /// progress, for recovery from a failed write. `history` returns the events that go with a write,
-    /// given whether it is such a rewrite.
+    /// progress, for recovery from a failed write. `history` returns the events that go with a
+    /// write, given whether it is such a rewrite.
     pub(super) fn flush(
         &mut self,
         now: Tick,

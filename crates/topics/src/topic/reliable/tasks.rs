@@ -142,7 +142,8 @@ impl ReliableTopic {
             TaskInspection { consumers: self.connected(), ..TaskInspection::default() };
         for sub in self.subscriptions.by_name() {
             let ReliableSubscription { name: subscription, engine, start, .. } = sub;
-            // A worker whose slots are all busy has stopped pulling, but still takes requests later.
+            // A worker whose slots are all busy has stopped pulling, but still takes requests
+            // later.
             let mut leases = engine.progress().tasks().leases.values();
             if inspection.consumers == 0 && leases.any(|lease| lease.consumer == ConsumerId::PULL) {
                 inspection.consumers = 1;

@@ -1,8 +1,8 @@
-//! Brings the partitions of an idle topic to one broker, which can then block publishes to all of them
-//! and delete them.
+//! Brings the partitions of an idle topic to one broker, which can then block publishes to all of
+//! them and delete them.
 //!
-//! The owner of the first partition asks the others, so that nothing moves while any partition is in
-//! use. An outdated response can cause a needless move, but no deletion.
+//! The owner of the first partition asks the others, so that nothing moves while any partition is
+//! in use. An outdated response can cause a needless move, but no deletion.
 
 use super::{EXPIRY_CHECK_INTERVAL, Topics};
 use danube_catalog::{Broker, Catalog};
@@ -61,7 +61,8 @@ impl Topics {
         Ok(0)
     }
 
-    /// Returns the least time, in milliseconds, until this broker's partitions of `base` can have expired.
+    /// Returns the least time, in milliseconds, until this broker's partitions of `base` can have
+    /// expired.
     ///
     /// # Errors
     /// `Precondition` if the topic does not expire.

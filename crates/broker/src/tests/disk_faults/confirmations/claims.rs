@@ -25,7 +25,8 @@ pub(super) struct LogEnds {
 }
 
 impl Promise {
-    /// Returns the end of the log after the worst failure that `claim` must survive, if there is one.
+    /// Returns the end of the log after the worst failure that `claim` must survive, if there is
+    /// one.
     pub(super) fn surviving_end(self, claim: Claim, ends: LogEnds) -> Option<u64> {
         match (self.level, self.mode) {
             (Persistence::Tier, _) => Some(ends.uploaded),

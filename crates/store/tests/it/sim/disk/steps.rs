@@ -1,5 +1,5 @@
-//! Lets a test choose the order and the results of concurrent journal writes and syncs. An operation
-//! is named by the fault that makes it fail.
+//! Lets a test choose the order and the results of concurrent journal writes and syncs. An
+//! operation is named by the fault that makes it fail.
 
 use super::{SimDisk, State, TIMEOUT};
 use crate::sim::faults::Fault;

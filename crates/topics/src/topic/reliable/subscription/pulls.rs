@@ -10,7 +10,8 @@ use danube_core::{ConsumerId, Fault, Offset, Tick};
 use danube_wire::record::Record;
 use std::collections::{HashMap, VecDeque};
 
-/// How long after the last pull the subscription still counts as having a consumer, and reads ahead.
+/// How long after the last pull the subscription still counts as having a consumer, and reads
+/// ahead.
 const DETACH_AFTER_MS: u64 = 30_000;
 /// The number of recent workers that a subscription tells apart. Further ones count as unnamed.
 const RECENT_WORKERS: usize = 256;
@@ -29,7 +30,8 @@ pub(super) struct Pulls {
     pub(super) detach_at: Option<Tick>,
     /// Until when each recent worker counts as a consumer. `None` stands for all unnamed ones.
     present: HashMap<Option<ConsumerName>, Tick>,
-    /// The named worker that last pulled each message. Entries of ended leases are dropped in batches.
+    /// The named worker that last pulled each message. Entries of ended leases are dropped in
+    /// batches.
     holders: HashMap<Offset, ConsumerName>,
 }
 
@@ -90,7 +92,8 @@ impl ReliableSubscription {
         calls.push_back(call);
     }
 
-    /// Ends the worker's waiting pulls, and detaches the pulls' consumer if no other worker is left.
+    /// Ends the worker's waiting pulls, and detaches the pulls' consumer if no other worker is
+    /// left.
     fn remove_worker(&mut self, turn: &mut Turn<'_>, worker: &Option<ConsumerName>) {
         let Some(pulls) = self.pulls.as_deref_mut() else { return };
         for call in std::mem::take(&mut pulls.waiting) {
@@ -130,8 +133,8 @@ impl ReliableSubscription {
         }
     }
 
-    /// Answers the pulls that can be answered now. Returns whether that has made the engine read more
-    /// messages from the log's cache.
+    /// Answers the pulls that can be answered now. Returns whether that has made the engine read
+    /// more messages from the log's cache.
     pub(in crate::topic::reliable) fn serve_pulls(&mut self, turn: &mut Turn<'_>) -> bool {
         // A stopped actor could not release what a caller abandons.
         if self.pulls.is_none() || turn.signals.stopping().is_some() {
