@@ -1,4 +1,4 @@
-//! Compares `docs/limits.md` with the constants in the sources.
+//! Compares `docs/reference/limits.md` with the constants in the sources.
 
 use quote::ToTokens;
 use std::collections::{BTreeMap, BTreeSet};
@@ -67,8 +67,9 @@ fn crates() -> PathBuf {
 /// Returns each constant that a row names, by its file and its name, with the value of that row.
 fn documented() -> Vec<(PathBuf, String, u64)> {
     let mut found = Vec::new();
-    for row in
-        include_str!("../../../../docs/limits.md").lines().filter(|line| line.starts_with('|'))
+    for row in include_str!("../../../../docs/reference/limits.md")
+        .lines()
+        .filter(|line| line.starts_with('|'))
     {
         let Some((_, constants)) = row.split_once("<!-- ") else { continue };
         let value = row.split(" | ").nth(1).expect("a second column");
@@ -131,5 +132,5 @@ fn every_limit_that_a_message_states_is_documented() {
         let stated = stated.map(|name| (path.clone(), name.clone()));
         missing.extend(stated.filter(|constant| !documented.contains(constant)));
     }
-    assert!(missing.is_empty(), "add these to docs/limits.md: {missing:#?}");
+    assert!(missing.is_empty(), "add these to docs/reference/limits.md: {missing:#?}");
 }
