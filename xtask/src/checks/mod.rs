@@ -47,7 +47,7 @@ const CHECKS: &[(&str, Check)] = &[
     ("no to-do markers, stubs or disabled tests", unfinished::check),
     ("every page is in the docs index", docs::check),
     ("ARCHITECTURE.md matches the source tree", architecture::check),
-    ("README has the run and test commands", readme::check),
+    ("README has the commands and the measured figures", readme::check),
     ("licences and banned crates", licences::check),
 ];
 
