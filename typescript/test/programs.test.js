@@ -18,7 +18,7 @@ writeFileSync(
 );
 
 test("the examples in the docs compile strictly and print what they show", async (t) => {
-  const pages = ["README.md", "../docs/clients/typescript.md"]
+  const pages = ["README.md", "../docs/clients/typescript.md", "../README.md", "../docs/quick-start.md"]
     .map((page) => readFileSync(source(page), "utf8"))
     .join("");
   const blocks = pages.matchAll(/^```ts(?: file=(\w+)\.ts)?\n(.*?)^```\n(?:\n```text\n(.*?)^```)?/gms);

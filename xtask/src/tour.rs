@@ -1,12 +1,15 @@
 //! Parses the runnable code blocks of the README and of the pages under `docs/`.
 //!
-//! In the README, only blocks marked `tour` are run (by the `newcomer` step):
+//! In the README, the `newcomer` step runs the blocks marked `tour`:
 //!
 //! ````text
 //! ```sh tour terminal=1 until="ready"     starts; the tour continues once a line contains `ready`
 //! ```sh tour terminal=2                   runs to completion and must succeed
 //! ```text tour terminal=2                 each line must occur in that terminal's output, in order
 //! ````
+//!
+//! Its blocks marked `example` take the same attributes, and may also be `python`. They need the
+//! Python package, so the `book` step runs them.
 //!
 //! Under `docs/`, every `sh` and `python` block is run (by the `book` step), by default in
 //! terminal 1:
@@ -43,10 +46,17 @@ pub enum Action {
 
 /// Returns the code blocks of the README that are marked `tour`.
 pub fn parse_readme(readme: &str) -> Result<Vec<Block>> {
+    parse_marked(readme, "tour")
+}
+
+/// Returns the code blocks of the README that are marked `example`.
+pub fn parse_readme_example(readme: &str) -> Result<Vec<Block>> {
+    parse_marked(readme, "example")
+}
+
+fn parse_marked(readme: &str, mark: &str) -> Result<Vec<Block>> {
     let marked = |_: usize, _: &str, rest: &str| {
-        Ok(rest
-            .strip_prefix("tour")
-            .map(|text| Attributes { text: text.to_owned(), terminal: None }))
+        Ok(rest.strip_prefix(mark).map(|text| Attributes { text: text.to_owned(), terminal: None }))
     };
     parse_blocks(readme, marked)
 }
@@ -120,7 +130,7 @@ fn parse_blocks(
         }
         let (language, rest) = info.split_once(' ').unwrap_or((info, ""));
         let Some(attributes) = select(index + 1, language, rest)? else { continue };
-        if let Some(file) = rest.strip_prefix("file=") {
+        if let Some(file) = attributes.text.trim().strip_prefix("file=") {
             let action = Action::Run { script: save_script(file, &body), until: None };
             blocks.push(Block { line: index + 1, terminal: 1, action });
             continue;
@@ -193,6 +203,17 @@ mod tests {
                 Block { line: 13, terminal: 2, action: Action::Expect(vec!["d".to_string()]) },
             ]
         );
+    }
+
+    #[test]
+    fn the_example_of_the_readme_is_separate_from_its_tour() {
+        let readme = "```python example file=a.py\nb\n```\n```sh tour terminal=2\nc\n```\n";
+        let script = "cat >a.py <<'THE_END'\nb\nTHE_END".to_owned();
+        assert_eq!(
+            parse_readme_example(readme).expect("well formed"),
+            [Block { line: 1, terminal: 1, action: Action::Run { script, until: None } }]
+        );
+        assert_eq!(parse_readme(readme).expect("well formed").len(), 1);
     }
 
     #[test]

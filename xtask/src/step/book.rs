@@ -1,4 +1,5 @@
-//! Step `book`: runs the code blocks of every page under `docs/`, each page with its own broker.
+//! Step `book`: runs the README's example and the code blocks of every page under `docs/`, each
+//! page with its own broker.
 //!
 //! Commands use the debug binary, and Python examples can import `danube_tasks` and the packages in
 //! `python/requirements.txt`. Default ports in the commands are replaced with free ones.
@@ -23,9 +24,14 @@ pub fn run(workspace: &Workspace) -> Result<()> {
     let python = interop::tasks_python(workspace)?;
     let python = python.parent().context("the Python interpreter has no parent directory")?;
     let mut commands = 0;
+    let readme = tour::parse_readme_example(&shell.read_file("README.md")?).context("README.md")?;
+    let mut parsed = vec![("README.md".to_owned(), readme)];
     for page in pages(&workspace.root.join("docs"))? {
         let name = page.strip_prefix(&workspace.root).unwrap_or(&page).display().to_string();
         let blocks = tour::parse_page(&shell.read_file(&page)?).with_context(|| name.clone())?;
+        parsed.push((name, blocks));
+    }
+    for (name, blocks) in parsed {
         if blocks.is_empty() {
             continue;
         }

@@ -8,8 +8,8 @@ use crate::workspace::Workspace;
 use anyhow::Result;
 use xshell::{Shell, cmd};
 
-/// The guide, whose code the tests run.
-const GUIDE: &str = "docs/clients/typescript.md";
+/// The pages of the user guide. The tests run the code of some.
+const GUIDE: &str = "*.md";
 /// The recorded API of each release, which the tests compare with the package.
 const RECORDS: &str = "compat/surface/*/typescript.txt";
 
