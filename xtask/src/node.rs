@@ -1,4 +1,4 @@
-//! Runs Node.js and npm, which come from a Python package. Steps get them with `tools::node(workspace)`.
+//! Runs Node.js and npm, which come from a Python package that `tools::node` installs.
 
 use anyhow::{Context, Result};
 use std::path::{Path, PathBuf};
@@ -26,27 +26,28 @@ impl Node {
     /// Puts `node` first on the shell's PATH, for the scripts that npm runs.
     pub fn add_to_path(&self, shell: &Shell) -> Result<()> {
         let path = shell.var_os("PATH").unwrap_or_default();
-        let own = self.program.parent().map(Path::to_path_buf);
-        let joined = std::env::join_paths(own.into_iter().chain(std::env::split_paths(&path)))?;
+        let node_dir = self.program.parent().map(Path::to_path_buf);
+        let joined =
+            std::env::join_paths(node_dir.into_iter().chain(std::env::split_paths(&path)))?;
         shell.set_var("PATH", joined);
         Ok(())
     }
 
-    /// Installs the locked npm packages of the shell's working directory into `home/node_modules`,
-    /// unless they are there.
-    pub fn install(&self, shell: &Shell, home: &Path) -> Result<()> {
+    /// Installs the locked npm packages of the shell's working directory into
+    /// `install_dir/node_modules`, unless they are already installed.
+    pub fn install(&self, shell: &Shell, install_dir: &Path) -> Result<()> {
         let Node { program, npm } = self;
         let lock = shell.read_file("package-lock.json")?;
-        let stamp = home.join("node_modules/.made-for");
+        let stamp = install_dir.join("node_modules/.made-for");
         if shell.read_file(&stamp).is_ok_and(|found| found == lock) {
             return Ok(());
         }
-        shell.create_dir(home)?;
+        shell.create_dir(install_dir)?;
         for file in ["package.json", "package-lock.json"] {
-            shell.copy_file(file, home)?;
+            shell.copy_file(file, install_dir)?;
         }
         // Packages are not allowed to execute install scripts.
-        cmd!(shell, "{program} {npm} install --no-save --prefix {home}")
+        cmd!(shell, "{program} {npm} install --no-save --prefix {install_dir}")
             .args(["--ignore-scripts", "--no-audit", "--no-fund"])
             .run()
             .context("failed to install the npm packages; this step needs an npm registry")?;

@@ -5,25 +5,26 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 /// Values by scenario and unit. Lower is better.
-pub type Figures = BTreeMap<(String, String), f64>;
+pub type Measurements = BTreeMap<(String, String), f64>;
 
 #[derive(Debug, PartialEq)]
 pub struct Baseline {
     pub architecture: String,
     pub compiler: String,
-    pub figures: Figures,
+    pub measurements: Measurements,
 }
 
 impl Baseline {
     pub fn parse(text: &str) -> Result<Baseline> {
-        let (mut architecture, mut compiler, mut figures) = (None, None, Figures::new());
+        let (mut architecture, mut compiler, mut measurements) = (None, None, Measurements::new());
         for line in text.lines().filter(|line| !line.starts_with('#')) {
             match line.split_whitespace().collect::<Vec<_>>()[..] {
                 [] => {}
                 ["architecture:", name] => architecture = Some(name.to_owned()),
                 ["compiler:", ref words @ ..] => compiler = Some(words.join(" ")),
                 [scenario, unit, value] => {
-                    let earlier = figures.insert((scenario.into(), unit.into()), number(value)?);
+                    let earlier =
+                        measurements.insert((scenario.into(), unit.into()), number(value)?);
                     ensure!(earlier.is_none(), "`{scenario} {unit}` is listed twice");
                 }
                 _ => bail!("`{line}` is not a scenario, a unit and a value"),
@@ -32,7 +33,7 @@ impl Baseline {
         Ok(Baseline {
             architecture: architecture.context("the architecture is missing")?,
             compiler: compiler.context("the compiler is missing")?,
-            figures,
+            measurements,
         })
     }
 }
@@ -41,14 +42,14 @@ impl fmt::Display for Baseline {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(out, "# Written by `cargo xtask bench --record`. See docs/testing.md.")?;
         writeln!(out, "architecture: {}\ncompiler: {}\n", self.architecture, self.compiler)?;
-        for ((scenario, unit), value) in &self.figures {
+        for ((scenario, unit), value) in &self.measurements {
             writeln!(out, "{scenario:<20} {unit:<28} {value:>8}")?;
         }
         Ok(())
     }
 }
 
-/// Parses a count. NaN and infinity are refused, because no figure compares as worse than them.
+/// Parses a count. Rejects NaN and infinity, because no measurement compares as worse than them.
 pub fn number(text: &str) -> Result<f64> {
     let value = text.parse::<f64>().ok().filter(|value| value.is_finite() && *value >= 0.0);
     value.with_context(|| format!("`{text}` is not a count"))
@@ -63,7 +64,7 @@ mod tests {
         let baseline = Baseline {
             architecture: "x86_64".into(),
             compiler: "rustc 1.95.0 (59807616e 2026-04-14)".into(),
-            figures: Figures::from([
+            measurements: Measurements::from([
                 (("queues/1".into(), "allocations/message".into()), 0.125),
                 (("queues/1".into(), "instructions/message".into()), 2345.0),
             ]),

@@ -20,7 +20,7 @@ const SERVING_THREAD: u64 = 1;
 #[derive(Debug, Default, PartialEq)]
 pub struct Counts {
     pub all: u64,
-    /// The journal writer thread's part of `all`.
+    /// The instructions of the journal writer thread, which `all` includes.
     pub writer: u64,
 }
 
@@ -70,18 +70,18 @@ pub fn run(binary: &Path, scenario: &str, dir: &Path) -> Result<Counts> {
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .spawn()?;
-    let followed = follow(&mut child);
-    if followed.is_err() {
+    let controlled = control_counters(&mut child);
+    if controlled.is_err() {
         child.kill()?;
     }
     let exit = child.wait()?;
-    followed?;
+    controlled?;
     ensure!(exit.success(), "the benchmark ended with {exit}");
     read_lowest(dir)
 }
 
-/// Acts on each pause of the benchmark until it ends.
-fn follow(child: &mut Child) -> Result<()> {
+/// Resets or dumps callgrind's counters at each pause of the benchmark, until it exits.
+fn control_counters(child: &mut Child) -> Result<()> {
     let (mut input, lines) = child.stdin.take().zip(child.stdout.take()).context("no pipes")?;
     let mut is_counting = false;
     for line in BufReader::new(lines).lines() {

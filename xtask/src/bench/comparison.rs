@@ -1,12 +1,12 @@
-//! Compares measured figures with recorded ones.
+//! Compares the benchmark's measurements with the baseline.
 
-use super::baseline::Figures;
+use super::baseline::Measurements;
 use anyhow::{Result, ensure};
 use std::collections::BTreeSet;
 
-/// The share of a recorded figure by which a measurement may differ.
+/// The fraction by which a measurement may differ from the baseline.
 const TOLERANCE: f64 = 0.03;
-/// This figure varies by about 4 % between runs on a busy machine.
+/// The measurement that needs a wider tolerance: it varies by about 4 % on a busy machine.
 const NOISY: (&str, &str) = ("queues/1000", "instructions/message");
 const NOISY_TOLERANCE: f64 = 0.07;
 
@@ -15,7 +15,7 @@ enum Verdict {
     Same,
     Better,
     Worse,
-    /// The figure is only recorded, or only measured.
+    /// The value is missing from either the baseline or the measurements.
     Unmatched,
 }
 
@@ -31,7 +31,7 @@ impl Row<'_> {
         let Some((recorded, measured)) = self.recorded.zip(self.measured) else {
             return Verdict::Unmatched;
         };
-        // For figures near zero, one run of a periodic task exceeds any relative tolerance.
+        // For values near zero, one run of a periodic task exceeds any relative tolerance.
         let noise = if self.unit == "allocations/message" { 0.02 } else { 10.0 };
         let tolerance =
             if (self.scenario, self.unit) == NOISY { NOISY_TOLERANCE } else { TOLERANCE };
@@ -45,7 +45,7 @@ impl Row<'_> {
     }
 }
 
-pub fn compare<'a>(recorded: &'a Figures, measured: &'a Figures) -> Vec<Row<'a>> {
+pub fn compare<'a>(recorded: &'a Measurements, measured: &'a Measurements) -> Vec<Row<'a>> {
     let keys: BTreeSet<_> = recorded.keys().chain(measured.keys()).collect();
     keys.into_iter()
         .map(|key| Row {
@@ -57,7 +57,7 @@ pub fn compare<'a>(recorded: &'a Figures, measured: &'a Figures) -> Vec<Row<'a>>
         .collect()
 }
 
-/// Fails if a figure is worse or has no counterpart.
+/// Fails if a measurement is worse than the baseline, or if either one lacks a value.
 pub fn check(rows: &[Row<'_>]) -> Result<()> {
     let failed = rows
         .iter()
@@ -65,7 +65,7 @@ pub fn check(rows: &[Row<'_>]) -> Result<()> {
         .count();
     ensure!(
         failed == 0,
-        "{failed} of {} figures failed; if that is intended, run `cargo xtask bench --record`",
+        "{failed} of {} measurements failed; if that is intended, run `cargo xtask bench --record`",
         rows.len()
     );
     Ok(())
@@ -104,8 +104,8 @@ pub fn table(rows: &[Row<'_>]) -> String {
 mod tests {
     use super::*;
 
-    fn figures(unit: &str, value: f64) -> Figures {
-        Figures::from([(("queues/1".into(), unit.into()), value)])
+    fn measurements(unit: &str, value: f64) -> Measurements {
+        Measurements::from([(("queues/1".into(), unit.into()), value)])
     }
 
     #[test]
@@ -120,7 +120,7 @@ mod tests {
             ("allocations/message", 0.1, 0.11, Verdict::Same),
             ("allocations/message", 0.1, 0.13, Verdict::Worse),
         ] {
-            let (old, new) = (figures(unit, recorded), figures(unit, measured));
+            let (old, new) = (measurements(unit, recorded), measurements(unit, measured));
             let rows = compare(&old, &new);
             assert_eq!(rows[0].verdict(), verdict, "{recorded} to {measured} {unit}");
             assert_eq!(check(&rows).is_err(), verdict == Verdict::Worse);
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn the_noisy_figure_has_a_wider_tolerance() {
+    fn the_noisy_measurement_has_a_wider_tolerance() {
         let (scenario, unit) = NOISY;
         let row = |value| Row { scenario, unit, recorded: Some(1000.0), measured: Some(value) };
         assert_eq!(row(1069.0).verdict(), Verdict::Same);
@@ -136,15 +136,18 @@ mod tests {
     }
 
     #[test]
-    fn a_figure_on_one_side_only_fails() {
-        let (some, none) = (figures("bytes/queue", 1.0), Figures::new());
+    fn a_measurement_on_one_side_only_fails() {
+        let (some, none) = (measurements("bytes/queue", 1.0), Measurements::new());
         assert!(check(&compare(&some, &none)).is_err());
         assert!(check(&compare(&none, &some)).is_err());
     }
 
     #[test]
     fn the_table_marks_a_regression() {
-        let table = table(&compare(&figures("bytes/queue", 200.0), &figures("bytes/queue", 250.0)));
+        let table = table(&compare(
+            &measurements("bytes/queue", 200.0),
+            &measurements("bytes/queue", 250.0),
+        ));
         assert!(table.ends_with("200      250  +25.0 %  WORSE\n"), "{table}");
     }
 }

@@ -8,7 +8,7 @@ mod pinned;
 
 use crate::workspace::{Workspace, cargo_run_variables};
 use anyhow::{Context, Result, ensure};
-use baseline::{Baseline, Figures};
+use baseline::{Baseline, Measurements};
 use cargo_metadata::Message;
 use std::path::{Path, PathBuf};
 use xshell::{Shell, cmd};
@@ -28,7 +28,7 @@ const HEAP: &str = "heap/without-cache";
 
 #[derive(clap::Args)]
 pub struct Options {
-    /// Write the figures to the baseline file, instead of comparing them with it.
+    /// Write the measurements to the baseline file, instead of comparing them with it.
     #[arg(long)]
     record: bool,
     /// Run this build of the broker's `path` benchmark, instead of building one. It needs symbols.
@@ -48,13 +48,13 @@ pub fn run(workspace: &Workspace, options: &Options) -> Result<()> {
         }
         None => build(&shell, workspace)?,
     };
-    let figures = measure(&shell, &binary, &workspace.target.join("bench/profiles"))?;
+    let measurements = measure(&shell, &binary, &workspace.target.join("bench/profiles"))?;
     let Some(recorded) = recorded else {
-        let text = Baseline { architecture, compiler, figures }.to_string();
+        let text = Baseline { architecture, compiler, measurements }.to_string();
         print!("{text}");
         return Ok(shell.write_file(BASELINE, text)?);
     };
-    let rows = comparison::compare(&recorded.figures, &figures);
+    let rows = comparison::compare(&recorded.measurements, &measurements);
     print!("{}", comparison::table(&rows));
     if recorded.compiler != compiler {
         eprintln!("warning: the baseline is from {}, not {compiler}", recorded.compiler);
@@ -93,11 +93,11 @@ fn build(shell: &Shell, workspace: &Workspace) -> Result<PathBuf> {
         .context("cargo built no benchmark")
 }
 
-fn measure(shell: &Shell, binary: &Path, profiles: &Path) -> Result<Figures> {
+fn measure(shell: &Shell, binary: &Path, profiles: &Path) -> Result<Measurements> {
     shell.remove_path(profiles)?;
-    let mut figures = Figures::new();
+    let mut measurements = Measurements::new();
     let mut add = |scenario: &str, unit: &str, value: f64| {
-        figures.insert((scenario.to_owned(), unit.to_owned()), value);
+        measurements.insert((scenario.to_owned(), unit.to_owned()), value);
     };
     for scenario in PATHS {
         eprintln!("counting {scenario}");
@@ -105,18 +105,18 @@ fn measure(shell: &Shell, binary: &Path, profiles: &Path) -> Result<Figures> {
         let output = pinned::output(binary, scenario)?;
         let counts = callgrind::run(binary, scenario, &dir)
             .with_context(|| format!("failed to count {scenario}"))?;
-        let messages = reported(&output, "messages/round")?;
+        let messages = reported_value(&output, "messages/round")?;
         add(scenario, "instructions/message", (counts.all as f64 / messages).round());
         add(scenario, "writer-instructions/message", (counts.writer as f64 / messages).round());
-        add(scenario, "allocations/message", reported(&output, "allocations/message")?);
+        add(scenario, "allocations/message", reported_value(&output, "allocations/message")?);
     }
     eprintln!("counting {HEAP}");
-    add(HEAP, "bytes/queue", reported(&pinned::output(binary, HEAP)?, "bytes/queue")?);
-    Ok(figures)
+    add(HEAP, "bytes/queue", reported_value(&pinned::output(binary, HEAP)?, "bytes/queue")?);
+    Ok(measurements)
 }
 
-/// Returns the figure that the benchmark printed as `unit=value`.
-fn reported(output: &str, unit: &str) -> Result<f64> {
+/// Returns the measurement that the benchmark printed as `unit=value`.
+fn reported_value(output: &str, unit: &str) -> Result<f64> {
     let value =
         output.split_whitespace().find_map(|word| word.strip_prefix(unit)?.strip_prefix('='));
     baseline::number(value.with_context(|| format!("the benchmark printed no {unit}"))?)
@@ -127,12 +127,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_figure_is_found_by_its_whole_unit() {
+    fn a_measurement_is_found_by_its_whole_unit() {
         let output = "queues/1   ns/message=NaN  allocations/message=1.250   messages/round=8000";
-        assert_eq!(reported(output, "allocations/message").unwrap(), 1.25);
-        assert_eq!(reported(output, "messages/round").unwrap(), 8000.0);
-        assert!(reported(output, "messages").is_err());
-        assert!(reported(output, "ns/message").is_err());
+        assert_eq!(reported_value(output, "allocations/message").unwrap(), 1.25);
+        assert_eq!(reported_value(output, "messages/round").unwrap(), 8000.0);
+        assert!(reported_value(output, "messages").is_err());
+        assert!(reported_value(output, "ns/message").is_err());
     }
 
     #[test]

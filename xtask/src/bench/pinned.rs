@@ -1,4 +1,4 @@
-//! Runs a program so that its threads take turns in a repeatable way.
+//! Runs a program pinned to one processor, so that its threads are scheduled repeatably.
 //!
 //! How much work the broker batches depends on when its threads switch. On one processor under the
 //! batch scheduling policy, a woken thread does not preempt the running one.

@@ -1,4 +1,4 @@
-//! Runs a release's own tests of the Python and TypeScript packages against today's broker.
+//! Runs a release's own tests of the Python and TypeScript packages against the current broker.
 //!
 //! The tests come from the git history, so a change cannot break a program and adapt its test too.
 
@@ -51,7 +51,7 @@ pub enum Packages {
 }
 
 /// Returns the directory that has the release's tests beside the packages' sources.
-fn home(workspace: &Workspace, packages: Packages) -> PathBuf {
+fn test_directory(workspace: &Workspace, packages: Packages) -> PathBuf {
     let name = match packages {
         Packages::Current => "released-tests",
         Packages::Released => "released-packages",
@@ -63,53 +63,53 @@ fn python(workspace: &Workspace, packages: Packages) -> Result<PathBuf> {
     match packages {
         Packages::Current => interop::tasks_python(workspace),
         Packages::Released => {
-            let requirements = home(workspace, packages).join("python");
+            let requirements = test_directory(workspace, packages).join("python");
             tools::virtualenv(workspace, "released-python", &requirements.to_string_lossy())
         }
     }
 }
 
-/// Unpacks the release, replaces its packages if today's are tested, and builds the TypeScript one.
+/// Unpacks the release's tests beside the selected packages, and builds the TypeScript package.
 pub fn setup(workspace: &Workspace, packages: Packages) -> Result<()> {
     let shell = workspace.shell()?;
-    let home = home(workspace, packages);
-    shell.remove_path(&home)?;
-    shell.create_dir(&home)?;
-    let archive = home.join("release.tar");
+    let test_dir = test_directory(workspace, packages);
+    shell.remove_path(&test_dir)?;
+    shell.create_dir(&test_dir)?;
+    let archive = test_dir.join("release.tar");
     // The tests run the examples in the guide, and generate a client from the `.proto` files.
     cmd!(shell, "git archive --output {archive} {RELEASE}")
         .args(["python", "typescript", "docs/clients", "crates/wire/proto"])
         .run()
         .context("failed to read the release; in a shallow clone, run git fetch --unshallow")?;
-    cmd!(shell, "tar -xf {archive} -C {home}").run()?;
+    cmd!(shell, "tar -xf {archive} -C {test_dir}").run()?;
     if packages == Packages::Current {
-        use_current_packages(&shell, &home)?;
+        use_current_packages(&shell, &test_dir)?;
     }
     python(workspace, packages)?;
 
     let node = tools::node(workspace)?;
     node.add_to_path(&shell)?;
-    shell.change_dir(home.join("typescript"));
-    // The installed tools are outside `home`, so that the next run reuses them.
-    let tools = home.with_extension("npm");
+    shell.change_dir(test_dir.join("typescript"));
+    // The installed tools are outside `test_dir`, so that the next run reuses them.
+    let tools = test_dir.with_extension("npm");
     node.install(&shell, &tools)?;
     cmd!(shell, "ln -s {tools}/node_modules node_modules").run()?;
     let Node { program, npm } = &node;
     Ok(cmd!(shell, "{program} {npm} run build").run()?)
 }
 
-/// Replaces the packages in `home` with those of the checkout. Tests and examples stay.
-fn use_current_packages(shell: &Shell, home: &Path) -> Result<()> {
-    shell.remove_path(home.join("python/src"))?;
-    shell.remove_path(home.join("typescript/src"))?;
+/// Replaces the packages in `test_dir` with those of the checkout, and keeps tests and examples.
+fn use_current_packages(shell: &Shell, test_dir: &Path) -> Result<()> {
+    shell.remove_path(test_dir.join("python/src"))?;
+    shell.remove_path(test_dir.join("typescript/src"))?;
     let files = cmd!(shell, "git ls-files -z --cached --others --exclude-standard")
         .args(["python/src", "typescript", ":!typescript/test", ":!typescript/README.md"])
         .read()?;
     for file in files.split_terminator('\0').filter(|file| shell.path_exists(file)) {
-        shell.write_file(home.join(file), shell.read_binary_file(file)?)?;
+        shell.write_file(test_dir.join(file), shell.read_binary_file(file)?)?;
     }
     // The selected tests share files with tests of private modules, which may be gone by now.
-    for file in shell.read_dir(home.join("python/tests"))? {
+    for file in shell.read_dir(test_dir.join("python/tests"))? {
         let text = shell.read_file(&file)?;
         let lines = text.split_inclusive('\n');
         let public: String =
@@ -121,17 +121,17 @@ fn use_current_packages(shell: &Shell, home: &Path) -> Result<()> {
 
 pub fn run(workspace: &Workspace, packages: Packages) -> Result<()> {
     let shell = workspace.shell()?;
-    let home = home(workspace, packages);
+    let test_dir = test_directory(workspace, packages);
     let python = python(workspace, packages)?;
     shell.set_var("DANUBE_BIN", build::debug_binary(workspace));
     shell.set_var("PYTHON", &python);
-    shell.set_var("PYTHONPATH", home.join("python/src"));
-    shell.change_dir(home.join("python/tests"));
+    shell.set_var("PYTHONPATH", test_dir.join("python/src"));
+    shell.change_dir(test_dir.join("python/tests"));
     cmd!(shell, "{python} -m unittest -v {PYTHON_TESTS...}").run()?;
 
     let node = tools::node(workspace)?;
     node.add_to_path(&shell)?;
-    shell.change_dir(home.join("typescript"));
+    shell.change_dir(test_dir.join("typescript"));
     let Node { program, npm } = &node;
     Ok(cmd!(shell, "{program} {npm} test -- {TYPESCRIPT_TESTS...}").run()?)
 }
