@@ -1,4 +1,4 @@
-"""Builds the wheel of `danube-tasks`, and the wheel `danube-broker` around a Linux binary. `cargo xtask wheel` runs it."""
+"""Builds the wheel of `danube-tasks`, and `danube-broker` around a Linux binary, for `cargo xtask dist` and `wheel`."""
 
 import argparse
 import base64

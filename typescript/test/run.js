@@ -1,5 +1,6 @@
 // Installs the built package from `npm pack` into an empty project, and runs the tests there. Arguments select files.
 // DANUBE_BIN names the broker, and PYTHON an interpreter that can import `danube_tasks`.
+// If PACKAGE_FILE is set, it names the packed package to install.
 
 import { execFileSync, spawnSync } from "node:child_process";
 import { cpSync, mkdtempSync, readdirSync, rmSync, writeFileSync } from "node:fs";
@@ -16,7 +17,8 @@ const npm = (cwd, ...args) =>
   );
 try {
   writeFileSync(join(project, "package.json"), '{"private": true, "type": "module"}');
-  npm(project, "install", "--no-audit", `./${npm(source, "pack", "--pack-destination", project).trim()}`);
+  const file = process.env.PACKAGE_FILE ?? `./${npm(source, "pack", "--pack-destination", project).trim()}`;
+  npm(project, "install", "--no-audit", file);
   cpSync(import.meta.dirname, project, { recursive: true });
   const files = process.argv[2]
     ? process.argv.slice(2)

@@ -1,17 +1,20 @@
-//! `cargo xtask fix`: applies clippy's safe suggestions, formats, and updates test snapshots.
+//! `cargo xtask fix`: copies the version to all packages, applies clippy's safe suggestions,
+//! formats, and updates test snapshots.
 
+use crate::checks::versions;
 use crate::workspace::{Workspace, cargo_run_variables};
 use anyhow::Result;
 use xshell::cmd;
 
 pub fn run(workspace: &Workspace) -> Result<()> {
+    versions::update(workspace)?;
     let shell = workspace.shell()?;
     let cargo = || {
         cargo_run_variables()
             .iter()
             .fold(cmd!(shell, "cargo"), |cargo, name| cargo.env_remove(name))
     };
-    // Clippy runs first, because its changes may need formatting.
+    // Clippy runs before rustfmt, because its changes may need formatting.
     cargo()
         .args([
             "clippy",

@@ -1,4 +1,4 @@
-//! Development tasks: `cargo xtask verify`, `soak`, `bench`, `fix` and `wheel`. See
+//! Development tasks: `cargo xtask verify`, `soak`, `bench`, `fix`, `dist` and `wheel`. See
 //! `docs/testing.md`.
 //!
 //! This crate depends on no other crate of the workspace, so it builds even when they do not.
@@ -35,10 +35,12 @@ enum Task {
     Soak(runner::Options),
     /// Count the broker's instructions, allocations and heap, and compare them with the baseline.
     Bench(bench::Options),
-    /// Apply clippy's safe suggestions, format the code and update test snapshots.
+    /// Update package versions, apply clippy's safe suggestions, format and update test snapshots.
     Fix,
+    /// Build the files that a release publishes in `target/packages`.
+    Dist(step::dist::Options),
     /// Build the Python wheels of the client and the broker in `target/wheels`.
-    Wheel(step::wheel::Options),
+    Wheel(step::dist::wheel::Options),
     /// Run one job of `verify` or `soak` in a child process.
     #[command(hide = true)]
     Job(runner::JobOptions),
@@ -50,7 +52,8 @@ fn run(task: Task) -> Result<()> {
         Task::Soak(options) => runner::run(&Workspace::find()?, &step::SOAK, &options),
         Task::Bench(options) => bench::run(&Workspace::find()?, &options),
         Task::Fix => fix::run(&Workspace::find()?),
-        Task::Wheel(options) => step::wheel::run(&Workspace::find()?, &options),
+        Task::Dist(options) => step::dist::run(&Workspace::find()?, &options),
+        Task::Wheel(options) => step::dist::wheel::run(&Workspace::find()?, &options),
         Task::Job(options) => runner::run_job(&[&step::VERIFY, &step::SOAK], &options),
     }
 }

@@ -1,4 +1,4 @@
-//! The repository checks (`cargo xtask verify house`), one per file.
+//! The repository checks (`cargo xtask verify repository`), one per file.
 //!
 //! A check inspects a [`Repository`] and returns a [`Finding`] for each violation. To add one,
 //! write a module with a test that shows it failing, and list it in [`CHECKS`].
@@ -15,6 +15,7 @@ mod profiles;
 mod readme;
 mod repository;
 mod unfinished;
+pub mod versions;
 
 use crate::workspace::Workspace;
 use anyhow::{Result, bail};
@@ -35,6 +36,12 @@ impl Finding {
     }
 }
 
+impl std::fmt::Display for Finding {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(formatter, "{}: {}; {}", self.location, self.problem, self.remedy)
+    }
+}
+
 type Check = fn(&Repository) -> Vec<Finding>;
 
 const CHECKS: &[(&str, Check)] = &[
@@ -42,6 +49,7 @@ const CHECKS: &[(&str, Check)] = &[
     ("no import cycles between modules", cycles::check),
     ("interop tests use only published crates", interop::check),
     ("manifests inherit the workspace lints", manifests::check),
+    ("all packages have the same version", versions::check),
     ("the dist profile optimises every crate", profiles::check),
     ("every Rust file has a module comment", module_docs::check),
     ("no to-do markers, stubs or disabled tests", unfinished::check),
@@ -59,7 +67,7 @@ pub fn run(workspace: &Workspace) -> Result<()> {
         let findings = check(&repo);
         eprintln!("   {} {name}", if findings.is_empty() { "ok    " } else { "FAILED" });
         for finding in &findings {
-            eprintln!("     {}: {}; {}", finding.location, finding.problem, finding.remedy);
+            eprintln!("     {finding}");
         }
         violations += findings.len();
     }

@@ -64,7 +64,8 @@ pub struct Repository {
 }
 
 impl Repository {
-    pub fn read(workspace: &Workspace) -> Result<Repository> {
+    /// Reads only the files, which works while lock files are out of date.
+    pub fn read_files(workspace: &Workspace) -> Result<Repository> {
         let shell = workspace.shell()?;
         let listed = cmd!(shell, "git ls-files -z --cached --others --exclude-standard")
             .quiet()
@@ -79,7 +80,12 @@ impl Repository {
             })
             .collect();
         files.sort_by(|a, b| a.path.cmp(&b.path));
+        Ok(Repository { files, ..Repository::default() })
+    }
 
+    pub fn read(workspace: &Workspace) -> Result<Repository> {
+        let files = Repository::read_files(workspace)?.files;
+        let shell = workspace.shell()?;
         let host = cmd!(shell, "rustc --print host-tuple").quiet().read()?;
         let resolve = |manifest: &str| {
             MetadataCommand::new()
@@ -87,7 +93,10 @@ impl Repository {
                 .other_options(["--locked", "--filter-platform", &host].map(String::from))
                 .exec()
                 .with_context(|| {
-                    format!("cargo cannot read {manifest}; is its lock file up to date?")
+                    format!(
+                        "cargo cannot read {manifest}; is its lock file up to date? After a \
+                         change of the version, run `cargo xtask fix`"
+                    )
                 })
         };
         let (metadata, lakehouse) = (resolve("Cargo.toml")?, resolve("lakehouse/Cargo.toml")?);

@@ -204,15 +204,23 @@ mod tests {
 
     #[test]
     fn steps_run_in_list_order_after_their_builds_and_setups() {
-        assert_eq!(labels(&["clippy", "house"]), ["house", "clippy"]);
+        assert_eq!(labels(&["clippy", "repository"]), ["repository", "clippy"]);
         assert_eq!(labels(&["test"])[3..], ["integration", "unit-test", "test"]);
-        assert_eq!(labels(&["browser", "house"]), ["house", "binary", "browser-setup", "browser"]);
+        assert_eq!(
+            labels(&["browser", "repository"]),
+            ["repository", "binary", "browser-setup", "browser"]
+        );
+    }
+
+    #[test]
+    fn an_alias_selects_the_same_jobs_as_the_name() {
+        assert_eq!(labels(&["house", "fence", "book"]), labels(&["repository", "purity", "docs"]));
     }
 
     #[test]
     fn an_unknown_step_is_rejected_with_the_list() {
         let error = VERIFY.select(&["tset".to_string()]).err().expect("no such step").to_string();
-        assert!(error.contains("`tset`") && error.contains("house, fmt, clippy"), "{error}");
+        assert!(error.contains("`tset`") && error.contains("repository, fmt, clippy"), "{error}");
     }
 
     #[test]
@@ -242,12 +250,12 @@ mod tests {
 
     #[test]
     fn a_background_build_runs_beside_builds_and_tests_and_delays_only_its_dependants() {
-        let [house, binary, _, _, release, setup, storage, newcomer, _] =
-            jobs(&["house", "storage", "newcomer", "package"])[..]
+        let [repository, binary, _, _, release, setup, storage, newcomer, _] =
+            jobs(&["repository", "storage", "newcomer", "package"])[..]
         else {
             panic!("expected nine jobs")
         };
-        assert_eq!(next_job(&[release, storage], &[house], 2), None);
+        assert_eq!(next_job(&[release, storage], &[repository], 2), None);
         assert_eq!(next_job(&[release, storage], &[binary], 2), Some(0));
         assert_eq!(next_job(&[release, storage], &[binary], 1), None);
         assert_eq!(next_job(&[setup, storage], &[release, binary], 2), None);

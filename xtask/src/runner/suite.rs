@@ -1,7 +1,7 @@
 //! Describes the steps of `verify` and `soak`, and selects the ones to run.
 
 use crate::workspace::Workspace;
-use anyhow::{Result, bail};
+use anyhow::{Context, Result};
 
 pub type StepFn = fn(&Workspace) -> Result<()>;
 
@@ -41,6 +41,8 @@ pub enum Resource {
 /// A named check, build or test run.
 pub struct Step {
     pub name: &'static str,
+    /// Another name that selects the step on the command line.
+    pub alias: Option<&'static str>,
     pub about: &'static str,
     pub phase: Phase,
     pub run: StepFn,
@@ -60,6 +62,7 @@ impl Step {
     pub const fn new(phase: Phase, name: &'static str, about: &'static str, run: StepFn) -> Step {
         Step {
             name,
+            alias: None,
             about,
             phase,
             run,
@@ -69,6 +72,10 @@ impl Step {
             resource: None,
             opt_in: None,
         }
+    }
+
+    pub const fn alias(self, alias: &'static str) -> Step {
+        Step { alias: Some(alias), ..self }
     }
 
     pub const fn setup(self, setup: StepFn) -> Step {
@@ -95,10 +102,9 @@ impl Step {
 impl Suite {
     /// Returns the named steps and the steps that they need, in list order. No names selects all.
     pub fn select(&self, names: &[String]) -> Result<Vec<&'static Step>> {
-        let all: Vec<&str> = self.steps.iter().map(|step| step.name).collect();
-        let mut selected: Vec<&str> = names.iter().map(String::as_str).collect();
-        if let Some(unknown) = selected.iter().find(|name| !all.contains(name)) {
-            bail!("there is no step `{unknown}`; the steps are {}", all.join(", "));
+        let mut selected = Vec::new();
+        for name in names {
+            selected.push(self.find(name)?.name);
         }
         // A step is listed after the steps that it needs, so one backward pass is enough.
         for step in self.steps.iter().rev() {
@@ -108,6 +114,15 @@ impl Suite {
             }
         }
         Ok(self.steps.iter().filter(|step| selected.contains(&step.name)).collect())
+    }
+
+    /// Returns the step with this name or alias.
+    fn find(&self, name: &str) -> Result<&'static Step> {
+        let found = self.steps.iter().find(|step| step.name == name || step.alias == Some(name));
+        found.with_context(|| {
+            let all: Vec<&str> = self.steps.iter().map(|step| step.name).collect();
+            format!("there is no step `{name}`; the steps are {}", all.join(", "))
+        })
     }
 }
 

@@ -1,7 +1,7 @@
-//! Steps `clippy` and `fence`.
+//! Steps `clippy` and `purity`.
 //!
 //! `crates/core/clippy.toml` forbids clocks, randomness, threads and I/O. A mistyped path there
-//! would silently forbid nothing, so `fence` lints a probe crate that uses each forbidden API.
+//! would silently forbid nothing, so `purity` lints a probe crate that uses each forbidden API.
 
 use super::build;
 use crate::workspace::Workspace;
@@ -77,14 +77,14 @@ fn diagnostics(shell: &Shell) -> Result<BTreeSet<String>> {
 }
 
 /// Checks that the clippy configuration of `crates/core` rejects every forbidden API.
-pub fn fence(workspace: &Workspace) -> Result<()> {
+pub fn purity(workspace: &Workspace) -> Result<()> {
     let shell = workspace.shell()?;
-    let probe = workspace.target.join("fence-probe");
+    let probe = workspace.target.join("purity-probe");
     shell.remove_path(&probe)?;
     shell.create_dir(probe.join("src"))?;
     shell.write_file(
         probe.join("Cargo.toml"),
-        "[package]\nname = \"fence-probe\"\nversion = \"0.0.0\"\nedition = \"2024\"\n[workspace]\n",
+        "[package]\nname = \"purity-probe\"\nversion = \"0.0.0\"\nedition = \"2024\"\n[workspace]\n",
     )?;
     let body: String = FORBIDDEN.iter().map(|(_, line)| format!("    {line}\n")).collect();
     shell.write_file(probe.join("src/lib.rs"), format!("pub fn probe() {{\n{body}}}\n"))?;

@@ -43,7 +43,8 @@ pub fn ruff(workspace: &Workspace) -> Result<()> {
 
 fn rust_client_shell(workspace: &Workspace) -> Result<Shell> {
     let shell = test_shell(workspace, "interop/rust")?;
-    // The client has other dependency versions and features, and its own lock on this directory.
+    // The client has other dependency versions and features. In a separate target directory, its
+    // build does not wait for Cargo's lock on the main one.
     shell.set_var("CARGO_TARGET_DIR", workspace.target.join(RUST_CLIENT_TARGET));
     Ok(shell)
 }
@@ -60,7 +61,7 @@ pub fn rust_client(workspace: &Workspace) -> Result<()> {
 
 fn connectors_shell(workspace: &Workspace) -> Result<Shell> {
     let shell = rust_client_shell(workspace)?;
-    // The two share most dependencies, and so one target directory.
+    // The connectors share most dependencies with the Rust client, and so its target directory.
     shell.change_dir(workspace.root.join("interop/connect"));
     clippy::lint_while_compiling(workspace, &shell);
     Ok(shell)
@@ -72,7 +73,8 @@ pub fn setup_connectors(workspace: &Workspace) -> Result<()> {
 
 pub fn connectors(workspace: &Workspace) -> Result<()> {
     let shell = connectors_shell(workspace)?;
-    // The framework briefly binds a port on all interfaces, so give it only loopback where possible.
+    // The framework briefly binds a port on all interfaces, so run it in a network namespace
+    // with only loopback where possible.
     let isolated = |script: &str| cmd!(shell, "unshare --map-root-user --net sh -c {script}");
     if isolated("ip link set lo up").quiet().ignore_stderr().run().is_ok() {
         return Ok(isolated("ip link set lo up && cargo test --frozen").run()?);
@@ -130,11 +132,11 @@ impl PythonSuite {
     /// Also installs the packages of the suite's `package.json`.
     fn with_node_modules(workspace: &Workspace, name: &str) -> Result<PythonSuite> {
         let suite = PythonSuite::new(workspace, name)?;
-        let (home, node) =
+        let (install_dir, node) =
             (workspace.target.join(format!("interop-{name}")), tools::node(workspace)?);
-        node.install(&suite.shell, &home)?;
+        node.install(&suite.shell, &install_dir)?;
         suite.shell.set_var("NODE", node.program);
-        suite.shell.set_var("NODE_PATH", home.join("node_modules"));
+        suite.shell.set_var("NODE_PATH", install_dir.join("node_modules"));
         Ok(suite)
     }
 
@@ -150,12 +152,12 @@ impl PythonSuite {
 
 fn mcp_suite(workspace: &Workspace) -> Result<PythonSuite> {
     let suite = PythonSuite::new(workspace, "mcp")?;
-    let home = workspace.target.join("interop-mcp");
+    let install_dir = workspace.target.join("interop-mcp");
     let inspector = "node_modules/@modelcontextprotocol/inspector/clients/launcher/build/index.js";
     let node = tools::node(workspace)?;
-    node.install(&suite.shell, &home)?;
+    node.install(&suite.shell, &install_dir)?;
     suite.shell.set_var("NODE", node.program);
-    suite.shell.set_var("MCP_INSPECTOR", home.join(inspector));
+    suite.shell.set_var("MCP_INSPECTOR", install_dir.join(inspector));
     Ok(suite)
 }
 
@@ -169,10 +171,10 @@ pub fn mcp_client(workspace: &Workspace) -> Result<()> {
 
 fn http_suite(workspace: &Workspace) -> Result<PythonSuite> {
     let suite = PythonSuite::new(workspace, "http")?;
-    let (node, home) = (tools::node(workspace)?, workspace.target.join("interop-http"));
-    node.install(&suite.shell, &home)?;
+    let (node, install_dir) = (tools::node(workspace)?, workspace.target.join("interop-http"));
+    node.install(&suite.shell, &install_dir)?;
     node.add_to_path(&suite.shell)?;
-    suite.shell.set_var("NPM_HOME", home);
+    suite.shell.set_var("NPM_HOME", install_dir);
     Ok(suite)
 }
 
@@ -202,7 +204,7 @@ fn edge_suite(workspace: &Workspace) -> Result<PythonSuite> {
     Ok(suite)
 }
 
-pub fn setup_book(workspace: &Workspace) -> Result<()> {
+pub fn setup_docs(workspace: &Workspace) -> Result<()> {
     tools::mosquitto_clients(&workspace.shell()?)?;
     setup_python_tasks(workspace)
 }

@@ -3,6 +3,7 @@
 mod book;
 mod build;
 mod clippy;
+pub mod dist;
 mod fmt;
 mod fuzz;
 mod interop;
@@ -13,7 +14,6 @@ mod released;
 mod soak;
 mod tools;
 mod typescript;
-pub mod wheel;
 
 use crate::runner::Phase::{Build, Check, Test};
 use crate::runner::Resource::{CleanClone, DebugBuild};
@@ -32,10 +32,11 @@ pub const VERIFY: Suite = Suite {
     // Most of the tests wait for timeouts and child processes, so three fit on two cores.
     jobs: 3,
     steps: &[
-        Step::new(Check, "house", "repository checks", crate::checks::run),
+        Step::new(Check, "repository", "repository checks", crate::checks::run).alias("house"),
         Step::new(Check, "fmt", "Rust formatting", fmt::run),
         Step::new(Build, "clippy", "Rust lints", clippy::run).uses(DebugBuild),
-        Step::new(Check, "fence", "clippy rejects clocks and I/O in the core", clippy::fence),
+        Step::new(Check, "purity", "clippy rejects clocks and I/O in the core", clippy::purity)
+            .alias("fence"),
         Step::new(Check, "ruff", "Python lints", interop::ruff),
         Step::new(Build, "binary", "debug build with all tests", build::debug).uses(DebugBuild),
         Step::new(Build, "doc-test", "examples in doc comments", build::doc_tests)
@@ -63,8 +64,9 @@ pub const VERIFY: Suite = Suite {
         )
         .setup(interop::setup_storage)
         .needs(BINARY),
-        Step::new(Test, "book", "the commands in docs/", book::run)
-            .setup(interop::setup_book)
+        Step::new(Test, "docs", "the commands in docs/", book::run)
+            .alias("book")
+            .setup(interop::setup_docs)
             .needs(BINARY),
         Step::new(Test, "browser", "the console in Chromium", interop::browser)
             .setup(interop::setup_browser)
@@ -125,7 +127,7 @@ pub const VERIFY: Suite = Suite {
         })
         .needs(&["release"])
         .uses(CleanClone),
-        Step::new(Test, "package", "the release binary and the Debian package", |workspace| {
+        Step::new(Test, "package", "the archive and the Debian package", |workspace| {
             package::run(workspace, Optimisation::Off)
         })
         .setup(package::setup)

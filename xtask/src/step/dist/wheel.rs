@@ -1,0 +1,35 @@
+//! `cargo xtask wheel`: builds the Python client's wheel and a wheel that carries the `danube`
+//! binary. The step `python-tasks` tests both, with the debug binary.
+
+use super::programs;
+use crate::step::interop;
+use crate::workspace::Workspace;
+use anyhow::Result;
+use std::path::{Path, PathBuf};
+use xshell::cmd;
+
+#[derive(clap::Args)]
+pub struct Options {
+    /// Package this binary, instead of building one with the `dist` profile.
+    #[arg(long, value_name = "FILE")]
+    binary: Option<PathBuf>,
+}
+
+pub fn run(workspace: &Workspace, options: &Options) -> Result<()> {
+    // A missing Python is reported before the long build.
+    interop::tasks_python(workspace)?;
+    let binary = match &options.binary {
+        Some(binary) => std::path::absolute(binary)?,
+        None => programs::build_broker(workspace)?,
+    };
+    let output = workspace.target.join("wheels");
+    workspace.shell()?.remove_path(&output)?;
+    build(workspace, &binary, &output)
+}
+
+/// Writes both wheels to `output`.
+pub fn build(workspace: &Workspace, binary: &Path, output: &Path) -> Result<()> {
+    let shell = workspace.shell()?;
+    let python = interop::tasks_python(workspace)?;
+    Ok(cmd!(shell, "{python} python/tools/wheels.py {binary} {output}").run()?)
+}
