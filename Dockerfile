@@ -1,6 +1,5 @@
 # syntax=docker/dockerfile:1
-# docker build -t danube .
-# docker run -p 6650:6650 -p 8080:8080 -v danube:/var/lib/danube danube
+# docs/install.md has the commands that build and run this image.
 
 FROM rust:1.95-bookworm AS build
 WORKDIR /src

@@ -21,6 +21,8 @@ x-broker: &broker
 x-cluster: &cluster
   DANUBE_RAFT_ADDR: 0.0.0.0:7650
   DANUBE_SEED_NODES: one:7650,two:7650,three:7650
+  # The TypeScript client needs the HTTP API, which is off on 0.0.0.0 without authentication.
+  DANUBE_HTTP__API: "on"
 
 services:
   one:
