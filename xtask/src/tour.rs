@@ -9,9 +9,9 @@
 //! ````
 //!
 //! Its blocks marked `example` take the same attributes, and may also be `python`. They need the
-//! Python package, so the `book` step runs them.
+//! Python package, so the `docs` step runs them.
 //!
-//! Under `docs/`, every `sh` and `python` block is run (by the `book` step), by default in
+//! Under `docs/`, every `sh` and `python` block is run (by the `docs` step), by default in
 //! terminal 1:
 //!
 //! ````text
@@ -61,7 +61,7 @@ fn parse_marked(readme: &str, mark: &str) -> Result<Vec<Block>> {
     parse_blocks(readme, marked)
 }
 
-/// Languages of code blocks that the docs may contain and that the `book` step does not run.
+/// Languages of code blocks that the docs may contain and that the `docs` step does not run.
 const DISPLAY_ONLY: [&str; 12] = [
     "text",
     "json",

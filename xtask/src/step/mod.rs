@@ -1,9 +1,9 @@
 //! The steps of `cargo xtask verify` and `cargo xtask soak`.
 
-mod book;
 mod build;
 mod clippy;
 pub mod dist;
+mod docs;
 mod fmt;
 mod fuzz;
 mod interop;
@@ -64,7 +64,7 @@ pub const VERIFY: Suite = Suite {
         )
         .setup(interop::setup_storage)
         .needs(BINARY),
-        Step::new(Test, "docs", "the commands in docs/", book::run)
+        Step::new(Test, "docs", "the commands in docs/", docs::run)
             .alias("book")
             .setup(interop::setup_docs)
             .needs(BINARY),

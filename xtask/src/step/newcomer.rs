@@ -3,7 +3,7 @@
 //! The commands run exactly as written. Environment variables move the broker to free ports, in
 //! case a developer's own broker has the default ones, and turn optimisation off in `verify`.
 
-use super::book::{port_replacements, replace_ports};
+use super::docs::{port_replacements, replace_ports};
 use crate::terminal::{PageRunner, free_addresses};
 use crate::tour;
 use crate::workspace::Workspace;

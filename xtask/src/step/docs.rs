@@ -1,4 +1,4 @@
-//! Step `book`: runs the README's example and the code blocks of every page under `docs/`, each
+//! Step `docs`: runs the README's example and the code blocks of every page under `docs/`, each
 //! page with its own broker.
 //!
 //! Commands use the debug binary, and Python examples can import `danube_tasks` and the packages in
@@ -37,7 +37,7 @@ pub fn run(workspace: &Workspace) -> Result<()> {
         }
         eprintln!("-- {name}");
         commands += blocks.len();
-        let folder = workspace.target.join("book").join(name.replace('/', "-"));
+        let folder = workspace.target.join("docs").join(name.replace('/', "-"));
         shell.remove_path(&folder)?;
         shell.create_dir(&folder)?;
         run_page(workspace, &name, &folder, &[binaries, python], blocks)?;
