@@ -123,7 +123,7 @@ impl Broker {
     async fn spawn(&mut self) {
         let binary = std::env::var_os("DANUBE_BIN").expect(
             "DANUBE_BIN is not set: set it to the path of the broker binary, \
-             for example DANUBE_BIN=/work/target/debug/danube",
+             for example DANUBE_BIN=$PWD/target/debug/danube in the repository's root",
         );
         let address = |url: &str| url.split_once("://").expect("a URL").1.to_owned();
         let host = address(&self.url);
