@@ -1,5 +1,7 @@
 """Compares the edge in DANUBE_BIN with Mosquitto and NATS, by turns. Needs cc, mosquitto and nats-server on PATH.
 
+    PYTHONPATH=interop/common DANUBE_BIN=target/release/danube python interop/edge/benchmark.py
+
 ingest  messages per second at QoS 1 from 100 connections; Danube syncs, Mosquitto has no persistence or subscriber
 drain   messages per second of a backlog, from the first arrival upstream to the last
 idle    bytes of resident memory per idle connection
@@ -21,7 +23,8 @@ from pathlib import Path
 from typing import Self
 
 import packets
-from harness import TIMEOUT_S, V3, Broker, Device, Edge, free_address, host_port, wait_until
+from brokers import TIMEOUT_S, Broker, free_address, host_port, wait_until
+from harness import V3, Device, Edge
 
 CONNECTIONS = 100
 #: Unacknowledged messages per connection: a client that waits for each ack, and the default of paho and Mosquitto.
@@ -97,7 +100,7 @@ def drain_danube(load: Path, messages: int) -> float:
                     break
                 start = asked
                 time.sleep(0.02)
-            wait_until(lambda: arrived() >= messages, DRAIN_TIMEOUT_S)
+            wait_until(lambda: arrived() >= messages, timeout_s=DRAIN_TIMEOUT_S)
             elapsed = time.monotonic() - start
             assert arrived() == messages
     return messages / elapsed
@@ -124,7 +127,7 @@ def drain_mosquitto(load: Path, messages: int) -> float:
         with upstream, Device(upstream, V3) as watcher:
             watch(watcher)
             local.process.send_signal(signal.SIGCONT)
-            wait_until(lambda: "bench/mark/last" in seen, DRAIN_TIMEOUT_S)
+            wait_until(lambda: "bench/mark/last" in seen, timeout_s=DRAIN_TIMEOUT_S)
             wait_until(lambda: received in seen and int(seen[received][1]) >= messages)
     return messages / (seen["bench/mark/last"][0] - seen["bench/mark/first"][0])
 

@@ -3,7 +3,8 @@
 import socket
 from typing import Self
 
-from harness import TIMEOUT_S, V5, Broker, host_port
+from brokers import TIMEOUT_S, Broker, host_port
+from harness import V5
 
 PING, PONG, DISCONNECT = b"\xc0\0", b"\xd0\0", b"\xe0\0"
 PUBACK, PUBREC, PUBREL, PUBCOMP = 0x40, 0x50, 0x62, 0x70

@@ -7,7 +7,7 @@ import time
 from collections.abc import Callable
 from typing import Self
 
-from harness import free_address, host_port
+from brokers import free_address, host_port
 
 
 class Proxy:

@@ -8,7 +8,8 @@ import tempfile
 import unittest
 from pathlib import Path
 
-from harness import TIMEOUT_S, V3, V5, Broker, host_port
+from brokers import TIMEOUT_S, Broker, host_port
+from harness import V3, V5
 
 TOO_LARGE = "1" * 1001
 

@@ -6,7 +6,6 @@ DANUBE_TEST_ROUNDS is the number of faults; by default each occurs once. DANUBE_
 import contextlib
 import os
 import random
-import secrets
 import signal
 import subprocess
 import tempfile
@@ -18,7 +17,8 @@ from http.client import HTTPConnection
 from pathlib import Path
 from typing import Self
 
-from harness import V3, V5, Broker, Device, Edge, free_address, wait_until
+from brokers import Broker, wait_until
+from harness import V3, V5, Device, Edge
 from uplink import SMALL_FILES, TOPIC, UplinkCase, drain, enforce_integers, numbered, publish, wait_for_error
 
 ROUNDS = int(os.environ.get("DANUBE_TEST_ROUNDS", "0"))
@@ -233,14 +233,10 @@ def wait_for_progress(edge: Edge) -> None:
 
 class Cluster(unittest.TestCase):
     def setUp(self) -> None:
-        peers, secret = [free_address() for _ in range(3)], {"DANUBE_CLUSTER_SECRET": secrets.token_hex(32)}
-        seeds = ["--seed-nodes", ",".join(peers)]
         config = {"mqtt": {"topic_mappings": [{"mqtt_pattern": "#", "danube_topic": TOPIC}]}}
-        brokers = [Broker("--raft-addr", at, *seeds, mqtt=True, config=config, secured=True, environment=secret) for at in peers]
-        with ThreadPoolExecutor(3) as threads:
-            first, *_ = threads.map(self.enterContext, brokers)
+        brokers = self.enterContext(Broker.cluster(mqtt=True, config=config, secured=True))
         self.by_id = {int(each.ctl_json("cluster", "status")["consensus"]["self_node_id"]): each for each in brokers}
-        first.ctl("namespaces", "create", "plant")
+        brokers[0].ctl("namespaces", "create", "plant")
 
     def owner(self, asked: Broker) -> Broker:
         return next(self.by_id[int(row["broker_id"])] for row in asked.ctl_json("topics", "list") if row["topic"] == TOPIC)

@@ -4,7 +4,8 @@ import re
 import time
 import unittest
 
-from harness import Broker, Device, Edge, wait_until
+from brokers import Broker, wait_until
+from harness import Device, Edge
 from uplink import (
     SMALL_FILES,
     TOPIC,

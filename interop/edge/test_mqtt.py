@@ -9,7 +9,8 @@ from pathlib import Path
 from typing import Any
 
 import packets
-from harness import V3, V5, Broker, Device, Edge, wait_until
+from brokers import Broker, wait_until
+from harness import V3, V5, Device, Edge
 from packets import DISCONNECT, PING, PONG, PUBACK, PUBCOMP, PUBREC, PUBREL, Connection, ack
 from paho.mqtt.packettypes import PacketTypes
 from paho.mqtt.properties import Properties

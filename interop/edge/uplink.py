@@ -7,7 +7,8 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
-from harness import Broker, Device, Edge, wait_until
+from brokers import Broker, wait_until
+from harness import Device, Edge
 from proxy import Proxy
 
 TOPIC = "/plant/ingest"

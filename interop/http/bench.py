@@ -2,7 +2,7 @@
 
 Needs `wrk` and an optimised binary, and takes about a minute:
 
-    DANUBE_BIN=target/release/danube python3 interop/http/bench.py
+    PYTHONPATH=interop/common DANUBE_BIN=target/release/danube python3 interop/http/bench.py
 """
 
 import argparse
@@ -14,7 +14,7 @@ import sys
 from contextlib import closing
 from http.client import HTTPConnection
 
-from broker import TIMEOUT_S, Broker
+from brokers import TIMEOUT_S, Broker
 
 QUEUES = 1000
 # Every workload runs through this script, so that wrk does the same work for each.
@@ -47,7 +47,7 @@ def measure(broker: Broker, queues: int, options: argparse.Namespace) -> float:
     script = broker.home / "load.lua"
     script.write_text(SCRIPT)
     command = ["wrk", "-t1", f"-c{options.connections}", f"-d{options.seconds}s", "--timeout", "30s", "-s", str(script)]
-    output = subprocess.check_output([*command, broker.url, "--", str(queues)], text=True)
+    output = subprocess.check_output([*command, broker.http_url, "--", str(queues)], text=True)
     rate = re.search(r"Requests/sec:\s+([\d.]+)", output)
     if not rate or "Non-2xx" in output or "Socket errors" in output:
         sys.exit(f"some requests failed:\n{output}")
@@ -66,7 +66,7 @@ def main() -> None:
     for _ in range(options.rounds):
         # A new broker for each round bounds the disk space.
         with Broker() as broker:
-            create_queues(broker.ready())
+            create_queues(broker)
             healthz, one, many = [measure(broker, queues, options) for queues in (0, 1, QUEUES)]
         print(f"/healthz {healthz:,.0f}/s, one queue {one:,.0f}/s, {QUEUES:,} queues {many:,.0f}/s", flush=True)
         to_healthz.append(one / healthz)

@@ -2,13 +2,12 @@
 
 import json
 import socket
-import time
 import unittest
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from typing import Any
 
 import requests
-from broker import TIMEOUT_S, Broker
+from brokers import TIMEOUT_S, Broker, host_port, wait_until
 
 
 class Api(requests.Session):
@@ -18,12 +17,12 @@ class Api(requests.Session):
         super().__init__()
         self.broker = broker
         self.trust_env = False
-        self.verify = str(broker.ca)
+        self.verify = str(broker.ca) if broker.ca else True
         if token:
             self.headers["Authorization"] = f"Bearer {token}"
 
     def request(self, method: str, url: str, **options: Any) -> requests.Response:
-        return super().request(method, f"{self.broker.url}/v1{url}", timeout=2 * TIMEOUT_S, **options)
+        return super().request(method, f"{self.broker.http_url}/v1{url}", timeout=2 * TIMEOUT_S, **options)
 
     def call(self, path: str, **body: Any) -> Any:
         return ok(self.post(path, json=body))
@@ -42,8 +41,7 @@ class Api(requests.Session):
         body = json.dumps({"subscription": "workers", "wait_ms": 60_000})
         headers = {**self.headers, "Host": self.broker.http, "Content-Length": len(body)}
         lines = [f"POST /v1/topics{topic}:pull HTTP/1.1", *(f"{name}: {value}" for name, value in headers.items()), "", body]
-        host, port = self.broker.http.split(":")
-        with socket.create_connection((host, int(port)), TIMEOUT_S) as connection:
+        with socket.create_connection(host_port(self.broker.http), TIMEOUT_S) as connection:
             connection.sendall("\r\n".join(lines).encode())
             wait_until(lambda: "workers" in self.broker.ctl("topics", "describe", topic))
             connection.shutdown(socket.SHUT_WR)
@@ -67,22 +65,15 @@ def events(response: requests.Response) -> Iterator[dict[str, str]]:
             fields = {}
 
 
-def wait_until(condition: Callable[[], bool]) -> None:
-    deadline = time.monotonic() + TIMEOUT_S
-    while not condition():
-        assert time.monotonic() < deadline, "timed out"
-        time.sleep(0.05)
-
-
 class BrokerCase(unittest.TestCase):
     """The tests of a class share a broker, and each has a topic of its own."""
 
-    settings: dict[str, str] = {}
+    environment: dict[str, str] = {}
     broker: Broker
 
     @classmethod
     def setUpClass(cls) -> None:
-        cls.broker = cls.enterClassContext(Broker(**cls.settings)).ready()
+        cls.broker = cls.enterClassContext(Broker(environment=cls.environment))
 
     def setUp(self) -> None:
         self.api = self.enterContext(Api(self.broker))

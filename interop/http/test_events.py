@@ -6,14 +6,14 @@ import signal
 import subprocess
 from pathlib import Path
 
-from broker import TIMEOUT_S
+from brokers import TIMEOUT_S
 from harness import BrokerCase, events
 
 
 class Events(BrokerCase):
     def test_eventsource_resumes_without_gap_or_repeat(self) -> None:
         self.create_topic()
-        command = ["node", Path(__file__).with_name("follow.cjs"), f"{self.broker.url}/v1{self.path}:events"]
+        command = ["node", Path(__file__).with_name("follow.cjs"), f"{self.broker.http_url}/v1{self.path}:events"]
         environment = {"PATH": os.environ["PATH"], "NODE_PATH": f"{os.environ['NPM_HOME']}/node_modules"}
         client = self.enterContext(subprocess.Popen(command, env=environment, stdout=subprocess.PIPE))
         self.addCleanup(client.kill)

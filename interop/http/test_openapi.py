@@ -13,8 +13,9 @@ class OpenApi(BrokerCase):
         [done], [failed] = self.api.pull("/default/jobs"), self.api.pull("/default/jobs")
         ack = {"receipt": done["receipt"], "result": {"text": "7"}}
         self.api.call("/settle", ack=[ack], nack=[{"receipt": failed["receipt"], "error": {"type": "Busy"}}])
-        command = [Path(sys.executable).with_name("schemathesis"), "run", f"{self.broker.url}/v1/openapi.json"]
-        command += ["--url", self.broker.url, "--max-redirects", "0", "--request-timeout", "60", "--suppress-health-check", "all"]
+        command = [Path(sys.executable).with_name("schemathesis"), "run", f"{self.broker.http_url}/v1/openapi.json"]
+        command += ["--url", self.broker.http_url, "--max-redirects", "0", "--request-timeout", "60"]
+        command += ["--suppress-health-check", "all"]
         command += ["--phases", "examples,coverage,fuzzing", "--max-examples", "25", "--generation-deterministic"]
         # A schema cannot say which receipts, names and cron expressions are valid.
         command += ["--checks", "all", "--exclude-checks", "positive_data_acceptance"]

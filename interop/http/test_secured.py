@@ -7,10 +7,10 @@ from collections import Counter
 from typing import Any
 
 import grpc
-from broker import TIMEOUT_S, Broker, free_address
+from brokers import TIMEOUT_S, Broker, wait_until
 from google.protobuf import descriptor_pool, json_format, message_factory
 from grpc_reflection.v1alpha.proto_reflection_descriptor_database import ProtoReflectionDescriptorDatabase
-from harness import Api, events, wait_until
+from harness import Api, events
 
 PERMISSIONS = ["Produce", "Consume", "ReadPayload", "ManageTopic"]
 STATUSES = dict(INVALID_ARGUMENT=400, UNAUTHENTICATED=401, PERMISSION_DENIED=403, FAILED_PRECONDITION=409, RESOURCE_EXHAUSTED=429)
@@ -18,7 +18,6 @@ STATUSES |= dict(NOT_FOUND=404)
 QUEUES, TASKS = "danube.queue.v1.Queues", "danube.task.v1.Tasks"
 CONTROL = "danube.control.v1.Control"
 SCHEMA_ROUTES = (":schema", "/encode", "/decode")
-SETTINGS = {"auth__mode": "auto-tls", "cluster_secret": "a-secret-for-the-http-tests-0123456789"}
 # A broker records only 20 denials a second.
 DENIAL_INTERVAL_S = 0.06
 
@@ -49,28 +48,22 @@ class Grpc:
         return 200, ""
 
 
-def grant(broker: Broker, name: str, permissions: str, topic: str = "/default/**") -> str:
-    """Returns the token of a new principal."""
-    broker.ctl("security", "roles", "create", name, "--permissions", permissions)
-    principal = ["--principal-type", "service_account", "--principal-name", name]
-    broker.ctl("security", "bindings", "create", name, *principal, "--roles", name, "--scope", "topic", "--resource", topic)
-    return broker.ctl("security", "tokens", "issue", "--subject", name, "--ttl", "1h")
-
-
 class SecuredCluster(unittest.TestCase):
     maxDiff = None
 
     @classmethod
     def setUpClass(cls) -> None:
-        seeds = [free_address() for _ in range(3)]
-        settings = SETTINGS | {"seed_nodes": ",".join(seeds), "log_level": "info,danube_broker=debug,danube_web=trace"}
-        settings |= {"auth__max_publish_rate": "10", "auth__max_connections": "8"}
-        cls.brokers = [cls.enterClassContext(Broker(raft_addr=seed, **settings)) for seed in seeds]
-        cls.gateway, *_ = [broker.ready() for broker in cls.brokers]
+        environment = {
+            "DANUBE_LOG_LEVEL": "info,danube_broker=debug,danube_web=trace",
+            "DANUBE_AUTH__MAX_PUBLISH_RATE": "10",
+            "DANUBE_AUTH__MAX_CONNECTIONS": "8",
+        }
+        cls.brokers = cls.enterClassContext(Broker.cluster(secured=True, environment=environment))
+        cls.gateway = cls.brokers[0]
         listed = cls.gateway.ctl("brokers", "list").splitlines()
         node = next(line.split()[0] for line in listed if cls.gateway.grpc in line)
         cls.gateway.ctl("brokers", "unload", "--broker-id", node)
-        cls.token = grant(cls.gateway, "everything", ",".join(PERMISSIONS))
+        cls.token = cls.gateway.grant("everything", ",".join(PERMISSIONS))
 
     def setUp(self) -> None:
         self.api = self.enterContext(Api(self.gateway, self.token))
@@ -111,9 +104,9 @@ class SecuredCluster(unittest.TestCase):
             ("ManageTopic", f"{path}:subscribe", {"subscription": ""}, "danube.control.v1.Control/CreateSubscription", topic),
         ]
         self.assertEqual(len(routes) + len(SCHEMA_ROUTES) + 1, len(self.api.get("/openapi.json").json()["paths"]))
-        callers = [({name}, grant(self.gateway, name, name)) for name in PERMISSIONS]
+        callers = [({name}, self.gateway.grant(name, name)) for name in PERMISSIONS]
         callers += [(set(PERMISSIONS), self.token), (set(), None)]
-        callers += [(set(), grant(self.gateway, "elsewhere", "Produce,Consume,ManageTopic", "/default/other"))]
+        callers += [(set(), self.gateway.grant("elsewhere", "Produce,Consume,ManageTopic", resource="/default/other"))]
         client, before = Grpc(self, self.gateway), Counter(self.audit_entries())
         outcomes = {}
         for granted, token in callers:
@@ -141,7 +134,7 @@ class SecuredCluster(unittest.TestCase):
         self.gateway.ctl("topics", "configure-schema", self.topic, "--subject", "count")
         lookup, encode, decode = f"/topics{self.topic}{SCHEMA_ROUTES[0]}", *SCHEMA_ROUTES[1:]
         client, fetch = Grpc(self, self.gateway), "danube.stream.v1.Schemas/GetSchema"
-        manager = grant(self.gateway, "schema-manager", "Lookup,ManageSchema", self.topic)
+        manager = self.gateway.grant("schema-manager", "Lookup,ManageSchema", resource=self.topic)
         with Api(self.gateway, manager) as api:
             tag = {"schema_id": api.get(lookup).json()["schema_id"]}
             body = tag | {"payloads": [{"text": "2"}]}
@@ -156,8 +149,8 @@ class SecuredCluster(unittest.TestCase):
             (decode, body, fetch, tag),
         ]
         for token, statuses in (
-            (grant(self.gateway, "schema-user", "Lookup,Produce", self.topic), [403, 200, 200, 200]),
-            (grant(self.gateway, "schema-stranger", "Lookup,Produce", "/default/other"), [403] * 4),
+            (self.gateway.grant("schema-user", "Lookup,Produce", resource=self.topic), [403, 200, 200, 200]),
+            (self.gateway.grant("schema-stranger", "Lookup,Produce", resource="/default/other"), [403] * 4),
             (None, [401] * 4),
         ):
             for (route, sent, method, fields), status in zip(routes, statuses, strict=True):
@@ -167,7 +160,7 @@ class SecuredCluster(unittest.TestCase):
 
     def test_the_size_of_the_log_needs_a_cluster_wide_binding(self) -> None:
         self.api.publish(self.topic)
-        client, token = Grpc(self, self.gateway), grant(self.gateway, "viewer", "Lookup", self.topic)
+        client, token = Grpc(self, self.gateway), self.gateway.grant("viewer", "Lookup", resource=self.topic)
         wait_until(lambda: client.call(f"{CONTROL}/Overview", {}, token)[0] == 200 and client.overview(token).topics == 1)
         seen = client.overview(token)
         self.assertEqual((seen.log_files, seen.log_bytes, seen.cache_bytes), (0, 0, 0))
@@ -176,7 +169,7 @@ class SecuredCluster(unittest.TestCase):
         wait_until(lambda: client.overview(token).log_bytes > 0)
 
     def test_both_protocols_share_the_publish_quota(self) -> None:
-        token = grant(self.gateway, "busy", "Produce")
+        token = self.gateway.grant("busy", "Produce")
         api = self.enterContext(Api(self.gateway, token))
         # Overdraws the quota by more than a minute.
         api.call(f"/topics{self.topic}:batch", messages=[{"text": ""}] * 1000)
@@ -187,14 +180,14 @@ class SecuredCluster(unittest.TestCase):
         self.assertEqual(self.api.publish(self.topic), f"{self.topic}@1000")
 
     def test_both_protocols_share_the_connection_quota(self) -> None:
-        token = grant(self.gateway, "many", "ReadPayload")
+        token = self.gateway.grant("many", "ReadPayload")
         api = self.enterContext(Api(self.gateway, token))
         streams = [self.enterContext(api.get(f"/topics{self.topic}:events", stream=True)) for _ in range(9)]
         self.assertEqual([stream.status_code for stream in streams], [200] * 8 + [429])
         self.assertEqual(Grpc(self, self.gateway).call(f"{QUEUES}/Read", {"topic": self.topic}, token)[0], 429)
 
     def test_a_token_in_the_url_is_not_logged_and_can_be_revoked(self) -> None:
-        token = grant(self.gateway, "page", "ReadPayload")
+        token = self.gateway.grant("page", "ReadPayload")
         api = self.enterContext(Api(self.gateway))
         url = f"/topics{self.topic}:events?from=0&access_token={token}"
         stream = events(self.enterContext(api.get(url, stream=True)))

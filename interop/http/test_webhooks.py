@@ -1,7 +1,6 @@
 """Webhooks, received by loopback servers that verify them with the `standardwebhooks` package."""
 
 import base64
-import json
 import queue
 import ssl
 import subprocess
@@ -15,10 +14,9 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
 
 import grpc
-from broker import TIMEOUT_S, Broker, free_address
-from harness import Api, wait_until
+from brokers import TIMEOUT_S, Broker, wait_until
+from harness import Api
 from standardwebhooks import Webhook, WebhookVerificationError
-from test_secured import grant
 
 TOPIC = "/default/jobs"
 SECRET = "whsec_" + base64.b64encode(bytes(range(32))).decode()
@@ -81,9 +79,7 @@ class Endpoint(ThreadingHTTPServer):
 class WebhookCase(unittest.TestCase):
     def setUp(self) -> None:
         self.endpoint = Endpoint(self)
-
-    def launch(self, **settings: str) -> Broker:
-        return self.enterContext(Broker(http__push_hosts=self.endpoint.host, **settings))
+        self.environment = {"DANUBE_HTTP__PUSH_HOSTS": self.endpoint.host}
 
     def use(self, broker: Broker, *topic_options: str) -> None:
         self.broker = broker
@@ -109,7 +105,7 @@ class WebhookCase(unittest.TestCase):
         return {result["id"] for result in self.api.call(f"/topics{TOPIC}:batch", messages=messages)["results"]}
 
     def subscriptions(self) -> list[Any]:
-        return json.loads(self.broker.ctl("topics", "describe", TOPIC, "--output", "json"))["subscriptions"]
+        return self.broker.ctl_json("topics", "describe", TOPIC)["subscriptions"]
 
     def until_described(self, text: str) -> None:
         wait_until(lambda: text in self.broker.ctl("topics", "describe", TOPIC))
@@ -125,7 +121,7 @@ class WebhookCase(unittest.TestCase):
 class Standalone(WebhookCase):
     def setUp(self) -> None:
         super().setUp()
-        self.use(self.launch().ready())
+        self.use(self.enterContext(Broker(environment=self.environment)))
 
     def test_payloads_arrive_signed_with_their_metadata(self) -> None:
         self.subscribe(url=f"{self.endpoint.url}?token=hidden")
@@ -238,7 +234,7 @@ class Standalone(WebhookCase):
         older = grpc.server(self.enterContext(ThreadPoolExecutor(1)))
         methods = dict.fromkeys(["WhoAmI", "CreateSubscription"], grpc.unary_unary_rpc_method_handler(lambda *_: b""))
         older.add_generic_rpc_handlers([grpc.method_handlers_generic_handler("danube.control.v1.Control", methods)])
-        self.broker.grpc = f"127.0.0.1:{older.add_insecure_port('127.0.0.1:0')}"
+        self.broker.url = f"http://127.0.0.1:{older.add_insecure_port('127.0.0.1:0')}"
         older.start()
         self.addCleanup(older.stop, None)
         self.assertRaisesRegex(AssertionError, "has no webhooks; upgrade it", self.subscribe)
@@ -286,10 +282,10 @@ class Standalone(WebhookCase):
 
 class Secured(WebhookCase):
     def test_a_webhook_needs_and_keeps_needing_consume(self) -> None:
-        self.use(self.launch(auth__mode="auto-tls").ready())
-        token_file = self.broker.ca.with_name("bootstrap_admin.token")
+        self.use(self.enterContext(Broker(secured=True, environment=self.environment)))
+        token_file = self.broker.admin_token_file
         admin = token_file.read_text()
-        manager, reader = grant(self.broker, "manager", "ManageTopic"), grant(self.broker, "reader", "ManageTopic,Consume")
+        manager, reader = self.broker.grant("manager", "ManageTopic"), self.broker.grant("reader", "ManageTopic,Consume")
         token_file.write_text(manager)
         self.assertRaisesRegex(AssertionError, "Consume", self.subscribe)
         token_file.write_text(reader)
@@ -310,13 +306,12 @@ class Secured(WebhookCase):
 
 class Cluster(WebhookCase):
     def owners(self) -> list[str]:
-        described = json.loads(self.broker.ctl("topics", "describe", TOPIC, "--output", "json"))
+        described = self.broker.ctl_json("topics", "describe", TOPIC)
         return [partition["broker_id"] for partition in described["partitions"]]
 
     def test_a_webhook_follows_added_partitions_moves_and_a_failover(self) -> None:
-        seeds = [free_address() for _ in range(3)]
-        brokers = [self.launch(raft_addr=seed, seed_nodes=",".join(seeds)) for seed in seeds]
-        self.use([broker.ready() for broker in brokers][0], "--partitions", "2")
+        brokers = self.enterContext(Broker.cluster(environment=self.environment))
+        self.use(brokers[0], "--partitions", "2")
         self.subscribe()
         self.retry_quickly("--ack-timeout-ms", "3000")
         self.broker.ctl("apply", "-f", self.file(f"topics: [{{name: {TOPIC}, intent: task_queue, partitions: 4}}]"))

@@ -1,6 +1,6 @@
 """Measures the exporter against its three baselines, by turns, with 1 KiB messages. Use release builds.
 
-    DANUBE_BIN=... DANUBE_LAKEHOUSE_BIN=... PYTHONPATH=../../python/src python benchmark.py
+    DANUBE_BIN=... DANUBE_LAKEHOUSE_BIN=... PYTHONPATH=../common:../../python/src python benchmark.py
 """
 
 import argparse
@@ -49,7 +49,7 @@ class Benchmark(LakeCase):
 
     def fill(self, rows: int) -> None:
         self.rows = rows
-        self.broker.ctl("schemas", "register", "orders", "--schema-type=json_schema", "--schema", json.dumps(schema_of(order(0))))
+        self.broker.register_schema("orders", schema_of(order(0)))
         orders = [order(number) for number in range(rows)]
         self.broker.produce(self.create_topic(name="untyped"), orders)
         self.broker.produce(self.create_topic("--schema-subject", "orders", name="typed"), orders, "--schema-subject", "orders")
@@ -62,8 +62,8 @@ class Benchmark(LakeCase):
     def subscribe(self, topic: str) -> str:
         name = f"python{next(NUMBERS)}"
         target = (f"/{self.namespace}/{topic}", "--subscription", name)
-        self.broker.ctl("topics", "create-subscription", *target, "--start", "earliest")
-        self.broker.ctl("topics", "set-dispatch-config", *target, "--max-unacked-messages", 2 * WINDOW)
+        self.broker.ctl_json("topics", "create-subscription", *target, "--start", "earliest")
+        self.broker.ctl_json("topics", "set-dispatch-config", *target, "--max-unacked-messages", 2 * WINDOW)
         return name
 
     def new_exporter(self, topic: str) -> tuple[Exporter, str]:
@@ -100,7 +100,7 @@ class Benchmark(LakeCase):
 
         async def consume() -> None:
             parts = []
-            async with Client(self.broker.address) as client:
+            async with Client(self.broker.grpc) as client:
                 async with client.subscribe(f"/{self.namespace}/typed", subscription, prefetch=2 * WINDOW) as consumer:
                     for first in range(0, self.rows, WINDOW):
                         messages = [await consumer.receive() for _ in range(min(WINDOW, self.rows - first))]
@@ -122,7 +122,7 @@ class Benchmark(LakeCase):
         report = self.broker.run("bench", "publish", "--topic", topic, "--count", self.rows, "--output", "json")
         if is_exported:
             exporter.stop()
-        self.broker.ctl("topics", "delete", topic, "--yes")
+        self.broker.ctl_json("topics", "delete", topic, "--yes")
         return json.loads(report)["messages_per_second"]
 
 

@@ -9,11 +9,12 @@ import unittest
 from typing import Any
 
 import grpc
+from brokers import TIMEOUT_S, Broker
 from danube.proto import DanubeApi_pb2 as api
 from danube.proto.DanubeApi_pb2_grpc import ProducerServiceStub
 from pyiceberg.catalog.rest import RestCatalog
 from pyiceberg.table import Table
-from servers import TIMEOUT_S, Broker, Exporter, Warehouse
+from servers import Exporter, Warehouse
 
 NUMBERS = itertools.count()
 
@@ -22,7 +23,7 @@ NUMBERS = itertools.count()
 def shared_servers() -> tuple[Warehouse, Broker]:
     stack = contextlib.ExitStack()
     atexit.register(stack.close)
-    return stack.enter_context(Warehouse()).start(), stack.enter_context(Broker()).start()
+    return stack.enter_context(Warehouse()).start(), stack.enter_context(Broker())
 
 
 class LakeCase(unittest.TestCase):
@@ -37,11 +38,11 @@ class LakeCase(unittest.TestCase):
         self.namespace = f"shop{next(NUMBERS)}"
         self.topic = f"/{self.namespace}/events"
         self.published = 0
-        self.broker.ctl("namespaces", "create", self.namespace)
+        self.broker.ctl_json("namespaces", "create", self.namespace)
 
     def create_topic(self, *flags: object, name: str = "events") -> str:
         topic = f"/{self.namespace}/{name}"
-        self.broker.ctl("topics", "create", topic, "--intent", "event_stream", *flags)
+        self.broker.ctl_json("topics", "create", topic, "--intent", "event_stream", *flags)
         return topic
 
     def publish(self, count: int, topic: str | None = None) -> None:
@@ -51,7 +52,7 @@ class LakeCase(unittest.TestCase):
 
     def send(self, payload: bytes, **fields: Any) -> None:
         """Publishes a message with any fields, unchecked by a client."""
-        with grpc.insecure_channel(self.broker.address) as channel:
+        with grpc.insecure_channel(self.broker.grpc) as channel:
             stub = ProducerServiceStub(channel)
             request = api.ProducerRequest(producer_name="raw", topic_name=self.topic, dispatch_strategy=1)
             origin = api.MsgID(producer_id=stub.CreateProducer(request, TIMEOUT_S).producer_id, topic_name=self.topic)
@@ -63,7 +64,7 @@ class LakeCase(unittest.TestCase):
 
     def exporter(self, properties: dict[str, str] | None = None, **keys: Any) -> Exporter:
         config = {
-            "broker": {"address": self.broker.address},
+            "broker": {"address": self.broker.grpc},
             "catalog": {"type": "rest", "properties": self.warehouse.properties() | (properties or {})},
             "compaction": {"max_flush_interval_seconds": 1},
             "topics": [self.entry()],

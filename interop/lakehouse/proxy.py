@@ -8,7 +8,8 @@ import threading
 from collections.abc import Iterator
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
-from servers import TIMEOUT_S, Exporter
+from brokers import TIMEOUT_S
+from servers import Exporter
 
 
 class Exchange(BaseHTTPRequestHandler):

@@ -2,13 +2,13 @@
 
 import shutil
 
+from brokers import Broker
 from harness import LakeCase
-from servers import Broker
 
 
 class BadDays(LakeCase):
     def backlog(self) -> int:
-        return sum(each["backlog"] for each in self.broker.ctl("topics", "describe", self.topic)["subscriptions"])
+        return sum(each["backlog"] for each in self.broker.ctl_json("topics", "describe", self.topic)["subscriptions"])
 
     def test_a_table_that_is_rolled_back_or_dropped_is_filled_again(self) -> None:
         self.create_topic()
@@ -32,26 +32,26 @@ class BadDays(LakeCase):
             self.create_topic()
             self.publish(2)
             exporter.wait_until(self.is_exported)
-            self.broker.ctl("topics", "delete", self.topic)
+            self.broker.ctl_json("topics", "delete", self.topic)
         self.assertCountEqual(map(int, self.table().scan().to_arrow()["payload"].to_pylist()), range(4))
 
     def lose_exported_messages(self, *names: str) -> None:
         """Exports four messages of each topic to its own table, and restores the broker to the first two."""
-        broker = self.broker = self.enterContext(Broker()).start()
+        broker = self.broker = self.enterContext(Broker())
         self.new_namespace()
         topics = [self.create_topic(name=name) for name in names]
         for topic in topics:
             broker.produce(topic, [0, 1])
         broker.stop()
-        shutil.copytree(broker.home / "data", broker.home / "backup")
+        shutil.copytree(broker.data, broker.home / "backup")
         broker.start()
         for topic in topics:
             broker.produce(topic, [2, 3])
         self.published = 4
         self.export(topics=[self.entry(name, name) for name in names])
         broker.stop()
-        shutil.rmtree(broker.home / "data")
-        (broker.home / "backup").rename(broker.home / "data")
+        shutil.rmtree(broker.data)
+        (broker.home / "backup").rename(broker.data)
         broker.start()
 
     def payloads(self, table: str = "events") -> list[int]:
@@ -63,25 +63,25 @@ class BadDays(LakeCase):
         self.publish(1)
         # A restore from shared storage makes the offsets jump.
         (shared := broker.home / "shared").mkdir()
-        broker.ctl("cluster", "storage", "shared-fs", "--root", shared)
+        broker.ctl_json("cluster", "storage", "shared-fs", "--root", shared)
         for topic in topics:
-            broker.ctl("topics", "configure", topic, "--persistence", "wal_shipped")
+            broker.ctl_json("topics", "configure", topic, "--persistence", "wal_shipped")
         broker.stop()
         broker.start()
         broker.produce(self.create_topic("--persistence", "tier", name="uploaded"), [0])
         broker.kill()
-        shutil.rmtree(broker.home / "data")
+        shutil.rmtree(broker.data)
         broker.start("--restore-from", shared.as_uri(), "--restore-owner", "ended")
         [key] = [key for key in self.table().properties if key.startswith("danube.next.")]
         both = self.exporter(topics=[self.entry(), self.entry("tail", "tail")])
         # The jump comes with the next publish. Until then, both logs end before their tables.
-        both.start().wait_until(lambda: all(f"topic `{topic}`" in both.log() for topic in topics))
+        both.start().wait_until(lambda: all(f"topic `{topic}`" in both.output() for topic in topics))
         for topic in topics:
             broker.produce(topic, [5])
         both.wait_until(lambda: both.metric("commits_total"))
         both.stop()
         self.assertIn(f"not fully exported: {self.namespace}.events\n", both.start("--once").finish(1))
-        both.start().wait_until(lambda: key in both.log())
+        both.start().wait_until(lambda: key in both.output())
         self.assertEqual([self.payloads(), self.payloads("tail")], [[0, 1, 2, 3], [0, 1, 2, 3, 5]])
         self.table().transaction().set_properties({key: "2"}).commit_transaction()
         both.wait_until(lambda: both.metric("rows_total") == 2)

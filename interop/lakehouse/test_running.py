@@ -4,12 +4,21 @@ import os
 import shutil
 import signal
 import subprocess
+from contextlib import closing
 
 import pyarrow
+from brokers import DANUBE, Broker
 from harness import LakeCase
 from proxy import Proxy
 from readers import with_duckdb
-from servers import DANUBE, LAKEHOUSE, Broker, answers
+from servers import ENVIRONMENT, LAKEHOUSE, Exporter, answers
+
+
+def install_exporter(broker: Broker, exporter: Exporter) -> None:
+    """Gives the broker the exporter's program, which it finds beside its own, and configuration."""
+    broker.program = shutil.copy(DANUBE, broker.home / "danube")
+    (broker.home / "danube-lakehouse").symlink_to(LAKEHOUSE)
+    broker.environment = ENVIRONMENT | {"DANUBE_LAKEHOUSE_CONFIG": str(exporter.config)}
 
 
 class Running(LakeCase):
@@ -20,7 +29,7 @@ class Running(LakeCase):
         self.publish(50, europe)
         exporter = self.exporter(topics=[self.entry("*")]).start()
         exporter.wait_until(self.is_exported)
-        self.broker.ctl("topics", "configure", europe, "--partitions", 3)
+        self.broker.ctl_json("topics", "configure", europe, "--partitions", 3)
         self.publish(5, f"{europe}-part-2")
         self.publish(5, america := self.create_topic(name="orders-us"))
         exporter.wait_until(self.is_exported)
@@ -52,7 +61,7 @@ class Running(LakeCase):
             commit.fail(503)
         exporter.finish()
         self.assert_exactly_once()
-        [subscription] = self.broker.ctl("topics", "describe", self.topic)["subscriptions"]
+        [subscription] = self.broker.ctl_json("topics", "describe", self.topic)["subscriptions"]
         self.assertEqual([subscription[key] for key in ("name", "cursor", "backlog")], ["lakehouse", 10, 2])
 
     def test_sigterm_commits_what_is_buffered(self) -> None:
@@ -95,7 +104,7 @@ class Running(LakeCase):
         self.publish(2)
         self.export()
         self.publish(4)
-        self.broker.ctl("topics", "purge", self.topic, "--up-to", "offset:5", "--yes")
+        self.broker.ctl_json("topics", "purge", self.topic, "--up-to", "offset:5", "--yes")
         exporter = self.exporter().start()
         exporter.wait_until(self.is_exported)
         exporter.wait_until(lambda: exporter.metric("removed_offsets_total") == 3)
@@ -113,7 +122,7 @@ class Running(LakeCase):
         self.assert_exactly_once()
 
     def test_it_outlasts_outages_of_catalog_store_and_broker(self) -> None:
-        self.broker = self.enterContext(Broker()).start()
+        self.broker = self.enterContext(Broker())
         self.new_namespace()
         self.create_topic()
         rest, s3 = (self.enterContext(Proxy(target)) for target in (self.warehouse.catalog, self.warehouse.s3))
@@ -122,8 +131,7 @@ class Running(LakeCase):
         exporter.wait_until(lambda: answers(f"http://{exporter.metrics}/metrics"))
         for proxy in (rest, s3):
             proxy.is_down = True
-            self.broker.kill()
-            self.broker.start()
+            self.broker.restart()
             self.publish(20)
             exporter.wait_until(lambda proxy=proxy: proxy.refused >= 2)
             proxy.is_down = False
@@ -132,40 +140,36 @@ class Running(LakeCase):
         self.assert_exactly_once()
 
     def test_a_secured_broker_needs_only_consume_and_lookup(self) -> None:
-        broker = self.broker = self.enterContext(Broker()).start("--auth-mode", "auto-tls")
-        url, ca, token = f"https://{broker.address}", broker.home / "data/tls/ca.pem", broker.home / "token"
-        broker.client_environment = {}
-        broker.run("ctl", "context", "set", "mine", url, "--ca", ca, "--token-file", ca.with_name("bootstrap_admin.token"))
-        broker.client_environment = {"DANUBE_CONTEXT": "mine"}
+        broker = self.broker = self.enterContext(Broker(secured=True))
+        token = broker.home / "token"
         self.new_namespace()
-        broker.ctl("schemas", "register", "numbers", "--schema-type", "json_schema", "--schema", '{"type":"integer"}')
+        broker.ctl_json("schemas", "register", "numbers", "--schema-type", "json_schema", "--schema", '{"type":"integer"}')
         self.create_topic("--schema-subject", "numbers", "--partitions", 2)
         self.publish(3)
-        token.write_text(broker.run("ctl", "security", "tokens", "issue", "--subject", "lake"))
-        exporter = self.exporter(broker={"address": url, "ca_file": str(ca), "token_file": str(token)}).start()
+        token.write_text(broker.ctl("security", "tokens", "issue", "--subject", "lake"))
+        exporter = self.exporter(broker={"address": broker.url, "ca_file": str(broker.ca), "token_file": str(token)}).start()
         exporter.wait_until(lambda: exporter.metric("errors_total"))
         self.assertFalse(self.is_exported())
-        broker.ctl("security", "roles", "create", "export", "--permissions", "Consume,Lookup")
-        broker.ctl(
+        broker.ctl_json("security", "roles", "create", "export", "--permissions", "Consume,Lookup")
+        broker.ctl_json(
             "security", "bindings", "create", "lake", "--principal-type", "service_account", "--principal-name", "lake",
             "--roles", "export", "--scope", "topic", "--resource", self.topic,
         )  # fmt: skip
         exporter.wait_until(self.is_exported)
         exporter.stop()
         self.assertCountEqual([row["value"] for row in with_duckdb(self.table(), self.warehouse)], range(3))
-        self.assertEqual([each["backlog"] for each in broker.ctl("topics", "describe", self.topic)["subscriptions"]], [0, 0])
-        self.assertNotIn(token.read_text().strip(), exporter.log())
+        self.assertEqual([each["backlog"] for each in broker.ctl_json("topics", "describe", self.topic)["subscriptions"]], [0, 0])
+        self.assertNotIn(token.read_text().strip(), exporter.output())
 
     def test_danube_up_runs_restarts_and_stops_it(self) -> None:
-        broker = self.broker = self.enterContext(Broker()).start()
+        broker = self.broker = self.enterContext(Broker())
         self.new_namespace()
         self.create_topic()
         self.publish(5)
         broker.stop()
-        program = shutil.copy(DANUBE, broker.home / "danube")
-        (broker.home / "danube-lakehouse").symlink_to(LAKEHOUSE)
         exporter = self.exporter(compaction={})
-        broker.start(program=program, DANUBE_LAKEHOUSE_CONFIG=str(exporter.config))
+        install_exporter(broker, exporter)
+        broker.start()
 
         def child_with_rows() -> int:
             broker.wait_until(lambda: exporter.metric("buffered_bytes"))
@@ -180,17 +184,16 @@ class Running(LakeCase):
         self.assert_exactly_once()
 
     def test_node_roles_separate_the_broker_from_the_exporter(self) -> None:
-        broker, node = self.enterContext(Broker()), self.enterContext(Broker())
-        self.broker = broker
-        program = shutil.copy(DANUBE, node.home / "danube")
-        (node.home / "danube-lakehouse").symlink_to(LAKEHOUSE)
+        broker = self.broker = self.enterContext(closing(Broker()))
+        node = self.enterContext(closing(Broker()))
         exporter = self.exporter(compaction={})
-        options = {"program": program, "DANUBE_LAKEHOUSE_CONFIG": str(exporter.config)}
-        broker.start("--node-role", "broker", **options).ctl("namespaces", "create", self.namespace)
+        install_exporter(broker, exporter)
+        install_exporter(node, exporter)
+        broker.start("--node-role", "broker").ctl_json("namespaces", "create", self.namespace)
         self.create_topic()
         self.publish(5)
         self.assertEqual(subprocess.run(["pgrep", "-P", str(broker.process.pid)]).returncode, 1)
-        node.launch("--node-role", "lakehouse", **options).wait_until(lambda: exporter.metric("buffered_bytes"))
-        self.assertFalse((node.home / "data").exists())
+        node.launch("--node-role", "lakehouse").wait_until(lambda: exporter.metric("buffered_bytes"))
+        self.assertFalse(node.data.exists())
         node.stop()
         self.assert_exactly_once()

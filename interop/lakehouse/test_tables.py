@@ -24,9 +24,9 @@ class Tables(LakeCase):
     def register(self, kind: str, schema: Any) -> dict[str, int]:
         """Returns the fields by which a message names the new version."""
         text = schema if isinstance(schema, str) else json.dumps(schema)
-        registered = self.broker.ctl("schemas", "register", self.namespace, "--schema-type", kind, "--schema", text)
+        registered = self.broker.ctl_json("schemas", "register", self.namespace, "--schema-type", kind, "--schema", text)
         if registered["version"] == 1:
-            self.broker.ctl("schemas", "set-compatibility", self.namespace, "--mode", "none")
+            self.broker.ctl_json("schemas", "set-compatibility", self.namespace, "--mode", "none")
             self.create_topic("--schema-subject", self.namespace)
         return {"schema_id": registered["schema_id"], "schema_version": registered["version"]}
 
@@ -159,7 +159,7 @@ class Tables(LakeCase):
     def test_a_message_of_another_subject_adds_no_columns(self) -> None:
         own = self.register("json_schema", object_of(amount=INTEGER))
         schema = json.dumps(object_of(amount=STRING, card=STRING))
-        other = self.broker.ctl("schemas", "register", "payments", "--schema-type", "json_schema", "--schema", schema)
+        other = self.broker.ctl_json("schemas", "register", "payments", "--schema-type", "json_schema", "--schema", schema)
         self.send(stray := b'{"amount":"x","card":"y"}', schema_id=other["schema_id"], schema_version=1)
         self.export()
         self.send(b'{"amount":1}', **own)

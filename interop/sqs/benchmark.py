@@ -1,4 +1,6 @@
-"""Compares the SQS API with Redis Streams: DANUBE_BIN=target/release/danube python3 interop/sqs/benchmark.py
+"""Compares the SQS API with Redis Streams.
+
+    PYTHONPATH=interop/common DANUBE_BIN=target/release/danube python3 interop/sqs/benchmark.py
 
 Each connection sends, receives and deletes messages of 1 KiB in tens, in three round trips. Both clients write
 prepared bytes to plain sockets and extract only the receipts, because an SDK would be the bottleneck. The servers
@@ -7,7 +9,6 @@ run by turns, and Redis gets the `appendfsync` that matches the queues' sync mod
 
 import argparse
 import itertools
-import json
 import os
 import re
 import selectors
@@ -18,9 +19,8 @@ from collections.abc import Generator, Iterator
 from contextlib import ExitStack
 from dataclasses import dataclass
 from pathlib import Path
-from urllib.parse import urlsplit
 
-import servers
+from brokers import TIMEOUT_S, Broker, Process, free_address, host_port, is_listening
 
 BODY = b"x" * 1024
 BATCH = 10
@@ -115,7 +115,7 @@ def drive(server: Sqs | Redis, exchanges: Iterator[Exchange], connections: int) 
             stream.sendall(next(exchange))
             selector.register(stream, selectors.EVENT_READ, Connection(stream, exchange))
         while selector.get_map():
-            ready = selector.select(servers.TIMEOUT_S)
+            ready = selector.select(TIMEOUT_S)
             assert ready, "the server does not respond"
             for key, _ in ready:
                 connection = key.data
@@ -172,21 +172,19 @@ def main() -> None:
         parser.add_argument(f"--{name}", type=int, default=default)
     options = parser.parse_args()
 
-    broker = servers.Broker()
-    deployment = servers.Deployment.of(broker)
-    sqs = Sqs(("127.0.0.1", urlsplit(deployment.endpoints[0]).port), broker.process.pid)
-    drive(sqs, iter([sqs.create(b"q0")]), 1)
-    mode = json.loads(deployment.ctl("topics", "describe", "/default/q0", "--output", "json"))["wal_sync_mode"]
-    print(f"Danube with {mode}, Redis with appendfsync {APPENDFSYNC[mode]}, {options.connections} connections")
+    with Broker() as broker, Process() as redis:
+        sqs = Sqs(host_port(broker.http), broker.process.pid)
+        drive(sqs, iter([sqs.create(b"q0")]), 1)
+        mode = broker.ctl_json("topics", "describe", "/default/q0")["wal_sync_mode"]
+        print(f"Danube with {mode}, Redis with appendfsync {APPENDFSYNC[mode]}, {options.connections} connections")
 
-    home, [port] = servers.temporary_directory(), servers.free_ports(1)
-    command = ["redis-server", "--bind", servers.HOST, "--port", str(port), "--dir", str(home), "--logfile", "log"]
-    # A rewrite of the append-only file would stall Redis, and could run on into Danube's turn.
-    command += ["--auto-aof-rewrite-percentage", "0"]
-    durability = ["--save", "", "--appendonly", "yes", "--appendfsync", APPENDFSYNC[mode]]
-    with servers.running(command + durability, home / "log") as process:
-        servers.until("Redis listens", lambda: servers.is_listening(port))
-        compare(sqs, Redis((servers.HOST, port), process.pid), options)
+        address = free_address()
+        host, port = host_port(address)
+        # A rewrite of the append-only file would stall Redis, and could run on into Danube's turn.
+        command = ["redis-server", "--bind", host, "--port", port, "--auto-aof-rewrite-percentage", "0"]
+        redis.spawn([*command, "--save", "", "--appendonly", "yes", "--appendfsync", APPENDFSYNC[mode]], os.environ)
+        redis.wait_until(lambda: is_listening(address))
+        compare(sqs, Redis((host, port), redis.process.pid), options)
 
 
 if __name__ == "__main__":

@@ -12,6 +12,7 @@ import boto3
 import servers
 from botocore.config import Config
 from botocore.exceptions import ClientError
+from brokers import TIMEOUT_S, wait_until
 
 Message = dict[str, Any]
 NO_QUEUE = "AWS.SimpleQueueService.NonExistentQueue"
@@ -28,7 +29,7 @@ def client(endpoint: str, ca: str | None = None, token: str | None = None) -> An
         aws_access_key_id="dummy",
         aws_secret_access_key="dummy",
         aws_session_token=token,
-        config=Config(read_timeout=servers.TIMEOUT_S),
+        config=Config(read_timeout=TIMEOUT_S),
     )
 
 
@@ -69,7 +70,7 @@ class SqsCase(unittest.TestCase):
         # A listing makes each broker catch up with the catalog.
         for _ in self.deployment.endpoints:
             self.sqs.list_queues()
-        return self.deployment.ctl("security", "tokens", "issue", "--subject", subject, "--ttl", "1h").strip()
+        return self.deployment.ctl("security", "tokens", "issue", "--subject", subject, "--ttl", "1h")
 
     def queue(self, suffix: str = "", **attributes: str) -> str:
         defaults = {"VisibilityTimeout": "600"} | ({"FifoQueue": "true"} if suffix.endswith(".fifo") else {})
@@ -92,7 +93,7 @@ class SqsCase(unittest.TestCase):
             received.extend(self.poll(url, WaitTimeSeconds=5, **options))
             return len(received) >= count
 
-        servers.until(f"{count} messages have arrived", has_all)
+        wait_until(has_all, f"{count} messages have arrived")
         return received
 
     def delete(self, url: str, message: Message) -> None:
@@ -103,7 +104,7 @@ class SqsCase(unittest.TestCase):
 
     def expect_counts(self, url: str, visible: int = 0, in_flight: int = 0, delayed: int = 0) -> None:
         expected = dict(zip(COUNTS, map(str, (visible, in_flight, delayed)), strict=True))
-        servers.until(f"the queue has {expected}", lambda: expected.items() <= self.attributes(url).items())
+        wait_until(lambda: expected.items() <= self.attributes(url).items(), f"the queue has {expected}")
 
     @contextmanager
     def refused(self, code: str) -> Iterator[None]:

@@ -7,14 +7,15 @@ import sys
 from pathlib import Path
 
 import certifi
-from servers import TIMEOUT_S, running, temporary_directory, until
+from brokers import TIMEOUT_S, Process
 from sqs_case import SecuredCluster, Standalone
 
 
 class CeleryScenario:
     def run_tasks(self, queue: str) -> list[str]:
-        home, here = temporary_directory(), Path(__file__).parent
-        results, log = home / "results", home / "log"
+        worker = self.enterContext(Process())
+        home, here = worker.home, Path(__file__).parent
+        results = home / "results"
         results.touch()
         if self.deployment.ca:
             # A worker trusts only certifi's bundle, so it gets a copy of that package with the cluster's CA.
@@ -22,7 +23,7 @@ class CeleryScenario:
             shutil.copy(self.deployment.ca, home / "certifi/cacert.pem")
 
         def environment(role: str) -> dict[str, str]:
-            return {
+            return os.environ | {
                 "PYTHONPATH": f"{home}{os.pathsep}{here}",
                 "SQS_ENDPOINT": next(self.endpoints),
                 "SQS_TOKEN": self.token(role, queue),
@@ -31,14 +32,14 @@ class CeleryScenario:
             }
 
         command = [sys.executable, "-m", "celery", "--app", "celery_app", "worker", "--pool", "solo"]
-        with running(command, log, **environment("consumer")) as worker:
-            producer = os.environ | environment("producer")
-            subprocess.run([sys.executable, "-m", "celery_app"], env=producer, check=True, timeout=TIMEOUT_S)
-            until("the tasks have run", lambda: len(results.read_text().split()) >= 6 or worker.poll() is not None)
-            self.assertIsNone(worker.poll(), log.read_text())
-            self.expect_counts(queue)
+        worker.spawn(command, environment("consumer"))
+        subprocess.run([sys.executable, "-m", "celery_app"], env=environment("producer"), check=True, timeout=TIMEOUT_S)
+        worker.wait_until(lambda: len(results.read_text().split()) >= 6)
+        self.assertIsNone(worker.process.poll(), worker.output())
+        self.expect_counts(queue)
+        worker.kill()
         ran = results.read_text().split()
-        self.assertCountEqual(ran, ["a", "b", "c", "later", "rejected", "redelivered"], log.read_text())
+        self.assertCountEqual(ran, ["a", "b", "c", "later", "rejected", "redelivered"], worker.output())
         return ran
 
 

@@ -8,7 +8,8 @@ from pathlib import Path
 from urllib.error import HTTPError
 from urllib.request import Request, urlopen
 
-from servers import TIMEOUT_S, Broker, Deployment
+from brokers import TIMEOUT_S, Broker
+from servers import Deployment
 from sqs_case import NO_QUEUE, SecuredCluster, Standalone, bodies, text
 
 
@@ -155,8 +156,7 @@ class OnStandalone(DanubeBehaviour, Standalone):
         self.assertEqual([page["QueueUrls"] for page in pages], [urls[:2], urls[2:]])
 
     def test_a_queue_in_another_namespace_survives_a_crash_with_its_receipts(self) -> None:
-        broker = Broker(DANUBE_SQS__NAMESPACE="shop")
-        self.addCleanup(broker.kill)
+        broker = self.enterContext(Broker(environment={"DANUBE_SQS__NAMESPACE": "shop"}))
         self.use(Deployment.of(broker))
         with self.refused("InvalidParameterValue"):
             self.queue()
@@ -166,9 +166,7 @@ class OnStandalone(DanubeBehaviour, Standalone):
         [running] = self.receive(url)
         self.send(url, "waiting")
         before = self.attributes(url)
-        broker.kill()
-        broker.start()
-        self.use(Deployment.of(broker))
+        broker.restart()
         self.assertEqual(self.attributes(url), before)
         self.assertEqual(bodies(self.receive(url)), ["waiting"])
         self.delete(url, running)

@@ -1,27 +1,25 @@
 """Kills the owner of a queue in a cluster of its own, while boto3 uses the other brokers."""
 
-import json
 from dataclasses import replace
 
-from servers import start_secured_cluster
+from brokers import Broker
+from servers import Deployment
 from sqs_case import SqsCase, bodies
 
 
 class Failover(SqsCase):
     def setUp(self) -> None:
         self.name = "jobs"
-        cluster, self.brokers = start_secured_cluster()
-        for broker in self.brokers:
-            self.addCleanup(broker.kill)
-        self.use(cluster)
+        self.brokers = self.enterContext(Broker.cluster(secured=True))
+        self.use(Deployment.of(*self.brokers))
 
     def kill_owner(self) -> None:
-        owner = json.loads(self.deployment.ctl("topics", "describe", f"/default/{self.name}", "--output", "json"))["broker_id"]
-        listed = json.loads(self.deployment.ctl("brokers", "list", "--output", "json"))
+        owner = self.brokers[0].ctl_json("topics", "describe", f"/default/{self.name}")["broker_id"]
+        listed = self.brokers[0].ctl_json("brokers", "list")
         [address] = [row["broker_addr"] for row in listed if row["broker_id"] == owner]
-        [victim] = [broker for broker in self.brokers if broker.ready["broker"] == address]
+        [victim] = [broker for broker in self.brokers if broker.url == address]
         victim.kill()
-        self.use(replace(self.deployment, endpoints=[broker.ready["http"] for broker in self.brokers if broker is not victim]))
+        self.use(replace(self.deployment, endpoints=[broker.http_url for broker in self.brokers if broker is not victim]))
 
     def test_messages_and_receipts_survive_the_owner(self) -> None:
         url, received = self.queue(), {}

@@ -5,7 +5,7 @@ import os
 import subprocess
 from pathlib import Path
 
-from servers import TIMEOUT_S
+from brokers import TIMEOUT_S
 from sqs_case import SecuredCluster, Standalone
 
 

@@ -126,7 +126,9 @@ impl PythonSuite {
     fn new(workspace: &Workspace, name: &str) -> Result<PythonSuite> {
         let dir = format!("interop/{name}");
         let python = tools::virtualenv(workspace, &format!("interop-{name}"), &dir)?;
-        Ok(PythonSuite { shell: test_shell(workspace, &dir)?, python })
+        let shell = test_shell(workspace, &dir)?;
+        shell.set_var("PYTHONPATH", workspace.root.join("interop/common"));
+        Ok(PythonSuite { shell, python })
     }
 
     /// Also installs the packages of the suite's `package.json`.
