@@ -208,9 +208,10 @@ class Standalone(WebhookCase):
         first = self.api.publish("/default/grown-part-0")
         webhook = ["--push-url", self.endpoint.url, "--push-secret-file", self.file(SECRET)]
         self.broker.ctl("topics", "create-subscription", "/default/grown", "-s", "workers", *webhook)
+        # A failed attempt creates the history topic. That must be over, since any later change would hide a missed partition.
+        self.endpoint.next().respond(500)
+        wait_until(lambda: self.api.task(first)["history"])
         self.endpoint.accept({first})
-        # Lets the creation of the history topic pass, since any later change would hide a missed partition.
-        time.sleep(2)
         self.endpoint.accept({self.api.publish("/default/grown-part-1")})
 
     def test_a_recreated_topic_has_no_webhook(self) -> None:
