@@ -4,6 +4,7 @@ import base64
 import json
 import os
 import secrets
+import shutil
 import signal
 import socket
 import ssl
@@ -53,8 +54,8 @@ class Process:
     """A program with a temporary directory and a log of all its runs. With `own_group`, `kill` ends its children too."""
 
     def __init__(self, *, own_group: bool = False) -> None:
-        self.folder = tempfile.TemporaryDirectory(prefix="danube-")
-        self.home = Path(self.folder.name)
+        # A TemporaryDirectory would be removed at exit before a shared server has been closed.
+        self.home = Path(tempfile.mkdtemp(prefix="danube-"))
         self.log = self.home / "log"
         self.log.touch()
         self.own_group = own_group
@@ -107,7 +108,7 @@ class Process:
 
     def close(self) -> None:
         self.kill()
-        self.folder.cleanup()
+        shutil.rmtree(self.home)
 
     def __enter__(self) -> Self:
         return self
