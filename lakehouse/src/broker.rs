@@ -77,7 +77,8 @@ impl Broker {
     }
 
     fn request(&self, partition: &Partition) -> ExportRequest {
-        let (partition, subscription) = (Some(partition.clone()), self.subscription.clone());
+        let partition = Some(partition.clone());
+        let subscription = self.subscription.clone();
         ExportRequest { partition, subscription, ..ExportRequest::default() }
     }
 

@@ -27,8 +27,10 @@ const LINES_MAX: usize = 4096;
 pub fn free_addresses() -> Result<Vec<(&'static str, String)>> {
     // Both listeners are open at the same time, so their ports differ.
     let free = || TcpListener::bind("127.0.0.1:0").context("cannot find a free port");
-    let (broker, http) = (free()?, free()?);
-    let (broker, http) = (broker.local_addr()?, http.local_addr()?);
+    let broker = free()?;
+    let http = free()?;
+    let broker = broker.local_addr()?;
+    let http = http.local_addr()?;
     Ok(vec![
         ("DANUBE_BROKER_ADDR", broker.to_string()),
         ("DANUBE_SERVICE_ADDR", format!("http://{broker}")),

@@ -53,7 +53,8 @@ impl Denials {
     /// `now` exceeds the rate limit.
     fn take(&mut self, now: WallMs) -> Option<u64> {
         if self.second != now.0 / 1_000 {
-            (self.second, self.written) = (now.0 / 1_000, 0);
+            self.second = now.0 / 1_000;
+            self.written = 0;
         }
         if self.written == DENIALS_MAX {
             self.missed += 1;

@@ -100,7 +100,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_watch_follows_readiness_and_ends_at_a_stop() {
-        let (ready, stopping) = (Arc::new(AtomicBool::new(false)), CancellationToken::new());
+        let ready = Arc::new(AtomicBool::new(false));
+        let stopping = CancellationToken::new();
         let flag = Arc::clone(&ready);
         let is_ready = Arc::new(move || flag.load(Relaxed));
         let health = Readiness { is_ready, services: Arc::new([]), stopping: stopping.clone() };

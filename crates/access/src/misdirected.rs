@@ -82,7 +82,8 @@ pub fn reject_plaintext(
     )
     .into();
     router.layer(from_fn(move |request: Request, next: Next| {
-        let (message, allows_plaintext) = (Arc::clone(&message), allows_plaintext.clone());
+        let message = Arc::clone(&message);
+        let allows_plaintext = allows_plaintext.clone();
         async move {
             let peer = request.extensions().get::<Peer>();
             match peer {

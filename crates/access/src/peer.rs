@@ -368,7 +368,8 @@ mod tests {
         for (at, (wire, _)) in PROTOCOL_NAMES.iter().enumerate() {
             assert_eq!(*wire as usize, at);
         }
-        let (peer, mut headers) = (peer(), HeaderMap::new());
+        let peer = peer();
+        let mut headers = HeaderMap::new();
         headers.insert(header::USER_AGENT, "danube/1".parse().expect("text"));
         assert_eq!((peer.wire(), peer.client()), ("", ""));
         for (path, wire) in [

@@ -137,7 +137,8 @@ mod tests {
     #[test]
     fn attack_37_many_connections_are_one_quota() {
         let quotas = Arc::new(Quotas::new(Quota { max_connections: 2, max_publish_rate: 10 }));
-        let (ann, bob) = (who("user:ann"), who("user:bob"));
+        let ann = who("user:ann");
+        let bob = who("user:bob");
         let mut open: Vec<_> =
             (0..2).map(|_| quotas.connect(&ann).expect("within the quota")).collect();
         let refused = quotas.connect(&ann).expect_err("over the quota");

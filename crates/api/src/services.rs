@@ -64,7 +64,8 @@ impl Services {
             names.fold(builder, |builder, name| builder.with_service_name(*name))
         };
         // Decoding the descriptors would be a large part of a broker's start, and few clients ask.
-        let (v1, v1alpha) = (reflection(), reflection());
+        let v1 = reflection();
+        let v1alpha = reflection();
         let v1 = LazyService::new(|| {
             let service = v1.build_v1().expect("the descriptors are compiled in");
             service.max_decoding_message_size(REFLECTION_REQUEST_LEN_MAX)
@@ -73,7 +74,8 @@ impl Services {
             let service = v1alpha.build_v1alpha().expect("the descriptors are compiled in");
             service.max_decoding_message_size(REFLECTION_REQUEST_LEN_MAX)
         });
-        let (stopping, status) = (status.stopping.clone(), Arc::clone(status));
+        let stopping = status.stopping.clone();
+        let status = Arc::clone(status);
         let is_ready = Arc::new(move || status.why_not_ready().is_none());
         let health = Readiness { is_ready, services: self.names.into(), stopping };
         self.routes.add_service(health.into_server()).add_service(v1).add_service(v1alpha)

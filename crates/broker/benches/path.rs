@@ -145,7 +145,9 @@ fn run(scenario: Scenario, options: &Options) -> String {
 }
 
 fn measure(mut round: impl Round, load: &Load, copies: u32, options: &Options) -> String {
-    let (mut allocations, mut bytes, mut best) = (Vec::new(), Vec::new(), Duration::MAX);
+    let mut allocations = Vec::new();
+    let mut bytes = Vec::new();
+    let mut best = Duration::MAX;
     round.prepare();
     round.run();
     for _ in 0..options.rounds {

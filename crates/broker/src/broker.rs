@@ -155,7 +155,8 @@ impl Broker {
             cluster::wait_until_formed(&parts.catalog, &parts.storage).await;
         }
 
-        let (mut servers, stop) = (JoinSet::new(), CancellationToken::new());
+        let mut servers = JoinSet::new();
+        let stop = CancellationToken::new();
         let edge = match EdgeServices::start(&options, &parts, listeners.mqtt.take()).await {
             Ok(edge) => edge,
             Err(fault) => {

@@ -56,7 +56,8 @@ impl RemoteLog {
         replicas: Option<&Replicas>,
         dir: &Path,
     ) -> Result<Option<RemoteLog>, BoxError> {
-        let (view, cluster) = (meta.view(), meta.cluster_name());
+        let view = meta.view();
+        let cluster = meta.cluster_name();
         let has_started = view.log_opened_by(meta.node()).0 > 0;
         let Some(destination) = Destination::of(&view, meta.node()).filter(|_| has_started) else {
             return Ok(None);
@@ -64,8 +65,8 @@ impl RemoteLog {
         if let Destination::Storage(storage) = &destination {
             StorageRoot::open(storage)?.admit(cluster.as_deref(), false, &view).await?;
         }
-        let (store, location) =
-            (destination.open(meta.node(), replicas)?, destination.url(meta.node())?);
+        let store = destination.open(meta.node(), replicas)?;
+        let location = destination.url(meta.node())?;
         // An empty mount point does not show that there is no log.
         if matches!(destination, Destination::Storage(_))
             && danube_tier::prefixes(&store).await?.is_empty()

@@ -28,7 +28,8 @@ impl EdgeServices {
         parts: &Parts,
         listener: Option<TcpListener>,
     ) -> Result<EdgeServices, Fault> {
-        let (mut services, mut forwarder) = (EdgeServices::default(), None);
+        let mut services = EdgeServices::default();
+        let mut forwarder = None;
         if let Some(edge) = &options.edge {
             let started = Forwarder::start(edge.clone(), edge_backend(options, parts)).await?;
             services.forwarding.spawn(Arc::clone(&started).run());

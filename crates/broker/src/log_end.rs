@@ -30,7 +30,8 @@ pub(crate) struct LogEndRecorder {
 
 impl LogEndRecorder {
     pub(crate) fn new(parts: &Parts) -> LogEndRecorder {
-        let (catalog, store) = (parts.catalog.clone(), Arc::clone(&parts.store));
+        let catalog = parts.catalog.clone();
+        let store = Arc::clone(&parts.store);
         LogEndRecorder {
             catalog,
             store,
@@ -66,7 +67,8 @@ impl LogEndRecorder {
     }
 
     async fn record(&self, end: u64) {
-        let (view, node) = (self.catalog.view(), self.catalog.node());
+        let view = self.catalog.view();
+        let node = self.catalog.node();
         let uploaded = self.storage.status().shipped.end;
         // Replicas can replace a damaged log only if they reach the recorded end.
         let end = match self.storage.phase() {

@@ -80,7 +80,8 @@ async fn open_with(
     unreadable: &mut Option<String>,
     progress: &mut (impl FnMut(String) + Send),
 ) -> Result<OpenedLog, StartError> {
-    let (dir, view) = (options.log_dir(), meta.view());
+    let dir = options.log_dir();
+    let view = meta.view();
     let recorded_start = view.log_opened_by(meta.node());
     // Only replicas are known to be intact when the local log is not.
     let is_complete = view.replicates() && !view.recorded_replica_set(meta.node()).is_incomplete;
@@ -118,7 +119,8 @@ async fn open_with(
     let is_sole_writer = !meta.node().is_alone() && recorded_start.0 > 0;
     let remote_start = remote.as_ref().map_or(0, |remote| remote.end().last_start.0);
     let remote = || remote.as_ref().expect("the decision rests on a remote log");
-    let (mut opened, mut error) = (None, mismatch.map(StartError::from));
+    let mut opened = None;
+    let mut error = mismatch.map(StartError::from);
     loop {
         let event = match effect {
             Effect::Replace { min_end } => {

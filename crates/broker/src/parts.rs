@@ -104,13 +104,15 @@ impl Parts {
             addresses,
             broker_url,
         } = opened;
-        let (clock, stopping) = (Clock::start(), CancellationToken::new());
+        let clock = Clock::start();
+        let stopping = CancellationToken::new();
         let metrics = Arc::new(Metrics::new(&options.metrics));
         let traces = Traces::new(options.tracer.clone());
 
         let catalog = CatalogClient::new(meta, membership.is_some(), options.defaults());
         let replicas = membership.as_ref().map(|membership| membership.replicas.clone());
-        let (store, storage) = (Arc::new(store), Arc::new(RemoteStorage::new(replicas)));
+        let store = Arc::new(store);
+        let storage = Arc::new(RemoteStorage::new(replicas));
         let availability = Arc::new(Availability::new(storage.clone()));
         let tuner = Arc::new(LogTuner {
             catalog: catalog.clone(),
@@ -375,7 +377,8 @@ impl Parts {
             remote.into_iter().for_each(|remote| disk.set_remote_store(remote));
             self.storage.set_disk(disk);
         }
-        let (store, buffered) = (Arc::downgrade(&self.store), Arc::downgrade(&self.store));
+        let store = Arc::downgrade(&self.store);
+        let buffered = Arc::downgrade(&self.store);
         let topics = Arc::downgrade(&self.topics);
         let checks = Arc::clone(&self.storage_checks);
         let uploader = UploadSupervisor {

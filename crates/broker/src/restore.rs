@@ -138,7 +138,8 @@ pub async fn restore(
     backup_number: Option<u64>,
     progress: impl FnMut(u64),
 ) -> Result<Option<u64>, RestoreFailed> {
-    let (raft, log) = (options.data_dir.join("raft"), options.log_dir());
+    let raft = options.data_dir.join("raft");
+    let log = options.log_dir();
     match StartMarker::read(&OsDisk, &log)? {
         Some(StartMarker::UNFINISHED_RESTORE) => {
             for dir in [&raft, &log] {

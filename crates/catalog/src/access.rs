@@ -357,7 +357,8 @@ pub const fn of_method(service: &str, method: &str) -> Access {
 /// Returns whether the gRPC path `/package.Service/MethodName` matches `Service` and `method_name`,
 /// comparing from the end.
 const fn is_method(call: &[u8], service: &[u8], method: &[u8]) -> bool {
-    let (mut end, mut left) = (call.len(), method.len());
+    let mut end = call.len();
+    let mut left = method.len();
     while left > 0 {
         left -= 1;
         if method[left] == b'_' {

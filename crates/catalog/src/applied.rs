@@ -145,7 +145,8 @@ impl TryFrom<String> for ObjectKey {
             "topic" => TopicName::parse(name).map(ObjectKey::Topic),
             "subscription" => {
                 let (topic, name) = name.split_once(':').ok_or_else(malformed)?;
-                let (topic, name) = (TopicName::parse(topic)?, SubscriptionName::parse(name)?);
+                let topic = TopicName::parse(topic)?;
+                let name = SubscriptionName::parse(name)?;
                 Ok(ObjectKey::Subscription(topic, name))
             }
             "role" => RoleName::parse(name).map(ObjectKey::Role),

@@ -194,8 +194,8 @@ impl<'a> LoadModel<'a> {
 
     /// Returns the mean and the standard deviation of the brokers' load scores.
     pub fn mean_and_deviation(&self) -> (f64, f64) {
-        let (scores, count) =
-            (|| self.loads.values().map(|load| load.score), self.loads.len().max(1) as f64);
+        let scores = || self.loads.values().map(|load| load.score);
+        let count = self.loads.len().max(1) as f64;
         let mean = scores().sum::<f64>() / count;
         (mean, (scores().map(|score| (score - mean).powi(2)).sum::<f64>() / count).sqrt())
     }
@@ -227,7 +227,8 @@ impl<'a> LoadModel<'a> {
         mut topics_max: usize,
         may_move: impl Fn(&Topic) -> bool,
     ) -> Vec<PlannedMove> {
-        let (mut movable, mut moves) = (self.movable(may_move), Vec::new());
+        let mut movable = self.movable(may_move);
+        let mut moves = Vec::new();
         let mut counts = PartitionCounts::new(self.catalog);
         loop {
             let mut ranked: Vec<_> =

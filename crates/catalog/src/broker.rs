@@ -218,7 +218,8 @@ impl Catalog {
     pub(crate) fn transfer_ownership(&mut self, name: &TopicName, owner: NodeId) {
         let Some(topic) = self.topic_mut(name) else { return };
         let before = std::mem::replace(&mut topic.owner, owner);
-        (topic.moving_to, topic.failover) = (None, None);
+        topic.moving_to = None;
+        topic.failover = None;
         topic.epoch.0 = topic.epoch.0.saturating_add(1);
         self.count_owned(before, -1);
         self.count_owned(owner, 1);

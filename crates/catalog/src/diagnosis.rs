@@ -147,7 +147,8 @@ impl Catalog {
     /// Returns a problem if the broker is unreachable, is declared dead although it responds, or is
     /// still recovering messages after a failover.
     fn broker_problem(&self, member: &RaftMemberStatus, now: WallMs) -> Option<Problem> {
-        let (node, broker) = (member.node, self.broker(member.node));
+        let node = member.node;
+        let broker = self.broker(member.node);
         let problem = |kind, finding| Some(Problem { kind, broker: Some(node), finding });
         let suffixes = broker.into_iter().flat_map(|broker| broker.unreplicated_suffixes.values());
         let suffixes = suffixes.filter(|suffix| suffix.unshipped_from.is_some()).count();

@@ -82,7 +82,8 @@ impl Catalog {
             found.push((format!("/auth/roles/{}", role.name), render(&role.permissions)));
         }
         for binding in self.bindings() {
-            let (scope, id) = (&binding.scope, &binding.id);
+            let scope = &binding.scope;
+            let id = &binding.id;
             let scope_key = match scope.resource() {
                 "" => scope.kind().to_owned(),
                 resource => format!("{}/{}", scope.kind(), escape(resource)),

@@ -99,7 +99,8 @@ impl Catalog {
             self.broker(failover.successor).is_some_and(Broker::accepts_topics)
                 && failover.accepts_loss >= accepts_loss
         };
-        let (mut loads, mut plan) = (self.eligible_brokers(broker), Vec::new());
+        let mut loads = self.eligible_brokers(broker);
+        let mut plan = Vec::new();
         let mut counts = PartitionCounts::new(self);
         for group in self.persistent_groups(broker).filter(is_selected) {
             let Some((member, _)) = group.first() else { continue };
@@ -139,7 +140,8 @@ impl Catalog {
         }
         for (name, failover) in plan {
             if let Some(topic) = self.topic_mut(name) {
-                (topic.failover, topic.moving_to) = (Some(*failover), None);
+                topic.failover = Some(*failover);
+                topic.moving_to = None;
             }
         }
         u32::try_from(plan.len()).unwrap_or(u32::MAX)

@@ -61,7 +61,8 @@ mod tests {
     use danube_core::{Delivery, TopicId, WallMs};
 
     fn with_topic(name: &str) -> (Catalog, TopicName) {
-        let (mut catalog, name) = (Catalog::default(), TopicName::parse(name).unwrap());
+        let mut catalog = Catalog::default();
+        let name = TopicName::parse(name).unwrap();
         let topic = Topic::new(TopicId(1), WallMs(1), Delivery::Reliable, None, None);
         catalog.names.insert_mut(topic.id, name.clone());
         catalog.topics.insert_mut(name.clone(), topic);
@@ -72,7 +73,8 @@ mod tests {
     #[test]
     fn skipped_ids_do_not_hide_a_topic_that_a_copy_never_had() {
         use crate::change::{AcceptLog, Command};
-        let (stored, mut behind) = (with_topic("/default/a").0, Catalog::default());
+        let stored = with_topic("/default/a").0;
+        let mut behind = Catalog::default();
         let accept = AcceptLog {
             last_start: danube_core::Incarnation(1),
             is_empty: false,

@@ -103,7 +103,8 @@ impl LoadManager {
             ("profile", rules.profile, PROFILES),
         ] {
             if !allowed.contains(&given) {
-                let (given, allowed) = (given.escape_debug(), allowed.join(", "));
+                let given = given.escape_debug();
+                let allowed = allowed.join(", ");
                 return Err(Fault::invalid(format!(
                     "unknown load manager {what} `{given}`; expected one of {allowed}"
                 )));

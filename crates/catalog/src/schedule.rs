@@ -119,7 +119,8 @@ impl Schedule {
         let is_due = |after: u64| timing.after(WallMs(after)).is_some_and(|next| next <= now);
         // Binary search for the latest firing, so that `Timing::after` remains the only definition
         // of firing times.
-        let (mut low, mut high) = (Some(last.0).filter(|last| is_due(*last))?, now.0);
+        let mut low = Some(last.0).filter(|last| is_due(*last))?;
+        let mut high = now.0;
         while high - low > 1 {
             let middle = low.midpoint(high);
             *(if is_due(middle) { &mut low } else { &mut high }) = middle;
@@ -216,7 +217,8 @@ mod tests {
 
     #[test]
     fn lists_and_ranges_of_times_fire_once_when_clocks_change() {
-        let (spring, autumn) = ("2027-03-27T23:10:00Z", "2027-10-30T22:10:00Z");
+        let spring = "2027-03-27T23:10:00Z";
+        let autumn = "2027-10-30T22:10:00Z";
         for (pattern, from, expected) in [
             ("30 2,14 * * *", spring, &["01:00", "12:30"][..]),
             ("30 2,14 * * *", autumn, &["00:30", "13:30"]),
@@ -237,7 +239,8 @@ mod tests {
     fn only_the_latest_missed_time_fires_and_a_clock_rollback_repeats_none() {
         let hourly = Schedule { every: Some("1h".into()), ..Schedule::default() };
         for schedule in [hourly, cron("0 * * * *")] {
-            let (last, latest) = (time("2026-01-01T00:00:00Z"), time("2026-12-25T09:00:00Z"));
+            let last = time("2026-01-01T00:00:00Z");
+            let latest = time("2026-12-25T09:00:00Z");
             assert_eq!(schedule.due(last, time("2026-12-25T09:59:59.999Z")), Some(latest));
             assert_eq!(schedule.due(last, latest), Some(latest));
             assert_eq!([schedule.due(latest, latest), schedule.due(latest, last)], [None; 2]);

@@ -157,8 +157,8 @@ fn pack(snapshot: &Snapshot) -> Result<(Vec<u8>, usize), std::io::Error> {
 }
 
 fn unpack(packed: &str) -> Result<Vec<u8>, String> {
-    let (frame, mut json) =
-        (BASE64_STANDARD.decode(packed).map_err(|e| e.to_string())?, Vec::new());
+    let frame = BASE64_STANDARD.decode(packed).map_err(|e| e.to_string())?;
+    let mut json = Vec::new();
     FrameDecoder::new(&*frame).read_to_end(&mut json).map_err(|e| e.to_string())?;
     Ok(json)
 }
@@ -232,7 +232,8 @@ impl Catalog {
         let unpacked = packed.as_deref().map(unpack).transpose().map_err(damaged)?;
         let bytes = unpacked.as_deref().unwrap_or(bytes);
         let read: Snapshot = serde_json::from_slice(bytes).map_err(|e| damaged(e.to_string()))?;
-        let (mut names, mut owned) = (Map::new_sync(), BTreeMap::new());
+        let mut names = Map::new_sync();
+        let mut owned = BTreeMap::new();
         for (name, topic) in read.topics.iter() {
             if topic.id >= read.next_topic {
                 return Err(damaged(format!(

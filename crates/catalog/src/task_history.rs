@@ -60,7 +60,8 @@ impl Catalog {
         let outdated = touched.into_iter().filter_map(|(name, _)| {
             let queue = self.topic(self.resolve_history(name))?;
             let history = history_topic(queue.id);
-            let (current, wanted) = (&*self.topic(&history)?.overrides, overrides_for(queue));
+            let current = &*self.topic(&history)?.overrides;
+            let wanted = overrides_for(queue);
             (*current != wanted).then_some((history, wanted))
         });
         for (history, wanted) in outdated.collect::<Vec<_>>() {

@@ -379,7 +379,8 @@ fn a_subscription_inherits_once_and_keeps_what_was_set() {
     // A non-reliable topic has no failure policy, and a topic without an intent gets the default
     // one.
     let id = |catalog: &Catalog, name: &str| catalog.topic(&topic(name)).expect("it exists").id;
-    let (live, plain) = (id(&catalog, "/default/live"), id(&catalog, "/default/jobs-2"));
+    let live = id(&catalog, "/default/live");
+    let plain = id(&catalog, "/default/jobs-2");
     apply(&mut catalog, 22, attach(live, "w-1"));
     apply(&mut catalog, 23, attach(plain, "w-1"));
     assert_eq!(policy(&catalog, "/default/live", "workers"), None);

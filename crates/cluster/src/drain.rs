@@ -133,7 +133,8 @@ async fn drain_self(catalog: &CatalogClient, reason: &str) {
         |view: &Catalog| !view.brokers().any(|(id, other)| id != broker && other.accepts_topics());
     let drain = async {
         if catalog.view().broker(broker).is_some_and(Broker::accepts_topics) {
-            let (state, reason) = (BrokerState::Draining, reason.to_owned());
+            let state = BrokerState::Draining;
+            let reason = reason.to_owned();
             let committed = timeout(
                 CATALOG_TIMEOUT,
                 catalog.commit_and_wait(SetBrokerState { broker, state, reason }),
@@ -164,7 +165,8 @@ async fn drain_self(catalog: &CatalogClient, reason: &str) {
 /// brokers have ample room for them.
 pub async fn when_failing(catalog: CatalogClient, store: Arc<Store>, storage: Arc<RemoteStorage>) {
     let space = storage.space();
-    let (mut failing_secs, mut refusals) = (0, 0);
+    let mut failing_secs = 0;
+    let mut refusals = 0;
     loop {
         tokio::time::sleep(Duration::from_secs(1)).await;
         if store.disk_failure().is_some() {

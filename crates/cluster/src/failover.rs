@@ -226,9 +226,10 @@ impl RestoredLog {
         pending: &FailoverTopic,
         to: TopicLog,
     ) -> Result<Offset, Fault> {
-        let (topic, from) = (&pending.topic, self.source_log(pending));
-        let (mut at, end) =
-            (failovers.transfers.first_needed(&from).max(to.bounds().next), from.bounds().next);
+        let topic = &pending.topic;
+        let from = self.source_log(pending);
+        let mut at = failovers.transfers.first_needed(&from).max(to.bounds().next);
+        let end = from.bounds().next;
         let mut last = Vec::new();
         while at < end {
             let upload_limit = failovers.storage.write_bytes_max().unwrap_or(usize::MAX);
@@ -252,7 +253,8 @@ impl RestoredLog {
 impl Attempt {
     async fn run(&self) -> Result<(), Fault> {
         let Failovers { catalog, storage, incarnation, journal_file_bytes, .. } = &*self.failovers;
-        let (is_uploading, view) = (storage.states().is_some(), catalog.view());
+        let is_uploading = storage.states().is_some();
+        let view = catalog.view();
         let (mut takeover, first) = Takeover::start(
             &self.assignment,
             *incarnation,
@@ -294,8 +296,9 @@ impl Attempt {
     }
 
     async fn restore(&self, reads_buffer: bool) -> Result<takeover::RestoredLog, Fault> {
-        let (failovers, assignment, dir) =
-            (Arc::clone(&self.failovers), Arc::clone(&self.assignment), self.dir.clone());
+        let failovers = Arc::clone(&self.failovers);
+        let assignment = Arc::clone(&self.assignment);
+        let dir = self.dir.clone();
         let open = move || RestoredLog::open(&failovers, &assignment, reads_buffer, &dir);
         let restored = Arc::new(blocking(open).await??);
         Ok(self.restored.get_or_init(|| restored).describe(&self.failovers, &self.assignment))
@@ -309,7 +312,8 @@ impl Attempt {
     }
 
     async fn adopt(&self, groups: &[usize]) -> Result<(), Fault> {
-        let (restored, failovers) = (Arc::clone(self.restored()), Arc::clone(&self.failovers));
+        let restored = Arc::clone(self.restored());
+        let failovers = Arc::clone(&self.failovers);
         let adoption = failovers.storage.states().ok_or_else(not_uploading)?.begin_adoption().await;
         let mut logs = Vec::new();
         for index in groups {
@@ -328,7 +332,8 @@ impl Attempt {
     }
 
     async fn copy(&self, index: usize) -> Result<Vec<Offset>, Fault> {
-        let (restored, group) = (self.restored(), &self.assignment.groups[index]);
+        let restored = self.restored();
+        let group = &self.assignment.groups[index];
         let adopted = self.adopted.lock().remove(&index);
         let logs = adopted.unwrap_or_else(|| restored.prepare_group(&self.failovers, group))?;
         let mut ends = Vec::new();
@@ -403,7 +408,8 @@ impl Failovers {
         dir: &Path,
     ) -> Result<RemoteContent, Fault> {
         let view = self.catalog.view();
-        let (owner, replicas) = (assignment.owner, view.recorded_replica_set(assignment.owner));
+        let owner = assignment.owner;
+        let replicas = view.recorded_replica_set(assignment.owner);
         let Some(destination) = Destination::of(&view, owner) else {
             return Ok(RemoteContent::absent(NO_LOG));
         };

@@ -166,7 +166,8 @@ struct SavedRequest<R> {
 
 impl<R: Clone + Outgoing + 'static> SavedRequest<R> {
     fn to_request(&self) -> Request<R> {
-        let (metadata, extensions) = (self.metadata.clone(), self.extensions.clone());
+        let metadata = self.metadata.clone();
+        let extensions = self.extensions.clone();
         Request::from_parts(metadata, extensions, self.message.clone())
     }
 

@@ -108,7 +108,8 @@ impl HealthMonitor {
         // The diagnosis visits every topic, so keep it off the async workers.
         let diagnosis = blocking(move || {
             let diagnosis = view.diagnose_with_folders(&statuses, &folders, Clock::wall());
-            let (mut reports, mut silent) = (Vec::new(), Vec::new());
+            let mut reports = Vec::new();
+            let mut silent = Vec::new();
             for (node, response) in responses {
                 let is_down = |problem: &Problem| {
                     (problem.kind, problem.broker) == (ProblemKind::BrokerDown, Some(node))
@@ -152,7 +153,8 @@ impl HealthMonitor {
     /// Returns this broker's current problems and the other problems of the last diagnosis, most
     /// urgent first.
     pub fn problems(&self) -> Vec<Problem> {
-        let (node, mut problems) = (self.catalog.node(), self.own_problems());
+        let node = self.catalog.node();
+        let mut problems = self.own_problems();
         let is_other = |problem: &&Problem| {
             problem.broker != Some(node) || !problems::is_self_reported(problem.kind)
         };

@@ -70,7 +70,8 @@ impl Inspector {
     ) -> Result<InspectResponse, Fault> {
         let name = TopicName::parse(&request.topic)?;
         self.catalog.catch_up_if_missing(&name).await;
-        let (view, mut response) = (self.catalog.view(), InspectResponse::default());
+        let view = self.catalog.view();
+        let mut response = InspectResponse::default();
         let topic = view
             .topic(&name)
             .ok_or_else(|| Fault::not_found(format!("topic `{name}` not found")))?;
@@ -81,8 +82,8 @@ impl Inspector {
                 None => self.topics.start(&name).unwrap_or_default(),
             };
             let bounds = log.bounds();
-            (response.offset, response.messages) =
-                (offset.clamp(bounds.start, bounds.next).0, log.count());
+            response.offset = offset.clamp(bounds.start, bounds.next).0;
+            response.messages = log.count();
         }
         if request.with_clients {
             let found = self.topics.describe(&name).await?;

@@ -71,7 +71,8 @@ impl Lease {
     pub async fn run(self: Arc<Self>) {
         let mut was_held = true;
         loop {
-            let (tick, wall) = (self.clock.now(), Clock::wall());
+            let tick = self.clock.now();
+            let wall = Clock::wall();
             if let Some(ms) = request_lease(self.catalog.meta()).await {
                 self.until_tick.store(tick.0.saturating_add(ms), Release);
                 self.until_wall.store(wall.0.saturating_add(ms), Release);

@@ -50,7 +50,8 @@ impl LoadRateMeter {
         let (at, before, rates) = &mut *self.0.lock();
         if now - *at >= RATE_WINDOW_MIN_SECS {
             *rates = [0, 1].map(|counter| (counters[counter] - before[counter]) / (now - *at));
-            (*at, *before) = (now, counters);
+            *at = now;
+            *before = counters;
         }
         *rates
     }
@@ -164,7 +165,8 @@ impl LoadManager {
             if !self.catalog.meta().stats().is_leader {
                 continue;
             }
-            let (reports, view) = (self.reports().await, self.view());
+            let reports = self.reports().await;
+            let view = self.view();
             let model = LoadModel::new(&view, &reports);
             for change in model.busy_flag_changes() {
                 if self.catalog.commit(change).await.is_ok() {

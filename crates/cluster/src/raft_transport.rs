@@ -115,7 +115,8 @@ pub(crate) fn serve(
     replication: &ReplicationRuntime,
 ) -> std::io::Result<Box<dyn FnOnce(PeerRpcHandler) -> BoxedFuture<()> + Send>> {
     let listener = listener.into_std()?;
-    let (runtime, replicas) = (replication.handle.clone(), replication.handler.clone());
+    let runtime = replication.handle.clone();
+    let replicas = replication.handler.clone();
     Ok(Box::new(move |handler| {
         Box::pin(async move {
             let service = RaftService {

@@ -70,7 +70,8 @@ impl ReplicationRuntime {
             .thread_name("danube-replica")
             .enable_all()
             .build()?;
-        let (handle, handler) = (runtime.handle().clone(), ReplicaHandler::default());
+        let handle = runtime.handle().clone();
+        let handler = ReplicaHandler::default();
         Ok(ReplicationRuntime { runtime: Some(runtime), handle, handler, started: Instant::now() })
     }
 

@@ -43,9 +43,11 @@ pub(crate) async fn serve(
     for &listener in listeners {
         let copy = rustix::io::dup(listener)?;
         let copy = TcpListener::from_std(copy.into())?;
-        let (ready_rx, fallback_rx, raft) =
-            (status_rx.clone(), status_rx.clone(), raft_addr.to_owned());
-        let (is_ready, services) = (Arc::new(|| false), Arc::new([]));
+        let ready_rx = status_rx.clone();
+        let fallback_rx = status_rx.clone();
+        let raft = raft_addr.to_owned();
+        let is_ready = Arc::new(|| false);
+        let services = Arc::new([]);
         let health = Readiness { is_ready, services, stopping: shutdown.clone() }.into_server();
         let router = Routes::new(health)
             .into_axum_router()

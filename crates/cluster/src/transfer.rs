@@ -167,12 +167,14 @@ impl Transfers {
     }
 
     fn next_attempt(&self, id: TopicId) -> Option<OutgoingMove> {
-        let (view, count) = (self.catalog.view(), self.attempts.fetch_add(1, Ordering::Relaxed));
+        let view = self.catalog.view();
+        let count = self.attempts.fetch_add(1, Ordering::Relaxed);
         OutgoingMove::scheduled(&view, self.catalog.node(), id, self.incarnation, count)
     }
 
     async fn keep_sending(self: &Arc<Self>, id: TopicId) {
-        let (mut revisions, mut backoff) = (self.catalog.watch(), Backoff::default());
+        let mut revisions = self.catalog.watch();
+        let mut backoff = Backoff::default();
         loop {
             let Ok(permit) = self.move_permits.acquire().await else { return };
             let Some(mut attempt) = self.next_attempt(id) else { return };
@@ -235,7 +237,8 @@ impl Transfers {
                     return result;
                 }
             };
-            let (event, bounds) = (event.unwrap_or_else(Event::Failed), log.bounds());
+            let event = event.unwrap_or_else(Event::Failed);
+            let bounds = log.bounds();
             effect = attempt.on(event, bounds.start..bounds.next, &self.catalog.view());
         }
     }
@@ -282,7 +285,8 @@ impl Transfers {
     /// Returns the first offset that must be copied. A topic that deletes finished messages needs
     /// nothing below its lowest cursor.
     pub(crate) fn first_needed(&self, log: &TopicLog) -> Offset {
-        let (view, start) = (self.catalog.view(), log.bounds().start);
+        let view = self.catalog.view();
+        let start = log.bounds().start;
         let Some((name, topic)) = view.topic_by_id(log.id()) else { return start };
         let cursors = topic
             .subscriptions
@@ -314,7 +318,8 @@ impl Transfers {
         }
         let permit = Arc::clone(&self.import_permits).acquire_owned().await;
         let write = self.incoming.lock().begin_write(attempt, &self.catalog.view())?;
-        let (log, incoming) = (write.log, Arc::clone(&self.incoming));
+        let log = write.log;
+        let incoming = Arc::clone(&self.incoming);
         // The closure ends the write, because it continues even if the RPC is cancelled.
         let import = move || {
             let written = log.import_frames(&part.frames);

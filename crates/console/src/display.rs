@@ -347,9 +347,11 @@ pub(crate) fn rate(per_s: f64) -> String {
 /// Formats a size in binary units: `1.5 MiB`.
 pub(crate) fn bytes(value: u64) -> String {
     const UNITS: [&str; 5] = ["B", "KiB", "MiB", "GiB", "TiB"];
-    let (mut scaled, mut unit) = (value as f64, 0);
+    let mut scaled = value as f64;
+    let mut unit = 0;
     while scaled >= 1_024.0 && unit + 1 < UNITS.len() {
-        (scaled, unit) = (scaled / 1_024.0, unit + 1);
+        scaled /= 1_024.0;
+        unit += 1;
     }
     match unit {
         0 => format!("{value} B"),
@@ -360,7 +362,9 @@ pub(crate) fn bytes(value: u64) -> String {
 /// Formats a duration given in milliseconds: `3 s`, `4 min 5 s`, `2 h 3 min`, `3 d 4 h`.
 pub(crate) fn span(ms: u64) -> String {
     let seconds = ms / 1_000;
-    let (days, hours, minutes) = (seconds / 86_400, seconds / 3_600 % 24, seconds / 60 % 60);
+    let days = seconds / 86_400;
+    let hours = seconds / 3_600 % 24;
+    let minutes = seconds / 60 % 60;
     match (days, hours, minutes) {
         (0, 0, 0) => format!("{seconds} s"),
         (0, 0, minutes) => format!("{minutes} min {} s", seconds % 60),

@@ -50,7 +50,8 @@ pub(crate) fn verb(op: &Op) -> String {
 
 /// Returns the page heading for an operation, such as "Topics: create".
 pub(crate) fn name(op: &Op) -> String {
-    let (noun, verb) = (op.spec.path.0, verb(op));
+    let noun = op.spec.path.0;
+    let verb = verb(op);
     if noun.is_empty() { capitalize(&verb) } else { format!("{}: {verb}", capitalize(noun)) }
 }
 

@@ -84,7 +84,7 @@ pub(crate) fn produce(topic: &str) -> Markup {
 
 /// Renders a `danube consume` command for `subscription`.
 pub(crate) fn consume(topic: &str, subscription: &str) -> Markup {
-    let (topic, subscription) =
-        (shell_flag("topic", topic), shell_flag("subscription", subscription));
+    let topic = shell_flag("topic", topic);
+    let subscription = shell_flag("subscription", subscription);
     html! { code { "danube consume " (topic) " " (subscription) } }
 }

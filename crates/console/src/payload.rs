@@ -88,8 +88,10 @@ fn prefix(text: &str, len_max: usize) -> &str {
 /// Pretty-prints JSON with one member per line, preserving key order and the spelling of every
 /// value.
 pub(crate) fn pretty_print(json: &str) -> String {
-    let (mut out, mut depth) = (String::with_capacity(json.len() * 2), 0_usize);
-    let (mut in_string, mut is_escaped) = (false, false);
+    let mut out = String::with_capacity(json.len() * 2);
+    let mut depth = 0_usize;
+    let mut in_string = false;
+    let mut is_escaped = false;
     let mut chars = json.chars().peekable();
     let line = |out: &mut String, depth: usize| {
         out.push('\n');

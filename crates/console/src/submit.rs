@@ -100,7 +100,8 @@ async fn run_operation(
     let reply = result?;
     if reply.is_secret {
         let body = html! { (render_reply(&reply)) p { "This secret is shown only once." } };
-        let (title, section) = ("Done".to_owned(), "/operations");
+        let title = "Done".to_owned();
+        let section = "/operations";
         let page =
             ConsolePage { title, section, body, commands: vec![line], ..ConsolePage::default() };
         return Ok(FormResponse::Page(Box::new(page)));

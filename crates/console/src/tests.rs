@@ -41,7 +41,8 @@ async fn send(
     }
     let target = target.parse().expect("a target");
     let response = handle_for_test(console, method, target, sent, form.to_owned().into()).await;
-    let (status, headers) = (response.status(), response.headers().clone());
+    let status = response.status();
+    let headers = response.headers().clone();
     let bytes = to_bytes(response.into_body(), 1 << 20).await.expect("a complete body");
     TestResponse { status, headers, text: String::from_utf8_lossy(&bytes).into_owned() }
 }
@@ -85,7 +86,8 @@ fn pages_refer_only_to_existing_operations() {
         };
         for (_, rest) in calls.filter(|(before, _)| is_op_call(&before[..before.len() - 3])) {
             let words: Vec<&str> = rest.splitn(4, '"').collect();
-            let (noun, verb) = (words[0], words[2]);
+            let noun = words[0];
+            let verb = words[2];
             assert!(find(noun, verb).is_some(), "`{noun} {verb}` is not an operation");
             count += 1;
         }

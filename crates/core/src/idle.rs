@@ -101,7 +101,8 @@ mod tests {
 
     #[test]
     fn a_topic_is_due_once_its_idle_timeout_has_elapsed() {
-        let (all, other) = (pattern("/a/**"), pattern("/b/**"));
+        let all = pattern("/a/**");
+        let other = pattern("/b/**");
         let mut idle = IdleTopics::default();
         let timeouts = BTreeMap::from([(all.clone(), 100)]);
         assert_eq!(idle.set_timeouts(timeouts.clone()), BTreeSet::from([all.clone()]));

@@ -78,8 +78,8 @@ mod tests {
             request: aged_request,
             ..state
         };
-        let (heartbeat, loss) =
-            (LeaseModel { silent: 0, ..state }, LeaseModel { request: None, ..state });
+        let heartbeat = LeaseModel { silent: 0, ..state };
+        let loss = LeaseModel { request: None, ..state };
         let election = LeaseModel {
             silent: if is(InjectedBug::NoGraceAfterElection) { HEARTBEAT_TIMEOUT_MS } else { 0 },
             ..state
@@ -92,7 +92,8 @@ mod tests {
     }
 
     fn two_owners(bug: Option<InjectedBug>) -> Option<LeaseModel> {
-        let (mut seen, mut frontier) = (BTreeSet::new(), vec![LeaseModel::default()]);
+        let mut seen = BTreeSet::new();
+        let mut frontier = vec![LeaseModel::default()];
         while let Some(model) = frontier.pop() {
             frontier.extend(next(model, bug).into_iter().filter(|state| seen.insert(*state)));
         }

@@ -175,7 +175,8 @@ impl FailurePolicy {
             (true, true) if from_intent => PolicySource::Intent,
             (true, _) => PolicySource::Fallback,
         };
-        let (own, given) = (self, inherited);
+        let own = self;
+        let given = inherited;
         PolicySources {
             max_redelivery_count: source(
                 own.max_redelivery_count == given.max_redelivery_count,

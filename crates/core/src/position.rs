@@ -98,9 +98,12 @@ pub struct Rfc3339(pub WallMs);
 impl fmt::Display for Rfc3339 {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let WallMs(ms) = self.0;
-        let (seconds, millis) = (ms / 1_000, ms % 1_000);
+        let seconds = ms / 1_000;
+        let millis = ms % 1_000;
         let (year, month, day) = civil_from_days(seconds / 86_400);
-        let (hour, minute, second) = (seconds / 3_600 % 24, seconds / 60 % 60, seconds % 60);
+        let hour = seconds / 3_600 % 24;
+        let minute = seconds / 60 % 60;
+        let second = seconds % 60;
         write!(f, "{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{millis:03}Z")
     }
 }
@@ -179,7 +182,8 @@ fn offset_seconds(zone: &[u8]) -> Result<i64, &'static str> {
                 .and(check_digits(&[*m1, *m2]))
                 .ok_or("has no zone such as Z or +01:00")?;
             let two = |a: u8, b: u8| i64::from(a - b'0') * 10 + i64::from(b - b'0');
-            let (hours, minutes) = (two(h[0], h[1]), two(*m1, *m2));
+            let hours = two(h[0], h[1]);
+            let minutes = two(*m1, *m2);
             if hours > 23 || minutes > 59 {
                 return Err("has a zone that does not exist");
             }
@@ -217,7 +221,8 @@ fn days_from_civil(year: i64, month: i64, day: i64) -> i64 {
 /// [`days_from_civil`].
 fn civil_from_days(days: u64) -> (u64, u64, u64) {
     let days = days + 719_468;
-    let (era, of_era) = (days / 146_097, days % 146_097);
+    let era = days / 146_097;
+    let of_era = days % 146_097;
     let year = (of_era - of_era / 1_460 + of_era / 36_524 - of_era / 146_096) / 365;
     let of_year = of_era - (365 * year + year / 4 - year / 100);
     let month = (5 * of_year + 2) / 153;

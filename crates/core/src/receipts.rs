@@ -206,7 +206,8 @@ mod tests {
 
     #[test]
     fn only_a_repeat_of_the_same_message_without_a_later_seek_is_skipped() {
-        let (log, first) = (&mut Progress::default(), receipt(1, 5));
+        let log = &mut Progress::default();
+        let first = receipt(1, 5);
         assert!(write(log, first, 0) && !write(log, first, 0));
         let after_seek = Receipt { generation: 9, ..first };
         assert!(write(log, after_seek, 0));
@@ -220,7 +221,8 @@ mod tests {
 
     #[test]
     fn a_repeat_waits_for_the_pending_write_and_is_appended_if_that_failed() {
-        let (mut pending, stored) = (PendingReceipts::default(), StoredEntries::new());
+        let mut pending = PendingReceipts::default();
+        let stored = StoredEntries::new();
         let twice = [receipt(1, 5); 2];
         let first = pending.begin(&stored, &twice, WallMs(0)).expect("the first write");
         assert!(pending.begin(&stored, &twice, WallMs(0)).is_none());
@@ -242,7 +244,8 @@ mod tests {
 
     #[test]
     fn a_busy_source_displaces_only_its_own_oldest_receipts() {
-        let (log, last) = (&mut Progress::default(), RECEIPTS_MAX as u64);
+        let log = &mut Progress::default();
+        let last = RECEIPTS_MAX as u64;
         write(log, receipt(1, 0), 0);
         assert!((0..=last).all(|offset| write(log, receipt(2, offset), 1)));
         assert!(log.tasks().keys.len() < RECEIPTS_MAX);

@@ -50,7 +50,8 @@ impl Retention {
         if !(has_trees && self.drop_finished) {
             return self;
         }
-        let (time_ms, bytes) = (self.time_ms.or(Some(HOUR_MS)), self.bytes.or(Some(512 << 20)));
+        let time_ms = self.time_ms.or(Some(HOUR_MS));
+        let bytes = self.bytes.or(Some(512 << 20));
         Retention { time_ms, bytes, drop_finished: false, ..self }
     }
 

@@ -216,7 +216,8 @@ mod tests {
                             let sent = quota.messages.min(*waiting);
                             *waiting -= sent;
                             scheduler.finish_turn(quota.queue, sent, sent, *waiting > 0);
-                            (capacity, credit) = (capacity - sent, credit - sent);
+                            capacity -= sent;
+                            credit -= sent;
                             passed.remove(&quota.queue);
                             for (queue, _) in work.iter().filter(|(q, left)| **q != quota.queue && **left > 0) {
                                 let times = passed.entry(*queue).or_default();

@@ -213,7 +213,8 @@ impl ProducerSequences {
             // Prefetch for the `mark_stored` call that follows.
             CacheLines::end(&state.runs).prefetch();
             self.uses += 1;
-            (state.written, state.used) = (batch_last, self.uses);
+            state.written = batch_last;
+            state.used = self.uses;
             return SequenceAdmission::Append;
         }
         if count == 0 || batch_last > last {

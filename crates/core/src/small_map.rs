@@ -204,7 +204,8 @@ mod tests {
     proptest! {
         #[test]
         fn behaves_like_a_btree_map(steps in prop::collection::vec((0_u8..5, 0_u8..3), 0..60)) {
-            let (mut map, mut tree) = (SmallMap::default(), BTreeMap::new());
+            let mut map = SmallMap::default();
+            let mut tree = BTreeMap::new();
             for (value, (step, key)) in steps.into_iter().enumerate() {
                 match step {
                     0 => prop_assert_eq!(map.insert(key, value), tree.insert(key, value)),

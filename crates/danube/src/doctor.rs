@@ -62,8 +62,8 @@ pub fn run(arguments: &Arguments) -> Result<(), Failure> {
             })?;
         }
         let repaired = doctor::repair(&disk, &layout.journal).map_err(refused)?;
-        let (document, text) =
-            (repaired_document(&layout, &repaired), repaired_text(&layout, &repaired));
+        let document = repaired_document(&layout, &repaired);
+        let text = repaired_text(&layout, &repaired);
         output::print(arguments.output, &document, &text)?;
         return exit_status(&repaired.before, &repaired.after, true, is_marked);
     }
@@ -107,7 +107,8 @@ fn exit_status(
 ) -> Result<(), Failure> {
     let damage =
         |report: &DoctorReport| report.problems.iter().filter(|problem| problem.is_damage).count();
-    let (found, left) = (damage(before), damage(after));
+    let found = damage(before);
+    let left = damage(after);
     match (found, left, repaired) {
         (0, 0, _) => Ok(()),
         (_, 0, true) if is_recoverable => Err(Failure::refused(format!("damage was found and repaired in {}", places(found)))

@@ -45,7 +45,8 @@ pub struct RunningExporter {
 impl Exporter {
     /// Finds the program, and blocks while it checks `config`.
     pub fn prepare(config: &Path) -> Result<Exporter, Failure> {
-        let (program, exits) = (program()?, signals::child_exits()?);
+        let program = program()?;
+        let exits = signals::child_exits()?;
         check(&program, config)?;
         let mut command = command(&program, config);
         command.env("DANUBE_LAKEHOUSE_STOP_ON_EOF", "1").stdin(Stdio::piped());

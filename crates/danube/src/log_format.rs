@@ -85,7 +85,8 @@ mod tests {
     #[test]
     fn an_event_is_one_bounded_line_without_credentials_in_both_formats() {
         let event = || {
-            let (forged, long) = ("a\nINFO forged\u{1b}[2J\u{202e}", "x".repeat(70_000));
+            let forged = "a\nINFO forged\u{1b}[2J\u{202e}";
+            let long = "x".repeat(70_000);
             tracing::warn!(key = %forged, long, url = "redis://:hunter2@h", "refused {forged}");
         };
         let file = tempfile::NamedTempFile::new().expect("a temporary file");

@@ -18,7 +18,8 @@ pub async fn run(dir: PathBuf) -> Result<(), Failure> {
     let migrate = move || {
         let log = dir.display();
         let mut report = |MigrationProgress { bytes, bytes_total }| {
-            let (done, total) = (bytes.div_ceil(1 << 20), bytes_total.div_ceil(1 << 20));
+            let done = bytes.div_ceil(1 << 20);
+            let total = bytes_total.div_ceil(1 << 20);
             tracing::info!(%log, "migrating the log from format 3: {done} of {total} MiB");
             notify::extend_start_timeout();
         };

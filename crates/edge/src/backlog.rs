@@ -30,7 +30,8 @@ pub(crate) fn plan_drop(
         if excess == 0 {
             break;
         }
-        let (len, bytes) = (span.end.0 - span.first.0, excess.min(span.bytes));
+        let len = span.end.0 - span.first.0;
+        let bytes = excess.min(span.bytes);
         let count = (u128::from(len) * u128::from(bytes)).div_ceil(span.bytes.max(1).into());
         cursors.insert(topic, span.first.0 + count as u64);
         excess -= bytes;
@@ -50,10 +51,14 @@ mod tests {
             batches in prop::collection::vec((0..3_usize, 1..20_u64), 0..40),
             bytes_max in 1..4_000_u64,
         ) {
-            let (mut ends, mut spans, mut messages) = ([0; 3], Vec::new(), Vec::new());
+            let mut ends = [0; 3];
+            let mut spans = Vec::new();
+            let mut messages = Vec::new();
             for (time, (topic, count)) in (0..).zip(batches) {
-                let (first, end) = (Offset(ends[topic]), Offset(ends[topic] + count));
-                let (bytes, last_time) = (10 * count, WallMs(time));
+                let first = Offset(ends[topic]);
+                let end = Offset(ends[topic] + count);
+                let bytes = 10 * count;
+                let last_time = WallMs(time);
                 spans.push((topic, StoredSpan { first, end, bytes, last_time, is_sealed: false }));
                 messages.extend((first.0..end.0).map(|offset| (topic, offset)));
                 ends[topic] = end.0;

@@ -136,7 +136,8 @@ impl ProducerEpochs {
         if next < epoch.stored {
             epoch.settled = next;
         }
-        (epoch.stored, epoch.target) = (next, Some(opened.target));
+        epoch.stored = next;
+        epoch.target = Some(opened.target);
         self.confirm(index, next, dead);
         let gap = next..self.0[index].settled;
         let can_skip =

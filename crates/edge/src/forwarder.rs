@@ -149,7 +149,8 @@ impl Forwarder {
 
     /// Returns the current status. Its backlog covers every publish that was acknowledged so far.
     pub fn status(&self) -> EdgeStatus {
-        let (sources, mut status) = (self.sources(), EdgeStatus::default());
+        let sources = self.sources();
+        let mut status = EdgeStatus::default();
         for backlog in sources.iter().map(|source| source.backlog()) {
             status.backlog += backlog.messages;
             status.backlog_bytes += backlog.bytes;
@@ -177,7 +178,8 @@ impl Forwarder {
     /// Adds a source for each new forwarded topic in the catalog, and removes those of deleted
     /// topics. Returns false if a topic is not ready yet, and the call must be repeated.
     async fn find_sources(&self) -> bool {
-        let (view, mut is_complete) = (self.backend.catalog.view(), true);
+        let view = self.backend.catalog.view();
+        let mut is_complete = true;
         self.sources.lock().retain(|id, source| {
             let exists = view.topic_by_id(*id).is_some();
             if !exists {
@@ -205,7 +207,8 @@ impl Forwarder {
     async fn run_senders(&self) {
         let catalog = &self.backend.catalog;
         // Creating a topic does not notify the revision channel, so watch both channels.
-        let (mut revisions, mut created) = (catalog.watch(), catalog.meta().watch_topics());
+        let mut revisions = catalog.watch();
+        let mut created = catalog.meta().watch_topics();
         let mut senders = BTreeMap::new();
         loop {
             let is_complete = self.find_sources().await;
@@ -238,7 +241,8 @@ impl Forwarder {
         let EdgeStatus { connected, backlog, backlog_bytes, oldest_ms, last_error, .. } =
             self.status();
         self.admission.set_backlog(backlog_bytes);
-        let (connected, failing) = (connected.into(), last_error.is_some().into());
+        let connected = connected.into();
+        let failing = last_error.is_some().into();
         let gauges = EdgeGauges { connected, failing, backlog, backlog_bytes, oldest_ms };
         self.backend.metrics.edge().set(gauges);
         if self.options.when_full == WhenFull::DropOldest && backlog_bytes > self.options.max_bytes

@@ -18,10 +18,12 @@ impl Grace {
     /// Records one health check, and returns the offset below which retention may delete messages.
     pub(crate) fn check(&mut self, cursor: u64, is_healthy: bool) -> u64 {
         if !is_healthy || cursor < self.candidate {
-            (self.candidate, self.checks) = (cursor, 0);
+            self.candidate = cursor;
+            self.checks = 0;
         } else if self.checks == HEALTHY_CHECKS {
             self.release(self.candidate);
-            (self.candidate, self.checks) = (cursor, 0);
+            self.candidate = cursor;
+            self.checks = 0;
         } else {
             self.checks += 1;
         }

@@ -73,7 +73,8 @@ impl Link {
     /// Keeps the bootstrap session open. Dropping the future ends all sessions.
     pub(crate) async fn run(&self) {
         let _stop = self.stopped.clone().drop_guard();
-        let (mut backoff, mut brokers) = (Backoff::default(), Vec::<String>::new());
+        let mut backoff = Backoff::default();
+        let mut brokers = Vec::<String>::new();
         loop {
             let url = &self.options.cluster_url;
             let mut connected = Session::connect(&self.options, url, url, &self.stopped).await;
@@ -87,7 +88,8 @@ impl Link {
                     brokers.clone_from(&session.brokers);
                     self.error.clear();
                     self.bootstrap.send_replace(Some(Arc::clone(&session)));
-                    let (began, fault) = (Instant::now(), session.ended().await);
+                    let began = Instant::now();
+                    let fault = session.ended().await;
                     if began.elapsed() >= STABLE_AFTER {
                         backoff.reset();
                     }
@@ -162,7 +164,8 @@ impl Link {
             return Ok(session);
         }
         let slot = Arc::clone(self.others.lock().entry(broker_url.to_owned()).or_default());
-        let (requested_at, mut slot) = (Instant::now(), slot.lock().await);
+        let requested_at = Instant::now();
+        let mut slot = slot.lock().await;
         match &*slot {
             Some(Ok(session)) if session.is_open() => return Ok(Arc::clone(session)),
             Some(Err((failed, fault))) if *failed > requested_at => return Err(fault.clone()),

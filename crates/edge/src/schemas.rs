@@ -149,7 +149,8 @@ impl SchemaCache {
     pub(crate) async fn run(&self, link: &Link) {
         let mut backoff = Backoff::default();
         loop {
-            let (session, mut failure) = (link.connected().await, None);
+            let session = link.connected().await;
+            let mut failure = None;
             for subject in self.subjects.keys() {
                 if let Err(fault) = self.fetch(&session, subject).await {
                     failure = Some(format!("cannot fetch schema subject `{subject}`: {fault}"));
@@ -210,7 +211,8 @@ impl SchemaCache {
         if self.is_saved.swap(true, Relaxed) {
             return Ok(());
         }
-        let (dir, mut sources) = (self.dir.clone(), Vec::new());
+        let dir = self.dir.clone();
+        let mut sources = Vec::new();
         for versions in self.subjects.values() {
             sources.extend(versions.load().iter().map(|version| version.source.clone()));
         }

@@ -51,7 +51,8 @@ impl Sender {
         let mut route = None;
         // The session on which the cluster confirmed that the epochs before `index` are finished.
         let mut verified_on: Option<Arc<Session>> = None;
-        let (mut refused, mut refused_schema) = (BTreeMap::new(), None);
+        let mut refused = BTreeMap::new();
+        let mut refused_schema = None;
         loop {
             let mut producer = self.open(index, &mut route).await?;
             // A refusal is final only if the messages were tagged with the topic's current schema.

@@ -50,7 +50,8 @@ impl Source {
     /// Loads the topic's producer epochs, and begins a new one in memory.
     pub(crate) fn new(backend: &Arc<Backend>, name: &TopicName, topic: &Topic) -> Source {
         let log = backend.store.topic(topic.id, topic.epoch);
-        let (bounds, id) = (log.bounds(), random());
+        let bounds = log.bounds();
+        let id = random();
         let epochs = log.read_entries(SubscriptionId::EDGE_EPOCHS, |stored| {
             ProducerEpochs::load(stored, bounds.start.0..bounds.next.0, id)
         });
@@ -107,7 +108,8 @@ impl Source {
     /// Moves the `edge` subscription towards the start of the backlog, or creates it if it is
     /// missing.
     pub(crate) async fn update_subscription(&self, is_connected: bool) -> Result<(), Fault> {
-        let (view, mut cursor) = (self.backend.catalog.view(), self.cursor());
+        let view = self.backend.catalog.view();
+        let mut cursor = self.cursor();
         let (_, topic) = view.topic_by_id(self.log.id()).ok_or_else(deleted)?;
         let subscription = SubscriptionName::parse(SUBSCRIPTION)?;
         let Some(record) = topic.subscriptions.get(&subscription) else {
@@ -156,7 +158,8 @@ impl Source {
     }
 
     pub(crate) fn backlog(&self) -> Backlog {
-        let (from, end) = (self.cursor(), self.log.end());
+        let from = self.cursor();
+        let end = self.log.end();
         let mut measured = self.measured.lock();
         if measured.0 != (from.0..end.0) {
             let mut backlog =
@@ -179,7 +182,8 @@ impl Source {
     /// Reads the publish time of the backlog's oldest message from disk, if that message is in a
     /// sealed segment. The log has the times of newer messages in memory.
     pub(crate) async fn update_oldest(&self) -> Result<(), Fault> {
-        let (cursor, cached) = (self.cursor(), *self.oldest.lock());
+        let cursor = self.cursor();
+        let cached = *self.oldest.lock();
         if !self.backlog().is_sealed {
             *self.oldest.lock() = None;
         } else if cached.is_none_or(|(offset, _)| offset != cursor) {
@@ -203,7 +207,8 @@ impl Source {
             return Ok(end.0);
         }
         tokio::time::sleep(SYNC_DELAY).await;
-        let (end, store) = (self.log.end(), Arc::clone(&self.backend.store));
+        let end = self.log.end();
+        let store = Arc::clone(&self.backend.store);
         let synced = tokio::task::spawn_blocking(move || store.sync()).await;
         let synced = synced.map_err(|error| Fault::internal(error.to_string()))?;
         synced.map(|_| end.0).map_err(|error| Fault::retry(error.to_string()))

@@ -59,7 +59,8 @@ impl Window {
     pub(crate) fn answer(&mut self, offsets: &Range<u64>) -> bool {
         let mut matched = 0;
         for batch in &mut self.batches {
-            let (start, end) = (batch.offsets.start, batch.offsets.end);
+            let start = batch.offsets.start;
+            let end = batch.offsets.end;
             let overlap = offsets.end.min(end).saturating_sub(offsets.start.max(start));
             matched += overlap.min(batch.unanswered);
             batch.unanswered = batch.unanswered.saturating_sub(overlap);
@@ -82,7 +83,8 @@ mod tests {
         fn the_window_is_bounded_and_empty_exactly_when_all_is_answered(
             steps in prop::collection::vec((1..4_u64, 0..1_usize << 20, any::<usize>()), 0..400),
         ) {
-            let (mut window, mut unanswered) = (Window::new(10), Vec::new());
+            let mut window = Window::new(10);
+            let mut unanswered = Vec::new();
             for (count, bytes, pick) in steps {
                 if window.has_capacity() {
                     unanswered.extend(window.next()..window.next() + count);

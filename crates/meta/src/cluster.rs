@@ -324,7 +324,8 @@ impl RaftCluster {
             (sender_cluster, own_cluster) => {
                 let name =
                     |name: &Option<String>| name.clone().unwrap_or_else(|| "none".to_owned());
-                let (sender_cluster, own_cluster) = (name(sender_cluster), name(&own_cluster));
+                let sender_cluster = name(sender_cluster);
+                let own_cluster = name(&own_cluster);
                 wrong_peer(format!(
                     "this broker belongs to cluster {own_cluster}, not to the sender's cluster {sender_cluster}"
                 ))

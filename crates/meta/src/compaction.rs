@@ -66,7 +66,8 @@ impl Compaction {
         raft: Raft<Types, impl RaftStateMachine<Types>>,
         growth: watch::Receiver<LogGrowth>,
     ) {
-        let (mut metrics, mut requested) = (raft.metrics(), None);
+        let mut metrics = raft.metrics();
+        let mut requested = None;
         // Raft updates its metrics after each apply, snapshot and purge.
         while metrics.changed().await.is_ok() {
             let purge = {

@@ -272,7 +272,8 @@ impl CatalogFile {
     ) -> Result<Vec<Entry>, CatalogFileError> {
         let read = self.database.begin_read()?;
         let log = read.open_table(LOG)?;
-        let (mut entries, mut total_bytes) = (Vec::new(), 0);
+        let mut entries = Vec::new();
+        let mut total_bytes = 0;
         for item in log.range::<u64>(range)? {
             let (index, bytes) = item?;
             total_bytes += bytes.value().len();
@@ -360,7 +361,8 @@ impl CatalogFile {
             write.open_table(PARTS)?.insert((slot, at), part)?;
             write.commit()?;
         }
-        let (write, end) = (self.begin_write()?, bytes.len().div_ceil(PART_LEN) as u64);
+        let write = self.begin_write()?;
+        let end = bytes.len().div_ceil(PART_LEN) as u64;
         write.open_table(PARTS)?.retain_in((slot, end)..=(slot, u64::MAX), |_, _| false)?;
         write.commit()?;
         // Older versions read only this record, and use it to report the format level that they

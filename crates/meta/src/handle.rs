@@ -84,7 +84,8 @@ impl Meta {
                 "the Raft thread panicked; the catalog file may be damaged, see the log".to_owned(),
             ))
         })?;
-        let (node, cluster_name) = (NodeId(info.node), info.cluster.map(Arc::from));
+        let node = NodeId(info.node);
+        let cluster_name = info.cluster.map(Arc::from);
         Ok(Meta { requests, tasks, timeout, published, node, cluster_name, alive })
     }
 

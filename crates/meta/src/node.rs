@@ -244,7 +244,9 @@ async fn start_clustered(
     let mut until_caught_up = JoinSet::new();
     // Even a file without a log may be an older copy of a voter's.
     if is_restart {
-        let (cluster, raft, reporter) = (Arc::clone(cluster), raft.clone(), Arc::clone(&reporter));
+        let cluster = Arc::clone(cluster);
+        let raft = raft.clone();
+        let reporter = Arc::clone(&reporter);
         until_caught_up.spawn(async move {
             tokio::join!(
                 vote_guard::run(&cluster, &raft, &reporter),
@@ -261,7 +263,8 @@ async fn start_clustered(
     // A broker that has been a member must not ask again, because it may have been removed.
     let is_joining = cluster.file.is_joining().map_err(file_error)?;
     if is_joining && !waits_to_be_added {
-        let (cluster, raft) = (Arc::clone(cluster), raft.clone());
+        let cluster = Arc::clone(cluster);
+        let raft = raft.clone();
         until_caught_up.spawn(async move { addresses::repeat_join_request(&cluster, &raft).await });
     }
     if initialised {
@@ -414,7 +417,9 @@ async fn serve(cluster: &Arc<RaftCluster>, mut requests: mpsc::Receiver<NodeRequ
     let mut waiting = Vec::new();
     let mut closing = false;
     while !closing && requests.recv_many(&mut waiting, PROPOSALS_MAX).await > 0 {
-        let (mut commands, mut replies, mut batch_bytes) = (Vec::new(), Vec::new(), 0);
+        let mut commands = Vec::new();
+        let mut replies = Vec::new();
+        let mut batch_bytes = 0;
         for request in waiting.drain(..) {
             match request {
                 NodeRequest::Propose { command, reply } => {

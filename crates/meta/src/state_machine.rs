@@ -132,10 +132,13 @@ impl RaftStateMachine<Types> for CatalogStateMachine {
     where
         S: Stream<Item = io::Result<EntryResponder<Types>>> + Unpin + Send,
     {
-        let (mut changed, mut needs_notification) = (false, false);
+        let mut changed = false;
+        let mut needs_notification = false;
         let mut responses = Vec::new();
         let mut stopped = Ok(());
-        let (mut count, mut bytes, mut yielded_at) = (0, 0, 0);
+        let mut count = 0;
+        let mut bytes = 0;
+        let mut yielded_at = 0;
         while let Some((entry, responder)) = entries.try_next().await? {
             if bytes - yielded_at >= APPLY_SLICE_BYTES {
                 yielded_at = bytes;
@@ -221,7 +224,8 @@ impl RaftSnapshotBuilder<Types> for SnapshotBuilder {
     type SnapshotData = Vec<u8>;
 
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
-        let (file, state) = (Arc::clone(&self.file), self.state.clone());
+        let file = Arc::clone(&self.file);
+        let state = self.state.clone();
         // Writing a large catalog is slow and must not block proposals.
         let task = tokio::task::spawn_blocking(move || write_snapshot(&file, &state));
         let (meta, bytes, len) = task.await?.map_err(io::Error::other)?;

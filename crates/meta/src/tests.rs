@@ -223,7 +223,8 @@ async fn a_batch_of_proposals_is_limited_by_bytes() {
     let meta = open(dir.path()).await;
     let mut proposals = tokio::task::JoinSet::new();
     for at in 0..PROPOSALS_MAX {
-        let (meta, name) = (meta.clone(), format!("/default/{}{at}", "x".repeat(200)));
+        let meta = meta.clone();
+        let name = format!("/default/{}{at}", "x".repeat(200));
         proposals.spawn(async move { meta.propose(create(&name), WallMs(1)).await });
     }
     for result in proposals.join_all().await {

@@ -36,7 +36,8 @@ impl Batcher {
         }
         queues.push((topic, VecDeque::from([message])));
         drop(queues);
-        let (batcher, store) = (Arc::clone(self), Arc::clone(store));
+        let batcher = Arc::clone(self);
+        let store = Arc::clone(store);
         tokio::spawn(async move {
             while let Some(batch) = batcher.next_batch(topic) {
                 store.write(&batcher.credentials, topic, batch).await;
@@ -50,7 +51,8 @@ impl Batcher {
         let mut queues = self.queues.lock();
         let index = queues.iter().position(|(of, _)| *of == topic)?;
         let (_, queue) = &mut queues[index];
-        let (mut count, mut bytes) = (0, 0);
+        let mut count = 0;
+        let mut bytes = 0;
         while count < queue.len().min(BATCH_MAX) && bytes < BATCH_BYTES_MAX {
             bytes += queue[count].memory.num_permits();
             count += 1;

@@ -135,7 +135,8 @@ impl Registration {
                 return;
             };
             table.last_number += 1;
-            (*number, self.number) = (table.last_number, table.last_number);
+            *number = table.last_number;
+            self.number = table.last_number;
             table.offline.insert(self.number, self.key.clone());
         });
     }

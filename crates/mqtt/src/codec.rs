@@ -161,7 +161,9 @@ pub(crate) fn decode(
                 Some(given) if publish.qos == QoS::AtLeastOnce => Qos::One(id(given)?),
                 Some(given) => Qos::Two(id(given)?),
             };
-            let (topic, payload, retain) = (publish.topic_name, publish.payload, publish.retain);
+            let topic = publish.topic_name;
+            let payload = publish.payload;
+            let retain = publish.retain;
             Request::Publish(qos, Publish { topic, payload, retain, is_will: false, properties })
         }
         Packet::PubRel(release) => {
@@ -306,7 +308,8 @@ fn with_len(out: &mut Vec<u8>, first: u8, write: impl FnOnce(&mut Vec<u8>)) {
     let mut len = out.len() - at;
     while len > 0x7F {
         out.insert(at, len as u8 | 0x80);
-        (at, len) = (at + 1, len >> 7);
+        at += 1;
+        len = len >> 7;
     }
     out.insert(at, len as u8);
 }

@@ -123,7 +123,8 @@ async fn accept(framed: &mut Framed, shared: &Shared) -> Result<Box<Client>, Opt
     let reading = timeout(CONNECT_TIMEOUT, read_connect(framed, shared));
     let read = shared.stopping.run_until_cancelled(reading).await.ok_or(Reason::ShuttingDown)?;
     let connect = read.map_err(|_| Reason::KeepAliveTimeout)??;
-    let (peer, access) = (framed.stream.connect_info(), &shared.ingest.store.backend.access);
+    let peer = framed.stream.connect_info();
+    let access = &shared.ingest.store.backend.access;
     let (credentials, rights) = authenticate(access, &peer, connect.password.as_deref())?;
     let assigned_id =
         connect.client_id.is_empty().then(|| format!("auto{:016x}", peer.connection().0));
@@ -173,8 +174,8 @@ impl Client {
             if self.session.is_finished() {
                 return;
             }
-            let (reads, version) =
-                (self.session.wants_input() && !framed.is_congested(), framed.version);
+            let reads = self.session.wants_input() && !framed.is_congested();
+            let version = framed.version;
             let packet = if reads { framed.next_packet(shared.packet_len_max()) } else { Ok(None) };
             let Some(packet) = packet.transpose() else {
                 poll_fn(|context| self.poll_event(context, framed, reads, timer.as_mut(), shared))
@@ -197,7 +198,8 @@ impl Client {
     /// Queues a publish for storage. While it waits for the memory budget, it keeps sending the
     /// acks of earlier publishes.
     async fn submit(&mut self, submission: Submission, framed: &mut Framed, shared: &Shared) {
-        let (ticket, session) = (submission.ticket, &mut self.session);
+        let ticket = submission.ticket;
+        let session = &mut self.session;
         let submitted =
             shared.ingest.submit(&mut self.publisher, submission, |context, mailbox| {
                 while let Poll::Ready(outcomes) = mailbox.poll_take(context) {
@@ -265,7 +267,8 @@ impl Client {
     async fn end(self, mut framed: Framed, shared: &Shared) {
         let Client { session, publisher, mut registration, revoked, will_memory } = self;
         let Ended { reason, unreleased, will, expiry_s } = session.end();
-        let (publisher, ended_at) = (publisher.after_disconnect(), Instant::now());
+        let publisher = publisher.after_disconnect();
+        let ended_at = Instant::now();
         let after = |seconds: u32| ended_at + Duration::from_secs(seconds.into());
         drop(revoked);
         registration.disconnect();

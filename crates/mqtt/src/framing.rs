@@ -78,7 +78,8 @@ impl Framed {
     ) -> Poll<bool> {
         if self.consumed > 0 {
             self.input = self.input[self.consumed..].to_vec();
-            (self.consumed, self.reservation) = (0, Reservation::None);
+            self.consumed = 0;
+            self.reservation = Reservation::None;
         }
         if self.expected > READ_LEN && matches!(self.reservation, Reservation::None) {
             let permit = Arc::clone(budget).acquire_many_owned(self.expected as u32);
@@ -142,7 +143,8 @@ impl Framed {
     /// Sends the last replies, and drains the input before closing. Closing a socket with unread
     /// input resets the connection, and the client could then lose those replies.
     pub(crate) async fn close(mut self) {
-        (self.input, self.reservation) = (Vec::new(), Reservation::None);
+        self.input = Vec::new();
+        self.reservation = Reservation::None;
         let closing = async {
             poll_fn(|context| self.poll_flush(context)).await;
             let _ = poll_fn(|context| Pin::new(&mut self.stream).poll_shutdown(context)).await;

@@ -22,9 +22,11 @@ fn next_packet<'a>(input: &mut &'a [u8]) -> Option<&'a [u8]> {
 pub(crate) fn connection(mut input: &[u8]) -> usize {
     let connect = next_packet(&mut input).map(|packet| codec::decode_connect(packet, PAYLOAD_LEN));
     let Some(Ok(connect)) = connect else { return 0 };
-    let (version, mut accepted) = (connect.version, 1);
+    let version = connect.version;
+    let mut accepted = 1;
     let mut session = Session::new(connect, PacketIds::default(), Tick(0));
-    let (mut outcomes, mut replies) = (Vec::new(), Vec::<Reply>::new());
+    let mut outcomes = Vec::new();
+    let mut replies = Vec::<Reply>::new();
     while session.wants_input()
         && let Some(packet) = next_packet(&mut input)
         && let Ok(request) = codec::decode(packet, version, PAYLOAD_LEN)

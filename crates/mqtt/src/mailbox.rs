@@ -26,7 +26,8 @@ impl Mailbox {
     }
 
     pub(crate) fn post(&self, submission: &Submission, outcome: Outcome) {
-        let (mut state, ticket) = (self.state.lock(), submission.ticket);
+        let mut state = self.state.lock();
+        let ticket = submission.ticket;
         state.outcomes.push((ticket, outcome));
         if outcome.ends_connection(submission.is_refusable) {
             state.failed_at = Some(state.failed_at.map_or(ticket, |other| other.min(ticket)));

@@ -69,7 +69,8 @@ pub(crate) struct Store {
 
 impl Store {
     pub(crate) fn new(options: &MqttOptions, backend: Backend) -> Result<Store, Fault> {
-        let (mut mappings, mut topics) = (Vec::new(), Vec::<MappedTopic>::new());
+        let mut mappings = Vec::new();
+        let mut topics = Vec::<MappedTopic>::new();
         for (index, mapping) in options.mappings()?.into_iter().enumerate() {
             let existing = topics.iter().position(|topic| topic.name == *mapping.topic());
             let topic = existing.unwrap_or_else(|| {
@@ -84,7 +85,8 @@ impl Store {
             });
             mappings.push((mapping, Route { mapping: index, topic }));
         }
-        let (node_id, (last_error, warned_at)) = (options.node_id().to_owned(), Default::default());
+        let node_id = options.node_id().to_owned();
+        let (last_error, warned_at) = Default::default();
         Ok(Store { backend, node_id, mappings, topics, last_error, warned_at })
     }
 
@@ -120,7 +122,8 @@ impl Store {
         if let Err(fault) = self.check_capacity(&topic.name) {
             return batch.into_iter().for_each(|queued| self.fail(queued, &fault));
         }
-        let (mut valid, mut refused) = (Vec::with_capacity(batch.len()), Vec::new());
+        let mut valid = Vec::with_capacity(batch.len());
+        let mut refused = Vec::new();
         for mut queued in batch {
             match queued.mismatch.take() {
                 None => valid.push(queued),
@@ -164,7 +167,8 @@ impl Store {
         publish: &Publish,
         client_id: &str,
     ) -> Result<(), Fault> {
-        let ((mapping, _), topic) = (&self.mappings[route.mapping], &self.topics[route.topic]);
+        let (mapping, _) = &self.mappings[route.mapping];
+        let topic = &self.topics[route.topic];
         if topic.surely_fits(mapping.len_bound(publish) + client_id.len()) {
             return Ok(());
         }
@@ -236,7 +240,8 @@ impl Store {
     /// Reports the outcomes of messages that were refused individually. An invalid message is
     /// dead-lettered if its ack cannot carry the refusal.
     async fn refuse(&self, topic: &MappedTopic, refused: Vec<(Queued, Fault)>) {
-        let (mut kept, mut dead_letters) = (Vec::new(), Vec::new());
+        let mut kept = Vec::new();
+        let mut dead_letters = Vec::new();
         for (queued, fault) in refused {
             if fault.kind != FaultKind::Invalid {
                 self.fail(queued, &fault);

@@ -74,7 +74,8 @@ impl MappedTopic {
     }
 
     fn next_change(&self) -> Result<Option<(Change, &'static str)>, Fault> {
-        let (view, name) = (self.catalog.view(), &self.name);
+        let view = self.catalog.view();
+        let name = &self.name;
         let partitions = view.partitions(name);
         if partitions.is_empty() {
             return Ok(Some(match view.namespace(&name.namespace()) {

@@ -35,7 +35,8 @@ struct Inner {
 impl CatalogClient {
     /// Creates the client. `defaults` are the topic settings from this broker's own configuration.
     pub fn new(meta: Meta, in_cluster: bool, defaults: BrokerDefaults) -> CatalogClient {
-        let (reconciled, last_settings) = (watch::Sender::new(0), Mutex::default());
+        let reconciled = watch::Sender::new(0);
+        let last_settings = Mutex::default();
         CatalogClient(Arc::new(Inner { meta, in_cluster, defaults, reconciled, last_settings }))
     }
 

@@ -75,7 +75,8 @@ struct LogTunerState {
 impl LogTunerState {
     /// Applies the catalog's current WAL settings and returns them.
     fn apply_settings(&self, tuner: &LogTuner) -> Wal {
-        let (settings, options) = (tuner.catalog.view().wal(), &tuner.options);
+        let settings = tuner.catalog.view().wal();
+        let options = &tuner.options;
         tuner.store.tune(tuning(options, settings));
         let retention = retention(options, settings, Clock::wall());
         // With unlimited local retention, offloaded segments are restored to this disk and need no
@@ -171,11 +172,12 @@ mod tests {
             ..Wal::default()
         };
         let effective = |options: &StorageOptions| {
-            let (tuning, limits) =
-                (tuning(options, settings), retention(options, settings, WallMs(121_000)));
+            let tuning = tuning(options, settings);
+            let limits = retention(options, settings, WallMs(121_000));
             (tuning.file_bytes_max, tuning.sync_interval_ms, limits.bytes_max, limits.since)
         };
-        let (defaults, since) = (StorageOptions::default(), Some(WallMs(1_000)));
+        let defaults = StorageOptions::default();
+        let since = Some(WallMs(1_000));
         assert_eq!(effective(&defaults), (Some(1 << 20), Some(5), Some(3 << 20), since));
         let options = StorageOptions {
             journal_file_bytes: 9,

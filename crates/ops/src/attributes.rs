@@ -41,7 +41,8 @@ fn list_warning(name: &str, value: &str) -> Option<String> {
     };
     let mut pairs = value.split(',').skip(1).filter_map(|pair| pair.split_once('='));
     pairs.any(|(key, _)| is_key(key.trim())).then(|| {
-        let (name, value) = (excerpt(name, 80), excerpt(value, 80));
+        let name = excerpt(name, 80);
+        let value = excerpt(value, 80);
         format!("attribute `{name}` has the single value `{value}`; to set several attributes, repeat -a")
     })
 }

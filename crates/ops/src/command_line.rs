@@ -45,7 +45,8 @@ impl Op {
             len if len > VALUE_LEN_MAX => format!("<{len} bytes>"),
             _ => value,
         };
-        let (mut operands, mut flags) = (Vec::new(), String::new());
+        let mut operands = Vec::new();
+        let mut flags = String::new();
         for (flag, value) in cli_arguments(&self.command(), &self.redact(arguments)) {
             match (flag, value.map(shown)) {
                 (Some(MANIFEST), _) => flags += " -f manifest.yaml",

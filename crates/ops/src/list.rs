@@ -214,7 +214,8 @@ pub fn find(matches: &ArgMatches) -> Result<Call, clap::Error> {
     if let Some(refusal) = serve::refusal(matches) {
         return Err(refusal);
     }
-    let (mut words, mut last) = (Vec::new(), matches);
+    let mut words = Vec::new();
+    let mut last = matches;
     while let Some((word, sub_matches)) = last.subcommand() {
         words.push(word);
         last = sub_matches;

@@ -249,7 +249,8 @@ mod tests {
 
     #[test]
     fn restarting_an_unfinished_upload_does_not_renew_the_allowed_lag() {
-        let (mut admission, level) = (Admission::default(), Persistence::WalShipped);
+        let mut admission = Admission::default();
+        let level = Persistence::WalShipped;
         let filling = UploadPhase::Uploading { lag: None, is_failing: false, is_advancing: false };
         assert!(admission.check(level, filling, Tick(1_000)).is_ok());
         admission.on_leaving(filling);

@@ -63,7 +63,8 @@ impl<L: Clone> IncomingTopics<L> {
         view: &Catalog,
         empty_log: impl FnOnce(Epoch) -> L,
     ) -> Result<L, Fault> {
-        let (id, node) = (attempt.topic, self.node);
+        let id = attempt.topic;
+        let node = self.node;
         self.check_expected(id, view, |topic| {
             topic.moving_to == Some(node) && next_epoch(topic) == attempt.epoch
         })?;
@@ -125,7 +126,8 @@ impl<L: Clone> IncomingTopics<L> {
     /// Records the end of a write. `is_resumable` is false if it failed or was the last part.
     pub fn end_write(&mut self, attempt: Attempt, is_resumable: bool) {
         if let Some(copy) = self.current(attempt) {
-            (copy.is_writing, copy.is_resumable) = (false, copy.is_resumable && is_resumable);
+            copy.is_writing = false;
+            copy.is_resumable = copy.is_resumable && is_resumable;
         }
     }
 

@@ -148,7 +148,8 @@ impl OutgoingMove {
                 self.send_messages(&log).unwrap_or_else(|| self.stop_topic(view))
             }
             Event::MessagesSent { next, bytes } => {
-                (self.next, self.parts) = (next, self.parts + 1);
+                self.next = next;
+                self.parts += 1;
                 self.part_bytes = PART_BYTES_MAX.min(2 * self.part_bytes);
                 if self.is_stopped {
                     return self.send_messages(&log).unwrap_or(Effect::SendState);
@@ -202,7 +203,8 @@ impl Backoff {
     /// Returns how long to wait after the `failed` attempt.
     pub fn after(&mut self, failed: &OutgoingMove) -> Duration {
         if failed.next > self.furthest {
-            (self.last, self.furthest) = (Duration::ZERO, failed.next);
+            self.last = Duration::ZERO;
+            self.furthest = failed.next;
         }
         self.last = (self.last * 2).clamp(RETRY_BACKOFF_MIN, RETRY_BACKOFF_MAX);
         self.last

@@ -144,7 +144,8 @@ impl UploadSession {
             // An unreachable leader alone may be a lost quorum, which stops no topic. Together with
             // a fence it means that the cluster continues without this broker.
             (Step::CatchUp, _) => {
-                let (report, sleep) = (Report(Interruption::CutOff), Sleep(REJOIN_RETRY_DELAY));
+                let report = Report(Interruption::CutOff);
+                let sleep = Sleep(REJOIN_RETRY_DELAY);
                 (
                     Step::CatchUp,
                     vec![report, FenceTopics, FailPendingWrites, sleep, Effect::CatchUp],

@@ -38,14 +38,17 @@ pub async fn convert(
     conversion: Conversion,
     inputs: Vec<Vec<u8>>,
 ) -> Result<Vec<Result<Vec<u8>, Fault>>, Fault> {
-    let (view, clock) = (schemas.catalog.view(), schemas.clock);
+    let view = schemas.catalog.view();
+    let clock = schemas.clock;
     schemas
         .work(move |compiled| {
             let (name, subject) = view.subject_by_id(SchemaId(id)).ok_or_else(|| {
                 Fault::not_found(format!("schema id `{id}` not found in this registry"))
             })?;
             let schema = compiled.get(&view, (name.as_str(), subject), version)?;
-            let (mut outputs, mut len, deadline) = (Vec::new(), 0, clock.elapsed() + TIME_SLICE);
+            let mut outputs = Vec::new();
+            let mut len = 0;
+            let deadline = clock.elapsed() + TIME_SLICE;
             for input in inputs {
                 let output = match conversion {
                     Conversion::Encode => encode(&schema, input),

@@ -36,17 +36,15 @@ pub async fn call(
     let schema_type = request.schema_type.parse()?;
     for _ in 0..ATTEMPTS_MAX {
         let view = schemas.catalog.view();
-        let (changes, input) = (
-            view.schema_changes(),
-            SchemaCheckInput {
-                subject: subject.clone(),
-                schema_type,
-                definition: request.schema_definition.to_vec(),
-                mode: None,
-                levels: None,
-                author: caller.restricted_principal(&schemas.access),
-            },
-        );
+        let changes = view.schema_changes();
+        let input = SchemaCheckInput {
+            subject: subject.clone(),
+            schema_type,
+            definition: request.schema_definition.to_vec(),
+            mode: None,
+            levels: None,
+            author: caller.restricted_principal(&schemas.access),
+        };
         let result = schemas.work(move |compiled| check_definition(compiled, &view, input)).await?;
         let fingerprint = result.schema.fingerprint().as_str().to_owned();
         if let Some((id, version)) = result.same {

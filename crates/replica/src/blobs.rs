@@ -100,7 +100,8 @@ impl Blobs {
         self: &Arc<Self>,
         work: impl FnOnce(&Blobs) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
-        let (blobs, permit) = (Arc::clone(self), Arc::clone(&self.threads).acquire_owned().await);
+        let blobs = Arc::clone(self);
+        let permit = Arc::clone(&self.threads).acquire_owned().await;
         blocking(move || {
             let _permit = permit;
             work(&blobs)
@@ -168,8 +169,8 @@ impl Blobs {
 
     fn read_blocks(&self, blob: &Blob, range: Range<usize>) -> io::Result<Bytes> {
         const STRIDE: usize = BLOCK_BYTES + CHECKSUM_BYTES;
-        let (path, numbers) =
-            (self.path(blob), range.start / BLOCK_BYTES..range.end.div_ceil(BLOCK_BYTES));
+        let path = self.path(blob);
+        let numbers = range.start / BLOCK_BYTES..range.end.div_ceil(BLOCK_BYTES);
         let stored = self
             .dir
             .disk

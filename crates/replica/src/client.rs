@@ -119,8 +119,8 @@ impl GroupClient {
     /// Returns the members in the order in which to try them: this broker, then live brokers before
     /// dead ones, with the last known leader first.
     fn by_preference(&self, set: &ReplicaSet) -> Vec<NodeId> {
-        let (mut members, leader) =
-            (Vec::from_iter(set.members.iter().copied()), *self.leader.lock());
+        let mut members = Vec::from_iter(set.members.iter().copied());
+        let leader = *self.leader.lock();
         members.sort_by_key(|member| {
             (*member != self.groups.options.node, self.is_dead(*member), Some(*member) != leader)
         });
@@ -133,7 +133,8 @@ impl GroupClient {
         while begun.elapsed() < REQUEST_TIMEOUT {
             let (link, set) = self.group()?;
             let live = self.by_preference(&set).into_iter().filter(|member| !self.is_dead(*member));
-            let (mut candidates, mut tried) = (VecDeque::from_iter(live), BTreeSet::new());
+            let mut candidates = VecDeque::from_iter(live);
+            let mut tried = BTreeSet::new();
             while let Some(member) = candidates.pop_front() {
                 if set.founder.is_some() || !tried.insert(member) {
                     continue;
@@ -207,7 +208,8 @@ impl GroupClient {
 
     /// Reads a range of a blob from the first replica that has it intact.
     pub(crate) async fn read_blob(&self, blob: Blob, range: Range<u32>) -> Result<Bytes, Fault> {
-        let ((link, set), mut causes) = (self.group()?, BTreeMap::new());
+        let (link, set) = self.group()?;
+        let mut causes = BTreeMap::new();
         for member in self.by_preference(&set) {
             let rpc =
                 Rpc::ReadBlob(ReadBlob { blob: Some(blob), start: range.start, end: range.end });
@@ -299,8 +301,9 @@ impl GroupClient {
             let new_permits = || Arc::new(Semaphore::new(BLOBS_IN_FLIGHT_MAX));
             let permits =
                 Arc::clone(self.blob_permits.lock().entry(broker).or_insert_with(new_permits));
-            let (groups, link, rpc) =
-                (Arc::clone(&self.groups), link.clone(), Rpc::StoreBlob(request.clone()));
+            let groups = Arc::clone(&self.groups);
+            let link = link.clone();
+            let rpc = Rpc::StoreBlob(request.clone());
             sends.push(async move {
                 let permit = permits.acquire_owned().await;
                 // Spawned, so that the transfer to a slow broker continues after a majority has the
@@ -312,7 +315,8 @@ impl GroupClient {
                 (broker, sent.await.map_err(retry).flatten())
             });
         }
-        let (mut stored, mut causes) = (BTreeSet::new(), BTreeMap::new());
+        let mut stored = BTreeSet::new();
+        let mut causes = BTreeMap::new();
         while let Some((broker, reply)) = sends.next().await {
             match reply {
                 Ok(Reply::StoredBy(replica)) => _ = stored.insert(replica),

@@ -44,7 +44,8 @@ impl Replicas {
         let space = Space::new(&options);
         let groups =
             Arc::new(Groups { options, runtime, replicas, health, counters, set_aside, space });
-        let (stopping, tasks) = (CancellationToken::new(), TaskTracker::new());
+        let stopping = CancellationToken::new();
+        let tasks = TaskTracker::new();
         tasks.spawn_on(follow_catalog(Arc::clone(&groups), stopping.clone()), &groups.runtime);
         let tracking = set_aside::track(Arc::clone(&groups));
         tasks.spawn_on(stopping.clone().run_until_cancelled_owned(tracking), &groups.runtime);
@@ -142,8 +143,9 @@ impl Replicas {
 
 async fn follow_catalog(groups: Arc<Groups>, stopping: CancellationToken) {
     let options = &groups.options;
-    let (disk, dir, mut revisions) =
-        (Arc::clone(&options.disk), options.dir.clone(), options.cluster.watch());
+    let disk = Arc::clone(&options.disk);
+    let dir = options.dir.clone();
+    let mut revisions = options.cluster.watch();
     // A directory that is no longer needed gets a supervisor too, which deletes it.
     let found = blocking(move || disk.list(&dir)).await.unwrap_or_default();
     let mut wanted: Vec<_> = found
@@ -151,7 +153,8 @@ async fn follow_catalog(groups: Arc<Groups>, stopping: CancellationToken) {
         .filter_map(|path| path.file_name()?.to_str()?.parse().ok())
         .map(NodeId)
         .collect();
-    let (mut running, mut supervisors) = (BTreeSet::new(), JoinSet::new());
+    let mut running = BTreeSet::new();
+    let mut supervisors = JoinSet::new();
     loop {
         let view = options.cluster.view();
         wanted.extend(

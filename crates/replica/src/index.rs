@@ -113,7 +113,8 @@ impl ObjectIndex {
 
     /// Returns one page of a listing, without the objects' content.
     pub(crate) fn list(&self, request: &ListObjects) -> ObjectListing {
-        let (prefix, mut listing) = (&request.prefix, ObjectListing::default());
+        let prefix = &request.prefix;
+        let mut listing = ObjectListing::default();
         let mut after = prefix.max(&request.after).clone();
         while let Some((name, object)) =
             self.objects.range::<str, _>((Bound::Excluded(&*after), Bound::Unbounded)).next()

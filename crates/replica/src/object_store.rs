@@ -104,10 +104,12 @@ impl ReplicatedStore {
     }
 
     fn read_blobs(&self, blobs: Vec<Blob>, range: Range<u64>) -> BoxStream<'static, Result<Bytes>> {
-        let (client, mut offset) = (Arc::clone(&self.0), 0);
+        let client = Arc::clone(&self.0);
+        let mut offset = 0;
         let parts = blobs.into_iter().filter_map(move |blob| {
             let within = |at: u64| at.saturating_sub(offset).min(blob.len.into()) as u32;
-            let (client, part) = (Arc::clone(&client), within(range.start)..within(range.end));
+            let client = Arc::clone(&client);
+            let part = within(range.start)..within(range.end);
             offset += u64::from(blob.len);
             (!part.is_empty())
                 .then_some(async move { client.read_blob(blob, part).await.map_err(failed) })
@@ -237,7 +239,8 @@ impl ObjectStore for ReplicatedStore {
         prefix: Option<&Path>,
         offset: &Path,
     ) -> BoxStream<'static, Result<ObjectMeta>> {
-        let (client, request) = (Arc::clone(&self.0), listing(prefix, offset, false));
+        let client = Arc::clone(&self.0);
+        let request = listing(prefix, offset, false);
         let listed = stream::once(async move { client.list(request).await.map_err(failed) });
         listed
             .map_ok(|listed| {
@@ -272,7 +275,8 @@ struct Upload {
 #[async_trait]
 impl MultipartUpload for Upload {
     fn put_part(&mut self, data: PutPayload) -> UploadPart {
-        let (store, parts) = (self.store.clone(), Arc::clone(&self.parts));
+        let store = self.store.clone();
+        let parts = Arc::clone(&self.parts);
         let number = parts.lock().len();
         parts.lock().push(None);
         Box::pin(async move {

@@ -182,7 +182,8 @@ impl Supervisor {
     }
 
     async fn open(&self, discards_unreadable: bool) -> io::Result<Replica> {
-        let (options, owner) = (&self.groups.options, self.owner);
+        let options = &self.groups.options;
+        let owner = self.owner;
         let (mut storage, mut index) = match self.open_files(false).await {
             Err(error) if is_damage(&error) || (discards_unreadable && is_unreadable(&error)) => {
                 let dir = self.groups.dir(owner);
@@ -229,7 +230,8 @@ impl Supervisor {
     }
 
     async fn open_files(&self, resets: bool) -> io::Result<(Arc<Storage>, ObjectIndex)> {
-        let (dir, file_bytes) = (self.groups.dir(self.owner), self.groups.options.file_bytes);
+        let dir = self.groups.dir(self.owner);
+        let file_bytes = self.groups.options.file_bytes;
         let new_id = resets.then(|| self.groups.options.cluster.random());
         blocking(move || {
             new_id.map(|id| dir.reset(id)).transpose()?;

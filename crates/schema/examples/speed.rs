@@ -43,8 +43,8 @@ fn main() {
     let object = json!({"type": "object", "properties": properties, "required": ["f1"]});
     let document: Map<String, Value> =
         (0..20).map(|at| (format!("f{at}"), json!("x".repeat(40)))).collect();
-    let (schema, text) =
-        (parse(SchemaType::JsonSchema, &object), Value::from(document).to_string());
+    let schema = parse(SchemaType::JsonSchema, &object);
+    let text = Value::from(document).to_string();
     per_second(&format!("json, {} bytes", text.len()), 50_000, || {
         schema.validate(text.as_bytes(), &limits).expect("fits")
     });

@@ -24,7 +24,9 @@ fn main() {
         ("draft2019-09", "https://json-schema.org/draft/2019-09/schema"),
         ("draft2020-12", "https://json-schema.org/draft/2020-12/schema"),
     ] {
-        let (mut right, mut wrong, mut refused) = (0, Vec::new(), Vec::new());
+        let mut right = 0;
+        let mut wrong = Vec::new();
+        let mut refused = Vec::new();
         let mut tally = Tally::default();
         let files =
             std::fs::read_dir(format!("{folder}/tests/{draft}")).expect("the draft's folder");
@@ -110,7 +112,8 @@ impl Tally {
 #[expect(clippy::disallowed_methods, reason = "this example is not part of the library")]
 fn load_remotes(folder: &str, uri: &str, registry: &mut BTreeMap<String, Vec<u8>>) {
     for entry in std::fs::read_dir(folder).expect("the folder of remotes").flatten() {
-        let (path, uri) = (entry.path(), format!("{uri}/{}", entry.file_name().to_string_lossy()));
+        let path = entry.path();
+        let uri = format!("{uri}/{}", entry.file_name().to_string_lossy());
         if path.is_dir() {
             load_remotes(&path.to_string_lossy(), &uri, registry);
         } else {

@@ -258,7 +258,8 @@ impl ClientBuilder {
     /// Sets the initial and the maximum retry backoff (defaults 50 ms and 2 s). The backoff doubles
     /// with each consecutive failure.
     pub fn retry_pauses(mut self, first: Duration, max: Duration) -> ClientBuilder {
-        (self.options.backoff_initial, self.options.backoff_max) = (first, max);
+        self.options.backoff_initial = first;
+        self.options.backoff_max = max;
         self
     }
 

@@ -16,7 +16,8 @@ fn main() -> ExitCode {
     let bug = words.get(2).map(|name| named(name).expect("the name of a planted bug"));
     let first = numbers.first().copied().unwrap_or(1);
     let histories = numbers.get(1).copied().unwrap_or(u64::MAX);
-    let (mut total, mut failures) = (Report::new(), 0);
+    let mut total = Report::new();
+    let mut failures = 0;
     for seed in first..first.saturating_add(histories) {
         match run(seed, bug) {
             Ok(report) => {

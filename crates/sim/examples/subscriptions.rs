@@ -14,7 +14,10 @@ fn main() -> ExitCode {
     let histories = numbers.get(1).copied().unwrap_or(u64::MAX);
     let operations = numbers.get(2).map_or(2_000, |n| *n as u32);
     let started = Instant::now();
-    let (mut steps, mut deliveries, mut restarts, mut refetched) = (0, 0, 0, 0);
+    let mut steps = 0;
+    let mut deliveries = 0;
+    let mut restarts = 0;
+    let mut refetched = 0;
     for seed in first..first.saturating_add(histories) {
         match danube_sim::run(seed, operations, None) {
             Ok(report) => {

@@ -98,12 +98,14 @@ impl Workload {
             }
             40..65 => self.settle()?,
             65..80 => {
-                let (fewer, succeeds) = (world.rng.below(4), !world.rng.one_in(20));
+                let fewer = world.rng.below(4);
+                let succeeds = !world.rng.one_in(20);
                 world.complete_fetch(fewer, succeeds)?;
             }
             80..86 => {
                 let index = world.rng.below(4) as usize;
-                let (fewer, succeeds) = (world.rng.below(2), !world.rng.one_in(10));
+                let fewer = world.rng.below(2);
+                let succeeds = !world.rng.one_in(10);
                 world.complete_refetch(index, fewer, succeeds)?;
             }
             86..90 => {

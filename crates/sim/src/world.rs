@@ -173,7 +173,9 @@ impl World {
                         self.failure("deliveries fit the send queue", format!("{effect:?}"))
                     );
                 };
-                let (ticket, offset, attempt) = (*ticket, *offset, *attempt);
+                let ticket = *ticket;
+                let offset = *offset;
+                let attempt = *attempt;
                 open.queue.push_back(Entry { ticket, offset, attempt, is_cancelled: false });
             }
             EngineEffect::CancelQueued { consumer, ticket } => {

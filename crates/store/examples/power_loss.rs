@@ -19,7 +19,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 const PRINTED_FAILURES_MAX: usize = 20;
 
 fn main() -> ExitCode {
-    let (mut histories, mut first, mut trace_seed, mut bug) = (10_000, 1, None, None);
+    let mut histories = 10_000;
+    let mut first = 1;
+    let mut trace_seed = None;
+    let mut bug = None;
     let mut arguments = std::env::args().skip(1);
     while let Some(flag) = arguments.next() {
         let value = arguments.next().and_then(|text| text.parse::<u64>().ok());

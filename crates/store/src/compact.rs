@@ -171,7 +171,8 @@ impl Compactor {
     /// since the last retention check, and that check is recent.
     fn is_idle(&mut self) -> bool {
         let SharedLog { options, counters, has_deleted, obsolete, .. } = &*self.shared;
-        let (frames, now) = (counters.frames.load(Relaxed), options.clock.tick());
+        let frames = counters.frames.load(Relaxed);
+        let now = options.clock.tick();
         let last = std::mem::replace(&mut self.last_retention_check, (frames, now));
         let interval_ms = u64::try_from(RETENTION_CHECK_INTERVAL.as_millis()).unwrap_or(u64::MAX);
         let is_idle = last.0 == frames

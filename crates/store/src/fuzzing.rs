@@ -80,7 +80,8 @@ pub fn segment(bytes: &[u8]) {
         }));
     }
     // Also read the whole file as one extent without an index.
-    let (from, to) = (FILE_HEADER_LEN as u64, bytes.len() as u64);
+    let from = FILE_HEADER_LEN as u64;
+    let to = bytes.len() as u64;
     extents.push((
         TopicId(1),
         Extent {

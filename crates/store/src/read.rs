@@ -96,7 +96,8 @@ impl Readers {
             let from = sink.next();
             let state = topic.state.lock();
             check_readable(topic, &state)?;
-            let (plan, next) = (state.plan_read(from, limit), state.committed_end);
+            let plan = state.plan_read(from, limit);
+            let next = state.committed_end;
             drop(state);
             let Some(range) = &plan else {
                 // No messages remain from this offset on.
@@ -130,7 +131,8 @@ impl Readers {
         limit: ReadLimit,
         sink: &mut impl ReadSink,
     ) -> Result<bool, ReadFailure> {
-        let (mut wants_more, mut lost) = (true, None);
+        let mut wants_more = true;
+        let mut lost = None;
         let from = sink.next();
         let (rewrites, mut reader) = self.open_extent(topic, range)?;
         let read = reader.read(from, &mut |item| {

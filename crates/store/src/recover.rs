@@ -97,7 +97,8 @@ pub(crate) fn replay_journal(
     progress: &mut dyn FnMut(RecoveryProgress),
 ) -> Result<RecoveredLog, OpenError> {
     let from = copies.newest.as_ref().map_or(0, |checkpoint| checkpoint.journal_from);
-    let (checkpoint, safe_id) = (copies.newest, copies.safe_id);
+    let checkpoint = copies.newest;
+    let safe_id = copies.safe_id;
     let LogListing { journal: files, others, spares } = listing;
     let mut topics = restore(dir, checkpoint.as_ref(), &others);
     let needed = checkpoint.as_ref().map(Checkpoint::referenced_files).unwrap_or_default();
@@ -337,7 +338,8 @@ impl Recovery<'_> {
             let unnamed = last.path == journal_new_path(self.dir);
             let before = files.pop().filter(|_| unnamed).zip(self.ends.iter().nth_back(1));
             if let Some((file, (end, damaged))) = before {
-                let (end, sync_in_place) = (*end, *damaged);
+                let end = *end;
+                let sync_in_place = *damaged;
                 self.found.unsynced_files.push(UnsyncedFile {
                     file,
                     end,

@@ -113,7 +113,8 @@ impl WalReader {
         let (first, lsn) =
             journal_files.first_key_value().map_or((0, 0), |(file, lsn)| (*file, *lsn));
         shared.uploaded_below.store(first, Release);
-        let (destination, at) = (WalDestination::ObjectStore, (first, FILE_HEADER_LEN as u64));
+        let destination = WalDestination::ObjectStore;
+        let at = (first, FILE_HEADER_LEN as u64);
         let generation = shared.wal_reader_counts[destination as usize].fetch_add(1, AcqRel) + 1;
         drop(journal_files);
         let tip = JournalTip { lsn, ..JournalTip::default() };
@@ -124,7 +125,8 @@ impl WalReader {
     /// `from`.
     pub(crate) fn for_write_buffer(shared: Arc<SharedLog>, from: u64) -> WalReader {
         let files = FileCache::new(Arc::clone(&shared), Arc::clone(&shared.disk));
-        let (destination, at) = (WalDestination::WriteBuffer, (u64::MAX, 0));
+        let destination = WalDestination::WriteBuffer;
+        let at = (u64::MAX, 0);
         let generation = shared.wal_reader_counts[destination as usize].fetch_add(1, AcqRel) + 1;
         shared.deferred_acks.buffer.resume();
         WalReader {

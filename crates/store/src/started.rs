@@ -249,7 +249,8 @@ mod tests {
     #[test]
     fn the_marker_has_the_documented_bytes_and_corruption_is_detected() {
         let dir = tempfile::tempdir().expect("directory");
-        let (disk, at) = (OsDisk, dir.path().join("deep"));
+        let disk = OsDisk;
+        let at = dir.path().join("deep");
         assert_eq!(StartMarker::read(&disk, &at).expect("a missing marker is not an error"), None);
         accept(&disk, &at).expect("the directory is created");
         let empty = StartMarker { incarnation: Incarnation(0), accepted: true };

@@ -86,7 +86,8 @@ impl Store {
         disk.sync_dir(&dir).map_err(|error| OpenError::io("sync", &dir, &error))?;
         sync_parent(&*disk, &dir)?;
         let sealed = std::mem::take(&mut recovered.sealed);
-        let (next_sequence, tip) = (recovered.next_sequence, recovered.tip);
+        let next_sequence = recovered.next_sequence;
+        let tip = recovered.tip;
         let shared = Arc::new(init_shared(disk, options, recovered));
         ensure_reserve_file(&shared);
         checkpoint::keep_reserve(&*shared.disk, &dir, 0);
@@ -142,7 +143,8 @@ impl Store {
             let damage =
                 unattributed_damage.as_ref().map(|damage| Damage { topic: id, ..damage.clone() });
             table.entry(id).or_insert_with(|| {
-                let (tail_lost, recorded) = (*tail_lost, damage.is_some());
+                let tail_lost = *tail_lost;
+                let recorded = damage.is_some();
                 let state = TopicState { tail_lost, damage, recorded, ..TopicState::default() };
                 Arc::new(Topic::new(id, state))
             });
@@ -304,7 +306,8 @@ impl Store {
         let SharedLog { topics, commands, files, counters, .. } = &*self.shared;
         let (queued, queued_bytes) = commands.load();
         let topics: Vec<Arc<Topic>> = topics.read().values().cloned().collect();
-        let (mut damaged, mut segment_bytes) = (0, 0);
+        let mut damaged = 0;
+        let mut segment_bytes = 0;
         for topic in &topics {
             let state = topic.state.lock();
             damaged += u64::from(state.damage.is_some());
@@ -353,7 +356,8 @@ impl Store {
         self.shared.reads.close();
         self.shared.deferred_acks.close();
         let written = writer.join().unwrap_or_else(|_| {
-            let (path, error) = (self.shared.options.dir.clone(), "the writer panicked".to_owned());
+            let path = self.shared.options.dir.clone();
+            let error = "the writer panicked".to_owned();
             Err(CloseError { path, error })
         });
         for reader in readers {
@@ -392,7 +396,8 @@ fn start(
         Builder::new().name("log-reader".into()).spawn(move || readers.run())
     });
     let readers = readers.collect::<io::Result<_>>()?;
-    let (compactor, common) = (Arc::clone(compactor), Arc::clone(shared));
+    let compactor = Arc::clone(compactor);
+    let common = Arc::clone(shared);
     let maintain = move || {
         while common.wake.wait(Compactor::poll_interval(&common)) {
             if let Err(error) = compactor.lock().run_round() {

@@ -387,7 +387,8 @@ impl TopicState {
         }
         let at = self.index.partition_point(|batch| batch.end() <= from);
         let file = self.index.get(at)?.file;
-        let (mut records, mut bytes) = (0_usize, 0_usize);
+        let mut records = 0_usize;
+        let mut bytes = 0_usize;
         let wanted = self.index.range(at..).take_while(|batch| {
             let has_room = records < limit.records_max && bytes < limit.bytes_max;
             let is_first = records == 0;

@@ -214,7 +214,9 @@ fn lend_the_workers_role(closes: bool) {
         }
     };
     let worker = {
-        let (queue, done, process) = (queue.clone(), done.clone(), process.clone());
+        let queue = queue.clone();
+        let done = done.clone();
+        let process = process.clone();
         thread::spawn(move || {
             while let Some(items) = queue.drain(1) {
                 items.into_iter().for_each(&process);
@@ -224,7 +226,8 @@ fn lend_the_workers_role(closes: bool) {
     };
     queue.wait_idle();
     let spawn_caller = |caller| {
-        let (queue, process) = (queue.clone(), process.clone());
+        let queue = queue.clone();
+        let process = process.clone();
         thread::spawn(move || {
             let mut accepted = Vec::new();
             for item in [(caller, 0), (caller, 1)] {
@@ -271,7 +274,8 @@ fn the_worker_of_a_closed_queue_exits_only_after_a_loan() {
 fn wait_idle_waits_for_a_loan() {
     check_interleavings(|| {
         let queue = Arc::new(Queue::new(9, 9));
-        let (drained, watched) = (queue.clone(), queue.clone());
+        let drained = queue.clone();
+        let watched = queue.clone();
         let worker = thread::spawn(move || drained.drain(1));
         queue.wait_idle();
         let ticket = queue.push_lone(1, 1).expect("has capacity").expect("the worker sleeps");

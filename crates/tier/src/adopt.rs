@@ -83,7 +83,8 @@ impl RemoteCheckpoints {
         self.is_gc_unfinished.store(running.is_err(), Relaxed);
         let Ok(running) = running else { return };
         let is_unfinished = Arc::clone(&self.is_gc_unfinished);
-        let (store, grace) = (self.store.clone(), self.gc_grace);
+        let store = self.store.clone();
+        let grace = self.gc_grace;
         tokio::spawn(async move {
             let has_finished = run_gc(&store, grace, interrupt).await;
             is_unfinished.fetch_or(!has_finished, Relaxed);

@@ -43,7 +43,8 @@ impl ClusterClaim {
             },
         );
         // Listings may lag, so probe the numbers after the last listed one.
-        let (mut generation, mut newest) = (listed.await?, None);
+        let mut generation = listed.await?;
+        let mut newest = None;
         loop {
             match root.get(&claim_path(generation)).await {
                 Ok(object) => newest = Some((generation, object.bytes().await?)),

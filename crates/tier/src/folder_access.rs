@@ -105,7 +105,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_folder_is_usable_once_it_has_a_log_and_the_check_leaves_nothing_behind() {
-        let (shared, local) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let shared = tempfile::tempdir().unwrap();
+        let local = tempfile::tempdir().unwrap();
         let [own, other] = ["broker-2", "broker-3"].map(|name| shared.path().join(name));
         for folder in [&own, &other] {
             assert!(matches!(check_folder(folder, &own), Err(FolderError::NoLog(_))));

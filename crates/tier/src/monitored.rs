@@ -219,7 +219,8 @@ struct MonitoredUpload {
 #[async_trait]
 impl MultipartUpload for MonitoredUpload {
     fn put_part(&mut self, part: PutPayload) -> UploadPart {
-        let (len, guard) = (part.content_length(), RequestGuard::write(&self.health));
+        let len = part.content_length();
+        let guard = RequestGuard::write(&self.health);
         let put = self.upload.put_part(part);
         Box::pin(async move { guard.end_upload(len, put.await) })
     }

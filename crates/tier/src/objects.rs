@@ -302,7 +302,8 @@ mod tests {
 
     #[test]
     fn object_round_trips_and_every_flipped_bit_is_detected() {
-        let (id, body) = (WriteId(0x0102_0304_0506_0708_090a_0b0c_0d0e_0f10), b"what it has");
+        let id = WriteId(0x0102_0304_0506_0708_090a_0b0c_0d0e_0f10);
+        let body = b"what it has";
         for kind in [
             ObjectKind::Fence,
             ObjectKind::Claim,

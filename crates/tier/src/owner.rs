@@ -278,7 +278,8 @@ pub fn record_local_end(
 ) -> Result<u64, OwnershipError> {
     let mut owned = OwnershipFile::read(dir, location);
     if owned.resumed_at.is_none() && (is_sole_writer || !owned.claims.is_empty()) {
-        (owned.resumed_at, owned.overrides_claims) = (Some(end), is_sole_writer);
+        owned.resumed_at = Some(end);
+        owned.overrides_claims = is_sole_writer;
         owned.write(dir)?;
     }
     Ok(owned.resumed_at.unwrap_or(end))
@@ -305,7 +306,8 @@ pub fn accept_local_log(
     overrides_claims: bool,
 ) -> Result<(), OwnershipError> {
     let mut owned = OwnershipFile::read(dir, location);
-    (owned.resumed_at, owned.replaces_before) = (Some(end), Some(start));
+    owned.resumed_at = Some(end);
+    owned.replaces_before = Some(start);
     owned.overrides_claims |= overrides_claims;
     owned.write(dir)
 }
@@ -377,7 +379,8 @@ pub async fn begin_generation(
         }
         before.push(claim);
     }
-    let (generation, id) = (newest.unwrap_or(0) + 1, random_write_id());
+    let generation = newest.unwrap_or(0) + 1;
+    let id = random_write_id();
     // Record the claim locally first, so that after a crash between the two writes this broker owns
     // whichever generation is newest.
     before.push(GenerationClaim::new(generation, id));
@@ -446,7 +449,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_crash_before_the_first_claim_is_not_taken_for_a_missing_volume() {
-        let (dir, empty) = (tempfile::tempdir().unwrap(), || Arc::new(InMemory::new()) as _);
+        let dir = tempfile::tempdir().unwrap();
+        let empty = || Arc::new(InMemory::new()) as _;
         let interrupted = OwnershipFile::new("at", vec![GenerationClaim::new(1, WriteId(7))]);
         OwnershipFile { is_unconfirmed: true, ..interrupted }.write(dir.path()).unwrap();
         assert_eq!(begin_generation(&empty(), "at", dir.path(), 1).await.unwrap(), 1);

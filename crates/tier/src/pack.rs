@@ -116,7 +116,9 @@ impl Packer {
     fn close(&mut self, last: u64, next: u64) -> u64 {
         let is_worth_packing = last + 1 - self.first >= OBJECTS_MIN;
         let bytes = if is_worth_packing { self.write(self.first..=last, 0) } else { 0 };
-        (self.objects, self.first, self.first_unpacked) = (Vec::new(), next, (next, 0));
+        self.objects = Vec::new();
+        self.first = next;
+        self.first_unpacked = (next, 0);
         bytes
     }
 
@@ -128,8 +130,9 @@ impl Packer {
             return 0;
         }
         let pack = encode_object(ObjectKind::Pack, random_write_id(), &self.objects[at..]);
-        let (store, at, len) =
-            (self.store.clone(), pack_path(self.generation, &numbers), pack.len());
+        let store = self.store.clone();
+        let at = pack_path(self.generation, &numbers);
+        let len = pack.len();
         self.sizes.insert(at.clone(), len as u64);
         self.writes.spawn(async move {
             create(&store, &at, pack.into()).await;
@@ -167,7 +170,8 @@ async fn list_with_sizes(
 /// Returns the listed packs that a restore reads, last first. They are chosen from the end, so that
 /// a large pack is preferred to the small packs that it covers.
 fn choose(listed: Vec<(ObjectRange, u64)>) -> Vec<(ObjectRange, u64)> {
-    let (mut chosen, mut below) = (Vec::new(), u64::MAX);
+    let mut chosen = Vec::new();
+    let mut below = u64::MAX;
     for (pack, size) in listed.into_iter().rev() {
         if *pack.end() < below {
             below = *pack.start();
@@ -227,7 +231,8 @@ pub(crate) async fn objects(
 ) -> Result<BoxStream<'static, Result<(u64, Bytes), Error>>, Error> {
     let chosen = choose(list_with_sizes(store, generation, from).await?);
     let mut chosen: Vec<ObjectRange> = chosen.into_iter().map(|(pack, _)| pack).collect();
-    let (store, mut next) = (store.clone(), from);
+    let store = store.clone();
+    let mut next = from;
     let reads = std::iter::repeat_with(move || {
         let numbers = chosen.pop_if(|pack| *pack.start() <= next).unwrap_or(next..=next);
         next = numbers.end().saturating_add(1);
@@ -295,7 +300,8 @@ mod tests {
     /// Stores and packs log objects of the given lengths.
     async fn packed_log(lens: impl IntoIterator<Item = usize>) -> (RemoteStore, Vec<(u64, Bytes)>) {
         let store: RemoteStore = Arc::new(InMemory::new());
-        let (mut packer, mut all) = (Packer::new(store.clone(), 3), Vec::new());
+        let mut packer = Packer::new(store.clone(), 3);
+        let mut all = Vec::new();
         for (number, len) in (1_u64..).zip(lens) {
             let object: Bytes = number.to_le_bytes().into_iter().cycle().take(len).collect();
             store.put(&log_object_path(3, number), object.clone().into()).await.expect("stored");

@@ -138,7 +138,8 @@ pub(crate) async fn upload_checkpoint(
         checkpoint: snapshot.checkpoint.clone().into(),
         catalog_snapshot: catalog_snapshot.into(),
     };
-    let (lsn, end) = (snapshot.lsn, snapshot.end);
+    let lsn = snapshot.lsn;
+    let end = snapshot.end;
     let stored = |file: &SnapshotSegment| UploadedSegment {
         path: file.path.clone(),
         object: segment_path(file).to_string(),
@@ -151,7 +152,8 @@ pub(crate) async fn upload_checkpoint(
     // checkpoint before the journal that follows it would hide writes that an earlier generation
     // acknowledged.
     let _ = journal_end.wait_for(|stored| lsn.max(*stored) >= end).await;
-    let (id, at) = (random_write_id(), self::checkpoint_path(generation, next));
+    let id = random_write_id();
+    let at = self::checkpoint_path(generation, next);
     let remote_checkpoint = encode_object(ObjectKind::Checkpoint, id, &remote_checkpoint.encode());
     let len = remote_checkpoint.len() as u64;
     // The name is unique: it holds this generation and a number above those of its earlier
@@ -184,7 +186,8 @@ pub(crate) async fn newest_checkpoint(
             Err(Error::NotFound { .. }) => continue,
             object => object?,
         };
-        let (stored, bytes) = (object.meta.last_modified.into(), object.bytes().await?);
+        let stored = object.meta.last_modified.into();
+        let bytes = object.bytes().await?;
         let checkpoint = decode_object(&bytes).filter(|(kind, _)| *kind == ObjectKind::Checkpoint);
         match checkpoint.and_then(|(_, body)| RemoteCheckpoint::decode(&body)) {
             Some(checkpoint) => return Ok(Some((generation, stored, checkpoint))),
@@ -339,7 +342,8 @@ async fn find_garbage(store: &RemoteStore, grace: Duration) -> Result<Garbage, E
     let superseded = checkpoints.windows(2).filter(|pair| is_old(&pair[1])).count();
     let superseded_paths =
         checkpoints.drain(..superseded).map(|object| object.location).collect::<Vec<Path>>();
-    let (mut referenced, mut replay_start) = (BTreeSet::new(), None);
+    let mut referenced = BTreeSet::new();
+    let mut replay_start = None;
     for object in &checkpoints {
         let bytes = store.get(&object.location).await?.bytes().await?;
         let (Some((_, body)), Some((generation, _))) =

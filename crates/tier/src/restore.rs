@@ -232,7 +232,8 @@ pub async fn restore(
         }
         entries = pack::objects(store, checkpoint_generation, number + 1).await?;
     }
-    let (is_replayed, lacks_segments) = (damage.is_none(), segment_damage.is_some());
+    let is_replayed = damage.is_none();
+    let lacks_segments = segment_damage.is_some();
     let damage = segment_damage.into_iter().chain(damage).reduce(|a, b| format!("{a}, and {b}"));
     if !mode.accepts_damage()
         && let Some(damage) = damage

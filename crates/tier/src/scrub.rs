@@ -101,7 +101,8 @@ impl Scrubber {
 
     pub(crate) fn finish_checkpoint(&mut self, checkpoint: &UploadedCheckpoint) {
         if matches!(self.repair, CheckpointRepair::Uploading) {
-            (self.repair, self.is_verifying) = (CheckpointRepair::Idle, true);
+            self.repair = CheckpointRepair::Idle;
+            self.is_verifying = true;
         }
         self.is_verifying |= checkpoint.lost != self.needed.irreplaceable;
         self.needed.set_checkpoint(checkpoint);

@@ -67,7 +67,9 @@ pub async fn newest_catalog_snapshot(store: &RemoteStore) -> Result<StoredCatalo
         return Ok(StoredCatalog { snapshot: None, damage: lost_checkpoint, recoveries });
     };
     let end = committed::find_end(store, generation, checkpoint.from).await?;
-    let (mut snapshot, mut last, mut lost) = (checkpoint.catalog_snapshot, None, None);
+    let mut snapshot = checkpoint.catalog_snapshot;
+    let mut last = None;
+    let mut lost = None;
     let mut entries = pack::objects(store, generation, checkpoint.from).await?;
     for number in checkpoint.from..end.next {
         let object = match entries.next().await {

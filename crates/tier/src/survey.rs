@@ -28,7 +28,8 @@ pub struct RemoteLogEnd {
 /// # Errors
 /// Returns the first object store error.
 pub async fn remote_log_end(store: &RemoteStore) -> Result<Option<RemoteLogEnd>, Error> {
-    let (marker, newest) = (read_marker(store).await?, newest_checkpoint(store).await?);
+    let marker = read_marker(store).await?;
+    let newest = newest_checkpoint(store).await?;
     let mut tips = Vec::new();
     let mut generation = newest.as_ref().map(|(generation, ..)| *generation);
     if let Some((generation, _, checkpoint)) = &newest {

@@ -121,7 +121,8 @@ impl TieredDisk {
         };
         let len = file.len()?;
         let edge = |at: u64| file.read_new(at, STUB_EDGE_BYTES);
-        let (begin, end) = (edge(0)?, edge(len.saturating_sub(STUB_EDGE_BYTES as u64))?);
+        let begin = edge(0)?;
+        let end = edge(len.saturating_sub(STUB_EDGE_BYTES as u64))?;
         self.store_stub(path, &SegmentStub::new(object.to_owned(), len, begin, end).encode())?;
         self.disk.remove(path).map(|()| true)
     }
@@ -368,7 +369,8 @@ impl BlockReader {
         let block = Arc::new(CachedBlock::default());
         memory.blocks.insert(key.clone(), Arc::clone(&block));
         drop(memory);
-        let (pending, cache) = (Arc::clone(&block), self.cache.get().cloned());
+        let pending = Arc::clone(&block);
+        let cache = self.cache.get().cloned();
         let complete = move |read| {
             *pending.read.lock() = Some(read);
             pending.loaded.notify_all();
@@ -395,7 +397,8 @@ impl BlockReader {
 /// Reads one block of an object of `len` bytes. A truncated object is an error, so that no short
 /// block is cached.
 async fn fetch_block(store: &RemoteStore, key: &BlockKey, len: u64) -> Result<Bytes, String> {
-    let (at, begin) = (ObjectPath::from(&*key.0), key.1 * BLOCK_BYTES);
+    let at = ObjectPath::from(&*key.0);
+    let begin = key.1 * BLOCK_BYTES;
     let end = (begin + BLOCK_BYTES).min(len);
     let why = match store.get_range(&at, begin..end).await {
         Ok(bytes) if bytes.len() as u64 == end - begin => return Ok(bytes),
@@ -423,12 +426,10 @@ mod tests {
 
     #[test]
     fn block_evicted_from_memory_is_read_from_the_disk_cache() {
-        let (dir, runtime) = (
-            tempfile::tempdir().expect("a directory"),
-            tokio::runtime::Runtime::new().expect("threads"),
-        );
-        let (disk, store) =
-            (TieredDisk::new(Arc::new(OsDisk), runtime.handle().clone()), InMemory::new());
+        let dir = tempfile::tempdir().expect("a directory");
+        let runtime = tokio::runtime::Runtime::new().expect("threads");
+        let disk = TieredDisk::new(Arc::new(OsDisk), runtime.handle().clone());
+        let store = InMemory::new();
         disk.enable_disk_cache(dir.path().join("cache"), BLOCK_BYTES);
         runtime.block_on(store.put(&ObjectPath::from("data/1"), bytes(99).into())).expect("stored");
         disk.set_remote_store(Arc::new(store));

@@ -368,12 +368,15 @@ impl LogUploader {
             self.journal_end.subscribe(),
         ));
         let mut interval = tokio::time::interval(self.upload_interval);
-        let (snapshotter, flush_requested) =
-            (Arc::new(snapshotter), Arc::clone(&self.flush_requested));
+        let snapshotter = Arc::new(snapshotter);
+        let flush_requested = Arc::clone(&self.flush_requested);
         let notifier = Arc::clone(&flush_requested);
         wal_reader.on_waiter(move || notifier.notify_one());
-        let (mut is_due, mut is_flush_requested, mut last) = (true, false, Instant::now());
-        let (mut busy_until, mut damaged_reads) = (last, 0);
+        let mut is_due = true;
+        let mut is_flush_requested = false;
+        let mut last = Instant::now();
+        let mut busy_until = last;
+        let mut damaged_reads = 0;
         self.bytes_chunked = wal_reader.bytes_journaled();
         let mut checkpoint_step: Option<BoxFuture<'static, Result<CheckpointStep, UploadError>>> =
             None;
@@ -384,7 +387,8 @@ impl LogUploader {
                 && (self.in_flight.is_empty() || last.elapsed() >= URGENT_UPLOAD_INTERVAL);
             if (is_due || is_urgent) && self.queue.is_empty() && self.sequencer.has_capacity() {
                 let follows_recent_upload = last.elapsed() < 2 * URGENT_UPLOAD_INTERVAL;
-                (is_flush_requested, last) = (false, Instant::now());
+                is_flush_requested = false;
+                last = Instant::now();
                 let len;
                 (wal_reader, len) = self.queue_next_chunk(wal_reader).await?;
                 is_due = len >= self.chunk_bytes;
@@ -413,7 +417,8 @@ impl LogUploader {
             if checkpoint_step.is_none()
                 && (self.is_checkpoint_due() || sealed != self.sealed || has_new_damage)
             {
-                (self.sealed, damaged_reads) = (sealed, wal_reader.damaged_reads());
+                self.sealed = sealed;
+                damaged_reads = wal_reader.damaged_reads();
                 checkpoint_step = Some(self.take_checkpoint(Arc::clone(&snapshotter)));
             }
             if self.protected.is_some() && checkpoint_step.is_none() {
@@ -430,8 +435,8 @@ impl LogUploader {
                     None => std::future::pending().await,
                 }
             };
-            let (is_idle, may_read_chunk) =
-                (checkpoint_step.is_none(), self.queue.is_empty() && self.sequencer.has_capacity());
+            let is_idle = checkpoint_step.is_none();
+            let may_read_chunk = self.queue.is_empty() && self.sequencer.has_capacity();
             let step_done = async {
                 match &mut checkpoint_step {
                     Some(checkpoint_step) => checkpoint_step.await,
@@ -488,10 +493,13 @@ impl LogUploader {
         &mut self,
         mut wal_reader: WalReader,
     ) -> Result<(WalReader, usize), UploadError> {
-        let (number, id, now) =
-            (self.sequencer.next(), committed::write_id(self.sequencer.stored()), Instant::now());
-        let (confirms, catalog_snapshot) = (self.is_confirming, Arc::clone(&self.catalog_snapshot));
-        let (before, journaled) = (self.bytes_chunked, wal_reader.bytes_journaled());
+        let number = self.sequencer.next();
+        let id = committed::write_id(self.sequencer.stored());
+        let now = Instant::now();
+        let confirms = self.is_confirming;
+        let catalog_snapshot = Arc::clone(&self.catalog_snapshot);
+        let before = self.bytes_chunked;
+        let journaled = wal_reader.bytes_journaled();
         let mark = JournalMark { at: now, end: wal_reader.written_end(), bytes: journaled };
         let chunk_bytes = self.chunk_bytes;
         let chunk = tokio::task::spawn_blocking(move || {
@@ -522,7 +530,8 @@ impl LogUploader {
             return Ok((wal_reader, 0));
         };
         if self.chunk_end.is_some_and(|end| end < begin) {
-            (self.gap_end, self.confirmed_by) = (Some(begin), None);
+            self.gap_end = Some(begin);
+            self.confirmed_by = None;
         }
         self.chunk_end = Some(end);
         self.costs.add(&shares);
@@ -602,8 +611,9 @@ impl LogUploader {
         let Some(request) = request else { return };
         let (ObjectRequest::Create(number) | ObjectRequest::Read(number)) = request;
         let Some(InFlightObject { payload, .. }) = self.in_flight.get(&number) else { return };
-        let (store, at, payload) =
-            (self.store.clone(), log_object_path(self.generation, number), payload.clone());
+        let store = self.store.clone();
+        let at = log_object_path(self.generation, number);
+        let payload = payload.clone();
         let fence_watch = Arc::clone(&self.fence_watch);
         self.requests.spawn(async move {
             // Even a zero sleep would wait for the timer's next millisecond tick.
@@ -681,7 +691,8 @@ impl LogUploader {
         &self,
         snapshotter: Arc<LogSnapshotter>,
     ) -> BoxFuture<'static, Result<CheckpointStep, UploadError>> {
-        let (store, protected) = (self.store.clone(), self.protected.clone());
+        let store = self.store.clone();
+        let protected = self.protected.clone();
         let catalog_snapshot = Arc::clone(&self.catalog_snapshot);
         Box::pin(async move {
             // Snapshot the catalog second, so that it covers every topic in the checkpoint.

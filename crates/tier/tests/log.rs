@@ -77,7 +77,8 @@ async fn publish(log: &TopicLog, text: String) {
 }
 
 async fn texts(log: &TopicLog) -> Vec<String> {
-    let (mut texts, mut next) = (Vec::new(), log.bounds().start);
+    let mut texts = Vec::new();
+    let mut next = log.bounds().start;
     while next < log.bounds().next {
         let (tx, rx) = oneshot::channel();
         log.read(next, ALL, |read| assert!(tx.send(read).is_ok(), "the receiver is alive"));
@@ -115,7 +116,9 @@ async fn wait_for_upload(progress: &mut watch::Receiver<UploadProgress>, end: u6
 
 #[tokio::test(flavor = "multi_thread")]
 async fn log_is_restored_elsewhere_and_its_old_owner_is_fenced() {
-    let (local_dir, restore_dir, shared) = (dir(), dir(), dir());
+    let local_dir = dir();
+    let restore_dir = dir();
+    let shared = dir();
     let (at, shared) = open_remote(shared.path());
     let old = open(local_dir.path(), 1);
     let log = old.topic(TopicId(1), Epoch(1));
@@ -182,8 +185,10 @@ async fn log_is_restored_elsewhere_and_its_old_owner_is_fenced() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_end_of_a_log_is_known_after_the_loss_of_its_checkpoint_and_its_chunks() {
-    let (local, remote) = (dir(), dir());
-    let ((at, shared), store) = (open_remote(remote.path()), open(local.path(), 1));
+    let local = dir();
+    let remote = dir();
+    let (at, shared) = open_remote(remote.path());
+    let store = open(local.path(), 1);
     let generation = begin_generation(&shared, &at, local.path(), 1).await.unwrap();
     let (uploader, mut progress) = start_uploader(&store, &shared, generation, u64::MAX);
     publish(&store.topic(TopicId(1), Epoch(1)), "lost".to_owned()).await;
@@ -208,7 +213,9 @@ async fn the_end_of_a_log_is_known_after_the_loss_of_its_checkpoint_and_its_chun
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_sole_writer_continues_a_generation_that_its_disk_does_not_remember() {
-    let (first, copy, remote) = (dir(), dir(), dir());
+    let first = dir();
+    let copy = dir();
+    let remote = dir();
     let (at, shared) = open_remote(remote.path());
     let generation = begin_generation(&shared, &at, first.path(), 1).await.unwrap();
     assert!(begin_generation(&shared, &at, copy.path(), 2).await.is_err());
@@ -218,8 +225,10 @@ async fn a_sole_writer_continues_a_generation_that_its_disk_does_not_remember() 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_disk_that_went_back_in_time_cannot_begin_a_generation_until_it_is_accepted() {
-    let (local_dir, shared) = (dir(), dir());
-    let ((at, shared), local) = (open_remote(shared.path()), local_dir.path());
+    let local_dir = dir();
+    let shared = dir();
+    let (at, shared) = open_remote(shared.path());
+    let local = local_dir.path();
     let store = open(local, 1);
     let generation = begin_generation(&shared, &at, local, 1).await.unwrap();
     let (uploader, mut progress) = start_uploader(&store, &shared, generation, u64::MAX);
@@ -246,7 +255,9 @@ async fn a_disk_that_went_back_in_time_cannot_begin_a_generation_until_it_is_acc
 
 #[tokio::test(flavor = "multi_thread")]
 async fn restore_is_complete_after_sealing_and_compaction() {
-    let (local_dir, restore_dir, shared) = (dir(), dir(), dir());
+    let local_dir = dir();
+    let restore_dir = dir();
+    let shared = dir();
     let (at, shared) = open_remote(shared.path());
     let store = open(local_dir.path(), 1);
     let mut all: BTreeMap<u32, Vec<String>> = BTreeMap::new();
@@ -303,7 +314,8 @@ async fn restore_is_complete_after_sealing_and_compaction() {
 
 #[tokio::test]
 async fn restore_from_an_empty_location_fails() {
-    let (restore_dir, shared) = (dir(), dir());
+    let restore_dir = dir();
+    let shared = dir();
     let (at, shared) = open_remote(shared.path());
     let none =
         restore(&shared, &at, restore_dir.path(), RestoreMode::TakeOverIfIdle, |_| None, |_| {})
@@ -324,7 +336,8 @@ struct BlockingStore {
 
 impl BlockingStore {
     fn open(prefix: &'static str) -> Arc<BlockingStore> {
-        let (is_open, waiting) = (watch::Sender::new(true), watch::Sender::new(0));
+        let is_open = watch::Sender::new(true);
+        let waiting = watch::Sender::new(0);
         let (store, listings_lag) = Default::default();
         Arc::new(BlockingStore { store, prefix, is_open, waiting, listings_lag })
     }
@@ -394,7 +407,8 @@ impl ObjectStore for BlockingStore {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn log_is_restored_after_the_journal_overran_a_stalled_upload() {
-    let (local_dir, restore_dir) = (dir(), dir());
+    let local_dir = dir();
+    let restore_dir = dir();
     let blocking_store = BlockingStore::open("log/");
     let store: danube_tier::RemoteStore = Arc::clone(&blocking_store) as _;
     let log = open_holding(local_dir.path(), 1, 2);
@@ -446,7 +460,8 @@ async fn log_is_restored_after_the_journal_overran_a_stalled_upload() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn backpressure_applies_while_checkpoints_lag_behind_chunks() {
-    let (local_dir, blocking_store) = (dir(), BlockingStore::open("state/"));
+    let local_dir = dir();
+    let blocking_store = BlockingStore::open("state/");
     let store: danube_tier::RemoteStore = Arc::clone(&blocking_store) as _;
     let log = open(local_dir.path(), 1);
     let topic = log.topic(TopicId(1), Epoch(1));
@@ -477,7 +492,9 @@ async fn backpressure_applies_while_checkpoints_lag_behind_chunks() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn offloaded_segments_are_read_compacted_and_restored() {
-    let (local_dir, restore_dir, shared) = (dir(), dir(), dir());
+    let local_dir = dir();
+    let restore_dir = dir();
+    let shared = dir();
     let (at, shared) = open_remote(shared.path());
     let disk = Arc::new(TieredDisk::new(Arc::new(OsDisk), tokio::runtime::Handle::current()));
     let open_here = |start| {
@@ -544,7 +561,8 @@ async fn last_file_of_an_idle_log_is_offloaded_once_sealed_and_old() {
             danube_core::Tick(0)
         }
     }
-    let (local_dir, shared) = (dir(), dir());
+    let local_dir = dir();
+    let shared = dir();
     let (at, shared) = open_remote(shared.path());
     let disk = Arc::new(TieredDisk::new(Arc::new(OsDisk), tokio::runtime::Handle::current()));
     let options = StoreOptions {
@@ -591,7 +609,9 @@ async fn last_file_of_an_idle_log_is_offloaded_once_sealed_and_old() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn crash_during_a_new_generations_first_upload_loses_no_acknowledged_write() {
-    let (local_dir, restore_dir, blocking_store) = (dir(), dir(), BlockingStore::open("log/"));
+    let local_dir = dir();
+    let restore_dir = dir();
+    let blocking_store = BlockingStore::open("log/");
     let store: danube_tier::RemoteStore = Arc::clone(&blocking_store) as _;
     let log = open(local_dir.path(), 1);
     let topic = log.topic(TopicId(1), Epoch(1));
@@ -631,7 +651,9 @@ async fn crash_during_a_new_generations_first_upload_loses_no_acknowledged_write
 
 #[tokio::test(flavor = "multi_thread")]
 async fn next_generation_acknowledges_pending_writes_except_for_failed_over_topics() {
-    let (local_dir, restore_dir, shared) = (dir(), dir(), dir());
+    let local_dir = dir();
+    let restore_dir = dir();
+    let shared = dir();
     let (at, shared) = open_remote(shared.path());
     let log = open(local_dir.path(), 1);
     let generation =
@@ -645,7 +667,8 @@ async fn next_generation_acknowledges_pending_writes_except_for_failed_over_topi
         .await
         .expect("restores");
     let [still_owned, failed_over] = [1, 2].map(|id| {
-        let (topic, (tx, rx)) = (log.topic(TopicId(id), Epoch(1)), oneshot::channel());
+        let topic = log.topic(TopicId(id), Epoch(1));
+        let (tx, rx) = oneshot::channel();
         topic.set_persistence(Persistence::Tier);
         topic.append(vec!["late".into()], WalSyncMode::FsyncBatch, |done| drop(tx.send(done)));
         rx
@@ -663,7 +686,8 @@ async fn next_generation_acknowledges_pending_writes_except_for_failed_over_topi
 
 #[tokio::test]
 async fn generation_begins_after_a_crash_between_its_directory_and_its_claim() {
-    let (shared, local_dir) = (dir(), dir());
+    let shared = dir();
+    let local_dir = dir();
     let (name, store) = open_remote(shared.path());
     for generation in 1..=2 {
         std::fs::create_dir_all(shared.path().join(format!("log/{generation:010}")))

@@ -43,7 +43,8 @@ pub fn submit_appends(mut appends: PendingAppends) {
 pub fn start_serving_thread() -> io::Result<Handle> {
     let runtime = Builder::new_current_thread().enable_all().build()?;
     let shared = Arc::new(Shared { runtime, phase: AtomicU64::new(0) });
-    let (handle, watched) = (shared.runtime.handle().clone(), Arc::clone(&shared));
+    let handle = shared.runtime.handle().clone();
+    let watched = Arc::clone(&shared);
     let named = |name: &str| thread::Builder::new().name(name.to_owned());
     let standby = named("serving-standby").spawn(move || watched.stand_by())?;
     named("serving").spawn(move || shared.serve(standby.thread()))?;

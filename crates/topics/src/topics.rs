@@ -256,7 +256,8 @@ impl Topics {
             return Err(Fault::retry(format!("topic `{name}` is being branched; try again")));
         }
         let (handle, actor_future) = TopicHandle::load(&self.deps, &view, name, topic);
-        let (deps, closing) = (Arc::clone(&self.deps), Arc::clone(&self.closing));
+        let deps = Arc::clone(&self.deps);
+        let closing = Arc::clone(&self.closing);
         let dormant = Arc::clone(&self.dormant);
         let from_template = topic
             .template
@@ -390,7 +391,8 @@ impl Topics {
         }
         let log = self.deps.store.topic(id, topic.epoch);
         log.set_persistence(self.deps.catalog.settings(&view, name, topic).persistence.value);
-        let (deps, (tx, rx)) = (Arc::clone(&self.deps), oneshot::channel());
+        let deps = Arc::clone(&self.deps);
+        let (tx, rx) = oneshot::channel();
         // Branching blocks on disk I/O.
         let branch = move || {
             let from = deps.store.topic(from, Epoch(0));

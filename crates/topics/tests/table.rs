@@ -241,8 +241,10 @@ fn calls_survive_unloads_and_fail_after_deletion() {
     explore_interleavings(|| {
         future::block_on(async {
             let harness = Harness::new();
-            let (kept, deleted) = (harness.callers(KEPT), harness.callers(DELETED));
-            let (unloads, deletion) = (harness.unloads(), harness.deletion());
+            let kept = harness.callers(KEPT);
+            let deleted = harness.callers(DELETED);
+            let unloads = harness.unloads();
+            let deletion = harness.deletion();
             for call in kept {
                 assert!(join(call).await, "a call to a topic that was not deleted failed");
             }
@@ -262,8 +264,10 @@ fn calls_wait_while_a_topic_is_held() {
     explore_interleavings(|| {
         future::block_on(async {
             let harness = Harness::new();
-            let (kept, deleted) = (harness.callers(KEPT), harness.callers(DELETED));
-            let (unloads, expiry) = (harness.unloads(), harness.expiry());
+            let kept = harness.callers(KEPT);
+            let deleted = harness.callers(DELETED);
+            let unloads = harness.unloads();
+            let expiry = harness.expiry();
             for call in kept {
                 assert!(join(call).await, "a call to a topic that was not deleted failed");
             }
@@ -283,7 +287,8 @@ fn a_shutdown_ends_every_actor_and_every_call() {
         future::block_on(async {
             let harness = Harness::new();
             let calls = [harness.callers(KEPT), harness.callers(DELETED)];
-            let (unloads, deletion) = (harness.unloads(), harness.deletion());
+            let unloads = harness.unloads();
+            let deletion = harness.deletion();
             let expiry = harness.expiry();
             harness.close().await;
             for call in calls.into_iter().flatten() {

@@ -152,7 +152,8 @@ fn check_json(bytes: &[u8]) -> Result<(), Fault> {
 /// Counts the members of all arrays and objects in a JSON text, without parsing it. An empty array
 /// or object counts as having one member.
 fn count_values(json: &[u8]) -> usize {
-    let (mut count, mut in_string) = (0, false);
+    let mut count = 0;
+    let mut in_string = false;
     let mut bytes = json.iter();
     while let Some(byte) = bytes.next() {
         match byte {

@@ -44,7 +44,8 @@ fn path(service: &Service, method: &Method) -> String {
 }
 
 fn client(service: &Service) -> String {
-    let (name, module) = (&service.name, snake_case(&service.name));
+    let name = &service.name;
+    let module = snake_case(&service.name);
     let methods: String =
         service.methods.iter().map(|method| client_method(service, method)).collect();
     format!(
@@ -115,8 +116,10 @@ fn client(service: &Service) -> String {
 }
 
 fn client_method(service: &Service, method: &Method) -> String {
-    let (name, path) = (&method.name, path(service, method));
-    let (input, output) = (from_submodule(&method.input_type), from_submodule(&method.output_type));
+    let name = &method.name;
+    let path = path(service, method);
+    let input = from_submodule(&method.input_type);
+    let output = from_submodule(&method.output_type);
     let (call, output) = match (method.client_streaming, method.server_streaming) {
         (false, false) => ("call", output),
         (false, true) => ("stream", format!("tonic::Streaming<{output}>")),
@@ -266,7 +269,8 @@ fn trait_method(method: &Method) -> String {
 
 /// Generates the match arm that routes a request path to the server's implementation of `method`.
 fn route(service: &Service, method: &Method) -> String {
-    let (name, path) = (&method.name, path(service, method));
+    let name = &method.name;
+    let path = path(service, method);
     if !method.server_streaming {
         return format!(
             r#""{path}" => Some(crate::unary::handler(

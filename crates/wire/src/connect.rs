@@ -132,7 +132,8 @@ impl Connector {
     /// See [`ConnectError`].
     pub async fn connect(&self, url: &str) -> Result<Channel, ConnectError> {
         let channel = self.connect_plain(url).await?;
-        let (token, introduction) = (self.credentials.token.clone(), self.introduction.clone());
+        let token = self.credentials.token.clone();
+        let introduction = self.introduction.clone();
         Ok(InterceptedService::new(channel, Authorization { token, introduction }))
     }
 

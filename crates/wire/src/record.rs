@@ -344,7 +344,8 @@ fn text(bytes: &[u8], range: Range<usize>) -> Result<Range<usize>, RecordError> 
 /// Returns the byte ranges of the key and the value of the attribute at `range`. An omitted key or
 /// value has an empty range.
 fn entry(bytes: &[u8], range: Range<usize>) -> Result<(Range<usize>, Range<usize>), RecordError> {
-    let (mut key, mut value) = (0..0, 0..0);
+    let mut key = 0..0;
+    let mut value = 0..0;
     let at = range.start;
     for field in Fields::within(bytes, range) {
         match field? {

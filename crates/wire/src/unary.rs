@@ -302,7 +302,8 @@ pub(crate) struct ServerOptions {
 
 impl ServerOptions {
     fn grpc<C: Codec>(self, codec: C) -> tonic::server::Grpc<C> {
-        let (decoding, encoding) = (self.max_decoding_message_size, self.max_encoding_message_size);
+        let decoding = self.max_decoding_message_size;
+        let encoding = self.max_encoding_message_size;
         tonic::server::Grpc::new(codec)
             .apply_compression_config(self.accept_compressed, self.send_compressed)
             .apply_max_message_size_config(decoding, encoding)

@@ -53,7 +53,8 @@ struct ExitWhenClientGivesUp;
 impl<S: Subscriber> Layer<S> for ExitWhenClientGivesUp {
     #[expect(clippy::disallowed_methods, reason = "the connectors are safe to kill at any time")]
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
-        let (level, target) = (*event.metadata().level(), event.metadata().target());
+        let level = *event.metadata().level();
+        let target = event.metadata().target();
         if level == Level::ERROR
             && matches!(target, "danube_client::consumer" | "danube_client::producer")
         {

@@ -75,7 +75,8 @@ impl<'a> Attempt<'a> {
     }
 
     async fn export(&mut self) -> Result<()> {
-        let (context, shared) = (self.context, &self.context.shared);
+        let context = self.context;
+        let shared = &self.context.shared;
         let discover = || async {
             sleep(context.poll_interval()).await;
             context.discover().await

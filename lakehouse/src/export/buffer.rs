@@ -35,7 +35,8 @@ impl Buffer {
             Some(kept) if kept.1 == to.schema().schema_id() => kept,
             _ => (Batch::new(to.schema()).map_err(conflict)?, to.schema().schema_id()),
         };
-        let (mut attributes, empty) = (Vec::new(), Default::default());
+        let mut attributes = Vec::new();
+        let empty = Default::default();
         for stored in &response.messages {
             let message = stored.message.as_ref().unwrap_or(&empty);
             attributes.clear();

@@ -102,7 +102,8 @@ impl Context {
 
     /// Records a partition's bounds, and returns the offset at which its export ends.
     pub fn observe(&self, key: Key, response: &ExportResponse) -> u64 {
-        let (mut all, bounds) = (self.seen.lock(), response.start..response.end);
+        let mut all = self.seen.lock();
+        let bounds = response.start..response.end;
         let earliest = if key.0 > self.shared.started_ms { 0 } else { response.start };
         let new = Seen { bounds: bounds.clone(), earliest, reported: 0, rewound_at: None };
         let seen = all.entry(key).or_insert(new);
@@ -149,7 +150,8 @@ impl Context {
     /// `read` gives the next offset of a partition that is being read. It is past any gap, unlike
     /// the table's.
     pub fn measure_lag(&self, buffered_rows: u64, read: impl Fn(Key) -> Option<u64>) {
-        let (ledger, seen) = (self.shared.ledger.lock(), self.seen.lock());
+        let ledger = self.shared.ledger.lock();
+        let seen = self.seen.lock();
         let progress = ledger.0[self.index].progress.as_ref();
         let unread = seen.iter().map(|(key, Seen { bounds, .. })| {
             let next = read(*key).or(progress.map(|of| of.next(*key))).unwrap_or(0);

@@ -32,7 +32,8 @@ where
         None => {}
     }
     // Empty if retention has removed the message, and thus all before it.
-    let (mut unsearched, mut outcome) = (start..last.offset, Continuity::Intact);
+    let mut unsearched = start..last.offset;
+    let mut outcome = Continuity::Intact;
     while !unsearched.is_empty() {
         let middle = unsearched.start.midpoint(unsearched.end);
         match first(middle, read(middle).await?)?.1.filter(|found| found.offset < last.offset) {
@@ -90,7 +91,8 @@ mod tests {
         let log: Vec<Stored> = offsets.map(|offset| stored(offset, time)).collect();
         let read = |from| {
             let found = log.iter().find(|stored| stored.offset >= from).cloned();
-            let (start, next) = (log[0].offset, found.as_ref().map_or(JUMP, |of| of.offset + 1));
+            let start = log[0].offset;
+            let next = found.as_ref().map_or(JUMP, |of| of.offset + 1);
             let messages = Vec::from_iter(found);
             ready(Ok(Some(ExportResponse { messages, next, start, ..Default::default() })))
         };

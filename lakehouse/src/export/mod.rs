@@ -71,8 +71,10 @@ pub async fn run(
 async fn export(context: Arc<Context>) -> bool {
     let Shared { config, once, stop, .. } = &*context.shared;
     tracing::info!(topics = context.table().topics.join(", "), "export started");
-    let (catalog, mut carried) = (Arc::new(Rest::new(config)), Carried::default());
-    let (mut pause, mut was_refused) = (PAUSE_MIN, false);
+    let catalog = Arc::new(Rest::new(config));
+    let mut carried = Carried::default();
+    let mut pause = PAUSE_MIN;
+    let mut was_refused = false;
     while !stop.is_cancelled() {
         let commits = context.metrics.commits.get();
         let attempt = async {
@@ -90,7 +92,8 @@ async fn export(context: Arc<Context>) -> bool {
         };
         context.report(&error);
         if context.metrics.commits.get() > commits || error == Error::Overtaken {
-            (pause, was_refused) = (PAUSE_MIN, false);
+            pause = PAUSE_MIN;
+            was_refused = false;
         }
         // A single refusal may be due to credentials that have just expired.
         let is_refused = matches!(error, Error::Refused(_));

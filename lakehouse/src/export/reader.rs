@@ -90,7 +90,8 @@ impl Reader {
     pub fn accept(&mut self, key: Key, response: &mut ExportResponse) -> String {
         let idle_pause = IDLE_READ_SPACING * self.sources.len() as u32;
         let source = self.sources.get_mut(&key).expect("the partition was read");
-        let (topic, from) = (source.partition.topic.clone(), source.position.next);
+        let topic = source.partition.topic.clone();
+        let from = source.position.next;
         let until = self.context.observe(key, response);
         self.context.report_removed(key, &topic, source.position.advance(response, until));
         source.cursor = Some(response.cursor);
@@ -120,7 +121,8 @@ impl Reader {
 
     pub fn retry(&mut self, key: Key) {
         let source = self.sources.get_mut(&key).expect("the partition was read");
-        (source.is_behind, source.cursor) = (false, None);
+        source.is_behind = false;
+        source.cursor = None;
         // A restored log may have messages where there was a gap.
         source.position.next = source.position.last.map_or(source.position.next, Mark::next);
         self.due.insert((Instant::now() + self.context.poll_interval(), key));
@@ -158,7 +160,8 @@ impl Reader {
 
 impl Source {
     fn read(&mut self, context: Arc<Context>) -> impl Future<Output = (Key, Read)> + use<> {
-        let (partition, key) = (self.partition.clone(), Key::of(&self.partition));
+        let partition = self.partition.clone();
+        let key = Key::of(&self.partition);
         let Source { position, is_behind, cursor, read_at, .. } = *self;
         self.read_at = Instant::now();
         let read = async move {

@@ -56,7 +56,8 @@ fn the_gap_of_a_failover_is_neither_lag_nor_loss() {
 
 #[test]
 fn a_partition_stays_stopped_until_its_position_is_changed() {
-    let (context, at) = (observing(OLD, 0, 5), |next| Position { next, last: None });
+    let context = observing(OLD, 0, 5);
+    let at = |next| Position { next, last: None };
     assert!(context.stays_rewound(OLD, at(9), true));
     assert!(context.stays_rewound(OLD, at(9), false));
     assert!(!context.stays_rewound(OLD, at(5), false));

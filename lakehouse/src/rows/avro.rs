@@ -72,7 +72,8 @@ pub(super) fn has_ambiguous_union(schema: &AvroSchema) -> bool {
                 AvroKind::String | AvroKind::Bytes | AvroKind::Enum { .. } | AvroKind::Fixed { .. }
             )
     };
-    let (mut pending, mut seen) = (vec![schema.root()], BTreeSet::new());
+    let mut pending = vec![schema.root()];
+    let mut seen = BTreeSet::new();
     while let Some(id) = pending.pop() {
         match &schema.type_of(id).kind {
             _ if !seen.insert(id) => {}

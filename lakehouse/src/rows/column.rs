@@ -140,7 +140,8 @@ impl Column {
     }
 
     fn into_array(mut self) -> Result<ArrayRef, ArrowError> {
-        let (len, fields) = (self.len(), child_fields(&self.of));
+        let len = self.len();
+        let fields = child_fields(&self.of);
         let nulls = Some(NullBuffer::new(self.is_valid.finish())).filter(|of| of.null_count() > 0);
         let mut children: Vec<_> =
             self.children.into_iter().map(Column::into_array).collect::<Result<_, _>>()?;

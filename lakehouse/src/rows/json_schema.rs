@@ -105,7 +105,8 @@ impl Parts<'_> {
         }
         for keyword in ["allOf", "anyOf", "oneOf"] {
             let Some(branches) = schema[keyword].as_array() else { continue };
-            let (list, before) = (at.child(keyword), self.found.len());
+            let list = at.child(keyword);
+            let before = self.found.len();
             let branches = (0..branches.len().min(PARTS_MAX))
                 .map(|index| self.add(list.child(&index.to_string())));
             if keyword == "allOf" {

@@ -35,7 +35,8 @@ pub(super) fn assign(columns: &[NestedFieldRef], fields: &[Field], is_top: bool)
     let reserved =
         FIXED.map(|(name, ..)| name).into_iter().chain(METADATA).chain([PARTITION_FIELD]);
     let mut taken: HashSet<String> = reserved.filter(|_| is_top).map(str::to_owned).collect();
-    let (mut by_doc, mut by_name) = (HashMap::new(), HashMap::new());
+    let mut by_doc = HashMap::new();
+    let mut by_name = HashMap::new();
     for (at, column) in columns.iter().enumerate().filter(|(_, of)| !taken.contains(&of.name)) {
         match comment::field(column) {
             Some(field) => by_doc.insert(field, at),

@@ -41,7 +41,8 @@ fn of_kind(kind: Kind, expansion: &mut Expansion<String>) -> Shape {
 }
 
 fn of_field(field: &FieldDescriptor, expansion: &mut Expansion<String>) -> Shape {
-    let (name, kind) = (field.full_name().to_owned(), item_kind(field));
+    let name = field.full_name().to_owned();
+    let kind = item_kind(field);
     if field.is_map() {
         expansion.nest(name, 2, |inner| Shape::Map(of_kind(kind, inner).into()))
     } else if field.is_list() {

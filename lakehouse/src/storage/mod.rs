@@ -136,7 +136,8 @@ impl Storage for Store {
     async fn writer(&self, path: &str) -> Result<Box<dyn FileWrite>> {
         // Report bad settings now, and not only at the commit.
         self.object(path)?;
-        let (store, path) = (self.clone(), path.to_owned());
+        let store = self.clone();
+        let path = path.to_owned();
         Ok(Box::new(Upload::new(move || store.object(&path))))
     }
 
@@ -174,7 +175,8 @@ mod tests {
 
     #[tokio::test]
     async fn files_of_one_part_and_of_several_appear_when_closed() {
-        let (dir, store) = (tempfile::tempdir().unwrap(), Store::new(Settings::default()));
+        let dir = tempfile::tempdir().unwrap();
+        let store = Store::new(Settings::default());
         let folder = format!("file://{}/day=1", dir.path().display());
         for len in [5, 9 << 20] {
             let path = format!("{folder}/{len}");

@@ -45,7 +45,8 @@ impl Upload {
 impl FileWrite for Upload {
     async fn write(&mut self, mut bytes: Bytes) -> Result<()> {
         while !bytes.is_empty() {
-            let (index, room) = (self.len / PART_LEN, PART_LEN - self.len % PART_LEN);
+            let index = self.len / PART_LEN;
+            let room = PART_LEN - self.len % PART_LEN;
             let chunk = bytes.split_to(room.min(bytes.len()));
             self.len += chunk.len();
             self.parts.resize(index + 1, Vec::new());
@@ -55,7 +56,8 @@ impl FileWrite for Upload {
     }
 
     async fn close(&mut self) -> Result<FileMetadata> {
-        let (Object { store, path }, parts) = (&(self.object)()?, std::mem::take(&mut self.parts));
+        let Object { store, path } = &(self.object)()?;
+        let parts = std::mem::take(&mut self.parts);
         if parts.len() <= 1 {
             store.put(path, PutPayload::from_iter(parts.concat())).await.map_err(failed)?;
         } else {

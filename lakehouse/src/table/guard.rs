@@ -29,7 +29,8 @@ pub struct Base {
 
 impl Base {
     pub fn of(table: &TableMetadata) -> Base {
-        let (sequence, snapshot) = (table.last_sequence_number(), table.current_snapshot_id());
+        let sequence = table.last_sequence_number();
+        let snapshot = table.current_snapshot_id();
         Base { table: table.uuid(), sequence, snapshot }
     }
 

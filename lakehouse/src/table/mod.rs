@@ -80,7 +80,8 @@ impl Destination {
         }
         // The first use of the storage passes newly vended keys on to the open files.
         table.file_io().new_input(table.metadata().location())?;
-        (self.table, self.progress) = (table, progress);
+        self.table = table;
+        self.progress = progress;
         Ok(())
     }
 
@@ -97,7 +98,8 @@ impl Destination {
         if missing.is_empty() {
             return Ok(());
         }
-        let (count, before) = (missing.len(), self.schema().schema_id());
+        let count = missing.len();
+        let before = self.schema().schema_id();
         self.reload(keys).await?;
         let change = Transaction::new(&self.table);
         let add =

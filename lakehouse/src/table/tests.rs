@@ -30,7 +30,8 @@ async fn new_table() -> Destination {
 }
 
 async fn write(to: &Destination, times: &[u64]) -> Vec<DataFile> {
-    let (mut batch, mut files) = (rows::Batch::new(to.schema()).unwrap(), Files::default());
+    let mut batch = rows::Batch::new(to.schema()).unwrap();
+    let mut files = Files::default();
     for &publish_time_ms in times {
         batch.push(&rows::Message { publish_time_ms, ..Default::default() }, rows::Typing::Untyped);
     }
@@ -55,7 +56,8 @@ fn rolled_back(table: &TableMetadata, to: i64) -> TableMetadata {
 #[tokio::test]
 async fn of_two_exporters_only_one_commits_an_offset() {
     let mut first = new_table().await;
-    let (mut rival, mut neighbour) = (open(&first.catalog).await, open(&first.catalog).await);
+    let mut rival = open(&first.catalog).await;
+    let mut neighbour = open(&first.catalog).await;
     append(&mut first, A, 5).await.unwrap();
     assert_eq!(append(&mut rival, A, 9).await, Err(Error::Overtaken));
     append(&mut neighbour, B, 3).await.unwrap();
@@ -87,8 +89,10 @@ async fn a_rollback_rewinds_the_offsets() {
 
 #[tokio::test]
 async fn files_are_deleted_only_once_a_rival_has_won() {
-    let (mut to, mut orphans) = (new_table().await, Orphans::default());
-    let (base, files) = (Base::of(to.table.metadata()), write(&to, &[0]).await);
+    let mut to = new_table().await;
+    let mut orphans = Orphans::default();
+    let base = Base::of(to.table.metadata());
+    let files = write(&to, &[0]).await;
     orphans.add_sent("unanswered".into(), vec![base], &files);
     assert!(orphans.take_lost(to.table.metadata()).is_empty());
     append(&mut to, A, 1).await.unwrap();
@@ -136,7 +140,8 @@ async fn the_encoders_of_a_wide_table_are_counted_and_limited() {
         schema.as_bytes(),
         &BTreeMap::<String, Vec<u8>>::new(),
     );
-    let (mut to, mut files) = (new_table().await, Files::default());
+    let mut to = new_table().await;
+    let mut files = Files::default();
     to.add_columns(&version.unwrap(), &[]).await.unwrap();
     let mut batch = rows::Batch::new(to.schema()).unwrap();
     for publish_time_ms in (0..5).map(|day| day * 86_400_000) {

@@ -16,7 +16,9 @@ pub struct Baseline {
 
 impl Baseline {
     pub fn parse(text: &str) -> Result<Baseline> {
-        let (mut architecture, mut compiler, mut measurements) = (None, None, Measurements::new());
+        let mut architecture = None;
+        let mut compiler = None;
+        let mut measurements = Measurements::new();
         for line in text.lines().filter(|line| !line.starts_with('#')) {
             match line.split_whitespace().collect::<Vec<_>>()[..] {
                 [] => {}

@@ -32,7 +32,8 @@ impl Counts {
                 profile.lines().find_map(|line| line.strip_prefix(key)?.trim().parse::<u64>().ok());
             value.with_context(|| format!("the profile has no `{key}` line"))
         };
-        let (thread, total) = (number("thread:")?, number("totals:")?);
+        let thread = number("thread:")?;
+        let total = number("totals:")?;
         if thread == SERVING_THREAD {
             ensure!(profile.contains("danube_broker::"), "the benchmark has no symbols");
             self.all += total;

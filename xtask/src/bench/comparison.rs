@@ -120,7 +120,8 @@ mod tests {
             ("allocations/message", 0.1, 0.11, Verdict::Same),
             ("allocations/message", 0.1, 0.13, Verdict::Worse),
         ] {
-            let (old, new) = (measurements(unit, recorded), measurements(unit, measured));
+            let old = measurements(unit, recorded);
+            let new = measurements(unit, measured);
             let rows = compare(&old, &new);
             assert_eq!(rows[0].verdict(), verdict, "{recorded} to {measured} {unit}");
             assert_eq!(check(&rows).is_err(), verdict == Verdict::Worse);
@@ -137,7 +138,8 @@ mod tests {
 
     #[test]
     fn a_measurement_on_one_side_only_fails() {
-        let (some, none) = (measurements("bytes/queue", 1.0), Measurements::new());
+        let some = measurements("bytes/queue", 1.0);
+        let none = Measurements::new();
         assert!(check(&compare(&some, &none)).is_err());
         assert!(check(&compare(&none, &some)).is_err());
     }

@@ -137,7 +137,8 @@ mod tests {
 
     #[test]
     fn a_baseline_of_another_architecture_is_refused() {
-        let (shell, dir) = (Shell::new().unwrap(), tempfile::tempdir().unwrap());
+        let shell = Shell::new().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         shell.change_dir(dir.path());
         shell.write_file(BASELINE, "architecture: x86_64\ncompiler: rustc\n").unwrap();
         assert!(read_baseline(&shell, "x86_64").is_ok());

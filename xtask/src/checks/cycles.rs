@@ -125,7 +125,8 @@ fn check_crate(root: &str, entries: &[Entry]) -> Vec<Finding> {
 /// Returns the strongly connected components of the module graph that contain a cycle.
 fn cycles<'a>(graph: &Graph<'a>) -> BTreeSet<BTreeSet<&'a str>> {
     let reachable_from = |start: &'a str| {
-        let (mut reached, mut pending) = (BTreeSet::new(), vec![start]);
+        let mut reached = BTreeSet::new();
+        let mut pending = vec![start];
         while let Some(module) = pending.pop() {
             let imports = graph.get(module).into_iter().flat_map(BTreeMap::keys).copied();
             pending.extend(imports.filter(|to| reached.insert(*to)));
@@ -224,7 +225,8 @@ impl Scanner {
 macro_rules! skip_test_code {
     ($($method:ident($node:ty)),* $(,)?) => {$(
         fn $method(&mut self, node: &'ast $node) {
-            let (outer, len) = (std::mem::take(&mut self.is_test), self.entries.len());
+            let outer = std::mem::take(&mut self.is_test);
+            let len = self.entries.len();
             visit::$method(self, node);
             if std::mem::replace(&mut self.is_test, outer) {
                 self.entries.truncate(len);

@@ -99,7 +99,8 @@ impl Repository {
                     )
                 })
         };
-        let (metadata, lakehouse) = (resolve("Cargo.toml")?, resolve("lakehouse/Cargo.toml")?);
+        let metadata = resolve("Cargo.toml")?;
+        let lakehouse = resolve("lakehouse/Cargo.toml")?;
         let mut interop_packages = Vec::new();
         for folder in workspace.interop_workspaces() {
             let metadata = MetadataCommand::new()

@@ -97,7 +97,8 @@ pub fn tasks_python(workspace: &Workspace) -> Result<PathBuf> {
 
 /// Builds the `danube-tasks` wheel and installs it, so that the tests use the packaged code.
 pub fn setup_python_tasks(workspace: &Workspace) -> Result<()> {
-    let (shell, python) = (test_shell(workspace, "python")?, tasks_python(workspace)?);
+    let shell = test_shell(workspace, "python")?;
+    let python = tasks_python(workspace)?;
     let dist = workspace.target.join("python-tasks/dist");
     shell.remove_path(&dist)?;
     cmd!(shell, "{python} -m build --no-isolation --outdir {dist}").run()?;
@@ -109,7 +110,8 @@ pub fn setup_python_tasks(workspace: &Workspace) -> Result<()> {
 
 /// Type-checks the source of the `danube-tasks` package and runs its tests and examples.
 pub fn python_tasks(workspace: &Workspace) -> Result<()> {
-    let (shell, python) = (test_shell(workspace, "python")?, tasks_python(workspace)?);
+    let shell = test_shell(workspace, "python")?;
+    let python = tasks_python(workspace)?;
     let cache = workspace.target.join("python-tasks/mypy");
     cmd!(shell, "{python} -m mypy --cache-dir {cache} src").run()?;
     Ok(cmd!(shell, "{python} -m unittest discover -v -s tests").run()?)
@@ -134,8 +136,8 @@ impl PythonSuite {
     /// Also installs the packages of the suite's `package.json`.
     fn with_node_modules(workspace: &Workspace, name: &str) -> Result<PythonSuite> {
         let suite = PythonSuite::new(workspace, name)?;
-        let (install_dir, node) =
-            (workspace.target.join(format!("interop-{name}")), tools::node(workspace)?);
+        let install_dir = workspace.target.join(format!("interop-{name}"));
+        let node = tools::node(workspace)?;
         node.install(&suite.shell, &install_dir)?;
         suite.shell.set_var("NODE", node.program);
         suite.shell.set_var("NODE_PATH", install_dir.join("node_modules"));
@@ -173,7 +175,8 @@ pub fn mcp_client(workspace: &Workspace) -> Result<()> {
 
 fn http_suite(workspace: &Workspace) -> Result<PythonSuite> {
     let suite = PythonSuite::new(workspace, "http")?;
-    let (node, install_dir) = (tools::node(workspace)?, workspace.target.join("interop-http"));
+    let node = tools::node(workspace)?;
+    let install_dir = workspace.target.join("interop-http");
     node.install(&suite.shell, &install_dir)?;
     node.add_to_path(&suite.shell)?;
     suite.shell.set_var("NPM_HOME", install_dir);

@@ -79,7 +79,8 @@ impl CleanClone {
         let shell = workspace.shell()?;
         let home = workspace.target.join("newcomer");
         let clone = CleanClone { root: home.join("checkout"), target: home.join("target") };
-        let (source, root) = (&workspace.root, &clone.root);
+        let source = &workspace.root;
+        let root = &clone.root;
         if clone.reset(&shell, workspace).is_err() {
             shell.remove_path(root)?;
             cmd!(shell, "git clone --quiet --local {source} {root}").run()?;
@@ -110,7 +111,8 @@ mod tests {
 
     #[test]
     fn the_clone_follows_head_and_keeps_unchanged_files() -> Result<()> {
-        let (source, target) = (tempfile::tempdir()?, tempfile::tempdir()?);
+        let source = tempfile::tempdir()?;
+        let target = tempfile::tempdir()?;
         let workspace = Workspace { root: source.path().into(), target: target.path().into() };
         let shell = workspace.shell()?;
         let commit = |file: &str, text: &str| -> Result<()> {

@@ -90,7 +90,8 @@ pub fn release(workspace: &Workspace) -> Result<()> {
 }
 
 pub fn power_loss(workspace: &Workspace) -> Result<()> {
-    let (shell, seed) = (workspace.shell()?, seed()?.to_string());
+    let shell = workspace.shell()?;
+    let seed = seed()?.to_string();
     cmd!(shell, "cargo run --release --locked -p danube-store --example power_loss --")
         .args(["--histories", POWER_LOSS_HISTORIES, "--seed", &seed])
         .run()?;
@@ -98,7 +99,8 @@ pub fn power_loss(workspace: &Workspace) -> Result<()> {
 }
 
 pub fn engine(workspace: &Workspace) -> Result<()> {
-    let (shell, seed) = (workspace.shell()?, seed()?.to_string());
+    let shell = workspace.shell()?;
+    let seed = seed()?.to_string();
     cmd!(shell, "cargo run --release --locked -p danube-sim --example subscriptions --")
         .args([&seed, ENGINE_HISTORIES])
         .run()?;
@@ -106,7 +108,8 @@ pub fn engine(workspace: &Workspace) -> Result<()> {
 }
 
 pub fn cluster_simulation(workspace: &Workspace) -> Result<()> {
-    let (shell, seed) = (workspace.shell()?, seed()?.to_string());
+    let shell = workspace.shell()?;
+    let seed = seed()?.to_string();
     cmd!(shell, "cargo run --release --locked -p danube-sim --example cluster --")
         .args([&seed, CLUSTER_HISTORIES])
         .run()?;

@@ -81,7 +81,9 @@ impl Handshakes {
         if self.pending.len() >= self.max {
             return self.slots.failures.count(HandshakeFailure::TooMany);
         }
-        let (from, acceptor, read_len) = (connection.from, self.acceptor.clone(), self.read_len);
+        let from = connection.from;
+        let acceptor = self.acceptor.clone();
+        let read_len = self.read_len;
         self.pending.spawn(async move {
             let result = tokio::time::timeout(PREFACE_TIMEOUT, handshake(acceptor, connection, read_len));
             let result = result.await.unwrap_or(Err(HandshakeFailure::Timeout));

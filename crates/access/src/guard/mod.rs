@@ -437,7 +437,8 @@ impl AccessControl {
         if self.may(view, claims, permission, resource) {
             return Ok(());
         }
-        let (principal, needed) = (&claims.principal, permission.as_str());
+        let principal = &claims.principal;
+        let needed = permission.as_str();
         let hint = match resource {
             AuthResource::Subject(_) if permission == Permission::ManageSchema => {
                 "; a binding on a namespace covers the subjects named `NAMESPACE/NAME` that no other \

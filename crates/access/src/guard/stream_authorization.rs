@@ -103,7 +103,8 @@ impl StreamAuthorization {
     /// # Errors
     /// As [`allow`](Self::allow).
     pub fn allow_edge(&self, control: &AccessControl, topic: &TopicName) -> Result<(), Fault> {
-        let (view, resource) = (control.catalog.view(), AuthResource::Topic(topic.clone()));
+        let view = control.catalog.view();
+        let resource = AuthResource::Topic(topic.clone());
         let produces = |claims| control.may(&view, claims, Permission::Produce, &resource);
         match self.claims.as_ref().is_some_and(produces) {
             true => self.allow(control, Permission::Produce, topic),

@@ -77,7 +77,8 @@ mod tests {
             joint in "[.@/?#:\\\\-]?",
             port in 1..u16::MAX,
         ) {
-            let (entry, url) = (format!("{host}:{port}"), format!("http://{host}:{port}/{other}"));
+            let entry = format!("{host}:{port}");
+            let url = format!("http://{host}:{port}/{other}");
             prop_assert!(allows(&host, &url) && allows(&entry, &url));
             let next_port = format!("http://{host}:{}", port + 1);
             prop_assert!(!allows(&entry, &next_port));

@@ -186,7 +186,8 @@ async fn plan(
 ) -> Result<Plan, Fault> {
     let view = deps.catalog.view();
     let in_use = objects_in_use(deps, &view, candidates(&view, manifest, options)).await?;
-    let (manifest, options) = (manifest.clone(), options.clone());
+    let manifest = manifest.clone();
+    let options = options.clone();
     deps.schemas.plan(view, manifest, options, in_use).await
 }
 
@@ -200,7 +201,9 @@ async fn objects_in_use(
     for object in objects {
         let why = match &object {
             ObjectKey::Topic(topic) => {
-                let (mut messages, mut consumers, mut producers) = (0, 0, 0);
+                let mut messages = 0;
+                let mut consumers = 0;
+                let mut producers = 0;
                 for partition in view.partitions(topic) {
                     let usage = deps.inspector.usage(&partition).await?;
                     messages += usage.messages;
@@ -214,7 +217,8 @@ async fn objects_in_use(
                 ])
             }
             ObjectKey::Subscription(topic, name) => {
-                let (mut backlog, mut consumers) = (0, 0);
+                let mut backlog = 0;
+                let mut consumers = 0;
                 for partition in view.partitions(topic) {
                     let usage = deps.inspector.usage(&partition).await?;
                     backlog += usage.backlog.get(name.as_str()).unwrap_or(&0);
@@ -262,7 +266,9 @@ async fn execute_plan(
         .enumerate()
         .filter_map(|(index, item)| Some((index, item.step.as_ref()?, item.start)))
         .collect();
-    let (mut failed, replaced, mut unchanged) = (false, plan.replaced(), BTreeSet::new());
+    let mut failed = false;
+    let replaced = plan.replaced();
+    let mut unchanged = BTreeSet::new();
     for batch in work.chunks(APPLY_STEPS_MAX) {
         if failed {
             batch.iter().for_each(|(index, ..)| results[*index] = ApplyItemResult::Skipped);

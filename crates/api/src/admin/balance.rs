@@ -17,7 +17,8 @@ pub(super) async fn show(
     _: proto::ClusterBalanceRequest,
 ) -> Result<proto::ClusterBalanceResponse, Fault> {
     require_cluster_mode(deps)?;
-    let (reports, view) = (deps.load.reports().await, deps.load.view());
+    let reports = deps.load.reports().await;
+    let view = deps.load.view();
     let model = LoadModel::new(&view, &reports);
     let (mean, deviation) = model.mean_and_deviation();
     let scores = || model.loads.values().map(|load| load.score);

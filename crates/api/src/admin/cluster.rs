@@ -105,7 +105,8 @@ pub(super) async fn join(
     request: proto::JoinClusterRequest,
 ) -> Result<proto::JoinClusterResponse, Fault> {
     require_cluster_mode(deps)?;
-    let (node, address) = (request.node_id, host_and_port(&request.raft_addr).to_owned());
+    let node = request.node_id;
+    let address = host_and_port(&request.raft_addr).to_owned();
     deps.catalog.meta().change_membership(MembershipChange::Add { node, address }).await?;
     let voters_max = match request.target_voter_count {
         0 => DEFAULT_VOTERS_MAX,
@@ -212,7 +213,8 @@ pub(super) async fn force_move(
     let broker = match (&topic, request.broker_id) {
         (None, Some(broker)) => NodeId(broker),
         (Some(name), None) => {
-            let (partitions, view) = (deps.catalog.partitions(name)?, deps.catalog.view());
+            let partitions = deps.catalog.partitions(name)?;
+            let view = deps.catalog.view();
             let owners =
                 partitions.iter().filter_map(|name| view.topic(name)).map(|entry| entry.owner);
             let unreachable_owner = owners
@@ -262,7 +264,8 @@ pub(super) async fn activate(
     request: proto::ActivateBrokerRequest,
 ) -> Result<proto::ActivateBrokerResponse, Fault> {
     require_cluster_mode(deps)?;
-    let (broker, state) = (parse_broker_id(&request.broker_id)?, BrokerState::Active);
+    let broker = parse_broker_id(&request.broker_id)?;
+    let state = BrokerState::Active;
     let change = SetBrokerState { broker, state, reason: request.reason };
     deps.access.commit_and_wait_as(change, &caller).await?;
     Ok(proto::ActivateBrokerResponse { success: true })
@@ -290,7 +293,8 @@ pub(super) async fn unload(
     // Plan first, so that a planning error leaves the broker's state unchanged.
     let moves = drain::plan(&view, broker, is_selected)?;
     let count = |len: usize| u32::try_from(len).unwrap_or(u32::MAX);
-    let (started, total) = (!request.dry_run, count(moves.len()));
+    let started = !request.dry_run;
+    let total = count(moves.len());
     let mut response =
         proto::UnloadBrokerResponse { started, total, pending: total, ..Default::default() };
     if request.dry_run {
@@ -307,7 +311,8 @@ pub(super) async fn unload(
     let move_timeout = Duration::from_secs(seconds.into());
     let unmoved =
         drain::run(&deps.catalog, moves, request.max_parallel as usize, move_timeout).await;
-    (response.pending, response.succeeded) = (count(unmoved.len()), total - count(unmoved.len()));
+    response.pending = count(unmoved.len());
+    response.succeeded = total - count(unmoved.len());
     response.failed_topics =
         unmoved.iter().take(FAILED_TOPICS_MAX).map(ToString::to_string).collect();
     let view = deps.catalog.view();

@@ -109,7 +109,8 @@ async fn in_flight_by_consumer(
 }
 
 fn to_connection(view: &Catalog, in_flight: u64, peer: &Peer, roles: &[Role]) -> Connection {
-    let (mut publishes, mut consumes) = (BTreeSet::new(), BTreeSet::new());
+    let mut publishes = BTreeSet::new();
+    let mut consumes = BTreeSet::new();
     for role in roles {
         // Skip a topic that has just been deleted.
         let Some((name, _)) = view.topic_by_id(role.topic()) else { continue };

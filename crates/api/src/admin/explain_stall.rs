@@ -55,7 +55,8 @@ pub(super) async fn call(
         0 => Vec::new(),
         _ => suggest(worst.why_code.as_str(), &topic, &subscription).into_iter().collect(),
     };
-    (response.status, response.diagnosis) = (status.to_owned(), diagnosis);
+    response.status = status.to_owned();
+    response.diagnosis = diagnosis;
     Ok(response)
 }
 

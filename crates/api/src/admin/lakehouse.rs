@@ -40,7 +40,8 @@ pub(super) async fn describe(
 }
 
 fn local_exports(deps: &AdminDeps) -> Vec<LakehouseExport> {
-    let (view, mut exports) = (deps.catalog.view(), Vec::new());
+    let view = deps.catalog.view();
+    let mut exports = Vec::new();
     for (name, topic) in view.topics().filter(|(_, topic)| topic.owner == deps.catalog.node()) {
         for (subscription, record) in
             topic.subscriptions.iter().filter(|(name, _)| name.is_export())
@@ -51,7 +52,8 @@ fn local_exports(deps: &AdminDeps) -> Vec<LakehouseExport> {
             let (cursor, lag) = log.read_subscription(record.id, record.start, |progress| {
                 (progress.cursor().0, progress.backlog(end))
             });
-            let (topic, subscription) = (name.to_string(), subscription.to_string());
+            let topic = name.to_string();
+            let subscription = subscription.to_string();
             exports.push(LakehouseExport { topic, subscription, cursor, lag });
         }
     }

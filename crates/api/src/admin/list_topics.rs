@@ -26,7 +26,8 @@ pub(super) async fn of_broker(
 
 /// Resolves a broker ID, and fails with a not-found error if no such broker exists.
 pub(super) fn check_broker(deps: &AdminDeps, id: &str) -> Result<NodeId, Fault> {
-    let (node, view) = (deps.catalog.node(), deps.catalog.view());
+    let node = deps.catalog.node();
+    let view = deps.catalog.view();
     let candidate = view.brokers().map(|(candidate, _)| candidate).chain([node]);
     candidate.into_iter().find(|candidate| candidate.to_string() == id).ok_or_else(|| {
         let id = id.escape_debug();

@@ -238,7 +238,8 @@ async fn start_offsets(
         // The gateway waits only for the first partition. This call waits if another fails over.
         let located = deps.partitions.locate(&partition, position.unwrap_or(Position::Latest));
         for (partition, offsets) in located.await? {
-            let (start, next) = (Offset(offsets.start), Offset(offsets.next));
+            let start = Offset(offsets.start);
+            let next = Offset(offsets.next);
             let offset = match position {
                 Some(_) => Offset(offsets.located),
                 None => view.default_start_offset(&partition, entry, start..next),

@@ -139,7 +139,8 @@ pub(super) async fn compatible(
         from: Some(request.start_offset),
         ..control::ReplayDeadLettersRequest::default()
     };
-    let (mut replayed, mut last) = (0, 0);
+    let mut replayed = 0;
+    let mut last = 0;
     loop {
         batch.limit = max - replayed;
         let response = call(deps, caller.clone(), batch.clone()).await?;
@@ -151,12 +152,14 @@ pub(super) async fn compatible(
                     candidate.offset
                 )));
             }
-            (replayed, last) = (replayed + 1, candidate.offset);
+            replayed += 1;
+            last = candidate.offset;
         }
         if response.next >= response.end {
             break;
         }
-        (batch.from, batch.end) = (Some(response.next), Some(response.end));
+        batch.from = Some(response.next);
+        batch.end = Some(response.end);
         if replayed >= max {
             call(deps, caller, control::ReplayDeadLettersRequest { close: true, ..batch }).await?;
             break;
@@ -378,7 +381,8 @@ impl ReplayPlan {
         let bounds = self.log.bounds();
         let first = self.from.unwrap_or_default().max(bounds.start);
         let mut batch = ReplayBatch::default();
-        let (mut next, mut bytes) = (first, 0);
+        let mut next = first;
+        let mut bytes = 0;
         'full: while next < end && next.0 - first.0 < SCAN_LEN_MAX {
             let read = scan::read(&self.log, next, SCAN_READ_LIMIT).await?;
             if read.records.is_empty() {
@@ -486,7 +490,8 @@ impl ReplayPlan {
     /// Publishes the batch in order within each partition, waits for every result, and stores each
     /// error on its dead letter.
     async fn publish(&self, deps: &Arc<AdminDeps>, letters: &mut [ReplayCandidate]) {
-        let (view, node) = (deps.catalog.view(), deps.catalog.node());
+        let view = deps.catalog.view();
+        let node = deps.catalog.node();
         let mut by_target: BTreeMap<TopicName, Vec<&mut ReplayCandidate>> = BTreeMap::new();
         for candidate in letters {
             if let Some((target, _)) = &candidate.publish {
@@ -632,7 +637,8 @@ impl ReplayCandidate {
         let Some((to, replayed)) = &self.publish else { return Ok(()) };
         let topic = deps.topics.id_of(to)?;
         let record = record::encode_trusted(ProducerId::derive(topic, PRODUCER), &replayed.message);
-        let (producer, is_edited) = (Some(PRODUCER.to_owned()), replayed.needs_validation);
+        let producer = Some(PRODUCER.to_owned());
+        let is_edited = replayed.needs_validation;
         let copies = Copies {
             topic: topic.0,
             records: vec![record],

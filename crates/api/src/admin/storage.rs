@@ -87,7 +87,8 @@ pub(super) async fn check_location_change(
     deps: &AdminDeps,
     next: Option<&Storage>,
 ) -> Result<Vec<NodeId>, Fault> {
-    let (view, mut untested) = (deps.catalog.view(), Vec::new());
+    let view = deps.catalog.view();
+    let mut untested = Vec::new();
     if let Some(next) = next {
         let cluster = deps.catalog.meta().cluster_name();
         let admitted = async {

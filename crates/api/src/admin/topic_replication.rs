@@ -21,7 +21,8 @@ pub(super) async fn describe(
     request: control::DescribeTopicReplicationRequest,
 ) -> Result<control::TopicReplication, Fault> {
     let name = TopicName::parse(&request.name)?;
-    let (partitions, view) = (deps.catalog.partitions(&name)?, deps.catalog.view());
+    let partitions = deps.catalog.partitions(&name)?;
+    let view = deps.catalog.view();
     let topic = partitions.first().and_then(|first| view.topic(first));
     let topic = topic.ok_or_else(|| Fault::not_found(format!("topic `{name}` was deleted")))?;
     let owners = if view.is_replicated(&name, topic) {
@@ -100,7 +101,8 @@ impl ReplicationWait {
     }
 
     async fn lagging_owner(&self, deps: &AdminDeps, name: &TopicName) -> Option<NodeId> {
-        let (deadline, owners) = (self.deadline?, deps.catalog.view().partition_owners(name));
+        let deadline = self.deadline?;
+        let owners = deps.catalog.view().partition_owners(name);
         deps.status.health.wait_for_uploads(&owners, deadline).await.err()
     }
 }

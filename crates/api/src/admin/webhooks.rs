@@ -59,7 +59,8 @@ async fn allow_long_delays(
     });
     let Some(inherited) = inherited else { return Ok(()) };
     let policy = FailurePolicy { max_redelivery_delay_ms: LONGEST_DELAY_MS, ..inherited };
-    let (topic, subscription) = (topic.clone(), subscription.clone());
+    let topic = topic.clone();
+    let subscription = subscription.clone();
     let change = SetFailurePolicy { topic, subscription, policy, by_hand: false };
     deps.catalog.commit_and_wait(change).await.map(drop)
 }

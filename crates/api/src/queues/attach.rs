@@ -56,7 +56,8 @@ pub(super) fn delivery_of(delivery: stream::Delivery) -> Option<Delivery> {
 }
 
 fn list(deps: &QueueDeps, caller: &Caller, text: &str) -> Result<AttachResponse, Fault> {
-    let (selection, view) = (Selection::parse(text)?, deps.catalog.view());
+    let selection = Selection::parse(text)?;
+    let view = deps.catalog.view();
     let topics: Vec<String> = selection
         .all(&view)
         .filter(|name| caller.check(&deps.access, Permission::Consume, name).is_ok())

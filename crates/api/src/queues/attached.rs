@@ -85,7 +85,8 @@ impl AttachedConsumers {
         };
         // Random, so that no handle of an earlier attachment or another broker is valid.
         let handle = format!("{:016x}", RandomState::new().hash_one(id.0));
-        let (key, mailboxes) = ((topic, handle.clone()), Arc::clone(&self.mailboxes));
+        let key = (topic, handle.clone());
+        let mailboxes = Arc::clone(&self.mailboxes);
         let (mailbox, calls) = mpsc::channel(1);
         mailboxes.lock().insert(key.clone(), mailbox);
         let stopping = self.deps.stopping.clone();
@@ -239,7 +240,8 @@ impl Consumer {
     }
 
     fn buffer(&mut self, Deliveries { epoch, lease_ms, messages, .. }: Deliveries) {
-        let (topic, consumer) = (self.topic_id, self.id);
+        let topic = self.topic_id;
+        let consumer = self.id;
         for Delivered { offset, attempt, record } in messages {
             let receipt = self.subscription.filter(|_| lease_ms > 0).map(|subscription| {
                 LeaseReceipt { topic, subscription, consumer, offset, attempt, epoch }.to_string()

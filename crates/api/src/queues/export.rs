@@ -51,7 +51,8 @@ pub(super) async fn call(
     request: ExportRequest,
 ) -> Result<ExportResponse, Fault> {
     let partition = request.partition.unwrap_or_default();
-    let (name, limit) = (TopicName::parse(&partition.topic)?, read::limit(request.max)?);
+    let name = TopicName::parse(&partition.topic)?;
+    let limit = read::limit(request.max)?;
     let subscription = SubscriptionName::parse(&request.subscription)?;
     if !subscription.is_export() {
         return Err(Fault::invalid(format!(
@@ -81,9 +82,11 @@ pub(super) async fn call(
             response.messages = read::messages(&name, batch)?;
         }
     }
-    let (view, bounds) = (deps.catalog.view(), log.bounds());
+    let view = deps.catalog.view();
+    let bounds = log.bounds();
     let topic = find(&view, &name, &partition)?;
-    (response.start, response.end) = (bounds.start.0, bounds.next.0);
+    response.start = bounds.start.0;
+    response.end = bounds.next.0;
     if let Some(record) = topic.subscriptions.get(&subscription) {
         response.cursor = log.read_subscription(record.id, record.start, |of| of.cursor().0);
     }
@@ -91,7 +94,8 @@ pub(super) async fn call(
     if let Some(subject) = view.subject(&response.schema_subject)
         && let Some((version, _)) = subject.latest()
     {
-        (response.schema_id, response.schema_version) = (subject.id.0, version);
+        response.schema_id = subject.id.0;
+        response.schema_version = version;
     }
     Ok(response)
 }

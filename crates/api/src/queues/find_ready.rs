@@ -28,8 +28,8 @@ pub(super) async fn call(
     caller: Caller,
     request: FindReadyRequest,
 ) -> Result<FindReadyResponse, Fault> {
-    let (subscription, deadline) =
-        (&SubscriptionName::parse(&request.subscription)?, deadline(request.wait_ms)?);
+    let subscription = &SubscriptionName::parse(&request.subscription)?;
+    let deadline = deadline(request.wait_ms)?;
     if request.topics.len() > PULLED_TOPICS_MAX {
         return Err(Fault::invalid(format!(
             "{} topics; at most {PULLED_TOPICS_MAX} are allowed",
@@ -55,7 +55,9 @@ struct Search<'a> {
 impl Search<'_> {
     /// Fails only if all topics do.
     async fn ready_now(&self) -> Result<FindReadyResponse, Fault> {
-        let (mut ready, mut outcome, begun) = (FindReadyResponse::default(), None, Instant::now());
+        let mut ready = FindReadyResponse::default();
+        let mut outcome = None;
+        let begun = Instant::now();
         let max = if self.request.max == 0 { u32::MAX } else { self.request.max };
         let (first, rest) = self.request.topics.split_at(self.first_batch_len(max));
         let mut missing = max;

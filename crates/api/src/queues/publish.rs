@@ -55,7 +55,8 @@ async fn at_owner(
 ) -> Result<PublishResponse, Fault> {
     let (metadata, _, request) = request.into_parts();
     let create_as = delivery_of(request.create_as());
-    let (name, count) = (TopicName::parse(&request.topic)?, request.messages.len());
+    let name = TopicName::parse(&request.topic)?;
+    let count = request.messages.len();
     if !(1..=PUBLISHED_MAX).contains(&count) {
         return Err(Fault::invalid(format!(
             "the request has {count} messages; give 1 to {PUBLISHED_MAX}"
@@ -83,10 +84,8 @@ async fn at_owner(
         inherit_trace(&metadata, &mut messages);
     }
     let has_subject = deps.catalog.view().topic(&name).map(|topic| topic.schema_subject.is_some());
-    let (creates, adopts) = (
-        has_subject.is_none() && !request.must_exist,
-        choice.is_some() && has_subject != Some(true),
-    );
+    let creates = has_subject.is_none() && !request.must_exist;
+    let adopts = choice.is_some() && has_subject != Some(true);
     if (creates || adopts)
         && let Some(results) = refuse_all(&name, &messages)
     {
@@ -127,7 +126,8 @@ async fn store(
     sequence: Option<Sequence>,
     messages: &[StreamMessage],
 ) -> Result<PublishResponse, Fault> {
-    let (identity, arrived) = (topic.identity(), deps.clock.elapsed());
+    let identity = topic.identity();
+    let arrived = deps.clock.elapsed();
     let producer = ProducerId::derive(identity.id, "");
     let mut records = Vec::with_capacity(messages.len());
     // For each message, its index in `records` or the reason of its refusal.
@@ -192,7 +192,8 @@ fn encode(
     message: &StreamMessage,
 ) -> Result<Bytes, Fault> {
     check_message_len(&topic.identity().name, message, topic.limit(Limit::MaxMessageSize))?;
-    let (schema_id, schema_version) = (message.schema_id, message.schema_version);
+    let schema_id = message.schema_id;
+    let schema_version = message.schema_version;
     topic.check_schema(TaggedPayload { schema_id, schema_version, payload: &message.payload })?;
     topic.admit_task(attributes(message))?;
     Ok(record::encode(producer, message))

@@ -22,8 +22,8 @@ pub(super) fn call(
     this: &QueueService,
     request: Request<PublishRequest>,
 ) -> ResponseFuture<'_, PublishResponse> {
-    let (view, credentials) =
-        (this.deps.catalog.view(), (request.metadata(), request.extensions()));
+    let view = this.deps.catalog.view();
+    let credentials = (request.metadata(), request.extensions());
     // A malformed or unauthorized request goes whole to the handler, which reports that.
     if let Ok(name) = TopicName::parse(&request.get_ref().topic)
         && view.topic(&name).is_none()

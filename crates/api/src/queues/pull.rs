@@ -82,7 +82,8 @@ async fn at_owner(
     let name = TopicName::parse(&request.topic)?;
     let PullOptions { subscription, demand, deadline, retry, worker } =
         PullOptions::parse(deps, &request)?;
-    let (topics, may_create) = (&deps.topics, !request.must_exist);
+    let topics = &deps.topics;
+    let may_create = !request.must_exist;
     if request.leave {
         let worker = worker.ok_or_else(|| Fault::invalid("`leave` needs `worker`"))?;
         // A probe asks the first partition.

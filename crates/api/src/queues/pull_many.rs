@@ -42,7 +42,8 @@ pub(super) async fn call(
     this: &QueueService,
     request: Request<PullRequest>,
 ) -> Result<Response<PullResponse>, Status> {
-    let (deps, topic) = (&this.deps, &request.get_ref().topic);
+    let deps = &this.deps;
+    let topic = &request.get_ref().topic;
     let _permit =
         deps.waiting.enter(request.get_ref().wait_ms).map_err(|fault| to_status(&fault))?;
     let mut is_many = topic.contains('*');
@@ -68,8 +69,10 @@ async fn run(
     caller: Caller,
     request: Request<PullRequest>,
 ) -> Result<PullResponse, Fault> {
-    let (deps, asked) = (&this.deps, request.get_ref());
-    let (options, selection) = (PullOptions::parse(deps, asked)?, Selection::parse(&asked.topic)?);
+    let deps = &this.deps;
+    let asked = request.get_ref();
+    let options = PullOptions::parse(deps, asked)?;
+    let selection = Selection::parse(&asked.topic)?;
     // Callers with different permissions would make each other skip topics.
     let principal = caller.token().map(|claims| claims.principal.to_string());
     let (series, is_known) =
@@ -103,7 +106,9 @@ struct Window {
 
 impl ManyPull<'_> {
     async fn until_deadline(&self) -> Result<PullResponse, Fault> {
-        let (deps, deadline, mut has_waited) = (&self.this.deps, self.options.deadline, false);
+        let deps = &self.this.deps;
+        let deadline = self.options.deadline;
+        let mut has_waited = false;
         loop {
             let mut response = self.pull_available().await?;
             if response.messages.is_empty() && Instant::now() < deadline {
@@ -130,7 +135,8 @@ impl ManyPull<'_> {
     /// Returns the partitions that the caller may pull from. Those of dead brokers are left out,
     /// unless there are no others.
     fn partitions(&self, view: &Catalog) -> Result<ByOwner, Fault> {
-        let (text, mut by_owner) = (&self.request.get_ref().topic, ByOwner::new());
+        let text = &self.request.get_ref().topic;
+        let mut by_owner = ByOwner::new();
         let all = self.selection.between(view, None, None).filter(|(name, _)| self.may_pull(name));
         for (count, (name, topic)) in all.enumerate() {
             if count == PULLED_TOPICS_MAX {
@@ -153,7 +159,8 @@ impl ManyPull<'_> {
     /// last.
     fn owners(&self) -> Vec<(NodeId, bool)> {
         let deps = &self.this.deps;
-        let (view, local) = (deps.catalog.view(), deps.catalog.node());
+        let view = deps.catalog.view();
+        let local = deps.catalog.node();
         let others = view.brokers().map(|(id, _)| id).filter(|id| *id != local);
         let mut owners: Vec<_> =
             others.chain([local]).map(|id| (id, view.is_declared_dead(id))).collect();
@@ -182,7 +189,9 @@ impl ManyPull<'_> {
     /// Goes around the topics of `owner` until some give messages. Returns `None` if it has no
     /// topics.
     async fn pull_at(&self, owner: NodeId) -> Result<Option<PullResponse>, Fault> {
-        let (deps, mut has_succeeded, mut failure) = (&self.this.deps, false, None);
+        let deps = &self.this.deps;
+        let mut has_succeeded = false;
+        let mut failure = None;
         let mut len =
             if owner == deps.catalog.node() { LOCAL_WINDOW_LEN } else { REMOTE_WINDOW_LEN };
         let start = deps.pull_positions.get(self.series, owner);
@@ -236,8 +245,10 @@ impl ManyPull<'_> {
         last: Option<&TopicName>,
         len: usize,
     ) -> Window {
-        let (deps, mut window) = (&self.this.deps, Window::default());
-        let (view, is_local) = (deps.catalog.view(), owner == deps.catalog.node());
+        let deps = &self.this.deps;
+        let mut window = Window::default();
+        let view = deps.catalog.view();
+        let is_local = owner == deps.catalog.node();
         let selected = self.selection.between(&view, after, last);
         for (name, topic) in selected.filter(|(_, topic)| topic.owner == owner) {
             if is_local && deps.topics.is_drained(name, topic, &self.options.subscription) {
@@ -258,7 +269,8 @@ impl ManyPull<'_> {
         let catalog = &self.this.deps.catalog;
         let outdated = async {
             // The revisions leave out the creation of a topic.
-            let (mut revisions, mut created) = (catalog.watch(), catalog.meta().watch_topics());
+            let mut revisions = catalog.watch();
+            let mut created = catalog.meta().watch_topics();
             while self.partitions(&catalog.view()).is_ok_and(|now| now == *partitions) {
                 tokio::select! {
                     Ok(()) = revisions.changed() => {}
@@ -322,7 +334,8 @@ impl ManyPull<'_> {
                 timeout(OWNER_TIMEOUT, pull::call(self.this, part_of(&self.request, part)))
             })
             .collect();
-        let (mut all, mut failure) = (PullResponse::default(), None);
+        let mut all = PullResponse::default();
+        let mut failure = None;
         for pulled in join_all(pulls).await {
             let pulled = pulled.unwrap_or_else(|_| {
                 Err(Status::unavailable(

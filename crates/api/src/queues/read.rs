@@ -58,7 +58,8 @@ async fn at_owner(
     caller: Caller,
     request: ReadRequest,
 ) -> Result<ReadResponse, Fault> {
-    let (name, deadline) = (TopicName::parse(&request.topic)?, deadline(request.wait_ms)?);
+    let name = TopicName::parse(&request.topic)?;
+    let deadline = deadline(request.wait_ms)?;
     let limit = limit(request.max)?;
     let partitions = deps.catalog.partitions(&name)?;
     if let Some(first) = partitions.first().filter(|first| **first != name) {

@@ -9,7 +9,8 @@ pub(super) async fn call(
     deps: &QueueDeps,
     request: ReceiveRequest,
 ) -> Result<ReceiveResponse, Fault> {
-    let (topic, deadline) = (TopicName::parse(&request.topic)?, deadline(request.wait_ms)?);
+    let topic = TopicName::parse(&request.topic)?;
+    let deadline = deadline(request.wait_ms)?;
     check_max(request.max)?;
     Ok(ReceiveResponse { messages: deps.attached.receive(topic, request, deadline).await? })
 }

@@ -25,7 +25,8 @@ impl Selection {
             let prefix = format!("{base}-part-");
             return Ok(Selection { source: Source::Partitioned(base), prefix, lowest: Some("") });
         };
-        let (pattern, fixed) = (TopicPattern::parse(text)?, fixed.trim_end_matches('/'));
+        let pattern = TopicPattern::parse(text)?;
+        let fixed = fixed.trim_end_matches('/');
         let (prefix, lowest) = match pattern.namespace() {
             _ if TopicName::parse(fixed).is_ok() => (fixed.to_owned(), Some("")),
             // `-` is the lowest character that a name may have.

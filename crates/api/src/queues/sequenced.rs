@@ -44,21 +44,27 @@ impl Sequence {
         positions: &[u64],
         mut records: &[Bytes],
     ) -> Vec<Result<Offset, Fault>> {
-        let (mut appends, mut counts, mut after) = (Vec::new(), Vec::new(), 0);
+        let mut appends = Vec::new();
+        let mut counts = Vec::new();
+        let mut after = 0;
         for run in positions.chunk_by(|one, next| *one + 1 == *next) {
-            let (first, count) = (self.first + run[0], run.len() as u64);
+            let first = self.first + run[0];
+            let count = run.len() as u64;
             let (batch, rest) = records.split_at(run.len());
             appends.push(topic.publish_sequenced(self.producer, after, first, batch));
             counts.push(count);
-            (records, after) = (rest, first + count - 1);
+            records = rest;
+            after = first + count - 1;
         }
         // The first append may open the producer. The others then share a write.
-        let (mut appends, mut firsts) = (appends.into_iter(), Vec::new());
+        let mut appends = appends.into_iter();
+        let mut firsts = Vec::new();
         if let Some(append) = appends.next() {
             firsts.push(append.await);
         }
         firsts.extend(join_all(appends).await);
-        let (mut results, mut cause) = (Vec::with_capacity(positions.len()), None);
+        let mut results = Vec::with_capacity(positions.len());
+        let mut cause = None;
         for (first, count) in firsts.into_iter().zip(counts) {
             // The log refuses the runs after a failed one, so they report the same fault.
             let first = first.map_err(|fault| cause.get_or_insert(fault).clone());

@@ -164,7 +164,8 @@ async fn at_owner(
     caller: Caller,
     request: SettleRequest,
 ) -> Result<SettleResponse, Fault> {
-    let (mut groups, view) = (group(&request.settlements)?.into_keys(), deps.catalog.view());
+    let mut groups = group(&request.settlements)?.into_keys();
+    let view = deps.catalog.view();
     let target = groups.next().and_then(|(topic, subscription)| {
         let (name, topic) =
             view.topic_by_id(topic).filter(|(_, topic)| topic.delivery == Delivery::Reliable)?;

@@ -12,7 +12,8 @@ pub(super) fn quantum(max: u32, count: u32) -> u32 {
 
 /// Returns the share of each topic, given estimates of their messages. Earlier topics come first.
 pub(super) fn divide(max: u32, counts: &[u32]) -> Vec<u32> {
-    let (mut shares, mut left) = (Vec::with_capacity(counts.len()), max);
+    let mut shares = Vec::with_capacity(counts.len());
+    let mut left = max;
     for count in counts {
         let share = quantum(max, *count).min(left);
         shares.push(share);

@@ -17,8 +17,8 @@ pub(super) async fn call(
     caller: Caller,
     request: proto::ExtendVisibilityRequest,
 ) -> Result<proto::ExtendVisibilityResponse, Fault> {
-    let (target, requested_at) =
-        (SettlementTarget::parse(request.msg_id, &request.subscription_name)?, Clock::wall());
+    let target = SettlementTarget::parse(request.msg_id, &request.subscription_name)?;
+    let requested_at = Clock::wall();
     let report = TaskHeartbeat { by_ms: request.extension_ms, ..TaskHeartbeat::default() };
     let held_ms = target.settle(deps, &caller, ClientDisposition::Report(Box::new(report))).await?;
     Ok(proto::ExtendVisibilityResponse {

@@ -78,7 +78,8 @@ mod tests {
 
     #[test]
     fn routes_round_robin_without_a_key_and_by_hash_with_one() {
-        let (view, base) = (catalog_with_topic("/default/t", Some(3)), topic("/default/t"));
+        let view = catalog_with_topic("/default/t", Some(3));
+        let base = topic("/default/t");
         let name = ProducerName::parse("p").expect("well formed");
         let id = |index: usize| {
             let partition = topic(&format!("/default/t-part-{index}"));

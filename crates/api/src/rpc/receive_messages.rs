@@ -43,11 +43,9 @@ async fn open(
     let unknown = || Fault::not_found(format!("consumer {consumer} not found on this broker"));
     let topic = consumer.topic().ok_or_else(unknown)?;
     let handle = deps.topics.get_by_id(topic).await?.ok_or_else(unknown)?;
-    let (peer, protocol, auth) = (
-        caller.peer.clone(),
-        ConsumerProtocol::Compatible(caller.connection),
-        caller.into_stream_authorization(),
-    );
+    let peer = caller.peer.clone();
+    let protocol = ConsumerProtocol::Compatible(caller.connection);
+    let auth = caller.into_stream_authorization();
     auth.allow(&deps.access, Permission::Consume, &handle.identity().name)?;
     let OpenedStream { reader, subscription, envelope, .. } =
         handle.open(consumer, protocol).await?;

@@ -21,7 +21,8 @@ pub(super) async fn call(
 ) -> Result<proto::TopicLookupResponse, Fault> {
     let respond = |response_type: LookupType, broker_url: String, proxy: Option<String>| {
         let connect_url = proxy.unwrap_or_else(|| broker_url.clone());
-        let (request_id, response_type) = (request.request_id, response_type.into());
+        let request_id = request.request_id;
+        let response_type = response_type.into();
         let proxy = connect_url != broker_url;
         proto::TopicLookupResponse { request_id, response_type, connect_url, broker_url, proxy }
     };

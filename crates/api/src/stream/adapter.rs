@@ -52,7 +52,8 @@ impl Call {
         request: &Parts,
     ) -> (Call, Session) {
         let (frames, incoming) = mpsc::channel(CHANNEL_LEN);
-        let (incoming, peer) = (Incoming::Adapter(incoming), request.extensions.get());
+        let incoming = Incoming::Adapter(incoming);
+        let peer = request.extensions.get();
         let replies = Box::pin(session::serve(Arc::clone(deps), auth, peer, incoming));
         let metadata = MetadataMap::from_headers(request.headers.clone());
         let client = ClientCall { metadata, extensions: request.extensions.clone() };

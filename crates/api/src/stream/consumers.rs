@@ -123,7 +123,8 @@ pub(super) async fn join(
     if is_durable && is_remote && start == Some(Position::Earliest) {
         // Create the subscription now. The client will join by name at the owning broker, which
         // cannot know that the topic is newer than the pattern.
-        let (subscription, kind) = (subscribe.subscription.clone(), subscribe.kind);
+        let subscription = subscribe.subscription.clone();
+        let kind = subscribe.kind;
         view.check_subscription_count(&name, &subscription, deps.catalog.defaults())?;
         let create =
             CreateSubscription { topic: name.clone(), subscription, kind, starts: BTreeMap::new() };
@@ -138,7 +139,8 @@ pub(super) async fn join(
         Some(start) => locate(deps, &name, start).await?,
     };
     let subscribe = Subscribe { pattern: pattern.clone(), ..subscribe.clone() };
-    let (subscription, kind) = (subscribe.subscription.clone(), subscribe.kind);
+    let subscription = subscribe.subscription.clone();
+    let kind = subscribe.kind;
     let (topic, id) = deps.topics.attach(&name, subscribe, start).await?;
     let warning = match retry {
         Some(retry) => {

@@ -55,7 +55,8 @@ pub(crate) fn open_local(
     caller: guard::Caller,
 ) -> (mpsc::Sender<ClientFrame>, BoxStream<BrokerFrame>) {
     let (frames, incoming) = mpsc::channel(1);
-    let (peer, auth) = (caller.peer.clone(), caller.into_stream_authorization());
+    let peer = caller.peer.clone();
+    let auth = caller.into_stream_authorization();
     let incoming = Incoming::Adapter(incoming);
     (frames, Box::pin(session::serve(Arc::clone(deps), auth, peer.as_ref(), incoming)))
 }
@@ -76,7 +77,8 @@ impl StreamHandler for Sessions {
     type Frames = outbox::Frames;
 
     fn session(&self, request: &Parts, incoming: ClientFrames) -> Result<outbox::Frames, Status> {
-        let (auth, incoming) = (self.admit("session", request)?, Incoming::Client(incoming));
+        let auth = self.admit("session", request)?;
+        let incoming = Incoming::Client(incoming);
         Ok(session::serve(Arc::clone(&self.deps), auth, request.extensions.get(), incoming))
     }
 

@@ -414,7 +414,8 @@ impl OutboxState {
             return reader.close();
         }
         self.last_queue = queue;
-        let (consumer_id, cursor) = (attachment.id.0, cursor.0);
+        let consumer_id = attachment.id.0;
+        let cursor = cursor.0;
         let response =
             proto::Joined { consumer, queue, topic: topic.clone(), consumer_id, cursor, warning };
         self.ready.joined.push(response);
@@ -446,7 +447,8 @@ impl OutboxState {
     /// Takes one frame's deliveries from the ready queues in turn, within each consumer's credit.
     fn deliver(&mut self) -> Vec<Deliveries> {
         let mut out = Vec::new();
-        let (mut len, mut bytes) = (0, 0);
+        let mut len = 0;
+        let mut bytes = 0;
         while len < FRAME_LEN_MAX
             && bytes < FRAME_BYTES_MAX
             && let Some(share) = self.scheduler.next(FRAME_LEN_MAX - len)
@@ -459,7 +461,8 @@ impl OutboxState {
             let TakenDeliveries { messages, bytes: size, polled, has_more } =
                 take_deliveries((reader, &queue.waker), share, FRAME_BYTES_MAX - bytes);
             let count = messages.len() as u64;
-            (len, bytes) = (len + count, bytes + size);
+            len += count;
+            bytes += size;
             match polled {
                 Poll::Ready(Some(Ok(DeliveryTerms { epoch, lease_ms }))) => {
                     out.push(Deliveries { queue: share.queue, epoch, lease_ms, messages });
@@ -539,13 +542,16 @@ fn take_deliveries(
     share: SendQuota,
     frame_bytes_left: u64,
 ) -> TakenDeliveries {
-    let (mut messages, mut has_more) = (Vec::new(), false);
-    let (mut count, mut bytes) = (0, 0);
+    let mut messages = Vec::new();
+    let mut has_more = false;
+    let mut count = 0;
+    let mut bytes = 0;
     let bytes_max = share.bytes.min(frame_bytes_left);
     let fits = |next: &Delivered| {
         let fits = count < share.messages && bytes < bytes_max;
         if fits {
-            (count, bytes) = (count + 1, bytes + next.encoded_len() as u64);
+            count += 1;
+            bytes += next.encoded_len() as u64;
         }
         fits
     };
@@ -640,7 +646,8 @@ impl PendingPublish {
     ) -> PendingPublish {
         pending.fetch_add(1, Ordering::AcqRel);
         outbox.state.lock().pending += 1;
-        let (outbox, pending) = (Arc::clone(outbox), Arc::clone(pending));
+        let outbox = Arc::clone(outbox);
+        let pending = Arc::clone(pending);
         PendingPublish { outbox, pending, producer, first_sequence, count, result: None }
     }
 
@@ -654,7 +661,8 @@ impl Drop for PendingPublish {
     fn drop(&mut self) {
         let moved = || Err(BatchFault::Moved("the topic stopped; open the producer again".into()));
         let result = self.result.take().unwrap_or_else(moved);
-        let (producer, first_sequence) = (self.producer, self.first_sequence);
+        let producer = self.producer;
+        let first_sequence = self.first_sequence;
         self.outbox.update_and_wake(|state| {
             self.pending.fetch_sub(1, Ordering::AcqRel);
             state.pending -= 1;
@@ -744,7 +752,8 @@ mod tests {
 
     #[test]
     fn dropped_batch_is_refused() {
-        let (outbox, pending) = (Arc::new(Outbox::default()), Arc::default());
+        let outbox = Arc::new(Outbox::default());
+        let pending = Arc::default();
         drop(PendingPublish::register(&outbox, &pending, (3, 7, 2)));
         let refusals = take_responses(&outbox).refusals;
         let response = (refusals[0].producer, refusals[0].first_sequence, refusals[0].count);
@@ -754,7 +763,8 @@ mod tests {
 
     #[test]
     fn producer_closes_after_its_pending_batches() {
-        let (outbox, pending) = (Arc::new(Outbox::default()), Arc::default());
+        let outbox = Arc::new(Outbox::default());
+        let pending = Arc::default();
         let publish = PendingPublish::register(&outbox, &pending, (3, 7, 2));
         outbox.close_producer(3, Arc::clone(&pending));
         outbox.close_producer(4, Arc::default());

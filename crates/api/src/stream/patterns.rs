@@ -62,7 +62,8 @@ impl Patterns {
         // A client repeats a pattern after it has lost the pattern's topics, so match from the
         // start.
         self.subscriptions.retain(|entry| (entry.consumer, &entry.pattern) != (consumer, &pattern));
-        let (next, first_new_topic) = (TopicId(0), view.next_topic());
+        let next = TopicId(0);
+        let first_new_topic = view.next_topic();
         let new = PatternSubscription {
             consumer,
             pattern,
@@ -105,7 +106,8 @@ impl Patterns {
                 let is_older = id < entry.first_new_topic;
                 entry.joining += usize::from(is_older);
                 let initial_match_of = is_older.then(|| entry.pattern.clone());
-                let (topic, pattern) = (topic.clone(), entry.pattern.clone());
+                let topic = topic.clone();
+                let pattern = entry.pattern.clone();
                 return Some(PatternMatch {
                     consumer: entry.consumer,
                     topic,
@@ -182,7 +184,8 @@ mod tests {
 
     #[test]
     fn each_existing_or_new_topic_matches_once_per_consumer() {
-        let (mut catalog, mut patterns) = (Catalog::default(), Patterns::default());
+        let mut catalog = Catalog::default();
+        let mut patterns = Patterns::default();
         create(&mut catalog, "/default/a/jobs", None);
         create(&mut catalog, "/default/a/jobs-dlq", None);
         create(&mut catalog, "/default/b/jobs", Some(2));
@@ -216,7 +219,8 @@ mod tests {
 
     #[test]
     fn a_pattern_is_complete_once_its_initial_matches_are_joined() {
-        let (mut catalog, mut patterns) = (Catalog::default(), Patterns::default());
+        let mut catalog = Catalog::default();
+        let mut patterns = Patterns::default();
         let complete =
             |patterns: &mut Patterns| patterns.complete().map(|(of, _)| of).collect::<Vec<_>>();
         create(&mut catalog, "/default/a", None);

@@ -105,7 +105,8 @@ pub(super) struct Producers {
 
 impl Producers {
     pub(super) fn new(deps: &Arc<SessionDeps>, outbox: &Arc<Outbox>) -> Producers {
-        let (deps, outbox) = (Arc::clone(deps), Arc::clone(outbox));
+        let deps = Arc::clone(deps);
+        let outbox = Arc::clone(outbox);
         Producers { deps, outbox, open: FastMap::default() }
     }
 
@@ -194,7 +195,8 @@ impl Producers {
         let pending_publish = PendingPublish::register(&self.outbox, &producer.pending, batch_id);
         let topic = TopicHandle::clone(&producer.topic);
         let traced = (!traced.is_empty()).then(|| {
-            let (deps, topic) = (Arc::clone(&self.deps), producer.topic.clone());
+            let deps = Arc::clone(&self.deps);
+            let topic = producer.topic.clone();
             Box::new(TracedMessages { deps, topic, messages: traced })
         });
         let publish = PublishBatch {
@@ -315,7 +317,8 @@ fn encode_batch(
     messages: &EncodedMessages,
 ) -> (Few<MessageRun>, Vec<(u64, Fault)>) {
     let topic = &producer.topic;
-    let (bytes, count) = (messages.bytes(), messages.count() as usize);
+    let bytes = messages.bytes();
+    let count = messages.count() as usize;
     // Look up the topic's limits and schema settings once per batch.
     let validator = MessageValidator {
         deps,
@@ -324,7 +327,8 @@ fn encode_batch(
         schema_validator: topic.schema_validator().snapshot(),
     };
     let traces = deps.traces.is_enabled();
-    let (mut runs, mut refused): (Few<MessageRun>, _) = (Few::new(), Vec::new());
+    let mut runs: Few<MessageRun> = Few::new();
+    let mut refused = Vec::new();
     let mut is_run_open = false;
     for (sequence, range) in (first_sequence..).zip(messages.ranges()) {
         match validator.check(bytes, range.clone()) {
@@ -383,7 +387,8 @@ impl MessageValidator<'_> {
             Fault::invalid(format!("topic `{topic}`: {error}; encode the message again"))
         })?;
         check_encoded_fields(topic, bytes, range.clone(), &checked)?;
-        let (schema_id, schema_version) = (checked.schema_id, checked.schema_version);
+        let schema_id = checked.schema_id;
+        let schema_version = checked.schema_version;
         let payload = &bytes[checked.payload.clone()];
         schema_validator
             .check(&deps.schemas, TaggedPayload { schema_id, schema_version, payload })?;
@@ -410,7 +415,8 @@ fn requested_version(version: Option<&proto::schema_reference::Version>) -> Requ
 /// # Errors
 /// The topic would refuse valid messages, which an edge would take for dead letters.
 fn enforced_schema(deps: &SessionDeps, handle: &TopicHandle) -> Result<Option<(u64, u32)>, Fault> {
-    let (view, name) = (deps.catalog.view(), &handle.identity().name);
+    let view = deps.catalog.view();
+    let name = &handle.identity().name;
     let topic =
         view.topic(name).filter(|it| it.schema.validation_policy == ValidationPolicy::Enforce);
     let latest = |subject: &str| {
@@ -502,7 +508,9 @@ pub(super) async fn open(
         AccessMode::Shared => TopicClientKind::SharedProducer,
     };
     let topic = handle.for_client(client_kind);
-    let (framing, pending, lines) = (RecordFraming::new(id, &name), Arc::default(), topic.lines());
+    let framing = RecordFraming::new(id, &name);
+    let pending = Arc::default();
+    let lines = topic.lines();
     let own = CacheLines::shared(&pending);
     let footprint = lines.into_iter().chain([own, framing.lines()]).collect();
     let producer = SessionProducer {

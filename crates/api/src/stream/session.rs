@@ -69,7 +69,8 @@ pub(super) fn serve(
         peer.add_role_source(source);
     }
     let stopping = deps.stopping.clone();
-    let (node, auth) = (Arc::clone(&deps), Arc::new(auth));
+    let node = Arc::clone(&deps);
+    let auth = Arc::new(auth);
     let reader = SessionReader {
         auth: Arc::clone(&auth),
         producers: Producers::new(&deps, &outbox),
@@ -240,7 +241,8 @@ impl SessionReader {
             let gone = Refused::new(proto::Refusal::NotFound, "the topic was deleted");
             return self.outbox.reattached(queue, Err(gone));
         };
-        let (deps, options) = (Arc::clone(&self.deps), Arc::clone(options));
+        let deps = Arc::clone(&self.deps);
+        let options = Arc::clone(options);
         let auth = Arc::clone(&self.auth);
         // Not subject to the task limit: the number of queues in the session bounds these tasks.
         self.background.spawn(async move {
@@ -255,7 +257,8 @@ impl SessionReader {
             let refused = Refused::new(proto::Refusal::Precondition, reason);
             return self.outbox.refuse(request.producer, 0, 0, refused);
         }
-        let (deps, auth) = (Arc::clone(&self.deps), Arc::clone(&self.auth));
+        let deps = Arc::clone(&self.deps);
+        let auth = Arc::clone(&self.auth);
         self.spawn_background(async move {
             let opened = open_or_locate(&deps, &auth, &request).await;
             BackgroundResult::Opened {
@@ -348,7 +351,9 @@ fn join_task(
     pattern: Option<TopicPattern>,
     start: Option<Position>,
 ) -> impl Future<Output = BackgroundResult> + Send + 'static {
-    let (deps, auth, options) = (Arc::clone(deps), Arc::clone(auth), Arc::clone(options));
+    let deps = Arc::clone(deps);
+    let auth = Arc::clone(auth);
+    let options = Arc::clone(options);
     async move {
         let joined = consumers::join(&deps, &auth, (&topic, pattern), &options, start).await;
         BackgroundResult::Joined {

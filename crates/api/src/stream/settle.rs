@@ -30,7 +30,8 @@ pub(super) async fn settle(
         // Until an upgrade is finalized, behave like the older brokers.
         (request.results, request.errors) = Default::default();
     }
-    let (queue, id) = (request.queue, request.id);
+    let queue = request.queue;
+    let id = request.id;
     let Some((consumer, attachment)) = outbox.attachment(queue) else {
         // The consumer is dormant or has left the topic, which the client may not know yet.
         let stale = parse_settlements(request, ConsumerId(0)).0.into_vec();
@@ -66,7 +67,8 @@ fn parse_settlements(
     request: proto::Settle,
     consumer: ConsumerId,
 ) -> (Few<proto::Range>, Vec<ClientSettlement>) {
-    let (mut ranges, mut settlements) = (Few::new(), Vec::with_capacity(request.acks.len()));
+    let mut ranges = Few::new();
+    let mut settlements = Vec::with_capacity(request.acks.len());
     let mut add = |range: Option<proto::Range>,
                    is_single_message: bool,
                    disposition: ClientDisposition| {
@@ -74,20 +76,21 @@ fn parse_settlements(
         if is_single_message {
             range.count = 1;
         }
-        let (first, number) = (Offset(range.first), range.attempt);
+        let first = Offset(range.first);
+        let number = range.attempt;
         let attempt = Some(AttemptId { number, consumer, epoch: range.epoch });
         let end = first.plus(range.count.into());
         ranges.push(range);
         settlements.push(ClientSettlement { first, end, attempt, connection: None, disposition });
     };
     for progress in request.reports {
-        let (checkpoint, status) =
-            (progress.checkpoint.map(Into::into), progress.status.as_deref().map(shared_reason));
+        let checkpoint = progress.checkpoint.map(Into::into);
+        let status = progress.status.as_deref().map(shared_reason);
         let report = TaskHeartbeat { checkpoint, status, ..TaskHeartbeat::default() };
         add(progress.range, true, ClientDisposition::Report(Box::new(report)));
     }
-    let (mut results, mut errors) =
-        (BTreeMap::from_iter(request.results), BTreeMap::from_iter(request.errors));
+    let mut results = BTreeMap::from_iter(request.results);
+    let mut errors = BTreeMap::from_iter(request.errors);
     for range in request.acks {
         split(range, &mut results, |range, result| {
             add(Some(range), false, result.map_or(ClientDisposition::Ack, completion))
@@ -154,7 +157,8 @@ fn split<T>(
             add(proto::Range { count: (offset - range.first) as u32, ..range }, None);
         }
         add(proto::Range { first: offset, count: 1, ..range }, Some(value));
-        (range.first, range.count) = (offset + 1, (end - offset - 1) as u32);
+        range.first = offset + 1;
+        range.count = (end - offset - 1) as u32;
     }
     if range.count > 0 {
         add(range, None);
@@ -178,8 +182,8 @@ mod tests {
 
     #[test]
     fn a_result_applies_only_to_its_own_offset_of_a_range() {
-        let (range, mut parts) =
-            (proto::Range { first: 10, count: 6, ..Default::default() }, Vec::new());
+        let range = proto::Range { first: 10, count: 6, ..Default::default() };
+        let mut parts = Vec::new();
         split(range, &mut [(9, 'a'), (10, 'b'), (13, 'c'), (16, 'd')].into(), |part, value| {
             parts.push((part.first, part.count, value))
         });

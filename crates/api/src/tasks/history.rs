@@ -39,8 +39,8 @@ pub(super) async fn rows(
     deps.topics.search_history(topic.id, &mut search).await?;
     let now = Clock::wall();
     let log = deps.topics.log_of(name, topic)?;
-    let (purged, gaps) =
-        (log.subscription(SubscriptionId::PURGED, Offset(0)).cursor(), scan::lossy_gaps(&log));
+    let purged = log.subscription(SubscriptionId::PURGED, Offset(0)).cursor();
+    let gaps = scan::lossy_gaps(&log);
     let row = |task: InspectedTask| {
         let mut history =
             key(&task).map_or_else(|| Some(TaskHistory::default()), |key| search.take(key))?;
@@ -75,7 +75,8 @@ pub(super) async fn rows(
 }
 
 fn with_history(mut task: Task, history: TaskHistory, detail: Detail) -> Task {
-    let (TaskHistory { mut events, is_truncated }, is_finished) = (history, has_ended(&task.state));
+    let TaskHistory { mut events, is_truncated } = history;
+    let is_finished = has_ended(&task.state);
     task.is_expired = is_finished
         && is_truncated
         && events.first().is_none_or(|last| task.state == "done" && !has_ended(&last.state));
@@ -84,13 +85,17 @@ fn with_history(mut task: Task, history: TaskHistory, detail: Detail) -> Task {
         if task.state == "done" && has_ended(&last.state) {
             task.state.clone_from(&last.state);
         }
-        (task.since, task.reported, task.result) = (last.at, last.reported, last.result.take());
+        task.since = last.at;
+        task.reported = last.reported;
+        task.result = last.result.take();
         task.status = std::mem::take(&mut last.status);
     }
     for event in events.into_iter().rev() {
         if task.published == 0 && event.published > 0 {
-            (task.root, task.parent, task.key, task.published) =
-                (event.root, event.parent, event.key, event.published);
+            task.root = event.root;
+            task.parent = event.parent;
+            task.key = event.key;
+            task.published = event.published;
             task.priority = if event.priority.is_empty() {
                 Priority::Normal.as_str().to_owned()
             } else {
@@ -102,7 +107,8 @@ fn with_history(mut task: Task, history: TaskHistory, detail: Detail) -> Task {
     if let Some(last) = task.history.last() {
         task.error = last.error.clone().filter(|_| task.state != "done");
         if is_finished {
-            (task.attempts, task.worker) = (last.number, last.worker.clone());
+            task.attempts = last.number;
+            task.worker = last.worker.clone();
         }
     }
     if let Some(error) = task.error.as_ref().filter(|_| is_finished && task.detail.is_empty()) {

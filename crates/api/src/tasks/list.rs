@@ -37,7 +37,8 @@ pub(super) async fn call(
     request: ListTasksRequest,
 ) -> Result<ListTasksResponse, Fault> {
     if !STATES.iter().any(|state| selects(&request, state)) {
-        let (state, valid) = (request.state.escape_debug(), STATES.join(", "));
+        let state = request.state.escape_debug();
+        let valid = STATES.join(", ");
         return Err(Fault::invalid(format!(
             "unknown task state `{state}`; expected one of {valid}, failed"
         )));
@@ -53,7 +54,8 @@ pub(super) async fn call(
         caller.check(&deps.access, ReadPayload, &only)?;
         deps.catalog.partitions(&only)?;
     }
-    let (view, mut response) = (deps.catalog.view(), ListTasksResponse::default());
+    let view = deps.catalog.view();
+    let mut response = ListTasksResponse::default();
     let root = request.root.parse::<TaskId>().ok();
     let unresponsive = caller.unresponsive_brokers.iter().flat_map(|entry| entry.0.iter());
     response.gaps.extend(
@@ -188,8 +190,8 @@ impl PartitionTaskQuery<'_> {
             .filter(|entry| !messages.contains_key(entry))
             .collect();
         messages.extend(read_messages(&self.log, unread).await?);
-        let (count, detail) =
-            (inspected.tasks.len(), task_id.map_or(Detail::Summary, |_| Detail::Full));
+        let count = inspected.tasks.len();
+        let detail = task_id.map_or(Detail::Summary, |_| Detail::Full);
         let rows = history::rows(deps, name, topic, inspected.tasks, &messages, detail).await?;
         if rows.len() < count {
             response.gaps.push(format!(
@@ -216,7 +218,9 @@ impl PartitionTaskQuery<'_> {
     async fn scan_tree(&self, gaps: &mut Vec<String>) -> Result<BTreeMap<Offset, Task>, Fault> {
         let bounds = self.log.bounds();
         let first = self.log.last(SEARCHED_MAX).max(bounds.start);
-        let (mut found, mut next, mut bytes) = (BTreeMap::new(), first, 0);
+        let mut found = BTreeMap::new();
+        let mut next = first;
+        let mut bytes = 0;
         while next < bounds.next && bytes < SEARCHED_BYTES_MAX {
             let batch = scan::read(&self.log, next, SCAN_READ_LIMIT).await?;
             next = batch.next.max(next.next());

@@ -41,10 +41,12 @@ pub(super) async fn call(
         ));
     }
     let deadline = Instant::now() + WAIT_MAX.min(Duration::from_millis(request.wait_ms));
-    let (waits, changed) = (request.wait_ms > 0, Arc::new(Notify::new()));
+    let waits = request.wait_ms > 0;
+    let changed = Arc::new(Notify::new());
     let deleted = || Fault::not_found(format!("topic `{name}` was deleted"));
     loop {
-        let (handle, view) = (deps.topics.get(&name).await?, deps.catalog.view());
+        let handle = deps.topics.get(&name).await?;
+        let view = deps.catalog.view();
         let log = deps.topics.log_of(&name, view.topic(&name).ok_or_else(deleted)?)?;
         let end = log.end();
         let (known, unknown): (Vec<_>, Vec<_>) =

@@ -34,7 +34,9 @@ pub(super) fn with_state(
 ) -> proto::Task {
     let TaskDeliveryStatus { phase, attempts, failure, saved, .. } = inspected.status;
     let id = TaskId { topic: topic.clone(), offset: inspected.offset }.to_string();
-    let (published, due, never) = (WallMs(message.published), WallMs(message.until), WallMs(0));
+    let published = WallMs(message.published);
+    let due = WallMs(message.until);
+    let never = WallMs(0);
     let failed = failure.map(|why| format!("failed: {why}")).unwrap_or_default();
     let waiting = |what: String| ("waiting", format!("for {what}"), published, never);
     let ended = |state| (state, String::new(), never, never);

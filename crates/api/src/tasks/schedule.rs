@@ -14,9 +14,11 @@ pub(super) async fn set(
     caller: Caller,
     request: proto::SetScheduleRequest,
 ) -> Result<proto::SetScheduleResponse, Fault> {
-    let (topic, name) = (TopicName::parse(&request.topic)?, request.name);
+    let topic = TopicName::parse(&request.topic)?;
+    let name = request.name;
     let exists = schedules(deps, &topic)?.contains_key(&name);
-    let (mut set, mut clear) = (TopicOverrides::default(), Vec::new());
+    let mut set = TopicOverrides::default();
+    let mut clear = Vec::new();
     match request.schedule {
         Some(proto::Schedule { cron, every, timezone, message, key, attributes }) => {
             let schedule = Schedule {

@@ -46,14 +46,16 @@ impl Publisher {
         feed.push(framed(Vec::new(), rest));
         let mut replies = broker.call(&feed).await;
         replies.next(|field| assert_ne!(field, REFUSALS, "the producer is refused")).await;
-        let (load, messages) = (load.clone(), messages(load));
+        let messages = messages(load);
+        let load = load.clone();
         Publisher { load, messages, feed, replies, next: 1, frames: VecDeque::new() }
     }
 
     /// Encodes the publish frames of one round.
     fn prepare(&mut self) {
         for _ in 0..self.load.messages / self.load.batch {
-            let (first_sequence, messages) = (self.next, self.messages.clone());
+            let first_sequence = self.next;
+            let messages = self.messages.clone();
             let batch = Batch { producer: PRODUCER, first_sequence, messages };
             self.frames.push_back(framed(vec![batch], proto::ClientFrame::default()));
             self.next += u64::from(self.load.batch);
@@ -125,7 +127,8 @@ impl BenchConsumer {
         for _ in 0..messages / ACK_LEN {
             let range = proto::Range { first: self.next, count: ACK_LEN, attempt: 1, epoch: 0 };
             self.next += u64::from(ACK_LEN);
-            let (id, acks) = (self.next, vec![range]);
+            let id = self.next;
+            let acks = vec![range];
             let settle = proto::Settle { queue: QUEUE, id, acks, ..Default::default() };
             let rest = proto::ClientFrame { settles: vec![settle], ..Default::default() };
             self.frames.push_back(framed(Vec::new(), rest));
@@ -145,7 +148,8 @@ impl BenchConsumer {
     /// to confirm the acks.
     async fn take_and_ack(&mut self, messages: u32) {
         self.feed.push(self.frames.pop_front().expect("a credit frame was prepared"));
-        let (mut seen, mut settled) = (0, 0);
+        let mut seen = 0;
+        let mut settled = 0;
         while settled < messages / ACK_LEN {
             let each = |field| match field {
                 DELIVERIES => seen += 1,

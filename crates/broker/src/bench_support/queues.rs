@@ -91,7 +91,8 @@ impl<'a> Queues<'a> {
 
 impl Round for Queues<'_> {
     fn prepare(&mut self) {
-        let (topics, frame_len) = (u64::from(self.topics), self.load.batch);
+        let topics = u64::from(self.topics);
+        let frame_len = self.load.batch;
         let topics_per_frame = self.topics.min(frame_len);
         let count = frame_len / topics_per_frame;
         assert_eq!(count * topics_per_frame, frame_len, "the batches of a frame are equal");
@@ -114,7 +115,8 @@ impl Round for Queues<'_> {
                 acks: vec![proto::Range { first, count, attempt: 1, epoch: 0 }],
                 ..Default::default()
             });
-            let (settles, credits) = (settles.collect(), vec![credit_for(frame_len)]);
+            let settles = settles.collect();
+            let credits = vec![credit_for(frame_len)];
             let rest = proto::ClientFrame { settles, credits, ..Default::default() };
             worker.session.frames.push_back(framed(Vec::new(), rest));
         }
@@ -145,7 +147,8 @@ impl Progress {
         while self.counts[self.topic] > self.offset {
             self.topic += 1;
             if self.topic == self.counts.len() {
-                (self.topic, self.offset) = (0, self.offset + 1);
+                self.topic = 0;
+                self.offset += 1;
             }
         }
         self.offset * self.counts.len() as u64 + self.topic as u64
@@ -233,16 +236,19 @@ impl Worker {
             ..Default::default()
         };
         // Spare credit, so that no topic waits for its share.
-        let (open_consumers, credits) = (vec![open], vec![credit_for(4 * window)]);
+        let open_consumers = vec![open];
+        let credits = vec![credit_for(4 * window)];
         let request = proto::ClientFrame { open_consumers, credits, ..Default::default() };
         session.feed.push(framed(Vec::new(), request));
         let len = topics.len();
-        let (mut queue_of_topic, mut topic_of_queue) = (vec![0; len], vec![0; len + 1]);
+        let mut queue_of_topic = vec![0; len];
+        let mut topic_of_queue = vec![0; len + 1];
         for (number, chunk) in topics.chunks(OPEN_LEN).enumerate() {
             let joins = vec![proto::Join { consumer: CONSUMER, topics: chunk.to_vec() }];
             let request = proto::ClientFrame { joins, ..Default::default() };
             let note = |joined: &[u8]| {
-                let (name, queue) = (text(joined, JOINED_TOPIC), integer(joined, JOINED_QUEUE));
+                let name = text(joined, JOINED_TOPIC);
+                let queue = integer(joined, JOINED_QUEUE);
                 let place = chunk.iter().position(|topic| topic == name).expect("was requested");
                 let topic = number * OPEN_LEN + place;
                 queue_of_topic[topic] = queue as u32;
@@ -250,7 +256,8 @@ impl Worker {
             };
             session.ask(request, JOINED, chunk.len(), note).await;
         }
-        let (delivered, settled) = (Progress::new(len), Progress::new(len));
+        let delivered = Progress::new(len);
+        let settled = Progress::new(len);
         Worker { session, queue_of_topic, topic_of_queue, delivered, settled }
     }
 

@@ -28,7 +28,8 @@ pub(super) async fn recover(
     let mut latest = stored.clone();
     for (node, broker) in stored.brokers().filter(|(node, _)| logs.contains(node)) {
         let location = storage::log_location(&storage_at(root), node)?;
-        let (store, location) = (location.open_with_unlimited_retries()?, location.to_string());
+        let store = location.open_with_unlimited_retries()?;
+        let location = location.to_string();
         let found = danube_tier::remote_log_end(&store).await.map_err(RestoreError::from)?;
         let Some(RemoteLogEnd { generation, end, .. }) = found else { continue };
         if url == Some(NO_BUFFER) {

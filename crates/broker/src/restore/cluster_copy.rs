@@ -46,8 +46,10 @@ pub(super) async fn copy(
             CopyStep::Done => break,
         };
         let location = log_location(&storage_at(root), owner)?;
-        let (store, location) = (location.open_with_unlimited_retries()?, location.to_string());
-        let (mode, report) = (RestoreMode::Copy, |read| progress(bytes + read));
+        let store = location.open_with_unlimited_retries()?;
+        let location = location.to_string();
+        let mode = RestoreMode::Copy;
+        let report = |read| progress(bytes + read);
         let downloaded = match logs.contains(&owner) {
             true => danube_tier::restore(&store, &location, scratch, mode, |_| None, report).await,
             false => Err(RestoreError::NoLog(location.clone())),
@@ -139,7 +141,8 @@ async fn import_all(
         if branch_of.is_some() && !source.has_topic(id) {
             continue;
         }
-        let (from, to) = (source.topic(id, epoch), target.topic(id, epoch));
+        let from = source.topic(id, epoch);
+        let to = target.topic(id, epoch);
         let location = location.to_owned();
         imports.push(async move { blocking(move || import(&name, &from, &to, &location)).await? });
     }
@@ -160,7 +163,8 @@ fn import(
     if let Some(damage) = from.damage() {
         return Err(unreadable(damage.to_string()));
     }
-    let (mut at, end) = (from.bounds().start, from.bounds().next);
+    let mut at = from.bounds().start;
+    let end = from.bounds().next;
     while at < end {
         let (tx, rx) = sync_channel(1);
         from.export_messages(at, PART_BYTES, move |exported| drop(tx.send(exported)));

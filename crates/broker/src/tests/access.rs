@@ -250,7 +250,8 @@ async fn attacks_10_and_11_open_streams_end_when_access_is_lost() {
     }
     assert!(anns.end().await.contains("changed"));
 
-    let (subject, before) = (principal("bob").name, fixture.bearer("bob", LONG_MS));
+    let subject = principal("bob").name;
+    let before = fixture.bearer("bob", LONG_MS);
     fixture.change(RevokeSubject { subject, super_admins: vec![] }).await;
     assert!(bobs.end().await.contains("revoked"));
     let code = fixture.call(CALLS[0].call, Some(&before)).await;

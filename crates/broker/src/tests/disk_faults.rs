@@ -468,7 +468,9 @@ async fn an_async_publish_is_acknowledged_before_the_write_and_delivered_after_i
 #[tokio::test]
 #[expect(clippy::await_holding_lock, reason = "holding the lock stalls the disk")]
 async fn an_async_message_stays_in_the_backlog_until_its_dead_letter_is_written() {
-    let (fixture, source, dlq) = (Fixture::open().await, "/default/t", "/default/t-dlq");
+    let fixture = Fixture::open().await;
+    let source = "/default/t";
+    let dlq = "/default/t-dlq";
     fixture.create(source, Some(Intent::TaskQueue)).await;
     for name in [source, dlq] {
         let set = TopicOverrides { wal_sync_mode: Some(WalSyncMode::Async), ..Default::default() };
@@ -484,8 +486,8 @@ async fn an_async_message_stays_in_the_backlog_until_its_dead_letter_is_written(
     fixture
         .propose(SetFailurePolicy { topic: topic(source), subscription, policy, by_hand: true })
         .await;
-    let (mut jobs, mut failed) =
-        (fixture.consume(source, "c").await, fixture.consume(dlq, "c").await);
+    let mut jobs = fixture.consume(source, "c").await;
+    let mut failed = fixture.consume(dlq, "c").await;
     fixture.publish(source, "poison").await.expect("is stored");
     next(&mut jobs).await;
 

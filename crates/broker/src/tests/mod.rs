@@ -28,7 +28,8 @@ fn start_parts(
     store: Store,
     incarnation: Incarnation,
 ) -> Arc<Parts> {
-    let (broker, http) = (options.broker_addr, options.http_addr);
+    let broker = options.broker_addr;
+    let http = options.http_addr;
     let addresses = Addresses { broker, admin: broker, http };
     let broker_url = "http://broker:6650".to_owned();
     Parts::start(

@@ -293,7 +293,8 @@ async fn each_final_failure_creates_exactly_one_dead_letter() {
 
 /// Receives one delivery, and returns its offset, its attempt number and its lease terms.
 async fn take(reader: &mut QueueReader) -> (u64, u32, DeliveryTerms) {
-    let (mut one, mut has_capacity) = (None, true);
+    let mut one = None;
+    let mut has_capacity = true;
     let terms = std::future::poll_fn(|cx| {
         let fits = |_: &_| std::mem::replace(&mut has_capacity, false);
         reader.poll_take(cx, fits, |delivery, _| one = Some(delivery))

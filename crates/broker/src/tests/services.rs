@@ -33,7 +33,8 @@ async fn connect(address: SocketAddr) -> Channel {
 async fn health_needs_no_token_and_reports_shutdown() {
     let dir = tempfile::tempdir().expect("a directory");
     let broker = start(dir.path()).await;
-    let (at, mut watches) = (broker.addresses(), Vec::new());
+    let at = broker.addresses();
+    let mut watches = Vec::new();
     for (address, served, elsewhere) in [(at.broker, STREAM, CONTROL), (at.admin, CONTROL, STREAM)]
     {
         let mut health = HealthClient::new(connect(address).await);

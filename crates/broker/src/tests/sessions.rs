@@ -479,7 +479,8 @@ async fn unknown_topics_and_ids_are_rejected_without_ending_the_session() {
 #[tokio::test]
 async fn a_protocol_violation_ends_only_that_session() {
     let fixture = Fixture::open().await;
-    let (mut good, mut bad) = (fixture.publisher().await, fixture.consumer("c", 1).await);
+    let mut good = fixture.publisher().await;
+    let mut bad = fixture.consumer("c", 1).await;
     bad.consume("d", &[TOPIC], 1).await;
     let status = with_timeout("the session to end", async {
         loop {
@@ -516,7 +517,8 @@ async fn one_credit_is_shared_fairly_by_all_topics_of_a_consumer() {
         handle.describe().await.expect("described");
     }
     session.credit(10).await;
-    let (mut all, mut of_little) = (0, 0);
+    let mut all = 0;
+    let mut of_little = 0;
     while all < 10 {
         let deliveries = session.next(|received| &mut received.deliveries).await;
         all += deliveries.messages.len();

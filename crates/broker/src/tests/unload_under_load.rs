@@ -220,7 +220,8 @@ impl Fixture {
             }
             let mut stream = opened.into_inner().into_local();
             while let Some(Ok(delivery)) = stream.next().await {
-                let (offset, payload) = (delivery.offset().0, delivery.record().payload());
+                let offset = delivery.offset().0;
+                let payload = delivery.record().payload();
                 let payload = std::str::from_utf8(&payload).expect("text");
                 self.history.lock().delivered(subscription, consumer, offset, payload);
                 if is_poison(payload) {
@@ -297,9 +298,11 @@ impl Fixture {
     /// Returns the number of dead letters for each subscription and original offset.
     async fn copies(&self) -> BTreeMap<(String, u64), u32> {
         let view = self.parts.catalog.view();
-        let (name, dlq) = (topic(DEAD_LETTERS), view.topic(&topic(DEAD_LETTERS)));
+        let name = topic(DEAD_LETTERS);
+        let dlq = view.topic(&topic(DEAD_LETTERS));
         let log = self.parts.topics.log_of(&name, dlq.expect("created")).expect("reliable");
-        let (mut copies, mut from) = (BTreeMap::new(), Offset(0));
+        let mut copies = BTreeMap::new();
+        let mut from = Offset(0);
         while from < log.bounds().next {
             let limit = ReadLimit { records_max: 100, bytes_max: 1 << 20 };
             let batch = scan::read(&log, from, limit).await.expect("readable");

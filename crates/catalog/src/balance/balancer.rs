@@ -57,7 +57,8 @@ impl Balancer {
         }
         plan.truncate((rules.max_moves_per_hour as usize).saturating_sub(self.moves.len()));
         for planned in &plan {
-            (self.imbalanced_checks, self.last_move) = (0, Some(now));
+            self.imbalanced_checks = 0;
+            self.last_move = Some(now);
             self.moves.push(now);
             self.moved.extend(planned.topics.iter().map(|(_, assign)| (assign.topic, now)));
         }

@@ -81,8 +81,8 @@ impl Cluster {
         for _ in 0..reports {
             self.now += 30_000;
             let model = LoadModel::new(&self.catalog, &self.reports(|topic| cpu(self.now, topic)));
-            let (busy, moves) =
-                (model.busy_flag_changes(), self.balancer.decide(model, WallMs(self.now)));
+            let busy = model.busy_flag_changes();
+            let moves = self.balancer.decide(model, WallMs(self.now));
             busy.into_iter().for_each(|change| self.apply(7, change));
             for (_, assign) in moves.into_iter().flat_map(|planned| planned.topics) {
                 moved.push(assign.topic.0);
@@ -107,7 +107,8 @@ fn a_day_of_noise_moves_nothing() {
     for (strategy, profile) in
         STRATEGIES.into_iter().flat_map(|name| PROFILES.map(|profile| (name, profile)))
     {
-        let (assignment_strategy, profile) = (Some(strategy.into()), Some(profile.into()));
+        let assignment_strategy = Some(strategy.into());
+        let profile = Some(profile.into());
         let mut cluster =
             Cluster::new(30, LoadManager { assignment_strategy, profile, ..rebalancing_enabled() });
         // Each broker's load varies by up to 20 % in either direction.

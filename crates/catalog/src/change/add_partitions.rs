@@ -41,7 +41,8 @@ pub struct AddPartitions {
 
 impl AddPartitions {
     pub(super) fn apply(&self, catalog: &mut Catalog, stamp: Stamp) -> Result<Outcome, Fault> {
-        let (base, requested) = (&self.topic, self.partitions);
+        let base = &self.topic;
+        let requested = self.partitions;
         if requested > PARTITIONS_MAX {
             return Err(Fault::invalid(format!(
                 "topic `{base}` cannot have `{requested}` partitions; give at most {PARTITIONS_MAX}"

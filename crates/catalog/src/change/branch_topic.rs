@@ -92,7 +92,8 @@ impl BranchTopic {
             };
             // The branch gets the source's owner, whose log holds the shared messages.
             created.push(catalog.insert_topic_with_owner(&name, topic.owner, |id| {
-                let (settings, subject) = (topic.settings.clone(), topic.schema_subject.clone());
+                let settings = topic.settings.clone();
+                let subject = topic.schema_subject.clone();
                 let mut branch = Topic::new(id, stamp.at, topic.delivery, settings, subject);
                 branch.schema = topic.schema.clone();
                 branch.overrides = topic.overrides.clone();

@@ -79,7 +79,8 @@ pub(super) fn update_schema_config(
     let mut changed = false;
     for name in topics {
         let topic = catalog.topic_mut(&name).expect("the catalog listed it");
-        let (id, old) = (topic.id, topic.schema_subject.clone());
+        let id = topic.id;
+        let old = topic.schema_subject.clone();
         let next = to(topic.schema_config());
         let new = next.subject.clone();
         changed |= topic.set_schema_config(next, stamp.at, by);

@@ -56,7 +56,8 @@ impl CreateSubscription {
         if partitions.is_empty() {
             return Err(Fault::not_found(format!("topic `{}` does not exist", self.topic)));
         }
-        let (mut topics, level) = (Vec::new(), catalog.level);
+        let mut topics = Vec::new();
+        let level = catalog.level;
         for name in partitions {
             let topic = catalog.topic_mut(&name).expect("the catalog listed it");
             if topic.delivery == Delivery::NonReliable {

@@ -125,7 +125,8 @@ impl CreateTopic {
         };
         let mut created = Vec::with_capacity(names.len());
         for name in names {
-            let (origin, subject) = (origin.clone(), self.schema_subject.clone());
+            let origin = origin.clone();
+            let subject = self.schema_subject.clone();
             created.push(catalog.insert_topic(&name, stamp.node, |id| {
                 let mut topic = Topic::new(id, stamp.at, origin.delivery, origin.settings, subject);
                 topic.template = origin.template;
@@ -155,7 +156,8 @@ impl CreateTopic {
     }
 
     fn check_namespace(&self, catalog: &Catalog) -> Result<(), Fault> {
-        let (name, namespace) = (&self.name, self.name.namespace());
+        let name = &self.name;
+        let namespace = self.name.namespace();
         if namespace.as_str() == SYSTEM_NAMESPACE && !self.is_audit_log() {
             return Err(Fault::precondition(format!(
                 "topic `{name}` cannot be created: namespace `{namespace}` is reserved; use another"
@@ -222,7 +224,8 @@ impl CreateTopic {
 
     /// Checks that neither the name nor its other form, plain or partitioned, is taken.
     fn check_free(&self, catalog: &Catalog) -> Result<(), Fault> {
-        let (name, base) = (&self.name, self.name.base());
+        let name = &self.name;
+        let base = self.name.base();
         let exists = |why: String| Fault::already_exists(format!("topic `{name}` {why}"));
         if catalog.topic(name).is_some() {
             return Err(exists("exists".to_owned()));

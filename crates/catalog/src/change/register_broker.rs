@@ -44,7 +44,8 @@ impl RegisterBroker {
         for text in [broker, admin, http, raft].into_iter().chain(proxy) {
             check_text("an address of a broker", text)?;
         }
-        let (at, level) = (self.at.clone(), self.level);
+        let at = self.at.clone();
+        let level = self.level;
         if level < catalog.level {
             return Err(Fault::precondition(format!(
                 "this version of danube supports format level {level}, and its cluster is at level \

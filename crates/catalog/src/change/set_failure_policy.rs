@@ -77,7 +77,8 @@ impl SetFailurePolicy {
                 self.subscription
             )));
         }
-        let (subscription, policy) = (self.subscription.clone(), self.policy.clone());
+        let subscription = self.subscription.clone();
+        let policy = self.policy.clone();
         if let Some(existing) = topic.subscriptions.get_mut(&subscription) {
             existing.failure_policy = Some(policy);
             existing.policy_set_manually |= self.by_hand;

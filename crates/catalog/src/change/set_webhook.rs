@@ -73,7 +73,8 @@ impl SetWebhook {
         let current = catalog.webhook(&self.topic, &self.subscription);
         let webhook = self.set.as_ref().map(|update| update.merge(current)).transpose()?;
         let NewSubscription { kind, starts } = self.subscription_settings(catalog)?;
-        let (topic, subscription) = (self.topic.clone(), self.subscription.clone());
+        let topic = self.topic.clone();
+        let subscription = self.subscription.clone();
         if webhook.is_some() {
             CreateSubscription { topic, subscription, kind, starts }.apply(catalog, stamp)?;
         }
@@ -115,7 +116,8 @@ pub(super) fn inherit(catalog: &mut Catalog, added: &TopicName, stamp: Stamp) ->
     let Some((base, _)) = added.partition() else { return Ok(()) };
     let sibling = catalog.partitions(&base).into_iter().find(|name| name != added);
     let Some(sibling) = sibling.and_then(|name| catalog.topic(&name)) else { return Ok(()) };
-    let (subscriptions, level) = (sibling.subscriptions.clone(), catalog.level);
+    let subscriptions = sibling.subscriptions.clone();
+    let level = catalog.level;
     for (name, source) in subscriptions.iter().filter(|(_, record)| record.webhook.is_some()) {
         let topic = catalog.topic_mut(added).filter(|topic| topic.delivery == Delivery::Reliable);
         let Some(topic) = topic else { break };

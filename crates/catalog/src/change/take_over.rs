@@ -90,7 +90,8 @@ impl TakeOver {
                 restored: restored.filter(|_| is_complete),
                 lost: copied.lost,
             };
-            let (name, owner) = (name.clone(), topic.owner);
+            let name = name.clone();
+            let owner = topic.owner;
             if let Some(former) = catalog.brokers.get_mut(&owner) {
                 former.unreplicated_suffixes.insert_mut(copied.topic, suffix);
             }

@@ -358,7 +358,8 @@ fn log_rows() -> Vec<Row> {
 }
 
 fn policy_rows() -> Vec<Row> {
-    let (t, d) = ("/default/t", "/default/d");
+    let t = "/default/t";
+    let d = "/default/d";
     let policy = FailurePolicy::default;
     let with = |dead: CreateTopic| vec![create(t).into(), dead.into()];
     let pending = (0..POLICIES_AHEAD_MAX).map(|i| {
@@ -572,7 +573,8 @@ fn with(set: SetTemplate, change: impl FnOnce(&mut Template)) -> Change {
 }
 
 fn template_rows() -> Vec<Row> {
-    let (all, queue) = ("/default/**", || template("/default/**", Intent::TaskQueue));
+    let all = "/default/**";
+    let queue = || template("/default/**", Intent::TaskQueue);
     let full = |_| {
         (0..crate::TEMPLATES_MAX)
             .map(|n| template(&format!("/default/{n}/*"), Intent::AuditLog).into())

@@ -93,7 +93,8 @@ impl UpdateQueue {
         let (name, owner) = found
             .map(|(name, queue)| (name.clone(), queue.eventual_owner()))
             .ok_or_else(|| Fault::not_found(format!("there is no queue with the number {id}")))?;
-        let (history, mut created) = (history_topic(id), Vec::new());
+        let history = history_topic(id);
+        let mut created = Vec::new();
         match self {
             UpdateQueue::KeepHistory { .. } if catalog.topic(&history).is_some() => {}
             UpdateQueue::KeepHistory { .. } => {
@@ -101,7 +102,8 @@ impl UpdateQueue {
                 created.push(catalog.insert_topic_with_owner(&history, owner, blank)?);
             }
             UpdateQueue::Subscribe { subscription, start, .. } => {
-                let (mut topics, when) = (Vec::new(), (stamp.at, catalog.level));
+                let mut topics = Vec::new();
+                let when = (stamp.at, catalog.level);
                 if let Some(queue) = catalog.topic_mut(&name)
                     && !queue.subscriptions.contains_key(subscription)
                 {

@@ -41,7 +41,8 @@ pub fn drift(catalog: &Catalog, owner: Option<&str>) -> Vec<Drift> {
             namespaces.extend(namespace_of(key));
             has_bindings |= matches!(key, ObjectKey::Binding(_));
             if let Some(how) = compare(catalog, key, record) {
-                let (owner, object) = (owner.to_owned(), key.clone());
+                let owner = owner.to_owned();
+                let object = key.clone();
                 let last = last_change(catalog, key, Some(record));
                 found.push(Drift { owner, object, how, last });
             }

@@ -502,7 +502,8 @@ fn update_subscriptions_keeps_a_manual_policy_even_if_it_equals_the_old_default(
         catalog.topic(&topic("/default/t")).and_then(|record| record.failure_policy(name)).cloned()
     };
     let policy = policy_of(&catalog, &a).expect("it has one");
-    let (subscription, topic) = (a.clone(), topic("/default/t"));
+    let subscription = a.clone();
+    let topic = topic("/default/t");
     apply_change(
         &mut catalog,
         SetFailurePolicy { topic, subscription, policy: policy.clone(), by_hand: true },

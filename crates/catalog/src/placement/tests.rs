@@ -231,11 +231,12 @@ fn a_topic_whose_partitions_producers_created_can_grow() {
 
 #[test]
 fn a_failover_prefers_the_broker_whose_replicas_already_have_the_segments() {
-    let (mut catalog, nodes) = (Catalog::default(), [7, 8, 9, 10, 11].map(NodeId));
+    let mut catalog = Catalog::default();
+    let nodes = [7, 8, 9, 10, 11].map(NodeId);
     register_all(&mut catalog, &nodes, SPREAD_LEVEL);
     for owner in nodes {
-        let (before, members) =
-            (crate::ReplicaSet::default(), catalog.wanted_replicas(owner, WallMs(1)));
+        let before = crate::ReplicaSet::default();
+        let members = catalog.wanted_replicas(owner, WallMs(1));
         let after = crate::ReplicaSet { epoch: 1, members, ..before.clone() };
         apply(&mut catalog, crate::change::UpdateReplication::Replicas { owner, before, after });
     }

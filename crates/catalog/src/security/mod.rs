@@ -154,7 +154,8 @@ impl Security {
     }
 
     fn update_grant(&mut self, binding: &Binding) {
-        let (key, permissions) = (binding.key(), self.binding_permissions(binding));
+        let key = binding.key();
+        let permissions = self.binding_permissions(binding);
         if binding.scope == Scope::Cluster && permissions.has(Permission::ManageCluster) {
             self.administrators.insert_mut(key.clone(), binding.principal.name.clone());
         } else {

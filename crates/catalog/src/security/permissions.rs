@@ -15,7 +15,8 @@ impl Permissions {
 
     /// Creates a set from a list of permissions.
     pub const fn of(all: &[Permission]) -> Permissions {
-        let (mut bits, mut at) = (0, 0);
+        let mut bits = 0;
+        let mut at = 0;
         while at < all.len() {
             bits |= 1 << all[at] as u16;
             at += 1;

@@ -94,7 +94,8 @@ fn topic_lines(
         lines.push(line("intent", profile.intent.to_string(), "", Origin::Override));
     }
     if settings.delivery.value == Delivery::Reliable {
-        let (age, size) = (settings.retention_time_ms, settings.retention_bytes);
+        let age = settings.retention_time_ms;
+        let size = settings.retention_bytes;
         lines.push(line("wal_sync_mode", sync.as_str().to_owned(), "", sync_origin));
         let Setting { value, origin } = settings.persistence;
         lines.push(line("persistence", value.as_str().to_owned(), "", origin));

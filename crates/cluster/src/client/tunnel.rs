@@ -79,8 +79,8 @@ impl Tunnel {
             },
         );
         Ok(Arc::clone(tunnels.entry(url.to_owned()).or_insert_with(|| {
-            let ((calls, queued), (next_call_id, pending, ended)) =
-                (mpsc::channel(QUEUED_MAX), Default::default());
+            let (calls, queued) = mpsc::channel(QUEUED_MAX);
+            let (next_call_id, pending, ended) = Default::default();
             let tunnel = Arc::new(Tunnel { path, calls, next_call_id, pending, ended });
             tokio::spawn(Arc::clone(&tunnel).run(client, queued));
             tunnel
@@ -136,7 +136,8 @@ impl Tunnel {
     ) -> Result<Response<Bytes>, Status> {
         let number = self.next_call_id.fetch_add(1, Relaxed);
         let (tx, mut rx) = oneshot::channel();
-        let (metadata, body) = (pack_metadata(request.metadata()), request.get_ref().encoded());
+        let metadata = pack_metadata(request.metadata());
+        let body = request.get_ref().encoded();
         self.pending.lock().insert(number, PendingCall { response: tx, is_sent: false });
         let _pending_guard = PendingCallGuard(self, number);
         let response = self.ended.run_until_cancelled(async {

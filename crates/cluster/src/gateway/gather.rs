@@ -46,7 +46,8 @@ where
         .map(|(broker, entry)| (broker, entry.at.admin.clone(), entry.unreachable_since))
         .partition(|(.., since)| since.is_none());
     drop(view);
-    let (shared, path) = (&saved, access.call);
+    let shared = &saved;
+    let path = access.call;
     let results = reachable.into_iter().map(|(broker, url, _)| async move {
         let response = async {
             decode::<T>(gateway.peers.forward(&url, path, shared.forwarded()).await?.into_inner())

@@ -139,8 +139,8 @@ impl ConsumerRelay {
                         }
                         // The owner is stopping or has died, or the topic has moved.
                         ended => {
-                            (self.upstream, self.deadline) =
-                                (None, Instant::now() + OWNER_WAIT_TIMEOUT);
+                            self.upstream = None;
+                            self.deadline = Instant::now() + OWNER_WAIT_TIMEOUT;
                             match ended {
                                 Some(Err(status)) => owner_unreachable(status.message()),
                                 _ => continue,

@@ -166,8 +166,10 @@ fn route<'a>(
     Box::pin(async move {
         let is_forwarded = was_forwarded(call.request_parts().0);
         let is_idempotent = call.is_idempotent(access.call);
-        let (arrived, mut len) = (Instant::now(), None);
-        let (view, (metadata, extensions)) = (gateway.catalog.view(), call.request_parts());
+        let arrived = Instant::now();
+        let mut len = None;
+        let view = gateway.catalog.view();
+        let (metadata, extensions) = call.request_parts();
         if let Some(name) = call.routing_topic(&view).filter(|name| view.topic(name).is_none())
             && guard::is_authenticated(&gateway.access, metadata, extensions)
         {

@@ -16,7 +16,9 @@ impl HealthMonitor {
     /// Returns this broker's report, or `None` if its log is not replicated.
     pub fn own_replication(&self) -> Option<ReplicationReport> {
         let replicas = self.storage.replicas()?;
-        let (health, usage, counters) = (replicas.health()?, replicas.usage(), replicas.counters());
+        let health = replicas.health()?;
+        let usage = replicas.usage();
+        let counters = replicas.counters();
         Some(ReplicationReport {
             copies: health.copies.into_iter().map(copy_report).collect(),
             has_majority: health.why_no_majority.is_none(),

@@ -18,7 +18,8 @@ impl Partitions {
         name: &TopicName,
         operation: &Operation,
     ) -> Result<PartitionResult, Fault> {
-        let (view, topics) = (self.catalog.view(), &self.topics);
+        let view = self.catalog.view();
+        let topics = &self.topics;
         let deleted = || Fault::not_found(format!("topic `{name}` was deleted"));
         let topic = view.topic(name).ok_or_else(deleted)?;
         let log = || topics.log_of(name, topic);

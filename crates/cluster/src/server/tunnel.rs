@@ -25,8 +25,9 @@ pub(super) fn serve_calls<S: ProducerService + ConsumerService + Clone>(
         .get(FORWARDED)
         .map(|value| [FORWARDED.as_bytes(), value.as_bytes()].map(Bytes::copy_from_slice));
     let responses = calls.take_until(stopping.cancelled_owned()).map(move |call| {
-        let (rpc, extensions, forwarded_by) =
-            (rpc.clone(), extensions.clone(), forwarded_by.clone());
+        let rpc = rpc.clone();
+        let extensions = extensions.clone();
+        let forwarded_by = forwarded_by.clone();
         async move {
             let Tunnelled { number, text, mut metadata, body, .. } = call?;
             metadata.extend(forwarded_by.into_iter().flatten());
@@ -39,8 +40,8 @@ pub(super) fn serve_calls<S: ProducerService + ConsumerService + Clone>(
             Ok(match result {
                 Ok(body) => Tunnelled { number, body, ..Tunnelled::default() },
                 Err(status) => {
-                    let (text, metadata) =
-                        (status.message().to_owned(), pack_metadata(status.metadata()));
+                    let text = status.message().to_owned();
+                    let metadata = pack_metadata(status.metadata());
                     Tunnelled {
                         number,
                         text,

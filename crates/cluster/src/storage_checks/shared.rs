@@ -49,7 +49,8 @@ impl StorageChecks {
         let mut problems = Vec::new();
         for step in [Step::Create, Step::Fence, Step::Confirm] {
             let results = self.run_everywhere(step, &request).await;
-            (request.brokers, problems) = (results.responded, results.problems);
+            request.brokers = results.responded;
+            problems = results.problems;
             if !problems.is_empty() {
                 break;
             }

@@ -39,7 +39,8 @@ mod tests {
 
     #[test]
     fn callers_that_arrive_during_a_read_share_the_next_one() {
-        let (shared, (tx, rx)) = (SharedRead::default(), tokio::sync::oneshot::channel());
+        let shared = SharedRead::default();
+        let (tx, rx) = tokio::sync::oneshot::channel();
         let read = |name: &'static str| shared.run(async move { Err(Fault::retry(name)) }).boxed();
         let mut calls = [shared.run(rx.map(Result::unwrap)).boxed(), read("second"), read("third")];
         assert!(calls.iter_mut().all(|call| call.now_or_never().is_none()));

@@ -18,7 +18,8 @@ pub(super) async fn show(
     shared: &ConsoleState,
     request: &PageRequest,
 ) -> Result<ConsolePage, ConsoleError> {
-    let (who, on) = (request.query("who"), request.query("on"));
+    let who = request.query("who");
+    let on = request.query("on");
     let arguments = json!({"principal": who, "on": on});
     let OpResult { data: bindings, command: line } =
         shared.admin.read::<Vec<Binding>>(("security bindings", "list"), arguments).await?;

@@ -40,7 +40,8 @@ pub(super) async fn of_topic(
     topic: &Topic,
     figures: &TopicStats,
 ) -> Result<Markup, ConsoleError> {
-    let (published, out_rate) = (Some(figures.in_per_s), Some(figures.out_per_s));
+    let published = Some(figures.in_per_s);
+    let out_rate = Some(figures.out_per_s);
     let backlog = Some(figures.backlog as f64);
     let specs: &[ChartSpec] = match topic.is_reliable() {
         true => &[

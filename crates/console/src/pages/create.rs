@@ -131,7 +131,8 @@ fn advanced_options(
     given: &(dyn Fn(&str) -> Option<String> + Sync),
     subjects: &[Subject],
 ) -> Markup {
-    let (partitions, subject) = (given("partitions"), given("schema_subject"));
+    let partitions = given("partitions");
+    let subject = given("schema_subject");
     let all = with_query(&form::path(expect_op(("topics", "create"))), &[("then", "/topics")]);
     html! {
         details.more open[partitions.is_some() || subject.is_some()] {

@@ -161,7 +161,8 @@ async fn end_offsets(
     {
         return Ok((before, Vec::new()));
     }
-    let (mut ends, mut lines) = (Vec::new(), Vec::new());
+    let mut ends = Vec::new();
+    let mut lines = Vec::new();
     let requested = position(request);
     for part in &topic.partitions {
         ends.push(match (requested.as_deref(), request.query("by")) {
@@ -190,7 +191,9 @@ async fn fetch_before(
     end: u64,
 ) -> Result<(VecDeque<MessageRow>, Option<String>), ConsoleError> {
     let end = part.before_gap(end.min(part.next_offset));
-    let (mut from, mut rows, mut first) = (end.saturating_sub(PAGE_SIZE), VecDeque::new(), None);
+    let mut from = end.saturating_sub(PAGE_SIZE);
+    let mut rows = VecDeque::new();
+    let mut first = None;
     from = from.max(part.start_offset);
     // A response can reach its size limit before it has all the messages.
     while from < end {

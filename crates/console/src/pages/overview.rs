@@ -109,7 +109,8 @@ fn attention(data: &BrokerOverview) -> Markup {
 }
 
 fn attention_entry(line: &AttentionGroup<'_>) -> Markup {
-    let (item, description) = (line.first, describe_status(&line.first.code));
+    let item = line.first;
+    let description = describe_status(&line.first.code);
     // A problem on several partitions links to the page of the whole topic.
     let target = if line.partitions > 1 { line.topic } else { &item.topic };
     let (path, label) = match (&item.subscription, item.code.as_str()) {

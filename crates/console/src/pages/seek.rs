@@ -104,7 +104,8 @@ fn form(request: &PageRequest, topic: &str, subscription: &str) -> Markup {
 }
 
 fn describe_seek(topic: &Topic, part: &crate::model::PartitionSeekPreview) -> Markup {
-    let (old, new) = (part.old_offset, part.new_offset);
+    let old = part.old_offset;
+    let new = part.new_offset;
     let end = topic.partitions.iter().find(|entry| entry.name == part.topic);
     let remaining = end.map_or(0, |end| end.next_offset.saturating_sub(new));
     html! {

@@ -178,8 +178,8 @@ fn stat_tiles(per_partition: &[&Subscription]) -> Markup {
         per_partition.iter().map(|subscription| of(subscription)).sum::<u64>()
     };
     let window = sum(|subscription| subscription.max_unacked_messages.into());
-    let (unmatched, dropped) =
-        (sum(|subscription| subscription.unmatched), sum(|subscription| subscription.dropped));
+    let unmatched = sum(|subscription| subscription.unmatched);
+    let dropped = sum(|subscription| subscription.dropped);
     html! {
         dl.tiles.small {
             div { dt { "Backlog" } dd { (number(sum(|subscription| subscription.backlog))) } }

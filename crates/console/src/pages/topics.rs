@@ -37,7 +37,8 @@ pub(super) async fn show(
     let number_of = |name| request.query(name).and_then(|text| text.parse::<u64>().ok());
     let page = number_of("page").unwrap_or(1).clamp(1, 1_000_000);
     let sort = request.query("sort").unwrap_or("name");
-    let (search, namespace) = (request.query("search"), request.query("namespace"));
+    let search = request.query("search");
+    let namespace = request.query("namespace");
     let arguments = json!({
         "search": search, "namespace": namespace, "sort": sort,
         "skip": (page > 1).then_some((page - 1) * ROWS), "limit": ROWS,

@@ -15,7 +15,8 @@ pub struct BacklogCounts {
 impl DeliveryEngine {
     /// Counts the backlog, in time linear in the number of leases and delayed messages.
     pub fn backlog_counts(&self, now: Tick) -> BacklogCounts {
-        let (stats, wall) = (self.stats(now), self.wall(now));
+        let stats = self.stats(now);
+        let wall = self.wall(now);
         // After a restart, leased messages have no slot until a consumer makes the engine read.
         let leases = self.progress.tasks().leases.values().filter(|lease| wall < lease.until);
         let running =

@@ -194,7 +194,9 @@ impl DeliveryEngine {
         let slot = self.slots.get_mut(id);
         self.bodies.requested -= u32::from(slot.is_body_requested);
         // The length of a message restored from a lease is unknown until it is read.
-        (slot.has_body, slot.is_body_requested, slot.len) = (true, false, item.len);
+        slot.has_body = true;
+        slot.is_body_requested = false;
+        slot.len = item.len;
         self.bodies.bytes += u64::from(slot.len);
         match slot.state() {
             SlotState::DeadLettering { retry: None } => self.dead_letter(id, out),

@@ -59,7 +59,8 @@ impl DeliveryEngine {
         task: &TaskOptions,
         out: &mut Vec<EngineEffect>,
     ) -> Option<DedupEntry> {
-        let (policy, published) = (&self.config.queue, self.published(task));
+        let policy = &self.config.queue;
+        let published = self.published(task);
         let window_ms = task.dedup_window_ms.unwrap_or(policy.dedup_window_ms);
         let mut entry = DedupEntry {
             offset,

@@ -165,7 +165,8 @@ impl DeliveryEngine {
     /// cleans the front of the heap, and rebuilds the whole heap once most of its entries are
     /// stale.
     fn drop_finished(&mut self) {
-        let (by_time, progress) = (&mut self.deferred.by_time, &self.progress);
+        let by_time = &mut self.deferred.by_time;
+        let progress = &self.progress;
         while by_time.peek().is_some_and(|Reverse((_, offset))| progress.is_finished(*offset)) {
             by_time.pop();
         }

@@ -35,7 +35,8 @@ impl DeliveryEngine {
         let messages = blocked.chain(others).take(len_max).map(|(offset, attempts)| {
             let slot = self.slots.find(offset).map(|id| self.slots.get(id));
             let key = slot.map(|slot| self.dispatcher.key(slot.key)).filter(|key| !key.is_empty());
-            let (mut for_ms, mut in_ms) = (None, None);
+            let mut for_ms = None;
+            let mut in_ms = None;
             match slot.map(Slot::state) {
                 Some(SlotState::Blocked { since }) => for_ms = Some(now.0.saturating_sub(since.0)),
                 Some(SlotState::Delayed { until }) => in_ms = Some(until.0.saturating_sub(now.0)),

@@ -173,8 +173,10 @@ impl FairDispatcher {
     /// [`first`](Self::first) and must be dispatched next.
     pub fn charge(&mut self, slots: &Slots, id: SlotId) {
         let (priority, cost) = self.ranks[id as usize];
-        let (rank, cost) = (priority as usize, u128::from(cost.max(1)));
-        let (queue, level) = (&mut self.queues[slots.get(id).key as usize], &mut self.levels[rank]);
+        let rank = priority as usize;
+        let cost = u128::from(cost.max(1));
+        let queue = &mut self.queues[slots.get(id).key as usize];
+        let level = &mut self.levels[rank];
         let limits = self.policy.limits(&queue.key).or(queue.requested_limits);
         level.schedule.remove(&queue.positions[rank]);
         level.clock = queue.positions[rank].0;
@@ -191,7 +193,8 @@ impl FairDispatcher {
     /// Advances the dispatcher's clock, reschedules keys whose rate limit has recovered, and pauses
     /// or resumes dispatching.
     pub fn wake(&mut self, now: Tick, is_paused: bool) {
-        (self.now, self.is_paused) = (now, is_paused);
+        self.now = now;
+        self.is_paused = is_paused;
         while let Some(&(_, key)) = self.timers.first().filter(|(at, _)| *at <= now) {
             self.refresh(key);
         }
@@ -255,8 +258,8 @@ impl FairDispatcher {
         for ((level, position), ready) in
             self.levels.iter_mut().zip(&mut queue.positions).zip(queue.ready)
         {
-            let (is_scheduled, is_eligible) =
-                (position.1 > 0, limit.is_none() && !ready.is_empty());
+            let is_scheduled = position.1 > 0;
+            let is_eligible = limit.is_none() && !ready.is_empty();
             if is_eligible && !is_scheduled {
                 self.arrivals += 1;
                 // Start one round after the current turn. Otherwise a stream of new keys would keep

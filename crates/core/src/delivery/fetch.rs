@@ -226,7 +226,8 @@ impl DeliveryEngine {
         is_recalled: bool,
         out: &mut Vec<EngineEffect>,
     ) -> bool {
-        let (offset, task) = (item.offset, item.task.as_deref());
+        let offset = item.offset;
+        let task = item.task.as_deref();
         if task.is_some_and(|task| task.is_cancelled) {
             self.finish_unacked(offset, EndReason::Cancelled, out);
         }

@@ -4,8 +4,10 @@
 
 /// Returns whether all of `text` matches `pattern`.
 pub fn matches(pattern: &str, text: &str) -> bool {
-    let (pattern, text) = (pattern.as_bytes(), text.as_bytes());
-    let (mut p, mut t) = (0, 0);
+    let pattern = pattern.as_bytes();
+    let text = text.as_bytes();
+    let mut p = 0;
+    let mut t = 0;
     // The backtrack point: the pattern position after the last `*`, and the text position tried for
     // it.
     let mut star: Option<(usize, usize)> = None;
@@ -22,7 +24,8 @@ pub fn matches(pattern: &str, text: &str) -> bool {
             _ => match star {
                 Some((after, from)) => {
                     star = Some((after, from + 1));
-                    (p, t) = (after, from + 1);
+                    p = after;
+                    t = from + 1;
                 }
                 None => return false,
             },

@@ -82,7 +82,8 @@ mod tests {
     proptest! {
         #[test]
         fn agrees_with_a_map(steps in prop::collection::vec((0_u64..200, any::<bool>()), 0..300)) {
-            let (mut index, mut model) = (SlotIndex::default(), BTreeMap::new());
+            let mut index = SlotIndex::default();
+            let mut model = BTreeMap::new();
             for (step, (offset, is_in)) in steps.into_iter().enumerate() {
                 if is_in && !model.contains_key(&offset) {
                     index.insert(Offset(offset), step as SlotId);

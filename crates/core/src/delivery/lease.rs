@@ -44,7 +44,8 @@ impl DeliveryEngine {
             self.transition(id, SlotState::InFlight { stream, until: now.after_ms(left_ms) });
             let held_ms = self.wall(now).0.saturating_sub(lease.since.0).saturating_add(left_ms);
             let slot = self.slots.get_mut(id);
-            (slot.has_body, slot.held_ms) = (false, saturating_ms(held_ms));
+            slot.has_body = false;
+            slot.held_ms = saturating_ms(held_ms);
         }
     }
 
@@ -96,7 +97,8 @@ impl DeliveryEngine {
         out: &mut Vec<EngineEffect>,
     ) {
         let slot = self.slots.get(id);
-        let (key, root) = (self.dispatcher.key(slot.key), self.roots.get(&slot.offset).cloned());
+        let key = self.dispatcher.key(slot.key);
+        let root = self.roots.get(&slot.offset).cloned();
         let lease = Lease { consumer, attempt, epoch, since, until, key, root };
         self.record(TaskStep::Leased(slot.offset, lease).into(), out);
     }
@@ -199,7 +201,8 @@ impl DeliveryEngine {
         buffered.sort_by_key(|(since, _)| *since);
         for (_, id) in buffered {
             self.tickets += 1;
-            let (slot, ticket) = (self.slots.get_mut(id), self.tickets);
+            let slot = self.slots.get_mut(id);
+            let ticket = self.tickets;
             slot.attempts = slot.attempts.saturating_sub(1);
             self.transition(id, SlotState::Queued { stream: number, ticket });
             if let Some(prefetched) =

@@ -35,13 +35,15 @@ impl SlotList {
     pub fn insert_before(&mut self, slots: &mut Slots, id: SlotId, next: SlotId) {
         let prev = if next == NIL { self.last } else { slots.get(next).prev };
         let slot = slots.get_mut(id);
-        (slot.prev, slot.next) = (prev, next);
+        slot.prev = prev;
+        slot.next = next;
         self.set_next(slots, prev, id);
         self.set_prev(slots, next, id);
     }
 
     pub fn remove(&mut self, slots: &mut Slots, id: SlotId) {
-        let (prev, next) = (slots.get(id).prev, slots.get(id).next);
+        let prev = slots.get(id).prev;
+        let next = slots.get(id).next;
         self.set_next(slots, prev, next);
         self.set_prev(slots, next, prev);
     }

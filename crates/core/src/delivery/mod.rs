@@ -521,7 +521,8 @@ impl DeliveryEngine {
             }
         }
         let slot = self.slots.get(id);
-        let (offset, attempt) = (slot.offset, slot.attempts.saturating_add(1));
+        let offset = slot.offset;
+        let attempt = slot.attempts.saturating_add(1);
         out.push(EngineEffect::Deliver { consumer, offset, attempt, ticket });
         self.evict_sent(id, out);
     }

@@ -19,7 +19,8 @@ impl DeliveryEngine {
         }
         self.epoch = self.epoch.wrapping_add(1);
         self.lease_epoch = self.lease_epoch.wrapping_add(1);
-        (self.maybe_delivered_end, self.catch_up_end) = (Offset(0), self.tail);
+        self.maybe_delivered_end = Offset(0);
+        self.catch_up_end = self.tail;
         (self.deferred, self.roots, self.dedup_expiries, self.first_tail) = Default::default();
         self.ended_pulls = Default::default();
         self.bodies = BodyCache::default();

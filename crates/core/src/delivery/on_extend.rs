@@ -45,7 +45,8 @@ impl DeliveryEngine {
         if let Some(stream) = self.streams.get_mut(stream) {
             stream.unrenewed_leases.remove(&offset);
         }
-        let (queue, policy) = (&self.config.queue, &self.config.policy);
+        let queue = &self.config.queue;
+        let policy = &self.config.policy;
         let elapsed_ms = u64::from(self.slots.get(id).held_ms).saturating_sub(until.0 - now.0);
         let left_ms =
             queue.lease_total_ms_max.max(policy.ack_timeout_ms).saturating_sub(elapsed_ms);

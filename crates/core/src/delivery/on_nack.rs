@@ -83,7 +83,8 @@ impl DeliveryEngine {
     ) {
         self.remember_ended_pull(id, true);
         let slot = self.slots.get(id);
-        let (offset, attempt) = (slot.offset, slot.attempts);
+        let offset = slot.offset;
+        let attempt = slot.attempts;
         let is_exhausted = self.is_exhausted(offset, attempt);
         self.report_ending(
             offset,

@@ -167,8 +167,10 @@ impl DeliveryEngine {
     ) {
         let timeout_ms = self.config.policy.ack_timeout_ms;
         let slot = self.slots.get_mut(id);
-        let (offset, attempt) = (slot.offset, slot.attempts.saturating_add(1));
-        (slot.attempts, slot.held_ms) = (attempt, saturating_ms(timeout_ms));
+        let offset = slot.offset;
+        let attempt = slot.attempts.saturating_add(1);
+        slot.attempts = attempt;
+        slot.held_ms = saturating_ms(timeout_ms);
         self.transition(id, SlotState::InFlight { stream, until: now.after_ms(timeout_ms) });
         if attempt > 1 {
             out.push(EngineEffect::Note(DeliveryNotice::Redelivery(offset)));
@@ -232,7 +234,8 @@ impl DeliveryEngine {
         let slot = self.slots.get_mut(id);
         let has_counted = matches!(slot.state(), SlotState::InFlight { .. });
         slot.attempts = slot.attempts.saturating_sub(has_counted.into());
-        let (offset, attempt) = (slot.offset, slot.attempts);
+        let offset = slot.offset;
+        let attempt = slot.attempts;
         self.transition(id, SlotState::Ready);
         let is_leased = self.lease(offset).is_some();
         // Change the epoch, because the next delivery has the same attempt number and may go to the

@@ -166,7 +166,8 @@ impl DeliveryEngine {
         }
         self.dispatcher = Dispatcher::Fair(Box::new(dispatcher));
         self.config.lookahead_max = self.config.lookahead_max.max(FAIR_LOOKAHEAD);
-        (self.deferred, self.catch_up_end) = (LazyBox::default(), self.tail);
+        self.deferred = LazyBox::default();
+        self.catch_up_end = self.tail;
         self.reader.seek(self.progress.cursor());
     }
 

@@ -171,7 +171,8 @@ impl PerKeyDispatcher {
 
     pub fn remove(&mut self, slots: &mut Slots, id: SlotId) {
         let slot = slots.get(id);
-        let (key, is_ready) = (slot.key, slot.is_ready());
+        let key = slot.key;
+        let is_ready = slot.is_ready();
         let queue = &mut self.queues[key as usize];
         if is_ready {
             queue.ready.remove(slots, id);
@@ -350,7 +351,8 @@ impl PerKeyDispatcher {
             self.owners.resize_with(index + 1, KeyOwner::default);
         }
         let owner = &mut self.owners[index];
-        let (had_capacity, before) = (owner.has_capacity, owner.front());
+        let had_capacity = owner.has_capacity;
+        let before = owner.front();
         act(owner);
         let after = owner.front();
         self.owners_with_capacity =

@@ -95,7 +95,8 @@ impl DeliveryEngine {
         if let Some(attempts) = self.progress.attempts(offset)
             && attempts.blocked != blocked
         {
-            let (attempt, reason) = (attempts.count, attempts.reason.clone());
+            let attempt = attempts.count;
+            let reason = attempts.reason.clone();
             self.record(ProgressStep::Failed { offset, attempt, blocked, reason }, out);
         }
     }
@@ -108,7 +109,8 @@ impl DeliveryEngine {
         if !slot.has_body {
             return self.request_body(id);
         }
-        let (offset, attempt) = (slot.offset, slot.attempts);
+        let offset = slot.offset;
+        let attempt = slot.attempts;
         let reason = self.progress.attempts(offset).map(|attempts| attempts.reason.clone());
         let reason = reason.filter(|reason| !reason.is_empty());
         out.push(EngineEffect::DeadLetter { offset, attempt, reason });

@@ -221,7 +221,9 @@ impl Progress {
             ProgressStep::Delivered { offset, attempt } => {
                 if !self.is_finished(*offset) {
                     let attempts = self.attempts.entry(*offset).or_default();
-                    (attempts.count, attempts.blocked, attempts.delay_ms) = (*attempt, false, 0);
+                    attempts.count = *attempt;
+                    attempts.blocked = false;
+                    attempts.delay_ms = 0;
                 }
             }
             ProgressStep::Delayed { offset, delay_ms } => {
@@ -241,7 +243,7 @@ impl Progress {
     }
 
     fn finish(&mut self, first: Offset, end: Offset) {
-        let (first, end) = (first.max(self.cursor), end);
+        let first = first.max(self.cursor);
         if first >= end {
             return;
         }

@@ -68,15 +68,19 @@ impl DeliveryEngine {
 
     /// Leases a message to the pull of this step. Its attempt starts at once.
     pub(super) fn deliver_pulled(&mut self, now: Tick, id: SlotId, out: &mut Vec<EngineEffect>) {
-        let (consumer, timeout_ms) = (ConsumerId::PULL, self.config.policy.ack_timeout_ms);
+        let consumer = ConsumerId::PULL;
+        let timeout_ms = self.config.policy.ack_timeout_ms;
         let lease_ms = match self.pull.lease_ms {
             0 => timeout_ms,
             asked_ms => asked_ms.min(self.pulled_lease_ms_max()),
         };
         let slot = self.slots.get_mut(id);
-        let (offset, attempt, len) = (slot.offset, slot.attempts.saturating_add(1), slot.len);
-        (slot.attempts, slot.held_ms, slot.was_dispatched) =
-            (attempt, saturating_ms(lease_ms), true);
+        let offset = slot.offset;
+        let attempt = slot.attempts.saturating_add(1);
+        let len = slot.len;
+        slot.attempts = attempt;
+        slot.held_ms = saturating_ms(lease_ms);
+        slot.was_dispatched = true;
         let until = now.after_ms(lease_ms);
         self.rate.take(1);
         self.transition(id, SlotState::InFlight { stream: PULLED, until });

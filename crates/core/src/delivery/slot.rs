@@ -146,7 +146,9 @@ impl Slot {
                 (StateTag::DeadLettering, 0, retry.map_or(u64::MAX, |retry| retry.0))
             }
         };
-        (self.tag, self.stream, self.when) = (tag, stream, when);
+        self.tag = tag;
+        self.stream = stream;
+        self.when = when;
     }
 
     pub fn is_ready(&self) -> bool {

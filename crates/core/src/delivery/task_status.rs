@@ -126,7 +126,8 @@ impl DeliveryEngine {
         gaps: &[Range<Offset>],
         len_max: usize,
     ) -> Vec<Offset> {
-        let (progress, reasons) = (&self.progress, &self.progress.tasks().end_reasons);
+        let progress = &self.progress;
+        let reasons = &self.progress.tasks().end_reasons;
         if state == "blocked" {
             let blocked = progress.failures().rev().filter(|(offset, _)| self.is_stuck(*offset));
             return blocked.map(|(offset, _)| offset).take(len_max).collect();

@@ -52,7 +52,8 @@ impl SlotTimers {
         let Some(tick) = slots.get(id).state().timer() else { return };
         let next = self.first.insert(tick, id).unwrap_or(NIL);
         let slot = slots.get_mut(id);
-        (slot.prev, slot.next) = (NIL, next);
+        slot.prev = NIL;
+        slot.next = next;
         if next != NIL {
             slots.get_mut(next).prev = id;
         }
@@ -61,7 +62,8 @@ impl SlotTimers {
     /// Cancels a message's running timer, if it has one.
     pub fn stop(&mut self, slots: &mut Slots, id: SlotId) {
         let Some(tick) = slots.get(id).state().timer() else { return };
-        let (prev, next) = (slots.get(id).prev, slots.get(id).next);
+        let prev = slots.get(id).prev;
+        let next = slots.get(id).next;
         if next != NIL {
             slots.get_mut(next).prev = prev;
         }
@@ -115,7 +117,8 @@ mod tests {
 
     #[test]
     fn timers_with_equal_deadlines_fire_in_offset_order_and_can_be_cancelled() {
-        let (mut slots, mut timers) = (Slots::default(), SlotTimers::default());
+        let mut slots = Slots::default();
+        let mut timers = SlotTimers::default();
         let ids: Vec<SlotId> = (0..4).map(|o| slots.insert(Offset(o), 0, 0, 0)).collect();
         let put = |slots: &mut Slots, timers: &mut SlotTimers, id, state| {
             timers.stop(slots, id);

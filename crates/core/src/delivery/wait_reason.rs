@@ -472,7 +472,8 @@ impl DeliveryEngine {
                 WaitReason::AwaitingRetry { offset, in_ms: millis_between(now, until) }
             }
             SlotState::Blocked { since } => {
-                let (for_ms, attempts) = (millis_between(since, now), slot.attempts);
+                let for_ms = millis_between(since, now);
+                let attempts = slot.attempts;
                 let reason = self.progress.attempts(offset).map(|a| a.reason.clone());
                 let reason = reason.unwrap_or_default();
                 if self.config.kind == SubscriptionType::KeyShared {

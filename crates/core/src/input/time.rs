@@ -82,7 +82,8 @@ fn absolute(text: &str) -> Result<WallMs, &'static str> {
         return Err("does not begin with a date of the form YYYY-MM-DD");
     }
     let end = rest.find(|c| !matches!(c, '0'..='9' | ':' | '.')).unwrap_or(rest.len());
-    let (clock, zone) = (&rest[..end], rest[end..].trim());
+    let clock = &rest[..end];
+    let zone = rest[end..].trim();
     let clock = if clock.find(':') == Some(1) { format!("0{clock}") } else { clock.to_owned() };
     // Go prints the zone's name after its offset.
     let zone = match zone.split_once(' ') {

@@ -50,7 +50,8 @@ pub fn finite_duration_ms(text: &str) -> Result<u64, Fault> {
 
 /// Adds up terms such as `1h 30m`, whose units must descend.
 fn sum_terms(mut rest: &str) -> Result<u64, &'static str> {
-    let (mut total, mut previous_unit) = (0_u128, u64::MAX);
+    let mut total = 0_u128;
+    let mut previous_unit = u64::MAX;
     loop {
         let (number, after) = Decimal::split(rest).ok_or(NOT_A_DURATION)?;
         let end = after.find(|c: char| !c.is_alphabetic()).unwrap_or(after.len());
@@ -63,13 +64,14 @@ fn sum_terms(mut rest: &str) -> Result<u64, &'static str> {
             None if CALENDAR_UNITS.contains(&name) => return Err(NO_FIXED_LENGTH),
             _ => return Err(NOT_A_DURATION),
         };
-        let (scaled, scale) =
-            (u128::from(number.digits) * u128::from(unit), u128::from(number.scale));
+        let scaled = u128::from(number.digits) * u128::from(unit);
+        let scale = u128::from(number.scale);
         if !scaled.is_multiple_of(scale) {
             return Err("is not a whole number of milliseconds");
         }
         total += scaled / scale;
-        (previous_unit, rest) = (unit, after[end..].trim_start());
+        previous_unit = unit;
+        rest = after[end..].trim_start();
         if rest.is_empty() {
             return u64::try_from(total).map_err(|_| TOO_LARGE);
         }

@@ -85,7 +85,8 @@ fn producer_state_is_bounded() {
 
 #[test]
 fn producers_are_evicted_in_lru_order() {
-    let (mut sequences, max) = (ProducerSequences::default(), PRODUCERS_MAX as u64);
+    let mut sequences = ProducerSequences::default();
+    let max = PRODUCERS_MAX as u64;
     // Producer 1 is evicted first. Producer 2 would be next, but is used again just in time.
     for id in (0..max).chain([0, max, 2, max + 1]) {
         sequences.open(ProducerId(id));
@@ -218,7 +219,8 @@ proptest! {
         for act in acts {
             match act {
                 SimStep::Send { messages } if sim.unacked.len() < RUNS_MAX => {
-                    let (first, message) = (sim.next_sequence, sim.next_message);
+                    let first = sim.next_sequence;
+                    let message = sim.next_message;
                     sim.next_sequence += u64::from(messages);
                     sim.next_message += u64::from(messages);
                     sim.unacked.push_back((first, messages, message));

@@ -55,7 +55,8 @@ pub async fn measure(subject: &Subject, load: &Load, count: u64) -> Result<Repor
     let mut latencies = Latencies::new();
     let started = Instant::now();
     let mut consumer = prepared.open().await?;
-    let (mut received, mut payloads) = (0, Vec::new());
+    let mut received = 0;
+    let mut payloads = Vec::new();
     while received < count {
         consumer.take(&mut payloads, &mut latencies).await?;
         received += payloads.len() as u64;

@@ -53,8 +53,10 @@ pub async fn drive_from(
     let mut tasks = JoinSet::new();
     let started = Instant::now();
     for (index, producer) in (0..).zip(producers) {
-        let (producer, progress) = (Arc::clone(producer), progress.clone());
-        let (mut source, in_flight) = (source(index), load.in_flight_of(index));
+        let producer = Arc::clone(producer);
+        let progress = progress.clone();
+        let mut source = source(index);
+        let in_flight = load.in_flight_of(index);
         tasks.spawn(async move {
             let mut latencies = Latencies::new();
             producer.run(in_flight, &mut source, &mut latencies, &progress).await?;

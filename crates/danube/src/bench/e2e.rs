@@ -120,7 +120,8 @@ impl EndToEndRun {
         limit: RunLimit,
         progress: &Progress,
     ) -> Result<(BenchConsumer, Outcome), Failure> {
-        let (benchmark, progress) = (Arc::clone(self), progress.clone());
+        let benchmark = Arc::clone(self);
+        let progress = progress.clone();
         let running = tokio::spawn(async move {
             let outcome = benchmark.run(&mut consumer, limit, &progress).await?;
             Ok((consumer, outcome))
@@ -139,9 +140,11 @@ impl EndToEndRun {
         let permits = Arc::new(Semaphore::new(in_flight));
         let mut sending = self.send(epoch, limit, &permits);
         let mut sent = None;
-        let (mut seen, mut latencies, mut acked) =
-            (DeliveryTracker::default(), Latencies::new(), Latencies::new());
-        let (mut payloads, mut last_arrival) = (Vec::new(), epoch);
+        let mut seen = DeliveryTracker::default();
+        let mut latencies = Latencies::new();
+        let mut acked = Latencies::new();
+        let mut payloads = Vec::new();
+        let mut last_arrival = epoch;
         while sent.is_none_or(|sent| seen.unique < sent) {
             let idle_timeout = async {
                 match (self.reliable, sent) {
@@ -181,9 +184,12 @@ impl EndToEndRun {
         limit: RunLimit,
         permits: &Arc<Semaphore>,
     ) -> JoinHandle<Result<u64, Failure>> {
-        let (load, producers) = (self.load.clone(), self.producers.clone());
-        let (reliable, rate) = (self.reliable, self.rate);
-        let (limit, permits) = (Arc::new(limit), Arc::clone(permits));
+        let load = self.load.clone();
+        let producers = self.producers.clone();
+        let reliable = self.reliable;
+        let rate = self.rate;
+        let limit = Arc::new(limit);
+        let permits = Arc::clone(permits);
         tokio::spawn(async move {
             let source = |_| {
                 let source = PayloadSource::new(Arc::clone(&limit), load.payload()).stamped(epoch);

@@ -111,7 +111,9 @@ pub async fn measure(
     let meter = UsageMeter::start(subject.process())?;
     let started = Instant::now();
     let limit = Arc::new(RunLimit::starting_now(extent));
-    let (mut published, mut lost, mut latencies) = (0, 0, Latencies::new());
+    let mut published = 0;
+    let mut lost = 0;
+    let mut latencies = Latencies::new();
     loop {
         let burst = RunLimit::part_of(&limit, u64::from(load.in_flight));
         let mut source = PayloadSource::new(Arc::new(burst), load.payload());
@@ -151,7 +153,8 @@ async fn receive(
     index: usize,
     progress: Progress,
 ) {
-    let (mut payloads, mut acked) = (Vec::new(), Latencies::new());
+    let mut payloads = Vec::new();
+    let mut acked = Latencies::new();
     // The task is aborted when the run ends. An error shows up as lost messages.
     while let Ok(Ok(())) =
         tokio::time::timeout(STALL_TIMEOUT, consumer.take(&mut payloads, &mut acked)).await

@@ -54,7 +54,8 @@ pub async fn open_producers_with_schema(
             }
             Wire::Compatible => {
                 let channel = subject.broker.target()?.connect().await?;
-                let (url, reliable) = (subject.broker.address(), subject.is_reliable());
+                let url = subject.broker.address();
+                let reliable = subject.is_reliable();
                 let mut producer =
                     UnaryProducer::attach(url, channel, topic, reliable, (load, index)).await?;
                 schema.into_iter().for_each(|schema| producer.tag(schema));
@@ -163,7 +164,9 @@ async fn stream(
     let refused = |error| wire::failure("publish rejected", &error);
     // Acks arrive in order, so it is enough to wait for the oldest.
     let mut pending: VecDeque<PendingPublish> = VecDeque::with_capacity(in_flight.min(1 << 16));
-    let (mut sent, mut pending_count, mut more) = (0, 0, true);
+    let mut sent = 0;
+    let mut pending_count = 0;
+    let mut more = true;
     while more || !pending.is_empty() {
         let has_capacity = pending_count < in_flight;
         tokio::select! {
@@ -204,7 +207,8 @@ async fn oldest(
 ) -> Result<(Duration, u32), danube_sdk::Error> {
     let oldest = pending.front_mut().expect("at least one publish is pending");
     let result = oldest.acked().await;
-    let (time, count) = (oldest.at.elapsed(), oldest.count);
+    let time = oldest.at.elapsed();
+    let count = oldest.count;
     pending.pop_front();
     result.map(|()| (time, count))
 }
@@ -218,7 +222,8 @@ async fn call(
 ) -> Result<u64, Failure> {
     let refused = |status| channel::failure("publish rejected", &status);
     let mut calls = FuturesUnordered::new();
-    let (mut sent, mut more) = (0, true);
+    let mut sent = 0;
+    let mut more = true;
     while more || !calls.is_empty() {
         let has_capacity = calls.len() < in_flight;
         tokio::select! {

@@ -83,7 +83,8 @@ async fn measure_many(
         return Err(Failure::usage("--topics needs --wire native"));
     }
     check_size(load)?;
-    let (base, subscription) = (unique_name("bench"), unique_name("bench"));
+    let base = unique_name("bench");
+    let subscription = unique_name("bench");
     let names = topics::make(subject, &base, topics).await?;
     let mut producers = Vec::new();
     for index in 0..load.connections {
@@ -227,7 +228,8 @@ async fn work(
     counted: mpsc::Sender<Vec<u64>>,
     mut done_rx: watch::Receiver<bool>,
 ) -> Result<Latencies, Failure> {
-    let (mut payloads, mut acked) = (Vec::new(), Latencies::new());
+    let mut payloads = Vec::new();
+    let mut acked = Latencies::new();
     loop {
         tokio::select! {
             received = consumer.take(&mut payloads, &mut acked) => received?,

@@ -53,10 +53,12 @@ async fn measure(Arguments { subject, extent, load }: Arguments) -> Result<Repor
     }
     call(&callers, topics, &load, &RunLimit::of_count(load.warm_up)).await.map_err(failed)?;
 
-    let (meter, started) = (UsageMeter::start(subject.process())?, Instant::now());
+    let meter = UsageMeter::start(subject.process())?;
+    let started = Instant::now();
     let latencies =
         call(&callers, topics, &load, &RunLimit::starting_now(extent)).await.map_err(failed)?;
-    let (elapsed, usage) = (started.elapsed(), meter.and_then(UsageMeter::end));
+    let elapsed = started.elapsed();
+    let usage = meter.and_then(UsageMeter::end);
     worker.close(STALL_TIMEOUT).await;
     Ok(Report {
         setting: format!("{}, over {topic}", super::echo::setting(&load)),
@@ -78,7 +80,8 @@ async fn call(
     limit: &RunLimit,
 ) -> Result<Latencies, Error> {
     let calling = callers.iter().map(|caller| async move {
-        let (mut latencies, payload) = (Latencies::new(), load.payload());
+        let mut latencies = Latencies::new();
+        let payload = load.payload();
         while limit.take().is_some() {
             let sent_at = Instant::now();
             caller.request_reply(topic, replies, payload.clone(), None, STALL_TIMEOUT).await?;

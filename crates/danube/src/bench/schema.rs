@@ -42,7 +42,8 @@ pub async fn run(subject: &Subject, seconds: u64, load: &Load) -> Result<(), Fai
 
     let progress = Progress::new("publishing to both topics alternately");
     let mut ratios = Vec::with_capacity(ROUNDS);
-    let (mut without, mut with) = (Vec::new(), Vec::new());
+    let mut without = Vec::new();
+    let mut with = Vec::new();
     for each in [&plain, &enforced] {
         drive(each, load, RunLimit::of_count(load.warm_up), &progress).await?;
     }
@@ -52,17 +53,17 @@ pub async fn run(subject: &Subject, seconds: u64, load: &Load) -> Result<(), Fai
             0 => (&plain, &enforced),
             _ => (&enforced, &plain),
         };
-        let (first, second) = (
-            rate(first, load, seconds, &progress).await?,
-            rate(second, load, seconds, &progress).await?,
-        );
+        let first = rate(first, load, seconds, &progress).await?;
+        let second = rate(second, load, seconds, &progress).await?;
         let (plain, enforced) = if round % 2 == 0 { (first, second) } else { (second, first) };
         ratios.push(enforced / plain);
         without.push(plain);
         with.push(enforced);
     }
     progress.finish();
-    let (without, with, ratio) = (median(without), median(with), median(ratios));
+    let without = median(without);
+    let with = median(with);
+    let ratio = median(ratios);
     let text = format!(
         "no schema  {without:.0} messages/s\nenforce    {with:.0} messages/s\nenforce reaches {:.1} % \
          (median of {ROUNDS} rounds of {seconds} s each)",
@@ -110,6 +111,7 @@ async fn enforce(broker: &Target, subject: &str, topic: &str) -> Result<SchemaTa
     };
     let configured = call(registry.configure_topic_schema(request)).await;
     configured.map_err(|status| channel::failure(&context, &status))?;
-    let (schema_id, version) = (response.schema_id, response.version);
+    let schema_id = response.schema_id;
+    let version = response.version;
     Ok(SchemaTag { subject: subject.to_owned(), schema_id, version })
 }

@@ -81,7 +81,8 @@ async fn drive(
     let limit = Arc::new(limit);
     let mut tasks = JoinSet::new();
     for (index, channel) in (0..).zip(channels) {
-        let (channel, load) = (channel.clone(), load.clone());
+        let channel = channel.clone();
+        let load = load.clone();
         tasks.spawn(run(channel, load, index, Arc::clone(&limit), progress.clone()));
     }
     let mut latencies = Latencies::new();
@@ -106,7 +107,9 @@ async fn run(
     let mut responses = wire::open(&mut channel, frames, REQUEST_LEN_MAX).await?.into_inner();
     let messages = encoded(&load, count);
     let mut pending = VecDeque::new();
-    let (mut latencies, mut more, mut first_sequence) = (Latencies::new(), true, 1);
+    let mut latencies = Latencies::new();
+    let mut more = true;
+    let mut first_sequence = 1;
     while more || !pending.is_empty() {
         while more && pending.len() < batches_max {
             more = (0..count).all(|_| limit.take().is_some());
@@ -136,7 +139,8 @@ async fn run(
 }
 
 fn encoded(load: &Load, count: u32) -> EncodedMessages {
-    let (payload, mut out) = (load.payload(), BytesMut::new());
+    let payload = load.payload();
+    let mut out = BytesMut::new();
     let publish_time = WallMs(unix_ms());
     let message = Message { payload: &payload, publish_time, ..Message::default() };
     (0..count).for_each(|_| EncodedMessages::put(&mut out, &message));

@@ -224,7 +224,8 @@ fn table(rows: &[Row]) -> String {
     );
     let cell = |number: Option<u64>| number.map_or(String::new(), |number| number.to_string());
     for row in rows {
-        let (report, (min, max)) = (row.median(), row.spread());
+        let report = row.median();
+        let (min, max) = row.spread();
         let usage = report.usage.as_ref();
         write!(
             table,

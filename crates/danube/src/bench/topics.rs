@@ -118,14 +118,16 @@ pub async fn open(
         Wire::Compatible => (None, Some(subject.broker.target()?.connect().await?)),
     };
     let opening = stream::iter(names).map(|name| {
-        let (client, shared) = (client.as_ref(), shared.clone());
+        let client = client.as_ref();
+        let shared = shared.clone();
         async move {
             if let Some(client) = client {
                 return BenchProducer::open(client, subject, name, (load, index))
                     .await
                     .map(Arc::new);
             }
-            let (url, reliable) = (subject.broker.address(), subject.is_reliable());
+            let url = subject.broker.address();
+            let reliable = subject.is_reliable();
             let shared = shared.expect("the compatible API has a channel");
             let producer = super::unary_producer::UnaryProducer::attach(
                 url,

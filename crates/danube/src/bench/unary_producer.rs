@@ -79,7 +79,8 @@ impl UnaryProducer {
     pub async fn send(&self, number: u64, payload: Bytes) -> Result<Duration, Status> {
         let mut client = self.client.clone();
         let mut message = self.message.clone();
-        (message.request_id, message.payload) = (number, payload);
+        message.request_id = number;
+        message.payload = payload;
         let started = Instant::now();
         client.send_message(message).await?;
         Ok(started.elapsed())

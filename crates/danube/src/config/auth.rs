@@ -81,7 +81,8 @@ pub fn resolve(
     }
     for (key, modes) in MODES_BY_KEY {
         if check.is_given(key) && !modes.contains(&mode) {
-            let (source, modes) = (check.source(key), modes.join("` or `"));
+            let source = check.source(key);
+            let modes = modes.join("` or `");
             return Err(Failure::usage(format!(
                 "{source}: {key} requires auth mode `{modes}`, but the mode is `{mode}`"
             ))

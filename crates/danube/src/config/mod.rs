@@ -194,9 +194,11 @@ impl Settings {
         for source in environment.sources.into_iter().chain(flags.sources()) {
             figment = figment.merge(source);
         }
-        let (mut recovery, recovery_file) = (Default::default(), flags.recovery_config.as_deref());
+        let mut recovery = Default::default();
+        let recovery_file = flags.recovery_config.as_deref();
         if let Some((source, recovery_settings)) = recovery_file.map(recovery::read).transpose()? {
-            (figment, recovery) = (figment.merge(source), recovery_settings);
+            figment = figment.merge(source);
+            recovery = recovery_settings;
         }
         let mut settings = resolve::resolve(&figment)?;
         if let Some(cluster) = &mut settings.broker.cluster {

@@ -36,7 +36,9 @@ pub fn page() -> String {
             true => format!("`--{flag}`"),
             false => String::new(),
         };
-        let (name, variable, default) = (key.name, variable_of(key.name), default(&defaults, key));
+        let name = key.name;
+        let variable = variable_of(key.name);
+        let default = default(&defaults, key);
         writeln!(page, "| `{name}` | {default} | {flag} | `{variable}` | {} |", key.help)
             .expect("writing to a string does not fail");
     }
@@ -108,7 +110,8 @@ mod tests {
             layer.auth.tls = TlsLayer { cert_file: file(), key_file: file(), ca_file: file() };
             layer.auth.jwt =
                 JwtLayer { secret_key: Some(String::new().into()), secret_file: file() };
-            (layer.lakehouse_config, layer.edge.token_file) = (file(), file());
+            layer.lakehouse_config = file();
+            layer.edge.token_file = file();
             layer.edge.ca_file = file();
             layer.edge.edge_name = Some("e".into());
             layer.edge.cluster_url = Some("h:1".into());

@@ -83,7 +83,8 @@ fn the_extra_admin_address_is_no_more_exposed_than_the_broker_address() {
 
 #[test]
 fn config_file_flag_overrides_the_environment_variable() {
-    let (one, two) = (file("data_dir: one\n"), file("data_dir: two\n"));
+    let one = file("data_dir: one\n");
+    let two = file("data_dir: two\n");
     let named = one.path().display().to_string();
     let environment = [("DANUBE_CONFIG_FILE", named.as_str())];
     let settings = load(&Flags::default(), &environment).expect("well formed");

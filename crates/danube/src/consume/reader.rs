@@ -130,8 +130,8 @@ impl LogReader {
 
     /// Looks for added partitions after a pause. A failed lookup finds none.
     fn start_describe(&mut self) {
-        let (mut control, request) =
-            (self.clients.control.clone(), DescribeTopicRequest { name: self.topic.clone() });
+        let mut control = self.clients.control.clone();
+        let request = DescribeTopicRequest { name: self.topic.clone() };
         self.pending.spawn(async move {
             sleep(GROWTH_CHECK_INTERVAL).await;
             let described = call(control.describe_topic(request)).await.unwrap_or_default();

@@ -208,7 +208,9 @@ pub async fn run(arguments: Arguments) -> Result<(), Failure> {
         return Err(watch::refused());
     }
     let Arguments { common, explicit_flags, action } = arguments;
-    let (format, watch, file) = (common.output, common.watch, common.output_file.clone());
+    let format = common.output;
+    let watch = common.watch;
+    let file = common.output_file.clone();
     let matches = match action {
         CtlAction::Context(context) => {
             return context::run(context, explicit_flags.security, format);

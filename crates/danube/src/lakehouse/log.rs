@@ -13,7 +13,8 @@ const PIECE_LEN: u64 = 16 << 10;
 pub fn relay(stderr: ChildStderr) -> oneshot::Receiver<()> {
     let (ended, end) = oneshot::channel();
     let spawned = std::thread::Builder::new().name("lakehouse-log".into()).spawn(move || {
-        let (mut stderr, mut line) = (BufReader::new(stderr), Vec::new());
+        let mut stderr = BufReader::new(stderr);
+        let mut line = Vec::new();
         while let Ok(1..) = stderr.by_ref().take(PIECE_LEN).read_until(b'\n', &mut line) {
             log(String::from_utf8_lossy(&line).trim_end());
             line.clear();

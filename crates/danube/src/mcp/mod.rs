@@ -100,7 +100,8 @@ impl Arguments {
 pub async fn run(mut arguments: Arguments) -> Result<(), Failure> {
     arguments.reassign_token();
     let response_len_max = arguments.max_answer_bytes;
-    let (level, toolset) = (arguments.level(), arguments.toolset);
+    let level = arguments.level();
+    let toolset = arguments.toolset;
     let audit = Arc::new(Audit::open(arguments.audit_log.as_deref())?);
     let broker = ctl::broker(arguments.endpoint, arguments.security.0)?.target()?;
     let server =

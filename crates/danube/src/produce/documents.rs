@@ -22,7 +22,8 @@ pub fn split(content: &[u8], first_line: u64) -> Result<Vec<Document<'_>>, Strin
     })?;
     let mut documents = Vec::new();
     let mut stream = serde_json::Deserializer::from_str(text).into_iter::<IgnoredAny>();
-    let (mut line, mut end) = (first_line, 0);
+    let mut line = first_line;
+    let mut end = 0;
     while let Some(parsed) = stream.next() {
         let start = text.len() - text[end..].trim_ascii_start().len();
         let skipped = line_ends(&content[end..start]);

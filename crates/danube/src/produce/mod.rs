@@ -187,7 +187,9 @@ async fn publish(
     };
     let pending_max = if pause.is_zero() { PENDING_MAX } else { 1 };
     let bar = progress_bar(input.total());
-    let (mut due, mut is_over, mut ended) = (tokio::time::Instant::now(), false, Ok(()));
+    let mut due = tokio::time::Instant::now();
+    let mut is_over = false;
+    let mut ended = Ok(());
     loop {
         let next = async {
             let payload = input.next().await;
@@ -214,7 +216,8 @@ async fn publish(
                 Err(failure) => (is_over, ended) = (true, Err(failure)),
                 Ok(Some(payload)) => {
                     sent.bytes += payload.len() as u64;
-                    let (attributes, key) = (attributes.clone(), arguments.key.clone());
+                    let attributes = attributes.clone();
+                    let key = arguments.key.clone();
                     publisher.send(Message { payload, attributes, key }).await?;
                 }
             },

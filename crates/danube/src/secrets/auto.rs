@@ -176,7 +176,8 @@ impl CertificateIssuer {
     /// broker's names.
     pub fn make_certificate(&self, now: WallMs) -> Result<(), Failure> {
         let CertificateIssuer { tls_files, authority } = self;
-        let (certificate, key) = (tls_files.certificate(), tls_files.key());
+        let certificate = tls_files.certificate();
+        let key = tls_files.key();
         let found = files::read_if_exists(&certificate)?.zip(files::read_if_exists(&key)?);
         let found = found.and_then(|(certificate, key)| Certificate::read(&certificate, &key).ok());
         let ca = files::read_if_exists(&tls_files.authority())?.unwrap_or_default();

@@ -43,7 +43,8 @@ pub fn open(
         }
         Auth::AutoTls { cluster_secret, names, super_admins } => {
             let tls_files = auto::AutoTlsFiles::of(options, names);
-            let (certificate, key) = (tls_files.certificate(), tls_files.key());
+            let certificate = tls_files.certificate();
+            let key = tls_files.key();
             let authority = tls_files.authority();
             let (tokens, issuer) =
                 tls_files.open(cluster_secret.as_ref().map(Hidden::expose), now())?;
@@ -61,7 +62,8 @@ pub fn open(
             if let Some(ca) = ca {
                 let pem = files::read(ca)?;
                 reloader.tls().certificate().check(&pem, now()).map_err(|error| {
-                    let (cert, ca) = (cert.display(), ca.display());
+                    let cert = cert.display();
+                    let ca = ca.display();
                     Failure::usage(format!("{cert} cannot be verified with {ca}: {error}"))
                 })?;
             }

@@ -36,12 +36,15 @@ impl CertificateReloader {
         key: PathBuf,
         issuer: Option<CertificateIssuer>,
     ) -> Result<CertificateReloader, Failure> {
-        let (pem, key_pem) = (files::read(&certificate)?, files::read(&key)?);
+        let pem = files::read(&certificate)?;
+        let key_pem = files::read(&key)?;
         let read = Certificate::read(&pem, &key_pem).map_err(|error| {
-            let (certificate, key) = (certificate.display(), key.display());
+            let certificate = certificate.display();
+            let key = key.display();
             Failure::usage(format!("cannot use {certificate} with {key}: {error}"))
         })?;
-        let (tls, hangups) = (TlsServer::new(read), signals::hangups()?);
+        let tls = TlsServer::new(read);
+        let hangups = signals::hangups()?;
         Ok(CertificateReloader {
             certificate,
             key,

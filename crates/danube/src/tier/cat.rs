@@ -77,7 +77,8 @@ impl Cat {
 }
 
 fn print(topic: &TopicName, log: &TopicLog) -> Result<(), Failure> {
-    let (mut next, end) = (log.bounds().start, log.bounds().next);
+    let mut next = log.bounds().start;
+    let end = log.bounds().next;
     while next < end {
         let (tx, rx) = sync_channel::<Result<ReadBatch, ReadError>>(1);
         log.read(next, LIMIT, move |read| drop(tx.send(read)));

@@ -38,7 +38,8 @@ impl Ls {
         let prefixes = danube_tier::prefixes(&store).await.unwrap_or_default();
         let brokers = prefixes.iter().filter(|name| name.starts_with("broker-"));
         let brokers: Vec<String> = brokers.map(|name| format!("{location}/{name}")).collect();
-        let (mut document, mut text) = (document(&inventory), text(&inventory));
+        let mut document = document(&inventory);
+        let mut text = text(&inventory);
         if !brokers.is_empty() {
             text += &format!(
                 "\neach broker of the cluster has its own log under this prefix:\n{}",

@@ -42,7 +42,8 @@ async fn an_oversized_request_gets_a_non_retryable_status_that_names_the_limit()
         ("/danube.ConsumerService/Ack", 4 << 20),
         ("/grpc.health.v1.Health/Check", 4 << 10),
     ] {
-        let (mut client, request) = (client(&node).await, Request::new(vec![0_u8; limit]));
+        let mut client = client(&node).await;
+        let request = Request::new(vec![0_u8; limit]);
         let refused = within(client.call::<_, ()>(path, request)).await.expect_err(path);
         assert_eq!(refused.code(), Code::OutOfRange, "{path}: {refused}");
         assert!(refused.message().contains(&limit.to_string()), "{path}: {refused}");

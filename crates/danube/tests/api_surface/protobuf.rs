@@ -13,7 +13,8 @@ pub fn facts(directory: &Path) -> Facts {
     let names = files.map(|file| Path::new("danube").join(file.expect("readable").file_name()));
     let names = names.filter(|name| !name.ends_with("peer.proto"));
     compiler.open_files(names).expect("the files compile");
-    let (pool, mut facts) = (compiler.descriptor_pool(), Facts::new());
+    let pool = compiler.descriptor_pool();
+    let mut facts = Facts::new();
     let stream = |is_streaming| if is_streaming { "stream " } else { "" };
     for service in pool.services() {
         facts.extend(service.methods().map(|method| {
@@ -45,7 +46,8 @@ pub fn facts(directory: &Path) -> Facts {
 fn declared_type(field: &FieldDescriptor) -> String {
     let name = match field.kind() {
         Kind::Message(entry) if entry.is_map_entry() => {
-            let (key, value) = (entry.map_entry_key_field(), entry.map_entry_value_field());
+            let key = entry.map_entry_key_field();
+            let value = entry.map_entry_value_field();
             return format!("map<{}, {}>", declared_type(&key), declared_type(&value));
         }
         Kind::Message(message) => message.full_name().to_owned(),

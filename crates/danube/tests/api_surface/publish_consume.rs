@@ -93,7 +93,9 @@ fn credit(messages: u32) -> Option<Credit> {
 }
 
 fn subscribe(topic: &str, messages: u32) -> ConsumeRequest {
-    let (topic, subscription, consumer_name) = (topic.into(), "s".into(), "c".into());
+    let topic = topic.into();
+    let subscription = "s".into();
+    let consumer_name = "c".into();
     let subscribe = Subscribe {
         topic,
         subscription,

@@ -64,7 +64,8 @@ fn breaks(recorded: &Facts, current: &Facts) -> Vec<String> {
 /// checkout, set `RECORD_SOURCES` to its root and `RECORD_GENERATED` to the generated code of its
 /// `danube-wire` build.
 fn check(kind: &str, facts_of: impl Fn(&Path, &Path) -> Facts) {
-    let (root, generated) = (repository(), PathBuf::from(danube_wire::GENERATED_DIR));
+    let root = repository();
+    let generated = PathBuf::from(danube_wire::GENERATED_DIR);
     let records = root.join("compat/surface");
     if let Some(release) = std::env::var_os("RECORD_RELEASE") {
         let given =
@@ -78,7 +79,8 @@ fn check(kind: &str, facts_of: impl Fn(&Path, &Path) -> Facts) {
         file.expect("a release is recorded once").write_all(text.as_bytes()).expect("written");
     }
     let current = facts_of(&root, &generated);
-    let (mut problems, mut checked) = (Vec::new(), 0);
+    let mut problems = Vec::new();
+    let mut checked = 0;
     for entry in std::fs::read_dir(&records).expect("the records are checked in") {
         let directory = entry.expect("readable").path();
         if !directory.is_dir() {

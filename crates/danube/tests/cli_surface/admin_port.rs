@@ -115,7 +115,8 @@ fn the_port_requires_tls_and_a_token_like_the_main_one() {
     in_own_network(|| {
         let broker = Broker::start(&["--auth-mode=auto-tls"]);
         let file = |name: &str| broker.data.path().join("tls").join(name).display().to_string();
-        let (ca, token) = (file("ca.pem"), file("bootstrap_admin.token"));
+        let ca = file("ca.pem");
+        let token = file("bootstrap_admin.token");
         let list = |endpoint: &str, flags: &[&str]| {
             danube(&[&["ctl", "topics", "list", "--endpoint", endpoint], flags].concat())
         };

@@ -87,7 +87,8 @@ fn earlier_tool_and_argument_names_can_be_called() {
 fn the_size_limit_on_tool_results_can_be_disabled() {
     let node = Node::start();
     danube_ok(&ctl(&node, "topics create big --intent event_stream"));
-    let (at, payload) = (&node.addresses().broker, "x".repeat(100_000));
+    let at = &node.addresses().broker;
+    let payload = "x".repeat(100_000);
     danube_ok(&["produce", "-s", at, "-t", "/default/big", "-m", &payload, "-c", "3", "-i", "0"]);
     let peek = |flags| call(&mut mcp(&node, flags), "peek_messages", json!({"topic": "big"}));
     assert_eq!(peek(&[])["isError"], true);

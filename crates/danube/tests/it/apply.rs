@@ -47,7 +47,8 @@ fn temp_dir() -> TempDir {
 
 #[test]
 fn replace_recreates_a_topic_and_needs_force_to_discard_its_data() {
-    let (node, temp_dir) = (Node::start(), temp_dir());
+    let node = Node::start();
+    let temp_dir = temp_dir();
     let topic = "/default/t";
     ctl_ok(&node, &["topics", "create", topic, "--intent", "task_queue", "--partitions", "2"]);
     for _ in 0..5 {
@@ -112,7 +113,8 @@ fn plan(run: &Run) -> String {
 
 #[test]
 fn a_manifest_is_planned_applied_and_then_unchanged() {
-    let (node, temp_dir) = (Node::start(), temp_dir());
+    let node = Node::start();
+    let temp_dir = temp_dir();
     let path = file(&temp_dir, "cluster-topology.yaml", MANIFEST);
     let dry = ctl(&node, &["apply", "-f", text(&path), "--dry-run"]);
     assert_eq!(dry.code, 10, "something would change: {dry:?}");
@@ -139,7 +141,8 @@ fn a_manifest_is_planned_applied_and_then_unchanged() {
 
 #[test]
 fn an_invalid_or_conflicting_manifest_changes_nothing_and_the_error_locates_it() {
-    let (node, temp_dir) = (Node::start(), temp_dir());
+    let node = Node::start();
+    let temp_dir = temp_dir();
     ctl_ok(&node, &["topics", "create", "/default/live", "--intent", "realtime"]);
     let before = ctl_ok(&node, &["metadata", "list", "/", "--output", "json"]);
     let wrong = file(
@@ -162,7 +165,8 @@ fn an_invalid_or_conflicting_manifest_changes_nothing_and_the_error_locates_it()
 
 #[test]
 fn applying_an_export_changes_nothing() {
-    let (mut node, temp_dir) = (Node::start(), temp_dir());
+    let mut node = Node::start();
+    let temp_dir = temp_dir();
     let topic = "/default/jobs";
     ctl_ok(&node, &["topics", "create", topic, "--intent", "task_queue", "--partitions", "2"]);
     ctl_ok(
@@ -194,7 +198,8 @@ fn applying_an_export_changes_nothing() {
 
 #[test]
 fn drift_reports_who_changed_what_and_apply_reverts_it() {
-    let (node, temp_dir) = (Node::start(), temp_dir());
+    let node = Node::start();
+    let temp_dir = temp_dir();
     let manifest = "topics:\n  - name: jobs\n    intent: task_queue\n    subscriptions: [{name: w, failure_policy: {max_redelivery_count: 8}}]\n";
     let path = file(&temp_dir, "m.yaml", manifest);
     assert_eq!(ctl(&node, &["apply", "-f", text(&path)]).code, 0);
@@ -220,7 +225,8 @@ fn drift_reports_who_changed_what_and_apply_reverts_it() {
 
 #[test]
 fn prune_deletes_undeclared_topics_and_needs_force_to_delete_data() {
-    let (node, temp_dir) = (Node::start(), temp_dir());
+    let node = Node::start();
+    let temp_dir = temp_dir();
     let both = file(
         &temp_dir,
         "both.yaml",
@@ -246,7 +252,8 @@ fn prune_deletes_undeclared_topics_and_needs_force_to_delete_data() {
 
 #[test]
 fn schema_files_are_relative_to_the_manifest_and_env_expands_variables() {
-    let (node, temp_dir) = (Node::start(), temp_dir());
+    let node = Node::start();
+    let temp_dir = temp_dir();
     file(
         &temp_dir,
         "order.json",
@@ -290,7 +297,8 @@ fn spawn(node: &Node, path: &Path) -> Child {
 
 #[test]
 fn concurrent_applies_leave_one_consistent_state_and_report_a_conflict() {
-    let (node, temp_dir) = (Node::start(), temp_dir());
+    let node = Node::start();
+    let temp_dir = temp_dir();
     let first = file(&temp_dir, "first.yaml", &many(400, "async"));
     let second = file(&temp_dir, "second.yaml", &many(400, "os_cache_flush"));
     let runs = [spawn(&node, &first), spawn(&node, &second)]
@@ -307,7 +315,8 @@ fn concurrent_applies_leave_one_consistent_state_and_report_a_conflict() {
 
 #[test]
 fn the_next_apply_completes_one_interrupted_by_a_broker_kill() {
-    let (mut node, temp_dir) = (Node::start(), temp_dir());
+    let mut node = Node::start();
+    let temp_dir = temp_dir();
     let path = file(&temp_dir, "many.yaml", &many(1_500, "async"));
     let mut child = spawn(&node, &path);
     // Changes are applied in batches. Kill the broker once the first topics exist.
@@ -329,7 +338,8 @@ fn the_next_apply_completes_one_interrupted_by_a_broker_kill() {
 
 #[test]
 fn a_manifest_can_come_from_stdin_and_a_directory() {
-    let (node, temp_dir) = (Node::start(), temp_dir());
+    let node = Node::start();
+    let temp_dir = temp_dir();
     let mut child = command()
         .args(["ctl", "--endpoint", &node.addresses().admin, "apply", "-f", "-"])
         .stdin(Stdio::piped())
@@ -349,7 +359,8 @@ fn a_manifest_can_come_from_stdin_and_a_directory() {
 
 #[test]
 fn a_5_mib_manifest_is_applied_and_at_most_100_errors_are_reported() {
-    let (node, temp_dir) = (Node::start(), TempDir::new().expect("a directory"));
+    let node = Node::start();
+    let temp_dir = TempDir::new().expect("a directory");
     let large =
         format!("{}namespaces: [large]\n", format!("#{}\n", "x".repeat(1_022)).repeat(5 << 10));
     ctl_ok(&node, &["apply", "-f", text(&file(&temp_dir, "large.yml", &large))]);

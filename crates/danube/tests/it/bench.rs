@@ -5,7 +5,8 @@ use crate::harness::{Node, danube_ok};
 #[test]
 fn a_bench_deletes_what_it_created() {
     let node = Node::start();
-    let (admin, broker) = (node.addresses().admin.as_str(), node.addresses().broker.as_str());
+    let admin = node.addresses().admin.as_str();
+    let broker = node.addresses().broker.as_str();
     let ctl = |arguments: &[&str]| danube_ok(&[&["ctl", "--endpoint", admin], arguments].concat());
     ctl(&["topics", "create", "/default/mine", "--intent", "event_stream"]);
     // The list's last column is the current publish rate, which a benchmark changes.

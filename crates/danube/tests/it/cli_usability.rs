@@ -15,7 +15,8 @@ fn run_with_env(variables: &[(&str, &str)], arguments: &[&str]) -> Run {
 
 #[test]
 fn a_context_selects_a_cluster_unless_flags_or_environment_override_it() {
-    let (node, other) = (Node::start(), Node::start());
+    let node = Node::start();
+    let other = Node::start();
     let home = tempfile::tempdir().expect("a temporary directory can be made");
     let file = home.path().join("deep/contexts.yml");
     let file = file.to_str().expect("text");

@@ -126,7 +126,8 @@ async fn publish(wire: Wire, mut topics: Vec<Topic>) -> Vec<Topic> {
         let mut in_flight = JoinSet::new();
         let share = std::mem::take(&mut topics);
         for mut topic in share {
-            let (mut wire, id) = (wire.clone(), ids.get(topic.name).copied());
+            let mut wire = wire.clone();
+            let id = ids.get(topic.name).copied();
             in_flight.spawn(async move {
                 let id = match id {
                     Some(id) => id,

@@ -15,7 +15,8 @@ fn mode(path: &Path) -> String {
 #[test]
 fn new_and_existing_directories_become_private_and_shared_storage_does_not() {
     let home = tempfile::tempdir().expect("a directory");
-    let (wal, shared) = (home.path().join("volume/wal"), home.path().join("shared"));
+    let wal = home.path().join("volume/wal");
+    let shared = home.path().join("shared");
     let mut node = Node::start_under(&UMASK_022, &["--wal-dir", wal.to_str().expect("text")]);
     let data = node.data_dir().to_owned();
     let catalog = data.join("raft").join(danube_broker::CATALOG_FILE_NAME);
@@ -53,7 +54,8 @@ fn other_users_can_reach_the_ca_certificate_and_nothing_else() {
 
 #[test]
 fn the_mcp_audit_log_is_created_private() {
-    let (node, home) = (Node::start(), tempfile::tempdir().expect("a directory"));
+    let node = Node::start();
+    let home = tempfile::tempdir().expect("a directory");
     let log = home.path().join("audit.jsonl");
     let mut mcp = std::process::Command::new(UMASK_022[0]);
     mcp.args(&UMASK_022[1..]).args([crate::harness::DANUBE, "mcp", "--audit-log"]).arg(&log);

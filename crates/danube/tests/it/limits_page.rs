@@ -46,7 +46,8 @@ impl Source {
                 self.evaluate(self.values.get(&name.path.get_ident()?.to_string())?)
             }
             Expr::Binary(binary) => {
-                let (left, right) = (self.evaluate(&binary.left)?, self.evaluate(&binary.right)?);
+                let left = self.evaluate(&binary.left)?;
+                let right = self.evaluate(&binary.right)?;
                 match binary.op {
                     BinOp::Add(_) => Some(left + right),
                     BinOp::Sub(_) => Some(left - right),

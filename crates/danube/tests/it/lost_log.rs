@@ -55,7 +55,8 @@ async fn broker_with_history() -> Node {
 async fn a_missing_log_prevents_startup_until_the_loss_is_accepted() {
     let mut node = broker_with_history().await;
     let dir = node.data_dir().to_path_buf();
-    let (wal, moved) = (dir.join("wal"), dir.join("away"));
+    let wal = dir.join("wal");
+    let moved = dir.join("away");
     block_in_place(|| {
         assert!(node.terminate().success());
         std::fs::rename(&wal, &moved).expect("moved");

@@ -180,7 +180,8 @@ async fn a_restore_recovers_messages_and_metadata_and_fences_the_old_owner() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_remote_storage_outage_rejects_publishes_that_depend_on_it() {
     let (dir, _) = shared();
-    let (root, unmounted) = (dir.path().join("root"), dir.path().join("away"));
+    let root = dir.path().join("root");
+    let unmounted = dir.path().join("away");
     std::fs::create_dir(&root).expect("created");
     let node = block_in_place(Node::start);
     block_in_place(|| {

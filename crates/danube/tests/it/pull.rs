@@ -212,7 +212,8 @@ async fn the_queues_of_a_pattern_take_turns_and_only_returned_messages_are_lease
 async fn a_pattern_skips_forbidden_topics_and_one_forbidden_receipt_settles_none() {
     let node = Node::start_with(&["--auth-mode", "auto-tls"]);
     let file = |name: &str| node.data_dir().join("tls").join(name).display().to_string();
-    let (ca, token) = (file("ca.pem"), file("bootstrap_admin.token"));
+    let ca = file("ca.pem");
+    let token = file("bootstrap_admin.token");
     let ok = |line: &str| ctl(&node, &format!("{line} --ca {ca} --token-file {token}"));
     for topic in ["/default/a", "/default/b"] {
         ok(&format!("topics create {topic} --intent task_queue"));
@@ -221,7 +222,8 @@ async fn a_pattern_skips_forbidden_topics_and_one_forbidden_receipt_settles_none
     ok("security bindings create a --principal-type service_account --principal-name tenant \
         --roles consumer --scope topic --resource /default/a");
     let connect_as = async |token: String| {
-        let (ca, token) = (std::fs::read(&ca).ok(), Some(Token::fixed(token.trim())));
+        let ca = std::fs::read(&ca).ok();
+        let token = Some(Token::fixed(token.trim()));
         let credentials = Credentials { ca, token, ..Credentials::default() };
         let connector = Connector { credentials, ..Connector::default() };
         Puller(QueuesClient::new(connector.connect(&node.addresses().broker).await.unwrap()))

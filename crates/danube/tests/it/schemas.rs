@@ -230,7 +230,8 @@ fn json_lines_are_encoded_on_produce_and_decoded_on_consume() {
         let endpoint = node.addresses().admin.clone();
         // A new subscription receives only later messages, so subscribe before publishing.
         let consumer = std::thread::spawn({
-            let (broker, topic) = (broker.clone(), topic.clone());
+            let broker = broker.clone();
+            let topic = topic.clone();
             move || {
                 danube(&[
                     "consume",

@@ -55,7 +55,8 @@ pub(crate) fn discovery_calls(node: &Node) -> u64 {
 async fn opening_a_producer_needs_no_lookup() {
     let node = Node::start();
     create(&node, "/default/existing", "event_stream");
-    let (client, before) = (connect(&node), discovery_calls(&node));
+    let client = connect(&node);
+    let before = discovery_calls(&node);
     let mut producers = Vec::new();
     for topic in ["/default/first", "/default/existing", "/default/new"] {
         let producer = client.producer(topic).name("p").open().await.expect("opened");
@@ -136,7 +137,8 @@ async fn a_pattern_consumer_receives_every_message_across_kills() {
     let publishing = tokio::spawn({
         let client = client.clone();
         async move {
-            let (mut producers, mut receipts) = (Vec::new(), Vec::new());
+            let mut producers = Vec::new();
+            let mut receipts = Vec::new();
             for n in 0..MESSAGES {
                 // Create another queue every 50 messages, up to `QUEUES`.
                 if n % 50 == 0 && producers.len() < QUEUES {
@@ -157,7 +159,9 @@ async fn a_pattern_consumer_receives_every_message_across_kills() {
     });
     let workers = client.consumer("/default/fleet/*", "workers").start(Position::Earliest);
     let workers = within("the consumer", workers.subscribe()).await.expect("subscribed");
-    let (mut received, mut done, mut kills) = (BTreeSet::new(), BTreeSet::new(), 0);
+    let mut received = BTreeSet::new();
+    let mut done = BTreeSet::new();
+    let mut kills = 0;
     while received.len() < MESSAGES {
         let batch = within("messages", workers.next_batch(100, TIMEOUT)).await.expect("received");
         assert!(!batch.is_empty(), "{} of {MESSAGES} received", received.len());

@@ -123,7 +123,8 @@ fn attack_38_secrets_are_generated_once_and_never_disclosed() {
     let mut output = http_get_with(connect(&at.http, &ca).expect("trusted"), "/metrics", &bearer);
     assert!(output.contains("danube_tls_certificate_days_left"));
     let secret = read_to_string(tls.join("cluster_ca.secret")).expect("readable");
-    let (ca, wrong) = (tls.join("ca.pem").display().to_string(), format!("{}x", token.trim()));
+    let ca = tls.join("ca.pem").display().to_string();
+    let wrong = format!("{}x", token.trim());
     let ctl = |token: &str| {
         danube(&[
             "ctl",
@@ -164,7 +165,8 @@ async fn attack_16_plaintext_on_a_tls_port_is_rejected_with_a_hint() {
     let mut wire = Wire::connect(&plain(&at.broker)).await;
     let refused = wire.create_producer("/default/t", "p").await.expect_err("it is not encrypted");
     assert_eq!(refused.code(), Code::Unauthenticated);
-    let (message, ca) = (refused.message(), node.data_dir().join("tls/ca.pem"));
+    let message = refused.message();
+    let ca = node.data_dir().join("tls/ca.pem");
     assert!(message.contains("https://") && message.contains(&*ca.to_string_lossy()), "{message}");
     block_in_place(|| {
         let response = get(&plain(&at.broker));
@@ -184,7 +186,8 @@ async fn attack_16_plaintext_on_a_tls_port_is_rejected_with_a_hint() {
 fn metrics_require_a_valid_token() {
     let node = Node::start_with(&["--auth-mode", "auto-tls"]);
     let tls = node.data_dir().join("tls");
-    let (ca, at) = (read(tls.join("ca.pem")).expect("readable"), node.addresses().clone());
+    let ca = read(tls.join("ca.pem")).expect("readable");
+    let at = node.addresses().clone();
     let metrics = |authorization: &str| {
         let stream = connect(&at.http, &ca).expect("a trusted certificate");
         http_get_with(stream, "/metrics", authorization)
@@ -250,7 +253,8 @@ fn attack_9_a_short_jwt_secret_prevents_startup() {
 fn attack_17_an_invalid_certificate_does_not_replace_the_current_one() {
     let home = tempfile::tempdir().expect("a temporary directory can be made");
     let [cert, key] = ["cert.pem", "key.pem"].map(|name| home.path().join(name));
-    let (now, host) = (now(), "127.0.0.1");
+    let now = now();
+    let host = "127.0.0.1";
     let (first, authority) = issue_certificate(host, now);
     let flags = tls_flags(home.path(), &first, &authority, &"k".repeat(32));
     let node = Node::start_under(&["env", OPEN_METRICS], &flags.each_ref().map(String::as_str));

@@ -36,7 +36,8 @@ impl Secured {
 fn a_context_is_enough_for_every_command() {
     let secured = Secured::start();
     let at = &secured.node.addresses().broker;
-    let (ca, token) = (secured.file("ca.pem"), secured.file("bootstrap_admin.token"));
+    let ca = secured.file("ca.pem");
+    let token = secured.file("bootstrap_admin.token");
     let ok = |line: &str| secured.ok(line, &[]);
     ok(&format!("ctl context set home {at} --ca {ca} --token-file {token}"));
     let kept = std::fs::read_to_string(secured.home.path().join("contexts.yml")).expect("written");
@@ -67,7 +68,8 @@ fn a_context_is_enough_for_every_command() {
 fn tls_and_authentication_errors_state_the_remedy() {
     let secured = Secured::start();
     let at = &secured.node.addresses().broker;
-    let (ca, token) = (secured.file("ca.pem"), secured.file("bootstrap_admin.token"));
+    let ca = secured.file("ca.pem");
+    let token = secured.file("bootstrap_admin.token");
     let plain = at.replace("https://", "http://");
     for (flags, code, expected) in [
         (plain, 1, "https://"),
@@ -92,7 +94,8 @@ fn tls_and_authentication_errors_state_the_remedy() {
 fn a_tenant_publishes_to_its_own_namespace_and_gets_the_task_id() {
     let secured = Secured::start();
     let at = &secured.node.addresses().broker;
-    let (ca, token) = (secured.file("ca.pem"), secured.file("bootstrap_admin.token"));
+    let ca = secured.file("ca.pem");
+    let token = secured.file("bootstrap_admin.token");
     let ok = |line: &str| secured.ok(line, &[]);
     ok(&format!("ctl context set home {at} --ca {ca} --token-file {token}"));
     ok("ctl namespaces create shop");
@@ -122,7 +125,8 @@ fn a_tenant_publishes_to_its_own_namespace_and_gets_the_task_id() {
 fn a_producer_learns_the_delivery_and_the_schema_before_it_publishes() {
     let secured = Secured::start();
     let at = &secured.node.addresses().broker;
-    let (ca, token) = (secured.file("ca.pem"), secured.file("bootstrap_admin.token"));
+    let ca = secured.file("ca.pem");
+    let token = secured.file("bootstrap_admin.token");
     let ok = |line: &str| secured.ok(line, &[]);
     ok(&format!("ctl context set home {at} --ca {ca} --token-file {token}"));
     ok(r#"ctl schemas register count --schema-type avro --schema {"type":"long"}"#);

@@ -86,7 +86,8 @@ fn the_audit_log_records_the_principal_and_is_verified_against_a_seal() {
     let node = Node::start_with(&["--auth-mode", "auto-tls"]);
     let tls = node.data_dir().join("tls");
     let file = |name: &str| tls.join(name).display().to_string();
-    let (ca, token) = (file("ca.pem"), file("bootstrap_admin.token"));
+    let ca = file("ca.pem");
+    let token = file("bootstrap_admin.token");
     let at = ["--endpoint", &node.addresses().admin, "--ca", &ca, "--token-file", &token];
     let ctl = |line: &str| {
         danube(&["ctl"].into_iter().chain(at).chain(line.split_whitespace()).collect::<Vec<_>>())

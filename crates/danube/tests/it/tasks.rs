@@ -25,7 +25,8 @@ impl ScriptedWorker {
     pub async fn start(client: &Client, topic: &str) -> ScriptedWorker {
         let (start, started) = mpsc::channel(1);
         let worker = client.worker(topic, "workers").start(move |task| {
-            let (start, (end, ended)) = (start.clone(), oneshot::channel());
+            let start = start.clone();
+            let (end, ended) = oneshot::channel();
             async move {
                 start.send((task, end)).await?;
                 Ok(ended.await.unwrap_or_else(|_| panic!("scripted")))

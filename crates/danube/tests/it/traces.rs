@@ -163,7 +163,8 @@ async fn one_trace_goes_from_publish_to_ack() {
         let found = spans.iter().find(|(_, span)| span.name.starts_with(name));
         &found.expect("seen above").1
     };
-    let (published, delivered) = (find_span("publish"), find_span("deliver"));
+    let published = find_span("publish");
+    let delivered = find_span("deliver");
     for span in [published, delivered] {
         assert_eq!(text(span, "messaging.destination.name"), TOPIC);
         assert_eq!(text(span, "messaging.danube.message.offset"), "1");

@@ -88,7 +88,8 @@ mod tests {
             ..ProducerEpoch::new(0xabcd, 256)
         };
         let (key, DedupEntry { offset, after, until }) = epoch.encode();
-        let (key, id) = (u128::from_be_bytes(key.0), SubscriptionId::EDGE_EPOCHS);
+        let key = u128::from_be_bytes(key.0);
+        let id = SubscriptionId::EDGE_EPOCHS;
         expect_test::expect_file!["../../../../docs/formats/golden/edge-run.txt"]
             .assert_eq(&format!("{id} {key:032x} {offset} {until} {}\n", after.unwrap()));
     }

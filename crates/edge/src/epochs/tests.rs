@@ -79,7 +79,8 @@ impl World {
     }
 
     fn forward(&mut self, steps: usize, is_answered: bool) {
-        let (mut index, mut follows_finished) = (self.epochs.first_unfinished(), false);
+        let mut index = self.epochs.first_unfinished();
+        let mut follows_finished = false;
         for _ in 0..steps {
             let epoch = self.epochs.get(index);
             if !self.epochs.is_durable(index, &self.disk.epochs.tasks().keys) {
@@ -92,7 +93,8 @@ impl World {
                 Resume::Back => index -= 1,
                 Resume::Forward(next) => (index, follows_finished) = (next, true),
                 Resume::Send(from) => {
-                    (index, follows_finished) = (self.epochs.prune(index), true);
+                    index = self.epochs.prune(index);
+                    follows_finished = true;
                     self.send_one(index, from, is_answered);
                 }
             }
@@ -102,7 +104,8 @@ impl World {
     fn send_one(&mut self, index: usize, from: u64, is_answered: bool) {
         let end = self.epochs.end(index).min(self.disk.log.len() as u64);
         let Some(offset) = (from..end).find(|offset| !self.dead.contains(offset)) else { return };
-        let (epoch, message) = (self.epochs.get(index), self.disk.log[offset as usize]);
+        let epoch = self.epochs.get(index);
+        let message = self.disk.log[offset as usize];
         self.epochs.mark_sent(index, offset + 1);
         if !self.invalid.contains(&message) {
             self.cluster.push((epoch.id, offset - epoch.first + 1, message));

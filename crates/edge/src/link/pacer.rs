@@ -64,14 +64,16 @@ impl Pacer {
         }
         self.in_flight += bytes;
         let extra = bytes.saturating_sub(self.capacity) / BYTES_PER_SECOND_MIN;
-        let (in_flight, silent_seconds_max) = (self.in_flight, SILENT_SECONDS_MAX + extra);
+        let in_flight = self.in_flight;
+        let silent_seconds_max = SILENT_SECONDS_MAX + extra;
         self.frames.push_back(SentFrame { at, bytes, in_flight, silent_seconds_max });
     }
 
     /// Records that the broker has read the oldest frame in flight.
     pub(super) fn on_confirmed(&mut self, now: Tick) {
         let Some(frame) = self.frames.pop_front() else { return };
-        (self.in_flight, self.silent_seconds) = (self.in_flight - frame.bytes, 0);
+        self.in_flight -= frame.bytes;
+        self.silent_seconds = 0;
         let took_ms = now.0.saturating_sub(frame.at.0);
         // A fast confirmation may be due to a traffic shaper's burst allowance, so the estimate is
         // capped at four times the bytes that were in flight.
@@ -103,8 +105,10 @@ mod tests {
 
     /// Sends for a minute over a link of `speed` bytes a second. Returns the bytes sent.
     fn saturate(pacer: &mut Pacer, speed: u64, delay_ms: u64, message: u64, rate: u32) -> u64 {
-        let (mut limit, mut due) = (RateLimit::new(rate), VecDeque::new());
-        let (mut busy_until, mut sent) = (0, 0);
+        let mut limit = RateLimit::new(rate);
+        let mut due = VecDeque::new();
+        let mut busy_until = 0;
+        let mut sent = 0;
         for now in (0..60_000).step_by(20) {
             while due.front().is_some_and(|due| *due <= now) {
                 due.pop_front();
@@ -147,7 +151,8 @@ mod tests {
     #[test]
     fn a_silent_link_is_found_whether_idle_or_busy() {
         let seconds_until = |pacer: &mut Pacer, what| (1..99).find(|_| pacer.on_second() == what);
-        let (mut idle, mut busy) = (Pacer::default(), Pacer::default());
+        let mut idle = Pacer::default();
+        let mut busy = Pacer::default();
         assert_eq!(seconds_until(&mut idle, Liveness::Ping), Some(5));
         idle.on_sent(Tick(0), 0);
         assert_eq!(seconds_until(&mut idle, Liveness::Dead), Some(8));

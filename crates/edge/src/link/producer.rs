@@ -31,7 +31,8 @@ impl Producer {
     pub(super) async fn open(session: &Arc<Session>, open: OpenProducer) -> Result<Opening, Fault> {
         // Each message in flight has at most one answer.
         let (sender, answers) = mpsc::channel(BATCHES_MAX * BATCH_MESSAGES_MAX);
-        let (id, opened) = (session.add_producer(sender), ProducerOpened::default());
+        let id = session.add_producer(sender);
+        let opened = ProducerOpened::default();
         let mut producer = Producer { session: Arc::clone(session), opened, id, answers };
         let mut frame = ClientFrame::default();
         frame.rest.open_producers.push(OpenProducer { producer: id, ..open });

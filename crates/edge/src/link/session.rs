@@ -89,7 +89,8 @@ impl Session {
         stopped: &CancellationToken,
     ) -> Result<Arc<Session>, Fault> {
         let token = options.read_token()?;
-        let (connector, end) = (options.connector()?, stopped.child_token());
+        let connector = options.connector()?;
+        let end = stopped.child_token();
         let (frames, outgoing) = mpsc::channel(FRAMES_MAX);
         let outgoing = ReceiverStream::new(outgoing).take_until(end.clone().cancelled_owned());
         let mut request = edge_request(outgoing);

@@ -90,9 +90,11 @@ impl<'a> Transfer<'a> {
 
     /// Handles answers until a batch can be sent. Returns `None` if the transfer must end.
     async fn next_permit(&mut self) -> Result<Option<SendPermit>, Fault> {
-        let (source, link) = (Arc::clone(&self.sender.source), Arc::clone(&self.sender.link));
+        let source = Arc::clone(&self.sender.source);
+        let link = Arc::clone(&self.sender.link);
         let session = Arc::clone(&self.producer.session);
-        let (next, synced_end) = (self.window.next(), self.synced_end);
+        let next = self.window.next();
+        let synced_end = self.synced_end;
         // Pinned outside the loop, so that handling an answer does not lose this topic's position
         // in the session's send queue.
         let mut ready = pin!(async move {
@@ -118,7 +120,8 @@ impl<'a> Transfer<'a> {
 
     async fn send_batch(&mut self, permit: SendPermit) -> Result<(), Fault> {
         let Sender { source, link, schemas, subject, dead, .. } = &*self.sender;
-        let (first, end) = (self.window.next(), self.synced_end.min(self.offsets.end));
+        let first = self.window.next();
+        let end = self.synced_end.min(self.offsets.end);
         let records_max = (end - first).min(BATCH_MESSAGES_MAX as u64) as usize;
         let limit = ReadLimit { records_max, bytes_max: permit.bytes_max };
         let read = scan::read(&source.log, Offset(first), limit).await?;

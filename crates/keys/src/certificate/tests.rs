@@ -59,7 +59,8 @@ fn ca_certificates_from_the_same_secret_are_interchangeable() {
 
 #[test]
 fn mismatched_or_truncated_pem_is_rejected() {
-    let (one, other) = (issued(&["localhost"]), issued(&["localhost"]));
+    let one = issued(&["localhost"]);
+    let other = issued(&["localhost"]);
     let refused = |certificate: &str, key: &str| {
         Certificate::read(certificate.as_bytes(), key.as_bytes()).expect_err("the pair is invalid")
     };

@@ -137,7 +137,8 @@ fn a_token_for_another_audience_is_refused() {
 
 #[test]
 fn times_may_have_fractions_of_a_second() {
-    let (mut claims, now) = (claims(), (NOW.0 / 1_000) as f64);
+    let mut claims = claims();
+    let now = (NOW.0 / 1_000) as f64;
     claims["iat"] = json!(now - 0.25);
     claims["nbf"] = json!(now - 0.125);
     claims["exp"] = json!(now + 0.5);

@@ -206,7 +206,8 @@ impl RaftCluster {
             return Err(RpcRejection::NotLeader);
         }
         let changing = Arc::clone(&self.changing_members).lock_owned().await;
-        let (cluster, change) = (Arc::clone(self), change.clone());
+        let cluster = Arc::clone(self);
+        let change = change.clone();
         let changed = tokio::spawn(async move {
             let _changing = changing;
             cluster.apply_change(&change).await
@@ -313,8 +314,8 @@ impl RaftCluster {
             return self.change(ChangeMembers::RemoveNodes([node].into())).await;
         }
         let remaining = || members.iter().filter(|other| other.is_voter && other.node.0 != node);
-        let (voters, alive) =
-            (remaining().count(), remaining().filter(|other| other.is_alive()).count());
+        let voters = remaining().count();
+        let alive = remaining().filter(|other| other.is_alive()).count();
         if alive * 2 <= voters {
             return refused(format!(
                 "broker {node} cannot be removed: only {alive} of the {voters} remaining \

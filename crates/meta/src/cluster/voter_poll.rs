@@ -38,12 +38,14 @@ pub(crate) async fn poll(cluster: &Arc<RaftCluster>, members: &Members) -> Poll 
     let mut polls = JoinSet::new();
     for (&node, at) in members.nodes() {
         if node != cluster.node && (polls_all || voters.contains(&node)) {
-            let (cluster, address) = (Arc::clone(cluster), at.addr.clone());
+            let cluster = Arc::clone(cluster);
+            let address = at.addr.clone();
             polls.spawn(async move { Some((node, poll_one(&cluster, node, address).await)) });
         }
     }
     for seed in cluster.seeds.iter().filter(|seed| polls_all && **seed != cluster.address) {
-        let (cluster, address) = (Arc::clone(cluster), seed.clone());
+        let cluster = Arc::clone(cluster);
+        let address = seed.clone();
         polls.spawn(async move {
             let node = member_at(&cluster, &address).await.filter(|node| *node != cluster.node)?;
             Some((node, poll_one(&cluster, node, address).await))

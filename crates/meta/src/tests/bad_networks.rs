@@ -62,7 +62,8 @@ async fn a_new_node_joins_although_the_leader_that_it_asked_could_not_commit_tha
     // The old leader still confirms its leadership with heartbeats, but only its new member gets
     // entries.
     net.hold_entries_except_to(Some("d"));
-    let (d, seeds) = (node("d"), [&*a.address, &*b.address]);
+    let d = node("d");
+    let seeds = [&*a.address, &*b.address];
     let joining =
         open(&net, &d, NodeSetup { number: 40, seeds: &seeds, ..NodeSetup::default() }, None);
     let deposing = async {

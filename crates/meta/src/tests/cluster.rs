@@ -102,7 +102,8 @@ impl PeerTransport for TestTransport {
         if !matches!(&request.rpc, Some(Rpc::Append(append)) if !append.entries.is_empty()) {
             return Box::pin(async move { Ok(handler?.handle(request).await) });
         }
-        let (net, to) = (self.0.clone(), to.to_owned());
+        let net = self.0.clone();
+        let to = to.to_owned();
         let state = self.0.0.lock().unwrap();
         let is_held = state.only_entries_to.as_ref().is_some_and(|only| *only != to);
         let delay = state.entry_delay;
@@ -154,7 +155,8 @@ pub(super) async fn try_open(
     setup: NodeSetup<'_>,
     wait_tx: Option<mpsc::Sender<StartupWait>>,
 ) -> Result<Meta, MetaError> {
-    let (network, at) = (net.clone(), node.address.clone());
+    let network = net.clone();
+    let at = node.address.clone();
     let cluster = ClusterOptions {
         new_node: NodeId(setup.number),
         new_cluster: format!("of {}", setup.number),
@@ -363,7 +365,8 @@ async fn standalone_node_grows_into_a_cluster_and_is_then_removed() {
 async fn forced_recovery_keeps_the_longest_log_and_excludes_other_brokers() {
     let net = TestNetwork::default();
     let [(a, first), (b, second), (c, third)] = start_three_nodes(&net).await;
-    let (d, joins) = (node("d"), NodeSetup { number: 40, seeds: &SEEDS, ..NodeSetup::default() });
+    let d = node("d");
+    let joins = NodeSetup { number: 40, seeds: &SEEDS, ..NodeSetup::default() };
     let learner = open(&net, &d, joins, None).await;
     close(&net, &d, learner).await;
     create_with_retry(&first, "/default/late").await;
@@ -390,7 +393,9 @@ async fn forced_recovery_keeps_the_longest_log_and_excludes_other_brokers() {
 
 #[tokio::test]
 async fn node_joining_a_restored_broker_receives_the_restored_catalog() {
-    let (net, a, b) = (TestNetwork::default(), node("a"), node("b"));
+    let net = TestNetwork::default();
+    let a = node("a");
+    let b = node("b");
     let mut catalog = danube_catalog::Catalog::default();
     let old = danube_catalog::change::Command::new(create("/default/old").into(), WallMs(1));
     catalog.apply(&old).expect("created");
@@ -441,7 +446,9 @@ async fn seed_nodes_that_join_later_become_voters_and_other_nodes_do_not() {
 
 #[tokio::test]
 async fn a_broker_of_another_cluster_cannot_be_added() {
-    let (net, a, b) = (TestNetwork::default(), node("a"), node("b"));
+    let net = TestNetwork::default();
+    let a = node("a");
+    let b = node("b");
     let ours = open(&net, &a, NodeSetup { number: 10, ..NodeSetup::default() }, None).await;
     let _theirs = open(&net, &b, NodeSetup { number: 20, ..NodeSetup::default() }, None).await;
     let add = MembershipChange::Add { node: 20, address: "b".to_owned() };

@@ -13,7 +13,8 @@ fn snapshots_cost_a_constant_amount_per_created_topic() {
     const TOPIC_BYTES: usize = 450;
     const COMMAND_BYTES: usize = 220;
     for batch in [1, 64, PROPOSALS_MAX] {
-        let (mut growth, mut encoded) = (LogGrowth::after_snapshot(0), 0);
+        let mut growth = LogGrowth::after_snapshot(0);
+        let mut encoded = 0;
         for topics in (batch..2_000_000).step_by(batch) {
             growth.add(1, batch * COMMAND_BYTES);
             if growth.is_snapshot_due(1_000) {
@@ -57,7 +58,8 @@ async fn building_loading_and_installing_a_snapshot_record_its_uncompressed_size
         loaded.expect("the file is intact").expect("the snapshot can be read")
     };
     let dirs = [(); 2].map(|()| tempfile::tempdir().expect("a directory"));
-    let (mut leader, mut follower) = (load(&dirs[0]), load(&dirs[1]));
+    let mut leader = load(&dirs[0]);
+    let mut follower = load(&dirs[1]);
     let commands = (0..1_000).map(|at| {
         let mut command = Command::new(create(&format!("/default/t{at}")).into(), WallMs(1));
         command.level = danube_catalog::RESULTS_LEVEL;

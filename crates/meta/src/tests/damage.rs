@@ -36,7 +36,8 @@ async fn file_that_is_not_a_database_is_reported_as_damaged() {
 /// Flips one byte in each used block of `original` in turn, and checks that the file opens intact
 /// or is rejected.
 async fn flip_every_block(original: &[u8], confirmed: &Catalog) {
-    let (mut intact, mut refused) = (0, 0);
+    let mut intact = 0;
+    let mut refused = 0;
     for (block, bytes) in original.chunks(512).enumerate() {
         if bytes.iter().all(|byte| *byte == 0) {
             continue;

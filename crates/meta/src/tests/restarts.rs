@@ -73,7 +73,8 @@ async fn assert_all_have(metas: &[&Meta], name: &str) {
 
 #[tokio::test]
 async fn a_restarted_leader_leads_only_in_a_new_term() {
-    let (net, a) = (TestNetwork::default(), node("a"));
+    let net = TestNetwork::default();
+    let a = node("a");
     let first = open(&net, &a, NodeSetup { number: 10, ..NodeSetup::default() }, None).await;
     let term = first.stats().term;
     close(&net, &a, first).await;
@@ -141,7 +142,8 @@ async fn lose_the_quorum_of_an_entry(take_copy: impl Fn(&Node, &Meta) -> Node) {
 
 #[tokio::test]
 async fn a_copy_from_before_the_cluster_grew_does_not_elect_itself() {
-    let (net, [a, b, c]) = (TestNetwork::default(), SEEDS.map(node));
+    let net = TestNetwork::default();
+    let [a, b, c] = SEEDS.map(node);
     let seeded = |number| NodeSetup { number, seeds: &SEEDS, ..NodeSetup::default() };
     let first = open(&net, &a, NodeSetup { number: 10, ..NodeSetup::default() }, None).await;
     let older = copy(&a, &a.address);
@@ -157,7 +159,9 @@ async fn a_copy_from_before_the_cluster_grew_does_not_elect_itself() {
 
 #[tokio::test]
 async fn the_only_voter_does_not_start_on_a_copy_that_is_older_than_a_learner() {
-    let (net, a, b) = (TestNetwork::default(), node("a"), node("b"));
+    let net = TestNetwork::default();
+    let a = node("a");
+    let b = node("b");
     let first = open(&net, &a, NodeSetup { number: 10, ..NodeSetup::default() }, None).await;
     let joins = NodeSetup { number: 20, seeds: &["a"], ..NodeSetup::default() };
     let learner = open(&net, &b, joins, None).await;

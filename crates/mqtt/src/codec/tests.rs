@@ -88,7 +88,8 @@ proptest! {
         body.put_bytes(0, is_v5.into());
         body.put_slice(&payload);
         let bytes = packet(0x34 | u8::from(retain), &body);
-        let (version, len) = (if is_v5 { V5 } else { V3 }, payload.len());
+        let version = if is_v5 { V5 } else { V3 };
+        let len = payload.len();
         let publish = Publish { topic, payload: payload.into(), retain, ..Publish::default() };
         prop_assert_eq!(decode(&bytes, version, len), Ok(Request::Publish(Qos::Two(id), publish)));
         prop_assert_eq!(decode(&bytes, version, len - 1), Err(Reason::TooLarge));

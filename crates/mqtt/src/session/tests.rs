@@ -87,7 +87,8 @@ proptest! {
             prop_assert_eq!(publish(&mut session, Qos::Two(id(*ticket))), Some(*ticket as u64));
         }
         order.sort_by_key(|ticket| plan[*ticket].1);
-        let (mut sent, mut known) = (Vec::new(), BTreeSet::new());
+        let mut sent = Vec::new();
+        let mut known = BTreeSet::new();
         for ticket in order {
             prop_assert!(!session.is_finished());
             session.complete(ticket as u64, plan[ticket].0);
@@ -113,7 +114,8 @@ proptest! {
 
     #[test]
     fn packet_ids_are_a_set(steps in prop::collection::vec((any::<bool>(), select(vec![1, 63, 64, 65, 4_096, u16::MAX])), 0..60)) {
-        let (mut ids, mut model) = (PacketIds::default(), BTreeSet::new());
+        let mut ids = PacketIds::default();
+        let mut model = BTreeSet::new();
         for (inserts, id) in steps {
             match inserts {
                 true => prop_assert_eq!(ids.insert(id), model.insert(id)),

@@ -134,7 +134,8 @@ impl StorageRoot {
         is_claimed_for_peers: bool,
         view: &Catalog,
     ) -> Result<Claimant, ClaimError> {
-        let (logs, claim) = (self.logs().await?, self.claim().await?);
+        let logs = self.logs().await?;
+        let claim = self.claim().await?;
         Claimant::admit(cluster, claim.as_ref().map(as_claim), &logs, is_claimed_for_peers, view)
             .map_err(|refusal| self.refused(refusal, None))
     }
@@ -189,7 +190,8 @@ impl StorageRoot {
         own: Option<NodeId>,
         view: &Catalog,
     ) -> Result<Option<Catalog>, ClaimError> {
-        let (mut latest, mut damage) = (None, None);
+        let mut latest = None;
+        let mut damage = None;
         loop {
             let event = match effect {
                 Effect::Read => {
@@ -226,10 +228,12 @@ impl StorageRoot {
         own: Option<NodeId>,
         view: Option<&Catalog>,
     ) -> Result<(Option<Catalog>, Option<String>), ClaimError> {
-        let (mut stored, mut logs) = (Vec::new(), Vec::new());
+        let mut stored = Vec::new();
+        let mut logs = Vec::new();
         for node in self.logs().await?.into_iter().filter(|node| Some(*node) != own) {
             let location = log_location(&self.storage, node)?;
-            let (log, location) = (location.open()?, location.to_string());
+            let log = location.open()?;
+            let location = location.to_string();
             danube_tier::fence_log(&log).await.map_err(RestoreError::from)?;
             let catalog = danube_tier::newest_catalog_snapshot(&log).await;
             stored.push((location.clone(), catalog.map_err(RestoreError::from)?));

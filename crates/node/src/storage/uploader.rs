@@ -178,7 +178,8 @@ impl UploadSupervisor {
         destination: &Destination,
         readers: &impl Fn() -> Option<LogReaders>,
     ) {
-        let (mut attempt, mut last_health) = (None::<Attempt>, None);
+        let mut attempt = None::<Attempt>;
+        let mut last_health = None;
         loop {
             let mut result = Ok(());
             for effect in effects {
@@ -292,7 +293,8 @@ impl UploadSupervisor {
     }
 
     async fn begin(&self, attempt: Attempt) -> Result<Attempt, UploaderError> {
-        let (location, now) = (attempt.url.clone(), Clock::wall().0);
+        let location = attempt.url.clone();
+        let now = Clock::wall().0;
         self.compare_with_buffer(&attempt.store, &location).await?;
         let generation = begin_generation(&attempt.store, &location, &self.dir, now).await?;
         self.shared.set_log_current(true);
@@ -338,7 +340,8 @@ impl UploadSupervisor {
     }
 
     async fn confirm(&self, attempt: Attempt) -> Result<Attempt, UploaderError> {
-        let (node, view) = (self.meta.node(), self.meta.view());
+        let node = self.meta.node();
+        let view = self.meta.view();
         if let Some(StorageClaim { root, claimant, .. }) = &attempt.claim {
             root.confirm(claimant.clone(), node, attempt.generation, &view).await?;
         }
@@ -388,8 +391,9 @@ impl UploadSupervisor {
             Some(disk) => uploader.with_offloading(Arc::clone(disk), self.retention.clone()),
             None => uploader,
         };
-        let (flush_requested, costs, states) =
-            (uploader.flush_notifier(), uploader.costs(), uploader.checkpoints());
+        let flush_requested = uploader.flush_notifier();
+        let costs = uploader.costs();
+        let states = uploader.checkpoints();
         let buffering = self.run_write_buffer(store.clone(), url.clone(), run, rx.clone());
         let progress = rx.clone();
         let upkeep = async {

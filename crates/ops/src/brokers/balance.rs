@@ -86,7 +86,8 @@ impl Operation for Balance {
 /// It owns every topic, so the load is reported as even.
 async fn standalone_balance(session: &Session) -> Result<LoadDistribution, OpError> {
     let only = describe(session).await?.members.pop().unwrap_or_default();
-    let (broker_id, load) = (only.broker_id, only.topics as f64);
+    let broker_id = only.broker_id;
+    let load = only.topics as f64;
     let topic_count = u32::try_from(only.topics).unwrap_or(u32::MAX);
     Ok(LoadDistribution {
         assignment_strategy: "fair".to_owned(),

@@ -139,7 +139,8 @@ impl Output for ConnectionList {
     }
 
     fn notes(&self) -> Vec<String> {
-        let (shown, total) = (self.connections.len() as u64, self.total);
+        let shown = self.connections.len() as u64;
+        let total = self.total;
         let more = format!("{shown} of {total} connections are shown; --limit shows more");
         (shown < total).then_some(more).into_iter().collect()
     }

@@ -148,7 +148,8 @@ impl Output for MetricHistory {
         let mut table = Table::new(&["METRIC", "LABELS", "NOW", "LAST", "MEAN", "HIGHEST"]);
         for series in &self.0 {
             let values = series.points.iter().map(|point| point.value);
-            let (count, sum) = (series.points.len(), values.clone().sum::<f64>());
+            let count = series.points.len();
+            let sum = values.clone().sum::<f64>();
             let unit = if series.kind == "counter" { "/s" } else { "" };
             let shown = |value: Option<f64>| match value {
                 Some(value) => format!("{}{unit}", format_number(value)),

@@ -60,7 +60,8 @@ impl Operation for Rebalance {
             to_broker: proposed.to_broker,
             reason: proposed.reason,
         });
-        let (moves_executed, proposed_moves) = (response.moves_executed, moves.collect());
+        let moves_executed = response.moves_executed;
+        let proposed_moves = moves.collect();
         Ok(Rebalanced { dry_run, moves_executed, proposed_moves })
     }
 }

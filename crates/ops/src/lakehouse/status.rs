@@ -121,7 +121,8 @@ impl Output for LakehouseStatus {
     }
 
     fn notes(&self) -> Vec<String> {
-        let (shown, total) = (self.exports.len() as u64, self.total);
+        let shown = self.exports.len() as u64;
+        let total = self.total;
         let more = format!("{shown} of {total} exports are shown; --limit shows more");
         let missing =
             |id: &String| format!("broker {id} did not respond, so its topics are omitted");

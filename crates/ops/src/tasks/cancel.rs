@@ -54,7 +54,8 @@ impl Operation for Cancel {
         // Search until no new topic turns up: before it is interrupted, a task may submit a child
         // to a topic that had no task of this tree.
         loop {
-            let (found, before) = (find(session, search.clone()).await?, done.topics.len());
+            let found = find(session, search.clone()).await?;
+            let before = done.topics.len();
             done.gaps = found.gaps;
             for partition in found.topics {
                 self.cancel_on(

@@ -32,7 +32,8 @@ impl Operation for List {
     };
 
     async fn run(self, session: &Session) -> Result<TaskList, OpError> {
-        let (state, limit) = (self.state.unwrap_or_default(), self.limit);
+        let state = self.state.unwrap_or_default();
+        let limit = self.limit;
         Ok(find(session, ListTasksRequest { state, limit, ..self.within.request()? }).await?.into())
     }
 }

@@ -142,7 +142,8 @@ async fn find_dead_letter(
             if page.next >= page.end {
                 break;
             }
-            (scan.from, scan.end) = (Some(page.next), Some(page.end));
+            scan.from = Some(page.next);
+            scan.end = Some(page.end);
         }
     }
     Ok(newest)
@@ -167,7 +168,8 @@ async fn find_copy(session: &Session, id: &TaskId, from: u64) -> Option<String> 
         limit: SEARCHED_MESSAGES,
     };
     let peeked = call(session.control().await.ok()?.peek_messages(request)).await.ok()?;
-    let (task, offset) = (id.to_string(), id.offset.to_string());
+    let task = id.to_string();
+    let offset = id.offset.to_string();
     let copy =
         peeked.messages.iter().find(|message| match message.attributes.get(REPLAYED_AS) {
             Some(failed) => *failed == task,

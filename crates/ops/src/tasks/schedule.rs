@@ -51,7 +51,8 @@ impl Operation for Schedule {
 
     async fn run(self, session: &Session) -> Result<Scheduled, OpError> {
         let Schedule { topic, name, cron, every, timezone, message, key, attribute } = self;
-        let (message, attributes) = (message.unwrap_or_default(), pairs(&attribute)?);
+        let message = message.unwrap_or_default();
+        let attributes = pairs(&attribute)?;
         set_schedule(
             session,
             &topic,

@@ -50,7 +50,8 @@ impl Operation for Schedules {
         let mut list = ScheduleList::default();
         for batch in topics.chunks(CONCURRENT_REQUESTS) {
             let requests = batch.iter().map(|topic| {
-                let (mut client, topic) = (client.clone(), topic.to_string());
+                let mut client = client.clone();
+                let topic = topic.to_string();
                 let request = ListSchedulesRequest { topic: topic.clone() };
                 async move { (topic, call(client.list_schedules(request)).await) }
             });

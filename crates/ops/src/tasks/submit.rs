@@ -37,7 +37,8 @@ impl Operation for Submit {
     async fn run(self, session: &Session) -> Result<TaskOutcome, OpError> {
         let Submit { mut publish, wait } = self;
         // Parse the arguments first, so that a typo creates no queue.
-        let (topic, waits) = (publish.check()?, wait.limit()?.is_some());
+        let topic = publish.check()?;
+        let waits = wait.limit()?.is_some();
         let mut attributes = pairs(&publish.attribute)?;
         create_queue(session, &topic).await?;
         let queue = Destination::find(&topic, session).await?;

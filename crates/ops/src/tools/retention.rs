@@ -73,8 +73,9 @@ impl Tool {
         arguments: &Map<String, Value>,
     ) -> Result<Vec<RetentionChange>, OpError> {
         let command = self.op.command();
-        let (mut topic, mut namespace, mut limits) =
-            (String::new(), DEFAULT_NAMESPACE.to_owned(), Vec::new());
+        let mut topic = String::new();
+        let mut namespace = DEFAULT_NAMESPACE.to_owned();
+        let mut limits = Vec::new();
         for (flag, value) in cli_arguments(&command, arguments) {
             let value = value.unwrap_or_default();
             match flag {
@@ -168,7 +169,8 @@ impl RetentionChange {
     async fn may_have_results(&self, session: &Session) -> Result<bool, OpError> {
         let mut tasks = session.tasks().await?;
         for state in ["done", "failed"] {
-            let (topic, state) = (self.topic.to_string(), state.to_owned());
+            let topic = self.topic.to_string();
+            let state = state.to_owned();
             let request = ListTasksRequest { topic, state, limit: 1, ..Default::default() };
             let listed = call(tasks.list_tasks(request)).await;
             if !listed.is_ok_and(|listed| listed.tasks.is_empty() && listed.gaps.is_empty()) {

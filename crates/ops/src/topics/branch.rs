@@ -89,7 +89,8 @@ impl Operation for Branch {
     };
 
     async fn run(self, session: &Session) -> Result<Branched, OpError> {
-        let (source, target) = (self.source.name()?, topic_name(&self.target)?);
+        let source = self.source.name()?;
+        let target = topic_name(&self.target)?;
         let (at_offset, at_timestamp_ns) = self.until.to_request_fields()?;
         let request = BranchTopicRequest {
             source_topic: source.to_string(),

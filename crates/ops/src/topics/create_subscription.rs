@@ -58,10 +58,12 @@ impl Operation for CreateSubscription {
 
     async fn run(self, session: &Session) -> Result<Created, OpError> {
         let (topic, subscription) = self.subscription.names()?;
-        let (r#type, position) = (self.r#type, self.start.map(String::from));
+        let r#type = self.r#type;
+        let position = self.start.map(String::from);
         let mut control = session.control().await?;
         let response = if self.push.is_empty() {
-            let (topic, subscription) = (topic.to_string(), subscription.to_string());
+            let topic = topic.to_string();
+            let subscription = subscription.to_string();
             let request = CreateSubscriptionRequest { topic, subscription, r#type, position };
             let response = call(control.create_subscription(session.request(request))).await;
             response.map(|created| created.topics)

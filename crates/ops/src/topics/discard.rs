@@ -49,7 +49,8 @@ impl Operation for Discard {
     }
 
     async fn run(self, session: &Session) -> Result<Discarded, OpError> {
-        let (topic, offset) = (self.topic.name()?, self.offset);
+        let topic = self.topic.name()?;
+        let offset = self.offset;
         let request = ReplayDeadLettersRequest {
             name: topic.to_string(),
             offset: Some(offset),

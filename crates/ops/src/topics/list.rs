@@ -60,7 +60,8 @@ impl Operation for List {
         let mut topics: Vec<TopicSummary> = Vec::new();
         loop {
             let after = topics.last().map(|last| last.topic.clone()).unwrap_or_default();
-            let (namespace, broker_id) = (namespace.clone(), broker_id.clone());
+            let namespace = namespace.clone();
+            let broker_id = broker_id.clone();
             let request = ListTopicsRequest { namespace, after, broker_id };
             let page = call(control.list_topics(request)).await;
             let page = page.map_err(|status| channel::error("topics cannot be listed", &status))?;

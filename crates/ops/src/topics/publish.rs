@@ -107,7 +107,8 @@ impl Publish {
         destination: Destination,
         session: &Session,
     ) -> Result<Published, OpError> {
-        let (topic, delay_ms) = (self.topic.name()?, self.delay_ms()?);
+        let topic = self.topic.name()?;
+        let delay_ms = self.delay_ms()?;
         let mut attributes = attributes::converted(pairs(&self.attribute)?)?;
         let warnings = attributes::warnings(&attributes);
         let context = error_context(&topic);

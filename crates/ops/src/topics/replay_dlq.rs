@@ -155,7 +155,8 @@ impl Operation for ReplayDlq {
                     ));
                 }
             };
-            let (next, end) = (response.next, response.end);
+            let next = response.next;
+            let end = response.end;
             replay.add_batch(response);
             if next >= end {
                 return replay.complete();
@@ -164,7 +165,8 @@ impl Operation for ReplayDlq {
                 close(&mut control, request).await;
                 return replay.complete();
             }
-            (request.from, request.end) = (Some(next), Some(end));
+            request.from = Some(next);
+            request.end = Some(end);
             if let Some(rate) = self.rate {
                 let due = Duration::from_secs_f64(replay.replayed as f64 / f64::from(rate));
                 tokio::time::sleep_until(started + due).await;

@@ -104,7 +104,8 @@ impl Operation for SetWebhook {
         }
         let request =
             SetWebhookRequest { remove: self.remove, ..self.push.request(&self.subscription)? };
-        let (topic, subscription) = (request.topic.clone(), request.subscription.clone());
+        let topic = request.topic.clone();
+        let subscription = request.subscription.clone();
         let mut control = session.control().await?;
         let response =
             call(control.set_webhook(session.request(request))).await.map_err(|status| {

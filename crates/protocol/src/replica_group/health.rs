@@ -80,7 +80,8 @@ impl GroupHealth {
                     Some(format!(", the one on broker {broker} is unavailable ({why})"))
                 }
             });
-        let (in_sync, wanted) = (self.in_sync(), self.wanted);
+        let in_sync = self.in_sync();
+        let wanted = self.wanted;
         (in_sync < wanted).then(|| {
             format!("{in_sync} of {wanted} copies are in sync{}", causes.collect::<String>())
         })

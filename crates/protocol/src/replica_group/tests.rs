@@ -126,7 +126,8 @@ fn a_rebuilt_replica_votes_only_after_it_has_copied_the_log_and_the_blobs() {
     assert_eq!(scene.actions(), [(2, Action::AddLearners([(204, NodeId(4))].into()))]);
     scene.report(2).nodes.insert(204, NodeId(4));
     assert_eq!(scene.actions(), []);
-    (scene.report(4).applied, scene.report(4).missing_bytes) = (at(9), 1);
+    scene.report(4).applied = at(9);
+    scene.report(4).missing_bytes = 1;
     assert_eq!(scene.actions(), []);
     scene.report(4).missing_bytes = 0;
     assert_eq!(scene.actions(), [(2, Action::SetVoters([102, 103, 204].into()))]);

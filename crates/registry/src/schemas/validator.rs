@@ -334,7 +334,8 @@ mod tests {
 
     #[test]
     fn warnings_are_rate_limited_and_report_a_count() {
-        let (warned_at, unreported) = (AtomicU64::new(0), AtomicU64::new(0));
+        let warned_at = AtomicU64::new(0);
+        let unreported = AtomicU64::new(0);
         let validator = TopicValidator {
             topic: TopicName::parse("/default/t").expect("well formed"),
             rules: ArcSwapOption::empty(),

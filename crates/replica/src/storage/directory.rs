@@ -42,7 +42,8 @@ impl ReplicaDir {
     pub(crate) fn read_state(&self) -> io::Result<ReplicaState> {
         let state: ReplicaState = record::read_file(&*self.disk, &self.state())?;
         if state.version != FORMAT_VERSION {
-            let (path, version) = (self.path.display(), state.version);
+            let path = self.path.display();
+            let version = state.version;
             return Err(io::Error::other(format!(
                 "{path} has format {version}, which this version of danube cannot read"
             )));

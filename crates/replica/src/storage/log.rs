@@ -98,7 +98,9 @@ impl LogFiles {
             committed: Mutex::new(Committed { known: stored.committed, marked: stored.committed }),
             files: Mutex::default(),
         };
-        let (mut end, mut bytes, mut files) = (start, Vec::new(), VecDeque::new());
+        let mut end = start;
+        let mut bytes = Vec::new();
+        let mut files = VecDeque::new();
         for first in firsts {
             if first.max(start) != end {
                 return Err(damaged(dir));
@@ -193,7 +195,8 @@ impl LogFiles {
             Some(last) => last,
             None => (self.start_file(first)?, 0, 0),
         };
-        let (mut bytes, mut ends) = (Vec::new(), Vec::new());
+        let mut bytes = Vec::new();
+        let mut ends = Vec::new();
         for entry in entries {
             record::append(&encode_entry(entry), &mut bytes);
             ends.push(at + bytes.len() as u64);
@@ -234,7 +237,8 @@ impl LogFiles {
         else {
             return Ok(Vec::new());
         };
-        let (path, from) = (self.path(file.first), file.offset(range.start));
+        let path = self.path(file.first);
+        let from = file.offset(range.start);
         let within = file.ends.partition_point(|end| *end <= from.saturating_add(bytes_max as u64));
         let end = (file.first + within as u64).min(range.end).max(range.start + 1);
         let len = (file.offset(end) - from) as usize;

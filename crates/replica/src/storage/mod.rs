@@ -351,11 +351,13 @@ impl Storage {
             |stored: &Option<LogId>| *stored >= Some(last) || self.failure.get().is_some();
         let _ = self.snapshot.subscribe().wait_for(is_covered).await;
         let purge = move |storage: &Storage| {
-            let (_removing, mut tail) = (storage.removing.write(), storage.tail.lock());
+            let _removing = storage.removing.write();
+            let mut tail = storage.tail.lock();
             tail.evict(last.index + 1, 0);
             tail.purged = Some(last);
             if tail.synced_end <= last.index + 1 {
-                (tail.last, tail.synced_end) = (Some(last), last.index + 1);
+                tail.last = Some(last);
+                tail.synced_end = last.index + 1;
             }
             drop(tail);
             storage.files.purge(last.index + 1)

@@ -36,7 +36,8 @@ pub(crate) fn is_damage(error: &io::Error) -> bool {
 
 /// Appends `message` to `out` as a record.
 pub(crate) fn append(message: &impl Message, out: &mut Vec<u8>) {
-    let (begin, len) = (out.len(), message.encoded_len());
+    let begin = out.len();
+    let len = message.encoded_len();
     out.reserve(HEADER_BYTES + len);
     out.extend([0; 4]);
     out.extend((len as u32).to_le_bytes());

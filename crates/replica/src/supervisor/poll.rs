@@ -49,7 +49,8 @@ fn report(status: ReplicaStatus) -> Report {
         ballot: Ballot { term: id.term, replica: id.node },
         index: id.index,
     };
-    let (vote, members) = (status.vote.unwrap_or_default(), status.membership.unwrap_or_default());
+    let vote = status.vote.unwrap_or_default();
+    let members = status.membership.unwrap_or_default();
     Report {
         replica: status.replica,
         ballot: Ballot { term: vote.term, replica: vote.node },
@@ -87,12 +88,16 @@ async fn wait_to_lead(replica: &Replica, limit: Duration) {
 impl Supervisor {
     /// Polls the group and carries out the resulting actions, until the replica fails.
     pub(super) async fn poll(&self, replica: &Replica) -> io::Result<Infallible> {
-        let (options, owner) = (&self.groups.options, self.owner);
-        let (mut interval, mut elections, mut may_have_discarded) = (POLL_INTERVAL_MIN, 0, true);
+        let options = &self.groups.options;
+        let owner = self.owner;
+        let mut interval = POLL_INTERVAL_MIN;
+        let mut elections = 0;
+        let mut may_have_discarded = true;
         // The first committed position that a poll has shown since this replica started.
         let mut committed = None;
         let mut next_transfer = Instant::now();
-        let (mut health, begun) = (HealthTracker::default(), Instant::now());
+        let mut health = HealthTracker::default();
+        let begun = Instant::now();
         loop {
             replica.storage.check()?;
             replica
@@ -218,7 +223,8 @@ impl Supervisor {
             replica.polled.lock().has_skipped_terms |= skip.is_some() && response.vote_granted;
         }
         let mut polled = replica.polled.lock();
-        (polled.has_adopted_vote, polled.leader) = (true, poll.leader());
+        polled.has_adopted_vote = true;
+        polled.leader = poll.leader();
         polled.reaches_majority = poll.reaches_majority();
         polled.has_caught_up |= poll.has_caught_up_to(committed);
         Ok(())

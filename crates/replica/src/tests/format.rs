@@ -39,7 +39,8 @@ async fn with_two_entries() -> (ReplicaDir, Arc<Storage>) {
 
 #[tokio::test(start_paused = true)]
 async fn the_files_have_the_pinned_bytes() {
-    let ((dir, storage), mut index) = (with_two_entries().await, ObjectIndex::default());
+    let (dir, storage) = with_two_entries().await;
+    let mut index = ObjectIndex::default();
     index.apply(put(0, "log/0", b"first"));
     storage.save_snapshot(index.applied, record::encode(&index.into_snapshot())).await.unwrap();
     let blob = Blob { epoch: 1, index: 5, len: 4, checksum: crc32c::crc32c(b"blob") };

@@ -95,8 +95,9 @@ impl History {
 
     pub(super) async fn write(&self, node: NodeId) -> Result<(), Error> {
         let epoch = self.current_epoch();
-        let (store, number, random) =
-            (self.store(node), self.ledger.lock().next, &self.world.random);
+        let store = self.store(node);
+        let number = self.ledger.lock().next;
+        let random = &self.world.random;
         // Every eighth object consists of blobs, and has the same content from any writer.
         let content = match number % 8 {
             0 => Bytes::from(number.to_le_bytes().repeat(9_000)),
@@ -126,8 +127,8 @@ impl History {
 
     async fn read(&self, node: NodeId, number: u64) -> Result<(), Error> {
         let epoch = self.current_epoch();
-        let (must_exist, disk) =
-            (self.ledger.lock().objects.contains_key(&number), self.world.machine(node).disk);
+        let must_exist = self.ledger.lock().objects.contains_key(&number);
+        let disk = self.world.machine(node).disk;
         let found = async { self.store(node).get(&name(number)).await?.bytes().await }.await;
         let mut ledger = self.ledger.lock();
         match found {
@@ -160,8 +161,8 @@ impl History {
     async fn run_client(self: Arc<Self>, is_owner: bool) {
         loop {
             wait_ms(self.world.random.below(if is_owner { 100 } else { 400 })).await;
-            let (node, next) =
-                (if is_owner { OWNER } else { self.any_node() }, self.ledger.lock().next);
+            let node = if is_owner { OWNER } else { self.any_node() };
+            let next = self.ledger.lock().next;
             let _ = match self.world.random.below(30) {
                 0 if is_owner => {
                     self.delete_below(next.saturating_sub(KEPT)).await;
@@ -203,7 +204,9 @@ impl History {
 
     /// Injects a fault that destroys no synced data, or ends one.
     async fn disturb(&self) {
-        let (world, node, kind) = (&self.world, self.any_member(), self.world.random.below(10));
+        let world = &self.world;
+        let node = self.any_member();
+        let kind = self.world.random.below(10);
         println!("fault {kind} on broker {node}");
         match kind {
             0 => world.kill(node),
@@ -231,7 +234,8 @@ impl History {
 
     /// Destroys data on one broker, or changes the members.
     async fn destroy(&self, kind: usize) {
-        let (world, node) = (&self.world, self.any_member());
+        let world = &self.world;
+        let node = self.any_member();
         let device = world.machine(node).disk.device;
         println!("loss {kind} on broker {node}");
         match kind {
@@ -355,7 +359,8 @@ impl History {
             let clients = JoinSet::from_iter(
                 [true, false, false].map(|is_owner| Arc::clone(&self).run_client(is_owner)),
             );
-            let (loss, loss_step) = (world.random.below(12), world.random.below(5));
+            let loss = world.random.below(12);
+            let loss_step = world.random.below(5);
             for step in 0..5 {
                 if step == loss_step {
                     self.destroy(loss).await
@@ -447,8 +452,8 @@ pub(super) fn for_each_seed(script: impl Script) {
 /// Like `for_each_seed`, with the number of histories to run unless the environment sets it.
 pub(super) fn for_seeds(default_count: u64, script: impl Script) {
     let setting = |name, default| std::env::var(name).map_or(default, |text| text.parse().unwrap());
-    let (first, count): (u64, u64) =
-        (setting("DANUBE_TEST_SEED", 0), setting("DANUBE_TEST_HISTORIES", default_count));
+    let first: u64 = setting("DANUBE_TEST_SEED", 0);
+    let count: u64 = setting("DANUBE_TEST_HISTORIES", default_count);
     let written = |seed| run(seed, script).unwrap_or_else(|why| panic!("seed {seed}: {why}"));
     let objects: u64 = (first..first + count).map(written).sum();
     println!("{objects} objects in {count} histories");

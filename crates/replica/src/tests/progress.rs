@@ -31,7 +31,8 @@ impl History {
 
     /// Cuts any links but those within `majority`, which also has the catalog's leader.
     fn cut_links_around(&self, majority: &[NodeId]) {
-        let (world, random) = (&self.world, &self.world.random);
+        let world = &self.world;
+        let random = &self.world.random;
         *world.catalog_leader.lock() = Some(majority[random.below(majority.len())]);
         let nodes = world.nodes();
         let mut faults = world.network.faults.lock();
@@ -91,7 +92,8 @@ impl History {
     async fn store_large(&self, name: &str, bytes: usize) {
         let content = Bytes::from(vec![7; bytes]);
         loop {
-            let (store, payload) = (self.store(OWNER), content.clone().into());
+            let store = self.store(OWNER);
+            let payload = content.clone().into();
             match store.put_opts(&name.into(), payload, PutMode::Create.into()).await {
                 Ok(_) | Err(Error::AlreadyExists { .. }) => return,
                 Err(_) => wait_ms(1_000).await,
@@ -100,7 +102,8 @@ impl History {
     }
 
     async fn survive_slowness(self: Arc<Self>) -> Result<(), String> {
-        let (world, random) = (&self.world, &self.world.random);
+        let world = &self.world;
+        let random = &self.world.random;
         self.start_brokers(3).await?;
         let bytes_per_s = [20_000, 125_000, 1_250_000][random.below(3)];
         let disk_delay = Duration::from_millis([0, 0, 700, 2_000][random.below(4)]);
@@ -148,7 +151,8 @@ impl History {
 
     /// Two copies have the last writes. One is put back to an older state while the other is away.
     async fn survive_double_fault(self: Arc<Self>) -> Result<(), String> {
-        let (world, random) = (&self.world, &self.world.random);
+        let world = &self.world;
+        let random = &self.world.random;
         self.start_brokers(3).await?;
         self.write_until_stored(OWNER).await;
         let mut nodes = world.nodes();

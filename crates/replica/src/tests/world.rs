@@ -103,7 +103,8 @@ impl World {
         }
         let device = previous.unwrap_or_default().device;
         let process = device.lock().process;
-        let (disk, view) = (MemoryDisk { device, process }, Mutex::new(self.view()));
+        let disk = MemoryDisk { device, process };
+        let view = Mutex::new(self.view());
         let process = Arc::new(Process {
             world: Arc::clone(self),
             node,
@@ -213,8 +214,10 @@ impl Cluster for Process {
     }
 
     fn call(&self, request: ReplicaRequest) -> BoxFuture<'_, Result<ReplicaResponse, Fault>> {
-        let (world, from, to, is_sent) =
-            (Arc::clone(&self.world), self.node, NodeId(request.to), self.disk.is_alive());
+        let world = Arc::clone(&self.world);
+        let from = self.node;
+        let to = NodeId(request.to);
+        let is_sent = self.disk.is_alive();
         // A task, because a request can arrive after its sender has given up.
         let delivery = tokio::spawn(async move {
             let traffic = Traffic::of(&request);

@@ -90,7 +90,8 @@ struct DatumDecoder<'a> {
 impl DatumDecoder<'_> {
     fn datum(&mut self, of: TypeId) -> Result<Value, PayloadFault> {
         self.walk.spend()?;
-        let (schema, is_typed) = (self.schema, self.is_typed);
+        let schema = self.schema;
+        let is_typed = self.is_typed;
         let float = |number| if is_typed { typed::float(number) } else { float(number) };
         let logical = schema.type_of(of).logical.filter(|_| self.form == AvroJson::Natural);
         let number = |number: i64| match logical.and_then(|logical| logical.format_number(number)) {

@@ -63,7 +63,8 @@ impl DatumEncoder<'_> {
         self.work_left = work_left.ok_or_else(|| {
             PayloadFault::new("", "takes more work to encode than the limit allows")
         })?;
-        let (schema, is_probing) = (self.schema, self.is_probing);
+        let schema = self.schema;
+        let is_probing = self.is_probing;
         let logical = schema.type_of(of).logical.filter(|_| self.form == AvroJson::Natural);
         let wrong = || match logical {
             _ if is_probing => PayloadFault::new("", ""),

@@ -58,7 +58,8 @@ impl<'a> Resolver<'a, '_> {
     }
 
     fn new_pair(&mut self, reader_id: TypeId, writer_id: TypeId, path: &str) {
-        let (readers, writers) = (self.reader, self.writer);
+        let readers = self.reader;
+        let writers = self.writer;
         match (&readers.type_of(reader_id).kind, &writers.type_of(writer_id).kind) {
             (_, AvroKind::Union(branches)) => {
                 for branch in branches {
@@ -126,8 +127,10 @@ impl<'a> Resolver<'a, '_> {
 
     /// Compares the fields, items or symbols of two types that already match by kind and name.
     fn compare_members(&mut self, reader_id: TypeId, writer_id: TypeId, path: &str) {
-        let (readers, writers) = (self.reader, self.writer);
-        let (reader, writer) = (readers.type_of(reader_id), writers.type_of(writer_id));
+        let readers = self.reader;
+        let writers = self.writer;
+        let reader = readers.type_of(reader_id);
+        let writer = writers.type_of(writer_id);
         let members = |kind: &AvroKind| match kind {
             AvroKind::Record { fields, .. } => {
                 fields.iter().map(|field| 1 + field.aliases.len()).sum()
@@ -231,7 +234,8 @@ impl<'a> Resolver<'a, '_> {
     }
 
     fn no_match(&mut self, reader_id: TypeId, writer_id: TypeId, path: &str) {
-        let (readers, writers) = (self.reader, self.writer);
+        let readers = self.reader;
+        let writers = self.writer;
         let (rule, why) = match (&readers.type_of(reader_id).kind, &writers.type_of(writer_id).kind)
         {
             (
@@ -251,7 +255,8 @@ impl<'a> Resolver<'a, '_> {
             _ => ("type_changed", "the writer's type cannot be promoted to the reader's type"),
         };
         let path = if path.is_empty() { "the top" } else { path };
-        let (reader_side, writer_side) = (readers.label(reader_id), writers.label(writer_id));
+        let reader_side = readers.label(reader_id);
+        let writer_side = writers.label(writer_id);
         self.findings.report_reader_writer(path, rule, reader_side, writer_side, why, None);
     }
 }
@@ -264,7 +269,8 @@ fn fit(
     writers: &AvroSchema,
     writer: TypeId,
 ) -> Option<MatchQuality> {
-    let (reader, writer) = (&readers.type_of(reader).kind, &writers.type_of(writer).kind);
+    let reader = &readers.type_of(reader).kind;
+    let writer = &writers.type_of(writer).kind;
     match (reader, writer) {
         (AvroKind::Null, AvroKind::Null)
         | (AvroKind::Boolean, AvroKind::Boolean)

@@ -189,7 +189,8 @@ impl Compiler<'_> {
     fn recompile(&mut self, keys: BTreeMap<SchemaLocation, u128>) -> Result<(), SchemaError> {
         self.keys = keys;
         self.conditions.clear();
-        (self.nodes, self.evaluation_steps) = (0, 0);
+        self.nodes = 0;
+        self.evaluation_steps = 0;
         for location in self.finished.clone() {
             let compiled = self.schema(&location)?;
             self.done.insert(location, compiled);
@@ -463,7 +464,8 @@ impl Compiler<'_> {
         }
         if object.contains_key("contains") && self.draft(location) > Draft::Draft4 {
             let of = self.child_schema(&child_location(location, "contains"))?;
-            let (mut min, mut max) = (1, None);
+            let mut min = 1;
+            let mut max = None;
             if !self.draft(location).is_draft7_or_earlier() {
                 min = size(object, "minContains", location)?.unwrap_or(1);
                 max = size(object, "maxContains", location)?;

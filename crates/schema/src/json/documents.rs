@@ -393,7 +393,8 @@ fn join(base: &str, reference: &str) -> String {
     }
     let directory_end =
         base.rfind('/').filter(|at| *at >= authority_end).map_or(authority_end, |at| at + 1);
-    let (mut head, mut reference) = (base[..directory_end].to_owned(), reference);
+    let mut head = base[..directory_end].to_owned();
+    let mut reference = reference;
     if !head.is_empty() && !head.ends_with('/') {
         head.push('/');
     }

@@ -241,7 +241,8 @@ impl Explainer<'_, '_> {
                 .map(|value| shorten(&value.to_string()))
                 .unwrap_or_default()
         };
-        let (reader, writer) = (show(self.reader), show(self.writer));
+        let reader = show(self.reader);
+        let writer = show(self.writer);
         self.findings.report_reader_writer(location, &rule, reader, writer, why, witness);
     }
 }

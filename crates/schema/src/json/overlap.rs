@@ -31,15 +31,16 @@ pub(super) struct Outlines(BTreeMap<u128, Arc<Outline>>);
 impl Outlines {
     /// Returns a superset of the JSON types that a value matching both `a` and `b` can have.
     pub(super) fn overlap(&mut self, a: &Node, b: &Node, targets: &Targets<'_>) -> TypeSet {
-        let (a, b) = (self.of(a, targets), self.of(b, targets));
+        let a = self.of(a, targets);
+        let b = self.of(b, targets);
         let types = shared_types(&a, &b);
         if types.and(TypeSet::OBJECT).is_empty() {
             return types;
         }
         let mut required = a.required.union(&b.required);
         let is_tagged = required.any(|name| {
-            let (ours, theirs) =
-                (self.property(&a, name, targets), self.property(&b, name, targets));
+            let ours = self.property(&a, name, targets);
+            let theirs = self.property(&b, name, targets);
             ours.iter().chain(&theirs).any(|outline| outline.types.is_empty())
                 || ours.iter().any(|a| theirs.iter().any(|b| shared_types(a, b).is_empty()))
         });
@@ -70,7 +71,8 @@ fn shared_types(a: &Outline, b: &Outline) -> TypeSet {
 }
 
 fn outline(root: &Node, targets: &Targets<'_>) -> Outline {
-    let (required, properties) = (BTreeSet::new(), Vec::new());
+    let required = BTreeSet::new();
+    let properties = Vec::new();
     let mut outline = Outline { types: TypeSet::ALL, values: None, required, properties };
     let mut pending = vec![root];
     for _ in 0..OUTLINE_LEN_MAX {

@@ -86,7 +86,8 @@ impl Ratio {
 
     /// Returns the least common multiple, or `None` on overflow.
     pub(crate) fn lcm(self, other: Ratio) -> Option<Ratio> {
-        let (left, right) = (self.num.checked_mul(other.den)?, other.num.checked_mul(self.den)?);
+        let left = self.num.checked_mul(other.den)?;
+        let right = other.num.checked_mul(self.den)?;
         let shared = gcd(left.abs(), right.abs());
         Ratio::new((left / shared).checked_mul(right)?, self.den.checked_mul(other.den)?)
     }

@@ -374,7 +374,8 @@ mod tests {
     }
 
     fn included(old: &str, new: &str) -> &'static str {
-        let (old, new) = (pattern(old), pattern(new));
+        let old = pattern(old);
+        let new = pattern(new);
         let excluded = BTreeSet::new();
         let query = StringQuery {
             matching: &[&old],
@@ -419,7 +420,8 @@ mod tests {
 
     #[test]
     fn search_respects_length_bounds() {
-        let (a, excluded) = (pattern("^a+$"), BTreeSet::from(["aaa".to_owned()]));
+        let a = pattern("^a+$");
+        let excluded = BTreeSet::from(["aaa".to_owned()]);
         let wanted = |len_min, len_max| {
             search(
                 &StringQuery {

@@ -154,7 +154,8 @@ impl<'a> Solver<'a> {
         if self.open.len() >= DEPTH_MAX {
             return SolveResult::Unsure("the schemas nest too deeply to compare", None);
         }
-        let (own, provisional_from) = (self.open.len(), self.provisional_order.len());
+        let own = self.open.len();
+        let provisional_from = self.provisional_order.len();
         self.open.push(key);
         let outer = std::mem::replace(&mut self.assumed_query, usize::MAX);
         let branch = Branch {

@@ -33,8 +33,10 @@ pub(crate) fn is_nested_deeper(text: &[u8], depth: usize) -> bool {
 /// Returns the maximum bracket nesting depth outside strings. Approximate if `text` is not valid
 /// JSON.
 pub(crate) fn nesting(text: &[u8]) -> usize {
-    let (mut depth, mut deepest) = (0_usize, 0_usize);
-    let (mut in_string, mut escaped) = (false, false);
+    let mut depth = 0_usize;
+    let mut deepest = 0_usize;
+    let mut in_string = false;
+    let mut escaped = false;
     for byte in text {
         match byte {
             _ if escaped => escaped = false,

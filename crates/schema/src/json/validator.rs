@@ -157,7 +157,8 @@ impl Keyword for PatternKeyword {
         if self.is_valid(instance) {
             return Ok(());
         }
-        let (shown, pattern) = (excerpt(&instance.to_string()), excerpt(&self.0.text));
+        let shown = excerpt(&instance.to_string());
+        let pattern = excerpt(&self.0.text);
         Err(ValidationError::custom(format!("{shown} does not match \"{pattern}\"")))
     }
 

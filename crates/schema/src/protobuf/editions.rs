@@ -49,7 +49,8 @@ pub(super) fn to_proto2(text: &str) -> Result<Option<(String, Edition)>, SchemaE
     rewriter.edits.push((tokens[2].span(), "\"proto2\""));
     rewriter.block("", false)?;
     rewriter.edits.sort_by_key(|(span, _)| (span.start, span.end));
-    let (mut proto2, mut copied) = (String::with_capacity(text.len()), 0);
+    let mut proto2 = String::with_capacity(text.len());
+    let mut copied = 0;
     for (span, replacement) in rewriter.edits {
         proto2.extend([text.get(copied..span.start).unwrap_or_default(), replacement]);
         copied = span.end;

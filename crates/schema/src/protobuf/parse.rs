@@ -62,7 +62,8 @@ struct Sources {
 
 impl Sources {
     fn new(origin: DefinitionOrigin, cr_ends_line: bool) -> Sources {
-        let (texts, editions) = (BTreeMap::new(), BTreeMap::new());
+        let texts = BTreeMap::new();
+        let editions = BTreeMap::new();
         Sources { origin, cr_ends_line, has_lone_cr: false, texts, editions, names_len: 0 }
     }
 
@@ -88,7 +89,9 @@ impl Sources {
     fn check_size(&mut self, text: &str) -> Result<(), SchemaError> {
         // The length of the full name of each open bracket's scope.
         let mut scopes = Vec::new();
-        let (mut package_len, mut previous, mut is_package) = (0, "", false);
+        let mut package_len = 0;
+        let mut previous = "";
+        let mut is_package = false;
         for token in tokens(text) {
             let scope_len = scopes.last().copied().unwrap_or(0);
             is_package =

@@ -145,7 +145,8 @@ impl<'a> WireValidator<'a> {
     fn tag(&mut self) -> Result<(u64, u64), PayloadFault> {
         self.spend()?;
         let tag = self.varint()?;
-        let (number, wire) = (tag >> 3, tag & 7);
+        let number = tag >> 3;
+        let wire = tag & 7;
         if number == 0 || tag > u64::from(u32::MAX) {
             return Err(fault(format!("field number `{number}` is out of range")));
         }

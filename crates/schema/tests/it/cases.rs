@@ -17,7 +17,8 @@ fn a_field_without_a_default_is_checked_against_all_versions() {
         }
         avro(&j!({"type": "record", "name": "R", "fields": [{"name": "f1", "type": "string"}, f2]}))
     };
-    let (v2, bare) = (with(Some("x")), with(None));
+    let v2 = with(Some("x"));
+    let bare = with(None);
 
     let verdict = check(Backward, LENIENT, &[(1, &v1)], &bare);
     assert_eq!(verdict.breaks.len(), 1);
@@ -43,8 +44,8 @@ fn a_field_without_a_default_is_checked_against_all_versions() {
 fn incompatible_json_changes_report_an_example_document() {
     let open = |properties: Value| j!({"type": "object", "properties": properties});
     let closed = |properties: Value| j!({"type": "object", "properties": properties, "additionalProperties": false});
-    let (a, ab) =
-        (j!({"a": {"type": "string"}}), j!({"a": {"type": "string"}, "b": {"type": "number"}}));
+    let a = j!({"a": {"type": "string"}});
+    let ab = j!({"a": {"type": "string"}, "b": {"type": "number"}});
     let string_up_to = |len: u32| j!({"type": "string", "maxLength": len});
     let p = |of: Value| j!({"properties": {"p": of}, "required": ["p"]});
     let rows = [
@@ -99,7 +100,8 @@ fn incompatible_json_changes_report_an_example_document() {
         (11, p(j!(true)), p(j!({"type": "string"})), false, true, "type", "#/properties/p/type"),
     ];
     for (row, old, new, backward, forward, rule, path) in rows {
-        let (old_schema, new_schema) = (json(&old), json(&new));
+        let old_schema = json(&old);
+        let new_schema = json(&new);
         for (mode, expected, writer, reader) in
             [(Backward, backward, &old, &new), (Forward, forward, &new, &old)]
         {
@@ -133,7 +135,8 @@ fn is_valid(schema: &Value, value: &Value) -> bool {
 
 #[test]
 fn equivalent_json_schemas_are_compatible_and_remote_references_are_rejected() {
-    let (string, number) = (j!({"type": "string"}), j!({"type": "number"}));
+    let string = j!({"type": "string"});
+    let number = j!({"type": "number"});
     let nine = (json(&j!({"oneOf": [string, number]})), json(&j!({"oneOf": [number, string]})));
     let node = j!({"type": "object", "properties": {
         "name": {"type": "string"}, "kids": {"type": "array", "items": {"$ref": "#"}}}});
@@ -294,7 +297,8 @@ fn reuse_of_a_protobuf_field_number_is_detected_across_versions() {
         ("M.5", "message_type_changed")
     );
 
-    let (a, a2) = (file("message M { string a = 1; }"), file("message M { string a2 = 1; }"));
+    let a = file("message M { string a = 1; }");
+    let a2 = file("message M { string a2 = 1; }");
     assert!(check_pair(Full, LENIENT, &a, &a2).is_compatible());
     let verdict = check_pair(Full, JSON_NAMES, &a, &a2);
     assert_eq!(
@@ -305,7 +309,8 @@ fn reuse_of_a_protobuf_field_number_is_detected_across_versions() {
 
 #[test]
 fn the_type_of_a_subject_does_not_change() {
-    let (string, avro_string) = (crate::parse(SchemaType::String, ""), avro(&j!("string")));
+    let string = crate::parse(SchemaType::String, "");
+    let avro_string = avro(&j!("string"));
     let verdict = check_pair(Backward, LENIENT, &string, &avro_string);
     assert_eq!(verdict.breaks[0].rule, "schema_type");
     assert!(check_pair(Compatibility::None, LENIENT, &string, &avro_string).is_compatible());

@@ -122,7 +122,8 @@ fn cr_ends_a_line() {
 
 #[test]
 fn a_stored_definition_is_still_parsed_as_if_cr_did_not_end_a_comment() {
-    let (first, rest) = ("syntax = \"proto3\"; message A {}", "\r// More\rmessage B {}\r");
+    let first = "syntax = \"proto3\"; message A {}";
+    let rest = "\r// More\rmessage B {}\r";
     let text = format!("{first}{rest}");
     let stored = Schema::parse_stored(SchemaType::Protobuf, text.as_bytes(), &NoReferences);
     assert_eq!(stored.expect("readable").fingerprint(), proto(first).fingerprint());

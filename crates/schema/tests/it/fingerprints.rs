@@ -142,7 +142,8 @@ fn referenced_schemas_affect_the_fingerprint() {
         let with = |registry: &BTreeMap<String, Vec<u8>>| {
             Schema::parse(kind, definition.as_bytes(), registry).unwrap()
         };
-        let (one, two) = (with(&registry("string")), with(&registry(second(kind))));
+        let one = with(&registry("string"));
+        let two = with(&registry(second(kind)));
         assert_eq!(one.fingerprint(), with(&registry("string")).fingerprint());
         assert_ne!(one.fingerprint(), two.fingerprint(), "{kind}");
         let error =

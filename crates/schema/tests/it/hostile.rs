@@ -54,7 +54,8 @@ fn nesting_just_within_the_limit_is_accepted() {
     };
     parse(SchemaType::Avro, &deep(r#"{"type":"array","items":"#, "}", 98));
     let schema = deep(r#"{"items":"#, "}", 98).replace("\"int\"", r#"{"type":"integer"}"#);
-    let (a, b) = (parse(SchemaType::JsonSchema, &schema), schema.replace("integer", "number"));
+    let a = parse(SchemaType::JsonSchema, &schema);
+    let b = schema.replace("integer", "number");
     let verdict =
         check_pair(Compatibility::Backward, STRICT, &a, &parse(SchemaType::JsonSchema, &b));
     // The comparison has a lower depth limit, so the result is undecided and gives that reason.
@@ -79,10 +80,8 @@ fn exponentially_many_reference_paths_stop_at_the_work_limit() {
     defs.insert("d40".into(), j!({"type": ["object", "integer"]}));
     let mut new = defs.clone();
     new.insert("d40".into(), j!({"type": ["object", "number"]}));
-    let (old, new) = (
-        json(&j!({"$ref": "#/$defs/d0", "$defs": defs})),
-        json(&j!({"$ref": "#/$defs/d0", "$defs": new})),
-    );
+    let old = json(&j!({"$ref": "#/$defs/d0", "$defs": defs}));
+    let new = json(&j!({"$ref": "#/$defs/d0", "$defs": new}));
     for mode in [Compatibility::Backward, Compatibility::Forward] {
         check_pair(mode, STRICT, &old, &new);
     }
@@ -136,7 +135,8 @@ fn exponential_combinators_are_not_reported_as_compatible() {
         let one = |at: u32| j!({"oneOf": (0..12).map(|case| j!({"multipleOf": at + case + offset, "minimum": case})).collect::<Vec<_>>()});
         j!({"allOf": (2..14).map(one).collect::<Vec<_>>()})
     };
-    let (old, new) = (json(&cases(0)), json(&cases(1)));
+    let old = json(&cases(0));
+    let new = json(&cases(1));
     // The work limit applies to the whole check, not to the comparison with each version.
     let existing: Vec<(u32, &Schema)> = (1..=60).map(|version| (version, &old)).collect();
     let verdict = check(Compatibility::Full, STRICT, &existing, &new);
@@ -144,10 +144,8 @@ fn exponential_combinators_are_not_reported_as_compatible() {
     versions.dedup();
     assert!(verdict.truncated || versions.len() == 60, "unchecked versions must not pass");
     let alternatives = |at: u32| j!({"anyOf": [{"required": [format!("a{at}")]}, {"required": [format!("b{at}")]}]});
-    let (old, new) = (
-        j!({"allOf": (0..30).map(alternatives).collect::<Vec<_>>()}),
-        j!({"allOf": (0..30).map(|at| alternatives(at + 1)).collect::<Vec<_>>()}),
-    );
+    let old = j!({"allOf": (0..30).map(alternatives).collect::<Vec<_>>()});
+    let new = j!({"allOf": (0..30).map(|at| alternatives(at + 1)).collect::<Vec<_>>()});
     let verdict = check_pair(Compatibility::Backward, STRICT, &json(&old), &json(&new));
     assert!(!verdict.is_compatible());
 }
@@ -163,10 +161,8 @@ fn pathological_patterns_terminate_and_invalid_ones_are_rejected() {
         let refused = parse_error(SchemaType::JsonSchema, &j!({"pattern": pattern}).to_string());
         assert!(refused.contains("pattern"), "{refused}");
     }
-    let (old, new) = (
-        json(&j!({"pattern": "^(a|b)*a(a|b){12}$"})),
-        json(&j!({"pattern": "^(a|b)*b(a|b){12}$"})),
-    );
+    let old = json(&j!({"pattern": "^(a|b)*a(a|b){12}$"}));
+    let new = json(&j!({"pattern": "^(a|b)*b(a|b){12}$"}));
     assert!(!check_pair(Compatibility::Backward, STRICT, &old, &new).is_compatible());
 }
 
@@ -175,7 +171,8 @@ fn large_enums_and_wide_objects() {
     let values: Vec<String> = (0..20_000).map(|at| format!("v{at}")).collect();
     let mut more = values.clone();
     more.push("w".into());
-    let (old, new) = (json(&j!({"enum": values})), json(&j!({"enum": more})));
+    let old = json(&j!({"enum": values}));
+    let new = json(&j!({"enum": more}));
     assert!(check_pair(Compatibility::Backward, STRICT, &old, &new).is_compatible());
     let forward = check_pair(Compatibility::Forward, STRICT, &old, &new);
     assert_eq!(forward.breaks[0].witness, Some(j!("w")));

@@ -59,7 +59,8 @@ impl Mismatches {
 fn avro_pairs() {
     let mut mismatches = Mismatches::default();
     for pair in serde_json::from_str::<Vec<Pair>>(AVRO).unwrap() {
-        let (old, new) = (avro(&pair.old), avro(&pair.new));
+        let old = avro(&pair.old);
+        let new = avro(&pair.new);
         let both = pair.backward.zip(pair.forward).map(|(backward, forward)| backward && forward);
         for (mode, expected) in [
             (Compatibility::Backward, pair.backward),
@@ -77,7 +78,8 @@ fn avro_pairs() {
 fn json_pairs() {
     let mut mismatches = Mismatches::default();
     for pair in serde_json::from_str::<Vec<Pair>>(JSON).unwrap() {
-        let (old, new) = (json(&pair.old), json(&pair.new));
+        let old = json(&pair.old);
+        let new = json(&pair.new);
         for (mode, levels, expected) in [
             (Compatibility::Backward, LENIENT, pair.backward),
             (Compatibility::Forward, LENIENT, pair.forward),
@@ -103,7 +105,8 @@ fn json_pairs() {
 fn protobuf_pairs() {
     let mut mismatches = Mismatches::default();
     for pair in serde_json::from_str::<Vec<Pair>>(PROTOBUF).unwrap() {
-        let (old, new) = (proto(pair.old.as_str().unwrap()), proto(pair.new.as_str().unwrap()));
+        let old = proto(pair.old.as_str().unwrap());
+        let new = proto(pair.new.as_str().unwrap());
         for (mode, levels, expected) in [
             (Compatibility::Backward, LENIENT, pair.backward),
             (Compatibility::Forward, LENIENT, pair.forward),

@@ -217,7 +217,9 @@ proptest! {
 fn json_is_mostly_decided() {
     use proptest::strategy::ValueTree;
     let mut runner = proptest::test_runner::TestRunner::deterministic();
-    let (mut undecided, mut total, mut compatible) = (Vec::new(), 0, 0);
+    let mut undecided = Vec::new();
+    let mut total = 0;
+    let mut compatible = 0;
     for round in 0..800 {
         let old = schema().new_tree(&mut runner).expect("the generator has no filter").current();
         let other = schema().new_tree(&mut runner).expect("the generator has no filter").current();
@@ -372,7 +374,8 @@ proptest! {
         // Skip generated schemas that are invalid because they repeat a name or a union branch.
         let (Some(old_schema), Some(new_schema)) = (parse(&old), parse(&new)) else { return Ok(()) };
         let parse_with_apache = |value: &Value| apache_avro::Schema::parse_str(&value.to_string()).expect("apache-avro accepts the schema");
-        let (writer, reader) = (parse_with_apache(&old), parse_with_apache(&new));
+        let writer = parse_with_apache(&old);
+        let reader = parse_with_apache(&new);
         let mut at = 0;
         let mut draws = |below: usize| { at += 1; usize::from(seeds[at % seeds.len()]) % below.max(1) };
         for _ in 0..4 {
@@ -464,8 +467,10 @@ proptest! {
                 new.push(*field);
             }
         }
-        let (old_text, new_text) = (proto_text(&old), proto_text(&new));
-        let (old_schema, new_schema) = (parse(SchemaType::Protobuf, &old_text), parse(SchemaType::Protobuf, &new_text));
+        let old_text = proto_text(&old);
+        let new_text = proto_text(&new);
+        let old_schema = parse(SchemaType::Protobuf, &old_text);
+        let new_schema = parse(SchemaType::Protobuf, &new_text);
         let descriptor = pool(&old_text);
         let mut message = prost_reflect::DynamicMessage::new(descriptor.clone());
         let mut at = 0;

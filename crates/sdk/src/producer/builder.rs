@@ -302,7 +302,8 @@ impl ProducerBuilder {
         owners: &[PartitionOwner],
         asked: &BrokerRoute,
     ) -> Result<(PartitionSet, Option<JoinHandle<()>>), Error> {
-        let (mut existing, mut attempts) = (Vec::new(), HashMap::new());
+        let mut existing = Vec::new();
+        let mut attempts = HashMap::new();
         for owner in owners {
             let route = BrokerRoute::of_owner(owner);
             let attempt = route.map_or(FirstAttempt::Lookup(None), FirstAttempt::At);

@@ -164,7 +164,8 @@ impl Producer {
         }
         messages.iter_mut().for_each(NewMessage::join_current_trace);
         let mut receipts = Receipts::default();
-        let (now, keyless_partition) = (now_ms(), self.partition_for(None));
+        let now = now_ms();
+        let keyless_partition = self.partition_for(None);
         let partition = |message: &NewMessage| match message.key_ref() {
             None => keyless_partition,
             key => self.partition_for(key),

@@ -77,7 +77,8 @@ impl Codec {
             let value = schema.decode_as(payload, form, &PayloadLimits::default());
             value.map_err(|fault| fault.to_string())
         };
-        let (natural, underlying) = (value(AvroJson::Natural)?, value(AvroJson::Underlying)?);
+        let natural = value(AvroJson::Natural)?;
+        let underlying = value(AvroJson::Underlying)?;
         T::deserialize(ByType { natural: &natural, underlying: &underlying })
             // `#[serde(flatten)]` and untagged enums give no type hints, so retry with logical
             // types as strings.

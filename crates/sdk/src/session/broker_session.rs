@@ -101,7 +101,8 @@ impl SessionState {
     }
 
     fn next_number(&mut self) -> Option<u32> {
-        (self.last_number, self.idle_deadline) = (self.last_number + 1, None);
+        self.last_number += 1;
+        self.idle_deadline = None;
         (!self.is_ended).then_some(self.last_number)
     }
 
@@ -337,7 +338,8 @@ impl BrokerSession {
     }
 
     fn handle_frame(&self, frame: BrokerFrame) {
-        let (BrokerFrame { deliveries, rest }, now) = (frame, Instant::now());
+        let BrokerFrame { deliveries, rest } = frame;
+        let now = Instant::now();
         let responses = rest.acks.len() + rest.refusals.len() + rest.settled.len();
         for opened in rest.producers_opened {
             if let Some(producer) = self.producer(opened.producer) {
@@ -512,11 +514,13 @@ impl Outbox {
     fn gather(&mut self, now: Instant) -> ClientFrame {
         let is_producer = |sender: &&ReadySender| matches!(sender, ReadySender::Producer(_));
         let expected = self.senders.iter().take(SENDERS_RESERVED);
-        let (senders, producers) = (expected.len(), expected.filter(is_producer).count());
+        let senders = expected.len();
+        let producers = expected.filter(is_producer).count();
         let mut frame = ClientFrame::default();
         frame.batches.reserve_exact(producers);
         frame.rest.settles.reserve_exact(senders - producers);
-        let (mut budget, mut responses) = (FrameBudget::full(), 0);
+        let mut budget = FrameBudget::full();
+        let mut responses = 0;
         while !budget.is_used_up()
             && let Some(sender) = self.next_sender()
         {

@@ -240,7 +240,8 @@ impl ClusterConnections {
         };
         let mut others = self.other_brokers.lock().clone().into_iter();
         let mut pending = FuturesUnordered::from_iter([call_broker(self.url.clone())]);
-        let (mut first, mut refusal) = (None, None);
+        let mut first = None;
+        let mut refusal = None;
         loop {
             match tokio::time::timeout(HEDGE_DELAY, pending.next()).await {
                 Ok(Some((url, Ok(response)))) if !response.as_ref().is_err_and(is_unavailable) => {

@@ -240,7 +240,8 @@ impl Client {
         request: R,
         call: impl Fn(TasksClient, Request<R>) -> F,
     ) -> Result<T, Error> {
-        let (cluster, mut failures) = (&self.cluster, 0);
+        let cluster = &self.cluster;
+        let mut failures = 0;
         let give_up_at = Instant::now() + cluster.options.call_timeout;
         loop {
             let response = async {

@@ -71,7 +71,8 @@ impl Client {
         request: NewMessage,
         timeout: Duration,
     ) -> Result<Message, Error> {
-        let (topic, reply_topic) = (&*qualified(topic), &*qualified(reply_topic));
+        let topic = &*qualified(topic);
+        let reply_topic = &*qualified(reply_topic);
         let request = request
             .attribute(attribute::DEADLINE, now_ms().saturating_add(millis(timeout)).to_string());
         let timed_out =
@@ -106,7 +107,8 @@ impl Client {
                 "the subscription has ended; try again",
             ));
         }
-        let (waiter, (reply_tx, reply)) = (ReplyWaiter(replies, unique_name()), oneshot::channel());
+        let waiter = ReplyWaiter(replies, unique_name());
+        let (reply_tx, reply) = oneshot::channel();
         waiter.0.waiters.lock().insert(waiter.1.clone(), reply_tx);
         let request = request
             .attribute(attribute::CORRELATION_ID, &waiter.1)

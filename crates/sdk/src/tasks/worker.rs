@@ -333,12 +333,12 @@ impl WorkerBuilder {
             free: Semaphore::new(concurrency as usize),
             busy: RwLock::new(()),
         });
-        let (shared, work) = (Arc::clone(&slots), Arc::new(work));
+        let shared = Arc::clone(&slots);
+        let work = Arc::new(work);
         let leases = WorkerLeases::new(move |lease| {
-            let (task, work) = (
-                Task { lease: Arc::new(lease), client: client.clone(), result: Arc::default() },
-                Arc::clone(&work),
-            );
+            let task =
+                Task { lease: Arc::new(lease), client: client.clone(), result: Arc::default() };
+            let work = Arc::clone(&work);
             tokio::spawn(run(
                 task.clone(),
                 Arc::clone(&shared),

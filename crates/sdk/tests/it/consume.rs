@@ -161,7 +161,8 @@ async fn a_fenced_consumer_reports_the_error_and_closes() {
 
 #[tokio::test]
 async fn a_subscription_that_moved_is_followed() {
-    let (mut server, mut other) = (MockBroker::start().await, MockBroker::start().await);
+    let mut server = MockBroker::start().await;
+    let mut other = MockBroker::start().await;
     let (consumer, stream) = subscribed(&mut server).await;
     let moved_topics = server.topology.moved_topics.clone();
     moved_topics.lock().expect("no panic").insert("/default/t".into(), other.url.clone());

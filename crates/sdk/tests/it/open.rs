@@ -20,7 +20,8 @@ async fn locate(stream: &mut MockSession, owners: &[(&str, &str)]) -> Locate {
     let open = stream.next_open_request().await;
     let mut located = Located { producer: open.producer, partitions: Vec::new() };
     for &(topic, url) in owners {
-        let (broker_url, connect_url) = (url.to_owned(), url.to_owned());
+        let broker_url = url.to_owned();
+        let connect_url = url.to_owned();
         located.partitions.push(PartitionOwner { topic: topic.into(), broker_url, connect_url });
     }
     stream.respond(BrokerFrame { located: vec![located], ..Default::default() }).await;
@@ -76,7 +77,8 @@ async fn a_refused_base_name_leads_to_its_partitions() {
 #[tokio::test]
 async fn a_refusing_or_silent_broker_does_not_block_the_topics_of_others() {
     for is_silent in [false, true] {
-        let (mut server, mut owner) = (MockBroker::start().await, MockBroker::start().await);
+        let mut server = MockBroker::start().await;
+        let mut owner = MockBroker::start().await;
         set_header(&server, BROKERS, &owner.url);
         let moved = server.topology.moved_topics.clone();
         moved.lock().expect("no panic").insert(TOPIC.into(), owner.url.clone());
@@ -113,7 +115,8 @@ async fn an_earlier_broker_is_always_asked_first() {
 
 #[tokio::test]
 async fn a_named_exclusive_producer_opens_each_partition_on_its_owner_without_a_lookup() {
-    let (mut server, mut owner) = (MockBroker::start().await, MockBroker::start().await);
+    let mut server = MockBroker::start().await;
+    let mut owner = MockBroker::start().await;
     let (client, mut stream, _first) = connected(&mut server).await;
     let opening = tokio::spawn(client.producer(TOPIC).name("p").exclusive().open());
     let owners = [("/default/t-part-0", &*server.url), ("/default/t-part-1", &*owner.url)];
@@ -128,7 +131,8 @@ async fn a_named_exclusive_producer_opens_each_partition_on_its_owner_without_a_
 
 #[tokio::test]
 async fn a_requested_partition_is_created_and_followed_to_its_owner_without_a_lookup() {
-    let (mut server, mut owner) = (MockBroker::start().await, MockBroker::start().await);
+    let mut server = MockBroker::start().await;
+    let mut owner = MockBroker::start().await;
     let (client, mut stream, _first) = connected(&mut server).await;
     let opening = tokio::spawn(client.producer(TOPIC).partitions(1).open());
     assert_eq!(locate(&mut stream, &[]).await, Locate::Always);
@@ -171,7 +175,8 @@ async fn a_missing_owner_or_a_redirect_loop_leads_to_a_lookup() {
 
 #[tokio::test]
 async fn a_late_open_is_closed_before_its_name_is_used_again() {
-    let (mut server, other) = (MockBroker::start().await, MockBroker::start().await);
+    let mut server = MockBroker::start().await;
+    let other = MockBroker::start().await;
     set_header(&server, BROKERS, &other.url);
     let (client, mut stream, _first) = connected(&mut server).await;
     let opening = tokio::spawn(client.producer(TOPIC).name("p").open());

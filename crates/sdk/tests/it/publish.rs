@@ -141,7 +141,8 @@ async fn all_producers_share_one_session_and_the_last_one_ends_it() {
         Ok::<_, Error>((first, second, client))
     });
     let mut stream = server.session().await;
-    let (one, other) = (stream.open(0).await, stream.open(0).await);
+    let one = stream.open(0).await;
+    let other = stream.open(0).await;
     assert_ne!(one.producer, other.producer);
     assert_ne!(one.producer_name, other.producer_name, "default producer names are unique");
     let (first, second, client) =

@@ -145,7 +145,8 @@ async fn a_fenced_producer_fails_permanently() {
 
 #[tokio::test]
 async fn a_topic_that_moved_is_followed() {
-    let (mut server, mut other) = (MockBroker::start().await, MockBroker::start().await);
+    let mut server = MockBroker::start().await;
+    let mut other = MockBroker::start().await;
     let (producer, mut stream) = attached(&mut server).await;
     let receipts = publish(&producer, 0..2).await;
     let batch = stream.batch().await;

@@ -78,7 +78,8 @@ impl MockBroker {
         let address = own_loopback_address();
         let certified =
             rcgen::generate_simple_self_signed([address.clone()]).expect("a certificate");
-        let (certificate, key) = (certified.cert.pem(), certified.signing_key.serialize_pem());
+        let certificate = certified.cert.pem();
+        let key = certified.signing_key.serialize_pem();
         let server =
             MockBroker::start_with(&format!("{address}:0"), Some((certificate, key))).await;
         token.clone_into(&mut server.topology.token.lock().expect("no panic"));
@@ -142,7 +143,8 @@ impl MockBroker {
     }
 
     pub fn builder(&self) -> ClientBuilder {
-        let (first, max) = (Duration::from_millis(1), Duration::from_millis(20));
+        let first = Duration::from_millis(1);
+        let max = Duration::from_millis(20);
         let builder = Client::builder(&self.url).retry_pauses(first, max);
         match &self.ca {
             Some(ca) => builder.ca(ca.as_bytes()),
@@ -365,7 +367,8 @@ impl MockSession {
     }
 
     pub async fn ack(&self, batch: &Batch, first_offset: u64) {
-        let (first_sequence, count) = (batch.first_sequence, batch.messages.count());
+        let first_sequence = batch.first_sequence;
+        let count = batch.messages.count();
         self.ack_part(batch.producer, (first_sequence, count), first_offset).await;
     }
 
@@ -416,7 +419,8 @@ impl MockSession {
     }
 
     pub async fn joined(&self, consumer: u32, queue: u32, topic: &str) {
-        let (topic, consumer_id) = (topic.to_owned(), 5);
+        let topic = topic.to_owned();
+        let consumer_id = 5;
         let joined =
             vec![proto::Joined { consumer, queue, topic, consumer_id, ..Default::default() }];
         self.respond(proto::BrokerFrame { joined, ..Default::default() }).await;

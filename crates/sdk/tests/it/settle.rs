@@ -27,13 +27,16 @@ async fn acks_are_sent_as_ranges_and_only_stale_ones_fail() {
     stream.settled_all(&settle).await;
     wait_for("the response", all).await.expect("settled");
 
-    let (fourth, fifth) = (consumer.ack(&messages[4]), consumer.ack(&messages[5]));
+    let fourth = consumer.ack(&messages[4]);
+    let fifth = consumer.ack(&messages[5]);
     let stale = vec![proto::Range { first: 5, count: 1, attempt: 1, epoch: 1 }];
     let mut remaining = 2;
     while remaining > 0 {
         let settle = stream.next_settlement().await;
         remaining -= settle.acks.iter().map(|range| range.count).sum::<u32>();
-        let (queue, id, stale) = (settle.queue, settle.id, stale.clone());
+        let queue = settle.queue;
+        let id = settle.id;
+        let stale = stale.clone();
         stream.settled(proto::Settled { queue, id, stale, ..Default::default() }).await;
     }
     wait_for("the response", fourth).await.expect("settled");
@@ -122,7 +125,9 @@ async fn nacks_and_extensions_carry_their_arguments() {
     let [request] = &settle.extensions[..] else { panic!("{settle:?}") };
     assert_eq!(request.by_ms, 120_000);
     let granted = proto::Extension { by_ms: 60_000, ..*request };
-    let (queue, id, extended) = (settle.queue, settle.id, vec![granted]);
+    let queue = settle.queue;
+    let id = settle.id;
+    let extended = vec![granted];
     stream.settled(proto::Settled { queue, id, extended, ..Default::default() }).await;
     let granted = wait_for("the response", extension).await.expect("granted");
     assert_eq!(granted, Some(Duration::from_secs(60)));

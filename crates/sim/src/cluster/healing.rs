@@ -69,7 +69,8 @@ async fn recover(world: &Rc<World>) -> bool {
             broker::serving(world, machine.cluster(), machine.node()).map(|broker| broker.phase());
         (machine.node(), machine.refusal.get(), phase)
     });
-    let (topics, phases): (Vec<_>, Vec<_>) = (topics.collect(), phases.collect());
+    let topics: Vec<_> = topics.collect();
+    let phases: Vec<_> = phases.collect();
     world.fail(RECOVERS, format!("brokers {phases:?}, topics {topics:?}"));
     false
 }
@@ -161,7 +162,8 @@ async fn intervene(world: &Rc<World>) {
 fn accept_lost_log(world: &World, machine: &Machine) {
     world.note("loss accepted", format_args!("on {}", machine.node()));
     machine.kill();
-    let (catalog, node) = (current_catalog(world), machine.node());
+    let catalog = current_catalog(world);
+    let node = machine.node();
     let remote = world.stores.borrow()[SHARED_STORE].logs.get(&node).map(|log| log.restore());
     let recovers_remote = {
         let disk = machine.disk.borrow();

@@ -16,7 +16,8 @@ const DETECTION_MS: u64 = 12_000;
 
 /// Returns whether the current cluster reports itself healthy.
 pub(super) fn is_healthy(world: &World) -> bool {
-    let (clusters, now) = (world.clusters.borrow(), world.now());
+    let clusters = world.clusters.borrow();
+    let now = world.now();
     let cluster = &clusters[world.current.get()];
     let members = cluster.members.iter().map(|(node, member)| RaftMemberStatus {
         node: *node,

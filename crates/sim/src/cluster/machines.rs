@@ -28,7 +28,9 @@ pub(super) fn administer(world: &World, change: impl Into<Change>) {
 
 /// Starts a voter with `disk` on a new machine, which takes over the node's address.
 fn start_machine(world: &Rc<World>, disk: Disk) -> Rc<Machine> {
-    let (cluster, node, index) = (disk.cluster, NodeId(disk.node), world.machines.borrow().len());
+    let cluster = disk.cluster;
+    let node = NodeId(disk.node);
+    let index = world.machines.borrow().len();
     let machine = Rc::new(Machine { index, disk: disk.into(), ..Machine::default() });
     world.machines.borrow_mut().push(machine.clone());
     let cluster = &mut world.clusters.borrow_mut()[cluster];
@@ -53,7 +55,8 @@ fn retire(world: &World, machine: &Machine) {
 
 /// Starts a copy of the machine's disk elsewhere, while the original may go on running.
 pub(super) fn clone_disk(world: &Rc<World>, machine: &Machine) {
-    let (cluster, node) = (machine.cluster(), machine.node());
+    let cluster = machine.cluster();
+    let node = machine.node();
     // Joining is refused while a broker with the same id responds.
     if !world.clusters.borrow()[cluster].members[&node].is_reachable(world.now()) {
         world.has_destroyed_data.set(true);
@@ -94,7 +97,8 @@ pub(super) async fn restore_cluster(world: &Rc<World>) {
     let Ok(Some(previous)) = client.claim().await else { return };
     let name = format!("{}+{}", previous.cluster, world.new_id());
     world.has_destroyed_data.set(true);
-    let (mut previous, mut accepts_loss) = (Some(previous), false);
+    let mut previous = Some(previous);
+    let mut accepts_loss = false;
     let catalog = loop {
         let (claimant, first) =
             Claimant::restore(&name, previous.as_ref().map(StoredClaim::as_claim));

@@ -103,7 +103,8 @@ async fn start_cluster(world: &Rc<World>, name: &str) {
     let cluster = world.clusters.borrow().len();
     let new = Cluster::new(name.to_owned(), Rc::new(Catalog::default()));
     world.clusters.borrow_mut().push(Cluster { is_foreign: cluster > 0, ..new });
-    let (backend, root) = ("filesystem".into(), "/mnt".into());
+    let backend = "filesystem".into();
+    let root = "/mnt".into();
     let storage =
         Storage { mode: StorageMode::SharedFs, backend, root, options: Default::default() };
     let configure = ConfigureStorage { storage: Some(storage), force: false };
@@ -121,8 +122,9 @@ impl Operator {
     async fn act(&self, action: Action, machine: &Rc<Machine>) {
         let world = &self.world;
         let longest = world.pick(&[1_000, 8_000, 8_000, 45_000]).expect("there are durations");
-        let (cluster, node, until) =
-            (world.current.get(), machine.node(), world.now() + world.below(longest));
+        let cluster = world.current.get();
+        let node = machine.node();
+        let until = world.now() + world.below(longest);
         let index = machine.index;
         world
             .note("operator", format_args!("{action:?} on {cluster}/{node}@{index} until {until}"));
@@ -196,7 +198,8 @@ impl Operator {
 
     /// Moves all topics off a broker, and activates it again at the time `until`.
     fn drain(&self, broker: NodeId, until: u64) {
-        let (world, catalog) = (self.world.clone(), current_catalog(&self.world));
+        let world = self.world.clone();
+        let catalog = current_catalog(&self.world);
         let set_state = move |state| SetBrokerState { broker, state, reason: String::new() };
         machines::administer(&world, set_state(BrokerState::Draining));
         let owned = || catalog.topics().filter(|(_, topic)| topic.owner == broker);
@@ -213,7 +216,8 @@ impl Operator {
 
     /// Replaces the machine's disk with a copy of any age, taken while the broker ran or not.
     fn put_snapshot_back(&self, machine: &Machine) {
-        let (world, now) = (&self.world, machine.disk.borrow().clone());
+        let world = &self.world;
+        let now = machine.disk.borrow().clone();
         let own = self
             .snapshots
             .iter()
@@ -243,7 +247,8 @@ impl Operator {
     /// Deletes an object whose existence the store has recorded. Nothing can show the loss of one
     /// that was uploaded a moment ago.
     fn delete_object(&self, node: NodeId) {
-        let (world, mut stores) = (&self.world, self.world.stores.borrow_mut());
+        let world = &self.world;
+        let mut stores = self.world.stores.borrow_mut();
         let Some(log) = stores[SHARED_STORE].logs.get_mut(&node) else { return };
         let Some(marker) = log.marker else { return };
         world.has_destroyed_data.set(true);

@@ -180,7 +180,8 @@ impl RemoteLog {
         let newest = self.checkpoints.keys().next_back().copied();
         let marked = self.marker.filter(|marker| Some(marker.generation) >= newest);
         let marked = marked.map(|marker| {
-            let (generation, next) = (marker.generation, self.find_end(marker.generation).1);
+            let generation = marker.generation;
+            let next = self.find_end(marker.generation).1;
             let mut objects = self.objects.range((generation, marker.objects)..(generation, next));
             let last_chunk = objects.rfind(|(_, object)| matches!(object.body, Body::Chunk { .. }));
             match last_chunk.map(|(_, object)| &object.body) {

@@ -61,7 +61,8 @@ impl Scheduler {
 
     /// Runs the next task until it sleeps or ends.
     pub fn step(&self) {
-        let (mut task, at) = (self.next_task(), self.now());
+        let mut task = self.next_task();
+        let at = self.now();
         match task.lifeline.as_deref() {
             Some(process) if process.is_killed.get() => {}
             Some(process) if process.paused_until.get() > at => {
@@ -89,7 +90,8 @@ impl Scheduler {
 
     /// Advances the time to the next task. There always is one, since heartbeats never end.
     fn next_task(&self) -> Task {
-        let (mut wheel, mut now) = (self.wheel.borrow_mut(), self.now());
+        let mut wheel = self.wheel.borrow_mut();
+        let mut now = self.now();
         loop {
             let slot = &mut wheel[(now % WHEEL_SLOTS) as usize];
             let due = slot.iter().position(|task| task.wake_at == now);

@@ -51,10 +51,12 @@ pub(super) async fn produce(world: Rc<World>, end: u64) {
 
 /// Publishes one message, and records it if it is acknowledged.
 pub(super) async fn publish(broker: Rc<Broker>, name: TopicName) {
-    let (world, view) = (&broker.world, broker.view());
+    let world = &broker.world;
+    let view = broker.view();
     let Some(topic) = view.topic(&name).filter(|topic| broker.accepts(topic)) else { return };
-    let (id, level, sent_at) =
-        (world.ledger.borrow().messages.len(), topic.persistence(), world.now());
+    let id = world.ledger.borrow().messages.len();
+    let level = topic.persistence();
+    let sent_at = world.now();
     let message = Message {
         topic: name.clone(),
         level,
@@ -99,7 +101,8 @@ fn record_acknowledgement(broker: &Broker, id: MessageId, offset: danube_core::O
 
 /// Checks that the topics' owners hold every message that is owed.
 pub(super) fn check_nothing_is_lost(world: &World) {
-    let (catalog, ledger) = (current_catalog(world), world.ledger.borrow());
+    let catalog = current_catalog(world);
+    let ledger = world.ledger.borrow();
     for (id, message) in ledger.owed() {
         let is_held = catalog.topic(&message.topic).is_some_and(|topic| {
             let owner = super::broker::serving(world, world.current.get(), topic.owner);

@@ -193,7 +193,8 @@ impl World {
         timeout_ms: u64,
         mut poll: impl FnMut() -> Option<T>,
     ) -> Option<T> {
-        let (deadline, mut interval) = (self.now() + timeout_ms, 10);
+        let deadline = self.now() + timeout_ms;
+        let mut interval = 10;
         loop {
             let value = poll();
             if value.is_some() || self.now() >= deadline {

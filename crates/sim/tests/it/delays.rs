@@ -47,7 +47,9 @@ impl Driver {
             ..EngineConfig::new(kind, policy(5), 64)
         };
         let engine = DeliveryEngine::new(config, Progress::default(), Offset(0));
-        let (now, bodies, dead_letters) = (Tick(0), BTreeSet::new(), Vec::new());
+        let now = Tick(0);
+        let bodies = BTreeSet::new();
+        let dead_letters = Vec::new();
         let mut driver =
             Driver { engine, now, tail: 0, bodies, bodies_max: 0, dead_letters, acked: 0 };
         driver.send(EngineEvent::Opened { consumer: CONSUMER, capacity: 32 });
@@ -77,7 +79,8 @@ impl Driver {
                     }
                     EngineEffect::Deliver { consumer, offset, attempt, .. } => {
                         assert!(self.bodies.contains(&offset));
-                        let (delay_ms, reason) = (Some(HOUR_MS), Some("later".to_owned()));
+                        let delay_ms = Some(HOUR_MS);
+                        let reason = Some("later".to_owned());
                         events.push(match offset.0 < DELAYED && attempt == 1 {
                             true => EngineEvent::Nacked { offset, attempt: None, delay_ms, reason },
                             false => EngineEvent::Acked { offset, attempt: None },

@@ -70,7 +70,8 @@ fn a_delivery_lost_in_transit_is_repeated_at_once_with_the_same_attempt_number()
     let mut queue = queue("");
     queue.join(1, 2);
     queue.publish("k", "", 2);
-    let (held, lost) = (queue.next(), queue.next());
+    let held = queue.next();
+    let lost = queue.next();
     queue.restart(0);
     queue.join(1, 2);
     queue.extend(held, LEASE_MS);
@@ -204,7 +205,8 @@ fn a_delay_follows_a_clock_that_is_set_back() {
     queue.join(1, 1);
     queue.publish("k", "in=5000", 1);
     assert_eq!(queue.why(), "nothing is due: offset 0 is next, in 5.0 s");
-    (queue.wall, queue.started) = (queue.wall - 60_000, queue.started - 60_000);
+    queue.wall -= 60_000;
+    queue.started -= 60_000;
     queue.wait(64_999);
     assert!(queue.work(1).is_empty());
     queue.wait(1);
@@ -214,7 +216,8 @@ fn a_delay_follows_a_clock_that_is_set_back() {
 #[test]
 fn each_dedup_keep_mode_holds_across_a_restart() {
     for (keep, runs) in [("first", &[][..]), ("latest", &[3]), ("once_more", &[1])] {
-        let (mut queue, job) = (queue(""), format!("dedup-key=j dedup-keep={keep}"));
+        let mut queue = queue("");
+        let job = format!("dedup-key=j dedup-keep={keep}");
         queue.join(1, 9);
         queue.publish("k", &job, 1);
         let running = queue.next();

@@ -154,7 +154,8 @@ impl History {
                     if let State::Running { is_disconnected, until, promised, .. } =
                         &mut entry.state
                     {
-                        (*is_disconnected, *until) = (false, *promised.max(until));
+                        *is_disconnected = false;
+                        *until = *promised.max(until);
                     }
                 }
                 self.model.workers.insert(worker, concurrency as usize);
@@ -231,7 +232,8 @@ impl History {
 
     fn pull(&mut self, max: u32, lease_ms: u64) -> Verdict {
         self.model.has_pulls = true;
-        (self.model.pull_capacity, self.model.pull_lease_ms) = (max, lease_ms);
+        self.model.pull_capacity = max;
+        self.model.pull_lease_ms = lease_ms;
         let has_leased = self.driver.pull(max, lease_ms);
         self.check_invariants()?;
         self.model.pull_capacity = 0;
@@ -274,7 +276,8 @@ impl History {
         by.consumer.0 ^= 16 * u64::from(wrong_worker);
         let attempt = Some(by).filter(|_| self.fault != Some(Fault::AcceptsStaleRequests));
         let nack = EngineEvent::Nacked { offset, attempt, delay_ms: None, reason: None };
-        let (now, before) = (self.driver.wall, self.driver.journal.clone());
+        let now = self.driver.wall;
+        let before = self.driver.journal.clone();
         let answer = self.driver.send([match request {
             WorkerRequest::Ack => EngineEvent::Acked { offset, attempt },
             WorkerRequest::Nack => nack,
@@ -460,7 +463,8 @@ fn each_guarantee_detects_its_injected_bug() {
         ForgetsDeadlines,
     ];
     for (fault, number) in faults.into_iter().zip(1..) {
-        let (mut runner, mut found) = (TestRunner::deterministic(), BTreeSet::new());
+        let mut runner = TestRunner::deterministic();
+        let mut found = BTreeSet::new();
         let is_found = (0..1_000).any(|_| {
             let actions = actions().new_tree(&mut runner).expect("acts").current();
             found.extend(play(SubscriptionType::Shared, Some(2), &actions, Some(fault)).err());

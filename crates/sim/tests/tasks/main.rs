@@ -93,7 +93,9 @@ impl Driver {
         self.journal.snapshot_steps().iter().for_each(|step| copy.apply(step));
         assert_eq!(copy, self.journal, "a checkpoint must preserve all progress");
         self.wall += outage_ms + 1;
-        (self.started, self.bodies, self.reads) = (self.wall, BTreeSet::new(), VecDeque::new());
+        self.started = self.wall;
+        self.bodies = BTreeSet::new();
+        self.reads = VecDeque::new();
         self.engine = DeliveryEngine::new(self.config.clone(), copy, Offset(self.log.len() as u64));
         self.send(self.reorders.then_some(EngineEvent::Reorders));
     }
@@ -212,7 +214,9 @@ impl Driver {
     }
 
     fn step(&mut self, events: Vec<EngineEvent>) -> EventOutcome {
-        let (mut answer, mut effects, mut taken) = (EventOutcome::Applied, Vec::new(), Vec::new());
+        let mut answer = EventOutcome::Applied;
+        let mut effects = Vec::new();
+        let mut taken = Vec::new();
         self.engine.set_clock(self.now(), WallMs(self.wall));
         self.engine.step_all(self.now(), events, |outcome| answer = outcome, &mut effects);
         for effect in effects {

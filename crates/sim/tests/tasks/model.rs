@@ -157,10 +157,9 @@ impl Model {
         self.pull_capacity -= u32::from(is_pulled);
         let lease_ms = if is_pulled { self.pull_lease_ms } else { LEASE_MS };
         let entry = &mut self.list[offset.0 as usize];
-        (entry.attempts, entry.state) = (
-            by.number,
-            State::Running { by, until: now + lease_ms, promised: 0, is_disconnected: false },
-        );
+        entry.attempts = by.number;
+        entry.state =
+            State::Running { by, until: now + lease_ms, promised: 0, is_disconnected: false };
         Ok(())
     }
 

@@ -153,7 +153,8 @@ mod tests {
     /// Builds the usage statistics of a full 64 MiB journal file in which `live` MiB are retained,
     /// spread over `extents` extents, in frames of `frame` bytes each.
     fn journal(file: u64, live: u64, extents: u64, frame: u64) -> SegmentUsage {
-        let (live, written) = (live * MIB, 64 * MIB);
+        let live = live * MIB;
+        let written = 64 * MIB;
         SegmentUsage {
             file,
             written,

@@ -83,10 +83,12 @@ fn spans(state: &TopicState) -> Vec<RetentionSpan> {
     let mut file = None;
     for batch in &state.index {
         let BatchLocation { first: base, time: last_time, .. } = *batch;
-        let (end, bytes) = (batch.end(), u64::from(batch.payload_len));
+        let end = batch.end();
+        let bytes = u64::from(batch.payload_len);
         match spans.last_mut() {
             Some(last) if file == Some(batch.file) => {
-                (last.end, last.last_time) = (end, last_time);
+                last.end = end;
+                last.last_time = last_time;
                 last.bytes += bytes;
             }
             _ => spans.push(RetentionSpan { base, end, bytes, last_time }),

@@ -101,7 +101,8 @@ impl Compactor {
             if runs.is_empty() {
                 continue;
             }
-            let (retained, epoch) = (RetainedOffsets::of(&state, now), state.epoch);
+            let retained = RetainedOffsets::of(&state, now);
+            let epoch = state.epoch;
             drop(state);
             for from in runs {
                 writer.begin_extent(topic.ancestry(), epoch);
@@ -136,7 +137,8 @@ impl Compactor {
             if from >= extent.end {
                 continue;
             }
-            let (mut written, mut lost) = (Ok(()), None);
+            let mut written = Ok(());
+            let mut lost = None;
             let file = self.files.get(extent.file);
             let opened =
                 file.and_then(|file| ExtentReader::open(file, topic.ancestry(), *extent, None));

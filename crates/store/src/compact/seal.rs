@@ -47,8 +47,10 @@ impl Compactor {
     fn seal_file(&mut self, number: u64, now: WallMs) -> Result<(), MaintenanceError> {
         let shared = Arc::clone(&self.shared);
         let SharedLog { disk, counters, .. } = &*shared;
-        let (mut written, mut topics) = (0, TopicDirectory::new());
-        let (mut parts, mut expired): (Vec<(TopicId, ExtentBuilder)>, _) = (Vec::new(), Vec::new());
+        let mut written = 0;
+        let mut topics = TopicDirectory::new();
+        let mut parts: Vec<(TopicId, ExtentBuilder)> = Vec::new();
+        let mut expired = Vec::new();
         for topic in shared.all_topics() {
             let state = topic.state.lock();
             let due = state.index.partition_point(|batch| batch.file <= number);
@@ -92,7 +94,8 @@ impl Compactor {
         }
         drop(all_topics);
         self.sealed.insert(number, written);
-        (self.sealed_below, self.dirty) = (number + 1, true);
+        self.sealed_below = number + 1;
+        self.dirty = true;
         counters.files_sealed.fetch_add(1, Relaxed);
         Ok(())
     }

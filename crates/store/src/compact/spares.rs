@@ -29,7 +29,8 @@ impl Compactor {
     /// Deletes surplus spare journal files once the log has been idle for a while.
     pub(super) fn trim_spares(&mut self) {
         let SharedLog { options, counters, spares, .. } = &*self.shared;
-        let (now, written) = (options.clock.tick(), counters.bytes.load(Relaxed));
+        let now = options.clock.tick();
+        let written = counters.bytes.load(Relaxed);
         if std::mem::replace(&mut self.last_write.0, written) != written {
             self.last_write.1 = now;
         } else if now >= self.last_write.1.after_ms(SPARE_IDLE_MS) {

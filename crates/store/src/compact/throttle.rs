@@ -157,7 +157,8 @@ impl ThrottleStep {
 /// half full and then falls to zero, so compaction speeds up only when it falls behind.
 fn sleep_us_max(files: u64, frames: u64, files_max: u64) -> u64 {
     let left = |backlog: u64, limit: u64| {
-        let (left, limit) = (limit.saturating_sub(backlog), limit.max(1));
+        let left = limit.saturating_sub(backlog);
+        let limit = limit.max(1);
         if 4 * left >= limit {
             (SLEEP_US_MAX * (4 * left - limit) / limit).clamp(SLEEP_US_MIN, SLEEP_US_MAX)
         } else {

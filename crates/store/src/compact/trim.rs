@@ -106,7 +106,8 @@ pub(super) fn is_sparse(
         if next >= extent.end {
             return true;
         }
-        (next, unfinished) = (next + 1, unfinished + 1);
+        next += 1;
+        unfinished += 1;
     }
     false
 }

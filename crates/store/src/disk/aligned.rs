@@ -90,7 +90,8 @@ mod tests {
             capacity in 0_usize..10_000,
         ) {
             let mut buffer = AlignedBuffer::with_capacity(capacity);
-            let (mut written, mut expected) = (Vec::new(), Vec::new());
+            let mut written = Vec::new();
+            let mut expected = Vec::new();
             for (len, byte) in parts {
                 let at = buffer.push(&vec![0; len]);
                 buffer.overwrite(at, &vec![byte; len]);

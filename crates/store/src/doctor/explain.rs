@@ -132,7 +132,9 @@ fn bytes(file: &dyn DiskFile) -> io::Result<Vec<u8>> {
 /// Scans a log file and returns report text that gives its number of intact frames and the log
 /// sequence number of the last one.
 fn frames(mut scan: FrameScanner) -> io::Result<String> {
-    let (mut position, mut count, mut last) = (FILE_HEADER_LEN as u64, 0_u64, None);
+    let mut position = FILE_HEADER_LEN as u64;
+    let mut count = 0_u64;
+    let mut last = None;
     loop {
         let next = match scan.read_frame(position)? {
             ScanResult::Frame(header, _) => {

@@ -143,7 +143,8 @@ fn inspect_log(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Inspection, OpenError
         Ok(_) | Err(OpenError::Io { .. } | OpenError::Locked { .. }) => findings,
         Err(error) => {
             let impact = "the log cannot be opened; all topics are unavailable".to_owned();
-            let (path, what) = (path_of(&error, dir), error.to_string());
+            let path = path_of(&error, dir);
+            let what = error.to_string();
             report.problems.push(damage(path, None, what, impact, Vec::new()));
             Ok(Inspection::unrecovered(report))
         }

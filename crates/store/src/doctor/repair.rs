@@ -140,14 +140,16 @@ impl Repairer<'_> {
                 self.copy_to_quarantine(&problem.path)?;
                 damaged.push(problem.path.clone());
             }
-            let (path, what) = (problem.path.display(), problem.what);
+            let path = problem.path.display();
+            let what = problem.what;
             self.done.push(format!("skipped the damaged part of {path}: {what}"));
         }
         for unsynced in std::mem::take(&mut recovered.unsynced_files) {
             unsynced.make_durable(self.disk, self.dir)?;
         }
         let RecoveredLog { topics, next_sequence, tip, incarnation, sealed, .. } = recovered;
-        let (mut directory, mut files) = (TopicDirectory::new(), sealed.files);
+        let mut directory = TopicDirectory::new();
+        let mut files = sealed.files;
         for (id, mut state) in topics {
             let mut extents = intact_extents.remove(&id).unwrap_or_default();
             // The journal restarts, so turn its batches into extents, split where offsets are
@@ -161,8 +163,9 @@ impl Repairer<'_> {
                 *files.entry(batches[0].file).or_default() +=
                     extent.map_or(0, |extent| extent.bytes);
             }
-            (state.extents, state.sealed, state.damage) =
-                (extents.into(), state.committed_end, None);
+            state.extents = extents.into();
+            state.sealed = state.committed_end;
+            state.damage = None;
             directory.extend(state.snapshot().map(|snapshot| (id, snapshot)));
         }
         let mut checkpoint = Checkpoint {

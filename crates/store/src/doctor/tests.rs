@@ -38,7 +38,8 @@ fn put(log: &TopicLog, text: &str) -> Result<u64, String> {
 }
 
 fn texts(log: &TopicLog) -> Result<Vec<(u64, String)>, String> {
-    let (mut from, mut all) = (Offset(0), Vec::new());
+    let mut from = Offset(0);
+    let mut all = Vec::new();
     loop {
         let (tx, rx) = mpsc::sync_channel(1);
         let limit = crate::ReadLimit { records_max: 100, bytes_max: 1 << 20 };
@@ -90,7 +91,8 @@ impl CrashedLog {
             ..StoreOptions::new(dir.path(), Incarnation(1))
         };
         let store = Store::open(options, &mut |_| {}).expect("opens");
-        let (one, two) = (store.topic(TopicId(1), Epoch(1)), store.topic(TopicId(2), Epoch(1)));
+        let one = store.topic(TopicId(1), Epoch(1));
+        let two = store.topic(TopicId(2), Epoch(1));
         let mut begins = Vec::new();
         for at in 0..RECORDS {
             begins.push(64 + store.stats().bytes as usize);
@@ -166,7 +168,8 @@ fn an_intact_log_is_healthy_and_every_file_is_described() {
         let report = case.examine();
         assert!(report.problems.is_empty() && report.is_healthy(), "{:?}", report.problems);
         assert!(report.files.iter().all(|file| file.what != "not a file of the log"), "{report:?}");
-        let (one, two) = (&report.topics[0], &report.topics[1]);
+        let one = &report.topics[0];
+        let two = &report.topics[1];
         assert_eq!((one.id, one.start, one.next), (TopicId(1), 0, RECORDS));
         assert_eq!((two.id, two.start, two.next), (TopicId(2), 0, 1));
         assert_eq!(one.segments > 0, stored_in != StoredIn::Journal);

@@ -44,6 +44,7 @@ pub(super) fn examine_committed(dir: &Path, mut report: DoctorReport) -> Inspect
 }
 
 fn note(dir: &Path, what: &str, impact: String) -> LogProblem {
-    let (path, what) = (dir.to_path_buf(), what.to_owned());
+    let path = dir.to_path_buf();
+    let what = what.to_owned();
     LogProblem { path, position: None, what, impact, lost: Vec::new(), is_damage: false }
 }

@@ -125,8 +125,11 @@ pub(crate) fn decode(bytes: &[u8], count: u32) -> Option<TopicDirectory> {
 }
 
 fn decode_topic(input: &mut ByteReader<'_>) -> Option<(TopicId, TopicSnapshot)> {
-    let (id, epoch) = (TopicId(input.u32()?), input.u32()?);
-    let (sealed, offset_min, time) = (input.u64()?, input.u64()?, input.u64()?);
+    let id = TopicId(input.u32()?);
+    let epoch = input.u32()?;
+    let sealed = input.u64()?;
+    let offset_min = input.u64()?;
+    let time = input.u64()?;
     let flags = input.u8()?;
     let damaged = flags & DAMAGED != 0;
     let damage = if damaged { Some((input.text()?, input.u64()?, input.text()?)) } else { None };
@@ -142,8 +145,10 @@ fn decode_topic(input: &mut ByteReader<'_>) -> Option<(TopicId, TopicSnapshot)> 
         gaps.push((input.u64()?, input.u64()?));
     }
     let is_sorted = is_sorted && gaps.iter().all(|(first, end)| first < end);
-    let (progress, sequences) = (decode_progress(input)?, decode_sequences(input)?);
-    let (tail_lost, synced_mode) = (flags & TAIL_LOST != 0, flags & SYNCED_MODE != 0);
+    let progress = decode_progress(input)?;
+    let sequences = decode_sequences(input)?;
+    let tail_lost = flags & TAIL_LOST != 0;
+    let synced_mode = flags & SYNCED_MODE != 0;
     let snapshot = TopicSnapshot {
         epoch,
         sealed,
@@ -167,8 +172,10 @@ pub(crate) fn decode_progress(
 ) -> Option<Vec<(SubscriptionId, RecordedProgress)>> {
     let mut progress = BTreeMap::new();
     for _ in 0..input.u32()? {
-        let (subscription, anchored) = (SubscriptionId(input.u32()?), input.flag()?);
-        let (count, len) = (input.u32()?, input.u32()?);
+        let subscription = SubscriptionId(input.u32()?);
+        let anchored = input.flag()?;
+        let count = input.u32()?;
+        let len = input.u32()?;
         let records = step::decode(input.bytes(len as usize)?, count)?;
         let mut tracked = RecordedProgress { progress: Progress::default(), anchored };
         records.iter().for_each(|record| tracked.progress.apply(&record.step));
@@ -182,10 +189,12 @@ pub(crate) fn decode_sequences(input: &mut ByteReader<'_>) -> Option<ProducerSeq
     let mut sequences = ProducerSequences::default();
     for _ in 0..input.u32()? {
         let producer = ProducerId(input.u64()?);
-        let (epoch, last) = (u32::try_from(input.u64()?).ok()?, input.u64()?);
+        let epoch = u32::try_from(input.u64()?).ok()?;
+        let last = input.u64()?;
         let mut runs = Vec::new();
         for _ in 0..input.u64()? {
-            let (first_sequence, first_offset) = (input.u64()?, Offset(input.u64()?));
+            let first_sequence = input.u64()?;
+            let first_offset = Offset(input.u64()?);
             runs.push(SequenceRun { first_sequence, first_offset, count: input.u64()? });
         }
         sequences.import(producer, epoch, last, runs);

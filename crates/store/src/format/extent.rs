@@ -143,7 +143,9 @@ impl ExtentBuilder {
             _ => self.index.push(IndexEntry { first, time, from, to }),
         }
         let extent = &mut self.extent;
-        (extent.end, extent.last_time, extent.to) = (batch.end(), time, to);
+        extent.end = batch.end();
+        extent.last_time = time;
+        extent.to = to;
         extent.bytes += batch.frame_len();
         extent.records += u64::from(batch.count);
         extent.frames += 1;
@@ -223,7 +225,10 @@ pub(crate) fn decode_index(file: u64, bytes: &[u8]) -> Option<Vec<IndexEntry>> {
     }
     let mut index = Vec::with_capacity(input.0.len() / ENTRY_LEN);
     while !input.0.is_empty() {
-        let (first, time, from, to) = (input.u64()?, input.u64()?, input.u64()?, input.u64()?);
+        let first = input.u64()?;
+        let time = input.u64()?;
+        let from = input.u64()?;
+        let to = input.u64()?;
         index.push(IndexEntry { first, time, from, to });
     }
     let is_sorted = index.is_sorted_by(|a, b| a.first < b.first && a.to <= b.from);
@@ -269,7 +274,8 @@ mod tests {
             sizes in prop::collection::vec((0_u64..40_000, 0_u32..70_000), 1..9),
             flip in any::<prop::sample::Index>(),
         ) {
-            let (mut position, mut batches) = (64, Vec::new());
+            let mut position = 64;
+            let mut batches = Vec::new();
             for (at, (gap, len)) in (0..).zip(sizes) {
                 batches.push(batch(2 * at, position + gap, len));
                 position += gap + 64 + u64::from(len);

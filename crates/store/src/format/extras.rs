@@ -58,7 +58,8 @@ impl FrameExtras {
             let payload = step::encode(records);
             out.put_u8(PROGRESS);
             // A frame's limit keeps count and length far below 2^32.
-            let (count, len) = (records.len() as u32, payload.len() as u32);
+            let count = records.len() as u32;
+            let len = payload.len() as u32;
             [topic.0, *epoch, count, len].into_iter().for_each(|number| out.put_u32_le(number));
             out.put_slice(&payload);
         }
@@ -83,8 +84,10 @@ impl FrameExtras {
                     extras.origin = Some(BatchOrigin { producer, epoch, after, first_sequence });
                 }
                 PROGRESS => {
-                    let (topic, epoch) = (TopicId(input.u32()?), input.u32()?);
-                    let (count, len) = (input.u32()?, input.u32()?);
+                    let topic = TopicId(input.u32()?);
+                    let epoch = input.u32()?;
+                    let count = input.u32()?;
+                    let len = input.u32()?;
                     let records = step::decode(input.bytes(len as usize)?, count)?;
                     extras.attached.push(AttachedProgress { topic, epoch, records });
                 }

@@ -157,7 +157,9 @@ mod tests {
 
     #[test]
     fn task_steps_match_the_golden_file_and_reject_truncation() {
-        let (at, since, until) = (Offset(1), WallMs(2), WallMs(3));
+        let at = Offset(1);
+        let since = WallMs(2);
+        let until = WallMs(3);
         let lease = Lease {
             consumer: ConsumerId(4),
             attempt: 5,

@@ -82,7 +82,8 @@ impl ActiveFile {
             checkpoint: shared.counters.checkpoint.load(Relaxed),
             boot: disk.boot_id().unwrap_or_default(),
         };
-        let (start_lsn, len) = (tip.lsn, FILE_HEADER_LEN as u64);
+        let start_lsn = tip.lsn;
+        let len = FILE_HEADER_LEN as u64;
         let mut active = ActiveFile {
             sequence,
             start_lsn,
@@ -198,8 +199,9 @@ impl ActiveFile {
 
     /// Advances the valid length to `end` after a successful write.
     pub(super) fn advance_to(&mut self, end: u64) {
-        (self.len, self.initialized_len, self.last_write_small) =
-            (end, self.initialized_len.max(end), false);
+        self.len = end;
+        self.initialized_len = self.initialized_len.max(end);
+        self.last_write_small = false;
     }
 
     /// Returns whether the file has no frames.
@@ -222,7 +224,8 @@ impl ActiveFile {
         priority: WritePriority,
     ) -> Result<(), AppendError> {
         let options = &shared.options;
-        let (end, max) = (self.end_of(bytes), shared.tuned.file_bytes_max());
+        let end = self.end_of(bytes);
+        let max = shared.tuned.file_bytes_max();
         let mut wanted = end.saturating_add(priority.headroom(options));
         if shared.reserve.load(Acquire) >= reserve_bytes(options) {
             // The reserve file provides the headroom once this file is full.

@@ -119,7 +119,8 @@ impl Journal {
         }
         let Some(ActiveFile { file, len, synced_len, path, .. }) = &self.active else { return };
         if len - synced_len >= bytes_min {
-            let (file, file_path) = (Arc::clone(file), path.clone());
+            let file = Arc::clone(file);
+            let file_path = path.clone();
             let work = move || {
                 file.sync_data().map_err(|error| AppendError::io("sync", &file_path, &error))
             };

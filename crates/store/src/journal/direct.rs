@@ -101,8 +101,9 @@ impl DirectWriter {
     /// Returns whether `group` should be written with direct I/O. `synced` says whether an fsync
     /// will follow.
     pub fn should_use(&mut self, group: &FrameGroup, synced: bool, options: &StoreOptions) -> bool {
-        let (bytes, batch_bytes_min, now) =
-            (group.len(), options.direct_batch_bytes_min, options.clock.tick());
+        let bytes = group.len();
+        let batch_bytes_min = options.direct_batch_bytes_min;
+        let now = options.clock.tick();
         let is_sustained = self.burst.is_sustained(bytes, options.burst_bytes_max, now);
         let groups = batch_bytes_min.saturating_mul(GROUP_BATCHES)..=GROUP_BYTES_MAX;
         let large =
@@ -119,7 +120,8 @@ impl DirectWriter {
         options: &StoreOptions,
     ) -> Option<io::Result<()>> {
         let unit = DIRECT_ALIGN as u64;
-        let (begin, end) = (active.len - active.len % unit, active.len + group.len());
+        let begin = active.len - active.len % unit;
+        let end = active.len + group.len();
         if !active.is_preallocated_to(active.end_of(group.len()).next_multiple_of(unit)) {
             return None;
         }

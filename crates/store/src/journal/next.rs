@@ -56,7 +56,8 @@ impl BlankFile {
         let SharedLog { disk, options, .. } = shared;
         // An earlier failure may have left the temporary file behind.
         let _ = disk.remove(temporary);
-        let (file_bytes_max, reserve) = (shared.tuned.file_bytes_max(), reserve_bytes(options));
+        let file_bytes_max = shared.tuned.file_bytes_max();
+        let reserve = reserve_bytes(options);
         let bytes = bytes + FILE_HEADER_LEN as u64;
         let spare = shared.spares.lock().pop();
         if let Some(spare) = spare {
@@ -106,7 +107,8 @@ pub(super) struct NextFile {
 
 impl NextFile {
     fn begin(shared: &Arc<SharedLog>, temporary: PathBuf) -> NextFile {
-        let (common, path) = (Arc::clone(shared), temporary.clone());
+        let common = Arc::clone(shared);
+        let path = temporary.clone();
         let blank = Arc::new(Mutex::new(None));
         let slot = Arc::clone(&blank);
         let made = BackgroundIo::begin(path, shared.options.background, move || {

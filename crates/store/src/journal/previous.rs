@@ -28,8 +28,9 @@ impl PreviousFile {
         running_sync: Option<BackgroundSync>,
         next: &ActiveFile,
     ) -> PreviousFile {
-        let (full, path, pending_rename) =
-            (Arc::clone(&active.file), active.path.clone(), next.pending_rename());
+        let full = Arc::clone(&active.file);
+        let path = active.path.clone();
+        let pending_rename = next.pending_rename();
         let common = Arc::clone(shared);
         let sync = BackgroundIo::begin(active.path.clone(), shared.options.background, move || {
             // Join the earlier sync, because the kernel reports a failure to only one of the two.

@@ -54,7 +54,8 @@ pub(crate) fn copy_frames(
     sequence: u64,
 ) -> io::Result<(Vec<RelocatedBatch>, u64)> {
     let mut moved = Vec::new();
-    let (mut bytes, mut begin) = (Vec::new(), at);
+    let mut bytes = Vec::new();
+    let mut begin = at;
     for UnsyncedFrame { header, content, batch } in frames {
         bytes.extend(header.encode(sequence));
         match content {
@@ -107,7 +108,8 @@ impl Journal {
             let _ = disk.remove(&temporary);
             AppendError::io("rewrite unsynced frames into", &active.path, &error)
         })?;
-        (active.len, active.synced_len) = (len, len);
+        active.len = len;
+        active.synced_len = len;
         active.rename_to_final(&self.shared)?;
         // Delete an abandoned file with the same sequence number that never got its final name.
         let _ = disk.remove(&journal_new_path(&options.dir));
@@ -128,7 +130,8 @@ impl Journal {
             let mut state = topic.state.lock();
             let at = state.index.partition_point(|batch| batch.first < old.first);
             if let Some(batch) = state.index.get_mut(at).filter(|batch| *batch == old) {
-                (batch.file, batch.position) = (file, *to);
+                batch.file = file;
+                batch.position = *to;
             }
         }
     }

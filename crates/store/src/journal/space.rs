@@ -163,7 +163,8 @@ pub(crate) fn ensure_reserve_file(shared: &SharedLog) {
     if reserve.load(Acquire) > 0 {
         return;
     }
-    let (path, bytes_max) = (reserve_path(&options.dir), reserve_bytes(options));
+    let path = reserve_path(&options.dir);
+    let bytes_max = reserve_bytes(options);
     let found = disk.open(&path).and_then(|file| file.len()).unwrap_or(0);
     if (bytes_max / SHRINK_MAX..=bytes_max).contains(&found) {
         return reserve.store(found, Release);

@@ -203,7 +203,8 @@ impl Writer {
             self.journal.sync_if_over_limit(self.tip.lsn);
             return self.record_flush_time(started);
         }
-        let (position, bytes) = (start + early_len, self.group.len() - early_len);
+        let position = start + early_len;
+        let bytes = self.group.len() - early_len;
         let pending =
             PendingCommit { writes: after_sync, tip: early_tip, file, position, bytes, started };
         self.commit(pending, overlap);
@@ -249,7 +250,8 @@ impl Writer {
             return work.fail(AppendError::TopicDeleted(topic.id), &mut self.completions);
         }
         state.recorded = true;
-        let (lsn, epoch) = (header.lsn, Epoch(header.epoch));
+        let lsn = header.lsn;
+        let epoch = Epoch(header.epoch);
         state.frames_end = lsn + 1;
         let level = state.persistence;
         let queue = self.shared.deferred_acks.queue_for(level);
@@ -261,7 +263,8 @@ impl Writer {
                     state.record_gap(next, batch.first);
                 }
                 state.committed_end = batch.end();
-                (state.time, state.synced_mode) = (batch.time, header.synced_mode);
+                state.time = batch.time;
+                state.synced_mode = header.synced_mode;
                 state.tail_lost = false;
                 state.push_location(batch);
                 if let Some(unreplicated) = &mut state.unreplicated {

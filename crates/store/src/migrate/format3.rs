@@ -200,8 +200,10 @@ impl Format3Log {
         let failed = |error| OpenError::io("read", &path, &error);
         let mut scan = FrameScanner::new(file, segment.journal.unwrap_or(0)).map_err(failed)?;
         let what = "the segment's data does not match its checksums";
-        let (mut flaws, mut damaged_at) = (Vec::new(), None);
-        let (mut next, mut records) = (segment.offsets.start, 0);
+        let mut flaws = Vec::new();
+        let mut damaged_at = None;
+        let mut next = segment.offsets.start;
+        let mut records = 0;
         let mut position = FILE_HEADER_LEN as u64;
         while position < scan.len() && next < segment.offsets.end {
             let wanted = next..segment.offsets.end;
@@ -218,7 +220,8 @@ impl Format3Log {
                         flaws.push(flaw(at, what, next..messages.first));
                     }
                     let count = messages.batch.len() as u64;
-                    (next, records) = (messages.first.saturating_add(count), records + count);
+                    next = messages.first.saturating_add(count);
+                    records += count;
                     take(messages)?;
                 }
             }
@@ -316,7 +319,8 @@ fn read_frame(
     let batch = extras_len.and_then(|extras_len| {
         RecordBatch::parse(payload, extras_len, header.count, header.payload_crc)
     });
-    let (first, time) = (header.first, header.time);
+    let first = header.first;
+    let time = header.time;
     let messages = batch.map(|batch| FrameMessages { position, first, time, batch });
     Ok((messages.map_or(SegmentEntry::Damaged, SegmentEntry::Messages), next_position))
 }
@@ -359,13 +363,17 @@ fn decode_checkpoint(bytes: &[u8]) -> Option<(Checkpoint, Vec<Format3Segment>)> 
     // The header has the same layout as in the current format; check its magic and checksum.
     checkpoint::decode(header).filter(|(version, _)| *version == u32::from(VERSION))?;
     let mut header = ByteReader(&header[16..]);
-    let (id, journal_from, journal_lsn) = (header.u64()?, header.u64()?, header.u64()?);
-    let (incarnation, topic_count) = (header.u32()?, header.u32()?);
+    let id = header.u64()?;
+    let journal_from = header.u64()?;
+    let journal_lsn = header.u64()?;
+    let incarnation = header.u32()?;
+    let topic_count = header.u32()?;
     if header.u64()? != body.len() as u64 || header.u32()? != crc32c::crc32c(body) {
         return None;
     }
     let mut input = ByteReader(body);
-    let (mut topics, mut segments) = (TopicDirectory::new(), Vec::new());
+    let mut topics = TopicDirectory::new();
+    let mut segments = Vec::new();
     for _ in 0..topic_count {
         let topic = TopicId(input.u32()?);
         topics.insert(topic, decode_topic(&mut input, topic, &mut segments)?);
@@ -384,7 +392,9 @@ fn decode_topic(
     const SYNCED_MODE: u8 = 2;
     const DAMAGED: u8 = 4;
     let epoch = input.u32()?;
-    let (sealed, offset_min, time) = (input.u64()?, input.u64()?, input.u64()?);
+    let sealed = input.u64()?;
+    let offset_min = input.u64()?;
+    let time = input.u64()?;
     let flags = input.u8()?;
     let damage = match flags & DAMAGED {
         0 => None,
@@ -392,8 +402,11 @@ fn decode_topic(
     };
     for _ in 0..input.u32()? {
         let offsets = input.u64()?..input.u64()?;
-        let (generation, bytes, records) = (input.u64()?, input.u64()?, input.u64()?);
-        let (_first_time, _last_time) = (input.u64()?, input.u64()?);
+        let generation = input.u64()?;
+        let bytes = input.u64()?;
+        let records = input.u64()?;
+        let _first_time = input.u64()?;
+        let _last_time = input.u64()?;
         let journal = Some(input.u64()?).filter(|sequence| *sequence != u64::MAX);
         segments.push(Format3Segment { topic, offsets, records, bytes, generation, journal });
     }

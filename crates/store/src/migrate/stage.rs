@@ -147,7 +147,9 @@ impl Stager<'_> {
         let mut writer =
             SegmentWriter::begin(disk, staging, number, incarnation, total_bytes(segments))
                 .map_err(failed)?;
-        let (mut digests, mut topics, mut is_complete) = (Vec::new(), TopicDirectory::new(), true);
+        let mut digests = Vec::new();
+        let mut topics = TopicDirectory::new();
+        let mut is_complete = true;
         for segment in segments {
             let snapshot = old.checkpoint.topics.get(&segment.topic);
             writer
@@ -267,7 +269,8 @@ impl Stager<'_> {
     /// Checks that recovering the old log and the migrated log yields the same messages,
     /// subscription progress and producer state.
     fn verify_recovery(&self, checkpoint: &Checkpoint) -> Result<(), OpenError> {
-        let (old, new) = (&self.old.recovered, &recover(self.disk, self.staging, &mut |_| {})?);
+        let old = &self.old.recovered;
+        let new = &recover(self.disk, self.staging, &mut |_| {})?;
         let state_without_extents = |recovered: &RecoveredLog, topic: &TopicId| {
             let snapshot = recovered.topics.get(topic)?.snapshot()?;
             let snapshot = TopicSnapshot { extents: Vec::new(), ..snapshot };

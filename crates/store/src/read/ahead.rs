@@ -101,7 +101,8 @@ struct ReadAheadFile {
 
 impl DiskFile for ReadAheadFile {
     fn read_at(&self, at: u64, buffer: &mut [u8]) -> io::Result<usize> {
-        let (len, mut filled) = (buffer.len(), 0);
+        let len = buffer.len();
+        let mut filled = 0;
         // If another thread is using read-ahead, read through the page cache instead of waiting.
         let ahead = self.ahead.try_lock();
         let served = ahead.is_some_and(|mut ahead| {
@@ -211,7 +212,8 @@ impl DirectReadAhead {
             return false;
         }
         for window in self.stream.iter().flat_map(|stream| &stream.windows) {
-            let (from, to) = (at.max(window.at), end.min(window.end()));
+            let from = at.max(window.at);
+            let to = end.min(window.end());
             if from < to {
                 take(&window.bytes()[(from - window.at) as usize..(to - window.at) as usize]);
             }
@@ -223,7 +225,8 @@ impl DirectReadAhead {
     fn begin(&mut self, file: &ReadAheadFile, at: u64) -> bool {
         self.stop();
         let unit = DIRECT_ALIGN as u64;
-        let (next, len) = (at - at % unit, file.file.len().unwrap_or(0));
+        let next = at - at % unit;
+        let len = file.file.len().unwrap_or(0);
         let end = len - len % unit;
         if end.saturating_sub(next) < READ_AHEAD_BYTES_MIN {
             return false;
@@ -239,8 +242,9 @@ impl DirectReadAhead {
             return false;
         };
         self.streams += 1;
-        let (id, windows, next_cache_probe) =
-            (self.streams, VecDeque::new(), next + CACHE_PROBE_INTERVAL_BYTES);
+        let id = self.streams;
+        let windows = VecDeque::new();
+        let next_cache_probe = next + CACHE_PROBE_INTERVAL_BYTES;
         let mut stream = ReadAheadStream {
             id,
             file_id: file.id,

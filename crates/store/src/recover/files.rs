@@ -112,7 +112,9 @@ impl Recovery<'_> {
         if !following.is_torn(lsn, self.boot == Some(header.boot)) {
             return Ok(false);
         }
-        let (path, position, frames) = (path.display(), location.position, following.frames);
+        let path = path.display();
+        let position = location.position;
+        let frames = following.frames;
         let bytes = len - position;
         tracing::warn!(%path, position, bytes, frames, "discarded a torn write at the end of the journal; it was never guaranteed durable");
         self.found.torn = Some((files[at].path.clone(), position, bytes));

@@ -27,7 +27,8 @@ impl Recovery<'_> {
         // A marker consumes no log sequence number, so losing one leaves no gap.
         self.expected = Some(header.lsn.saturating_add(u64::from(!self.at_close_marker)));
         if !self.at_close_marker {
-            (self.found.tip.topic, self.found.tip.extras) = (header.topic, header.extras);
+            self.found.tip.topic = header.topic;
+            self.found.tip.extras = header.extras;
         }
     }
 

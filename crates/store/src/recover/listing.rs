@@ -64,7 +64,8 @@ pub(crate) fn list_log_files(
         let header = first.first_chunk().and_then(FileHeader::decode);
         if let Some(FileHeader { version, sequence: in_header, .. }) = header {
             if version != expected {
-                let (version, supported) = (version.into(), expected.into());
+                let version = version.into();
+                let supported = expected.into();
                 return Err(OpenError::Version { path, version, supported });
             }
             if in_header != sequence {
@@ -130,7 +131,8 @@ fn unnamed(
     let follows = header.version == version
         && header.sequence == last.sequence.saturating_add(1)
         && disk.boot_id() == Some(header.boot);
-    let (sequence, len) = (header.sequence, scan.len());
+    let sequence = header.sequence;
+    let len = scan.len();
     Ok(follows.then(|| ListedJournalFile {
         sequence,
         path: path.to_path_buf(),

@@ -51,7 +51,8 @@ impl FrameMessages {
     pub(crate) fn location(&self, file: u64) -> BatchLocation {
         let FrameMessages { position, first, time, batch } = self;
         // A frame's limit keeps count and length far below 2^32.
-        let (count, payload_len) = (batch.len() as u32, batch.byte_len() as u32);
+        let count = batch.len() as u32;
+        let payload_len = batch.byte_len() as u32;
         BatchLocation { first: *first, file, position: *position, time: *time, count, payload_len }
     }
 }
@@ -86,7 +87,8 @@ impl ExtentReader {
         extent: Extent,
         index: Option<Vec<IndexEntry>>,
     ) -> io::Result<(ExtentReader, Option<Corruption>)> {
-        let (mut corruption, spanning_index) = (None, vec![extent.spanning_entry()]);
+        let mut corruption = None;
+        let spanning_index = vec![extent.spanning_entry()];
         let mut lacks_index = index.is_none() && extent.entries == 0;
         let index = match index {
             Some(index) => index,
@@ -102,7 +104,8 @@ impl ExtentReader {
                 spanning_index
             }),
         };
-        let (window, resume_at) = (ReadBuffer::default(), (0, 0));
+        let window = ReadBuffer::default();
+        let resume_at = (0, 0);
         Ok((
             ExtentReader { ancestry, extent, index, lacks_index, file, window, resume_at },
             corruption,
@@ -111,7 +114,9 @@ impl ExtentReader {
 
     /// Switches the reader to another extent of the same topic and file, keeping its read buffer.
     pub(crate) fn switch_to(&mut self, extent: Extent, index: Vec<IndexEntry>) {
-        (self.extent, self.index, self.lacks_index) = (extent, index, false);
+        self.extent = extent;
+        self.index = index;
+        self.lacks_index = false;
     }
 
     /// Passes the extent's messages and corrupt ranges, from message offset `from` on, to the
@@ -149,7 +154,8 @@ impl ExtentReader {
                         hole.get_or_insert(position);
                     }
                     let Some((found, _)) = following else { break };
-                    (position, lsn) = (found, None);
+                    position = found;
+                    lsn = None;
                     continue;
                 };
                 let (framed_by, until) = self.ancestry.framed_by(header.first);
@@ -190,7 +196,8 @@ impl ExtentReader {
     pub(crate) fn offset_at(&mut self, time: u64) -> io::Result<Option<u64>> {
         // Start one entry early: a later frame within it may already match.
         let at = self.index.partition_point(|entry| entry.time < time).saturating_sub(1);
-        let (from, mut found) = (self.index[at].first.max(self.extent.base), None);
+        let from = self.index[at].first.max(self.extent.base);
+        let mut found = None;
         self.read(from, &mut |item| {
             if let ExtentItem::Messages(FrameMessages { first, time: when, .. }) = item {
                 found = (when >= time).then_some(first);
@@ -203,8 +210,11 @@ impl ExtentReader {
     /// Reads the whole extent. Returns its corrupt ranges, and one extent for each intact run of
     /// messages.
     pub(crate) fn salvage(&mut self) -> io::Result<(Vec<Corruption>, Vec<Extent>)> {
-        let (mut corruptions, mut parts) = (Vec::<Corruption>::new(), Vec::<ExtentBuilder>::new());
-        let (file, mut records, mut continues) = (self.extent.file, 0, false);
+        let mut corruptions = Vec::<Corruption>::new();
+        let mut parts = Vec::<ExtentBuilder>::new();
+        let file = self.extent.file;
+        let mut records = 0;
+        let mut continues = false;
         self.read(self.extent.base, &mut |item| {
             match item {
                 ExtentItem::Messages(messages) => {
@@ -349,7 +359,8 @@ fn read_index(file: &dyn DiskFile, extent: &Extent) -> io::Result<Option<Vec<Ind
         return Ok(None);
     };
     index.retain_mut(|entry| {
-        (entry.from, entry.to) = (entry.from.max(extent.from), entry.to.min(extent.to));
+        entry.from = entry.from.max(extent.from);
+        entry.to = entry.to.min(extent.to);
         entry.from < entry.to
     });
     Ok(Some(index).filter(|index| !index.is_empty()))

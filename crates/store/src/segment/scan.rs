@@ -72,7 +72,8 @@ impl FrameScanner {
     /// Returns the frame header at offset `at` if it is valid and its log sequence number is
     /// accepted.
     pub(crate) fn header(&mut self, at: u64) -> io::Result<Option<FrameHeader>> {
-        let (sequence, lsn) = (self.sequence, self.lsn.clone());
+        let sequence = self.sequence;
+        let lsn = self.lsn.clone();
         let bytes = self.bytes(at, FRAME_HEADER_LEN)?;
         let header = bytes.first_chunk().and_then(|bytes| FrameHeader::decode(bytes, sequence));
         Ok(header.filter(|header| lsn.contains(&header.lsn)))

@@ -48,7 +48,8 @@ fn open(dir: &Path, topic: u32, extent: Extent) -> (ExtentReader, Option<Corrupt
 
 /// Returns the readable offsets from `from` on, and the corrupt ranges found.
 fn read(open: &mut ExtentReader, from: u64, len: usize) -> (Vec<u64>, Vec<Corruption>) {
-    let (mut offsets, mut flaws) = (Vec::new(), Vec::new());
+    let mut offsets = Vec::new();
+    let mut flaws = Vec::new();
     open.read(from, &mut |item| {
         match item {
             ExtentItem::Messages(FrameMessages { first, batch, .. }) => {
@@ -164,7 +165,8 @@ proptest! {
     #[test]
     fn reading_arbitrary_bytes_never_panics(mut bytes in prop::collection::vec(any::<u8>(), 64..300)) {
         let dir = tempfile::tempdir().expect("directory");
-        let (path, len) = (dir.path().join("f"), bytes.len());
+        let path = dir.path().join("f");
+        let len = bytes.len();
         let footer = SegmentFooter {
             directory_crc: 0,
             sealed_at: 64,

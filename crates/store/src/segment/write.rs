@@ -187,14 +187,16 @@ impl SegmentWriter {
             header.payload_len += run.len() as u32;
             header.payload_crc = crc32c::crc32c_append(header.payload_crc, &run);
             self.buffer.push(&run);
-            (at, first) = (at + count, first + count as u64);
+            at += count;
+            first += count as u64;
         }
         Ok(())
     }
 
     fn open_frame(&mut self, first: u64, time: u64) -> &mut OpenFrame {
         let position = self.len();
-        let ((topic, _), epoch) = (self.topic.0.framed_by(first), self.topic.1);
+        let (topic, _) = self.topic.0.framed_by(first);
+        let epoch = self.topic.1;
         let header = FrameHeader {
             payload_crc: 0,
             payload_len: 0,
@@ -212,7 +214,8 @@ impl SegmentWriter {
             unsynced: 0,
             time,
         };
-        (self.frames, self.previous) = (self.frames + 1, topic.0);
+        self.frames += 1;
+        self.previous = topic.0;
         let buffer_position = self.buffer.push(&[0; FRAME_HEADER_LEN]);
         self.frame.insert(OpenFrame { header_at: (buffer_position, position), header })
     }

@@ -73,7 +73,8 @@ impl<T> Queue<T> {
             lent: false,
             pushed: 0,
         };
-        let (ready, idled) = (Condvar::new(), Condvar::new());
+        let ready = Condvar::new();
+        let idled = Condvar::new();
         Queue { state: Mutex::new(state), ready, idled, count_max, bytes_max }
     }
 
@@ -125,7 +126,8 @@ impl<T> Queue<T> {
             return None;
         }
         let (item, _) = state.items.pop_front()?;
-        (state.bytes, state.lent) = (0, true);
+        state.bytes = 0;
+        state.lent = true;
         Some((item, Loan(self)))
     }
 
@@ -225,7 +227,8 @@ impl<T> Queue<T> {
     /// if `accepts` holds for all of them, and otherwise none.
     pub(crate) fn take_if_all(&self, bytes_max: usize, accepts: impl Fn(&T) -> bool) -> Vec<T> {
         let mut state = self.state.lock();
-        let (mut count, mut bytes) = (0, 0);
+        let mut count = 0;
+        let mut bytes = 0;
         for (item, size) in &state.items {
             if bytes + size > bytes_max {
                 break;
@@ -233,7 +236,8 @@ impl<T> Queue<T> {
             if !accepts(item) {
                 return Vec::new();
             }
-            (count, bytes) = (count + 1, bytes + size);
+            count += 1;
+            bytes += size;
         }
         state.bytes -= bytes;
         state.items.drain(..count).map(|(item, _)| item).collect()

@@ -27,7 +27,8 @@ impl UploadedTip {
         let header = FileHeader::decode(chunk.first_chunk()?)?;
         let frame_at =
             |at: usize| FrameHeader::decode(chunk.get(at..)?.first_chunk()?, header.sequence);
-        let (mut at, mut end) = (FILE_HEADER_LEN, header.start_lsn);
+        let mut at = FILE_HEADER_LEN;
+        let mut end = header.start_lsn;
         while let Some(frame) = frame_at(at) {
             at += FRAME_HEADER_LEN + frame.payload_len as usize;
             end = frame.lsn.saturating_add(1);

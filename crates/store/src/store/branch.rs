@@ -25,7 +25,8 @@ impl Store {
         done: impl FnOnce(Result<(), AppendError>) + Send + 'static,
     ) {
         let state = branch.topic.state.lock();
-        let (exists, level) = (state.recorded, state.persistence);
+        let exists = state.recorded;
+        let level = state.persistence;
         drop(state);
         if exists {
             return branch.confirm(WalSyncMode::FsyncBatch, done);
@@ -39,8 +40,9 @@ impl Store {
             payload: BranchRecord { source: source.id(), end: end.0 }.encode(),
             done: Some(WriteCallback::new(None, move |outcome| drop(tx.send(outcome)))),
         };
-        let (topic, epoch, sync) =
-            (Arc::clone(&branch.topic), branch.epoch, WalSyncMode::FsyncBatch);
+        let topic = Arc::clone(&branch.topic);
+        let epoch = branch.epoch;
+        let sync = WalSyncMode::FsyncBatch;
         let write = WriterCommand::Write(WriteRequest { topic, epoch, sync, work });
         // Block maintenance, so that no shared file is deleted before the branch references it.
         let compactor = self.compactor.lock();

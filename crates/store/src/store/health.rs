@@ -64,7 +64,8 @@ impl Store {
         if self.shared.health.failing.lock().is_none() {
             return;
         }
-        let (disk, path) = (&self.shared.disk, self.shared.options.dir.join("probe.new"));
+        let disk = &self.shared.disk;
+        let path = self.shared.options.dir.join("probe.new");
         // A crash may have left the file behind.
         let _ = disk.remove(&path);
         let written = disk.create(&path).and_then(|file| {

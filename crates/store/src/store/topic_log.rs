@@ -194,7 +194,8 @@ impl TopicLog {
     /// power loss or a failed `async` append.
     pub fn count(&self) -> u64 {
         let state = self.topic.state.lock();
-        let (start, next) = (state.start(), state.committed_end);
+        let start = state.start();
+        let next = state.committed_end;
         let within = |(first, end): &(u64, u64)| next.min(*end).saturating_sub(start.max(*first));
         (next - start).saturating_sub(state.gaps.iter().map(within).sum())
     }

@@ -52,7 +52,9 @@ fn has_finished(log: &TopicLog) -> bool {
 fn messages_and_progress_of_other_topics_survive_a_restart_together() {
     let dir = tempfile::tempdir().expect("directory");
     let store = open(dir.path());
-    let (target, one, two) = (topic(&store, 1), topic(&store, 2), topic(&store, 3));
+    let target = topic(&store, 1);
+    let one = topic(&store, 2);
+    let two = topic(&store, 3);
     put(&one, "one");
     let done = append_with(&target, "letter", &[&one, &two], WalSyncMode::FsyncBatch);
     assert_eq!(done.expect("appends"), Appended { first: Offset(0), count: 1 });
@@ -74,7 +76,8 @@ fn messages_and_progress_of_other_topics_survive_a_restart_together() {
 fn an_atomic_append_fails_entirely_if_any_topic_rejects_it() {
     let dir = tempfile::tempdir().expect("directory");
     let elsewhere = tempfile::tempdir().expect("directory");
-    let (store, other) = (open(dir.path()), open(elsewhere.path()));
+    let store = open(dir.path());
+    let other = open(elsewhere.path());
     let target = topic(&store, 1);
     let deleted = topic(&store, 2);
     let fenced = topic(&store, 3);
@@ -96,7 +99,8 @@ fn a_torn_frame_loses_both_message_and_progress() {
     let store = open(dir.path());
     put(&topic(&store, 2), "one");
     let begin = 64 + store.stats().bytes as usize;
-    let (target, other) = (topic(&store, 1), topic(&store, 2));
+    let target = topic(&store, 1);
+    let other = topic(&store, 2);
     append_with(&target, "letter", &[&other], WalSyncMode::FsyncBatch).expect("appends");
     let end = 64 + store.stats().bytes as usize;
     let file = journal_files(dir.path()).remove(0);
@@ -119,7 +123,8 @@ fn a_torn_frame_loses_both_message_and_progress() {
 fn progress_in_a_damaged_frame_of_another_topic_is_reported_as_lost() {
     let dir = tempfile::tempdir().expect("directory");
     let store = open(dir.path());
-    let (target, other) = (topic(&store, 1), topic(&store, 2));
+    let target = topic(&store, 1);
+    let other = topic(&store, 2);
     let begin = 64 + store.stats().bytes as usize;
     append_with(&target, "letter", &[&other], WalSyncMode::OsCacheFlush).expect("appends");
     put(&other, "behind");

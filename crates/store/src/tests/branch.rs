@@ -91,7 +91,9 @@ fn run(ops: Vec<Op>, cache_bytes_max: usize) {
         Store::open(options, &mut |_| {}).expect("opens")
     };
     let mut store = open(dir.path());
-    let (mut model, mut next, mut fill) = (Model::from([(1, (Vec::new(), 0))]), 2, 0_u8);
+    let mut model = Model::from([(1, (Vec::new(), 0))]);
+    let mut next = 2;
+    let mut fill = 0_u8;
     for op in ops {
         let pick =
             |topic: usize| *model.keys().nth(topic % model.len()).expect("the model has a topic");
@@ -226,13 +228,13 @@ fn a_branch_past_the_end_of_its_source_ends_where_the_source_does() {
 
 #[test]
 fn a_branch_survives_a_rebuild_from_uploads_and_the_loss_of_both_checkpoints() {
-    let (source_dir, target_dir) =
-        (tempfile::tempdir().expect("a directory"), tempfile::tempdir().expect("a directory"));
+    let source_dir = tempfile::tempdir().expect("a directory");
+    let target_dir = tempfile::tempdir().expect("a directory");
     let store = open(source_dir.path());
     fill(&topic(&store, 1), 0..100);
     store.run_maintenance().expect("runs maintenance");
-    let (snapshot, mut reader) =
-        (store.snapshotter().take().expect("takes a snapshot"), store.wal_reader());
+    let snapshot = store.snapshotter().take().expect("takes a snapshot");
+    let mut reader = store.wal_reader();
     branch(&store, 1, 2, 90);
     fill(&topic(&store, 2), 90..200);
     let mut rebuilder = LogRebuilder::begin(target_dir.path(), &snapshot.checkpoint)

@@ -53,7 +53,9 @@ fn each_sink_gets_one_list_per_phase_before_the_writer_blocks() {
     let disk = FailingDisk::default();
     let store =
         Store::open_on(Arc::new(disk.clone()), options(dir.path()), &mut |_| {}).expect("opens");
-    let (log, one, other) = (topic(&store, 1), Arc::<Sink>::default(), Arc::<Sink>::default());
+    let log = topic(&store, 1);
+    let one = Arc::<Sink>::default();
+    let other = Arc::<Sink>::default();
     put(&log, "creates the file");
     disk.set(|condition| condition.stall_sync = true);
     let mut group = PendingAppends::default();
@@ -73,7 +75,8 @@ fn each_sink_gets_one_list_per_phase_before_the_writer_blocks() {
 fn deferred_acknowledgements_arrive_in_one_list_per_upload() {
     let dir = tempfile::tempdir().expect("directory");
     let store = open(dir.path());
-    let (log, sink) = (topic(&store, 1), Arc::<Sink>::default());
+    let log = topic(&store, 1);
+    let sink = Arc::<Sink>::default();
     log.set_persistence(Persistence::Tier);
     sink.append(&log, &[OsCacheFlush; 4], &mut PendingAppends::default());
     store.wait_idle();
@@ -90,9 +93,11 @@ fn deferred_acknowledgements_arrive_in_one_list_per_upload() {
 fn the_writer_does_not_overtake_acknowledgements_that_the_uploader_has_yet_to_deliver() {
     let dir = tempfile::tempdir().expect("directory");
     let store = open(dir.path());
-    let (log, sink) = (topic(&store, 1), Arc::<Sink>::default());
+    let log = topic(&store, 1);
+    let sink = Arc::<Sink>::default();
     log.set_persistence(Persistence::Tier);
-    let (own_log, own_sink) = (log.clone(), Arc::clone(&sink));
+    let own_log = log.clone();
+    let own_sink = Arc::clone(&sink);
     let write = move || {
         own_sink.append(&own_log, &[OsCacheFlush], &mut PendingAppends::default());
         own_log.shared.commands.wait_idle();

@@ -59,7 +59,8 @@ fn an_imported_topic_matches_its_source_before_and_after_a_restart() {
     let dirs = [(); 2].map(|()| tempfile::tempdir().expect("directory"));
     let source = open(dirs[0].path());
     let from = topic(&source, 7);
-    let (worker, producer) = (SubscriptionId(1), ProducerId(9));
+    let worker = SubscriptionId(1);
+    let producer = ProducerId(9);
     let epoch = open_producer(&from, producer).epoch;
     for number in 0..300 {
         put(&from, &format!("message {number} {}", "x".repeat(900)));
@@ -104,7 +105,8 @@ fn an_imported_topic_matches_its_source_before_and_after_a_restart() {
 #[test]
 fn an_imported_empty_topic_continues_at_its_next_offset() {
     let dirs = [(); 2].map(|()| tempfile::tempdir().expect("directory"));
-    let (source, target) = (open(dirs[0].path()), open(dirs[1].path()));
+    let source = open(dirs[0].path());
+    let target = open(dirs[1].path());
     let from = topic(&source, 7);
     put(&from, "finished");
     record(&from, 1, ProgressStep::Moved { cursor: Offset(1) }).expect("records");
@@ -160,7 +162,8 @@ fn import_rejects_damaged_frames_and_frames_of_another_topic() {
 /// Makes `successor` take over topic 7 from `former`, discarding its own copy of that topic.
 fn take_over(former: &Store, successor: &Store) {
     successor.delete_topic(TopicId(7));
-    let (from, to) = (topic(former, 7), topic(successor, 7));
+    let from = topic(former, 7);
+    let to = topic(successor, 7);
     let adopted = successor.adopt_segments(former, &[(from.clone(), to.clone())], |files| {
         files
             .iter()

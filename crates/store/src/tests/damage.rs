@@ -25,7 +25,8 @@ fn sample(topics: u32) -> Sample {
     let mut frame_starts = Vec::new();
     let mut expected: BTreeMap<u32, Vec<String>> = BTreeMap::new();
     for at in 1..=10_u32 {
-        let (id, text) = (1 + at % topics, format!("record {at}"));
+        let id = 1 + at % topics;
+        let text = format!("record {at}");
         frame_starts.push(64 + store.stats().bytes as usize);
         put(&topic(&store, id), &text);
         expected.entry(id).or_default().push(text);
@@ -57,7 +58,8 @@ impl Sample {
 #[test]
 fn a_torn_tail_is_truncated_and_appends_continue() {
     let sample = sample(1);
-    let (last, len) = (sample.frame_starts[9], sample.bytes.len());
+    let last = sample.frame_starts[9];
+    let len = sample.bytes.len();
     let flipped = {
         let mut bytes = sample.bytes.clone();
         bytes[len - 1] ^= 1;

@@ -16,7 +16,8 @@ fn open_failing(dir: &Path) -> (FailingDisk, Store) {
 fn assert_survives(fault: fn(&mut Condition), mode: WalSyncMode, refused: bool) {
     let dir = tempfile::tempdir().expect("directory");
     let (disk, store) = open_failing(dir.path());
-    let (one, two) = (topic(&store, 1), topic(&store, 2));
+    let one = topic(&store, 1);
+    let two = topic(&store, 2);
     put(&one, "before");
     put(&two, "before");
     disk.set(fault);
@@ -36,7 +37,8 @@ fn assert_survives(fault: fn(&mut Condition), mode: WalSyncMode, refused: bool) 
     let after = append(&one, "after", mode).expect("succeeds without a restart");
     assert_eq!(after.first, Offset(expected), "refused appends consume no offset");
     put(&two, "after");
-    let (ones, twos) = (texts(&one), texts(&two));
+    let ones = texts(&one);
+    let twos = texts(&two);
     assert_eq!(twos, ["before", "after"]);
     drop(store);
     let store = open(dir.path());
@@ -95,7 +97,8 @@ fn appends_work_without_preallocation() {
 fn a_failed_sync_fails_only_the_appends_that_need_it() {
     let dir = tempfile::tempdir().expect("directory");
     let (disk, store) = open_failing(dir.path());
-    let (flushed, synced) = (topic(&store, 1), topic(&store, 2));
+    let flushed = topic(&store, 1);
+    let synced = topic(&store, 2);
     put(&topic(&store, 3), "makes the file");
     // Stall a sync so that the next two appends are committed as one group.
     disk.set(|condition| condition.stall_sync = true);
@@ -149,7 +152,8 @@ fn offsets_of_lost_async_appends_are_never_reused() {
 fn a_failed_append_stays_invisible_after_the_topic_written_next_is_deleted() {
     let dir = tempfile::tempdir().expect("directory");
     let (disk, store) = open_failing(dir.path());
-    let (kept, deleted) = (topic(&store, 1), topic(&store, 2));
+    let kept = topic(&store, 1);
+    let deleted = topic(&store, 2);
     put(&kept, "kept");
     disk.set(|condition| (condition.fail_sync, condition.fail_set_len) = (true, true));
     append(&kept, "refused", WalSyncMode::FsyncBatch).expect_err("the disk fails");

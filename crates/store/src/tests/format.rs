@@ -37,7 +37,8 @@ fn journal_bytes_match_the_golden_file() {
     wait(&start_append(&log, records, WalSyncMode::FsyncBatch)).expect("appends");
     record(&log, 8, ProgressStep::Moved { cursor: Offset(1) }).expect("records");
     record(&log, 8, ProgressStep::Finished { first: Offset(2), end: Offset(3) }).expect("records");
-    let (offset, reason) = (Offset(1), "no".to_owned());
+    let offset = Offset(1);
+    let reason = "no".to_owned();
     record(&log, 8, ProgressStep::Failed { offset, attempt: 2, blocked: true, reason })
         .expect("records");
     let records = vec![Bytes::from_static(b"mine")];
@@ -74,7 +75,8 @@ fn the_golden_journal_opens() {
     assert_eq!(log.subscription(SubscriptionId(9), Offset(0)), Progress::at(Offset(3)));
     let mut progress = Progress::at(Offset(1));
     progress.apply(&ProgressStep::Finished { first: Offset(2), end: Offset(3) });
-    let (offset, reason) = (Offset(1), "no".to_owned());
+    let offset = Offset(1);
+    let reason = "no".to_owned();
     progress.apply(&ProgressStep::Failed { offset, attempt: 2, blocked: true, reason });
     assert_eq!(log.subscription(SubscriptionId(8), Offset(0)), progress);
     assert_eq!(store.stats().topics, 2, "the third one is deleted");

@@ -38,7 +38,8 @@ fn finished(first: u64, end: u64) -> ProgressStep {
 fn reads_are_contiguous_across_compacted_files_journal_and_cache() {
     let dir = tempfile::tempdir().expect("directory");
     let store = open_small(dir.path());
-    let (one, two) = (topic(&store, 1), topic(&store, 2));
+    let one = topic(&store, 1);
+    let two = topic(&store, 2);
     for round in 0..4 {
         fill(&one, round * 20..round * 20 + 20);
         put(&two, &format!("two {round}"));
@@ -231,7 +232,8 @@ fn a_damaged_compacted_file_stops_one_topic_and_a_missing_one_stops_all_its_topi
         }
         let store = open_small(copy.path());
         let log = topic(&store, 1);
-        let (mut next, mut seen) = (0, Vec::new());
+        let mut next = 0;
+        let mut seen = Vec::new();
         let error = loop {
             match read(&log, next, ReadLimit { records_max: 3, bytes_max: usize::MAX }) {
                 Ok(batch) if batch.records.is_empty() => break None,

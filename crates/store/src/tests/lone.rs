@@ -19,7 +19,8 @@ fn send(
     store.wait_idle();
     let mut batch = RecordBatchBuilder::begin(&Default::default(), 0, 0);
     texts.iter().for_each(|text| batch.push(|out| out.put_slice(text.as_bytes())));
-    let (batch, mut appends) = (batch.build().expect("has a record"), PendingAppends::default());
+    let batch = batch.build().expect("has a record");
+    let mut appends = PendingAppends::default();
     let (tx, rx) = mpsc::sync_channel(1);
     topic(store, 1).append_batch(batch, sync, &mut appends, move |result| {
         result.expect("appends");

@@ -101,7 +101,8 @@ fn run(ops: Vec<Op>, cache_bytes_max: usize) {
             Op::Finish { topic, first, count } => {
                 let log = log(topic);
                 let len = model.records.get(&log.id()).map_or(0, Vec::len) as u64;
-                let (first, end) = (Offset(first.min(len)), Offset((first + count).min(len)));
+                let end = Offset((first + count).min(len));
+                let first = Offset(first.min(len));
                 record(&log, 1, ProgressStep::Finished { first, end }).expect("records");
                 let progress = model.progress.entry(log.id()).or_default();
                 progress.apply(&ProgressStep::Finished { first, end });

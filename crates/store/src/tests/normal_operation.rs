@@ -12,7 +12,8 @@ fn appends_are_read_in_order_from_the_cache_and_from_disk_after_reopening() {
     let dir = tempfile::tempdir().expect("directory");
     let store = open(dir.path());
     assert_eq!(journal_files(dir.path()).len(), 0, "no file before the first write");
-    let (one, two) = (topic(&store, 1), topic(&store, 2));
+    let one = topic(&store, 1);
+    let two = topic(&store, 2);
     for sync in [WalSyncMode::Async, WalSyncMode::OsCacheFlush, WalSyncMode::FsyncBatch] {
         for at in 0..5 {
             append(&one, &format!("one {sync:?} {at}"), sync).expect("appends");
@@ -86,7 +87,8 @@ fn progress_is_kept_per_subscription() {
         reason: "no".to_owned(),
     };
     record(&log, 1, failed).expect("records");
-    let (before, unknown) = (log.subscriptions(), log.subscription(SubscriptionId(3), Offset(8)));
+    let before = log.subscriptions();
+    let unknown = log.subscription(SubscriptionId(3), Offset(8));
     assert_eq!(unknown, Progress::at(Offset(8)));
     store.close().expect("closes");
 
@@ -148,7 +150,9 @@ fn a_full_queue_refuses_at_once() {
     let send = || start_append(&log, vec![Bytes::from_static(b"x")], WalSyncMode::FsyncBatch);
     let first = send();
     disk.wait_for_stall();
-    let (second, third, fourth) = (send(), send(), send());
+    let second = send();
+    let third = send();
+    let fourth = send();
     assert_eq!(fourth.try_recv(), Ok(Err(AppendError::Full)), "before the call returns");
     assert_eq!(Fault::from(AppendError::Full).kind, FaultKind::Exhausted);
     disk.set(|condition| condition.stall_sync = false);
@@ -180,7 +184,8 @@ fn readers_do_not_see_unconfirmed_appends() {
 fn journal_files_rotate_and_are_deleted_once_unneeded() {
     let dir = tempfile::tempdir().expect("directory");
     let store = open(dir.path());
-    let (short, long) = (topic(&store, 1), topic(&store, 2));
+    let short = topic(&store, 1);
+    let long = topic(&store, 2);
     let text = "x".repeat(10 << 10);
     put(&long, "keeps the first file");
     for _ in 0..40 {

@@ -36,7 +36,8 @@ fn lose_power(dir: &Path, gone: std::ops::Range<usize>) -> tempfile::TempDir {
 fn losing_unsynced_frames_stops_no_topic() {
     let dir = tempfile::tempdir().expect("directory");
     let (_disk, store) = open_without_boot_id(dir.path());
-    let (flushed, synced) = (topic(&store, 1), topic(&store, 2));
+    let flushed = topic(&store, 1);
+    let synced = topic(&store, 2);
     put(&flushed, "safe, as a sync follows");
     append(&synced, "promised", WalSyncMode::FsyncBatch).expect("appends");
     let mut at = Vec::new();
@@ -128,7 +129,8 @@ fn offsets_jump_only_where_a_power_loss_may_have_lost_acknowledged_messages() {
 fn unsynced_frames_are_rewritten_after_a_failed_sync() {
     let dir = tempfile::tempdir().expect("directory");
     let (disk, store) = open_without_boot_id(dir.path());
-    let (flushed, synced) = (topic(&store, 1), topic(&store, 2));
+    let flushed = topic(&store, 1);
+    let synced = topic(&store, 2);
     append(&synced, "durable", WalSyncMode::FsyncBatch).expect("appends");
     put(&flushed, "acknowledged and unsafe");
     record(&flushed, 3, ProgressStep::Moved { cursor: Offset(1) }).expect("records");

@@ -67,7 +67,8 @@ fn read_all_files(dir: &Path) -> Vec<(PathBuf, Vec<u8>)> {
 }
 
 fn read_all(log: &TopicLog) -> Result<Vec<u64>, ReadError> {
-    let (mut next, mut all) = (0, Vec::new());
+    let mut next = 0;
+    let mut all = Vec::new();
     loop {
         let batch = read(log, next, ALL)?;
         if batch.records.is_empty() {

@@ -46,8 +46,8 @@ fn write(store: &Store, messages: std::ops::Range<u64>) {
 
 #[test]
 fn a_log_is_rebuilt_from_a_snapshot_and_later_chunks() {
-    let (source_dir, target_dir) =
-        (tempfile::tempdir().expect("a directory"), tempfile::tempdir().expect("a directory"));
+    let source_dir = tempfile::tempdir().expect("a directory");
+    let target_dir = tempfile::tempdir().expect("a directory");
     let store = open(source_dir.path());
     let mut reader = store.wal_reader();
     assert_eq!(reader.next_chunk(0, ID, 1).expect("reads a chunk"), None, "nothing is written yet");
@@ -106,11 +106,12 @@ fn a_log_is_rebuilt_from_a_snapshot_and_later_chunks() {
 
 #[test]
 fn a_rebuild_rejects_missing_and_damaged_chunks() {
-    let (source_dir, target_dir) =
-        (tempfile::tempdir().expect("a directory"), tempfile::tempdir().expect("a directory"));
+    let source_dir = tempfile::tempdir().expect("a directory");
+    let target_dir = tempfile::tempdir().expect("a directory");
     let store = open(source_dir.path());
     let snapshot = store.snapshotter().take().expect("takes a snapshot");
-    let (mut reader, mut chunks) = (store.wal_reader(), Vec::new());
+    let mut reader = store.wal_reader();
+    let mut chunks = Vec::new();
     write(&store, 0..30);
     ship(&mut reader, &mut chunks, 5_000);
     assert!(chunks.len() > 3);
@@ -120,7 +121,8 @@ fn a_rebuild_rejects_missing_and_damaged_chunks() {
     rebuilder.append_chunk(&chunks[0].bytes).expect("the chunk is contiguous");
     rebuilder.append_chunk(&chunks[0].bytes).expect("a duplicate chunk is ignored");
     let missing = rebuilder.append_chunk(&chunks[2].bytes).expect_err("a chunk is missing");
-    let (end, begin) = (chunks[0].end, chunks[2].begin);
+    let end = chunks[0].end;
+    let begin = chunks[2].begin;
     assert!(
         matches!(missing, RebuildError::Missing { expected, found } if (expected, found) == (end, begin))
     );
@@ -162,12 +164,14 @@ fn journal_files_are_held_until_their_frames_are_uploaded() {
 
 #[test]
 fn a_file_that_is_deleted_during_a_chunk_read_is_skipped() {
-    let (source_dir, disk) = (tempfile::tempdir().expect("a directory"), FailingDisk::default());
+    let source_dir = tempfile::tempdir().expect("a directory");
+    let disk = FailingDisk::default();
     let options = crate::StoreOptions { journal_files_held_max: 1, ..options(source_dir.path()) };
     let store = Store::open_on(Arc::new(disk.clone()), options, &mut |_| {});
     let store = Arc::new(store.expect("opens"));
     write(&store, 0..400);
-    let (mut reader, first) = (store.wal_reader(), journal_files(source_dir.path()).remove(0));
+    let mut reader = store.wal_reader();
+    let first = journal_files(source_dir.path()).remove(0);
     let background = Arc::clone(&store);
     let compact = Box::new(move || background.run_maintenance().expect("runs maintenance"));
     disk.set(|condition| condition.before_open = Some((first.clone(), compact)));
@@ -276,7 +280,8 @@ fn buffered_writes_skip_the_local_sync_and_complete_through_either_destination()
 fn a_consumer_reads_a_message_only_after_its_upload() {
     let dir = tempfile::tempdir().expect("a directory");
     let store = open(dir.path());
-    let (mut reader, mut chunks) = (store.wal_reader(), Vec::new());
+    let mut reader = store.wal_reader();
+    let mut chunks = Vec::new();
     let mut upload = || {
         ship(&mut reader, &mut chunks, 10_000);
         reader.mark_restorable(chunks.last().expect("a chunk").end);

@@ -80,7 +80,8 @@ fn an_incomplete_spare_is_not_used() {
 fn files_are_recycled_after_the_file_size_changes() {
     let dir = tempfile::tempdir().expect("directory");
     let store = open_with_spares(dir.path());
-    let (log, filler) = (topic(&store, 1), topic(&store, 2));
+    let log = topic(&store, 1);
+    let filler = topic(&store, 2);
     let large = Bytes::from(vec![b'l'; 8 << 10]);
     let mut at = 0;
     // Each case is a file size in KiB and the expected number of rotations for 64 messages.

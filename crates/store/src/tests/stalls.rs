@@ -40,7 +40,8 @@ fn a_stalled_disk_blocks_only_writes() {
         store.wait_idle();
         disk.set(stall);
         let (tx, rx) = mpsc::sync_channel(1);
-        let (thread_store, thread_log) = (Arc::clone(&store), log.clone());
+        let thread_store = Arc::clone(&store);
+        let thread_log = log.clone();
         // Use a separate thread, so that a blocking call fails the test with a timeout.
         let handle = thread::spawn(move || {
             let text = vec![Bytes::from_static(b"waits")];
@@ -64,7 +65,8 @@ fn progress_is_visible_by_the_time_its_callback_runs() {
     let disk = FailingDisk::default();
     let opened = Store::open_on(Arc::new(disk.clone()), options(dir.path()), &mut |_| {});
     let store = opened.expect("opens");
-    let (before, next) = (topic(&store, 1), topic(&store, 1));
+    let before = topic(&store, 1);
+    let next = topic(&store, 1);
     append(&before, "message", WalSyncMode::FsyncBatch).expect("appends");
     disk.set(|condition| condition.stall_sync = true);
     let step = ProgressStep::Finished { first: Offset(0), end: Offset(1) };

@@ -44,7 +44,9 @@ impl TopicState {
             return;
         }
         if self.lineage.is_empty() {
-            (self.extents, self.gaps, self.lineage) = (shared.extents, shared.gaps, shared.lineage);
+            self.extents = shared.extents;
+            self.gaps = shared.gaps;
+            self.lineage = shared.lineage;
             self.sealed = shared.sealed;
             self.progress
                 .extend(shared.progress.iter().map(|(id, tracked)| (*id, tracked.clone())));
@@ -80,7 +82,8 @@ impl Extent {
         if self.end <= end {
             return *self;
         }
-        let (part, all) = (u128::from(end - self.base), u128::from(self.end - self.base));
+        let part = u128::from(end - self.base);
+        let all = u128::from(self.end - self.base);
         let bytes = (u128::from(self.bytes) * part / all) as u64;
         let records = self.records.min(end - self.base);
         Extent { end, bytes, records, ..*self }

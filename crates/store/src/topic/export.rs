@@ -93,7 +93,8 @@ fn frame(
 
 /// Decodes exported frames. Returns `None` if any is corrupt or does not belong to `topic`.
 pub(crate) fn decode_frames(topic: TopicId, frames: &Bytes) -> Option<Vec<ImportedFrame>> {
-    let (mut decoded, mut at) = (Vec::new(), 0);
+    let mut decoded = Vec::new();
+    let mut at = 0;
     while at < frames.len() {
         let header = FrameHeader::decode(frames[at..].first_chunk()?, NO_FILE)?;
         let begin = at + FRAME_HEADER_LEN;

@@ -63,7 +63,8 @@ impl ReadBatch {
             }
             let offset = Offset(first + at as u64);
             self.records.push((offset, batch.record(at)));
-            (self.bytes, self.next) = (bytes, offset.next());
+            self.bytes = bytes;
+            self.next = offset.next();
         }
         true
     }

@@ -29,7 +29,8 @@ fn read(log: &TopicLog) -> Result<ReadBatch, ReadError> {
 /// may return stale pages.
 #[test]
 fn pages_dropped_by_a_failed_sync_are_rewritten_and_not_reported_as_damage() {
-    let (mut waited, mut moved) = (0, 0);
+    let mut waited = 0;
+    let mut moved = 0;
     // Vary the first failing operation, so that some runs hit the sync before the checkpoint.
     for (seed, from) in (0..10).flat_map(|seed| (20..60).map(move |from| (seed, from))) {
         let disk = SimDisk::new(seed, false);

@@ -96,7 +96,8 @@ fn contents(disk: &SimDisk) -> Vec<TopicContents> {
     let topic = |id| {
         let log = store.topic(TopicId(id), Epoch(1));
         assert_eq!(log.damage(), None);
-        let (mut messages, mut from) = (Vec::new(), Offset(0));
+        let mut messages = Vec::new();
+        let mut from = Offset(0);
         while from < log.bounds().next {
             let (tx, rx) = mpsc::sync_channel(1);
             let limit = ReadLimit { records_max: usize::MAX, bytes_max: usize::MAX };
@@ -107,7 +108,8 @@ fn contents(disk: &SimDisk) -> Vec<TopicContents> {
         }
         let sequences = log.sequences();
         let last_sequences = sequences.export().map(|(id, _, last, _)| (id, last)).collect();
-        let (next, subscriptions) = (log.bounds().next, log.subscriptions());
+        let next = log.bounds().next;
+        let subscriptions = log.subscriptions();
         TopicContents { messages, next, subscriptions, last_sequences }
     };
     (0..TOPICS).map(topic).collect()
@@ -296,7 +298,8 @@ fn one_checkpoint_copy_is_enough_and_none_is_refused() {
 
 #[test]
 fn a_journal_file_that_was_not_yet_moved_to_the_segments_is_found() {
-    let (mut files, frames) = (OLD_LOG.clone(), first_with("frames"));
+    let mut files = OLD_LOG.clone();
+    let frames = first_with("frames");
     let name = format!("journal-{}.log", frames.file_stem().unwrap().display());
     let bytes = files.remove(&frames).unwrap();
     files.insert(Path::new(DIR).join(name), bytes);
@@ -329,7 +332,8 @@ fn the_doctor_examines_a_healthy_old_log_and_leaves_it_unchanged() {
 
 #[test]
 fn a_migrated_log_is_refused_with_an_empty_catalog() {
-    let (disk, dir) = (disk_with(&OLD_LOG, 0), Path::new(DIR));
+    let disk = disk_with(&OLD_LOG, 0);
+    let dir = Path::new(DIR);
     run(&disk).unwrap();
     let found = StartMarker::read(&disk, dir).unwrap();
     assert!(started::check(dir, found, Incarnation(0), Incarnation(0)).is_err());

@@ -76,7 +76,8 @@ impl Fixture {
             BatchOrigin { producer: PRODUCER, epoch: 1, after: number, first_sequence: number + 1 };
         let mut batch = RecordBatchBuilder::with_origin(origin, 0, 0);
         batch.push(|out| out.put_bytes(number as u8 + 1, MESSAGE_BYTES));
-        let (batch, results) = (batch.build().expect("has a record"), Arc::clone(&self.results));
+        let batch = batch.build().expect("has a record");
+        let results = Arc::clone(&self.results);
         self.log.append_batch(batch, sync, &mut PendingAppends::default(), move |result| {
             results.lock().expect("locks").push(result.ok().map(|appended| appended.first.0));
         });

@@ -45,7 +45,8 @@ fn nothing_acknowledged_is_lost_in_any_history() {
 fn a_seed_replays_exactly() {
     let mut exact = 0;
     for seed in 0..60 {
-        let (once, again) = (history::run(seed, None, true), history::run(seed, None, true));
+        let once = history::run(seed, None, true);
+        let again = history::run(seed, None, true);
         if once.counts.background == 0 {
             exact += 1;
             assert_eq!(once.event_log, again.event_log, "seed {seed}");

@@ -101,7 +101,8 @@ impl MetricBlock {
     /// Records `times` observations of `value` in a histogram. `add` selects the atomic or the
     /// single-writer increment.
     pub(super) fn observe(&self, index: usize, value: u64, times: u64, add: fn(&MetricCell, u64)) {
-        let (bounds, cells) = (self.layout.histograms[index].bounds, self.histogram(index));
+        let bounds = self.layout.histograms[index].bounds;
+        let cells = self.histogram(index);
         add(&cells[bounds.partition_point(|bound| *bound < value)], times);
         add(&cells[bounds.len() + 1], value.saturating_mul(times));
     }

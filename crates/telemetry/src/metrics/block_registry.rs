@@ -154,7 +154,8 @@ impl MetricBlockRegistry {
                 gauges.map(|(index, current)| (self.gauges.export)(index, current.get(), wall_ms));
             if own {
                 let gauges = gauges.collect();
-                let (names, is_resumed) = (label_values(names), rank.is_resumed());
+                let names = label_values(names);
+                let is_resumed = rank.is_resumed();
                 rows.push(ScrapeRow { names, counted: in_own, gauges, is_resumed });
             } else {
                 rest.add_gauges(gauges, self.gauges.is_max);

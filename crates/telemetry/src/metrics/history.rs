@@ -66,7 +66,8 @@ impl MetricHistory {
             self.times.pop_front();
             self.first += 1;
         }
-        let (first, number) = (self.first, self.first + self.times.len() as u32);
+        let first = self.first;
+        let number = self.first + self.times.len() as u32;
         self.times.push_back(at.0);
         let mut sample: BTreeMap<SeriesKey, SeriesValue> =
             sample.into_iter().map(|current| (current.series.clone(), current)).collect();
@@ -125,7 +126,8 @@ impl MetricHistory {
     /// Returns the time and value of each sample since `since` at which the series existed.
     fn samples_since(&self, series: &SeriesKey, since: WallMs) -> Vec<(u64, f64)> {
         let mut changes = self.series.get(series).into_iter().flatten().copied().peekable();
-        let (mut value, mut samples) = (f64::NAN, Vec::new());
+        let mut value = f64::NAN;
+        let mut samples = Vec::new();
         for (number, at) in (self.first..).zip(&self.times) {
             while let Some((_, changed)) = changes.next_if(|(since, _)| *since <= number) {
                 value = changed;

@@ -261,7 +261,8 @@ impl TopicMetrics {
 
     /// Counts stored messages without counting a producer send, as for dead-letter copies.
     pub fn stored(&self, count: usize, bytes: usize, latency: Duration) {
-        let (count, bytes) = (count as u64, bytes as u64);
+        let count = count as u64;
+        let bytes = bytes as u64;
         self.count(TopicCounter::MessagesIn, count);
         self.count(TopicCounter::BytesIn, bytes);
         self.observe(TopicHistogram::SendLatency, micros(latency), 1);

@@ -54,7 +54,8 @@ impl SeriesRank {
             // Counts stay in the series that reported them, which now becomes the inactive one.
             *self.reported_elsewhere = totals.subtract(&self.reported_elsewhere);
         }
-        (self.has_own_series, self.assigned) = (own, true);
+        self.has_own_series = own;
+        self.assigned = true;
     }
 
     /// Returns whether the entry's own series resume from earlier values instead of starting at
@@ -99,7 +100,8 @@ fn heaviest(ranks: &[&SeriesRank], indices: &mut [usize], max: usize) -> usize {
         return indices.len().min(max);
     }
     indices.select_nth_unstable_by(max - 1, |a, b| {
-        let (first, second) = (ranks[*a], ranks[*b]);
+        let first = ranks[*a];
+        let second = ranks[*b];
         let by_weight = second.weight().partial_cmp(&first.weight()).unwrap_or(Ordering::Equal);
         by_weight
             .then_with(|| second.has_own_series.cmp(&first.has_own_series))

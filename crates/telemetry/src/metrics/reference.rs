@@ -63,8 +63,10 @@ pub(super) fn page() -> String {
     page.push_str("## All metrics\n\n| name | type | labels | meaning |\n|---|---|---|---|\n");
     for metric in METRICS {
         let labels: Vec<String> = metric.labels.iter().map(|label| format!("`{label}`")).collect();
-        let (name, kind, labels, help) =
-            (metric.name, metric.kind.as_str(), labels.join(", "), metric.help);
+        let name = metric.name;
+        let kind = metric.kind.as_str();
+        let labels = labels.join(", ");
+        let help = metric.help;
         writeln!(page, "| `{name}` | {kind} | {labels} | {help} |")
             .expect("writing to a string does not fail");
     }

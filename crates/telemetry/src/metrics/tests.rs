@@ -174,7 +174,8 @@ fn scrape_size_is_bounded_with_twenty_thousand_topics() {
 #[test]
 fn rest_series_never_decreases_on_reranking_or_unload() {
     let metrics = Metrics::new(&MetricsOptions { topics_max: 1, subscriptions_max: 1 });
-    let (a, b) = (metrics.topic(&topic("/default/a")), metrics.topic(&topic("/default/b")));
+    let a = metrics.topic(&topic("/default/a"));
+    let b = metrics.topic(&topic("/default/b"));
     let publish = |topic: &TopicMetrics, count| topic.published(count, count, Duration::ZERO);
     let of = |text: &str, name: &str| {
         value(text, &format!("danube_topic_messages_in_total{{topic=\"{name}\"}}"))

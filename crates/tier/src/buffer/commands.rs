@@ -126,7 +126,8 @@ impl Server {
         keys: &ValkeyKeys,
         uploaded_end: u64,
     ) -> Result<(), WriteBufferError> {
-        let (stream, first_kept) = (keys.stream(STREAM_NUMBER), first_entry_id_from(uploaded_end));
+        let stream = keys.stream(STREAM_NUMBER);
+        let first_kept = first_entry_id_from(uploaded_end);
         self.query(cmd("XTRIM").arg(stream).arg("MINID").arg(first_kept)).await
     }
 

@@ -140,8 +140,8 @@ impl Server {
         &mut self,
         buffer: &ValkeyBuffer,
     ) -> Result<(), WriteBufferError> {
-        let (confirmed, required) =
-            (self.wait_for_replicas(buffer).await?, buffer.guaranteed_replicas());
+        let confirmed = self.wait_for_replicas(buffer).await?;
+        let required = buffer.guaranteed_replicas();
         if confirmed < required {
             return Err(WriteBufferError::TooFewReplicas { confirmed, required });
         }

@@ -44,7 +44,8 @@ impl ValkeyBuffer {
         let Some(FencedGeneration { mut servers, survey, plan }) = fenced else { return Ok(None) };
         let mut catalog_snapshot = None;
         for index in plan.replay_order {
-            let (server, before) = (&mut servers[index], rebuilder.next_lsn());
+            let server = &mut servers[index];
+            let before = rebuilder.next_lsn();
             for stream in &survey.reachable[index].streams {
                 replay_stream(server, stream, rebuilder).await?;
             }
@@ -59,7 +60,8 @@ impl ValkeyBuffer {
             }
         }
         if rebuilder.next_lsn() < plan.required_end {
-            let (from, last) = (rebuilder.next_lsn(), plan.required_end - 1);
+            let from = rebuilder.next_lsn();
+            let last = plan.required_end - 1;
             return Err(WriteBufferError::Incomplete { from, last });
         }
         Ok(catalog_snapshot)
@@ -87,7 +89,8 @@ impl ValkeyBuffer {
         let mut complete = plan.replay_order;
         complete.retain(|index| survey.reachable[*index].end >= Some(plan.required_end));
         if complete.is_empty() {
-            let (from, last) = (uploaded_end, plan.required_end - 1);
+            let from = uploaded_end;
+            let last = plan.required_end - 1;
             return Err(WriteBufferError::Incomplete { from, last });
         }
         for index in complete.into_iter().rev() {
@@ -226,7 +229,8 @@ async fn read_content(
     let is_fenced = server.get(keys.fence()).await?.is_some();
     let marker = server.get(keys.marker()).await?;
     let marker = marker.and_then(|bytes| SessionMarker::decode(str::from_utf8(&bytes).ok()?));
-    let (streams, mut end) = (server.list_streams(keys).await?, None);
+    let streams = server.list_streams(keys).await?;
+    let mut end = None;
     for stream in &streams {
         end = end.max(server.stream_end(stream).await?);
     }

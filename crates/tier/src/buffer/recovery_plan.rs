@@ -122,7 +122,8 @@ mod tests {
     const SILENT: bool = false;
 
     fn empty(role: Role) -> ServerContent {
-        let (address, is_fenced) = ("up:1".to_owned(), role == Primary);
+        let address = "up:1".to_owned();
+        let is_fenced = role == Primary;
         ServerContent { address, role, is_fenced, marker: None, streams: Vec::new(), end: None }
     }
 
@@ -198,7 +199,8 @@ mod tests {
 
     #[test]
     fn unfenced_replica_suffices_only_if_it_has_every_write_of_a_stopped_primary() {
-        let (attached, detached) = ([holding(Replica, 2, 50)], [holding(DetachedReplica, 2, 50)]);
+        let attached = [holding(Replica, 2, 50)];
+        let detached = [holding(DetachedReplica, 2, 50)];
         assert!(plan(1, SESSION, &detached, &[STOPPED]).is_ok());
         for refused in [
             plan(1, SESSION, &detached, &[SILENT]),

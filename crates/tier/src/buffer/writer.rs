@@ -86,7 +86,8 @@ impl ValkeyWriter {
         if self.progress.wait_for(is_uploaded).await.is_err() {
             return WriteBufferError::Closed;
         }
-        let (mut session, mut failing_since) = (None, started_at);
+        let mut session = None;
+        let mut failing_since = started_at;
         loop {
             let opened = self.open(&mut session).await;
             let from = opened.as_ref().map_or_else(|_| self.uploaded_end(), |stream| stream.end);
@@ -191,7 +192,8 @@ impl ValkeyWriter {
         let flush_requested = Arc::new(Notify::new());
         let notifier = Arc::clone(&flush_requested);
         wal_reader.on_waiter(move || notifier.notify_one());
-        let (mut number, mut is_caught_up) = (0, false);
+        let mut number = 0;
+        let mut is_caught_up = false;
         let mut trim_at = Instant::now() + TRIM_INTERVAL;
         loop {
             let catalog_snapshot = Arc::clone(&self.catalog_snapshot);

@@ -115,7 +115,8 @@ impl ObjectStore for DirectoryStore {
         at: &Path,
         options: PutMultipartOptions,
     ) -> Result<Box<dyn MultipartUpload>> {
-        let (shared, at) = (Arc::clone(&self.0), at.clone());
+        let shared = Arc::clone(&self.0);
+        let at = at.clone();
         let begun = self.0.run(0, move |root, files| {
             let parts = root.write(&at, || inline(files.put_multipart_opts(&at, options)))?;
             Ok(DirectoryUpload::new(shared, at, parts))
@@ -124,14 +125,16 @@ impl ObjectStore for DirectoryStore {
     }
 
     async fn get_opts(&self, at: &Path, options: GetOptions) -> Result<GetResult> {
-        let (at, is_head) = (at.clone(), options.head);
+        let at = at.clone();
+        let is_head = options.head;
         let confirms = options.extensions.get::<ConfirmDurable>().is_some();
         let opened = self.0.run(0, move |root, files| {
             let found = inline(files.get_opts(&at, options))?;
             if confirms {
                 root.confirm_durable(&at)?;
             }
-            let (meta, range) = (found.meta.clone(), found.range.clone());
+            let meta = found.meta.clone();
+            let range = found.range.clone();
             let first = range.start..range.end.min(range.start + READ_BYTES);
             let first = match is_head || first.is_empty() {
                 true => Bytes::new(),
@@ -140,7 +143,9 @@ impl ObjectStore for DirectoryStore {
             Ok((meta, range, first))
         });
         let (meta, range, first) = opened.await?;
-        let (root, object, end) = (Arc::clone(&self.0), meta.clone(), range.end);
+        let root = Arc::clone(&self.0);
+        let object = meta.clone();
+        let end = range.end;
         let rest = stream::try_unfold(range.start + first.len() as u64, move |begin| {
             next_piece(Arc::clone(&root), object.clone(), begin, end)
         });
@@ -170,7 +175,8 @@ impl ObjectStore for DirectoryStore {
     }
 
     fn list_with_offset(&self, prefix: Option<&Path>, offset: &Path) -> Listing {
-        let (prefix, offset) = (prefix.cloned(), offset.clone());
+        let prefix = prefix.cloned();
+        let offset = offset.clone();
         self.list_with(move |files| files.list_with_offset(prefix.as_ref(), &offset))
     }
 
@@ -180,7 +186,8 @@ impl ObjectStore for DirectoryStore {
     }
 
     async fn copy_opts(&self, from: &Path, to: &Path, options: CopyOptions) -> Result<()> {
-        let (from, to) = (from.clone(), to.clone());
+        let from = from.clone();
+        let to = to.clone();
         let copy = self.0.run(0, move |root, files| {
             root.write(&to, || inline(files.copy_opts(&from, &to, options)))
         });

@@ -204,7 +204,8 @@ mod tests {
 
     #[tokio::test]
     async fn upload_that_progresses_outlasts_the_idle_timeout() {
-        let (pacer, progress) = (Pacer::new(Duration::from_millis(20)), Arc::new(Notify::new()));
+        let pacer = Pacer::new(Duration::from_millis(20));
+        let progress = Arc::new(Notify::new());
         let content = Bytes::from((0..=250).collect::<Vec<u8>>().repeat(5000));
         let slices: Vec<Bytes> =
             tracked(std::slice::from_ref(&content), &progress).into_iter().collect();
@@ -222,7 +223,8 @@ mod tests {
 
     #[tokio::test]
     async fn uploads_go_one_at_a_time_after_a_timeout() {
-        let (pacer, progress) = (Pacer::new(Duration::from_millis(20)), Notify::new());
+        let pacer = Pacer::new(Duration::from_millis(20));
+        let progress = Notify::new();
         for is_concurrent in [true, false] {
             let mut stalled = Box::pin(pacer.send(pending::<Result<(), _>>(), &progress));
             assert!(stalled.as_mut().now_or_never().is_none());

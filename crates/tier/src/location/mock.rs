@@ -26,7 +26,8 @@ pub(crate) fn response(status: u16, headers: &str, len: usize, body: &str) -> St
 }
 
 fn read_request(stream: &TcpStream) -> Option<Request> {
-    let (mut reader, mut head) = (BufReader::new(stream), String::new());
+    let mut reader = BufReader::new(stream);
+    let mut head = String::new();
     while !head.ends_with("\r\n\r\n") {
         reader.read_line(&mut head).ok().filter(|len| *len > 0)?;
     }

@@ -64,7 +64,8 @@ pub(super) fn configure(
 /// Returns `endpoint` with the bucket before its host, unless it already names the bucket. Returns
 /// `None` for an IP address, where only the path can name the bucket.
 fn virtual_host(endpoint: &str, bucket: &str) -> Option<String> {
-    let (url, endpoint) = (reqwest::Url::parse(endpoint).ok()?, endpoint.trim_end_matches('/'));
+    let url = reqwest::Url::parse(endpoint).ok()?;
+    let endpoint = endpoint.trim_end_matches('/');
     let in_host = url.host_str()?.strip_prefix(bucket);
     if in_host.is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
         || url.path_segments()?.any(|segment| segment == bucket)

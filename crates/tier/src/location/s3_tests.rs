@@ -22,7 +22,8 @@ async fn put_with(location: &StorageLocation, environment: AmazonS3Builder) {
 
 #[tokio::test]
 async fn options_take_precedence_over_the_environment() {
-    let (given, other) = (accepting_server(), accepting_server());
+    let given = accepting_server();
+    let other = accepting_server();
     let environment = AmazonS3Builder::new()
         .with_config(Key::S3Endpoint, &other.endpoint)
         .with_access_key_id("other")

@@ -54,7 +54,8 @@ impl SharedProbe {
     }
 
     async fn fence(&self, other: NodeId) -> Result<(), String> {
-        let (folder, fence) = (self.folder(other), fence_name(self.own));
+        let folder = self.folder(other);
+        let fence = fence_name(self.own);
         folder.content(OBJECT).await.map_err(|error| match error {
             Error::NotFound { .. } => format!("does not see the object that broker {other} wrote"),
             error => failed(&format!("read the object that broker {other} wrote"), &error),
@@ -72,7 +73,8 @@ impl SharedProbe {
     }
 
     async fn confirm(&self, other: NodeId) -> Result<(), String> {
-        let (folder, fence) = (self.folder(self.own), fence_name(other));
+        let folder = self.folder(self.own);
+        let fence = fence_name(other);
         match with_retries(|| folder.creates(&fence, b"another".to_vec())).await {
             Ok(false) => Ok(()),
             Ok(true) => Err(format!("is not stopped by the fence that broker {other} wrote")),
@@ -109,7 +111,8 @@ mod tests {
     #[tokio::test]
     async fn brokers_pass_only_if_writes_are_visible_in_both_directions() {
         let shared = InMemory::new();
-        let (first, second) = (broker(&shared, 2, 3), broker(&shared, 3, 2));
+        let first = broker(&shared, 2, 3);
+        let second = broker(&shared, 3, 2);
         first.create().await.unwrap();
         second.create().await.unwrap();
 

@@ -99,7 +99,8 @@ pub async fn salvage(
         if mode.is_failover() { Arc::new(ScratchDisk) } else { Arc::new(OsDisk) };
     let disk = TieredDisk::new(local, Handle::current());
     disk.set_remote_store(store.clone());
-    let (disk, path): (Arc<dyn Disk>, _) = (Arc::new(disk), dir.to_owned());
+    let disk: Arc<dyn Disk> = Arc::new(disk);
+    let path = dir.to_owned();
     let repair = move || doctor::repair(&disk, &path).map_err(|error| error.to_string());
     let repaired = tokio::task::spawn_blocking(repair).await;
     let outcome = repaired.unwrap_or_else(|error| Err(error.to_string()));
@@ -110,7 +111,8 @@ pub async fn salvage(
     let all_lost: Vec<_> =
         outcome.before.problems.into_iter().flat_map(|problem| problem.lost).collect();
     for lost in &all_lost {
-        let (first, end) = (lost.first, lost.end);
+        let first = lost.first;
+        let end = lost.end;
         tracing::warn!(topic_id = %lost.topic, first, end, "the restored log lacks these offsets");
     }
     Ok(all_lost)

@@ -74,7 +74,9 @@ impl NeededObjects {
     }
 
     pub(super) fn set_checkpoint(&mut self, uploaded: &UploadedCheckpoint) {
-        let (role, at, len) = (ObjectRole::Checkpoint, uploaded.at.clone(), Some(uploaded.len));
+        let role = ObjectRole::Checkpoint;
+        let at = uploaded.at.clone();
+        let len = Some(uploaded.len);
         self.checkpoint = Some(ExpectedObject { role, at, len });
         self.segments =
             uploaded.files.iter().map(|file| (Path::from(&*file.object), file.len)).collect();
@@ -194,8 +196,10 @@ mod tests {
         let mut needed = NeededObjects::new(1);
         needed.set_checkpoint(&checkpoint(1, &["data/a", "data/b", "data/c"], &[]));
         (1..=9).for_each(|number| needed.add_log_object(number, 100 + number));
-        let (first, segments) = (needed.claim_and_checkpoint(), needed.segments());
-        let (early, late) = (needed.log_object(2), needed.log_object(3));
+        let first = needed.claim_and_checkpoint();
+        let segments = needed.segments();
+        let early = needed.log_object(2);
+        let late = needed.log_object(3);
         needed.set_checkpoint(&checkpoint(3, &["data/b", "data/c"], &["data/c"]));
         assert_eq!(needed.unpacked(&[1..=4, 6..=7]), [5, 8, 9]);
         assert_eq!(needed.log_object(5).len, Some(105));

@@ -52,7 +52,8 @@ impl Pass {
     }
 
     async fn check(&self) -> Result<PassOutcome, Error> {
-        let (store, generation) = (&self.store, self.needed.generation);
+        let store = &self.store;
+        let generation = self.needed.generation;
         let mut segments = self.needed.segments();
         if segments.len() > BUCKET_LISTING_COST {
             clear_listed(&mut segments, store.list(Some(&Path::from(DATA)))).await?;
@@ -76,7 +77,8 @@ impl Pass {
     async fn unlisted_log_objects(&self) -> Result<Vec<ExpectedObject>, Error> {
         let Pass { store, needed, .. } = self;
         let packed = pack::intact(store, needed.generation, needed.from, &self.packs).await?;
-        let (numbers, prefix) = (needed.unpacked(&packed), generation_prefix(needed.generation));
+        let numbers = needed.unpacked(&packed);
+        let prefix = generation_prefix(needed.generation);
         let mut unlisted = Vec::new();
         for (group, listing) in plan_listings(&numbers, self.is_directory) {
             let mut objects = group.iter().map(|number| needed.log_object(*number)).collect();

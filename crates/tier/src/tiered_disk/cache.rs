@@ -39,7 +39,8 @@ impl DiskBlockCache {
         path: PathBuf,
         bytes_max: u64,
     ) -> Option<DiskBlockCache> {
-        let (slots_max, (file, slots, order)) = (bytes_max / BLOCK_BYTES, Default::default());
+        let slots_max = bytes_max / BLOCK_BYTES;
+        let (file, slots, order) = Default::default();
         (slots_max > 0).then_some(DiskBlockCache { disk, path, slots_max, file, slots, order })
     }
 

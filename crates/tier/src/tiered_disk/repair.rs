@@ -55,7 +55,8 @@ impl TieredDisk {
             let good = fetch_block(store, &(segment.object.clone(), number), segment.len)
                 .await
                 .map_err(io::Error::other)?;
-            let (disk, path) = (Arc::clone(self), segment.path.clone());
+            let disk = Arc::clone(self);
+            let path = segment.path.clone();
             let repaired = tokio::task::spawn_blocking(move || {
                 disk.repair_block(&path, number * BLOCK_BYTES, &good)
             })

@@ -77,8 +77,8 @@ impl TieredDisk {
             if should_delay {
                 let _ = tokio::time::timeout(FETCH_BACK_DELAY, retention.changed()).await;
             }
-            let (files, retention) =
-                (files.borrow_and_update().clone(), *retention.borrow_and_update());
+            let files = files.borrow_and_update().clone();
+            let retention = *retention.borrow_and_update();
             if let Err(error) = self.apply_retention(files, retention).await {
                 tracing::warn!(%error, "failed to offload or download a segment while applying local retention");
             }

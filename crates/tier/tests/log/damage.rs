@@ -42,7 +42,8 @@ impl Owner {
         let dir = dir();
         let disk = Arc::new(TieredDisk::new(Arc::new(OsDisk), tokio::runtime::Handle::current()));
         let mut options = StoreOptions::new(dir.path(), Incarnation(1));
-        (options.file_bytes_max, options.background) = (64 << 10, false);
+        options.file_bytes_max = 64 << 10;
+        options.background = false;
         let log = Store::open_on(Arc::clone(&disk) as _, options, &mut |_| {}).expect("opens");
         let (health, retention) = Default::default();
         let mut owner =
@@ -306,7 +307,8 @@ async fn objects_that_a_listing_does_not_show_yet_are_not_lost() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn copies_of_adopted_segments_are_counted() {
-    let (owner, stubs) = (Owner::start().await, dir());
+    let owner = Owner::start().await;
+    let stubs = dir();
     let mut segment = owner.log.snapshotter().take().unwrap().files[0].clone();
     segment.path = stubs.path().join("offloaded");
     let adoption = owner.running.unwrap().checkpoints.begin_adoption().await;

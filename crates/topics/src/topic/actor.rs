@@ -95,7 +95,8 @@ impl TopicActor {
             }
         };
         metrics.subscriptions(dispatch.subscription_count());
-        let (tick, published) = (deps.clock.now(), dispatch.range().next.0);
+        let tick = deps.clock.now();
+        let published = dispatch.range().next.0;
         let totals = dispatch.measure(tick);
         let mut rate_baseline = RateBaseline::start(published, &totals);
         rate_baseline.write(gauges, tick, MEASURE_DELAY_MS, published, 0, &totals);
@@ -182,8 +183,8 @@ impl TopicActor {
                 let totals = self.dispatch.measure(now);
                 self.shared.metrics.consumers(totals.consumers);
                 let span_ms = MEASURE_DELAY_MS + now.0.saturating_sub(at.0);
-                let (published, producers) =
-                    (self.dispatch.range().next.0, self.shared.admission.producer_count());
+                let published = self.dispatch.range().next.0;
+                let producers = self.shared.admission.producer_count();
                 self.rate_baseline.write(
                     &self.shared.gauges,
                     now,
@@ -430,7 +431,8 @@ impl TopicActor {
         wire: ConsumerProtocol,
     ) -> Result<OpenedStream, Fault> {
         let attached = self.find_consumer(consumer)?;
-        let (subscription, filters) = (attached.subscription.clone(), attached.key_filters.clone());
+        let subscription = attached.subscription.clone();
+        let filters = attached.key_filters.clone();
         let admitted = self.dispatch.admit(now, consumer, &subscription, None);
         admitted.map_err(|refusal| self.refusal_fault(&subscription, refusal))?;
         let mut opened = self.dispatch.open(now, consumer, &subscription, &filters, wire)?;
@@ -471,7 +473,8 @@ impl TopicActor {
             subscription: subscription.clone(),
             ends: BTreeMap::new(),
         });
-        let (deps, topic) = (Arc::clone(&self.shared.deps), self.shared.topic.name.clone());
+        let deps = Arc::clone(&self.shared.deps);
+        let topic = self.shared.topic.name.clone();
         tokio::spawn(async move {
             match deps.catalog.commit(change).await {
                 Err(fault) if fault.kind != FaultKind::NotFound => {

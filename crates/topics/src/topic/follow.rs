@@ -99,7 +99,8 @@ impl TopicHandle {
         limit: ReadLimit,
         replication_timeout: Duration,
     ) -> Result<Option<ReadBatch>, Fault> {
-        let (signals, (reply, response)) = (Arc::clone(&self.0.signals), oneshot::channel());
+        let signals = Arc::clone(&self.0.signals);
+        let (reply, response) = oneshot::channel();
         if signals.pending_reads.load(Relaxed) >= PENDING_READS_MAX {
             return Err(Fault::exhausted(format!(
                 "topic `{}`: too many reads are waiting for its log; try again later",

@@ -383,7 +383,8 @@ impl TopicHandle {
         request: Subscribe,
         record: catalog::Subscription,
     ) -> Result<ConsumerId, Fault> {
-        let (request, record) = (Box::new(request), Box::new(record));
+        let request = Box::new(request);
+        let record = Box::new(record);
         self.call(|reply| TopicMessage::Attach { request, record, reply }).await
     }
 

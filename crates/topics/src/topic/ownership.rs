@@ -47,7 +47,8 @@ impl OwnershipCheck {
     /// renewal of the broker's lease.
     pub(crate) fn is_confirmed(&mut self, cx: &mut Context<'_>) -> bool {
         // Read the lease first, so that the catalog view is at least as recent as the renewal.
-        let (has_lease, view) = (self.lease.is_held(), self.catalog.view());
+        let has_lease = self.lease.is_held();
+        let view = self.catalog.view();
         if self.view.as_ptr() != Arc::as_ptr(&view) {
             let (id, epoch) = self.topic;
             let current = view.topic_by_id(id).filter(|(_, topic)| topic.epoch == epoch);

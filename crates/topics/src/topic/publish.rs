@@ -133,14 +133,17 @@ impl TopicHandle {
         records: Vec<Bytes>,
         progress: Vec<ProgressRecord>,
     ) -> Result<(), Fault> {
-        let (topic, sync) = (&self.0.topic, WalSyncMode::FsyncBatch);
+        let topic = &self.0.topic;
+        let sync = WalSyncMode::FsyncBatch;
         let Some(log) = &self.0.log else { return Ok(()) };
         self.0.deps.storage.check(topic.persistence())?;
         if !records.is_empty() {
             self.check_space(records.iter().map(Bytes::len).sum())?;
         }
-        let (_write_token, began) = (self.write_token()?, self.0.deps.clock.elapsed());
-        let (count, len) = (records.len(), records.iter().map(Bytes::len).sum());
+        let _write_token = self.write_token()?;
+        let began = self.0.deps.clock.elapsed();
+        let count = records.len();
+        let len = records.iter().map(Bytes::len).sum();
         let (reply, response) = oneshot::channel();
         match count {
             0 => log.record(progress, sync, |result| drop(reply.send(result.map(|()| None)))),
@@ -213,7 +216,8 @@ impl TopicHandle {
         // The clone keeps the topic loaded until the write has completed.
         let pinned = self.clone();
         let shared = &pinned.0;
-        let (now, count) = (Clock::tick(batch.arrived), batch.batch.len() as u64);
+        let now = Clock::tick(batch.arrived);
+        let count = batch.batch.len() as u64;
         // Take the token before admission, so that closing the topic waits for every admitted
         // write.
         let write = shared.topic.writes.token();
@@ -247,7 +251,8 @@ impl TopicHandle {
             }
         }
         let PublishBatch { batch, arrived, permit, done, .. } = batch;
-        let (count, bytes) = (batch.len(), batch.byte_len());
+        let count = batch.len();
+        let bytes = batch.byte_len();
         let mut sync = shared.topic.wal_sync_mode();
         if waits_for_upload {
             // The wait covers only what has been written when the log acknowledges.

@@ -80,7 +80,8 @@ impl TopicHandle {
         subscription: SubscriptionName,
         worker: ConsumerName,
     ) -> Result<(), Fault> {
-        let ((reply, response), demand) = (oneshot::channel(), PullDemand::default());
+        let (reply, response) = oneshot::channel();
+        let demand = PullDemand::default();
         let call = PullCall { worker: Some(worker), leaves: true, demand, waits: false, reply };
         self.send(TopicMessage::Tasks(Box::new(TaskCall::Pull { subscription, call }))).await?;
         response.await.unwrap_or(Ok(None)).map(drop)

@@ -70,8 +70,8 @@ impl ReadyQueue {
 impl ReadyTopics {
     /// Wakes a quiet topic or enqueues a busy one. Returns whether this made the queue non-empty.
     fn add(&self, topic: &Arc<ActorSignals>, arrived: Tick) -> bool {
-        let (ReadyQueueSlot { quiet_at, is_queued }, wake_by) =
-            (&topic.ready_slot, arrived.after_ms(WAIT_MS_MAX));
+        let ReadyQueueSlot { quiet_at, is_queued } = &topic.ready_slot;
+        let wake_by = arrived.after_ms(WAIT_MS_MAX);
         let busy_ms = quiet_at.load(Ordering::Relaxed).saturating_sub(arrived.0);
         quiet_at.store(arrived.0 + (busy_ms + WAIT_MS_MAX).min(BUSY_MS_MAX), Ordering::Relaxed);
         if busy_ms == 0 {
@@ -130,8 +130,8 @@ mod tests {
 
     #[test]
     fn busy_topics_wake_once_in_order_and_quiet_topics_skip_the_queue() {
-        let (queue, topics) =
-            (ReadyTopics::default(), [(); 4].map(|()| Arc::<ActorSignals>::default()));
+        let queue = ReadyTopics::default();
+        let topics = [(); 4].map(|()| Arc::<ActorSignals>::default());
         for (topic, arrived) in topics.iter().zip([0, 30, 30, 30]) {
             assert!(!queue.add(topic, Tick(arrived)));
         }
@@ -148,7 +148,8 @@ mod tests {
     #[test]
     fn topic_counts_as_busy_for_a_bounded_time_after_a_burst() {
         for (pause_ms, is_quiet) in [(BUSY_MS_MAX - 1, false), (BUSY_MS_MAX, true)] {
-            let (queue, topics) = (ReadyTopics::default(), [Arc::<ActorSignals>::default()]);
+            let queue = ReadyTopics::default();
+            let topics = [Arc::<ActorSignals>::default()];
             (0..1_000).for_each(|_| _ = queue.add(&topics[0], Tick(0)));
             queue.wake(1, Tick(0));
             woken(&topics);
@@ -159,8 +160,8 @@ mod tests {
 
     #[test]
     fn all_overdue_topics_are_woken_in_one_round() {
-        let (queue, topics) =
-            (ReadyTopics::default(), [(); 4].map(|()| Arc::<ActorSignals>::default()));
+        let queue = ReadyTopics::default();
+        let topics = [(); 4].map(|()| Arc::<ActorSignals>::default());
         for (topic, arrived) in topics.iter().zip(0..) {
             queue.add(topic, Tick(0));
             queue.add(topic, Tick(arrived));

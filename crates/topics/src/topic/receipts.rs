@@ -70,13 +70,15 @@ impl TopicHandle {
             done(result);
             drop(token);
         };
-        let (handle, records) = (self.clone(), copies.records);
+        let handle = self.clone();
+        let records = copies.records;
         if records.is_empty() {
             return log.record(receipts, sync, move |result| {
                 end(&handle, result.map_err(|error| append_fault(&handle.0.topic, &error)));
             });
         }
-        let (count, len) = (records.len(), records.iter().map(Bytes::len).sum());
+        let count = records.len();
+        let len = records.iter().map(Bytes::len).sum();
         let began = self.0.deps.clock.elapsed();
         let attached = source.into_iter().chain([(log.clone(), receipts)]).collect();
         log.append_with(records, attached, sync, move |result| {

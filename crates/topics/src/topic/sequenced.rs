@@ -33,7 +33,8 @@ impl TopicHandle {
             let current = match epoch {
                 Some(epoch) => epoch,
                 None => {
-                    let (write, (reply, response)) = (self.write_token()?, oneshot::channel());
+                    let write = self.write_token()?;
+                    let (reply, response) = oneshot::channel();
                     log.open_producer(producer, move |opened| {
                         drop((reply.send(Ok(opened)), write));
                     });

@@ -687,11 +687,13 @@ impl futures::Stream for ConsumerStream {
         if let Some(ended) = &mut self.ended
             && let Poll::Ready(why) = ended.as_mut().poll(cx)
         {
-            (self.ended, self.reader) = (None, None);
+            self.ended = None;
+            self.reader = None;
             return Poll::Ready(Some(Err(to_status(&why))));
         }
         let Some(reader) = &mut self.reader else { return Poll::Ready(None) };
-        let (mut one, mut has_capacity) = (None, true);
+        let mut one = None;
+        let mut has_capacity = true;
         let fits = |_: &Delivered| std::mem::replace(&mut has_capacity, false);
         let taken = reader.poll_take(cx, fits, |delivery, _| one = Some(delivery));
         taken.map(|next| {

@@ -30,7 +30,8 @@ impl Topics {
 }
 
 async fn run(topics: Weak<Topics>, mut queue: AuditQueue) {
-    let (mut chain, mut group) = (None, Vec::new());
+    let mut chain = None;
+    let mut group = Vec::new();
     while queue.entries.recv_many(&mut group, GROUP_MAX).await > 0 {
         let Some(topics) = topics.upgrade() else { return };
         let (entries, waiting): (Vec<_>, Vec<_>) = group.drain(..).unzip();

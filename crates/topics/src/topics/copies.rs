@@ -18,7 +18,8 @@ use danube_wire::record::{Record, header};
 
 /// Checks a payload that is new to the topic against its schema and size limit.
 fn check(handle: &TopicHandle, record: &Record) -> Result<(), Fault> {
-    let (schema_id, schema_version) = (record.schema_id(), record.schema_version());
+    let schema_id = record.schema_id();
+    let schema_version = record.schema_version();
     let payload = &record.payload();
     handle.check_schema(TaggedPayload { schema_id, schema_version, payload })?;
     let len_max = handle.limit(Limit::MaxMessageSize);
@@ -108,7 +109,8 @@ impl Topics {
             }
         }
         let Some(name) = copies.producer else { return handle.append_copies(copies).await };
-        let (producer, name) = (ProducerId::derive(id, &name), ProducerName::parse(&name)?);
+        let producer = ProducerId::derive(id, &name);
+        let name = ProducerName::parse(&name)?;
         handle.publish(producer, name, &copies.records).await?;
         if self.deps.catalog.view().accepts_level(RESULTS_LEVEL) {
             mark_replayed(&handle, &copies.records).await;

@@ -35,7 +35,8 @@ pub(super) struct EpochIndex {
 impl Topics {
     /// Waits until this broker serves the history topic of `queue`, and creates it if necessary.
     pub(super) async fn serve_history(&self, queue: TopicId) -> Result<(), Fault> {
-        let (begun, mut cause) = (Instant::now(), Fault::retry("the catalog does not respond"));
+        let begun = Instant::now();
+        let mut cause = Fault::retry("the catalog does not respond");
         let attempts = async {
             while let Err(fault) =
                 self.try_serve_history(queue, begun.elapsed() > SEPARATION_MAX).await
@@ -51,8 +52,9 @@ impl Topics {
     }
 
     async fn try_serve_history(&self, queue: TopicId, may_move: bool) -> Result<(), Fault> {
-        let (name, view, node) =
-            (history_topic(queue), self.deps.catalog.view(), self.deps.catalog.node());
+        let name = history_topic(queue);
+        let view = self.deps.catalog.view();
+        let node = self.deps.catalog.node();
         let stays_here =
             view.topic_by_id(queue).is_some_and(|(_, queue)| queue.eventual_owner() == node);
         match view.topic(&name) {
@@ -89,7 +91,8 @@ impl Topics {
         queue: TopicId,
         search: &mut HistorySearch,
     ) -> Result<(), Fault> {
-        let (name, node) = (history_topic(queue), self.deps.catalog.node());
+        let name = history_topic(queue);
+        let node = self.deps.catalog.node();
         if search.is_complete() {
             return Ok(());
         }
@@ -98,11 +101,12 @@ impl Topics {
         }
         let view = self.deps.catalog.view();
         let Some(history) = view.topic(&name) else { return Ok(()) };
-        let (log, index) =
-            (self.log_of(&name, history)?, self.history_index(history.id, history.epoch));
+        let log = self.log_of(&name, history)?;
+        let index = self.history_index(history.id, history.epoch);
         let kept_from =
             Clock::wall().0.saturating_sub(history.overrides.retention_time_ms.unwrap_or(u64::MAX));
-        let (bounds, gaps) = (log.bounds(), log.gaps());
+        let bounds = log.bounds();
+        let gaps = log.gaps();
         index.lock().forget_below(bounds.start.0);
         let mut end = bounds.next.0;
         while end > bounds.start.0 && !search.is_complete() {
@@ -138,8 +142,8 @@ impl Topics {
     }
 
     fn history_index(&self, history: TopicId, epoch: Epoch) -> Arc<Mutex<HistoryIndex>> {
-        let (mut indexes, empty) =
-            (self.history_indexes.lock(), || EpochIndex { epoch, index: Arc::default() });
+        let mut indexes = self.history_indexes.lock();
+        let empty = || EpochIndex { epoch, index: Arc::default() };
         let entry = indexes.entry(history).or_insert_with(empty);
         if entry.epoch != epoch {
             *entry = empty();

@@ -116,14 +116,16 @@ async fn fire(
             (KeyHash::of(&format!("{name} {}", schedule.timing_text())), (name, schedule))
         })
         .collect();
-    let (now, fired) = (Clock::wall(), task_keys(&topics.deps.store.topic(id, topic.epoch)));
+    let now = Clock::wall();
+    let fired = task_keys(&topics.deps.store.topic(id, topic.epoch));
     let removed = fired.keys().filter(|key| {
         !FeatureMark::ALL.map(FeatureMark::key).contains(key)
             && **key != ResultsMark::KEY
             && !schedules.contains_key(key)
     });
     let mut progress: Vec<_> = removed.map(|key| last_fired_record(*key, None)).collect();
-    let (mut due, logged) = (Vec::new(), std::mem::take(suspended));
+    let mut due = Vec::new();
+    let logged = std::mem::take(suspended);
     for (key, &(schedule_name, schedule)) in &schedules {
         let Some(last) = fired.get(key) else {
             // A new schedule starts now and does not catch up on earlier times.

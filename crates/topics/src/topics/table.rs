@@ -261,7 +261,8 @@ impl<H: Handle> Loading<'_, H> {
     where
         A: Future<Output = ()> + Send + 'static,
     {
-        let (table, id) = (self.table, self.id);
+        let table = self.table;
+        let id = self.id;
         // Disarm the guard: the load succeeded, and a later drop could affect the topic's next
         // load.
         std::mem::forget(self);

@@ -12,7 +12,8 @@ use std::path::Path;
 /// Builds the topics of a standalone broker, with a real catalog and log in `dir`.
 pub(crate) async fn standalone(dir: &Path) -> Arc<Topics> {
     let meta = Meta::open(MetaOptions::new(dir.join("raft"))).await.expect("opens");
-    let (clock, incarnation) = (Clock::start(), Incarnation(1));
+    let clock = Clock::start();
+    let incarnation = Incarnation(1);
     let store = Store::open(StoreOptions::new(dir.join("wal"), incarnation), &mut |_| {});
     let defaults = BrokerDefaults {
         limits: std::iter::empty::<(danube_catalog::settings::Limit, u32)>().collect(),
@@ -49,10 +50,11 @@ pub(crate) async fn standalone(dir: &Path) -> Arc<Topics> {
 #[tokio::test]
 async fn only_a_pinning_handle_keeps_a_topic_loaded() {
     let dir = tempfile::tempdir().expect("a directory");
-    let (topics, name) =
-        (standalone(dir.path()).await, TopicName::parse("/default/t").expect("a name"));
+    let topics = standalone(dir.path()).await;
+    let name = TopicName::parse("/default/t").expect("a name");
     let handle = topics.get_or_create(&name, Delivery::Reliable).await.expect("created");
-    let (unpinned, later) = (handle.unpinned(), danube_core::Tick(3_600_000));
+    let unpinned = handle.unpinned();
+    let later = danube_core::Tick(3_600_000);
     // Wait for the actor's first turn, after which only pins keep the topic from being idle.
     while !handle.gauges().is_quiescent(0) {
         tokio::task::yield_now().await;
@@ -69,8 +71,8 @@ async fn only_a_pinning_handle_keeps_a_topic_loaded() {
 #[tokio::test]
 async fn the_actor_future_stays_small() {
     let dir = tempfile::tempdir().expect("a directory");
-    let (topics, name) =
-        (standalone(dir.path()).await, TopicName::parse("/default/t").expect("a name"));
+    let topics = standalone(dir.path()).await;
+    let name = TopicName::parse("/default/t").expect("a name");
     let served = topics.get_or_create(&name, Delivery::Reliable).await.expect("created");
     let (_, actor_future) = topics.build_actor(served.identity().id).expect("loads");
     assert!(

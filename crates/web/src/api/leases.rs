@@ -69,7 +69,8 @@ fn is_non_reliable(view: &Catalog, topic: &str) -> bool {
 }
 
 pub(super) fn leased_message(leased: proto::Leased) -> LeasedMessage {
-    let (id, mut message) = (leased.id.unwrap_or_default(), leased.message.unwrap_or_default());
+    let id = leased.id.unwrap_or_default();
+    let mut message = leased.message.unwrap_or_default();
     LeasedMessage {
         receipt: leased.receipt,
         attempt: leased.attempt,
@@ -122,7 +123,8 @@ pub(super) fn settlements(request: SettleRequest) -> Result<Vec<Settlement>, Fau
             traceback: error.traceback.unwrap_or_default(),
             is_permanent: error.permanent.unwrap_or(false),
         });
-        let (delay_ms, reason) = (delay_ms.unwrap_or(0), reason.unwrap_or_default());
+        let delay_ms = delay_ms.unwrap_or(0);
+        let reason = reason.unwrap_or_default();
         add(receipt, Action::Nack(proto::Nack { delay_ms, reason, error }));
     }
     for Park { receipt, reason, timeout_ms, default_answer } in request.park.unwrap_or_default() {

@@ -77,8 +77,8 @@ fn operation(route: &Route, generator: &mut SchemaGenerator) -> Value {
 fn path_parameters(target: Target<'_>) -> Vec<Value> {
     let required = |name: &str, schema: Value| json!({"name": name, "in": "path", "required": true, "schema": schema});
     let name = |example: &str| json!({"type": "string", "minLength": 1, "examples": [example]});
-    let (namespace, topic) =
-        (required("namespace", name("default")), required("topic", name("jobs")));
+    let namespace = required("namespace", name("default"));
+    let topic = required("topic", name("jobs"));
     let offset = required("offset", json!({"type": "integer", "minimum": 0}));
     match target {
         Target::Topic(_) => vec![namespace, topic],

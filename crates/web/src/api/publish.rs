@@ -75,7 +75,9 @@ pub(super) fn from_headers(
     now: WallMs,
 ) -> Result<PublishRequest, Fault> {
     let mut message = Message { payload, publish_time: now.0, ..Message::default() };
-    let (mut subject, mut producer, mut sequence) = (None, None, None);
+    let mut subject = None;
+    let mut producer = None;
+    let mut sequence = None;
     for (name, value) in headers {
         let name = name.as_str();
         if !is_message_option(name) && !is_copied(name) {

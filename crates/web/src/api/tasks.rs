@@ -111,7 +111,8 @@ pub(super) async fn cancel(call: Call) -> Result<Response, Fault> {
 
 pub(super) async fn resume(call: Call) -> Result<Response, Fault> {
     let json::ResumeRequest { task, subscription, answer } = call.body.json()?;
-    let (topic, id) = (TopicName::parse(&call.name)?, task.parse::<TaskId>()?);
+    let topic = TopicName::parse(&call.name)?;
+    let id = task.parse::<TaskId>()?;
     if id.topic != topic && id.topic.base() != topic {
         return Err(Fault::invalid(format!("task `{id}` is not in topic `{topic}`")));
     }

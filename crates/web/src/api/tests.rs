@@ -79,7 +79,8 @@ proptest! {
         name in "danube-(key|schema|delay-ms|attr-a?|x)|ce-id|idempotency-key",
         value in prop_oneof![vec(128..=255u8, 0..4), "-?[0-9]{1,22}".prop_map(String::into_bytes)],
     ) {
-        let (name, value) = (HeaderName::try_from(name)?, HeaderValue::from_bytes(&value)?);
+        let name = HeaderName::try_from(name)?;
+        let value = HeaderValue::from_bytes(&value)?;
         let mut headers = HeaderMap::new();
         headers.append(&name, value.clone());
         prop_assert!(is_ok_or_invalid(publish::from_headers(&headers, Bytes::new(), WallMs(1))));

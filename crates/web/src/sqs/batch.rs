@@ -39,7 +39,8 @@ pub(super) fn entries(params: &mut Params) -> Result<(Vec<String>, Vec<Params>),
             items.len()
         )));
     }
-    let (mut ids, mut entries) = (Vec::with_capacity(items.len()), Vec::with_capacity(items.len()));
+    let mut ids = Vec::with_capacity(items.len());
+    let mut entries = Vec::with_capacity(items.len());
     for item in items {
         let mut entry = Params::of("Entries", item)?;
         let id = entry.text("Id")?.unwrap_or_default();
@@ -59,7 +60,8 @@ pub(super) fn entries(params: &mut Params) -> Result<(Vec<String>, Vec<Params>),
 }
 
 pub(super) fn response<T>(ids: Vec<String>, outcomes: Vec<Outcome<T>>) -> BatchResponse<T> {
-    let (mut successful, mut failed) = (Vec::with_capacity(ids.len()), Vec::new());
+    let mut successful = Vec::with_capacity(ids.len());
+    let mut failed = Vec::new();
     for (id, outcome) in ids.into_iter().zip(outcomes) {
         match outcome {
             Ok(fields) => successful.push(SuccessfulEntry { id, fields }),

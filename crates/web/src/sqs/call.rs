@@ -69,7 +69,8 @@ impl<'a> Call<'a> {
         topic: &TopicName,
     ) -> Result<(), SqsError> {
         let about = CountRequest { topic: topic.to_string(), ..Default::default() };
-        let (access, request) = (&self.backend.access, self.credentials.request(about));
+        let access = &self.backend.access;
+        let request = self.credentials.request(about);
         admit(access, rule, AuthRequest::of(access, &request)).await?;
         Ok(())
     }
@@ -79,7 +80,8 @@ impl<'a> Call<'a> {
     pub(super) async fn identify(&self) -> Result<Caller, SqsError> {
         const LIST: &Access = &of_method("Control", "list_topics");
         let about = ListTopicsRequest::default();
-        let (access, request) = (&self.backend.access, self.credentials.request(about));
+        let access = &self.backend.access;
+        let request = self.credentials.request(about);
         let admitted = admit(access, LIST, AuthRequest::of(access, &request)).await?;
         Ok(Caller::of(&request, admitted.claims))
     }

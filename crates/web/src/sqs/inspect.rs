@@ -38,7 +38,8 @@ pub(super) async fn tags(call: &Call<'_>, mut params: Params) -> Result<Value, S
 
 pub(super) async fn attributes(call: &Call<'_>, mut params: Params) -> Result<Value, SqsError> {
     let queue = call.latest_queue(LOOKUP, &mut params).await?;
-    let (names, mut all) = (params.names("AttributeNames")?, report(&queue, call.region));
+    let names = params.names("AttributeNames")?;
+    let mut all = report(&queue, call.region);
     let is_known = |name: &str| name == "All" || COUNTS.contains(&name) || all.contains_key(name);
     if let Some(name) = names.iter().find(|name| !is_known(name)) {
         return Err(
@@ -61,7 +62,8 @@ fn unless_empty(field: &str, values: &TextMap) -> Value {
 }
 
 async fn count(call: &Call<'_>, queue: &Queue) -> Result<CountResponse, SqsError> {
-    let (queues, mut total) = (&call.backend.queues, CountResponse::default());
+    let queues = &call.backend.queues;
+    let mut total = CountResponse::default();
     let may_consume = call
         .identify()
         .await?
@@ -122,7 +124,8 @@ async fn page(
         return Err(invalid("`NextToken` is not that of an earlier response"));
     }
     call.backend.catalog.catch_up().await;
-    let (view, namespace) = (call.backend.catalog.view(), NamespaceName::parse(call.namespace)?);
+    let view = call.backend.catalog.view();
+    let namespace = NamespaceName::parse(call.namespace)?;
     let candidates: BTreeSet<TopicName> = view
         .topics_in(&namespace)
         .map(|(name, _)| name.base())

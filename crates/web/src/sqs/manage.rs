@@ -60,7 +60,8 @@ async fn create_missing(
     change: AttributeChange,
     mut labels: LabelChange,
 ) -> Result<(), SqsError> {
-    let (control, view) = (&call.backend.control, call.backend.catalog.view());
+    let control = &call.backend.control;
+    let view = call.backend.catalog.view();
     let adopted = view.partitions(topic).first().and_then(|first| view.topic(first));
     let current = adopted.map_or_else(TopicOverrides::default, |topic| (*topic.overrides).clone());
     for (name, value) in &change.stored {

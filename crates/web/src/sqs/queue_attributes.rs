@@ -122,7 +122,9 @@ impl StoredAttribute {
 /// Returns all of a queue's attributes except the message counts. An unset attribute has an empty
 /// value.
 pub(super) fn report(queue: &Queue, region: &str) -> TextMap {
-    let (labels, policy, is_fifo) = (queue.labels(), queue.policy(), is_fifo(&queue.topic));
+    let labels = queue.labels();
+    let policy = queue.policy();
+    let is_fifo = is_fifo(&queue.topic);
     let mut all = TextMap::new();
     let mut add = |name: &str, value: String| drop(all.insert(name.to_owned(), value));
     OF_FIFO_QUEUES.iter().for_each(|attribute| add(attribute.name, String::new()));

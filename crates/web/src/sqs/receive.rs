@@ -116,7 +116,8 @@ struct MessageRenderer<'a> {
 
 impl MessageRenderer<'_> {
     fn render(&self, leased: Leased) -> ReceivedMessage {
-        let (id, mut message) = (leased.id.unwrap_or_default(), leased.message.unwrap_or_default());
+        let id = leased.id.unwrap_or_default();
+        let mut message = leased.message.unwrap_or_default();
         let body = match std::str::from_utf8(&message.payload) {
             Ok(text) => text.to_owned(),
             Err(_) => {
@@ -144,7 +145,8 @@ impl MessageRenderer<'_> {
     /// Returns the id that a dead letter had in its source queue, unless that has been deleted
     /// since.
     fn original_id(&self, message: &Message) -> Option<String> {
-        let (partition, view) = (source_partition(message)?, &self.queue.view);
+        let partition = source_partition(message)?;
+        let view = &self.queue.view;
         let source = Queue::find(Arc::clone(view), &partition.base())
             .filter(|source| source.created_ms() <= message.publish_time)?;
         let offset = message.attributes.get(ORIGINAL_TOPIC_OFFSET)?.parse().ok()?;

@@ -61,7 +61,9 @@ async fn publish(
     entries: Vec<Params>,
 ) -> Result<Vec<Outcome<SentMessage>>, SqsError> {
     let rules = SendRules::new(is_fifo(&queue.topic), queue.labels(), Clock::wall());
-    let (mut messages, mut outcomes, mut size) = (Vec::with_capacity(entries.len()), Vec::new(), 0);
+    let mut messages = Vec::with_capacity(entries.len());
+    let mut outcomes = Vec::new();
+    let mut size = 0;
     for entry in entries {
         outcomes.push(rules.parse(entry).map(|parsed| {
             size += parsed.size;

@@ -46,7 +46,8 @@ async fn settle(
     entries: Vec<Params>,
     operation: Operation,
 ) -> Result<Vec<Outcome<Value>>, SqsError> {
-    let (mut settlements, mut outcomes) = (Vec::with_capacity(entries.len()), Vec::new());
+    let mut settlements = Vec::with_capacity(entries.len());
+    let mut outcomes = Vec::new();
     for entry in entries {
         outcomes.push(parse(queue, entry, operation).map(|settlement| {
             settlements.push(settlement);

@@ -23,7 +23,8 @@ pub(super) fn metadata(record: &Record, attempt: u32) -> HeaderMap {
         .map(|(name, value)| (name.to_owned(), value))
         .chain(key)
         .chain(custom.map(|(name, value)| (format!("danube-attr-{name}"), value)));
-    let (mut headers, mut bytes) = (HeaderMap::new(), 0);
+    let mut headers = HeaderMap::new();
+    let mut bytes = 0;
     for (name, value) in fields {
         let with_field = bytes + name.len() + value.len();
         let fits = with_field <= METADATA_BYTES_MAX && headers.len() < METADATA_HEADERS_MAX;

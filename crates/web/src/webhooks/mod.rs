@@ -26,7 +26,8 @@ pub async fn run(catalog: CatalogClient, topics: Arc<Topics>, policy: Arc<PushPo
         HashMap::new();
     // Watch topic creations too: they do not notify the revision channel, and a partition that a
     // producer creates inherits webhooks.
-    let (mut revisions, mut created) = (catalog.watch(), catalog.meta().watch_topics());
+    let mut revisions = catalog.watch();
+    let mut created = catalog.meta().watch_topics();
     let mut view = catalog.view();
     let mut affected: BTreeSet<TopicId> = view.topics().map(|(_, topic)| topic.id).collect();
     loop {

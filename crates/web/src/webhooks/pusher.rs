@@ -69,7 +69,8 @@ impl Pusher {
     /// Posts messages until the future is dropped, which also ends the requests in progress.
     pub(super) async fn run(self: Arc<Self>, topic: TopicName, subscription: SubscriptionName) {
         let source = Source { topic, subscription };
-        let (mut requests, mut logged) = (JoinSet::new(), None);
+        let mut requests = JoinSet::new();
+        let mut logged = None;
         loop {
             let fault = self.start_requests(&source, &mut requests).await.err();
             if let Some(fault) = &fault {
@@ -138,7 +139,8 @@ impl Pusher {
     }
 
     fn destination(&self, source: &Source) -> Result<Destination, Fault> {
-        let (view, removed) = (self.catalog.view(), || Fault::not_found("the webhook was removed"));
+        let view = self.catalog.view();
+        let removed = || Fault::not_found("the webhook was removed");
         let record = view
             .topic(&source.topic)
             .and_then(|topic| topic.subscriptions.get(&source.subscription))

@@ -43,7 +43,8 @@ impl Connector {
             error: Cause::of(&error).into_error(url),
             is_refused: is_connection_refused(&error),
         })?;
-        let (token, introduction) = (self.credentials.token.clone(), self.introduction.clone());
+        let token = self.credentials.token.clone();
+        let introduction = self.introduction.clone();
         Ok(InterceptedService::new(channel, Authorization { token, introduction }))
     }
 }
@@ -75,7 +76,8 @@ mod tests {
         // Bound but not listening, so that no other test can take the port.
         let socket = tokio::net::TcpSocket::new_v4().unwrap();
         socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
-        let (url, connector) = (socket.local_addr().unwrap().to_string(), Connector::default());
+        let url = socket.local_addr().unwrap().to_string();
+        let connector = Connector::default();
         assert!(connector.connect_to_peer(&url).await.err().unwrap().is_refused);
 
         let channel = connector.endpoint(&url).unwrap().connect_lazy();

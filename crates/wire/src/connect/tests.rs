@@ -161,7 +161,8 @@ async fn client_certificate_is_sent_for_mutual_tls() {
 
 #[tokio::test]
 async fn tls_failures_are_explained() {
-    let (authority, other) = (Authority::new(), Authority::new());
+    let authority = Authority::new();
+    let other = Authority::new();
     let trusting = |ca: &[u8]| Credentials { ca: Some(ca.to_vec()), ..Credentials::default() };
     let good = serve(Some(tls(authority.identity("localhost", 2100)))).await;
     let expired = serve(Some(tls(authority.identity("localhost", 2001)))).await;

@@ -230,7 +230,8 @@ fn merge_credit(
 ) -> Result<(), DecodeError> {
     let mut on_wire = credit_on_wire(*credit);
     message::merge(kind, &mut on_wire, buf, context)?;
-    (credit.messages, credit.bytes) = (on_wire.messages, on_wire.bytes);
+    credit.messages = on_wire.messages;
+    credit.bytes = on_wire.bytes;
     Ok(())
 }
 

@@ -50,7 +50,8 @@ pub fn put(
 /// Visits the encoded fields that are forwarded, and returns the range of the payload.
 fn for_each_kept(record: &[u8], mut visit: impl FnMut(&[u8])) -> Result<Range<usize>, RecordError> {
     let mut fields = Fields::within(record, HEADER_LEN..record.len());
-    let (mut start, mut payload) = (HEADER_LEN, 0..0);
+    let mut start = HEADER_LEN;
+    let mut payload = 0..0;
     while let Some((number, value)) = fields.next().transpose()? {
         if matches!(number, PAYLOAD | PUBLISH_TIME | ATTRIBUTES | ROUTING_KEY) {
             visit(&record[start..fields.at()]);
@@ -84,7 +85,8 @@ mod tests {
             routing_key: Some("hall".into()),
             ..StreamMessage::default()
         };
-        let (record, mut out) = (encode(ProducerId(5), &message), BytesMut::new());
+        let record = encode(ProducerId(5), &message);
+        let mut out = BytesMut::new();
         assert!(put(&mut out, &record[..record.len() - 1], |_| None).is_err());
         put(&mut out, &record, |payload| Some((payload.len() as u64, 2))).unwrap();
         put_skip_marker(&mut out);

@@ -79,7 +79,9 @@ impl Delivered {
 
     fn decode(bytes: &Bytes, range: Range<usize>) -> Result<Delivered, MalformedProtobuf> {
         let start = range.start;
-        let (mut offset, mut attempt, mut message) = (0, 0, start..start);
+        let mut offset = 0;
+        let mut attempt = 0;
+        let mut message = start..start;
         for field in Fields::within(bytes, range) {
             match field? {
                 (OFFSET, Value::Number(number)) => offset = number,

@@ -173,7 +173,8 @@ impl<S: StreamHandler> Service<http::Request<Body>> for SessionServer<S> {
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
         let (head, body) = request.into_parts();
-        let (serve, len_max) = (&self.serve, self.len_max);
+        let serve = &self.serve;
+        let len_max = self.len_max;
         ready(Ok(match head.uri.path() {
             PATH => {
                 let frames = serve.session(&head, ClientFrames::new(body, len_max));
@@ -249,7 +250,8 @@ where
         Some(status) if status.code() != Code::Ok => return Err(status),
         Some(_) => Streaming::new_empty(FrameCoder, response.into_body()),
         None => {
-            let (body, len_max) = (response.into_body(), Some(frame_len_max));
+            let body = response.into_body();
+            let len_max = Some(frame_len_max);
             Streaming::new_response(FrameCoder, body, status, None, len_max)
         }
     };

@@ -33,7 +33,8 @@ impl SinkConnector for FileSink {
     async fn process_batch(&mut self, records: Vec<SinkRecord>) -> ConnectorResult<()> {
         for record in records {
             let Line { position, text } = record.as_type()?;
-            let (path, content) = (self.0.output.join(format!("{position:020}")), text + "\n");
+            let path = self.0.output.join(format!("{position:020}"));
+            let content = text + "\n";
             if let Some(stored) = read_file(&path)? {
                 if stored != content {
                     return Err(file_error(&path, "another line has this position").into());

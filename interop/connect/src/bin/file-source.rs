@@ -23,7 +23,8 @@ impl FileSource {
     /// Returns the next complete lines. A bad line is an error once it is the first.
     fn read_lines(&self) -> io::Result<Vec<Line>> {
         let mut input = BufReader::new(File::open(&self.config.input)?);
-        let (mut lines, mut position) = (Vec::new(), self.position);
+        let mut lines = Vec::new();
+        let mut position = self.position;
         if input.get_ref().metadata()?.len() < position {
             return Err(io::Error::other("the file is shorter than the checkpoint"));
         }

@@ -82,7 +82,8 @@ pub struct Pipeline {
 
 impl Pipeline {
     pub fn new() -> Pipeline {
-        let (address, home) = (own_loopback_address(), TempDir::new().expect("a directory"));
+        let address = own_loopback_address();
+        let home = TempDir::new().expect("a directory");
         let danube = std::env::var_os("DANUBE_BIN").expect("DANUBE_BIN names the broker binary");
         let danube = fs::canonicalize(danube).expect("DANUBE_BIN exists");
         std::os::unix::fs::symlink(danube, home.path().join("danube")).expect("a link");
@@ -99,7 +100,8 @@ impl Pipeline {
         wait_until(|| self.read("broker.out").contains('\n'));
         let ready = self.read("broker.out");
         let field = |key| ready.split(' ').find_map(|word| word.strip_prefix(key)).expect(key);
-        (self.address, self.http) = (field("broker=http://").into(), field("http=http://").into());
+        self.address = field("broker=http://").into();
+        self.http = field("http=http://").into();
     }
 
     pub fn start(&self, connector: &str) -> Process {
@@ -208,6 +210,7 @@ fn own_loopback_address() -> String {
     if !cfg!(target_os = "linux") {
         return "127.0.0.1:0".into();
     }
-    let (process, count) = (std::process::id(), COUNT.fetch_add(1, Ordering::Relaxed));
+    let process = std::process::id();
+    let count = COUNT.fetch_add(1, Ordering::Relaxed);
     format!("127.{}.{}.{count}:0", 1 + (process >> 8) % 250, process & 0xff)
 }

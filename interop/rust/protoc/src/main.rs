@@ -10,7 +10,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     let mut includes: Vec<PathBuf> = Vec::new();
     let mut files: Vec<PathBuf> = Vec::new();
     let mut out: Option<PathBuf> = None;
-    let (mut imports, mut source_info) = (false, false);
+    let mut imports = false;
+    let mut source_info = false;
 
     let mut args = std::env::args().skip(1);
     while let Some(arg) = args.next() {

@@ -163,7 +163,8 @@ impl Broker {
             let _ = child.wait().await;
             panic!("expected the ready line, got {line:?}; stderr:\n{}", self.log());
         };
-        (self.url, self.admin_url) = (url, admin_url);
+        self.url = url;
+        self.admin_url = admin_url;
         self.child = Some(child);
         // Keep draining stdout, so that the broker never blocks on a full pipe.
         tokio::spawn(async move { stdout.read_to_end(&mut Vec::new()).await });

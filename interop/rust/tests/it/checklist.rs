@@ -431,7 +431,8 @@ async fn many_streams_on_one_connection() {
     let mut streams = Vec::new();
     for subscription in 0..SUBSCRIPTIONS {
         for name in 0..CONSUMERS {
-            let (subscription, name) = (format!("s{subscription}"), format!("c{name}"));
+            let subscription = format!("s{subscription}");
+            let name = format!("c{name}");
             let request = consumer(TOPIC, &subscription, SubscriptionType::Shared, &name);
             let id = wire.subscribe(request).await.expect("subscribed");
             streams.push((subscription, wire.receive(id).await.expect("opened")));

@@ -204,7 +204,8 @@ async fn key_shared_filter_mixed_with_unfiltered() {
     let mut vip = spec("vip").filtered(&["vip-*"]).open(&client).await;
     let mut rest = spec("rest").open(&broker.client().await).await;
     Admin::connect(&broker).await.connected(TOPIC, SUB, &["rest", "vip"]).await;
-    let (vips, others) = (numbered("vip", 8), numbered("std", 8));
+    let vips = numbered("vip", 8);
+    let others = numbered("std", 8);
     for key in vips.iter().chain(&others) {
         send_keyed(&producer, key.as_bytes(), key).await;
     }

@@ -50,7 +50,8 @@ fn a_plain_column_takes_only_strings() {
     for nesting in NESTINGS {
         let old = nested_version(nesting, &json!({"type": "string"}));
         for (of, value) in types_and_values() {
-            let (new, payload) = (nested_version(nesting, &of), nested(nesting, value.clone()));
+            let new = nested_version(nesting, &of);
+            let payload = nested(nesting, value.clone());
             assert_eq!(check_version(&table(&[&old]), &new).is_ok(), of["type"] == "string");
             let row = changed(&old, &new, payload.to_string());
             if value.is_string() {
@@ -104,7 +105,8 @@ fn protobuf_columns_keep_their_encoding() {
 
 #[test]
 fn the_column_of_whole_payloads_keeps_its_encoding() {
-    let (plain, any) = (parse(SchemaType::String, ""), parse(JsonSchema, "{}"));
+    let plain = parse(SchemaType::String, "");
+    let any = parse(JsonSchema, "{}");
     assert_eq!(changed(&any, &plain, "42"), json!({"value": "\"42\""}));
     assert_eq!(changed(&plain, &any, "\"42\""), json!({"value": "42"}));
     assert_error(&changed(&plain, &any, "42"), CONFLICT);

@@ -13,7 +13,8 @@ fn new_fields_are_added_at_any_depth_and_removed_ones_stay() {
         let map = json!({"type": "object", "additionalProperties": inner});
         object(json!({"l": {"type": "array", "items": map}, name: inner}))
     };
-    let (old, new) = (version("x"), version("y"));
+    let old = version("x");
+    let new = version("y");
     let both = table(&[&old, &new]);
     assert_eq!(columns(&both), "l [{(x long, y long)}], x (x long), y (y long)");
     let value = json!({"l": [{"k": {"y": 1}}], "y": {"y": 2}});
@@ -79,6 +80,7 @@ fn conflicting_columns_are_named() {
 
 #[test]
 fn a_field_with_a_changed_name_does_not_take_the_column_of_a_removed_field() {
-    let (old, new) = (object(json!({"a_b": {}})), object(json!({"a.b": {}})));
+    let old = object(json!({"a_b": {}}));
+    let new = object(json!({"a.b": {}}));
     assert_eq!(columns(&table(&[&old, &new])), "a_b string, value_a_b string");
 }

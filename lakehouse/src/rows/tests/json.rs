@@ -10,7 +10,8 @@ use std::collections::BTreeMap;
 fn each_type_has_its_column() {
     let long = json!({"type": "integer"});
     let date = json!({"type": "string", "format": "date"});
-    let (x, y) = (json!({"properties": {"x": long}}), json!({"properties": {"y": long}}));
+    let x = json!({"properties": {"x": long}});
+    let y = json!({"properties": {"y": long}});
     for (schema, column, text, value) in [
         (json!({"type": "boolean"}), "boolean", "true", json!(true)),
         (json!({"type": ["integer", "null"]}), "long", "-1.20e3", json!(-1200)),

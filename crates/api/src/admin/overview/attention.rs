@@ -165,7 +165,8 @@ async fn inspect_subscriptions(
             let why = match (progress.backlog(part.bounds.next), blocked) {
                 (0, _) => return None,
                 (_, Some((offset, attempts))) => {
-                    let (count, reason) = (attempts.count, &attempts.reason);
+                    let count = attempts.count;
+                    let reason = &attempts.reason;
                     (
                         "blocked",
                         format!("offset {offset} blocks delivery after {count} attempts: {reason}"),
@@ -260,7 +261,8 @@ mod tests {
     #[test]
     fn subscription_without_consumers_scores_even_if_another_has_consumers() {
         let mut gauges = TopicGaugeSnapshot { finished_rate: 9, ..TopicGaugeSnapshot::default() };
-        (gauges.sums.backlog, gauges.sums.consumers) = (5, 1);
+        gauges.sums.backlog = 5;
+        gauges.sums.consumers = 1;
         assert_eq!(problem_score(&gauges), 0, "consumers are making progress");
         gauges.sums.unattended = 1;
         assert_eq!(problem_score(&gauges), 3);

@@ -56,8 +56,8 @@ pub(in crate::admin) fn topics(
 /// Rewrites an overview request so that each broker returns all rows up to the end of the requested
 /// page.
 pub(in crate::admin) fn widen(request: &mut OverviewRequest) {
-    (request.skip, request.limit) =
-        (0, request.skip.saturating_add(request.limit).min(ROWS_PER_BROKER_MAX));
+    request.limit = request.skip.saturating_add(request.limit).min(ROWS_PER_BROKER_MAX);
+    request.skip = 0;
 }
 
 /// Merges per-broker overviews and selects the requested page. The first response must be from the
@@ -142,7 +142,8 @@ fn combine(one: Option<Figures>, other: Option<Figures>) -> Figures {
 }
 
 fn sum(one: Option<Figures>, other: Option<Figures>) -> Figures {
-    let (one, other) = (one.unwrap_or_default(), other.unwrap_or_default());
+    let one = one.unwrap_or_default();
+    let other = other.unwrap_or_default();
     Figures {
         in_per_s: one.in_per_s + other.in_per_s,
         out_per_s: one.out_per_s + other.out_per_s,
@@ -181,7 +182,8 @@ mod tests {
     fn moving_topic_is_listed_once_with_its_owners_statistics() {
         let response = |rows: &[(&str, &str, u64)]| {
             let row = |(name, broker, backlog): &(&str, &str, u64)| {
-                let (name, broker_id) = ((*name).to_owned(), (*broker).to_owned());
+                let name = (*name).to_owned();
+                let broker_id = (*broker).to_owned();
                 ListedTopic { name, broker_id, backlog: *backlog, ..ListedTopic::default() }
             };
             ListTopicsResponse { topics: rows.iter().map(row).collect(), has_more: false }

@@ -241,8 +241,8 @@ struct OverviewRow<'a> {
 /// Builds one row per topic, including its dead-letter count. Without a search, all topics created
 /// from one template share a row. A partition search gives one row per partition.
 fn rows<'a>(parts: &[&'a PartitionSnapshot<'a>], search: &TopicSearch) -> Vec<OverviewRow<'a>> {
-    let (is_all, by_partition) =
-        (matches!(search, TopicSearch::All), matches!(search, TopicSearch::Partition(_)));
+    let is_all = matches!(search, TopicSearch::All);
+    let by_partition = matches!(search, TopicSearch::Partition(_));
     let shown: HashSet<&TopicName> = parts.iter().map(|part| &part.base).collect();
     let mut rows = Vec::with_capacity(parts.len());
     let mut by_template: BTreeMap<&TopicPattern, Vec<&PartitionSnapshot<'_>>> = BTreeMap::new();

@@ -211,7 +211,8 @@ async fn forward_replies(
             respond(responses, proto::ConsumeResponse { settled, ..Default::default() }).await;
         }
         if let Some(left) = rest.left.pop() {
-            let (refusal, retry_after_ms) = (left.why(), left.retry_after_ms);
+            let refusal = left.why();
+            let retry_after_ms = left.retry_after_ms;
             return Err(ConsumeEnd::Refused(Refused {
                 refusal,
                 reason: left.reason,

@@ -53,7 +53,8 @@ struct PublishRouter {
 impl PublishRouter {
     fn add(&mut self, owner: Owner, Session { frames, mut replies }: Session) {
         self.sessions.insert(owner, frames);
-        let (responses, routes) = (self.responses.clone(), Arc::clone(&self.routes));
+        let responses = self.responses.clone();
+        let routes = Arc::clone(&self.routes);
         self.replies.spawn(async move {
             while let Some(reply) = replies.next().await.transpose()? {
                 for not_opened in reply.rest.refusals.iter().filter(|refusal| refusal.count == 0) {

@@ -33,7 +33,8 @@ impl Fixture {
     }
 
     fn rate(&self) -> u32 {
-        let (parts, name) = (self.broker.parts(), TopicName::parse(QUEUE).expect("a name"));
+        let parts = self.broker.parts();
+        let name = TopicName::parse(QUEUE).expect("a name");
         let view = parts.catalog.view();
         let settings = parts.catalog.settings(&view, &name, view.topic(&name).expect("it exists"));
         settings.limit(Limit::MaxPublishRate).value
@@ -170,7 +171,8 @@ async fn a_replay_counts_against_the_quota_of_its_caller() {
     for _ in 0..6 {
         fixture.store("/a/plain-dlq", dead_letter_of(QUEUE)).await;
     }
-    let (since, mut replayed) = (Clock::wall(), 0);
+    let since = Clock::wall();
+    let mut replayed = 0;
     while replayed < 6 {
         let replay = control::ReplayDeadLettersRequest {
             name: QUEUE.into(),

@@ -143,7 +143,8 @@ async fn a_branch_needs_produce_on_its_target_and_on_the_dead_letter_topic_that_
         ("/a/plain", "/b/copy", "lacks Produce on topic `/b/copy`"),
         ("/a/shared", "/a/copy", "lacks Produce on topic `/b/failed`"),
     ] {
-        let (source_topic, target_topic) = (source.into(), target.into());
+        let source_topic = source.into();
+        let target_topic = target.into();
         let branch = admin::BranchTopicRequest { source_topic, target_topic, ..Default::default() };
         let mut topics = TopicAdminClient::new(fixture.channel.clone());
         assert_denied(topics.branch_topic(fixture.request("olga", branch)).await, why);
@@ -213,8 +214,8 @@ async fn uses_of_subject(fixture: &Fixture, subject: &str, id: u64) -> Vec<Resul
         schema_ref: Some(proto::SchemaReference { subject: subject.into(), version_ref: None }),
         ..Default::default()
     };
-    let (mut schemas, mut registry) =
-        (SchemasClient::new(channel()), SchemaRegistryClient::new(channel()));
+    let mut schemas = SchemasClient::new(channel());
+    let mut registry = SchemaRegistryClient::new(channel());
     let mut producers = ProducerServiceClient::new(channel());
     vec![
         schemas.get_schema(fixture.request("ann", native(Which::SchemaId(id)))).await.map(drop),

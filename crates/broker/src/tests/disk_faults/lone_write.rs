@@ -46,9 +46,10 @@ async fn stall_a_lone_write() {
     fixture.create("/default/realtime", None).await;
     let options = BrokerOptions::local(fixture._dir.path());
     let listeners = Listeners::bind(&options).await.expect("binds");
-    let (addresses, (_channel, in_process)) = (listeners.addresses, crate::in_process::pair());
-    let (mut tasks, stop) =
-        (tokio::task::JoinSet::new(), tokio_util::sync::CancellationToken::new());
+    let addresses = listeners.addresses;
+    let (_channel, in_process) = crate::in_process::pair();
+    let mut tasks = tokio::task::JoinSet::new();
+    let stop = tokio_util::sync::CancellationToken::new();
     Servers { options: &options, parts: &fixture.parts, addresses, tasks: &mut tasks, stop: &stop }
         .serve(listeners, in_process, axum::Router::new());
 

@@ -35,7 +35,8 @@ impl Fixture {
         let store = Store::open(options, &mut |_| {}).expect("opens");
         let options = BrokerOptions::default();
         let parts = super::start_parts(&options, meta, store, Incarnation(1));
-        let (registry, rpc) = (parts.registry(), parts.rpc());
+        let registry = parts.registry();
+        let rpc = parts.rpc();
         Fixture { registry, rpc, parts, _dir: dir }
     }
 

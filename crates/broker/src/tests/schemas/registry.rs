@@ -249,7 +249,8 @@ async fn exactly_one_of_several_conflicting_registrations_succeeds() {
         let subject = format!("s{round}");
         let tasks: Vec<_> = ["\"int\"", "\"string\"", "\"boolean\""]
             .map(|definition| {
-                let (fixture, subject) = (Arc::clone(&fixture), subject.clone());
+                let fixture = Arc::clone(&fixture);
+                let subject = subject.clone();
                 tokio::spawn(async move { fixture.register(&subject, "avro", definition).await })
             })
             .into();

@@ -36,7 +36,8 @@ fn take_over(incarnation: u32) -> TakeOver {
 }
 
 fn manage(strategy: &str, seconds: u64) -> ConfigureLoadManager {
-    let (assignment_strategy, check_interval_seconds) = (Some(strategy.into()), Some(seconds));
+    let assignment_strategy = Some(strategy.into());
+    let check_interval_seconds = Some(seconds);
     ConfigureLoadManager {
         set: LoadManager { assignment_strategy, check_interval_seconds, ..LoadManager::default() },
     }

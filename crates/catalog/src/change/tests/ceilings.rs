@@ -77,7 +77,8 @@ impl Tenant {
     }
 
     fn rate(&self, name: &str) -> Option<u32> {
-        let (name, catalog) = (topic(name), &self.catalog);
+        let name = topic(name);
+        let catalog = &self.catalog;
         let settings = TopicSettings::resolve(catalog, &name, catalog.topic(&name)?, &self.broker);
         Some(settings.limit(RATE).value)
     }
@@ -206,7 +207,8 @@ fn the_stored_form_of_level_16_is_pinned() {
         (Cluster, ConfigureTopic { topic: topic("/a/gone"), set, clear: vec![] }.into()),
         (Namespace, delete("/a/gone").into()),
     ];
-    let (mut catalog, mut lines) = (Tenant::new(None).catalog, String::new());
+    let mut catalog = Tenant::new(None).catalog;
+    let mut lines = String::new();
     for (authority, change) in changes {
         let command = Command::new(change, WallMs(1_700_000_000_000)).with_authority(authority);
         assert_eq!(Command::decode(&command.encode()).as_ref(), Ok(&command));

@@ -8,7 +8,8 @@ use crate::{RaftMemberStatus, Storage, StorageMode};
 /// and its dead-letter topic.
 pub(super) fn cluster_with_storage() -> Catalog {
     let mut catalog = three_brokers();
-    let (backend, root) = ("filesystem".into(), "/mnt".into());
+    let backend = "filesystem".into();
+    let root = "/mnt".into();
     let storage =
         Storage { mode: StorageMode::SharedFs, backend, root, options: Default::default() };
     apply_from(&mut catalog, 7, ConfigureStorage { storage: Some(storage), force: false });

@@ -289,7 +289,9 @@ proptest! {
             .enumerate()
             .map(|(at, change)| Command::new(change, WallMs(at as u64 + 1)))
             .collect();
-        let (mut catalog, mut assigned, mut results) = (Catalog::default(), AssignedIds::default(), vec![]);
+        let mut catalog = Catalog::default();
+        let mut assigned = AssignedIds::default();
+        let mut results = vec![];
         // A follower decodes every command from its stored form, and is restored from a snapshot
         // partway through.
         let mut follower = Catalog::default();

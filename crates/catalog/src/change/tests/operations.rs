@@ -83,8 +83,8 @@ fn a_branch_copies_the_settings_and_new_subscriptions_skip_the_shared_messages()
         branch(&[7]).into(),
     ]);
     let again = topic("/default/again");
-    let (source, branched) =
-        (catalog.topic(&t).expect("it exists"), catalog.topic(&again).expect("it exists"));
+    let source = catalog.topic(&t).expect("it exists");
+    let branched = catalog.topic(&again).expect("it exists");
     assert_eq!(branched.settings, source.settings);
     assert!(branched.subscriptions.is_empty());
     assert_eq!(catalog.default_start_offset(&again, branched, Offset(0)..Offset(9)), Offset(7));
@@ -100,7 +100,8 @@ pub(super) fn rows() -> Vec<Row> {
 }
 
 fn other_rows() -> Vec<Row> {
-    let (t, plain) = ("/default/t", || vec![create("/default/t").into()]);
+    let t = "/default/t";
+    let plain = || vec![create("/default/t").into()];
     let partitioned = |count| CreateTopic { partitions: Some(count), ..create(t) };
     let shared = SubscriptionType::Shared;
     let live = || vec![implicit(t).into()];

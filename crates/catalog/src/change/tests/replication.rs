@@ -142,7 +142,8 @@ fn every_broker_has_a_successor_that_shares_its_replicas_in_any_layout_of_zones(
         if zones.len() < 3 {
             continue;
         }
-        let (mut catalog, nodes) = (cluster(zones.len() as u64), 10..10 + zones.len() as u64);
+        let mut catalog = cluster(zones.len() as u64);
+        let nodes = 10..10 + zones.len() as u64;
         for (node, name) in nodes.clone().zip(&zones) {
             apply_from(
                 &mut catalog,

@@ -39,7 +39,8 @@ pub(super) fn every_change() -> Vec<Change> {
 }
 
 pub(super) fn rows() -> Vec<Row> {
-    let (support, other) = (make("support", Permission::Lookup), Permission::Consume);
+    let support = make("support", Permission::Lookup);
+    let other = Permission::Consume;
     let all = make("support", Permission::ManageCluster);
     let mut nothing = support.clone();
     nothing.role.permissions = Permissions::default();

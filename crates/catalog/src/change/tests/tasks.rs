@@ -36,8 +36,8 @@ pub(super) fn rows() -> Vec<Row> {
 }
 
 pub(super) fn queue_updates() -> [Change; 3] {
-    let (topic, retry) =
-        (Catalog::default().next_topic(), RetryPolicy { retries: Some(9), backoff_ms: None });
+    let topic = Catalog::default().next_topic();
+    let retry = RetryPolicy { retries: Some(9), backoff_ms: None };
     [
         UpdateQueue::KeepHistory { topic },
         UpdateQueue::Retry { topic, subscription: subscription("s"), retry },
@@ -76,7 +76,8 @@ fn a_pull_creates_a_shared_subscription_and_leaves_an_existing_one_unchanged() {
         first(vec![queue(T).into(), subscribe.clone()]),
         (SubscriptionType::Shared, Offset(7))
     );
-    let (kind, start) = (SubscriptionType::KeyShared, Offset(0));
+    let kind = SubscriptionType::KeyShared;
+    let start = Offset(0);
     let existing = AttachConsumer { kind, start, ..attach(1, "s", "c") };
     assert_eq!(first(vec![queue(T).into(), existing.into(), subscribe]), (kind, start));
 }

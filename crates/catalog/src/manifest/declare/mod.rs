@@ -96,8 +96,11 @@ impl Manifest {
         owner: Option<&str>,
         definitions: &BTreeMap<String, String>,
     ) -> Result<Manifest, Vec<Problem>> {
-        let (mut documents, mut problems, mut limit_error) = (Vec::new(), Vec::new(), None);
-        let (mut len, mut nodes_left) = (0, NODES_MAX);
+        let mut documents = Vec::new();
+        let mut problems = Vec::new();
+        let mut limit_error = None;
+        let mut len = 0;
+        let mut nodes_left = NODES_MAX;
         for (name, text) in files {
             len += text.len();
             if len > MANIFEST_LEN_MAX {

@@ -132,7 +132,8 @@ impl<'a> Parser<'a> {
     fn topic_schema(&mut self, keys: &MapEntries<'a>, fields: &mut Fields) {
         const KEYS: [&str; 3] = ["subject", "validation", "payload_validation"];
         let mut subject = self.schema_subject(keys);
-        let (mut validation, mut payload) = (None, None);
+        let mut validation = None;
+        let mut payload = None;
         if let Some((_, node)) = keys.pairs.get("schema") {
             let Some(schema) = self.keys(node, &keys.entry, &KEYS) else { return };
             subject = self.required(&schema, "subject", SubjectName::parse);

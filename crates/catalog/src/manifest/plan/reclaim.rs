@@ -49,7 +49,8 @@ pub(super) fn fields(
         let is_unchanged = difference.changes.iter().all(|change| change.field != field);
         if let Some(value) = difference.wanted.get(&field).filter(|_| is_unchanged) {
             warnings.push(format!("`{field}` is set again: {why}"));
-            let (old, new) = (Some(value.clone()), Some(value.clone()));
+            let old = Some(value.clone());
+            let new = Some(value.clone());
             difference.changes.push(FieldChange { field, old, new });
         }
     }

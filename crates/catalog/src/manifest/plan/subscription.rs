@@ -39,7 +39,8 @@ pub(super) fn plan(
     }
     if difference.has("failure_policy.") {
         let policy = policy(catalog, topic, subscription, difference, &planned)?;
-        let (topic, subscription) = (topic.clone(), subscription.clone());
+        let topic = topic.clone();
+        let subscription = subscription.clone();
         let set = SetFailurePolicy { topic, subscription, policy, by_hand: false };
         planned.changes.push(set.into());
     }
@@ -75,7 +76,8 @@ pub(super) fn inherit(
     else {
         return Vec::new();
     };
-    let (old, new) = (document(&old), document(&new));
+    let old = document(&old);
+    let new = document(&new);
     let follow = |policy: &FailurePolicy| {
         let mut followed = document(policy);
         for (field, value) in &new {
@@ -113,7 +115,8 @@ pub(super) fn failure_policy_change(
         fields.insert(field.to_owned(), change.new.clone()?);
     }
     let policy = serde_json::from_value(Value::Object(fields)).ok()?;
-    let (topic, subscription) = (topic.clone(), subscription.clone());
+    let topic = topic.clone();
+    let subscription = subscription.clone();
     Some(SetFailurePolicy { topic, subscription, policy, by_hand: false }.into())
 }
 

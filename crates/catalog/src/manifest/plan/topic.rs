@@ -98,7 +98,8 @@ fn update(
         match text(difference.new_value("intent")) {
             Some(intent) => {
                 let intent = Intent::parse(intent)?;
-                let (own, current) = (intent.expand(name).delivery, live("delivery"));
+                let own = intent.expand(name).delivery;
+                let current = live("delivery");
                 if current.is_some_and(|current| current != own.as_str()) {
                     return Err(Fault::precondition(format!(
                         "delivery is {}, and intent `{intent}` means {}; declare another topic, or \

@@ -46,8 +46,8 @@ fn pruning_keeps_a_declared_audit_log() {
 
 #[test]
 fn a_declared_limit_becomes_a_ceiling_even_if_a_tenant_had_set_the_same_value() {
-    let (mut catalog, name) =
-        (Catalog::default(), NamespaceName::parse("default").expect("a name"));
+    let mut catalog = Catalog::default();
+    let name = NamespaceName::parse("default").expect("a name");
     let set = [(Limit::MaxPublishRate, 5)].into_iter().collect();
     let own = SetNamespacePolicies { namespace: name.clone(), set, clear: vec![] };
     let command = Command::new(own.into(), WallMs(1)).with_authority(Authority::Namespace);

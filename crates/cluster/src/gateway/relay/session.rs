@@ -37,7 +37,8 @@ impl ClientCall {
         if !gateway.catalog.in_cluster() {
             return None;
         }
-        let (topic, view) = (TopicName::parse(topic).ok()?, gateway.catalog.view());
+        let topic = TopicName::parse(topic).ok()?;
+        let view = gateway.catalog.view();
         let TopicRoute::Remote(_, url) = TopicRoute::resolve(gateway, &view, &topic, PATH) else {
             return None;
         };

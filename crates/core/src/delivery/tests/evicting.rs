@@ -52,7 +52,8 @@ struct EvictionHarness<K> {
 impl<K: Fn(u64) -> &'static str> EvictionHarness<K> {
     fn new(setup: &str, total: u64, key: K) -> EvictionHarness<K> {
         let engine = DeliveryEngine::new(config(setup), Progress::default(), Offset(total));
-        let (delivered, bodies) = (Vec::new(), BTreeSet::new());
+        let delivered = Vec::new();
+        let bodies = BTreeSet::new();
         EvictionHarness { engine, total, key, delivered, bodies, bodies_max: 0 }
     }
 

@@ -31,7 +31,8 @@ impl Queue {
 
     /// Handles an event and the reads that it causes. Returns the delivered offsets.
     fn send(&mut self, now: u64, event: EngineEvent) -> Vec<u64> {
-        let (mut effects, mut delivered) = (Vec::new(), Vec::new());
+        let mut effects = Vec::new();
+        let mut delivered = Vec::new();
         self.0.step(Tick(now), event, &mut effects);
         let read = |from: Offset, max: u32| {
             let item = |at: u64| FetchedMessage {
@@ -121,7 +122,8 @@ fn pulls_pause_at_the_limit_on_leases() {
 fn a_key_has_one_lease_at_a_time_also_after_a_restart() {
     let mut queue = Queue::new("keyshared", "", 6);
     assert_eq!(queue.drain(0), [0, 1]);
-    let (ack, mut queue) = (queue.ack_of(1), queue.restart(WallMs(STARTED.0 + 1)));
+    let ack = queue.ack_of(1);
+    let mut queue = queue.restart(WallMs(STARTED.0 + 1));
     assert!(queue.drain(0).is_empty());
     queue.send(0, ack);
     assert_eq!(queue.drain(0), [3]);
@@ -153,7 +155,9 @@ fn an_extension_may_be_as_long_as_the_first_lease() {
 
 /// Runs `steps` on one message. Returns which of their pulls, counted from 0, can then ack it late.
 fn accepted_receipts(kind: &str, steps: &str) -> Vec<usize> {
-    let (mut queue, mut now, offset) = (Queue::new(kind, "", 1), 0, Offset(0));
+    let mut queue = Queue::new(kind, "", 1);
+    let mut now = 0;
+    let offset = Offset(0);
     let mut receipts: Vec<AttemptId> = Vec::new();
     for step in steps.split(' ') {
         let attempt = receipts.last().copied();
@@ -164,7 +168,8 @@ fn accepted_receipts(kind: &str, steps: &str) -> Vec<usize> {
                 continue;
             }
             "restart" => {
-                let (config, progress) = (queue.0.config().clone(), queue.0.progress().clone());
+                let config = queue.0.config().clone();
+                let progress = queue.0.progress().clone();
                 queue.0 = DeliveryEngine::new(config, progress, Offset(1));
                 queue.0.set_clock(Tick(now), WallMs(STARTED.0 + now));
                 continue;

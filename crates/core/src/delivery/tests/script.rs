@@ -142,7 +142,8 @@ impl ScriptRunner {
             // A response with an attempt id: `claim a 0#1 ack|nack|extend=MS`.
             "claim" => {
                 let (offset, number) = rest[1].split_once('#').expect("offset#attempt");
-                let (offset, consumer) = (Offset(num(offset)), consumer(rest[0]));
+                let offset = Offset(num(offset));
+                let consumer = consumer(rest[0]);
                 let number = num(number) as u32;
                 let epoch =
                     option(rest, "epoch=").map_or(self.subscription.epoch(), |e| num(e) as u32);
@@ -164,7 +165,8 @@ impl ScriptRunner {
                 self.shown.push(format!("{outcome:?}"));
             }
             "extend" => {
-                let (offset, by_ms) = (Offset(num(rest[0])), num(rest[1]));
+                let offset = Offset(num(rest[0]));
+                let by_ms = num(rest[1]);
                 let outcome =
                     self.step_with_outcome(EngineEvent::Extended { offset, attempt: None, by_ms });
                 self.shown.push(format!("{outcome:?}"));
@@ -251,7 +253,8 @@ impl ScriptRunner {
             rest[1..].iter().copied().filter(|w| !w.starts_with("delay=")).collect();
         let reason = (!words.is_empty()).then(|| words.join(" "));
         for offset in range(rest[0]) {
-            let (offset, reason) = (Offset(offset), reason.clone());
+            let offset = Offset(offset);
+            let reason = reason.clone();
             self.step(EngineEvent::Nacked { offset, attempt: None, delay_ms, reason });
         }
     }

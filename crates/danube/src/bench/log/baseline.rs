@@ -49,7 +49,8 @@ impl BareSync {
 pub fn write_with_checksum(dir: &Path, chunk: &[u8], total: usize) -> Result<Duration, Failure> {
     let fail = io("baseline file");
     std::fs::create_dir_all(dir).map_err(&fail)?;
-    let (mut written, mut checksum) = (0, 0_u32);
+    let mut written = 0;
+    let mut checksum = 0_u32;
     let started = Instant::now();
     let mut files = Vec::new();
     while written < total {

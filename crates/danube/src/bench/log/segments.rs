@@ -33,8 +33,11 @@ pub fn measure(scratch: &Scratch, scale: Scale) -> Result<Vec<Row>, Failure> {
         let (busy, idle) = publish(&dir, mode)?;
         let _ = std::fs::remove_dir_all(dir);
         let us = |time: Duration| time.as_secs_f64() * 1e6;
-        let (engine, limit) = (us(busy), us(idle));
-        let (limit_name, unit, target) = ("p99 without compaction", "us", Target::AtMost(2.0));
+        let engine = us(busy);
+        let limit = us(idle);
+        let limit_name = "p99 without compaction";
+        let unit = "us";
+        let target = Target::AtMost(2.0);
         rows.push(Row { name, limit_name, unit, engine, limit, target });
     }
     Ok(rows)

@@ -26,7 +26,8 @@ pub fn measure(scratch: &Scratch, scale: Scale) -> Result<Vec<Row>, Failure> {
     let batches = scale.stream_bytes / chunk.len();
     let bytes = batches * chunk.len();
     announce("os_cache_flush, batches of 100 messages of 1 KiB");
-    let (mut engine, mut bare) = (Vec::new(), Vec::new());
+    let mut engine = Vec::new();
+    let mut bare = Vec::new();
     let kept = scratch.sub("stream");
     for round in 0..ROUNDS {
         let dir = scratch.sub(&format!("bare-stream-{round}"));
@@ -42,7 +43,8 @@ pub fn measure(scratch: &Scratch, scale: Scale) -> Result<Vec<Row>, Failure> {
     }
 
     announce("a cold sequential read of a backlog");
-    let (mut reads, mut cats) = (Vec::new(), Vec::new());
+    let mut reads = Vec::new();
+    let mut cats = Vec::new();
     for round in 0..ROUNDS {
         let files = baseline::evict_from_page_cache(&kept)?;
         cats.push(baseline::cat(&files)?);
@@ -104,7 +106,8 @@ fn read_cold(dir: &Path, start: u32, messages: usize) -> Result<Duration, Failur
     let log = topic(&store);
     // Recovery has loaded the files into the page cache again.
     baseline::evict_from_page_cache(dir)?;
-    let (mut next, mut seen) = (Offset(0), 0);
+    let mut next = Offset(0);
+    let mut seen = 0;
     let started = Instant::now();
     while seen < messages {
         let batch = read(&log, next)?;

@@ -28,7 +28,9 @@ pub fn measure(scratch: &Scratch, scale: Scale) -> Result<Vec<Row>, Failure> {
     let log = store.topic(TopicId(1), Epoch(1));
 
     announce("fsync_batch, one append in flight");
-    let (mut bare, mut sequential, mut rounds) = (Vec::new(), Vec::new(), Vec::new());
+    let mut bare = Vec::new();
+    let mut sequential = Vec::new();
+    let mut rounds = Vec::new();
     append(&log)?;
     for _ in 0..TURNS {
         for _ in 0..scale.syncs / TURNS {
@@ -133,7 +135,8 @@ fn round(topics: &[TopicLog]) -> Result<Duration, Failure> {
     let record = Bytes::from(vec![b'd'; SIZE]);
     let started = Instant::now();
     for log in topics {
-        let (tx, stored) = (tx.clone(), Arc::clone(&stored));
+        let tx = tx.clone();
+        let stored = Arc::clone(&stored);
         log.append(vec![record.clone()], WalSyncMode::FsyncBatch, move |outcome| match outcome {
             Ok(_) => drop(stored.fetch_add(1, Relaxed)),
             // The receiver is dropped only after the run has failed.

@@ -21,7 +21,8 @@ fn load_file(text: &str, pairs: &[(&str, &str)]) -> Result<Settings, Failure> {
 #[test]
 fn upstreams_file_means_the_same_when_exported_or_nested_in_a_recovery_file() {
     let broker = load_file(UPSTREAM, &[]).unwrap().broker;
-    let (edge, mqtt) = (broker.edge.unwrap(), broker.mqtt.unwrap());
+    let edge = broker.edge.unwrap();
+    let mqtt = broker.mqtt.unwrap();
     assert_eq!((&edge.token, edge.max_bytes, edge.schema_refresh.as_secs()), (&None, 10 << 30, 5));
     assert_eq!(edge.subjects.values().collect::<Vec<_>>(), ["s"]);
     assert_eq!((&*mqtt.listener.to_string(), mqtt.topic_mappings.len()), ("127.0.0.1:1883", 2));

@@ -102,7 +102,7 @@ pub fn signature(signature: &Signature, substitutions: &Substitutions) -> String
         ReturnType::Type(_, output) => format!(" -> {}", render(&**output, substitutions)),
     };
     let kind = if signature.asyncness.is_some() { "async fn" } else { "fn" };
-    let (inputs, bounds) =
-        (inputs.collect::<Vec<_>>().join(", "), where_clause(&signature.generics, substitutions));
+    let inputs = inputs.collect::<Vec<_>>().join(", ");
+    let bounds = where_clause(&signature.generics, substitutions);
     format!("{kind}({inputs}){output}{bounds}")
 }

@@ -78,7 +78,8 @@ impl Help {
             character == ' ' && depth == 0
         };
         let mut words = usage.split(is_gap).skip(1);
-        let (mut path, mut position) = (Vec::new(), 0);
+        let mut path = Vec::new();
+        let mut position = 0;
         while let Some(word) = words.next() {
             if word.starts_with("--") {
                 let takes_value = |flag: &Argument| flag.names[0] == word && flag.arity != ["0"];

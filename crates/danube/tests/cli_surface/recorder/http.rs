@@ -111,7 +111,8 @@ impl Response {
     fn to(address: &str, request: &str) -> Response {
         let mut stream = TcpStream::connect(address).expect("the broker listens");
         stream.write_all(request.as_bytes()).expect("the broker reads");
-        let (mut stream, mut head) = (BufReader::new(stream), String::new());
+        let mut stream = BufReader::new(stream);
+        let mut head = String::new();
         while stream.read_line(&mut head).expect("a head is text") > "\r\n".len() {}
         Response { head, stream }
     }

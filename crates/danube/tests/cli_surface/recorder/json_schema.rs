@@ -34,7 +34,8 @@ impl Field<'_> {
 /// not require more keys.
 pub fn input(facts: &mut Facts, name: &str, root: &Value) {
     visit(root, &mut |field| {
-        let (key, schema) = (field.key(name), field.schema);
+        let key = field.key(name);
+        let schema = field.schema;
         facts.add(format!("{key} type"), Claim::at_least(words(&schema["type"])));
         if schema["enum"].is_array() {
             facts.add(format!("{key} values"), Claim::at_least(words(&schema["enum"])));

@@ -24,7 +24,8 @@ async fn each_message_is_dead_lettered_exactly_once_across_kills() {
     let (mut random, seed) = Random::seeded();
     println!("kill delays from DANUBE_TEST_SEED={seed}");
     let mut node = block_in_place(Node::start);
-    let (broker, admin) = (node.addresses().broker.clone(), node.addresses().admin.clone());
+    let broker = node.addresses().broker.clone();
+    let admin = node.addresses().admin.clone();
     block_in_place(|| {
         topics_ok(&node, &["create", TOPIC, "--intent", "event_stream"]);
         let no_redelivery = ["-s", "s", "--max-redelivery-count", "0"];

@@ -41,7 +41,8 @@ struct Authority {
 
 impl Authority {
     fn new() -> Authority {
-        let (mut params, key) = (CertificateParams::default(), KeyPair::generate().expect("a key"));
+        let mut params = CertificateParams::default();
+        let key = KeyPair::generate().expect("a key");
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         Authority {
             pem: params.self_signed(&key).expect("signed").pem().into(),
@@ -50,12 +51,10 @@ impl Authority {
     }
 
     fn issue(&self, name: &str, usages: &[ExtendedKeyUsagePurpose], until_year: i32) -> Identity {
-        let (mut params, key) = (
-            CertificateParams::new([name.to_owned()]).expect("a name"),
-            KeyPair::generate().expect("a key"),
-        );
-        (params.extended_key_usages, params.not_after) =
-            (usages.into(), date_time_ymd(until_year, 1, 1));
+        let mut params = CertificateParams::new([name.to_owned()]).expect("a name");
+        let key = KeyPair::generate().expect("a key");
+        params.extended_key_usages = usages.into();
+        params.not_after = date_time_ymd(until_year, 1, 1);
         (
             params.signed_by(&key, &self.issuer).expect("signed").pem().into(),
             key.serialize_pem().into(),
@@ -83,7 +82,8 @@ async fn call(channel: Channel, path: &'static str) -> Result<(), Status> {
 /// Subscribes with the headers that mark a request as forwarded by a broker, both this project's
 /// and the upstream project's.
 async fn subscribe(channel: Channel, topic: &str, name: &str) -> Result<u64, Status> {
-    let (consumer_name, subscription) = (name.to_owned(), name.to_owned());
+    let consumer_name = name.to_owned();
+    let subscription = name.to_owned();
     let mut request = Request::new(ConsumerRequest {
         topic_name: topic.into(),
         consumer_name,
@@ -141,8 +141,9 @@ impl Cluster {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn attack_14_the_peer_port_accepts_only_broker_certificates() {
-    let (authority, home, raft) =
-        (Authority::new(), tempfile::tempdir().expect("a directory"), raft_address());
+    let authority = Authority::new();
+    let home = tempfile::tempdir().expect("a directory");
+    let raft = raft_address();
     let (host, _) = raft.rsplit_once(':').expect("a port");
     let file = |name: &str, content: &[u8]| {
         write(home.path().join(name), content).expect("written");
@@ -150,8 +151,9 @@ async fn attack_14_the_peer_port_accepts_only_broker_certificates() {
     };
     let flags = |usages| {
         let (certificate, key) = authority.issue(host, usages, 2200);
-        let (certificate, key, ca) =
-            (file("cert", &certificate), file("key", &key), file("ca", &authority.pem));
+        let certificate = file("cert", &certificate);
+        let key = file("key", &key);
+        let ca = file("ca", &authority.pem);
         format!(
             "--raft-addr {raft} --auth-mode tls --tls-cert {certificate} --tls-key {key} --ca-cert {ca} --jwt-secret {SECRET} --super-admins ann"
         )
@@ -173,10 +175,8 @@ async fn attack_14_the_peer_port_accepts_only_broker_certificates() {
             Credentials { ca: Some(authority.pem.clone()), identity, ..Credentials::default() };
         call(connect(&raft, credentials, Some(credential)).await, CONSENSUS).await
     };
-    let (good, credential) = (
-        authority.issue("two", SERVER_AND_CLIENT, 2200),
-        peer_credential(&authority.pem, SECRET.as_bytes(), "two"),
-    );
+    let good = authority.issue("two", SERVER_AND_CLIENT, 2200);
+    let credential = peer_credential(&authority.pem, SECRET.as_bytes(), "two");
     call_peer(Some(good.clone()), &credential)
         .await
         .expect("a valid broker certificate is accepted");
@@ -286,7 +286,8 @@ async fn attacks_13_15_and_25_forwarding_requires_a_broker_identity_and_the_clie
 
 #[test]
 fn attack_19_a_broker_with_a_wrong_or_missing_secret_cannot_join_and_logs_why() {
-    let (raft, home) = (raft_address(), tempfile::tempdir().expect("a directory"));
+    let raft = raft_address();
+    let home = tempfile::tempdir().expect("a directory");
     let _node = Node::start_with(&["--raft-addr", &raft, "--auth-mode", "auto-tls"]);
     for (name, mode, secret) in
         [("other", "auto-tls", Some(SECRET)), ("own", "auto-tls", None), ("open", "none", None)]

@@ -56,7 +56,8 @@ pub(super) fn publish(node: &Node, count: usize, padding: usize, acknowledged: &
 
 /// Returns every payload of [`JOBS`] without its padding.
 pub(super) fn read_all(node: &Node) -> Vec<String> {
-    let (mut payloads, mut from) = (Vec::new(), "earliest".to_owned());
+    let mut payloads = Vec::new();
+    let mut from = "earliest".to_owned();
     loop {
         let page = ok(node, &format!("topics peek {JOBS} --from {from} -n 8 --output json"));
         let page: Vec<Value> = serde_json::from_str(&page).expect("JSON");
@@ -82,7 +83,8 @@ fn delete_segment(log: &Path, text: &str, acknowledged: &[String]) -> (String, V
 /// Waits until a remote checkpoint references at least `count` segments.
 fn until_segments_are_stored(log: &Path, count: usize) {
     until("the segments are stored", || {
-        let (segments, newest) = (files_below(&log.join("data")), files_below(&log.join("state")));
+        let segments = files_below(&log.join("data"));
+        let newest = files_below(&log.join("state"));
         let is_listed = |path| newest.last().is_some_and(|newest| contains(newest, &name_of(path)));
         segments.iter().map(PathBuf::as_path).filter(|path| is_listed(path)).count() >= count
     });
@@ -101,7 +103,8 @@ impl Cluster {
 
     /// Runs the stopped broker `at` until it exits.
     fn start_in_vain(&self, at: usize) -> Run {
-        let (dir, seeds) = (self.nodes[at].data_dir().to_str().expect("text"), self.raft.join(","));
+        let dir = self.nodes[at].data_dir().to_str().expect("text");
+        let seeds = self.raft.join(",");
         let listen = ["start", "--broker-addr", "127.0.0.1:0", "--http-addr", "127.0.0.1:0"];
         let own = ["--data-dir", dir, "--raft-addr", &self.raft[at], "--seed-nodes", &seeds];
         danube(&[&listen[..], &own].concat())
@@ -120,7 +123,8 @@ impl Cluster {
 
 #[test]
 fn without_a_remote_log_a_hot_snapshot_is_refused_and_a_crashed_disk_is_not() {
-    let (mut cluster, mut acknowledged) = (Cluster::start_without_replication(), Vec::new());
+    let mut cluster = Cluster::start_without_replication();
+    let mut acknowledged = Vec::new();
     cluster.ok(&format!("topics create {JOBS} --intent audit_log"));
     let owner = cluster.owner(JOBS);
     cluster.avoid(owner);
@@ -129,7 +133,8 @@ fn without_a_remote_log_a_hot_snapshot_is_refused_and_a_crashed_disk_is_not() {
     cluster.nodes[owner].restart();
     assert_has(&cluster.nodes[owner], &acknowledged);
 
-    let (snapshot, mut in_snapshot) = (cluster.snapshot(owner), acknowledged.clone());
+    let snapshot = cluster.snapshot(owner);
+    let mut in_snapshot = acknowledged.clone();
     cluster.publish_until_recorded(owner, &mut acknowledged);
     cluster.nodes[owner].kill();
     put_back(&cluster.nodes[owner], &snapshot);
@@ -161,9 +166,11 @@ fn a_clean_stop_records_the_end_of_the_log() {
 
 #[test]
 fn a_running_broker_replaces_lost_objects_so_that_a_failover_has_every_message() {
-    let (mut cluster, mut acknowledged) = (Cluster::with_jobs(), Vec::new());
+    let mut cluster = Cluster::with_jobs();
+    let mut acknowledged = Vec::new();
     let owner = cluster.owner(JOBS);
-    let (log, node) = (cluster.log_of(owner), &cluster.nodes[owner]);
+    let log = cluster.log_of(owner);
+    let node = &cluster.nodes[owner];
     publish(node, 12, 100_000, &mut acknowledged);
     until_segments_are_stored(&log, 1);
     for (repairs, loses_everything) in [(1, false), (2, true)] {
@@ -187,7 +194,8 @@ fn a_running_broker_replaces_lost_objects_so_that_a_failover_has_every_message()
 
 #[test]
 fn a_lost_segment_stops_the_failover_until_the_loss_is_accepted() {
-    let (mut cluster, mut acknowledged) = (Cluster::with_jobs(), Vec::new());
+    let mut cluster = Cluster::with_jobs();
+    let mut acknowledged = Vec::new();
     let owner = cluster.owner(JOBS);
     let log = cluster.log_of(owner);
     publish(&cluster.nodes[owner], 25, 100_000, &mut acknowledged);
@@ -226,7 +234,8 @@ pub(super) struct Standalone {
 impl Standalone {
     pub(super) fn start(local_bytes_max: u64) -> Standalone {
         let home = tempfile::tempdir().expect("a directory");
-        let (config, shared) = (home.path().join("danube.yml"), home.path().join("shared"));
+        let config = home.path().join("danube.yml");
+        let shared = home.path().join("shared");
         let storage = format!("journal_file_bytes: 65536, local_bytes_max: {local_bytes_max}");
         std::fs::write(&config, format!("storage: {{{storage}}}")).expect("written");
         std::fs::create_dir(&shared).expect("created");
@@ -297,7 +306,8 @@ fn verify_names_a_corrupt_segment_and_its_broker_replaces_a_truncated_one() {
 
 #[test]
 fn a_directory_that_was_replaced_by_an_empty_one_is_not_filled_again() {
-    let (broker, mut acknowledged) = (Standalone::start(0), Vec::new());
+    let broker = Standalone::start(0);
+    let mut acknowledged = Vec::new();
     publish(&broker.node, 1, 0, &mut acknowledged);
     let volume = broker.shared.with_extension("unmounted");
     std::fs::rename(&broker.shared, &volume).unwrap();
@@ -312,7 +322,8 @@ fn a_directory_that_was_replaced_by_an_empty_one_is_not_filled_again() {
 
 #[test]
 fn an_owner_whose_fence_was_deleted_acknowledges_nothing() {
-    let (broker, mut acknowledged) = (Standalone::start(0), Vec::new());
+    let broker = Standalone::start(0);
+    let mut acknowledged = Vec::new();
     publish(&broker.node, 1, 0, &mut acknowledged);
     let last_upload = Instant::now();
     let restored = Node::start_with(&["--restore-from", &broker.url, "--restore-owner", "ended"]);

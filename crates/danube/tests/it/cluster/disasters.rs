@@ -99,8 +99,8 @@ fn no_disaster_loses_an_acknowledged_message() {
             if remaining.is_empty() {
                 remaining.extend(DISASTERS.into_iter().take(count));
             }
-            let (disaster, begun) =
-                (remaining.swap_remove(scene.pick(remaining.len())), Instant::now());
+            let disaster = remaining.swap_remove(scene.pick(remaining.len()));
+            let begun = Instant::now();
             let topic = TOPICS[scene.pick(TOPICS.len())].0;
             let victim = scene.cluster.owner(topic);
             println!("round {round}: {disaster:?} at broker {victim}");
@@ -115,7 +115,8 @@ fn no_disaster_loses_an_acknowledged_message() {
 
 #[test]
 fn a_broker_with_a_damaged_log_waits_for_its_replicas() {
-    let (mut cluster, topic) = (Cluster::start(), TOPICS[0].0);
+    let mut cluster = Cluster::start();
+    let topic = TOPICS[0].0;
     cluster.ok(&format!("topics create {topic} --intent task_queue"));
     cluster.ok(&format!("topics publish {topic} -m kept"));
     cluster.until_healthy();

@@ -55,7 +55,8 @@ impl Faults {
         variables: &(impl Fn(usize) -> Vec<String> + Sync),
     ) -> (Cluster, Faults) {
         let dir = tempfile::tempdir().expect("a directory");
-        let (source, library) = (dir.path().join("faults.c"), dir.path().join("faults.so"));
+        let source = dir.path().join("faults.c");
+        let library = dir.path().join("faults.so");
         std::fs::write(&source, include_str!("faults.c")).expect("written");
         let built = Command::new("cc")
             .args(["-shared", "-fPIC", "-o"])

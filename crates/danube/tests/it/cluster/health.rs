@@ -82,8 +82,8 @@ impl Scene {
 
     /// Reads every surface of [`OBSERVER`]. Returns the problem codes if all of them agree.
     fn agreed_problems(&self) -> Result<BTreeSet<String>, String> {
-        let (status, overview) =
-            (self.cluster.json("cluster status"), self.cluster.json("overview"));
+        let status = self.cluster.json("cluster status");
+        let overview = self.cluster.json("overview");
         let items = overview["attention"].as_array().expect("a list").iter();
         let items: Vec<_> = items.filter(|item| item["topic"] == "").collect();
         let text = |value: &Value| value.as_str().expect("text").to_owned();
@@ -284,9 +284,11 @@ fn first_warning(line: &str) -> String {
 #[tokio::test(flavor = "multi_thread")]
 async fn clients_of_a_dead_owner_are_told_why_and_continue_when_it_returns() {
     let mut scene = block_in_place(|| Scene::new(Cluster::start(), "wal"));
-    let (topic, id) = (&scene.topic.clone(), scene.cluster.ids[VICTIM]);
+    let topic = &scene.topic.clone();
+    let id = scene.cluster.ids[VICTIM];
     let url = |at: usize| scene.cluster.nodes[at].addresses().broker.clone();
-    let (victim, observer) = (url(VICTIM), url(OBSERVER));
+    let victim = url(VICTIM);
+    let observer = url(OBSERVER);
     let assert_told = |text: &str| {
         let is_told = text.contains(&format!("broker {id} has been unreachable"));
         assert!(is_told && text.contains("its disk has the only copy"), "{text}");
@@ -385,7 +387,8 @@ async fn sigterm_hands_over_many_queues_with_their_messages() {
     cluster.until("no topic is left", |cluster| cluster.member(VICTIM)["topics"] == 0);
 
     let consumer = cluster.client(OBSERVER).consumer("/default/q/*", "s").start(Position::Earliest);
-    let (consumer, mut consumed) = (consumer.subscribe().await.unwrap(), BTreeSet::new());
+    let consumer = consumer.subscribe().await.unwrap();
+    let mut consumed = BTreeSet::new();
     while consumed.len() < count {
         let message = within("a message", consumer.next()).await.unwrap();
         assert_eq!(message.offset(), 0, "the queue has moved, not failed over");

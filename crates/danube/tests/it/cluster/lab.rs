@@ -142,7 +142,8 @@ fn inject_system_fault(
     (fault, seed): (u64, u64),
     await_progress: impl Fn(&Cluster, usize),
 ) -> &'static str {
-    let (others, victim_only) = (&[1, 2].map(|step| (victim + step) % 3), &[victim]);
+    let others = &[1, 2].map(|step| (victim + step) % 3);
+    let victim_only = &[victim];
     let seed = 1 + seed.cast_signed();
     let (victim_fault, peer_fault, description) = match fault {
         10 => {

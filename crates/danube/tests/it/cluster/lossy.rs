@@ -14,7 +14,8 @@ fn a_topic_move_resumes_after_a_connection_reset() {
     let (cluster, faults) = Faults::start(true);
     cluster.ok(&format!("topics create {JOBS} --intent task_queue"));
     cluster.ok(&format!("topics create-subscription {JOBS} -s workers"));
-    let (runtime, owner) = (Runtime::new().expect("threads"), cluster.owner(JOBS));
+    let runtime = Runtime::new().expect("threads");
+    let owner = cluster.owner(JOBS);
     let client = cluster.client(owner);
     runtime.block_on(async {
         let producer = client.producer(JOBS).open().await.expect("opens");

@@ -44,7 +44,8 @@ fn assert_nothing_is_lost(cluster: &mut Cluster, created: &[String], jobs: &[Str
 
 /// Stops broker `at`, copies its data directory and starts it again.
 fn cold_copy(cluster: &mut Cluster, at: usize) -> PathBuf {
-    let (to, node) = (cluster.home.path().join("cold-copy"), &mut cluster.nodes[at]);
+    let to = cluster.home.path().join("cold-copy");
+    let node = &mut cluster.nodes[at];
     node.signal(Signal::INT);
     assert!(node.wait().success());
     let copied = Command::new("cp").arg("-a").args([node.data_dir(), &to]).status();
@@ -60,7 +61,9 @@ fn put_back_loses_nothing(
     choose: impl Fn(&Cluster) -> usize,
     take_copy: impl Fn(&mut Cluster, usize) -> PathBuf,
 ) {
-    let (mut cluster, mut created, mut jobs) = (Cluster::with_jobs(), Vec::new(), Vec::new());
+    let mut cluster = Cluster::with_jobs();
+    let mut created = Vec::new();
+    let mut jobs = Vec::new();
     cluster.publish_jobs(2, &mut jobs);
     let at = choose(&cluster);
     let copy = take_copy(&mut cluster, at);
@@ -102,15 +105,20 @@ fn a_follower_on_a_cold_copy_loses_nothing() {
 
 #[test]
 fn a_leader_that_returns_at_once_at_a_new_address_rejoins() {
-    let (mut cluster, mut created, mut jobs) = (Cluster::with_jobs(), Vec::new(), Vec::new());
+    let mut cluster = Cluster::with_jobs();
+    let mut created = Vec::new();
+    let mut jobs = Vec::new();
     create_topics(&cluster, 3, &mut created);
     cluster.publish_jobs(2, &mut jobs);
     let leader = find_leader(&cluster);
     let term = |cluster: &Cluster| {
         cluster.json("cluster status")["consensus"]["current_term"].as_u64().unwrap()
     };
-    let (term_before, address, seeds) = (term(&cluster), raft_address(), cluster.raft.join(","));
-    let (moved, node) = (cluster.home.path().join("moved"), &mut cluster.nodes[leader]);
+    let term_before = term(&cluster);
+    let address = raft_address();
+    let seeds = cluster.raft.join(",");
+    let moved = cluster.home.path().join("moved");
+    let node = &mut cluster.nodes[leader];
     node.kill();
     node.lose_machine(&moved, &["--raft-addr", &address, "--seed-nodes", &seeds]);
     std::fs::rename(&moved, node.data_dir()).unwrap();
@@ -126,14 +134,18 @@ fn a_leader_that_returns_at_once_at_a_new_address_rejoins() {
 
 #[test]
 fn replacing_two_disks_in_turn_keeps_the_quorum() {
-    let (mut cluster, mut created, mut jobs) = (Cluster::with_jobs(), Vec::new(), Vec::new());
+    let mut cluster = Cluster::with_jobs();
+    let mut created = Vec::new();
+    let mut jobs = Vec::new();
     create_topics(&cluster, 3, &mut created);
     cluster.publish_jobs(2, &mut jobs);
-    let (leader, seeds) = (find_leader(&cluster), cluster.raft.join(","));
+    let leader = find_leader(&cluster);
+    let seeds = cluster.raft.join(",");
     let replaced = [leader, (leader + 1) % 3];
     // Like an orchestrator, wait for nothing but readiness between the two.
     for at in replaced {
-        let (lost, node) = (cluster.home.path().join(format!("lost-{at}")), &mut cluster.nodes[at]);
+        let lost = cluster.home.path().join(format!("lost-{at}"));
+        let node = &mut cluster.nodes[at];
         node.kill();
         node.lose_machine(&lost, &["--raft-addr", &cluster.raft[at], "--seed-nodes", &seeds]);
         node.restart();
@@ -166,8 +178,8 @@ fn a_broker_without_a_majority_says_which_brokers_are_missing() {
     cluster.ok(&format!("topics create {JOBS} --intent audit_log"));
     cluster.publish_jobs(2, &mut jobs);
     cluster.kill_all();
-    let (endpoint, http) =
-        (format!("http://{}", admin[0]), cluster.nodes[0].addresses().http.clone());
+    let endpoint = format!("http://{}", admin[0]);
+    let http = cluster.nodes[0].addresses().http.clone();
     let (first, others) = cluster.nodes.split_first_mut().unwrap();
     // No assertion may fail inside the scope, which ends only once all brokers have started.
     let (status, ready) = std::thread::scope(|scope| {

@@ -83,7 +83,8 @@ struct Cluster {
 /// need each other's addresses before they start listening.
 fn raft_address() -> String {
     static COUNT: AtomicU32 = AtomicU32::new(1);
-    let (process, count) = (std::process::id(), COUNT.fetch_add(1, Ordering::Relaxed));
+    let process = std::process::id();
+    let count = COUNT.fetch_add(1, Ordering::Relaxed);
     match cfg!(target_os = "linux") {
         true => format!("127.252.{}.{}:{}", process >> 8 & 0xff, process & 0xff, 7650 + count),
         false => format!("127.0.0.1:{}", 7650 + count),
@@ -119,7 +120,8 @@ impl Cluster {
         }
         std::fs::write(&config, yaml).expect("written");
         let addresses = [(); 3].map(|()| raft_address());
-        let (seeds, config) = (&addresses.join(","), config.to_str().expect("text"));
+        let seeds = &addresses.join(",");
+        let config = config.to_str().expect("text");
         let nodes = std::thread::scope(|scope| {
             let starting = [0, 1, 2].map(|index| {
                 let at = &addresses[index];
@@ -195,7 +197,8 @@ impl Cluster {
         let mut line =
             format!("ctl {line} --endpoint {}", self.nodes[self.ctl_target].addresses().admin);
         if self.is_secured {
-            let (ca, token) = (self.secret("ca.pem"), self.secret("bootstrap_admin.token"));
+            let ca = self.secret("ca.pem");
+            let token = self.secret("bootstrap_admin.token");
             line += &format!(" --ca {ca} --token-file {token}");
         }
         danube(&line.split_whitespace().collect::<Vec<_>>())

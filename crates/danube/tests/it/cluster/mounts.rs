@@ -8,13 +8,15 @@ use std::os::unix::fs::symlink;
 /// Loses the owner's mount while it runs or while it is down, and mounts it again later.
 #[cfg(target_os = "linux")]
 fn lose_the_mount_of_the_owner(restarts: bool) {
-    let (volume, machines) = (temp_dir(), [(); 3].map(|()| temp_dir()));
+    let volume = temp_dir();
+    let machines = [(); 3].map(|()| temp_dir());
     let mount_point = |at: usize| machines[at].path().join("shared");
     let start = |at: usize, flags: &[&str]| {
         symlink(volume.path(), mount_point(at)).expect("mounted");
         Node::start_under(&["env", "-C", machines[at].path().to_str().expect("text")], flags)
     };
-    let (mut cluster, mut acknowledged) = (Cluster::start_with_launcher(false, &start), Vec::new());
+    let mut cluster = Cluster::start_with_launcher(false, &start);
+    let mut acknowledged = Vec::new();
     cluster.ok("cluster storage shared-fs --root /proc/self/cwd/shared");
     (0..3).for_each(|at| cluster.until_uploaded(at));
     cluster.ok(&format!("topics create {JOBS} --intent audit_log --persistence tier"));
@@ -68,13 +70,15 @@ fn the_topics_of_a_broker_that_starts_without_its_mount_fail_over() {
 
 #[test]
 fn a_restore_refuses_while_a_lost_object_may_hold_the_latest_catalog() {
-    let (mut cluster, mut acknowledged) = (Cluster::with_jobs(), Vec::new());
+    let mut cluster = Cluster::with_jobs();
+    let mut acknowledged = Vec::new();
     cluster.publish_jobs(5, &mut acknowledged);
     let owner = cluster.owner(JOBS);
     cluster.kill_all();
     let object = cluster.delete_chunk(owner, 1);
 
-    let (url, data) = (cluster.storage_url(), cluster.home.path().join("restored"));
+    let url = cluster.storage_url();
+    let data = cluster.home.path().join("restored");
     let listen = ["start", "--broker-addr", "127.0.0.1:0", "--http-addr", "127.0.0.1:0"];
     let own = ["--data-dir", data.to_str().unwrap(), "--raft-addr", &super::raft_address()];
     let restore = ["--restore-from", &url, "--restore-owner", "ended"];

@@ -62,7 +62,8 @@ impl Cluster {
 
     /// Starts a new cluster of one broker from this cluster's storage.
     pub(super) fn restore(&self) -> Node {
-        let (url, raft) = (self.storage_url(), super::raft_address());
+        let url = self.storage_url();
+        let raft = super::raft_address();
         Node::start_with(&[
             "--restore-from",
             &url,
@@ -117,7 +118,8 @@ pub(super) fn assert_has(node: &Node, acknowledged: &[String]) {
 
 #[test]
 fn an_owner_that_is_put_back_to_a_snapshot_of_any_age_loses_nothing() {
-    let (mut cluster, mut acknowledged) = (Cluster::with_jobs(), Vec::new());
+    let mut cluster = Cluster::with_jobs();
+    let mut acknowledged = Vec::new();
     let owner = cluster.owner(JOBS);
     cluster.publish_jobs(3, &mut acknowledged);
     let snapshot = cluster.snapshot(owner);
@@ -137,7 +139,8 @@ fn an_owner_that_is_put_back_to_a_snapshot_of_any_age_loses_nothing() {
 
 #[test]
 fn a_standalone_broker_catches_up_unless_its_catalog_went_back_too() {
-    let (home, mut node) = (tempfile::tempdir().unwrap(), Node::start());
+    let home = tempfile::tempdir().unwrap();
+    let mut node = Node::start();
     let ok = |node: &Node, line: &str| assert_eq!(ctl(node, line).code, 0, "{line}");
     let [shared, first, second] = ["shared", "first", "second"].map(|name| home.path().join(name));
     std::fs::create_dir(&shared).unwrap();
@@ -178,7 +181,8 @@ fn a_standalone_broker_catches_up_unless_its_catalog_went_back_too() {
 
 #[test]
 fn a_lost_object_stops_the_failover_until_the_owner_returns_or_the_loss_is_accepted() {
-    let (mut cluster, mut acknowledged) = (Cluster::with_jobs(), Vec::new());
+    let mut cluster = Cluster::with_jobs();
+    let mut acknowledged = Vec::new();
     let owner = cluster.owner(JOBS);
     cluster.avoid(owner);
     for accepts_loss in [false, true] {
@@ -209,7 +213,8 @@ fn a_lost_object_stops_the_failover_until_the_owner_returns_or_the_loss_is_accep
 
 #[test]
 fn a_restore_has_a_topic_that_just_moved_and_fences_the_old_cluster() {
-    let (mut cluster, mut acknowledged) = (Cluster::with_jobs(), Vec::new());
+    let mut cluster = Cluster::with_jobs();
+    let mut acknowledged = Vec::new();
     cluster.publish_jobs(2, &mut acknowledged);
     cluster.ok(&format!("topics unload {JOBS}"));
     cluster.until_moves_finish();
@@ -279,7 +284,8 @@ fn a_leader_that_is_put_back_loses_no_topic_and_its_clone_is_refused() {
         });
     }
 
-    let (data, raft) = (snapshot.to_str().unwrap(), super::raft_address());
+    let data = snapshot.to_str().unwrap();
+    let raft = super::raft_address();
     let listen = ["start", "--broker-addr", "127.0.0.1:0", "--http-addr", "127.0.0.1:0"];
     let clone = danube(&[&listen[..], &["--data-dir", data, "--raft-addr", &raft]].concat());
     assert!(clone.stderr.contains("this data directory is a copy"), "{clone:?}");
@@ -290,11 +296,13 @@ fn a_leader_that_is_put_back_loses_no_topic_and_its_clone_is_refused() {
 
 #[test]
 fn new_seed_nodes_suffice_when_all_addresses_change() {
-    let (mut cluster, mut acknowledged) = (Cluster::with_jobs(), Vec::new());
+    let mut cluster = Cluster::with_jobs();
+    let mut acknowledged = Vec::new();
     cluster.publish_jobs(2, &mut acknowledged);
     cluster.kill_all();
     let addresses = [(); 3].map(|()| super::raft_address());
-    let (seeds, moved) = (addresses.join(","), cluster.home.path().join("moved"));
+    let seeds = addresses.join(",");
+    let moved = cluster.home.path().join("moved");
     for (node, raft) in cluster.nodes.iter_mut().zip(&addresses) {
         node.lose_machine(&moved, &["--raft-addr", raft, "--seed-nodes", &seeds]);
         std::fs::rename(&moved, node.data_dir()).unwrap();

@@ -72,10 +72,8 @@ async fn a_broker_forwards_streams_with_the_permissions_of_the_client() {
         .expect("the topics are spread over the brokers");
     let root =
         std::fs::read_to_string(cluster.secret("bootstrap_admin.token")).expect("the file exists");
-    let (mut root, mut ann) = (
-        client(&cluster, &root).await,
-        client(&cluster, &cluster.ok("security tokens issue --subject ann")).await,
-    );
+    let mut root = client(&cluster, &root).await;
+    let mut ann = client(&cluster, &cluster.ok("security tokens issue --subject ann")).await;
 
     let (_requests, outgoing) = requests(open(&topics[remote..=remote]));
     let refused = next(&mut ann.publish(outgoing).await.expect("admitted").into_inner()).await;

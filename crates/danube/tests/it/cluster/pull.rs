@@ -8,11 +8,9 @@ use crate::tasks::JOBS;
 async fn leases_hold_through_a_move_and_a_lost_disk_and_any_broker_settles_them() {
     let mut cluster = Cluster::start();
     cluster.ok(&format!("topics create {JOBS} --intent task_queue --partitions 6"));
-    let (client, one, two) = (
-        cluster.client(0),
-        Puller::connect(&cluster.nodes[0]).await,
-        Puller::connect(&cluster.nodes[1]).await,
-    );
+    let client = cluster.client(0);
+    let one = Puller::connect(&cluster.nodes[0]).await;
+    let two = Puller::connect(&cluster.nodes[1]).await;
     let (first, second, ()) =
         tokio::join!(one.take(JOBS, 9), two.take(JOBS, 9), submit(&client, JOBS, 18));
     let all = [first, second].concat();

@@ -28,8 +28,8 @@ pub(super) fn damage_file(path: &Path, position: usize, truncates: bool) {
     use std::os::unix::fs::FileExt;
     let bytes = std::fs::read(path).expect("readable");
     let Some(last) = bytes.iter().rposition(|byte| *byte != 0) else { return };
-    let (at, file) =
-        (position % (last + 1), std::fs::File::options().write(true).open(path).expect("writable"));
+    let at = position % (last + 1);
+    let file = std::fs::File::options().write(true).open(path).expect("writable");
     let damaged = if truncates {
         file.set_len(at as u64)
     } else {
@@ -123,7 +123,8 @@ async fn messages_and_acks_survive_the_loss_of_every_disk_in_turn() {
 #[tokio::test(flavor = "multi_thread")]
 async fn without_a_majority_nothing_is_acknowledged_or_delivered() {
     let (mut cluster, owner) = Cluster::replicated("task_queue");
-    let (client, followers) = (cluster.client(owner), [1, 2].map(|step| (owner + step) % 3));
+    let client = cluster.client(owner);
+    let followers = [1, 2].map(|step| (owner + step) % 3);
     let producer = client.producer(JOBS).timeout(TIMEOUT).open().await.unwrap();
     let consumer = client.consumer(JOBS, "workers").subscribe().await.unwrap();
     cluster.ctl_target = owner;
@@ -292,7 +293,8 @@ async fn replicas_free_the_space_of_finished_tasks() {
 
 #[test]
 fn an_owner_that_is_put_back_to_a_snapshot_catches_up_from_the_replicas() {
-    let ((mut cluster, owner), mut acknowledged) = (Cluster::replicated("audit_log"), Vec::new());
+    let (mut cluster, owner) = Cluster::replicated("audit_log");
+    let mut acknowledged = Vec::new();
     cluster.publish_jobs(3, &mut acknowledged);
     let snapshot = cluster.snapshot(owner);
     for _ in 0..2 {
@@ -307,8 +309,10 @@ fn an_owner_that_is_put_back_to_a_snapshot_catches_up_from_the_replicas() {
 
 #[test]
 fn the_last_replica_is_used_only_once_an_operator_accepts_a_loss() {
-    let ((mut cluster, owner), mut acknowledged) = (Cluster::replicated("audit_log"), Vec::new());
-    let (survivor, third) = ((owner + 1) % 3, (owner + 2) % 3);
+    let (mut cluster, owner) = Cluster::replicated("audit_log");
+    let mut acknowledged = Vec::new();
+    let survivor = (owner + 1) % 3;
+    let third = (owner + 2) % 3;
     cluster.lose_disk(third);
     cluster.publish_jobs(3, &mut acknowledged);
     cluster.lose_disk(owner);

@@ -38,7 +38,8 @@ fn force_recovery(cluster: &mut Cluster, survivor: usize) {
 
 #[test]
 fn a_copy_has_the_topics_of_all_brokers_while_they_move_and_leaves_the_cluster_alone() {
-    let (mut cluster, mut acknowledged) = (Cluster::with_jobs(), Vec::new());
+    let mut cluster = Cluster::with_jobs();
+    let mut acknowledged = Vec::new();
     cluster.ok(&format!("topics create {QUEUE} --intent task_queue --persistence tier"));
     cluster.ok(&format!("topics create-subscription {QUEUE} --subscription workers"));
     assert_ne!(cluster.owner(QUEUE), cluster.owner(JOBS));
@@ -138,7 +139,8 @@ fn a_path_that_names_separate_directories_is_refused_and_a_later_broker_is_repor
 
 #[test]
 fn an_old_snapshot_that_starts_during_a_storage_outage_gives_up_its_topics() {
-    let (mut cluster, mut acknowledged) = (Cluster::with_jobs(), Vec::new());
+    let mut cluster = Cluster::with_jobs();
+    let mut acknowledged = Vec::new();
     let owner = cluster.owner(JOBS);
     cluster.publish_jobs(3, &mut acknowledged);
     // Without a quorum the catalog cannot record the log's new end, which would stop the start.
@@ -168,7 +170,8 @@ fn an_old_snapshot_that_starts_during_a_storage_outage_gives_up_its_topics() {
 
 #[test]
 fn a_forced_recovery_from_an_outdated_catalog_acknowledges_nothing_and_a_restore_has_all() {
-    let (mut cluster, mut acknowledged) = (Cluster::with_jobs(), Vec::new());
+    let mut cluster = Cluster::with_jobs();
+    let mut acknowledged = Vec::new();
     let survivor = cluster.owner(JOBS);
     cluster.avoid(survivor);
     cluster.publish_jobs(2, &mut acknowledged);
@@ -191,7 +194,8 @@ fn a_forced_recovery_from_an_outdated_catalog_acknowledges_nothing_and_a_restore
 
 #[test]
 fn the_old_majority_acknowledges_nothing_after_a_forced_recovery() {
-    let (mut cluster, mut acknowledged) = (Cluster::with_jobs(), Vec::new());
+    let mut cluster = Cluster::with_jobs();
+    let mut acknowledged = Vec::new();
     let owner = cluster.owner(JOBS);
     let [survivor, third] = [1, 2].map(|step| (owner + step) % 3);
     cluster.publish_jobs(2, &mut acknowledged);

@@ -86,7 +86,8 @@ impl Operator {
 
     /// Gives the stopped broker `at` the flags for its next start, with or without its disk.
     fn prepare(&mut self, at: usize, flags: &[String], keeps_disk: bool) {
-        let (node, moved) = (&mut self.cluster.nodes[at], self.cluster.home.path().join("moved"));
+        let node = &mut self.cluster.nodes[at];
+        let moved = self.cluster.home.path().join("moved");
         node.lose_machine(&moved, &as_strs(flags));
         match keeps_disk {
             true => std::fs::rename(&moved, node.data_dir()).expect("moved back"),
@@ -106,7 +107,8 @@ impl Operator {
     fn remove(&mut self, at: usize) -> Vec<String> {
         self.cluster.until_declared_dead(at);
         self.cluster.until_moves_finish();
-        let (id, raft) = (self.cluster.ids[at].to_string(), self.cluster.raft.clone());
+        let id = self.cluster.ids[at].to_string();
+        let raft = self.cluster.raft.clone();
         let examples = [
             (EXAMPLE_ID, &*id),
             ("10.0.0.1:7650", &*raft[(at + 1) % 3]),
@@ -188,7 +190,8 @@ pub(super) fn as_strs(flags: &[String]) -> Vec<&str> {
 
 #[test]
 fn the_runbook_keeps_every_acknowledged_message_of_a_cluster() {
-    let (cluster, acknowledged) = (Cluster::start(), vec!["first entry".to_owned()]);
+    let cluster = Cluster::start();
+    let acknowledged = vec!["first entry".to_owned()];
     let mut operator = Operator { cluster, acknowledged, sections: Vec::new() };
     operator.run_script(block("Shared storage as a backup", "sh"), &[]);
     // Each broker gets a topic that waits for its disk.

@@ -50,7 +50,8 @@ impl Traffic {
             let history = History { may_lag: level == "wal_shipped", ..History::default() };
             histories.send_modify(|all| drop(all.insert(topic, history)));
         }
-        let (runtime, stop) = (Runtime::new().expect("threads"), CancellationToken::new());
+        let runtime = Runtime::new().expect("threads");
+        let stop = CancellationToken::new();
         let client = cluster.client(0);
         let producers = topics.iter().map(|(topic, ..)| {
             runtime.spawn(produce(client.clone(), topic, histories.clone(), stop.clone()))

@@ -8,7 +8,8 @@ use serde_json::{Value, json};
 
 #[test]
 fn the_audit_log_names_a_client_that_made_no_handshake() {
-    let (node, directory) = (Node::start(), tempfile::tempdir().expect("created"));
+    let node = Node::start();
+    let directory = tempfile::tempdir().expect("created");
     let log = directory.path().join("audit");
     Mcp::without_handshake(&node, &["--audit-log", log.to_str().expect("text")])
         .ok("list_topics", &json!({}));

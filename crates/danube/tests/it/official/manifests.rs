@@ -135,7 +135,8 @@ fn prune_keeps_resources_in_use_unless_forced_and_always_keeps_built_in_ones() {
 
 #[test]
 fn a_manifest_can_declare_a_store_and_topics_that_use_it() {
-    let (node, dir) = (Node::start(), tempfile::tempdir().expect("a directory"));
+    let node = Node::start();
+    let dir = tempfile::tempdir().expect("a directory");
     let root = dir.path().display();
     let manifest = format!(
         "shared_fs: {{root: {root}}}\ntopics: [{{name: kept, intent: task_queue, storage_mode: cloud_tiered}}]"

@@ -411,7 +411,8 @@ async fn cluster(admin: &mut Admin) {
         .expect_error(buffer, &unreachable, Code::FailedPrecondition, "write buffer is unreachable")
         .await;
 
-    let (plan, apply) = ("ClusterAdmin/PlanDesiredState", "ClusterAdmin/ApplyDesiredState");
+    let plan = "ClusterAdmin/PlanDesiredState";
+    let apply = "ClusterAdmin/ApplyDesiredState";
     let one = || t(1, "topics:\n  - name: /default/declared\n    intent: task_queue\n");
     let created = "[1:create_topic 2:/default/declared";
     admin.expect_ok(plan, &[one()], &[&format!("1:{created}")]).await;
@@ -428,16 +429,19 @@ async fn cluster(admin: &mut Admin) {
 
 async fn security(admin: &mut Admin) {
     let support = [t(1, "support"), t(2, "Lookup"), t(2, "ReadPayload")].concat();
-    let (role, name) = ("[1:support 2:Lookup 2:ReadPayload]", || t(1, "support"));
+    let role = "[1:support 2:Lookup 2:ReadPayload]";
+    let name = || t(1, "support");
     admin.expect_ok("SecurityAdmin/CreateRole", &[t(1, &support)], &["1:1"]).await;
     admin.expect_ok("SecurityAdmin/GetRole", &[name()], &[&format!("1:{role}")]).await;
     admin.expect_ok("SecurityAdmin/ListRoles", &[], &["1:[1:admin 2:Lookup", " 3:1]", role]).await;
 
-    let (of_topic, id) = ([t(5, "topic"), t(6, "/agents/**")].concat(), "anns");
+    let of_topic = [t(5, "topic"), t(6, "/agents/**")].concat();
+    let id = "anns";
     let binding = [t(1, id), t(2, "user"), t(3, "ann"), t(4, "support"), of_topic].concat();
     let shown = "1:[1:anns 2:user 3:ann 4:support 5:topic 6:/agents/**]";
     admin.expect_ok("SecurityAdmin/CreateBinding", &[t(1, &binding)], &["1:1"]).await;
-    let (scope, id) = ([t(1, "topic"), t(2, "/agents/**")].concat(), t(3, id));
+    let scope = [t(1, "topic"), t(2, "/agents/**")].concat();
+    let id = t(3, id);
     let key = [[scope.clone(), id].concat()];
     admin.expect_ok("SecurityAdmin/GetBinding", &key, &[shown]).await;
     admin.expect_ok("SecurityAdmin/ListBindings", &[scope], &[shown]).await;

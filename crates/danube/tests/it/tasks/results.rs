@@ -274,7 +274,8 @@ async fn submit_refuses_a_topic_that_keeps_nothing_until_it_is_replaced() {
 #[tokio::test(flavor = "multi_thread")]
 async fn results_and_schedules_are_hidden_from_other_namespaces() {
     let node = Node::start_with(&["--auth-mode", "auto-tls"]);
-    let (tls, url) = (node.data_dir().join("tls"), &node.addresses().broker);
+    let tls = node.data_dir().join("tls");
+    let url = &node.addresses().broker;
     let read = |name: &str| std::fs::read_to_string(tls.join(name)).expect("generated");
     let ctl = |token: &str, line: &str| {
         let line =
@@ -292,8 +293,8 @@ async fn results_and_schedules_are_hidden_from_other_namespaces() {
         ctl(&admin, &format!("security tokens issue --subject {name} --type user"))
     };
     ctl(&admin, "namespaces create other");
-    let (insider, outsider) =
-        (tenant("ann", "producer", "default"), tenant("bob", "admin", "other"));
+    let insider = tenant("ann", "producer", "default");
+    let outsider = tenant("bob", "admin", "other");
     let finished = Finished::run(&client(&admin)).await;
     finished.check(&client(&insider)).await;
     assert_eq!(ctl(&insider, "tasks submit jobs -m hello"), "/default/jobs@2\n");

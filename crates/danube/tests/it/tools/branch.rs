@@ -8,7 +8,8 @@ const TOPIC: &str = "/default/jobs";
 const BRANCH: &str = "/default/jobs-again";
 
 fn produce(node: &Node, topic: &str, count: u32) {
-    let (service, count) = (node.addresses().broker.clone(), count.to_string());
+    let service = node.addresses().broker.clone();
+    let count = count.to_string();
     let flags = ["--count", &count, "--interval", "0"];
     danube_ok(&[&["produce", "-s", &service, "-t", topic, "-m", "x"], &flags[..]].concat());
 }
@@ -92,7 +93,8 @@ fn branching_is_atomic_when_the_broker_is_killed() {
     for round in 0..6 {
         produce(&node, TOPIC, 50);
         next += 50;
-        let (admin, name) = (node.addresses().admin.clone(), format!("{BRANCH}-{round}"));
+        let admin = node.addresses().admin.clone();
+        let name = format!("{BRANCH}-{round}");
         let mut branch = command();
         branch.args(["ctl", "--endpoint", &admin, "topics", "branch", TOPIC, &name]);
         let mut branch = branch.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("runs");

@@ -42,7 +42,8 @@ async fn peek_has_no_side_effects() {
             assert_eq!(offsets, [0, 1, 2, 3, 4]);
         }
         let json = topics_json(&node, &["peek", topic, "--from", "offset:3", "-n", "2"]);
-        let (text, bytes) = (&json[0], &json[1]);
+        let text = &json[0];
+        let bytes = &json[1];
         assert_eq!((&text["routing_key"], &text["payload"]), (&"k3".into(), &"d".into()));
         assert_eq!((&text["encoding"], &text["size"]), (&"text".into(), &1.into()));
         assert_eq!((&bytes["payload"], &bytes["encoding"]), (&"/wAE".into(), &"base64".into()));

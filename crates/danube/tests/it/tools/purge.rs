@@ -13,7 +13,8 @@ const DEAD_LETTERS: &str = "/default/jobs-dlq";
 #[track_caller]
 fn state(node: &Node) -> [u64; 3] {
     let described = topics_json(node, &["describe", TOPIC]);
-    let (partition, subscription) = (&described["partitions"][0], &described["subscriptions"][0]);
+    let partition = &described["partitions"][0];
+    let subscription = &described["subscriptions"][0];
     [&partition["start_offset"], &subscription["cursor"], &subscription["backlog"]]
         .map(|value| value.as_u64().expect("a number"))
 }
@@ -61,7 +62,8 @@ fn purge_is_atomic_when_the_broker_is_killed() {
     let mut node = Node::start();
     topics_ok(&node, &["create", TOPIC, "--intent", "task_queue"]);
     topics_ok(&node, &["create-subscription", TOPIC, "-s", "workers"]);
-    let (mut start, mut next) = (0, 0);
+    let mut start = 0;
+    let mut next = 0;
     for _ in 0..6 {
         let service = node.addresses().broker.clone();
         crate::harness::danube_ok(&[

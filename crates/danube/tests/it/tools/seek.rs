@@ -7,7 +7,8 @@ use tokio::task::block_in_place;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn seek_cancels_in_flight_deliveries() {
     let node = block_in_place(Node::start);
-    let (topic, dead) = ("/default/jobs", "/default/jobs-dlq");
+    let topic = "/default/jobs";
+    let dead = "/default/jobs-dlq";
     block_in_place(|| topics_ok(&node, &["create", topic, "--intent", "event_stream"]));
     let mut wire = Wire::connect(&node.addresses().broker).await;
     let consumer = wire.subscribe(topic, "s", "c").await.expect("attached");

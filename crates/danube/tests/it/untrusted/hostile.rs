@@ -133,7 +133,8 @@ impl Fixture {
     /// Returns the values of an argument that names a server or a path, with `text` in them. All of
     /// them stay on the mocks or in the temporary directory.
     fn confined(&self, op: &Op, argument: &str, text: &str) -> Option<Vec<Value>> {
-        let (s3, valkey) = (self.mocks.s3, self.mocks.valkey);
+        let s3 = self.mocks.s3;
+        let valkey = self.mocks.valkey;
         let options = |name: &str, value: &str| -> Value {
             let mut options = object(json!({
                 "endpoint": format!("http://{s3}"), "access_key": "key", "secret_key": "key",
@@ -208,7 +209,9 @@ impl Fixture {
 
     /// Returns calls of `op` with `text` in one argument each, and that argument's name.
     fn calls(&self, op: &Op, text: &str) -> Vec<(String, Arguments)> {
-        let (base, schema, command) = (self.base(op), op.input_schema(), op.command());
+        let base = self.base(op);
+        let schema = op.input_schema();
+        let command = op.command();
         let mut calls = Vec::new();
         for argument in command.get_arguments() {
             let name = argument.get_id().as_str();
@@ -459,7 +462,8 @@ async fn publish_and_fail(fixture: &Fixture, texts: &[String]) {
     let mut wire = Wire::connect(url).await;
     let id = wire.create_producer("/default/orders", "p").await.expect("a producer");
     let mut order = message("/default/orders", id, "p", json!({CONTROL: 1}).to_string().into());
-    (order.schema_id, order.schema_version) = (schema["schema_id"].as_u64(), Some(1));
+    order.schema_id = schema["schema_id"].as_u64();
+    order.schema_version = Some(1);
     wire.send(order).await.expect("accepted with a warning");
 }
 
@@ -530,7 +534,8 @@ async fn hostile_text_stays_text_in_security_operations_and_the_audit_log() {
 async fn the_command_line_prints_no_control_character_and_its_documents_keep_whole_values() {
     let mut fixture = Fixture::start(&[]).await;
     prepare(&fixture.direct).await;
-    let (long, key) = ("x".repeat(70_000), format!("{CONTROL}{}", "k".repeat(10_000)));
+    let long = "x".repeat(70_000);
+    let key = format!("{CONTROL}{}", "k".repeat(10_000));
     let publish = json!({"topic": JOBS, "message": CONTROL, "key": key});
     fixture.direct.run_ok("topics_publish", publish).await;
     let mut runs = Vec::new();

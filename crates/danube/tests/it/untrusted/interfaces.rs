@@ -104,7 +104,8 @@ pub fn ctl(node: &Node, words: &[&str]) -> Run {
 
 /// Runs an operation through `danube ctl`.
 pub fn ctl_operation(node: &Node, op: &Op, arguments: &Arguments, format: &str) -> Run {
-    let (mut flags, mut operands) = (vec![format!("--output={format}")], vec!["--".to_owned()]);
+    let mut flags = vec![format!("--output={format}")];
+    let mut operands = vec!["--".to_owned()];
     for argument in op.command().get_arguments() {
         for text in arguments.get(argument.get_id().as_str()).map(texts).unwrap_or_default() {
             match argument.get_long() {
@@ -285,7 +286,8 @@ impl Browser {
     /// Returns every page reachable from the overview, keyed by path. Only the first query string
     /// of each path is fetched, so pagination links are not followed.
     pub fn crawl(&self) -> BTreeMap<String, Page> {
-        let (mut pages, mut waiting) = (BTreeMap::new(), VecDeque::from(["/".to_owned()]));
+        let mut pages = BTreeMap::new();
+        let mut waiting = VecDeque::from(["/".to_owned()]);
         while let Some(target) = waiting.pop_front() {
             let path = target.split(['?', '#']).next().unwrap_or_default().to_owned();
             if !path.starts_with('/') || path.starts_with("/assets") || pages.contains_key(&path) {

@@ -23,8 +23,8 @@ async fn a_key_over_the_limit_is_rejected_on_both_protocols() {
     let node = start_broker(&[]);
     let direct = Direct::connect(&node);
     direct.run_ok("topics_create", json!({"topic": JOBS, "intent": "task_queue"})).await;
-    let (longest, limit) =
-        ("k".repeat(ROUTING_KEY_LEN_MAX), format!("at most {ROUTING_KEY_LEN_MAX}"));
+    let longest = "k".repeat(ROUTING_KEY_LEN_MAX);
+    let limit = format!("at most {ROUTING_KEY_LEN_MAX}");
     let too_long = format!("{longest}k");
 
     let mut wire = Wire::connect(&node.addresses().broker).await;
@@ -77,7 +77,8 @@ async fn a_stored_message_over_the_limits_is_shown_delivered_dead_lettered_and_r
     direct.run_ok("topics_set_failure_policy", policy).await;
     let mut wire = Wire::connect(&node.addresses().broker).await;
     let id = wire.create_producer(JOBS, "p").await.expect("a producer");
-    let (key, value) = ("k".repeat(70_000), "v".repeat(ATTRIBUTE_VALUE_LEN_MAX + 1));
+    let key = "k".repeat(70_000);
+    let value = "v".repeat(ATTRIBUTE_VALUE_LEN_MAX + 1);
     let mut old =
         StreamMessage { routing_key: Some(key.clone()), ..message(JOBS, id, "p", vec![1]) };
     old.attributes.insert("note".into(), value.clone());

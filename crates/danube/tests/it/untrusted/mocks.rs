@@ -34,7 +34,8 @@ pub struct Mocks {
 impl Mocks {
     pub async fn start() -> Mocks {
         let bind = async || TcpListener::bind("127.0.0.1:0").await.expect("a free port");
-        let (s3, valkey) = (bind().await, bind().await);
+        let s3 = bind().await;
+        let valkey = bind().await;
         let address = |listener: &TcpListener| listener.local_addr().expect("it is bound");
         let mocks = Mocks { s3: address(&s3), valkey: address(&valkey), state: Arc::default() };
         let router = Router::new().fallback(serve_s3).with_state(Arc::clone(&mocks.state));

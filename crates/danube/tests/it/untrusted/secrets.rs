@@ -107,8 +107,8 @@ fn plantings(op: &Op, argument: &str, mocks: &Mocks, round: usize) -> Vec<Value>
                 }
                 call
             };
-            let (url, secret) =
-                (format!("http://{}/in?token={MARKER}", mocks.s3), MARKER.repeat(8));
+            let url = format!("http://{}/in?token={MARKER}", mocks.s3);
+            let secret = MARKER.repeat(8);
             vec![
                 call(&format!("http://ann:{MARKER}@{}", mocks.s3), &secret),
                 call(&url, MARKER),

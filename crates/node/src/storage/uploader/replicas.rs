@@ -67,7 +67,8 @@ impl UploadSupervisor {
 
     /// Waits until one of this broker's replicated topics is deleted, moved or set to `wal`.
     async fn until_a_topic_is_unprotected(&self) {
-        let (node, view) = (self.meta.node(), self.meta.view());
+        let node = self.meta.node();
+        let view = self.meta.view();
         let is_protected =
             |topic: &Topic| topic.owner == node && topic.persistence().needs_object_store();
         let protected: Vec<_> = view

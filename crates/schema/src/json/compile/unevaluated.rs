@@ -88,7 +88,8 @@ impl Compiler<'_> {
         }
         // A cycle is reported by the compiler.
         self.expansions.insert(location.clone(), 1);
-        let (mut size, mut inner) = (1_usize, Vec::new());
+        let mut size = 1_usize;
+        let mut inner = Vec::new();
         for (keyword, value) in object {
             let here = child_location(location, keyword);
             match (keyword.as_str(), value) {

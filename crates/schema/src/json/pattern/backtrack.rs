@@ -150,7 +150,9 @@ impl ProgramCompiler<'_> {
                 let counter = self.program.registers;
                 self.program.registers += 2;
                 self.emit(Instruction::EnterLoop(counter));
-                let (min, max, greedy) = (*lo, *hi, *greedy);
+                let min = *lo;
+                let max = *hi;
+                let greedy = *greedy;
                 let head = self.emit(Instruction::Loop { counter, min, max, greedy, exit: 0 });
                 self.emit(Instruction::Iterate(counter));
                 self.expr(child)?;
@@ -248,7 +250,9 @@ impl Matcher<'_> {
     /// `Match`. If `end` is given, the match must end at that input position. On failure, the stack
     /// and the registers are restored.
     fn run(&mut self, mut address: usize, mut position: usize, end: Option<usize>) -> Option<bool> {
-        let (base, program, text) = (self.stack.len(), self.program, self.text);
+        let base = self.stack.len();
+        let program = self.program;
+        let text = self.text;
         loop {
             self.spend(1)?;
             let instruction = &program.instructions[address];
@@ -368,7 +372,8 @@ fn contains(class: &ClassUnicode, char: char) -> bool {
 }
 
 fn holds_at(assertion: Assertion, text: &str, position: usize) -> bool {
-    let (before, after) = (text[..position].chars().next_back(), text[position..].chars().next());
+    let before = text[..position].chars().next_back();
+    let after = text[position..].chars().next();
     let is_word = |char: Option<char>| char.is_some_and(regex_syntax::is_word_character);
     let ends_line = |char: Option<char>, crlf: bool| {
         char.is_none_or(|char| char == '\n' || crlf && char == '\r')

@@ -23,7 +23,8 @@ pub(crate) fn translate(pattern: &str) -> Result<String, String> {
             Translator { rest: pattern, out: String::new(), nested_classes, verbose: false };
         translator.run().map(|()| translator.out)
     };
-    let (mut first, mut second) = (read(true), read(false));
+    let mut first = read(true);
+    let mut second = read(false);
     if first == second {
         return first;
     }
@@ -219,7 +220,8 @@ impl<'a> Translator<'a> {
 
     /// Translates the character class that follows a `[`.
     fn class(&mut self) -> Result<(), String> {
-        let (text, start) = (self.rest, self.out.len());
+        let text = self.rest;
+        let start = self.out.len();
         let rust_class = self.rust_class();
         let Some(RustClass { len, is_nested }) = rust_class else { return self.ecma_class() };
         if !is_nested && self.ecma_class().is_ok() {
@@ -270,12 +272,16 @@ impl<'a> Translator<'a> {
             return None;
         }
         let bytes = self.rest.as_bytes();
-        let (mut at, mut depth, mut opened, mut nested) = (0, 1, true, false);
+        let mut at = 0;
+        let mut depth = 1;
+        let mut opened = true;
+        let mut nested = false;
         while at < bytes.len() {
             if std::mem::take(&mut opened) {
                 at += usize::from(bytes[at] == b'^');
                 if bytes.get(at) == Some(&b']') {
-                    (at, nested) = (at + 1, true);
+                    at += 1;
+                    nested = true;
                 }
                 continue;
             }

@@ -187,10 +187,11 @@ impl Solver<'_> {
     }
 
     pub(super) fn string(&mut self, literals: &[Goal]) -> SolveResult {
-        let (mut min, mut max) = (0_u64, None::<u64>);
+        let mut min = 0_u64;
+        let mut max = None::<u64>;
         let mut lower = |len: u64| max = Some(max.map_or(len, |known| known.min(len)));
-        let (mut matching, mut not_matching): (Vec<&Pattern>, Vec<&Pattern>) =
-            (Vec::new(), Vec::new());
+        let mut matching: Vec<&Pattern> = Vec::new();
+        let mut not_matching: Vec<&Pattern> = Vec::new();
         let mut excluded = BTreeSet::new();
         for goal in literals {
             match (&goal.node.form, goal.positive) {

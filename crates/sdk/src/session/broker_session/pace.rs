@@ -93,7 +93,8 @@ mod tests {
 
     #[test]
     fn threshold_is_half_the_outstanding_responses_unless_urgent() {
-        let (mut pace, now) = (FramePacer::default(), Instant::now());
+        let mut pace = FramePacer::default();
+        let now = Instant::now();
         pace.sent(3, now);
         assert_eq!((senders_needed(&pace), pace.deadline(now)), (Some(1), None), "no delay");
         pace.sent(37, now);
@@ -113,7 +114,8 @@ mod tests {
 
     #[test]
     fn late_responses_delay_only_one_frame() {
-        let (mut pace, now) = (FramePacer::default(), Instant::now());
+        let mut pace = FramePacer::default();
+        let now = Instant::now();
         pace.sent(40, now);
         assert_eq!(pace.deadline(now), Some(now + WAIT_MAX));
         assert_eq!((pace.deadline(now + WAIT_MAX), senders_needed(&pace)), (None, Some(1)));

@@ -208,7 +208,8 @@ impl TaskLease {
         }
         loop {
             if self.is_lost() {
-                let (topic, offset) = (self.message.topic().to_owned(), self.message.offset);
+                let topic = self.message.topic().to_owned();
+                let offset = self.message.offset;
                 return Err(Error::LeaseLost {
                     topic,
                     offset,
@@ -238,7 +239,8 @@ impl TaskLease {
         command: &TaskCommand,
     ) -> Result<Option<Duration>, Error> {
         let delivery = self.message.range();
-        let (deliveries, range) = (DeliveryRanges::one(delivery), Some(delivery));
+        let deliveries = DeliveryRanges::one(delivery);
+        let range = Some(delivery);
         let ticket = match command {
             TaskCommand::Ack => queue.ack(deliveries),
             TaskCommand::Extend => queue.extend(delivery, self.length),

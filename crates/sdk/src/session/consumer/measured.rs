@@ -38,7 +38,8 @@ impl ReceiveDriver {
         let session = BrokerSession::new(BrokerRoute::direct(&url));
         let cluster = Arc::new(ClusterConnections::new(url, ClientOptions::default()));
         let credit = Credit { consumer: 0, messages: batch, bytes: u64::MAX };
-        let (open, ack_linger) = (OpenConsumer::default(), Duration::ZERO);
+        let open = OpenConsumer::default();
+        let ack_linger = Duration::ZERO;
         let (supervisor, _) = ConsumerSupervisor::new(
             &cluster,
             ConsumerSpec { leases: None, open, credit, ack_linger },

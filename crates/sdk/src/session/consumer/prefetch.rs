@@ -81,7 +81,8 @@ impl DeliveryChunk {
         let Deliveries { epoch, lease_ms, messages, .. } = deliveries;
         let lease = Duration::from_millis(lease_ms);
         let extend_at = now + lease / LEASE_RENEWAL_DIVISOR;
-        let (deliveries, freed) = (messages.into(), FreedCredit::default());
+        let deliveries = messages.into();
+        let freed = FreedCredit::default();
         DeliveryChunk { queue, epoch, lease, extend_at, deliveries, freed }
     }
 
@@ -92,7 +93,8 @@ impl DeliveryChunk {
     }
 
     fn range(&self, delivered: &Delivered) -> Range {
-        let (first, attempt) = (delivered.offset.0, delivered.attempt);
+        let first = delivered.offset.0;
+        let attempt = delivered.attempt;
         Range { first, count: 1, attempt, epoch: self.epoch }
     }
 

@@ -173,7 +173,8 @@ impl SessionConsumer {
         session: &Arc<BrokerSession>,
         supervisor: &Arc<ConsumerSupervisor>,
     ) -> Arc<SessionConsumer> {
-        let (session, supervisor) = (Arc::clone(session), Arc::clone(supervisor));
+        let session = Arc::clone(session);
+        let supervisor = Arc::clone(supervisor);
         Arc::new(SessionConsumer {
             number,
             session,
@@ -275,7 +276,8 @@ impl SessionConsumer {
             return 0;
         }
         let mut task_data_len = 0;
-        let (consumer, rest) = (self.number, &mut frame.rest);
+        let consumer = self.number;
+        let rest = &mut frame.rest;
         if !std::mem::replace(&mut outgoing.is_opened, true) {
             rest.open_consumers.push(self.supervisor.open(consumer));
             rest.credits.push(Credit { consumer, ..self.supervisor.credit() });
@@ -291,7 +293,8 @@ impl SessionConsumer {
         let closes = outgoing.close == CloseState::Requested;
         let deadline = now + self.supervisor.timeout();
         // A frame is being sent anyway, so include the lingering acks.
-        (outgoing.linger_until, outgoing.acked) = (None, 0);
+        outgoing.linger_until = None;
+        outgoing.acked = 0;
         if closes {
             outgoing.ready_queues = outgoing.queues.keys().copied().collect();
         }
@@ -405,7 +408,8 @@ impl DeliveryQueue {
 
     pub(crate) fn settled(self: &Arc<DeliveryQueue>, settled: Settled) {
         if !settled.failure.is_empty() {
-            let (who, reason) = (self.consumer.supervisor.describe(&self.topic), &settled.failure);
+            let who = self.consumer.supervisor.describe(&self.topic);
+            let reason = &settled.failure;
             tracing::warn!(%reason, "the broker failed to record the acks of {who}");
         }
         self.consumer.supervisor.leases().inspect(|leases| leases.settled(&self.topic, &settled));

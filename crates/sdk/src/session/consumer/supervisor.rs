@@ -129,7 +129,8 @@ impl ConsumerSupervisor {
         topics: impl IntoIterator<Item = String>,
     ) -> (Arc<ConsumerSupervisor>, Vec<oneshot::Receiver<Result<(), Error>>>) {
         let now = Instant::now();
-        let (mut entries, mut first_join_receivers) = (BTreeMap::new(), Vec::new());
+        let mut entries = BTreeMap::new();
+        let mut first_join_receivers = Vec::new();
         for topic in topics {
             let (first, first_rx) = oneshot::channel();
             let first = Some((first, now + cluster.options.call_timeout));
@@ -146,7 +147,8 @@ impl ConsumerSupervisor {
             is_closing: false,
             wakes_at: now,
         };
-        let (cluster, state) = (Arc::clone(cluster), Mutex::new(state));
+        let cluster = Arc::clone(cluster);
+        let state = Mutex::new(state);
         let changed = Notify::new();
         (
             Arc::new(ConsumerSupervisor { spec, cluster, prefetch, state, changed }),
@@ -205,8 +207,8 @@ impl ConsumerSupervisor {
     pub(super) fn receive(&self, chunk: DeliveryChunk) {
         let extend_at = chunk.extend_at();
         let state = self.state.lock();
-        let (is_closing, is_sooner) =
-            (state.is_closing, extend_at.is_some_and(|at| at < state.wakes_at));
+        let is_closing = state.is_closing;
+        let is_sooner = extend_at.is_some_and(|at| at < state.wakes_at);
         drop(state);
         if !is_closing {
             self.prefetch.push(chunk);
@@ -244,7 +246,8 @@ impl ConsumerSupervisor {
     }
 
     pub(crate) fn left(&self, consumer: &SessionConsumer, left: Left) {
-        let (why, ms) = (left.why(), left.retry_after_ms);
+        let why = left.why();
+        let ms = left.retry_after_ms;
         let failure =
             SessionFailure::from_refusal(&self.describe(&left.topic), why, left.reason, ms);
         let mut state = self.state.lock();
@@ -299,14 +302,16 @@ impl ConsumerSupervisor {
     /// Handles a failure on one topic: schedules a resubscribe after a backoff, or stops consuming
     /// from the topic if the failure is permanent.
     fn failed(&self, topic: &str, entry: &mut TopicEntry, failure: &SessionFailure) {
-        let (options, now) = (&self.cluster.options, Instant::now());
+        let options = &self.cluster.options;
+        let now = Instant::now();
         // Reset the backoff only after a long-lived join. Short ones, as when two consumers share a
         // name, count as consecutive failures.
         if now.duration_since(entry.last_attempt) > options.backoff_max {
             entry.failures = 0;
         }
         entry.failures += 1;
-        let (who, why) = (self.describe(topic), failure.error().clone());
+        let who = self.describe(topic);
+        let why = failure.error().clone();
         let after = match failure {
             SessionFailure::Transient { after, .. } => Some(after),
             // Another consumer holds the subscription. A pattern-discovered topic is retried
@@ -412,7 +417,8 @@ impl ConsumerSupervisor {
             all_ended &= entry.is_from_pattern || matches!(entry.status, JoinStatus::Ended);
             match &entry.status {
                 JoinStatus::LookupDue(at) if *at <= now => {
-                    (entry.status, entry.last_attempt) = (JoinStatus::LookingUp, now);
+                    entry.status = JoinStatus::LookingUp;
+                    entry.last_attempt = now;
                     look_up(Arc::clone(topic));
                 }
                 JoinStatus::Joining(consumer, until) if *until <= now => {

@@ -51,7 +51,8 @@ impl PublishDriver {
         let [batch] = &frame.batches[..] else { panic!("one full batch") };
         let first_sequence = batch.first_sequence;
         drop(frame);
-        let (first_offset, count) = (self.offset, self.batch);
+        let first_offset = self.offset;
+        let count = self.batch;
         self.queue.acked(&PublishAck { producer: 1, first_sequence, first_offset, count });
         self.offset += u64::from(count);
         self.queue.resolutions().into_iter().for_each(Resolution::deliver);

@@ -342,7 +342,8 @@ impl PartitionProducer {
     pub(crate) fn opened(self: &Arc<PartitionProducer>, opened: &ProducerOpened, broker_url: &str) {
         self.update(|inner| {
             if let ProducerAttachment::Opening { session, number, .. } = &inner.attachment {
-                let (session, number) = (session.clone(), *number);
+                let session = session.clone();
+                let number = *number;
                 inner.attachment =
                     ProducerAttachment::Attached { session, number, is_closing: false };
                 inner.is_volatile = opened.is_volatile;

@@ -349,7 +349,9 @@ impl SendQueue {
             producer_id: opened.producer_id,
             broker_url: broker_url.to_owned(),
         });
-        (self.in_flight, self.in_flight_bytes, self.backoff) = (0, 0, None);
+        self.in_flight = 0;
+        self.in_flight_bytes = 0;
+        self.backoff = None;
         self.is_attached = true;
         let last_stored = opened.last_sequence;
         let first_unstored =
@@ -364,7 +366,9 @@ impl SendQueue {
     /// be resent once the producer has reconnected.
     pub(super) fn detached(&mut self) {
         self.is_attached = false;
-        (self.in_flight, self.in_flight_bytes, self.backoff) = (0, 0, None);
+        self.in_flight = 0;
+        self.in_flight_bytes = 0;
+        self.backoff = None;
     }
 
     /// Records why the producer could not be opened, to include it in timeout errors.

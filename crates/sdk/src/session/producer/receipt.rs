@@ -163,7 +163,8 @@ impl Receipts {
     /// Appends the receipt of one message.
     pub(super) fn push(&mut self, receipt: Receipt) {
         let Receipt { batch, index, slot } = receipt;
-        (self.count, self.slot) = (self.count + 1, slot);
+        self.count += 1;
+        self.slot = slot;
         match self.runs.back_mut() {
             Some((last, run)) if run.end == index && Arc::ptr_eq(last, &batch) => run.end += 1,
             _ => self.runs.push_back((batch, index..index + 1)),
@@ -213,7 +214,8 @@ impl Future for Receipts {
                 run.start += 1;
             }
             drop(state);
-            (*slot, _) = (usize::MAX, runs.pop_front());
+            *slot = usize::MAX;
+            runs.pop_front();
         }
         Poll::Ready(Ok(std::mem::take(ids)))
     }

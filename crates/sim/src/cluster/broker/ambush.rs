@@ -49,7 +49,8 @@ impl Broker {
         let Some(target) = release.to.filter(|_| self.is_ambushed()) else { return false };
         let broker = self.clone();
         self.world.spawn(async move {
-            let (world, ReleaseTopic { topic, epoch, .. }) = (&broker.world, release);
+            let world = &broker.world;
+            let ReleaseTopic { topic, epoch, .. } = release;
             let steps = if world.one_in(2) { &[broker.node, target][..] } else { &[] };
             for to in steps {
                 world.sleep(world.below(2_000)).await;

@@ -39,7 +39,8 @@ impl Broker {
 
     pub(super) fn reaches_leader(&self) -> bool {
         let clusters = self.world.clusters.borrow();
-        let (cluster, now) = (&clusters[self.cluster], self.world.now());
+        let cluster = &clusters[self.cluster];
+        let now = self.world.now();
         let leader = cluster.leader.and_then(|leader| cluster.members.get(&leader));
         leader.is_some_and(|leader| leader.is_reachable(now)) && self.has_network()
     }
@@ -68,7 +69,8 @@ impl Broker {
         self: &Rc<Self>,
         change: impl Into<Change>,
     ) -> Result<Outcome, Fault> {
-        let (world, change) = (&self.world, change.into());
+        let world = &self.world;
+        let change = change.into();
         self.reach_leader().await?;
         if world.is_flaky() && world.one_in(4) {
             world.spawn(self.clone().commit_late(change, world.below(LATE_MS)));
@@ -120,9 +122,10 @@ impl Broker {
         world.latency().await;
         let peer = self.peer(node).ok_or_else(timed_out)?;
         let is_late = world.is_flaky() && world.one_in(5);
-        let (delay, response) =
-            (u64::from(is_late) * world.below(LATE_MS), Rc::new(Cell::new(None)));
-        let (handling, tx) = (peer.clone(), response.clone());
+        let delay = u64::from(is_late) * world.below(LATE_MS);
+        let response = Rc::new(Cell::new(None));
+        let handling = peer.clone();
+        let tx = response.clone();
         peer.spawn(async move {
             handling.world.sleep(delay).await;
             tx.set(Some(handler(handling).await));

@@ -22,7 +22,8 @@ impl Broker {
             self.world.sleep(self.world.below(400)).await;
             for assignment in Assignment::pending(&self.view(), self.node) {
                 if let Err(fault) = self.take_over(&assignment).await {
-                    let (name, owner) = (self.name(), assignment.owner);
+                    let name = self.name();
+                    let owner = assignment.owner;
                     self.world
                         .note("failover refused", format_args!("{name} from {owner}: {fault}"));
                     self.world.sleep(RETRY_DELAY_MS).await;
@@ -40,7 +41,8 @@ impl Broker {
             is_uploading,
             &self.view(),
         )?;
-        let (mut running, mut frames) = (vec![first], Vec::new());
+        let mut running = vec![first];
+        let mut frames = Vec::new();
         while !running.is_empty() {
             // Concurrent effects complete in any order.
             let effect = running.swap_remove(self.world.below(running.len() as u64) as usize);
@@ -197,7 +199,8 @@ impl Broker {
     }
 
     async fn republish(self: Rc<Self>, id: TopicId, message: MessageId) -> Result<(), Fault> {
-        let (view, refused) = (self.view(), || Fault::retry("the topic does not accept writes"));
+        let view = self.view();
+        let refused = || Fault::retry("the topic does not accept writes");
         let (_, topic) =
             view.topic_by_id(id).filter(|(_, topic)| self.accepts(topic)).ok_or_else(refused)?;
         self.publish(topic, message).await.map(drop).ok_or_else(refused)

@@ -111,7 +111,9 @@ impl Broker {
 
     /// Returns the cluster, the node id and the machine, for the trace.
     pub fn name(&self) -> impl std::fmt::Display + use<> {
-        let (cluster, node, machine) = (self.cluster, self.node, self.machine.index);
+        let cluster = self.cluster;
+        let node = self.node;
+        let machine = self.machine.index;
         std::fmt::from_fn(move |f| write!(f, "{cluster}/{node}@{machine}"))
     }
 

@@ -75,7 +75,8 @@ impl Broker {
     }
 
     async fn run_attempt(self: &Rc<Self>, attempt: &mut OutgoingMove) -> Result<(), Fault> {
-        let (world, id) = (&self.world, attempt.topic.id);
+        let world = &self.world;
+        let id = attempt.topic.id;
         let mut effect = attempt.start(self.upload.is_log_current.get(), &self.view());
         loop {
             let event = match effect {

@@ -56,7 +56,8 @@ impl Broker {
         self.register().await.ok()?;
         {
             let mut disk = self.machine.disk.borrow_mut();
-            (disk.started, disk.accepts_loss) = (Some(incarnation), false);
+            disk.started = Some(incarnation);
+            disk.accepts_loss = false;
         }
         self.commit(OpenLog { incarnation }).await.ok()?;
         self.incarnation.set(Some(incarnation));
@@ -64,7 +65,8 @@ impl Broker {
     }
 
     async fn gather_evidence(&self) -> Evidence {
-        let (view, disk) = (self.view(), self.machine.disk.borrow().clone());
+        let view = self.view();
+        let disk = self.machine.disk.borrow().clone();
         let recorded_start = view.log_opened_by(self.node);
         let allowed = recorded_start..=view.incarnation();
         let is_allowed =
@@ -137,8 +139,8 @@ impl Broker {
                         let after_remote =
                             evidence.remote.map(|remote| Incarnation(remote.last_start.0 + 1));
                         let ownership = &mut self.machine.disk.borrow_mut().ownership;
-                        (ownership.resumed_at, ownership.replaces_before) =
-                            (Some(end), opened.max(after_remote));
+                        ownership.resumed_at = Some(end);
+                        ownership.replaces_before = opened.max(after_remote);
                         ownership.overrides_claims |= evidence.accepts_loss;
                     }
                     self.machine.disk.borrow_mut().is_repaired = false;

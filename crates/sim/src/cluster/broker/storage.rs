@@ -93,7 +93,8 @@ impl StoreClient {
     pub async fn create(&self, node: NodeId, name: (u64, u64), object: &Object) -> CreateOutcome {
         let created = self.write(node, name.0, |log| log.create(name, object.clone())).await;
         if created.is_err() && self.world.is_flaky() && !self.is_down() {
-            let (world, object) = (self.world.clone(), object.clone());
+            let world = self.world.clone();
+            let object = object.clone();
             let store = self.machine.store(world.now());
             self.world.spawn(async move {
                 world.sleep(world.below(LATE_MS)).await;

@@ -89,7 +89,8 @@ impl Broker {
         timeout_ms: u64,
         is_fenced: impl Fn() -> bool,
     ) -> bool {
-        let (end, failures) = (self.log_end(), self.upload.failures.get());
+        let end = self.log_end();
+        let failures = self.upload.failures.get();
         self.upload.wanted_end.set(end);
         let poll = || match self.phase() {
             _ if is_fenced() || self.upload.failures.get() != failures => Some(false),
@@ -118,7 +119,8 @@ impl Broker {
         let resumed_at = self.machine.disk.borrow().ownership.resumed_at;
         self.upload.is_log_current.set(resumed_at.is_none());
         let (mut session, mut effects) = UploadSession::start(self.node);
-        let (mut claimant, mut generation) = (None, 0);
+        let mut claimant = None;
+        let mut generation = 0;
         let skips_register =
             self.world.has(Bug::NeverRegisters) || self.world.has(Bug::RegistersBeforeBeginning);
         loop {
@@ -190,7 +192,8 @@ impl Broker {
         if self.world.has(Bug::IgnoresClaim) {
             return Ok(None);
         }
-        let (logs, claim) = (self.store.logs().await?, self.store.claim().await?);
+        let logs = self.store.logs().await?;
+        let claim = self.store.claim().await?;
         let name = self.world.clusters.borrow()[self.cluster].name.clone();
         let claim = claim.as_ref().map(StoredClaim::as_claim);
         let claimant =
@@ -206,7 +209,8 @@ impl Broker {
     ) -> Result<(), FailureKind> {
         let Some(claimant) = claimant else { return Ok(()) };
         let recoveries = claim::recoveries(claimant.name());
-        let (start, view) = ((claimant, claim::Effect::Read), self.view());
+        let start = (claimant, claim::Effect::Read);
+        let view = self.view();
         self.store
             .open()
             .run_claimant(start, None, Some(self.node), &view)
@@ -222,7 +226,8 @@ impl Broker {
     }
 
     async fn begin_generation(&self) -> Result<u64, FailureKind> {
-        let (node, owned) = (self.node, self.machine.disk.borrow().ownership.clone());
+        let node = self.node;
+        let owned = self.machine.disk.borrow().ownership.clone();
         let newest = |log: &RemoteLog| {
             let generation = log.newest_generation()?;
             Some((generation, log.objects[&(generation, 0)].id))
@@ -268,7 +273,8 @@ impl Broker {
 
     /// Uploads a checkpoint and then the frames after it, until that fails.
     async fn upload_generation(self: &Rc<Self>, number: u64) -> FailureKind {
-        let (world, start) = (&self.world, self.incarnation());
+        let world = &self.world;
+        let start = self.incarnation();
         self.set_phase(UploadPhase::Uploading {
             lag: None,
             is_failing: false,
@@ -283,12 +289,14 @@ impl Broker {
         let (tracker, in_flight, is_abandoned) = Default::default();
         let generation = Rc::new(Generation { number, tracker, in_flight, is_abandoned });
         self.spawn(self.clone().maintain(generation.clone()));
-        let (mut uploaded_view, mut due_at) = (None::<Rc<Catalog>>, 0);
+        let mut uploaded_view = None::<Rc<Catalog>>;
+        let mut due_at = 0;
         while !generation.is_abandoned.get() {
             let is_due = world.now() >= due_at || self.upload.wanted_end.get() > sent_end;
             let has_capacity = || generation.tracker.borrow().has_capacity();
             if is_due && has_capacity() {
-                let (view, now) = (self.view(), world.now());
+                let view = self.view();
+                let now = world.now();
                 if uploaded_view.as_ref().is_none_or(|last| self.affects_own_topics(last, &view)) {
                     let body = Body::Catalog(StoredCatalog { at: now, catalog: view.clone() });
                     self.send(&generation, body, (sent_end, None));
@@ -314,8 +322,8 @@ impl Broker {
     }
 
     fn send_frames(self: &Rc<Self>, generation: &Rc<Generation>, sent_end: &mut usize) {
-        let (frames, now) =
-            (self.machine.disk.borrow().frames[*sent_end..].to_vec(), self.world.now());
+        let frames = self.machine.disk.borrow().frames[*sent_end..].to_vec();
+        let now = self.world.now();
         *sent_end += frames.len();
         if frames.is_empty() {
             match generation.in_flight.borrow_mut().values_mut().next_back() {
@@ -364,7 +372,8 @@ impl Broker {
             };
         }
         is_abandoned.set(is_abandoned.get() || tracker.borrow().stop_reason().is_some());
-        let (mut in_flight, stored) = (in_flight.borrow_mut(), tracker.borrow().stored());
+        let mut in_flight = in_flight.borrow_mut();
+        let stored = tracker.borrow().stored();
         while let Some(first) = in_flight.first_entry().filter(|first| *first.key() <= stored)
             && !is_abandoned.get()
         {
@@ -377,7 +386,9 @@ impl Broker {
 
     /// Updates the marker, and abandons the generation if one of its objects is lost.
     async fn maintain(self: Rc<Self>, generation: Rc<Generation>) {
-        let (number, mut marked, mut scrub_at) = (generation.number, 0, 0);
+        let number = generation.number;
+        let mut marked = 0;
+        let mut scrub_at = 0;
         loop {
             self.world.sleep(MARKER_INTERVAL_MS).await;
             let objects = generation.tracker.borrow().stored();

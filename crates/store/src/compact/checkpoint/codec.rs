@@ -17,7 +17,8 @@ pub(crate) fn encode(checkpoint: &Checkpoint) -> Vec<u8> {
         out.extend([*file, *written].map(u64::to_le_bytes).concat());
     }
     out.extend(directory::encode(&checkpoint.topics));
-    let (body_len, body_crc) = (out.len() - HEADER_LEN, crc32c::crc32c(&out[HEADER_LEN..]));
+    let body_len = out.len() - HEADER_LEN;
+    let body_crc = crc32c::crc32c(&out[HEADER_LEN..]);
     out[..8].copy_from_slice(MAGIC);
     out[12..16].copy_from_slice(&CHECKPOINT_VERSION.to_le_bytes());
     out[16..24].copy_from_slice(&checkpoint.id.to_le_bytes());
@@ -48,9 +49,13 @@ pub(crate) fn decode(bytes: &[u8]) -> Option<(u32, Option<Checkpoint>)> {
 }
 
 fn decode_content(mut header: ByteReader<'_>, body: &[u8]) -> Option<Checkpoint> {
-    let (id, journal_from, journal_lsn) = (header.u64()?, header.u64()?, header.u64()?);
-    let (incarnation, count) = (header.u32()?, header.u32()?);
-    let (body_len, body_crc) = (header.u64()?, header.u32()?);
+    let id = header.u64()?;
+    let journal_from = header.u64()?;
+    let journal_lsn = header.u64()?;
+    let incarnation = header.u32()?;
+    let count = header.u32()?;
+    let body_len = header.u64()?;
+    let body_crc = header.u32()?;
     if body_len != body.len() as u64 || body_crc != crc32c::crc32c(body) {
         return None;
     }

@@ -15,7 +15,8 @@ use std::fmt::Write as _;
 fn sample() -> Checkpoint {
     let mut progress = Progress::at(Offset(4));
     progress.apply(&ProgressStep::Finished { first: Offset(6), end: Offset(9) });
-    let (offset, reason) = (Offset(5), "no".to_owned());
+    let offset = Offset(5);
+    let reason = "no".to_owned();
     progress.apply(&ProgressStep::Failed { offset, attempt: 2, blocked: true, reason });
     let extent = Extent {
         file: compacted_number(1, 9),

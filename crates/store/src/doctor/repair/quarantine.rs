@@ -83,8 +83,10 @@ impl Repairer<'_> {
 }
 
 fn copy(disk: &dyn Disk, from: &Path, to: &Path) -> io::Result<()> {
-    let (from, to) = (disk.open(from)?, disk.create(to)?);
-    let (mut at, mut bytes) = (0, vec![0; CHUNK]);
+    let from = disk.open(from)?;
+    let to = disk.create(to)?;
+    let mut at = 0;
+    let mut bytes = vec![0; CHUNK];
     loop {
         let filled = read_available(&*from, at, &mut bytes)?;
         if filled == 0 {
@@ -96,8 +98,10 @@ fn copy(disk: &dyn Disk, from: &Path, to: &Path) -> io::Result<()> {
 }
 
 fn is_same(disk: &dyn Disk, one: &Path, other: &Path) -> io::Result<bool> {
-    let (one, other) = (disk.open(one)?, disk.open(other)?);
-    let (mut at, mut bytes) = (0, [vec![0; CHUNK], vec![0; CHUNK]]);
+    let one = disk.open(one)?;
+    let other = disk.open(other)?;
+    let mut at = 0;
+    let mut bytes = [vec![0; CHUNK], vec![0; CHUNK]];
     loop {
         let filled = read_available(&*one, at, &mut bytes[0])?;
         let same = filled == read_available(&*other, at, &mut bytes[1])?

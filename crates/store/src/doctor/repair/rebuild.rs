@@ -71,7 +71,8 @@ impl Repairer<'_> {
         let journal = listing.journal.iter().map(|file| file.sequence);
         let numbers: Vec<u64> = journal.chain(listing.others).collect();
         // Read each file's topic directory and the log sequence number at which it was written.
-        let (mut sealed, mut unsealed) = (Vec::new(), Vec::new());
+        let mut sealed = Vec::new();
+        let mut unsealed = Vec::new();
         for number in &numbers {
             let path = file_path(self.dir, *number);
             let read =

@@ -63,9 +63,11 @@ impl SegmentFixture {
         let file = OsDisk.open(&path).expect("opens");
         let mut scan =
             FrameScanner::new(file, file_number(&path).expect("is a log file")).expect("reads");
-        let (mut frames, mut position) = (Vec::new(), FILE_HEADER_LEN as u64);
+        let mut frames = Vec::new();
+        let mut position = FILE_HEADER_LEN as u64;
         while let Some(header) = scan.header(position).expect("reads") {
-            let (begin, first) = (position as usize, header.first);
+            let begin = position as usize;
+            let first = header.first;
             position += header.frame_len();
             if header.kind == FrameKind::Messages && header.topic == 1 {
                 frames.push((begin..position as usize, first..first + u64::from(header.count)));

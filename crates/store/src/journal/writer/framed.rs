@@ -117,7 +117,8 @@ impl Writer {
         let first = imported.map_or_else(free, |imported| imported.first.max(state.written_end));
         let offset_gap = first > state.written_end;
         if offset_gap {
-            (state.offset_min, state.tail_lost) = (first, false);
+            state.offset_min = first;
+            state.tail_lost = false;
         }
         state.written_end = first.saturating_add(batch.len() as u64);
         let time = imported.map_or(self.now, |imported| imported.time).max(state.time);
@@ -147,7 +148,9 @@ impl Writer {
                 let mut header = self.header(topic.id, epoch, FrameKind::Messages);
                 // The queue's limits keep the count far below 2^32.
                 header.count = encoded.len() as u32;
-                (header.first, header.offset_gap, header.time) = (first, offset_gap, time);
+                header.first = first;
+                header.offset_gap = offset_gap;
+                header.time = time;
                 header.synced_mode = synced_mode;
                 header.extras = encoded.has_extras();
                 self.tip.extras = header.extras;

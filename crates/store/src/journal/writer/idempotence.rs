@@ -54,7 +54,9 @@ pub(super) fn complete_skipped(
     completions: &mut Completions,
 ) {
     let WritePayload::Append { batch, done, .. } = write.work else { return };
-    let (lsn, topic, epoch) = (tip.lsn.saturating_sub(1), &write.topic, write.epoch);
+    let lsn = tip.lsn.saturating_sub(1);
+    let topic = &write.topic;
+    let epoch = write.epoch;
     match skipped {
         Skipped::Duplicate(first) => {
             // The original may not be stored remotely yet, so this ack must wait too.

@@ -90,7 +90,8 @@ pub(super) fn plan_commit(
     completions: &mut Completions,
 ) -> CommitPlan {
     commands.iter().for_each(prefetch);
-    let (mut plan, count) = (CommitPlan::default(), commands.len());
+    let mut plan = CommitPlan::default();
+    let count = commands.len();
     let mut waits_for_sync: HashSet<TopicId, foldhash::fast::RandomState> = HashSet::default();
     for command in commands {
         match command {
@@ -160,7 +161,8 @@ pub(super) fn check_write(write: &WriteRequest) -> Result<(), AppendError> {
 }
 
 pub(super) fn check_epoch(topic: &Topic, epoch: Epoch) -> Result<(), AppendError> {
-    let (id, mut state) = (topic.id, topic.state.lock());
+    let id = topic.id;
+    let mut state = topic.state.lock();
     if state.deleted {
         Err(AppendError::TopicDeleted(id))
     } else if let Some(damage) = &state.damage {

@@ -81,7 +81,8 @@ impl ReadAheadPolicy {
 
     /// Records that read-ahead has started for `file`.
     pub fn mark_started(&mut self, file: u64) {
-        (self.served, self.ending) = (Some((file, self.reads)), false);
+        self.served = Some((file, self.reads));
+        self.ending = false;
     }
 
     /// Records that read-ahead is near the end of its file.
@@ -91,7 +92,8 @@ impl ReadAheadPolicy {
 
     /// Records that read-ahead has reached the end of its file.
     pub fn mark_ended(&mut self) {
-        (self.served, self.ending) = (None, true);
+        self.served = None;
+        self.ending = true;
     }
 
     /// Turns read-ahead off for a number of reads, because it did not help.

@@ -167,7 +167,8 @@ fn failed_direct_reads_fall_back_to_ordinary_reads() {
 #[test]
 fn only_one_of_two_concurrent_readers_gets_read_ahead() {
     let fixture = Fixture::new(2, true);
-    let (one, two) = (fixture.open(0), fixture.open(1));
+    let one = fixture.open(0);
+    let two = fixture.open(1);
     for at in (0..FILE_BYTES).step_by(MIB) {
         fixture.check(&*one, at, MIB);
         fixture.check(&*two, at, MIB);

@@ -81,10 +81,8 @@ impl TopicLog {
             let work = match frame {
                 ImportedFrame::Messages(first, time, batch) => {
                     let done = move |outcome: Result<_, _>| drop(tx.send(outcome.map(drop)));
-                    let (imported, done) = (
-                        Some(ImportPosition { first, time }),
-                        Some(WriteCallback::new(None, done)),
-                    );
+                    let imported = Some(ImportPosition { first, time });
+                    let done = Some(WriteCallback::new(None, done));
                     WritePayload::Append { batch, imported, attached: Vec::new(), done }
                 }
                 ImportedFrame::State(point, payload) => {

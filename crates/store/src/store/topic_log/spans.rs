@@ -40,7 +40,8 @@ impl TopicLog {
                 let [part, all] = [from.0, first].map(|at| u128::from(count_in(&state, at, end)));
                 bytes = (u128::from(bytes) * part / all.max(1)) as u64;
             }
-            let (first, end) = (from.max(Offset(first)), Offset(end));
+            let first = from.max(Offset(first));
+            let end = Offset(end);
             visit(StoredSpan { first, end, bytes, last_time: WallMs(time), is_sealed });
         }
     }

@@ -148,8 +148,11 @@ impl SimDisk {
     pub fn begin(&self, plan: Plan) {
         let mut state = self.state();
         state.process += 1;
-        (state.number, state.dead, state.free_bytes) = (0, false, None);
-        (state.locked, state.gate) = (false, Gate::default());
+        state.number = 0;
+        state.dead = false;
+        state.free_bytes = None;
+        state.locked = false;
+        state.gate = Gate::default();
         state.read_counts.clear();
         let line = format!("process {}: {plan:?}", state.process);
         state.trace.note(|| line);
@@ -239,9 +242,11 @@ impl SimDisk {
         let state = &mut *state;
         let names: Vec<_> = state.names.iter().filter(|(path, _)| which(path)).collect();
         let (path, inode) = *names.get(state.random.below(names.len() as u64) as usize)?;
-        let (path, inode) = (path.clone(), &mut state.inodes[*inode]);
+        let path = path.clone();
+        let inode = &mut state.inodes[*inode];
         let written = inode.data.iter().rposition(|byte| *byte != 0)? as u64 + 1;
-        let (at, bit) = (state.random.below(written), state.random.below(8));
+        let at = state.random.below(written);
+        let bit = state.random.below(8);
         inode.flip(at as usize, bit as u8);
         state.trace.note(|| format!("flips bit {bit} of byte {at} of {}", path.display()));
         Some(path)

@@ -97,8 +97,10 @@ pub fn run(seed: u64, bug: Option<PlantedBug>, verbose: bool) -> Outcome {
     let violation = history.run().err();
     history.disk.end();
     history.counts.background = u64::from(history.options.background);
-    let (trace, event_log) = (history.disk.trace(), history.disk.event_log());
-    (history.counts.direct, history.counts.prepared) = (trace.direct, trace.prepared);
+    let trace = history.disk.trace();
+    let event_log = history.disk.event_log();
+    history.counts.direct = trace.direct;
+    history.counts.prepared = trace.prepared;
     Outcome { violation, trace, counts: history.counts, event_log }
 }
 
@@ -164,7 +166,8 @@ impl History {
             clock: Arc::new(clock.clone()),
             ..StoreOptions::new(DIR, Incarnation(0))
         };
-        let (faulty, damage) = (random.chance(40), random.chance(8));
+        let faulty = random.chance(40);
+        let damage = random.chance(8);
         // Faults are tied to operation numbers, which background threads would make
         // nondeterministic. A crash is valid at any point, so it needs no such restriction.
         let background = !faulty && random.chance(30);
@@ -242,7 +245,8 @@ impl History {
     fn run_process(&mut self, last: bool) -> Result<(), Violation> {
         let plan = self.plan(last);
         let faultless = plan.is_faultless();
-        (self.faultless, self.faults_cleared) = (faultless, false);
+        self.faultless = faultless;
+        self.faults_cleared = false;
         self.disk.begin(plan);
         self.counts.processes += 1;
         self.options.incarnation.0 += 1;
@@ -373,9 +377,11 @@ impl History {
                 }
                 Err(error) => return Err(context(format!("cannot be read: {error}"))),
             };
-            let (since, bounds) = (topic.since, log.bounds());
+            let since = topic.since;
+            let bounds = log.bounds();
             let context = |what| format!("topic {} after {since:?}: {what}", topic.id.0);
-            let (start, next) = (start_of(&log, &messages), bounds.next.0);
+            let start = start_of(&log, &messages);
+            let next = bounds.next.0;
             topic.oracle.check_after_crash(since, start, next, &messages).map_err(|what| {
                 let offsets: Vec<u64> = messages.iter().map(|(offset, _)| *offset).collect();
                 context(format!("{what}; it has {start} to {next}: {offsets:?}"))
@@ -487,7 +493,8 @@ impl History {
                 Err(error) => return Err(context(error)),
             };
             let bounds = log.bounds();
-            let (start, next) = (start_of(&log, &messages), bounds.next.0);
+            let start = start_of(&log, &messages);
+            let next = bounds.next.0;
             topic.oracle.check_live(start, next, &messages).map_err(context)?;
             let ahead = topic.mode.is_none_or(|mode| mode == WalSyncMode::Async) && self.faulty;
             check_producers(&log, &messages, ahead).map_err(context)?;

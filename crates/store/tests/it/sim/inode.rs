@@ -62,7 +62,8 @@ impl Inode {
         }
         self.data[at..end].copy_from_slice(bytes);
         for (page, content) in self.evicted.range_mut(at / PAGE..end.div_ceil(PAGE)) {
-            let (begin, stop) = (at.max(page * PAGE), end.min((page + 1) * PAGE));
+            let begin = at.max(page * PAGE);
+            let stop = end.min((page + 1) * PAGE);
             let from = &bytes[begin - at..stop - at];
             content[begin - page * PAGE..stop - page * PAGE].copy_from_slice(from);
         }

@@ -363,7 +363,8 @@ impl TopicOracle {
     pub fn accept_progress(&mut self, crash: Crash, subscription: u32, now: &Progress) {
         let reached = now.finished_above_cursor().map(|(_, end)| end).next_back();
         self.finished = self.finished.max(reached.unwrap_or(now.cursor()).0);
-        let (base, records) = (now.clone(), Vec::new());
+        let base = now.clone();
+        let records = Vec::new();
         let tracked = TrackedProgress { base, records, untracked: crash == Crash::Kill };
         self.subscriptions.insert(subscription, tracked);
     }
@@ -412,8 +413,8 @@ impl TrackedProgress {
     fn states(&self, crash: Crash) -> Option<Vec<State>> {
         let bound = self.records.iter().rposition(|r| r.survives.is_some_and(|s| s >= crash));
         let certain = bound.map_or(0, |at| at + 1);
-        let (mut open_paths, mut closed_paths) =
-            (vec![(self.base.clone(), Vec::new())], Vec::new());
+        let mut open_paths = vec![(self.base.clone(), Vec::new())];
+        let mut closed_paths = Vec::new();
         for (at, record) in self.records.iter().enumerate() {
             let mut extended = open_paths.clone();
             for (state, path) in &mut extended {

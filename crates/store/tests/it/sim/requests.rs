@@ -61,7 +61,8 @@ pub fn burst(
     let Some((first, rest)) = work.split_first() else { return Vec::new() };
     disk.hold(mark);
     // Send from a separate thread, because the sender may perform the blocked write itself.
-    let (sent, gate) = (first.clone(), disk.clone());
+    let sent = first.clone();
+    let gate = disk.clone();
     let sender = thread::spawn(move || send(&sent, bug, Some(gate)));
     let held = || sender.join().expect("sending does not panic");
     if disk.wait_for_held() {

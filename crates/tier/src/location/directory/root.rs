@@ -124,7 +124,9 @@ impl Root {
             directory_error(StorageLocationError::OpenFailed { location, why }.to_string())
         };
         let found = self.metadata().map_err(refused)?;
-        let (device, inode, created) = (found.dev(), found.ino(), found.created().ok());
+        let device = found.dev();
+        let inode = found.ino();
+        let created = found.created().ok();
         let is_same =
             |mount: &Mount| (mount.device, mount.inode, mount.created) == (device, inode, created);
         let previous = self.state.lock().mount.clone();

@@ -45,7 +45,8 @@ async fn object_found_after_an_unclear_create_counts_only_once_its_directories_a
     let dir = tempfile::tempdir().unwrap();
     let mut root = root_at(dir.path());
     let synced = record_syncs(&mut root, 2);
-    let (store, at) = (store_of(root), log_object_path(1, 0));
+    let store = store_of(root);
+    let at = log_object_path(1, 0);
     // The state that a create leaves when the sync of the directory fails.
     let generation = dir.path().join("log/0000000001");
     fs::create_dir_all(&generation).unwrap();
@@ -65,7 +66,9 @@ async fn write_after_a_failed_one_syncs_the_ancestors() {
     let dir = tempfile::tempdir().unwrap();
     let mut root = root_at(dir.path());
     let synced = record_syncs(&mut root, 1);
-    let (store, at, data) = (store_of(root), Path::from("data/1"), dir.path().join("data"));
+    let store = store_of(root);
+    let at = Path::from("data/1");
+    let data = dir.path().join("data");
     fs::write(&data, "in the way").unwrap();
     store.put(&at, "x".into()).await.unwrap_err();
     fs::remove_file(&data).unwrap();
@@ -80,12 +83,14 @@ async fn write_after_a_failed_one_syncs_the_ancestors() {
 #[tokio::test]
 async fn hung_calls_time_out_and_are_bounded_across_stores() {
     let dir = tempfile::tempdir().unwrap();
-    let (server, started) = (Arc::new(tokio::sync::RwLock::new(())), Arc::new(AtomicUsize::new(0)));
+    let server = Arc::new(tokio::sync::RwLock::new(()));
+    let started = Arc::new(AtomicUsize::new(0));
     let outage = server.write().await;
     while started.load(SeqCst) < THREADS_MAX {
         let calls = (0..3 * THREADS_MAX).map(|_| {
-            let (server, started, mut root) =
-                (server.clone(), started.clone(), root_at(dir.path()));
+            let server = server.clone();
+            let started = started.clone();
+            let mut root = root_at(dir.path());
             root.threads.timeout = Duration::from_millis(200);
             let hang = move |_: &Root, _: &LocalFileSystem| {
                 started.fetch_add(1, SeqCst);
@@ -106,8 +111,10 @@ async fn remounted_volume_is_accepted_and_any_other_directory_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     let mount = dir.path().join("mount");
     fs::create_dir(&mount).unwrap();
-    let (writer, reader) = (store_of(root_at(&mount)), store_of(root_at(&mount)));
-    let (first, next) = (log_object_path(1, 0), log_object_path(1, 1));
+    let writer = store_of(root_at(&mount));
+    let reader = store_of(root_at(&mount));
+    let first = log_object_path(1, 0);
+    let next = log_object_path(1, 1);
     writer.put(&first, claim(7).into()).await.unwrap();
     reader.head(&first).await.unwrap();
     let refusal = async || writer.put(&next, "x".into()).await.unwrap_err().to_string();
@@ -130,8 +137,10 @@ async fn remounted_volume_is_accepted_and_any_other_directory_is_refused() {
 
 #[tokio::test]
 async fn objects_and_listings_that_need_several_operations_are_complete() {
-    let (dir, local) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let (store, at) = (store_of(root_at(dir.path())), Path::from("data/1"));
+    let dir = tempfile::tempdir().unwrap();
+    let local = tempfile::tempdir().unwrap();
+    let store = store_of(root_at(dir.path()));
+    let at = Path::from("data/1");
     let content = (0..=250).collect::<Vec<u8>>().repeat(70_000);
     let mut upload = store.put_multipart(&at).await.unwrap();
     for part in content.chunks(8 << 20) {

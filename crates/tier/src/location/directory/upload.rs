@@ -45,7 +45,8 @@ impl DirectoryUpload {
 #[async_trait]
 impl MultipartUpload for DirectoryUpload {
     fn put_part(&mut self, part: PutPayload) -> UploadPart {
-        let (root, len) = (Arc::clone(&self.root), part.content_length() as u64);
+        let root = Arc::clone(&self.root);
+        let len = part.content_length() as u64;
         self.len += len;
         // This only assigns the part's offset. The write happens when the future is polled.
         let write = self.file.open().map(|file| file.put_part(part));
@@ -53,7 +54,8 @@ impl MultipartUpload for DirectoryUpload {
     }
 
     async fn complete(&mut self) -> Result<PutResult> {
-        let (mut file, at) = (std::mem::take(&mut self.file), self.at.clone());
+        let mut file = std::mem::take(&mut self.file);
+        let at = self.at.clone();
         let complete = move || inline(file.open()?.complete());
         self.root.run(self.len, move |root, _| root.write(&at, complete)).await
     }

@@ -83,7 +83,8 @@ impl FanoutTopic {
         count: usize,
         records: impl Iterator<Item = Bytes>,
     ) -> Result<Offset, Fault> {
-        let (now, first) = (self.deps.clock.now(), self.offsets.next());
+        let now = self.deps.clock.now();
+        let first = self.offsets.next();
         let mut batch = Vec::with_capacity(count);
         for (index, bytes) in (0_u64..).zip(records) {
             let record = Record::parse(bytes).map_err(|error| {
@@ -195,7 +196,8 @@ impl Dispatch for FanoutTopic {
         };
         sub.attach(now, &self.signals, consumer, sub.kind, key_filters.to_vec());
         let reader = sub.open(now, &self.signals, consumer);
-        let (subscription, envelope) = (subscription.clone(), Arc::clone(&sub.envelope));
+        let subscription = subscription.clone();
+        let envelope = Arc::clone(&sub.envelope);
         Ok(OpenedStream { reader, subscription, envelope, cursor })
     }
 
@@ -293,7 +295,8 @@ impl Dispatch for FanoutTopic {
         let subscriptions = self.subscriptions.len() as u64;
         let lost = self.subscriptions.values().map(FanoutSubscription::lost).sum();
         let offered = self.offsets.next().0.saturating_mul(subscriptions);
-        let (consumers, finished) = (self.connected(), offered.saturating_sub(lost));
+        let consumers = self.connected();
+        let finished = offered.saturating_sub(lost);
         SubscriptionTotals { subscriptions, consumers, finished, ..SubscriptionTotals::default() }
     }
 

@@ -58,7 +58,8 @@ impl PendingDeadLetter {
         completions: &Completions,
         outbox: &mut Option<DeadLetterOutbox>,
     ) {
-        let (subscription, offset) = (self.subscription, self.offset);
+        let subscription = self.subscription;
+        let offset = self.offset;
         let completions = completions.clone();
         let complete = move |result| {
             completions.send(Completion::DeadLettered { subscription, offset, result });
@@ -77,7 +78,8 @@ impl PendingDeadLetter {
         match (self.target_handle(deps, topic), &self.target) {
             (Ok(target_handle), _) => self.append(deps, topic, log, &target_handle, complete),
             (Err(fault), Some(target)) if fault.kind == FaultKind::NotFound => {
-                let (deps, target) = (Arc::clone(deps), target.clone());
+                let deps = Arc::clone(deps);
+                let target = target.clone();
                 tokio::spawn(async move { complete(Err(create(&deps, &target).await)) });
             }
             (Err(fault), _) => complete(Err(fault)),
@@ -164,7 +166,8 @@ impl PendingDeadLetter {
         // Wait at least for the write: the callback wakes the dead-letter topic, which must find
         // the record.
         let sync = target.wal_sync_mode().max(topic.wal_sync_mode()).max(WalSyncMode::OsCacheFlush);
-        let (write, topic) = (topic.writes.token(), Arc::clone(topic));
+        let write = topic.writes.token();
+        let topic = Arc::clone(topic);
         target_handle.write_copies(copies, Some((log.clone(), end)), sync, move |stored| {
             tracing::debug!(topic = %topic.name, offset = %self.offset, stored = stored.is_ok(), "dead-letter copy");
             complete(stored);

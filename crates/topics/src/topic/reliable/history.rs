@@ -113,7 +113,8 @@ pub(super) struct HistoryLink<'a> {
 impl HistoryLink<'_> {
     /// Returns the history topic if this broker serves it now, and otherwise begins to open it.
     fn target(&self, state: &mut Unwritten) -> Result<TopicHandle, Fault> {
-        let (route, queue) = (self.deps.route()?, self.topic.id);
+        let route = self.deps.route()?;
+        let queue = self.topic.id;
         route.local_topic(&history_topic(queue)).inspect_err(|_| {
             if !std::mem::replace(&mut state.is_opening, true) {
                 let completions = self.completions.clone();
@@ -222,8 +223,8 @@ impl HistoryWriter {
     }
 
     pub(super) fn push(&mut self, event: TaskEvent, is_required: bool) {
-        let (state, bytes) =
-            (self.0.get_or_insert_default(), size_of::<TaskEvent>() + event.encoded_len());
+        let state = self.0.get_or_insert_default();
+        let bytes = size_of::<TaskEvent>() + event.encoded_len();
         if is_required || state.bytes < UNWRITTEN_BYTES_MAX {
             state.events.insert(state.next_number, PendingEvent { event, is_required, bytes });
             state.queued.push(state.next_number);
@@ -264,7 +265,8 @@ impl HistoryWriter {
             }
             Err(_) => return Ok(None),
         };
-        let (numbers, queue_end) = (std::mem::take(&mut state.queued), queue.end());
+        let numbers = std::mem::take(&mut state.queued);
+        let queue_end = queue.end();
         let encode = |number| {
             let event = &mut state.events.get_mut(number)?.event;
             event.queue_end = queue_end.0;

@@ -225,7 +225,8 @@ impl ReliableTopic {
     /// Reattaches the consumers recorded in the catalog, so that their key filters apply from the
     /// first delivery after a restart, before they reconnect.
     fn restore_consumers(&mut self, name: &SubscriptionName, record: &catalog::Subscription) {
-        let (now, id) = (self.deps.clock.now(), self.topic.id);
+        let now = self.deps.clock.now();
+        let id = self.topic.id;
         self.with_subscription(now, name, |subscription, turn| {
             for (consumer, stored) in &record.consumers {
                 let consumer = ConsumerId::derive(id, name.as_str(), consumer.as_str());
@@ -614,7 +615,8 @@ impl Dispatch for ReliableTopic {
     }
 
     fn flush(&mut self, now: Tick) {
-        let (topic, log) = (&self.topic, &self.log);
+        let topic = &self.topic;
+        let log = &self.log;
         let mark = self.history.unwritten_mark(log);
         if !self.progress.steps.is_empty() {
             self.progress.steps.extend(mark.clone());

@@ -57,7 +57,8 @@ impl ProgressJournal {
         restate: impl FnOnce() -> Vec<ProgressRecord>,
         mut history: impl FnMut(bool) -> Result<Option<HistoryWrite>, Fault>,
     ) {
-        let (steps, waiting) = (std::mem::take(&mut self.steps), std::mem::take(&mut self.waiting));
+        let steps = std::mem::take(&mut self.steps);
+        let waiting = std::mem::take(&mut self.waiting);
         let steps = merge_finished_ranges(steps);
         if let ProgressJournalState::InSync = self.journaled {
             match history(false) {
@@ -138,7 +139,8 @@ fn merge_finished_ranges(steps: Vec<ProgressRecord>) -> Vec<ProgressRecord> {
             step => {
                 end_run(&mut run, run_owner.take(), &mut out);
                 if let ProgressStep::Finished { first, end } = step {
-                    (run_owner, run) = (Some(record.subscription), vec![(first, end)]);
+                    run_owner = Some(record.subscription);
+                    run = vec![(first, end)];
                 } else {
                     out.push(ProgressRecord { step, ..record });
                 }

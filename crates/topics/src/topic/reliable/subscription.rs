@@ -183,7 +183,9 @@ impl ReliableSubscription {
         let mut outcome = SettlementOutcome::default();
         let mut offset = settlement.first;
         let mut effects = EFFECTS.take();
-        let (mut acked, mut extended, traced) = (0, 0, &mut self.traced);
+        let mut acked = 0;
+        let mut extended = 0;
+        let traced = &mut self.traced;
         let on_result = |event_outcome: EventOutcome| {
             match (&settlement.disposition, &event_outcome) {
                 (_, EventOutcome::Extended { .. }) => extended += 1,
@@ -282,7 +284,8 @@ impl ReliableSubscription {
 
     /// Sets an explicit in-flight limit, which overrides the protocol defaults.
     fn set_window(&mut self, turn: &mut Turn<'_>, window_max: u32) {
-        (self.window_max, self.native_window) = (window_max, None);
+        self.window_max = window_max;
+        self.native_window = None;
         self.step(turn, EngineEvent::WindowChanged(window_max));
     }
 

@@ -231,7 +231,8 @@ impl ReliableTopic {
         subscription: &SubscriptionName,
         settlements: &[ClientSettlement],
     ) -> Result<(), Fault> {
-        let (topic, mut added_bytes) = (&self.topic.name, 0);
+        let topic = &self.topic.name;
+        let mut added_bytes = 0;
         for settlement in settlements {
             let (bytes, status_text) = match &settlement.disposition {
                 ClientDisposition::Report(report) => {

@@ -14,7 +14,8 @@ const SUBSCRIPTION: &str = "workers";
 async fn an_overdue_log_read_is_reported_as_a_stall() {
     let dir = tempfile::tempdir().expect("a temporary directory can be made");
     let topics = standalone(dir.path()).await;
-    let (deps, topic) = (&topics.deps, TopicName::parse("/default/jobs").expect("well formed"));
+    let deps = &topics.deps;
+    let topic = TopicName::parse("/default/jobs").expect("well formed");
     let subscription = SubscriptionName::parse(SUBSCRIPTION).expect("well formed");
     let handle = topics
         .create(&topic, Delivery::Reliable, Some(Intent::EventStream))
@@ -47,7 +48,8 @@ async fn an_overdue_log_read_is_reported_as_a_stall() {
     let mut sub = ReliableSubscription::load(deps, identity, &log, &subscription, record);
     let signals = Arc::<ActorSignals>::default();
     let completions = Completions::new(&signals);
-    let (mut steps, mut dead_letters) = (Vec::new(), Vec::new());
+    let mut steps = Vec::new();
+    let mut dead_letters = Vec::new();
     let mut turn_at = |ms: u64, act: &mut dyn FnMut(&mut ReliableSubscription, &mut Turn<'_>)| {
         let turn = &mut Turn {
             now: Tick(ms),

@@ -38,7 +38,8 @@ impl Topics {
 
     /// Returns the time until the topic can have expired, or 0 once its partitions are moving here.
     async fn gather(&self, view: &Catalog, now: Tick, base: &TopicName) -> Result<u64, Fault> {
-        let (node, names) = (self.deps.catalog.node(), view.partitions(base));
+        let node = self.deps.catalog.node();
+        let names = view.partitions(base);
         let owners: BTreeMap<NodeId, &TopicName> =
             names.iter().filter_map(|name| Some((view.topic(name)?.owner, name))).collect();
         if !view.broker(node).is_some_and(Broker::accepts_topics)
@@ -71,7 +72,8 @@ impl Topics {
     }
 
     async fn time_to_expiry_at(&self, now: Tick, base: &TopicName) -> Result<u64, Fault> {
-        let (view, node) = (self.deps.catalog.view(), self.deps.catalog.node());
+        let view = self.deps.catalog.view();
+        let node = self.deps.catalog.node();
         let expiry = view.source_template(base).zip(view.expires_after_idle_ms(base));
         let (template, timeout_ms) =
             expiry.ok_or_else(|| Fault::precondition(format!("topic `{base}` does not expire")))?;

@@ -34,7 +34,8 @@ async fn read(pieces: impl IntoIterator<Item = Bytes>) -> Result<Vec<ClientFrame
 
 fn frame(batches: &[(u32, u64, usize)]) -> ClientFrame {
     let batches = batches.iter().map(|(producer, first_sequence, len)| {
-        let (mut out, payload) = (BytesMut::new(), vec![b'd'; *len]);
+        let mut out = BytesMut::new();
+        let payload = vec![b'd'; *len];
         for publish_time in [WallMs(1), WallMs(2)] {
             let message = Message { payload: &payload, publish_time, ..Message::default() };
             EncodedMessages::put(&mut out, &message);

@@ -76,7 +76,8 @@ fn a_permission_on_the_topic_is_needed_and_sufficient() {
          reader --scope topic --resource {JOBS}"
     ));
     let issued = cluster.json("security tokens issue --subject ann --type user");
-    let (token, ca) = (issued["token"].as_str().expect("text"), cluster.secret("ca.pem"));
+    let token = issued["token"].as_str().expect("text");
+    let ca = cluster.secret("ca.pem");
     for node in &cluster.nodes {
         let as_ann = |line: &str| {
             let endpoint = &node.addresses().admin;

@@ -30,7 +30,8 @@ async fn a_copy_whose_response_is_lost_is_not_repeated_but_a_seek_gives_a_new_on
     cluster.share_storage();
     cluster.create_jobs("--partitions 3 --persistence tier");
     assert_eq!(cluster.json(&format!("topics describe {DLQ}"))["persistence"], "tier");
-    let (source, target) = (cluster.owner(&partition(1)), cluster.owner(DLQ));
+    let source = cluster.owner(&partition(1));
+    let target = cluster.owner(DLQ);
     let client = cluster.client(source);
     let consumer = client.consumer(&partition(1), "workers").subscribe().await.expect("subscribes");
     publish(&client.producer(&partition(1)).open().await.expect("opens"), 0..1).await;

@@ -22,7 +22,8 @@ async fn a_named_exclusive_producer_opens_through_any_broker_without_a_lookup() 
             let mut counts = Vec::new();
             while counts.last() != Some(&0) {
                 assert!(counts.len() < 5, "lookups of {topic} through broker {at}: {counts:?}");
-                let (client, before) = (cluster.client(at), lookups());
+                let client = cluster.client(at);
+                let before = lookups();
                 let producer = client.producer(topic).name("p").exclusive().open().await;
                 let producer = producer.expect("opened");
                 assert_eq!(producer.partition_count(), partitions);

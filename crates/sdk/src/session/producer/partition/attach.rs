@@ -109,12 +109,14 @@ impl PartitionProducer {
                 }
             };
             failures += 1;
-            let (mut why, mut after) = (failure.error().clone(), None);
+            let mut why = failure.error().clone();
+            let mut after = None;
             if let SessionFailure::Transient { after: min_delay, .. } = failure {
                 after = Some(min_delay.max(cluster.options.backoff(failures)));
             }
             if opened.is_some() && after.is_some_and(|after| Instant::now() + after > give_up_at) {
-                (why, after) = (failure.error().clone(), None);
+                why = failure.error().clone();
+                after = None;
             }
             let Some(backoff) = after else {
                 tracing::warn!(error = %why, "{} failed permanently", self.description);
@@ -232,7 +234,8 @@ impl PartitionProducer {
     async fn run_timers(self: &Arc<PartitionProducer>) {
         loop {
             let now = Instant::now();
-            let (mut next, mut left) = (None, None);
+            let mut next = None;
+            let mut left = None;
             self.update(|inner| {
                 if let QueueAction::Reopen(failure) = inner.queue.expire(now) {
                     left = inner.leave(failure);

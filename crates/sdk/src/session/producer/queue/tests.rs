@@ -13,7 +13,8 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 const MS: Duration = Duration::from_millis(1);
 
 fn limits(batch_messages_max: u32) -> BatchLimits {
-    let (batch_bytes_max, linger) = (1 << 16, Duration::ZERO);
+    let batch_bytes_max = 1 << 16;
+    let linger = Duration::ZERO;
     BatchLimits { batch_messages_max, batch_bytes_max, linger, timeout: TIMEOUT }
 }
 
@@ -99,7 +100,8 @@ struct ModelBroker {
 impl ModelBroker {
     fn handle(&mut self, behavior: BrokerBehavior) {
         let Some(batch) = self.wire.pop_front() else { return };
-        let (first, count) = (batch.first_sequence, batch.messages.count());
+        let first = batch.first_sequence;
+        let count = batch.messages.count();
         let expected = self.last_sequence + 1;
         let refusal = match behavior {
             _ if first < expected => {
@@ -120,7 +122,8 @@ impl ModelBroker {
     }
 
     fn store(&mut self, batch: &Batch, rejected_index: u32) {
-        let (first, count) = (batch.first_sequence, batch.messages.count());
+        let first = batch.first_sequence;
+        let count = batch.messages.count();
         let mut parts = Vec::new();
         let all = numbers(batch);
         for (range, is_rejected) in [

@@ -58,7 +58,8 @@ impl Disk for SimDisk {
         let state = self.state();
         state.alive()?;
         let inode = state.find(path)?;
-        let (process, name) = (state.process, path.to_path_buf());
+        let process = state.process;
+        let name = path.to_path_buf();
         Ok(Arc::new(SimFile { disk: self.clone(), inode, process, name }))
     }
 

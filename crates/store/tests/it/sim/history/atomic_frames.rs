@@ -112,7 +112,8 @@ impl History {
                 let offset = Offset(PAIRS_FROM + number);
                 let step =
                     ProgressStep::Failed { offset, attempt: 1, blocked: false, reason: "".into() };
-                let (topic, other) = (self.topics[topic].id, self.topics[other].id);
+                let topic = self.topics[topic].id;
+                let other = self.topics[other].id;
                 let record = records[0].clone();
                 self.pairs.push(Pair { topic, record, other, offset });
                 Request::AtomicAppend(records, store.topic(other, Epoch(1)), step)

@@ -77,7 +77,8 @@ impl ReliableSubscription {
         (offset, attempt): (Offset, u32),
         ticket: u64,
     ) {
-        let (queue, is_pull) = (self.streams.get_mut(&consumer), consumer == ConsumerId::PULL);
+        let queue = self.streams.get_mut(&consumer);
+        let is_pull = consumer == ConsumerId::PULL;
         let Some(body) = self.bodies.get(offset).filter(|_| is_pull || queue.is_some()) else {
             tracing::error!(topic = %turn.topic.name, subscription = %self.name, %offset, %consumer, "a delivery has no message or no stream, which is a defect of the broker; please report it. Unload the topic to have the message delivered");
             return;
@@ -132,7 +133,8 @@ impl ReliableSubscription {
     }
 
     fn note(&mut self, turn: &Turn<'_>, note: DeliveryNotice) {
-        let (topic, subscription) = (&turn.topic.name, &self.name);
+        let topic = &turn.topic.name;
+        let subscription = &self.name;
         match note {
             DeliveryNotice::Unmatched(_) => {
                 tracing::debug!(%topic, %subscription, "skipped a message that matches no consumer's key filter");

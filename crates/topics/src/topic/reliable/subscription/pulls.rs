@@ -158,7 +158,8 @@ impl ReliableSubscription {
             let messages = self.pull(turn, call.demand);
             if !messages.is_empty() {
                 self.note_holder(call.worker.as_ref(), &messages);
-                let (completions, subscription) = (turn.completions.clone(), self.id);
+                let completions = turn.completions.clone();
+                let subscription = self.id;
                 let release = move |receipts| {
                     completions.send(Completion::PullAbandoned { subscription, receipts })
                 };

@@ -20,13 +20,15 @@ impl ReliableSubscription {
         if self.cached.is_some() {
             return;
         }
-        let (completions, subscription) = (turn.completions.clone(), self.id);
+        let completions = turn.completions.clone();
+        let subscription = self.id;
         let done = move |result| completions.send(Completion::Fetched { subscription, result });
         self.awaits_replication = turn.log.read_deliverable(from, limit(max), Box::new(done));
     }
 
     pub(super) fn refetch(&self, turn: &Turn<'_>, from: Offset, max: u32) {
-        let (completions, subscription) = (turn.completions.clone(), self.id);
+        let completions = turn.completions.clone();
+        let subscription = self.id;
         turn.log.read(from, limit(max), move |result| {
             completions.send(Completion::Refetched { subscription, from, result });
         });
@@ -78,8 +80,11 @@ impl ReliableSubscription {
             }
         };
         // Consecutive messages with the same key share one allocation.
-        let (by_key, is_fair) = (self.kind == SubscriptionType::KeyShared, self.engine.is_fair());
-        let (mut key, mut reorders, mut has_trees) = (Arc::<str>::default(), false, false);
+        let by_key = self.kind == SubscriptionType::KeyShared;
+        let is_fair = self.engine.is_fair();
+        let mut key = Arc::<str>::default();
+        let mut reorders = false;
+        let mut has_trees = false;
         let mut items = Vec::with_capacity(batch.records.len());
         let mut bodies = Few::with_capacity(batch.records.len());
         for (offset, bytes) in batch.records {

@@ -49,7 +49,8 @@ impl ReliableSubscription {
     /// Starts reading the oldest unfinished message from the log, to obtain its publish time for
     /// the age metric.
     fn read_first(&self, turn: &Turn<'_>, from: Offset) {
-        let (completions, subscription) = (turn.completions.clone(), self.id);
+        let completions = turn.completions.clone();
+        let subscription = self.id;
         turn.log.read(from, limit(1), move |result| {
             completions.send(Completion::FirstRead { subscription, from, result });
         });
