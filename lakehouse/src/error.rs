@@ -44,9 +44,10 @@ impl From<iceberg::Error> for Error {
             return own.clone();
         }
         // The context of a parse error is the whole response, which may contain credentials.
-        let mut why = match error.message().starts_with("Failed to parse") {
-            true => format!("catalog: {}", error.message()),
-            false => format!("catalog: {error}"),
+        let mut why = if error.message().starts_with("Failed to parse") {
+            format!("catalog: {}", error.message())
+        } else {
+            format!("catalog: {error}")
         };
         if let Some(root) = causes().last().map(ToString::to_string).filter(|r| !why.contains(r)) {
             why = format!("{why}: {root}");

@@ -106,9 +106,10 @@ async fn run(config: Config, broker: broker::Broker, once: bool) -> io::Result<(
         tokio::time::sleep(STOP_TIMEOUT).await;
     };
     tokio::select! {
-        failed = export::run(config, broker, &metrics, once, &stop) => match failed.is_empty() {
-            true => Ok(()),
-            false => Err(io::Error::other(format!("not fully exported: {}", failed.join(", ")))),
+        failed = export::run(config, broker, &metrics, once, &stop) => if failed.is_empty() {
+            Ok(())
+        } else {
+            Err(io::Error::other(format!("not fully exported: {}", failed.join(", "))))
         },
         () = overdue => Err(io::Error::other(
             "stopping before the last commit has finished; the next start continues the export",

@@ -50,9 +50,10 @@ pub fn with_wrong_port_fallback(routes: Routes, local: SocketAddr, addresses: Ad
 /// Makes the HTTP `router` reject gRPC requests with an error that names the correct port.
 pub fn reject_grpc(router: Router, addresses: Addresses) -> Router {
     router.layer(from_fn(move |request: Request, next: Next| async move {
-        match is_grpc(request.headers()) {
-            true => wrong_port_response(request.uri().path(), addresses.http, addresses),
-            false => next.run(request).await,
+        if is_grpc(request.headers()) {
+            wrong_port_response(request.uri().path(), addresses.http, addresses)
+        } else {
+            next.run(request).await
         }
     }))
 }

@@ -68,9 +68,10 @@ pub(crate) fn load_manager(set: &LoadManager) -> Fields {
 /// fields are displayed.
 pub(crate) fn storage(storage: &Storage) -> Fields {
     let options = storage.options.iter().map(|(name, value)| {
-        let text = match Storage::is_secret_option(name) && value != REDACTED {
-            true => redacted(value),
-            false => value.clone(),
+        let text = if Storage::is_secret_option(name) && value != REDACTED {
+            redacted(value)
+        } else {
+            value.clone()
         };
         (format!("options.{name}"), json!(text))
     });

@@ -23,10 +23,12 @@ pub async fn run(
         let is_stranded = storage.why_no_majority().is_some()
             && are_followers_alive(&catalog.view(), catalog.node());
         let observation = if is_stranded || storage.phase().is_broken() {
-            match checks.has_uploading_peer().await {
-                true if is_stranded => Observation::Stranded,
-                true => Observation::FailingAlone,
-                false => Observation::Undecided,
+            if !checks.has_uploading_peer().await {
+                Observation::Undecided
+            } else if is_stranded {
+                Observation::Stranded
+            } else {
+                Observation::FailingAlone
             }
         } else if storage.phase().is_healthy() {
             Observation::Working

@@ -426,9 +426,10 @@ impl Failovers {
         disk.set_remote_store(Arc::clone(&object_store));
         let buffer = |_: &[u8]| view.write_buffer().filter(|_| reads_buffer).map(storage::buffer);
         // Salvaging what follows a lost segment reads the whole log, so it needs a reason.
-        let mode = match assignment.topics().any(|pending| pending.failover.accepts_loss) {
-            true => RestoreMode::Failover,
-            false => RestoreMode::FailoverWithoutSalvage,
+        let mode = if assignment.topics().any(|pending| pending.failover.accepts_loss) {
+            RestoreMode::Failover
+        } else {
+            RestoreMode::FailoverWithoutSalvage
         };
         match danube_tier::restore(&object_store, &location, dir, mode, buffer, |_| {}).await {
             Ok(restored) => {

@@ -38,10 +38,8 @@ pub async fn watch(
 ) {
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
-        let is_member = match lease.is_held() {
-            true => Some(true),
-            false => catalog.meta().is_member_for_leader().await,
-        };
+        let is_member =
+            if lease.is_held() { Some(true) } else { catalog.meta().is_member_for_leader().await };
         let Some(is_member) = is_member else { continue };
         let was_removed = availability.replace_removed(!is_member);
         if !is_member && !was_removed {

@@ -111,10 +111,11 @@ fn svg_path(axis: TimeAxis, top: f64, points: &[(u64, f64)], is_area: bool) -> S
     // Writing to a `String` cannot fail.
     for part in points.chunk_by(joins) {
         let (Some(first), Some(last)) = (part.first(), part.last()) else { continue };
-        let _ = match is_area {
-            true => write!(path, "M{:.1} {HEIGHT}", x(first.0)),
+        let _ = if is_area {
+            write!(path, "M{:.1} {HEIGHT}", x(first.0))
+        } else {
             // The zero-length segment makes an isolated sample visible as a dot.
-            false => write!(path, "M{:.1} {:.1}h0", x(first.0), y(first.1)),
+            write!(path, "M{:.1} {:.1}h0", x(first.0), y(first.1))
         };
         for (at, value) in part {
             let _ = write!(path, "L{:.0} {:.1}", x(*at), y(*value));

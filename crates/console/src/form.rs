@@ -71,10 +71,8 @@ pub(crate) fn button(
 ) -> Markup {
     let is_allowed = shared.access == Access::On || op.spec.effect == Effect::Read;
     // A name with a dot already has its prefix, as in `one.filter`.
-    let name_of = |name: &str| match name.contains('.') {
-        true => name.to_owned(),
-        false => format!("arg.{name}"),
-    };
+    let name_of =
+        |name: &str| if name.contains('.') { name.to_owned() } else { format!("arg.{name}") };
     html! {
         form.inline method="post" action=(path(op)) {
             (csrf_field(shared))

@@ -167,13 +167,12 @@ async fn confirm(
         None => format!("{}?", capitalize(&verb(op))),
     };
     let supports_dry_run = op.input_schema()["properties"].get("dry_run").is_some();
-    let preview = match supports_dry_run {
-        false => None,
-        true => {
-            let mut arguments = arguments.clone();
-            arguments.insert("dry_run".to_owned(), Value::Bool(true));
-            Some(shared.admin.run(op, arguments).await?)
-        }
+    let preview = if supports_dry_run {
+        let mut arguments = arguments.clone();
+        arguments.insert("dry_run".to_owned(), Value::Bool(true));
+        Some(shared.admin.run(op, arguments).await?)
+    } else {
+        None
     };
     let body = html! {
         div.notice.warn {

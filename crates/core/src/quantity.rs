@@ -174,10 +174,9 @@ fn invalid(text: &str, why: &str) -> Fault {
 /// Returns the error for text in no known form: a common cause if there is one, or else `why`.
 fn malformed(text: &str, why: &str) -> Fault {
     let has_comma = text.as_bytes().windows(2).any(|pair| matches!(pair, [b'0'..=b'9', b',']));
-    match has_comma {
-        true => {
-            invalid(text, "has a comma, which could mark decimals or thousands; write 1.5 or 1500")
-        }
-        false => invalid(text, why),
+    if has_comma {
+        invalid(text, "has a comma, which could mark decimals or thousands; write 1.5 or 1500")
+    } else {
+        invalid(text, why)
     }
 }

@@ -144,10 +144,7 @@ impl FairScheduler {
             entry.messages = entry.messages.saturating_sub(messages);
             entry.bytes = entry.bytes.saturating_sub(bytes);
         }
-        match has_more {
-            true => self.mark_ready(queue),
-            false => self.schedule_if_ready(consumer),
-        }
+        if has_more { self.mark_ready(queue) } else { self.schedule_if_ready(consumer) }
     }
 }
 

@@ -51,9 +51,10 @@ fn escape(text: &str, keeps_layout: bool, write: fn(char, &mut String)) -> Cow<'
     let mut escaped = String::with_capacity(text.len());
     for (at, c) in text.char_indices() {
         let is_layout = || matches!(c, '\n' | '\t') || text[at..].starts_with("\r\n");
-        match is_unsafe(c) && !(keeps_layout && is_layout()) {
-            true => write(c, &mut escaped),
-            false => escaped.push(c),
+        if is_unsafe(c) && !(keeps_layout && is_layout()) {
+            write(c, &mut escaped)
+        } else {
+            escaped.push(c)
         }
     }
     Cow::Owned(escaped)
@@ -86,9 +87,8 @@ pub fn message(text: &str) -> String {
     if text.len() <= WORD_LEN_MAX {
         return excerpt(&text, MESSAGE_LEN_MAX);
     }
-    let words = text.split_inclusive(' ').map(|word| match word.len() > WORD_LEN_MAX {
-        true => truncate(word, WORD_LEN_KEPT),
-        false => Cow::Borrowed(word),
+    let words = text.split_inclusive(' ').map(|word| {
+        if word.len() > WORD_LEN_MAX { truncate(word, WORD_LEN_KEPT) } else { Cow::Borrowed(word) }
     });
     excerpt(&words.collect::<String>(), MESSAGE_LEN_MAX)
 }

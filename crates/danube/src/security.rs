@@ -51,13 +51,15 @@ impl Security {
     /// token and token file.
     #[must_use]
     pub fn or(self, other: Security) -> Security {
-        let (cert, tls_key) = match self.cert.is_some() || self.tls_key.is_some() {
-            true => (self.cert, self.tls_key),
-            false => (other.cert, other.tls_key),
+        let (cert, tls_key) = if self.cert.is_some() || self.tls_key.is_some() {
+            (self.cert, self.tls_key)
+        } else {
+            (other.cert, other.tls_key)
         };
-        let (token, token_file) = match self.token.is_some() || self.token_file.is_some() {
-            true => (self.token, self.token_file),
-            false => (other.token, other.token_file),
+        let (token, token_file) = if self.token.is_some() || self.token_file.is_some() {
+            (self.token, self.token_file)
+        } else {
+            (other.token, other.token_file)
         };
         Security {
             tls: self.tls || other.tls,

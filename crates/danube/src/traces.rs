@@ -58,10 +58,12 @@ fn exporter(configured: Option<&str>) -> Result<Option<SpanExporter>, String> {
             {
                 return Err(format!("the OTLP protocol is {other:?}; only grpc is supported"));
             }
-            match endpoint.contains("://") {
-                true => endpoint,
-                false if is_true(otlp_option("INSECURE")) => format!("http://{endpoint}"),
-                false => format!("https://{endpoint}"),
+            if endpoint.contains("://") {
+                endpoint
+            } else if is_true(otlp_option("INSECURE")) {
+                format!("http://{endpoint}")
+            } else {
+                format!("https://{endpoint}")
             }
         }
     };

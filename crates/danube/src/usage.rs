@@ -18,9 +18,10 @@ pub fn clean(mut error: Error, command: &Command, words: &[OsString]) -> Error {
     for kind in [ContextKind::InvalidArg, ContextKind::InvalidValue, ContextKind::InvalidSubcommand]
     {
         let Some(ContextValue::String(quoted)) = error.get(kind) else { continue };
-        let shown = match is_stray && follows_secret_flag(quoted, &words, &secret_flags) {
-            true => REDACTED.to_owned(),
-            false => text::message(quoted),
+        let shown = if is_stray && follows_secret_flag(quoted, &words, &secret_flags) {
+            REDACTED.to_owned()
+        } else {
+            text::message(quoted)
         };
         if shown != *quoted {
             error.insert(kind, ContextValue::String(shown));

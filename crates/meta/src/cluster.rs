@@ -406,10 +406,7 @@ impl RaftCluster {
     }
 
     fn members_as_leader(&self) -> RpcResult<Vec<RaftMember>> {
-        match self.is_leader() {
-            true => Ok(self.members()),
-            false => Err(RpcRejection::NotLeader),
-        }
+        if self.is_leader() { Ok(self.members()) } else { Err(RpcRejection::NotLeader) }
     }
 
     /// Commits a batch of commands through the leader, and returns their results once this broker

@@ -83,9 +83,12 @@ fn voters(
     members: &Members,
     survivors: &BTreeSet<String>,
 ) -> Result<Option<BTreeSet<u64>>, String> {
-    let at = |seed: &String| match seed == address {
-        true => Some(me),
-        false => members.nodes().find(|(_, at)| at.addr == *seed).map(|(node, _)| *node),
+    let at = |seed: &String| {
+        if seed == address {
+            Some(me)
+        } else {
+            members.nodes().find(|(_, at)| at.addr == *seed).map(|(node, _)| *node)
+        }
     };
     let voters: BTreeSet<u64> = survivors.iter().filter_map(at).collect();
     let is_majority = |all: &BTreeSet<u64>| all.intersection(&voters).count() * 2 > all.len();

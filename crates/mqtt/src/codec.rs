@@ -257,9 +257,10 @@ pub(crate) fn encode(reply: &Reply, version: Version, out: &mut Vec<u8>) {
     let is_v5 = version == Version::V5;
     let mut ack = |kind: u8, id: u16, reason: Reason| {
         let [high, low] = id.to_be_bytes();
-        match is_v5 && reason != Reason::Success {
-            true => out.put_slice(&[kind, 4, high, low, reason as u8, 0]),
-            false => out.put_slice(&[kind, 2, high, low]),
+        if is_v5 && reason != Reason::Success {
+            out.put_slice(&[kind, 4, high, low, reason as u8, 0])
+        } else {
+            out.put_slice(&[kind, 2, high, low])
         }
     };
     match *reply {
@@ -269,11 +270,12 @@ pub(crate) fn encode(reply: &Reply, version: Version, out: &mut Vec<u8>) {
         Reply::Accept { session_present, ref assigned_id, packet_len_max } => {
             with_len(out, 0x20, |out| {
                 out.put_u8(session_present.into());
-                match is_v5 {
-                    true => with_len(out, Reason::Success as u8, |out| {
+                if is_v5 {
+                    with_len(out, Reason::Success as u8, |out| {
                         put_connack_properties(out, assigned_id.as_deref(), packet_len_max);
-                    }),
-                    false => out.put_u8(Reason::Success as u8),
+                    })
+                } else {
+                    out.put_u8(Reason::Success as u8)
                 }
             });
         }

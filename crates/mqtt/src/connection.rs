@@ -248,9 +248,10 @@ impl Client {
         } else if reads
             && let Poll::Ready(has_read) = framed.poll_read(context, &shared.packet_memory)
         {
-            match has_read {
-                true => self.session.on_input(shared.clock.now()),
-                false => self.session.close(None),
+            if has_read {
+                self.session.on_input(shared.clock.now())
+            } else {
+                self.session.close(None)
             }
         } else if let Poll::Ready(reason) = self.registration.poll_interrupt(context) {
             self.session.close(Some(reason));

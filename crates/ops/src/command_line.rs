@@ -57,9 +57,10 @@ impl Op {
         }
         let quoted: String =
             operands.iter().map(|value| format!(" {}", shell_word(value))).collect();
-        match operands.iter().any(|value| value.starts_with('-')) {
-            true => format!("{line}{flags} --{quoted}"),
-            false => format!("{line}{quoted}{flags}"),
+        if operands.iter().any(|value| value.starts_with('-')) {
+            format!("{line}{flags} --{quoted}")
+        } else {
+            format!("{line}{quoted}{flags}")
         }
     }
 

@@ -144,9 +144,10 @@ fn property(argument: &Arg) -> Value {
         property["enum"] = words.into();
     }
     if let Some(default) = argument.get_default_values().first().and_then(|text| text.to_str()) {
-        property["default"] = match property["type"] == "string" {
-            true => default.into(),
-            false => serde_json::from_str(default).unwrap_or_default(),
+        property["default"] = if property["type"] == "string" {
+            default.into()
+        } else {
+            serde_json::from_str(default).unwrap_or_default()
         };
     }
     if matches!(argument.get_action(), ArgAction::Append) {
@@ -161,10 +162,7 @@ fn property(argument: &Arg) -> Value {
 fn json_type(parser: &ValueParser) -> &'static str {
     let numbers = [TypeId::of::<u16>(), TypeId::of::<u32>(), TypeId::of::<u64>()];
     let id = parser.type_id();
-    match numbers.into_iter().any(|number| id == number) {
-        true => "integer",
-        false => "string",
-    }
+    if numbers.into_iter().any(|number| id == number) { "integer" } else { "string" }
 }
 
 /// Returns the aliases of an operation's verb, joined for the Markdown reference.

@@ -130,9 +130,10 @@ impl Reply {
             .expect("operation outputs have string keys and always serialize to JSON");
         Reply {
             data,
-            text: match output.is_document() {
-                true => escape_document(&output.text()).into_owned(),
-                false => view::bounded(&output.text()),
+            text: if output.is_document() {
+                escape_document(&output.text()).into_owned()
+            } else {
+                view::bounded(&output.text())
             },
             notes: output.notes().iter().map(|note| view::message(note)).collect(),
             partial: output.partial().as_deref().map(view::message),

@@ -293,9 +293,10 @@ impl Output for BrokerOverview {
                 time(oldest.publish_time)
             );
         }
-        match self.attention.is_empty() {
-            true => text += "\n\nNothing needs attention.",
-            false => text += "\n\nNeeds attention:",
+        if self.attention.is_empty() {
+            text += "\n\nNothing needs attention."
+        } else {
+            text += "\n\nNeeds attention:"
         }
         for line in &self.attention {
             let subscription_suffix =

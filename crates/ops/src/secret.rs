@@ -105,9 +105,10 @@ fn redact_option(text: &str) -> String {
 
 fn redact_manifest(text: &str) -> String {
     let lower = text.to_ascii_lowercase();
-    match CREDENTIAL_WORDS.iter().any(|word| lower.contains(word)) {
-        true => REDACTED.to_owned(),
-        false => redact_urls(text).into_owned(),
+    if CREDENTIAL_WORDS.iter().any(|word| lower.contains(word)) {
+        REDACTED.to_owned()
+    } else {
+        redact_urls(text).into_owned()
     }
 }
 

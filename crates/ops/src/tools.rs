@@ -367,9 +367,10 @@ impl Tool {
                 properties.retain(|name, _| !DESTRUCTIVE_ARGUMENTS.contains(&name.as_str()));
             }
             if (level == ToolAccess::Destructive && removes) || self.sets_retention() {
-                let help = match self.op.cancels_tasks() {
-                    true => "Not needed",
-                    false => "Set to true after the user has agreed; not needed for a dry run",
+                let help = if self.op.cancels_tasks() {
+                    "Not needed"
+                } else {
+                    "Set to true after the user has agreed; not needed for a dry run"
                 };
                 let confirm = json!({"type": "boolean", "description": help});
                 properties.insert(CONFIRM[0].to_owned(), confirm);

@@ -90,10 +90,12 @@ impl FailureDetector {
                 self.checks = (self.checks + 1) % CHECKS_PER_FAILOVER_SCAN;
                 let is_dead =
                     view.broker(self.node).is_some_and(|me| me.unreachable_since.is_some());
-                match must_fail_over {
-                    true if self.is_due(self.node, view) => self.declare_dead(self.node),
-                    false if is_dead => Effect::MarkAlive,
-                    _ => Effect::ReadLiveness { confirm: false },
+                if must_fail_over && self.is_due(self.node, view) {
+                    self.declare_dead(self.node)
+                } else if !must_fail_over && is_dead {
+                    Effect::MarkAlive
+                } else {
+                    Effect::ReadLiveness { confirm: false }
                 }
             }
             (Event::Liveness(members), None) => {
@@ -103,10 +105,10 @@ impl FailureDetector {
                 self.confirm_next()
             }
             (Event::Liveness(members), Some(suspect)) => {
-                match members.iter().any(|member| member.node == suspect && member.is_unreachable())
-                {
-                    true => self.declare_dead(suspect),
-                    false => self.confirm_next(),
+                if members.iter().any(|member| member.node == suspect && member.is_unreachable()) {
+                    self.declare_dead(suspect)
+                } else {
+                    self.confirm_next()
                 }
             }
             (Event::DeclaredDead { moved }, Some(dead)) if moved as usize >= LOSE_TOPICS_MAX => {

@@ -361,11 +361,12 @@ impl<'a> Poll<'a> {
             self.report(*broker).is_none()
                 && !(self.view.is_declared_dead(*broker) && is_dispensable(*broker))
         };
-        match best.voters.is_empty() {
-            true => !self.set.members.iter().any(may_return),
-            false => !best.has_quorum(|replica| {
+        if best.voters.is_empty() {
+            !self.set.members.iter().any(may_return)
+        } else {
+            !best.has_quorum(|replica| {
                 self.responds(replica) || best.nodes.get(&replica).is_some_and(may_return)
-            }),
+            })
         }
     }
 }

@@ -121,14 +121,15 @@ pub(crate) fn facts(
         author: None,
     };
     let result = check_definition(compiled, catalog, input)?;
-    match result.verdict.is_compatible() {
-        true => Ok(SchemaFacts {
+    if result.verdict.is_compatible() {
+        Ok(SchemaFacts {
             fingerprint: result.schema.fingerprint().as_str().to_owned(),
             references: result.references,
             expects: result.revision,
             is_known: result.same.is_some(),
-        }),
-        false => Err(refused(subject, &result)),
+        })
+    } else {
+        Err(refused(subject, &result))
     }
 }
 

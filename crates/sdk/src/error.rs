@@ -254,9 +254,10 @@ pub(crate) enum SessionFailure {
 
 impl SessionFailure {
     pub(crate) fn from_error(why: Error) -> SessionFailure {
-        match why.is_retryable() {
-            true => SessionFailure::Transient { why, after: Duration::ZERO },
-            false => SessionFailure::Fatal(why),
+        if why.is_retryable() {
+            SessionFailure::Transient { why, after: Duration::ZERO }
+        } else {
+            SessionFailure::Fatal(why)
         }
     }
 
@@ -282,9 +283,10 @@ impl SessionFailure {
             }
         };
         let why = Error::refused(kind, who, reason);
-        match is_transient(kind) {
-            true => SessionFailure::Transient { why, after },
-            false => SessionFailure::Fatal(why),
+        if is_transient(kind) {
+            SessionFailure::Transient { why, after }
+        } else {
+            SessionFailure::Fatal(why)
         }
     }
 

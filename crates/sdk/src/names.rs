@@ -12,8 +12,9 @@ pub(crate) fn unique_name() -> String {
 
 /// Completes a short topic name, pattern or task id, such as `jobs` or `shop/jobs@17`.
 pub(crate) fn qualified(name: &str) -> Cow<'_, str> {
-    match name.is_empty() || name.starts_with('/') {
-        true => name.into(),
-        false => qualified_topic(name, "default").into(),
+    if name.is_empty() || name.starts_with('/') {
+        name.into()
+    } else {
+        qualified_topic(name, "default").into()
     }
 }

@@ -201,9 +201,10 @@ impl World {
     }
 
     fn need_body(&self, offset: Offset) -> Result<(), Failure> {
-        match self.bodies.contains(&offset) {
-            true => Ok(()),
-            false => Err(self.failure("bodies are cached while needed", format!("{offset}"))),
+        if self.bodies.contains(&offset) {
+            Ok(())
+        } else {
+            Err(self.failure("bodies are cached while needed", format!("{offset}")))
         }
     }
 
@@ -280,9 +281,10 @@ impl World {
 
     pub fn complete_dead_letter(&mut self, offset: Offset, succeeds: bool) -> Result<(), Failure> {
         if self.dead_letters.remove(&offset) {
-            self.send(match succeeds {
-                true => EngineEvent::DeadLettered { offset },
-                false => EngineEvent::DeadLetterFailed { offset, reason: "disk full".to_owned() },
+            self.send(if succeeds {
+                EngineEvent::DeadLettered { offset }
+            } else {
+                EngineEvent::DeadLetterFailed { offset, reason: "disk full".to_owned() }
             })?;
         }
         Ok(())

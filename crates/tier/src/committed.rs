@@ -59,9 +59,10 @@ pub(crate) fn write_id(committed: u64) -> WriteId {
 
 /// Returns the last object that is known to have been committed before object `number` was sent.
 fn committed_before(number: u64, WriteId(id): WriteId) -> u64 {
-    let distance = match id >> 96 == TAG {
-        true => u64::from((number as u16).wrapping_sub((id >> 80) as u16)),
-        false => UNTAGGED_IN_FLIGHT_MAX,
+    let distance = if id >> 96 == TAG {
+        u64::from((number as u16).wrapping_sub((id >> 80) as u16))
+    } else {
+        UNTAGGED_IN_FLIGHT_MAX
     };
     number.saturating_sub(distance)
 }
@@ -133,9 +134,10 @@ pub(crate) async fn find_end(
             witnesses += 1;
         }
     }
-    let next = match committed < gap {
-        true => gap,
-        false => pack::first_missing(store, generation, committed.saturating_add(1)).await?,
+    let next = if committed < gap {
+        gap
+    } else {
+        pack::first_missing(store, generation, committed.saturating_add(1)).await?
     };
     Ok(GenerationEnd { committed, next })
 }

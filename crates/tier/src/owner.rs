@@ -395,18 +395,14 @@ pub async fn begin_generation(
     });
     let owner = serde_json::to_vec(&ClaimBody { host: host(), at: now_ms, same_disk_since })
         .expect("a claim serializes to JSON");
-    match create_with_retry(
-        store,
-        &log_object_path(generation, 0),
-        id,
-        encode_object(ObjectKind::Claim, id, &owner).into(),
-    )
-    .await
-    {
-        true if newest.is_none() => owned.write(dir).map(|()| generation),
-        true => Ok(generation),
-        false => Err(taken_error(store, location, generation).await),
+    let claim = encode_object(ObjectKind::Claim, id, &owner).into();
+    if !create_with_retry(store, &log_object_path(generation, 0), id, claim).await {
+        return Err(taken_error(store, location, generation).await);
     }
+    if newest.is_none() {
+        owned.write(dir)?;
+    }
+    Ok(generation)
 }
 
 /// Writes the ownership file in `dir`, so that the broker using that directory may continue after

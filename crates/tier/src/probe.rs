@@ -257,20 +257,20 @@ impl ProbeRun<'_> {
     }
 
     async fn read(&self) -> Result<(), CheckFailure> {
-        match self.content("one").await? == CONTENT {
-            true => Ok(()),
-            false => Err(CheckFailure::Violation(
+        if self.content("one").await? == CONTENT {
+            Ok(())
+        } else {
+            Err(CheckFailure::Violation(
                 "a read returned different bytes than were written".to_owned(),
-            )),
+            ))
         }
     }
 
     async fn range(&self) -> Result<(), CheckFailure> {
-        match self.store.get_range(&self.object("one"), 3..7).await? == CONTENT[3..7] {
-            true => Ok(()),
-            false => {
-                Err(CheckFailure::Violation("a ranged read returned the wrong bytes".to_owned()))
-            }
+        if self.store.get_range(&self.object("one"), 3..7).await? == CONTENT[3..7] {
+            Ok(())
+        } else {
+            Err(CheckFailure::Violation("a ranged read returned the wrong bytes".to_owned()))
         }
     }
 

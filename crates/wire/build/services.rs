@@ -126,9 +126,10 @@ fn client_method(service: &Service, method: &Method) -> String {
         (true, true) => ("duplex", format!("tonic::Streaming<{output}>")),
         (true, false) => panic!("{path}: the generator has no client streaming with one response"),
     };
-    let (request, convert) = match method.client_streaming {
-        true => (format!("IntoStreamingRequest<Message = {input}>"), "into_streaming_request"),
-        false => (format!("IntoRequest<{input}>"), "into_request"),
+    let (request, convert) = if method.client_streaming {
+        (format!("IntoStreamingRequest<Message = {input}>"), "into_streaming_request")
+    } else {
+        (format!("IntoRequest<{input}>"), "into_request")
     };
     format!(
         r#"pub async fn {name}(&mut self, request: impl tonic::{request})
@@ -246,16 +247,16 @@ fn trait_method(method: &Method) -> String {
         UNDECODED => "crate::delivery::Sent".to_owned(),
         _ => from_submodule(&method.output_type),
     };
-    let (associated, output) = match method.server_streaming {
-        true if ASSOCIATED_STREAMS.contains(&proto_name.as_str()) => (
-            format!(
-                "type {proto_name}Stream: tokio_stream::Stream<Item = Result<{message}, tonic::Status>> \
-                 + Send + 'static;"
-            ),
-            format!("Self::{proto_name}Stream"),
-        ),
-        true => (String::new(), format!("BoxStream<{message}>")),
-        false => (String::new(), message),
+    let (associated, output) = if !method.server_streaming {
+        (String::new(), message)
+    } else if ASSOCIATED_STREAMS.contains(&proto_name.as_str()) {
+        let associated = format!(
+            "type {proto_name}Stream: \
+             tokio_stream::Stream<Item = Result<{message}, tonic::Status>> + Send + 'static;"
+        );
+        (associated, format!("Self::{proto_name}Stream"))
+    } else {
+        (String::new(), format!("BoxStream<{message}>"))
     };
     format!(
         r#"{associated}

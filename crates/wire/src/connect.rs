@@ -245,11 +245,12 @@ impl Credentials {
 /// an empty list of certificates, which trusts no broker.
 fn pem<'a>(what: &str, text: &'a [u8], label: &str) -> Result<&'a [u8], ConnectError> {
     let label = format!("{label}-----");
-    match text.windows(label.len()).any(|part| part == label.as_bytes()) {
-        true => Ok(text),
-        false => Err(ConnectError::Credentials(format!(
+    if text.windows(label.len()).any(|part| part == label.as_bytes()) {
+        Ok(text)
+    } else {
+        Err(ConnectError::Credentials(format!(
             "the {what} is not in PEM form: there is no line `-----BEGIN … {label}` in it"
-        ))),
+        )))
     }
 }
 

@@ -134,9 +134,10 @@ fn check_fields<'a>(
             return refuse(what, ATTRIBUTE_VALUE_LEN_MAX);
         }
     }
-    match count > ATTRIBUTES_MAX {
-        true => refuse(format!("{count} attributes"), ATTRIBUTES_MAX),
-        false => Ok(()),
+    if count > ATTRIBUTES_MAX {
+        refuse(format!("{count} attributes"), ATTRIBUTES_MAX)
+    } else {
+        Ok(())
     }
 }
 

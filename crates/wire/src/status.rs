@@ -41,9 +41,10 @@ pub fn to_status(fault: &Fault) -> Status {
 fn fit_header(message: &str) -> Cow<'_, str> {
     let is_literal = |byte: u8| byte.is_ascii_graphic() && !b"\"#%<>`?{}".contains(&byte);
     let encoded_len: usize = message.bytes().map(|byte| if is_literal(byte) { 1 } else { 3 }).sum();
-    match encoded_len <= STATUS_LEN_MAX {
-        true => Cow::Borrowed(message),
-        false => text::truncate(message, STATUS_LEN_MAX / 3),
+    if encoded_len <= STATUS_LEN_MAX {
+        Cow::Borrowed(message)
+    } else {
+        text::truncate(message, STATUS_LEN_MAX / 3)
     }
 }
 

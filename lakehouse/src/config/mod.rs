@@ -114,9 +114,10 @@ fn check_broker(broker: &Broker) -> Result<(), String> {
         let address = address.strip_prefix("https://").unwrap_or(address);
         connector.check(address).map_err(|error| format!("broker.address: {error}"))?;
     }
-    match SubscriptionName::parse(&broker.subscription).is_ok_and(|name| name.is_export()) {
-        true => Ok(()),
-        false => Err("broker.subscription: use `lakehouse` or `lakehouse.NAME`".into()),
+    if SubscriptionName::parse(&broker.subscription).is_ok_and(|name| name.is_export()) {
+        Ok(())
+    } else {
+        Err("broker.subscription: use `lakehouse` or `lakehouse.NAME`".into())
     }
 }
 
@@ -182,9 +183,10 @@ fn table(entry: file::Topic, default: Flush) -> Result<TableConfig, String> {
     let file::Topic { namespace, topic, table_name, compaction } = entry;
     NamespaceName::parse(&namespace).map_err(|fault| format!("namespace: {fault}"))?;
     let topic = if topic.starts_with('/') { topic } else { format!("/{namespace}/{topic}") };
-    let parsed = match topic.contains('*') {
-        true => TopicPattern::parse(&topic).map(drop),
-        false => TopicName::parse(&topic).map(drop),
+    let parsed = if topic.contains('*') {
+        TopicPattern::parse(&topic).map(drop)
+    } else {
+        TopicName::parse(&topic).map(drop)
     };
     parsed.map_err(|fault| format!("topic: {fault}"))?;
     // The library puts the name into URLs without escaping it.

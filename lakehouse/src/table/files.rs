@@ -37,10 +37,11 @@ impl Files {
     pub async fn write(&mut self, table: &Table, rows: RecordBatch) -> Result<()> {
         let schema = table.metadata().current_schema().clone();
         let spec = table.metadata().default_partition_spec().clone();
-        let parts = match spec.fields().is_empty() {
-            true => vec![(PartitionKey::new((*spec).clone(), schema, Struct::empty()), rows)],
-            false => RecordBatchPartitionSplitter::try_new_with_computed_values(schema, spec)?
-                .split(&rows)?,
+        let parts = if spec.fields().is_empty() {
+            vec![(PartitionKey::new((*spec).clone(), schema, Struct::empty()), rows)]
+        } else {
+            RecordBatchPartitionSplitter::try_new_with_computed_values(schema, spec)?
+                .split(&rows)?
         };
         for (key, rows) in parts {
             let known = self.open.iter().position(|(of, _)| {

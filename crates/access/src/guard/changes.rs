@@ -56,9 +56,10 @@ impl Caller {
         let Some(claims) = self.token().filter(|_| view.accepts_level(ATTRIBUTION_LEVEL)) else {
             return Ok(Command::new(change, Clock::wall()));
         };
-        let authority = match control.is_super_admin(claims) {
-            true => Default::default(),
-            false => view.authority(&claims.principal, &change),
+        let authority = if control.is_super_admin(claims) {
+            Default::default()
+        } else {
+            view.authority(&claims.principal, &change)
         };
         view.check_ceilings(&change, authority, control.catalog.defaults())?;
         change.set_creator(&Creator {

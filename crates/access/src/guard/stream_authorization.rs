@@ -106,9 +106,10 @@ impl StreamAuthorization {
         let view = control.catalog.view();
         let resource = AuthResource::Topic(topic.clone());
         let produces = |claims| control.may(&view, claims, Permission::Produce, &resource);
-        match self.claims.as_ref().is_some_and(produces) {
-            true => self.allow(control, Permission::Produce, topic),
-            false => self.allow(control, Permission::Replicate, topic),
+        if self.claims.as_ref().is_some_and(produces) {
+            self.allow(control, Permission::Produce, topic)
+        } else {
+            self.allow(control, Permission::Replicate, topic)
         }
     }
 

@@ -47,14 +47,15 @@ pub(super) async fn call(
         }
     };
     options.check(&manifest)?;
-    let _permit = match is_dry_run {
-        true => None,
-        false => Some(deps.state.applying.try_acquire().map_err(|_| {
+    let _permit = if is_dry_run {
+        None
+    } else {
+        Some(deps.state.applying.try_acquire().map_err(|_| {
             Fault::precondition(
                 "conflict: another apply is in progress; nothing was changed; retry when it has \
                  finished",
             )
-        })?),
+        })?)
     };
     let plan = plan(deps, &manifest, &options).await?;
     let refused = plan.is_refused();
@@ -65,9 +66,10 @@ pub(super) async fn call(
     }
     let owner = plan.owner.clone();
     let undeclared = plan.undeclared.iter().map(ToString::to_string).collect();
-    let results = match is_dry_run || refused {
-        true => vec![ApplyItemResult::NotRun; plan.items.len()],
-        false => execute_plan(deps, &caller, &manifest, &options, &plan).await,
+    let results = if is_dry_run || refused {
+        vec![ApplyItemResult::NotRun; plan.items.len()]
+    } else {
+        execute_plan(deps, &caller, &manifest, &options, &plan).await
     };
     let items = plan
         .items

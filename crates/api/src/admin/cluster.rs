@@ -30,13 +30,14 @@ const FAILED_TOPICS_MAX: usize = 100;
 const MOVE_WAIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) fn require_cluster_mode(deps: &AdminDeps) -> Result<(), Fault> {
-    match deps.catalog.in_cluster() {
-        true => Ok(()),
-        false => Err(Fault::new(
+    if deps.catalog.in_cluster() {
+        Ok(())
+    } else {
+        Err(Fault::new(
             FaultKind::Unsupported,
             "this broker runs in standalone mode; to form a cluster, start it with --mode cluster \
              and the other brokers with --join",
-        )),
+        ))
     }
 }
 

@@ -213,9 +213,10 @@ async fn end_offsets(
     deps: &AdminDeps,
     topic: &TopicName,
 ) -> Result<BTreeMap<TopicName, Offset>, Fault> {
-    match deps.catalog.view().partitions(topic).is_empty() {
-        true => Ok(BTreeMap::new()),
-        false => start_offsets(deps, topic, Some(Position::Latest)).await,
+    if deps.catalog.view().partitions(topic).is_empty() {
+        Ok(BTreeMap::new())
+    } else {
+        start_offsets(deps, topic, Some(Position::Latest)).await
     }
 }
 

@@ -285,12 +285,12 @@ impl ReplayPlan {
     }
 
     async fn run(self, deps: Arc<AdminDeps>) -> Result<control::ReplayDeadLettersResponse, Fault> {
-        let _guard = match self.dry_run {
-            true => None,
-            false if self.only.is_some() => {
-                Some(ReplayGuard::wait(&deps, &self.dlq, self.id).await?)
-            }
-            false => Some(ReplayGuard::acquire(&deps, &self.dlq, self.id)?),
+        let _guard = if self.dry_run {
+            None
+        } else if self.only.is_some() {
+            Some(ReplayGuard::wait(&deps, &self.dlq, self.id).await?)
+        } else {
+            Some(ReplayGuard::acquire(&deps, &self.dlq, self.id)?)
         };
         if self.close {
             self.record(vec![(REPLAY_END, ProgressStep::Moved { cursor: Offset(0) })]).await?;

@@ -18,20 +18,20 @@ pub(super) async fn configure(
     request: proto::ConfigureWriteBufferRequest,
 ) -> Result<proto::ConfigureWriteBufferResponse, Fault> {
     let has_segment_limit = request.max_cached_closed_segments.is_some();
-    let config = match request.enabled {
-        true => Some(merge_request(deps.catalog.view().write_buffer(), request)?),
-        false => None,
+    let config = if request.enabled {
+        Some(merge_request(deps.catalog.view().write_buffer(), request)?)
+    } else {
+        None
     };
     let (profile, message) = match &config {
         None => (String::new(), "the write buffer is disabled".to_owned()),
         Some(config) => {
             verify(config).await?;
-            let note = match has_segment_limit {
-                true => {
-                    "; max_cached_closed_segments is ignored: the buffer keeps everything that is \
-                     not yet in remote storage"
-                }
-                false => "",
+            let note = if has_segment_limit {
+                "; max_cached_closed_segments is ignored: the buffer keeps everything that is \
+                 not yet in remote storage"
+            } else {
+                ""
             };
             let message = format!(
                 "topics can now use persistence wal_buffered; each publish waits for {} \

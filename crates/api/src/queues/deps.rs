@@ -135,9 +135,12 @@ impl QueueDeps {
         let created =
             self.topics.create(name, delivery.unwrap_or(Delivery::Reliable), intent).await;
         // A concurrent request may have created the topic on another broker, or with partitions.
-        created.map_err(|fault| match self.catalog.view().partitions(name).is_empty() {
-            true => fault,
-            false => Fault::retry(format!("topic `{name}` has just been created; try again")),
+        created.map_err(|fault| {
+            if self.catalog.view().partitions(name).is_empty() {
+                fault
+            } else {
+                Fault::retry(format!("topic `{name}` has just been created; try again"))
+            }
         })
     }
 

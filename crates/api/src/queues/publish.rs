@@ -92,9 +92,10 @@ async fn at_owner(
         return Ok(PublishResponse { results });
     }
     // The rare steps are boxed to keep the future of every publish small.
-    let topic = match creates {
-        true => Box::pin(deps.create_topic(&name, create_as)).await?,
-        false => deps.topics.get(&name).await?,
+    let topic = if creates {
+        Box::pin(deps.create_topic(&name, create_as)).await?
+    } else {
+        deps.topics.get(&name).await?
     };
     if request.must_store && topic.identity().delivery == Delivery::NonReliable {
         return Err(Fault::precondition(format!(

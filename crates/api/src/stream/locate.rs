@@ -38,9 +38,10 @@ pub(super) async fn open_or_locate(
             Err(fault) => return Err(fault),
         }
     }
-    match is_edge_producer(&topic, &request.producer_name) {
-        true => auth.allow_edge(&deps.access, &topic)?,
-        false => auth.allow(&deps.access, Permission::Lookup, &topic)?,
+    if is_edge_producer(&topic, &request.producer_name) {
+        auth.allow_edge(&deps.access, &topic)?
+    } else {
+        auth.allow(&deps.access, Permission::Lookup, &topic)?
     }
     deps.catalog.catch_up_if_missing(&topic).await;
     Ok(OpenAnswer::Located(owners(deps, &topic)))

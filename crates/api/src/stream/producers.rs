@@ -446,9 +446,10 @@ pub(super) async fn open(
 ) -> Result<(SessionProducer, proto::ProducerOpened), Fault> {
     let topic = TopicName::parse(&request.topic)?;
     let is_edge = is_edge_producer(&topic, &request.producer_name);
-    match is_edge {
-        true => auth.allow_edge(&deps.access, &topic)?,
-        false => auth.allow(&deps.access, Permission::Produce, &topic)?,
+    if is_edge {
+        auth.allow_edge(&deps.access, &topic)?
+    } else {
+        auth.allow(&deps.access, Permission::Produce, &topic)?
     }
     let name = ProducerName::parse(&request.producer_name)?;
     // Resolve the schema first, so that a rejected producer does not create the topic.
@@ -469,13 +470,13 @@ pub(super) async fn open(
             "topic `{topic}` exists, with {count} partitions; it cannot also be a plain topic"
         )));
     }
-    let handle = match request.task_queue && partitions.is_empty() {
-        true => deps.topics.create(&topic, Delivery::Reliable, Some(Intent::TaskQueue)).await?,
+    let handle = if request.task_queue && partitions.is_empty() {
+        deps.topics.create(&topic, Delivery::Reliable, Some(Intent::TaskQueue)).await?
+    } else if is_edge && partitions.is_empty() {
         // An edge deletes what is acknowledged, so its topics are replicated by default.
-        false if is_edge && partitions.is_empty() => {
-            deps.topics.create(&topic, Delivery::Reliable, Some(Intent::EventStream)).await?
-        }
-        false => deps.topics.get_or_create(&topic, delivery).await?,
+        deps.topics.create(&topic, Delivery::Reliable, Some(Intent::EventStream)).await?
+    } else {
+        deps.topics.get_or_create(&topic, delivery).await?
     };
     if let Some(choice) = &choice {
         schema::adopt(&deps.schemas, &topic, &name, choice).await?;

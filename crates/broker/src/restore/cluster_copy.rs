@@ -50,9 +50,10 @@ pub(super) async fn copy(
         let location = location.to_string();
         let mode = RestoreMode::Copy;
         let report = |read| progress(bytes + read);
-        let downloaded = match logs.contains(&owner) {
-            true => danube_tier::restore(&store, &location, scratch, mode, |_| None, report).await,
-            false => Err(RestoreError::NoLog(location.clone())),
+        let downloaded = if logs.contains(&owner) {
+            danube_tier::restore(&store, &location, scratch, mode, |_| None, report).await
+        } else {
+            Err(RestoreError::NoLog(location.clone()))
         };
         let downloaded = match downloaded {
             Ok(downloaded) => downloaded,

@@ -76,9 +76,10 @@ impl AcceptLog {
             topic.first_offset = first;
             let next = &mut topic.next_subscription.0;
             *next = next.saturating_add(LOST_LOG_ID_GAP);
-            let subscriptions: Vec<SubscriptionName> = match self.is_empty {
-                true => topic.subscriptions.keys().cloned().collect(),
-                false => Vec::new(),
+            let subscriptions: Vec<SubscriptionName> = if self.is_empty {
+                topic.subscriptions.keys().cloned().collect()
+            } else {
+                Vec::new()
             };
             for subscription in subscriptions {
                 let record =

@@ -75,20 +75,14 @@ impl AttachConsumer {
         let topic = catalog.topic_mut(&name).expect("it was found by its ID");
         let is_recorded =
             topic.knows_consumer(&self.subscription, self.kind, &self.consumer, &self.key_filters);
-        let attachment = match topic.subscriptions.contains_key(&self.subscription) {
-            true if is_recorded => Attachment::Unchanged,
-            true => Attachment::Updated,
-            false => {
-                let stamp_and_level = (stamp.at, level);
-                topic.subscribe(
-                    &name,
-                    &self.subscription,
-                    self.kind,
-                    self.start,
-                    stamp_and_level,
-                )?;
-                Attachment::SubscriptionCreated
-            }
+        let attachment = if !topic.subscriptions.contains_key(&self.subscription) {
+            let stamp_and_level = (stamp.at, level);
+            topic.subscribe(&name, &self.subscription, self.kind, self.start, stamp_and_level)?;
+            Attachment::SubscriptionCreated
+        } else if is_recorded {
+            Attachment::Unchanged
+        } else {
+            Attachment::Updated
         };
         let subscription = topic
             .subscriptions

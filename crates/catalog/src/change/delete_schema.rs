@@ -87,13 +87,14 @@ impl DeleteSchema {
         };
         let topics = catalog.topics_of_subject(name.as_str()).map(|topic| topic.as_str());
         let users: Vec<&str> = topics.chain(catalog.templates().filter_map(of_template)).collect();
-        match users.is_empty() {
-            true => Ok(()),
-            false => Err(Fault::precondition(format!(
+        if users.is_empty() {
+            Ok(())
+        } else {
+            Err(Fault::precondition(format!(
                 "schema subject `{name}` must keep at least one version while topics or templates \
                  use it ({}); give them another subject or delete them first",
                 listed(&users)
-            ))),
+            )))
         }
     }
 
@@ -105,13 +106,14 @@ impl DeleteSchema {
             .filter(|((other, _), pinned)| other != name && to_delete.contains(pinned))
             .map(|((other, number), _)| format!("version {number} of `{other}`"))
             .collect();
-        match users.is_empty() {
-            true => Ok(()),
-            false => Err(Fault::precondition(format!(
+        if users.is_empty() {
+            Ok(())
+        } else {
+            Err(Fault::precondition(format!(
                 "schema subject `{name}` has a version that cannot be deleted, because other \
                  schemas reference it: {}; delete those first",
                 listed(&users.iter().map(String::as_str).collect::<Vec<_>>())
-            ))),
+            )))
         }
     }
 }

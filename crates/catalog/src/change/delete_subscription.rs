@@ -62,9 +62,10 @@ impl DeleteSubscription {
             if let Some(id) = id {
                 let was_export = topic.is_for_export(&self.subscription);
                 topic.subscriptions.remove_mut(&self.subscription);
-                let was_last = match knows_exports {
-                    true => !was_export && !topic.is_subscribed(),
-                    false => topic.subscriptions.is_empty(),
+                let was_last = if knows_exports {
+                    !was_export && !topic.is_subscribed()
+                } else {
+                    topic.subscriptions.is_empty()
                 };
                 if let Some(end) = self.ends.get(&name).filter(|_| was_last) {
                     topic.unsubscribed_from = *end;

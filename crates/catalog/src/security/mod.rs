@@ -319,11 +319,12 @@ impl Security {
                 binding.id, binding.scope
             )));
         }
-        match self.roles.remove_mut(name) {
-            true => Ok(()),
-            false => Err(Fault::not_found(format!(
+        if self.roles.remove_mut(name) {
+            Ok(())
+        } else {
+            Err(Fault::not_found(format!(
                 "role `{name}` does not exist; `danube ctl security roles list` shows those that do"
-            ))),
+            )))
         }
     }
 

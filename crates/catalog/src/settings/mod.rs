@@ -145,9 +145,10 @@ impl TopicSettings {
         };
         let is_audit_log = is_audit_topic(name);
         // Earlier versions could create an audit log as a dead-letter topic, with another intent.
-        let default_retention = match is_audit_log {
-            true => Retention::FOREVER,
-            false => Retention::by_default(name, topic.settings.as_ref()),
+        let default_retention = if is_audit_log {
+            Retention::FOREVER
+        } else {
+            Retention::by_default(name, topic.settings.as_ref())
         };
         // The queue settings were validated when they were set.
         let queue = QueuePolicy::parse(&own.queue).unwrap_or_default();

@@ -228,9 +228,8 @@ impl LocalLogBackup {
 
 fn holds_needed_space(files: &[(PathBuf, u64)], dir: &Path, is_full: bool) -> bool {
     let deleted: u64 = files.iter().filter(|(path, _)| !path.exists()).map(|(_, len)| len).sum();
-    let spare = |disk: rustix::fs::StatVfs| match is_full {
-        true => 0,
-        false => disk.f_bavail.saturating_mul(disk.f_frsize),
+    let spare = |disk: rustix::fs::StatVfs| {
+        if is_full { 0 } else { disk.f_bavail.saturating_mul(disk.f_frsize) }
     };
     rustix::fs::statvfs(dir).is_ok_and(|disk| deleted > spare(disk))
 }

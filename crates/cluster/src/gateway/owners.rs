@@ -73,12 +73,13 @@ pub(crate) async fn serve(
     local: impl Future<Output = Result<PartitionResult, Fault>>,
 ) -> Result<PartitionResult, Status> {
     gateway.catalog.catch_up_if_missing(partition).await;
-    let (fault, should_retry) = match is_served_here(gateway, partition) {
-        true => match local.await {
+    let (fault, should_retry) = if is_served_here(gateway, partition) {
+        match local.await {
             Ok(result) => return Ok(result),
             Err(fault) => (fault.clone(), is_for_next_owner(gateway, partition, &fault)),
-        },
-        false => (Fault::retry(format!("this broker does not serve `{partition}`")), true),
+        }
+    } else {
+        (Fault::retry(format!("this broker does not serve `{partition}`")), true)
     };
     let mut status = to_status(&fault);
     if should_retry {

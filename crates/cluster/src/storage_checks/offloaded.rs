@@ -27,25 +27,24 @@ impl StorageChecks {
     }
 
     async fn check(&self, node: NodeId) -> Result<(), Fault> {
-        let location = match self.catalog.view().replicates() {
-            true => "the replicas",
-            false => "the current object store",
+        let location = if self.catalog.view().replicates() {
+            "the replicas"
+        } else {
+            "the current object store"
         };
-        let count = match node == self.catalog.node() {
-            true => self.offloaded_segments()?,
-            false => {
-                let response = self
-                    .peers
-                    .call(node, |mut peer| async move { peer.away(reports::REQUEST).await });
-                let report = response.await.map_err(|fault| {
-                    Fault::precondition(format!(
-                        "{}, and may have older messages that exist only in {location}; \
-                         restart it, or remove it from the cluster",
-                        fault.message
-                    ))
-                })?;
-                report.count
-            }
+        let count = if node == self.catalog.node() {
+            self.offloaded_segments()?
+        } else {
+            let response =
+                self.peers.call(node, |mut peer| async move { peer.away(reports::REQUEST).await });
+            let report = response.await.map_err(|fault| {
+                Fault::precondition(format!(
+                    "{}, and may have older messages that exist only in {location}; \
+                     restart it, or remove it from the cluster",
+                    fault.message
+                ))
+            })?;
+            report.count
         };
         match count {
             0 => Ok(()),

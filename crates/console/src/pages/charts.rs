@@ -43,16 +43,17 @@ pub(super) async fn of_topic(
     let published = Some(figures.in_per_s);
     let out_rate = Some(figures.out_per_s);
     let backlog = Some(figures.backlog as f64);
-    let specs: &[ChartSpec] = match topic.is_reliable() {
-        true => &[
+    let specs: &[ChartSpec] = if topic.is_reliable() {
+        &[
             ("Published", Unit::PerSecond, published, "danube_topic_messages_in_total"),
             ("Acknowledged", Unit::PerSecond, out_rate, "danube_subscription_ack_total"),
             ("Backlog", Unit::Count, backlog, "danube_subscription_lag_messages"),
-        ],
-        false => &[
+        ]
+    } else {
+        &[
             ("Published", Unit::PerSecond, published, "danube_topic_messages_in_total"),
             ("Delivered", Unit::PerSecond, out_rate, "danube_consumer_messages_out_total"),
-        ],
+        ]
     };
     // The name of a partitioned topic selects all its partitions.
     let selector = |(.., metric): &ChartSpec| format!("{metric}{{topic=\"{}\"}}", topic.topic);

@@ -250,9 +250,10 @@ impl MessageRow {
 
 fn table(topic: &Topic, rows: &[MessageRow]) -> Markup {
     let has_parts = topic.partitions.len() > 1;
-    let columns: &[&str] = match has_parts {
-        true => &["Message", "#Partition", "Published (UTC)", "Key", "#Size", "Payload"],
-        false => &["Message", "Published (UTC)", "Key", "#Size", "Payload"],
+    let columns: &[&str] = if has_parts {
+        &["Message", "#Partition", "Published (UTC)", "Key", "#Size", "Payload"]
+    } else {
+        &["Message", "Published (UTC)", "Key", "#Size", "Payload"]
     };
     html! {
         table.cards {

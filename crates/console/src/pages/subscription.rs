@@ -41,10 +41,11 @@ pub(super) async fn show(
     };
     let now = now_ms();
     let dead_letter_topic = dead_letter_topic_name(first);
-    let target_exists = match per_partition.iter().any(|subscription| is_blocked(subscription)) {
+    let target_exists = if per_partition.iter().any(|subscription| is_blocked(subscription)) {
         // The dead-letter topic matters only when the page offers to dead-letter a blocked message.
-        true => has_topic(shared, &dead_letter_topic).await?,
-        false => true,
+        has_topic(shared, &dead_letter_topic).await?
+    } else {
+        true
     };
     let to = DeadLetterTarget { name: &dead_letter_topic, exists: target_exists };
     let live = html! {

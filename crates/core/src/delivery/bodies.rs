@@ -158,9 +158,10 @@ impl DeliveryEngine {
         out: &mut Vec<EngineEffect>,
     ) {
         for item in items {
-            match self.deferred.recalled.remove(&item.offset) {
-                true => self.track_message(now, item, true, out),
-                false => self.on_body(item, out),
+            if self.deferred.recalled.remove(&item.offset) {
+                self.track_message(now, item, true, out)
+            } else {
+                self.on_body(item, out)
             }
         }
         let pending = self.bodies.reads.iter().position(|r| r.from == from && r.retry.is_none());
@@ -237,9 +238,10 @@ impl DeliveryEngine {
         let newest = std::mem::take(&mut self.bodies.newest);
         for is_last_resort in [false, true] {
             for offset in newest.iter().rev().chain([&first]) {
-                let is_enough = match is_last_resort {
-                    false => !self.bodies.is_tight(&self.config),
-                    true => !self.bodies.is_full(&self.config),
+                let is_enough = if is_last_resort {
+                    !self.bodies.is_full(&self.config)
+                } else {
+                    !self.bodies.is_tight(&self.config)
                 };
                 if is_enough {
                     break;

@@ -116,14 +116,15 @@ impl DeliveryEngine {
 
     fn needed_until(&self, key: KeyHash, now: WallMs) -> Option<WallMs> {
         let existing = self.progress.tasks().keys.get(&key)?;
-        match existing
+        if existing
             .after
             .into_iter()
             .chain([existing.offset])
             .all(|offset| self.progress.is_finished(offset))
         {
-            true => Some(existing.until).filter(|until| now < *until),
-            false => Some(WallMs(now.0.saturating_add(self.config.queue.dedup_window_ms))),
+            Some(existing.until).filter(|until| now < *until)
+        } else {
+            Some(WallMs(now.0.saturating_add(self.config.queue.dedup_window_ms)))
         }
     }
 }

@@ -46,9 +46,10 @@ impl LeaseReceipt {
 impl fmt::Display for LeaseReceipt {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let LeaseReceipt { topic, subscription, consumer, offset, attempt, epoch } = self;
-        match *consumer == ConsumerId::PULL {
-            true => f.write_str("r1")?,
-            false => write!(f, "c{}", consumer.0)?,
+        if *consumer == ConsumerId::PULL {
+            f.write_str("r1")?
+        } else {
+            write!(f, "c{}", consumer.0)?
         }
         write!(f, "-{}-{}-{}-{attempt}-{epoch:08x}", topic.0, subscription.0, offset.0)
     }

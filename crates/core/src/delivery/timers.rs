@@ -92,9 +92,10 @@ impl DeliveryEngine {
     /// Returns how many of the messages waiting for redelivery are exempt from the limit on
     /// unacknowledged messages and from the read-ahead limit.
     pub(super) fn delayed_outside_window(&self) -> u32 {
-        match self.config.keeps_order() {
-            true => 0,
-            false => self.slots.counts().delayed.min(self.config.delayed_max),
+        if self.config.keeps_order() {
+            0
+        } else {
+            self.slots.counts().delayed.min(self.config.delayed_max)
         }
     }
 

@@ -377,11 +377,12 @@ impl DeliveryEngine {
         let has_sendable = self.dispatcher.has_sendable(&self.slots);
         let max = self.config.window_max.max(1);
         if has_sendable && self.has_window() && !self.bodies.is_reading() {
-            return match self.dispatcher.can_dispatch(&self.slots, &self.members, &self.streams) {
-                true => WaitReason::Stalled,
-                false => self.bodies.retry().map_or(WaitReason::ConsumersFull, |retry| {
+            return if self.dispatcher.can_dispatch(&self.slots, &self.members, &self.streams) {
+                WaitReason::Stalled
+            } else {
+                self.bodies.retry().map_or(WaitReason::ConsumersFull, |retry| {
                     WaitReason::ReadFailing { in_ms: millis_between(now, retry) }
-                }),
+                })
             };
         }
         if has_sendable && !self.has_window() {

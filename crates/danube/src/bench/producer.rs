@@ -93,10 +93,7 @@ impl BenchProducer {
         schema: Option<&SchemaTag>,
     ) -> Result<BenchProducer, Failure> {
         let mut builder = client.producer(topic).name(format!("bench-{index}"));
-        builder = match subject.is_reliable() {
-            true => builder.reliable(),
-            false => builder.non_reliable(),
-        };
+        builder = if subject.is_reliable() { builder.reliable() } else { builder.non_reliable() };
         if let Some(count) = load.batch {
             builder = builder.batch_messages(count).batch_bytes(2 << 20).linger(BATCH_LINGER);
         }

@@ -97,12 +97,11 @@ async fn measure_many(
         let consumer_for = |topic: &String| {
             PreparedConsumer::of(&client, topic, &subscription, &format!("bench-{index}"))
         };
-        match by_pattern {
-            true => prepared.push(consumer_for(&pattern)),
-            false => {
-                let share = names.iter().skip(index as usize).step_by(workers as usize);
-                prepared.extend(share.map(consumer_for));
-            }
+        if by_pattern {
+            prepared.push(consumer_for(&pattern))
+        } else {
+            let share = names.iter().skip(index as usize).step_by(workers as usize);
+            prepared.extend(share.map(consumer_for));
         }
     }
     let opening =

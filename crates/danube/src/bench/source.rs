@@ -118,9 +118,10 @@ impl DeliveryTracker {
         if index >= self.received.len() {
             self.received.resize((index + 1).next_power_of_two(), false);
         }
-        match std::mem::replace(&mut self.received[index], true) {
-            false => self.unique += 1,
-            true => self.duplicates += 1,
+        if std::mem::replace(&mut self.received[index], true) {
+            self.duplicates += 1
+        } else {
+            self.unique += 1
         }
     }
 }

@@ -44,9 +44,10 @@ impl UnaryProducer {
         reliable: bool,
         (load, index): (&Load, u32),
     ) -> Result<UnaryProducer, Failure> {
-        let strategy = match reliable {
-            true => proto::DispatchStrategy::Reliable,
-            false => proto::DispatchStrategy::NonReliable,
+        let strategy = if reliable {
+            proto::DispatchStrategy::Reliable
+        } else {
+            proto::DispatchStrategy::NonReliable
         };
         let mut producer = UnaryProducer::bare(channel, load, index);
         let request = proto::ProducerRequest {

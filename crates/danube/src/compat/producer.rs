@@ -134,9 +134,10 @@ impl PartitionProducer {
         spec: &ProducerSpec,
     ) -> Result<PartitionProducer, Status> {
         let route = cluster.route(topic).await?;
-        let strategy = match spec.reliable {
-            true => proto::DispatchStrategy::Reliable,
-            false => proto::DispatchStrategy::NonReliable,
+        let strategy = if spec.reliable {
+            proto::DispatchStrategy::Reliable
+        } else {
+            proto::DispatchStrategy::NonReliable
         };
         let request = proto::ProducerRequest {
             request_id: 0,

@@ -80,21 +80,20 @@ impl Cluster {
         if let Some(channel) = channels.get(url) {
             return Ok(channel.clone());
         }
-        let channel = match url == self.service_url.as_ref() {
-            true => self.service.clone(),
-            false => {
-                let broker = Target {
-                    address: url.to_owned(),
-                    is_default: false,
-                    credentials: self.credentials.clone(),
-                };
-                broker.connect().await.map_err(|failure| {
-                    Status::unavailable(format!(
-                        "{} (the topic lookup returned this address)",
-                        failure.message
-                    ))
-                })?
-            }
+        let channel = if url == self.service_url.as_ref() {
+            self.service.clone()
+        } else {
+            let broker = Target {
+                address: url.to_owned(),
+                is_default: false,
+                credentials: self.credentials.clone(),
+            };
+            broker.connect().await.map_err(|failure| {
+                Status::unavailable(format!(
+                    "{} (the topic lookup returned this address)",
+                    failure.message
+                ))
+            })?
         };
         channels.insert(url.to_owned(), channel.clone());
         Ok(channel)

@@ -32,10 +32,8 @@ pub fn page() -> String {
     let mut page = HEAD.to_owned();
     for key in KEYS {
         let flag = key.flag.map_or_else(|| key.name.replace('_', "-"), str::to_owned);
-        let flag = match flags.contains(&flag.as_str()) {
-            true => format!("`--{flag}`"),
-            false => String::new(),
-        };
+        let flag =
+            if flags.contains(&flag.as_str()) { format!("`--{flag}`") } else { String::new() };
         let name = key.name;
         let variable = variable_of(key.name);
         let default = default(&defaults, key);

@@ -124,9 +124,10 @@ impl Arguments {
 /// before `--count` messages arrive.
 pub async fn run(arguments: Arguments) -> Result<(), Failure> {
     let broker = arguments.broker.target()?;
-    let topic = match arguments.topic.contains('*') {
-        true => topic_pattern(&arguments.topic)?,
-        false => topic_name(&arguments.topic)?.into(),
+    let topic = if arguments.topic.contains('*') {
+        topic_pattern(&arguments.topic)?
+    } else {
+        topic_name(&arguments.topic)?.into()
     };
     let is_key_shared = arguments.subscription_type == SubscriptionType::KeyShared;
     if !arguments.key_filter.is_empty() && !is_key_shared {
@@ -145,10 +146,8 @@ pub async fn run(arguments: Arguments) -> Result<(), Failure> {
             source
         }
     };
-    let decoder = match arguments.no_decode {
-        true => None,
-        false => Some(Decoder::new(&broker, &arguments.avro)?),
-    };
+    let decoder =
+        if arguments.no_decode { None } else { Some(Decoder::new(&broker, &arguments.avro)?) };
     let received = receive(&mut source, decoder, &arguments).await;
     // Also after an error: wait for pending acks and release the unprinted messages.
     source.close().await;

@@ -150,9 +150,10 @@ impl Partition {
     async fn next_batch(mut self, mut clients: Clients, max: u32) -> Result<Completion, Failure> {
         let mut failures = 0;
         let messages = loop {
-            let read = match self.is_polled {
-                true => self.poll(&mut clients.control, max).await,
-                false => self.read(&mut clients.queues, max).await,
+            let read = if self.is_polled {
+                self.poll(&mut clients.control, max).await
+            } else {
+                self.read(&mut clients.queues, max).await
             };
             match read {
                 Ok(messages) => break messages,

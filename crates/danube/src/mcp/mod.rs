@@ -177,14 +177,15 @@ async fn require_bearer_token(
     let is_authorized = token
         .as_deref()
         .is_none_or(|token| given.is_some_and(|given| constant_time_eq(given, token)));
-    match is_authorized {
-        true => next.run(request).await,
-        false => (
+    if is_authorized {
+        next.run(request).await
+    } else {
+        (
             StatusCode::UNAUTHORIZED,
             [(header::WWW_AUTHENTICATE, "Bearer")],
             "the bearer token is missing or wrong\n",
         )
-            .into_response(),
+            .into_response()
     }
 }
 

@@ -249,9 +249,10 @@ pub fn plural(count: u64, noun: &str) -> String {
 /// Creates a progress bar, hidden for short runs and when stderr is not a terminal.
 fn progress_bar(total: Option<u64>) -> ProgressBar {
     let is_long = total.is_some_and(|total| total > PROGRESS_COUNT_MIN);
-    let target = match is_long && std::io::stderr().is_terminal() {
-        true => ProgressDrawTarget::stderr(),
-        false => ProgressDrawTarget::hidden(),
+    let target = if is_long && std::io::stderr().is_terminal() {
+        ProgressDrawTarget::stderr()
+    } else {
+        ProgressDrawTarget::hidden()
     };
     let style = ProgressStyle::with_template("{wide_bar} {pos}/{len}  {per_sec}  {eta} left");
     ProgressBar::with_draw_target(total, target).with_style(style.expect("a constant template"))

@@ -73,10 +73,7 @@ impl Publisher {
             |error| wire::failure(&format!("cannot create a producer on topic `{topic}`"), &error);
         let client = broker.client().connect().await.map_err(failed)?;
         let builder = client.producer(topic.as_str()).name(&arguments.producer_name);
-        let builder = match arguments.reliable {
-            true => builder.reliable(),
-            false => builder.non_reliable(),
-        };
+        let builder = if arguments.reliable { builder.reliable() } else { builder.non_reliable() };
         let builder = match arguments.partitions {
             Some(count) => builder.partitions(count),
             None => builder,
@@ -131,13 +128,14 @@ impl Publisher {
         };
         let mut receipts = Vec::new();
         while let Some(oldest) = pending.front_mut() {
-            let result = match receipts.is_empty() {
-                true => oldest.await,
-                false => match oldest.now_or_never() {
+            let result = if receipts.is_empty() {
+                oldest.await
+            } else {
+                match oldest.now_or_never() {
                     Some(Ok(sent)) => Ok(sent),
                     // The next call reports a rejection, after the earlier acks are printed.
                     _ => break,
-                },
+                }
             };
             let sent = result.map_err(|error| refused(producer, &error))?;
             pending.pop_front();

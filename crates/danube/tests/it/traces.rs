@@ -210,9 +210,12 @@ async fn the_compatible_protocol_propagates_traces_and_records_nacks() {
     let spans: Vec<Span> = receiver.spans().into_iter().map(|(_, span)| span).collect();
     let mut outcomes: Vec<String> = spans
         .iter()
-        .map(|span| match span.name.starts_with("deliver") {
-            true => text(span, "messaging.danube.delivery.outcome"),
-            false => "published".to_owned(),
+        .map(|span| {
+            if span.name.starts_with("deliver") {
+                text(span, "messaging.danube.delivery.outcome")
+            } else {
+                "published".to_owned()
+            }
         })
         .collect();
     outcomes.sort();

@@ -206,9 +206,10 @@ impl Session {
                     Ok(None) => self.close("the broker has ended it"),
                     Err(status) => self.close(status.message()),
                 },
-                _ = seconds.tick() => match has_new_token() {
-                    true => self.close("edge.token_file has changed"),
-                    false => self.check_liveness(),
+                _ = seconds.tick() => if has_new_token() {
+                    self.close("edge.token_file has changed")
+                } else {
+                    self.check_liveness()
                 },
             }
         }

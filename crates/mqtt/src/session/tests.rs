@@ -117,9 +117,10 @@ proptest! {
         let mut ids = PacketIds::default();
         let mut model = BTreeSet::new();
         for (inserts, id) in steps {
-            match inserts {
-                true => prop_assert_eq!(ids.insert(id), model.insert(id)),
-                false => prop_assert_eq!(ids.remove(id), model.remove(&id)),
+            if inserts {
+                prop_assert_eq!(ids.insert(id), model.insert(id))
+            } else {
+                prop_assert_eq!(ids.remove(id), model.remove(&id))
             }
         }
     }

@@ -24,9 +24,10 @@ pub fn log_location(
     storage: &Storage,
     node: NodeId,
 ) -> Result<StorageLocation, StorageLocationError> {
-    let root = match node.is_alone() {
-        true => storage.root.clone(),
-        false => format!("{}/{}", storage.root.trim_end_matches('/'), prefix(node)),
+    let root = if node.is_alone() {
+        storage.root.clone()
+    } else {
+        format!("{}/{}", storage.root.trim_end_matches('/'), prefix(node))
     };
     StorageLocation::new(storage.backend.parse()?, &root, storage.options.clone())
 }

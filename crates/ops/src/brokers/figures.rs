@@ -158,9 +158,10 @@ impl Output for MetricHistory {
             let labels = series.labels.iter().map(|(name, value)| format!("{name}={value}"));
             table.row([
                 series.name.clone(),
-                match series.labels.is_empty() {
-                    true => "-".to_owned(),
-                    false => labels.collect::<Vec<_>>().join(" "),
+                if series.labels.is_empty() {
+                    "-".to_owned()
+                } else {
+                    labels.collect::<Vec<_>>().join(" ")
                 },
                 format_number(series.value),
                 shown(values.clone().next_back()),

@@ -80,9 +80,10 @@ impl Output for Rebalanced {
                 proposed.reason.clone(),
             ]);
         }
-        let what = match self.dry_run {
-            true => "dry run: these topics would move".to_owned(),
-            false => format!("started moving {} topics", self.moves_executed),
+        let what = if self.dry_run {
+            "dry run: these topics would move".to_owned()
+        } else {
+            format!("started moving {} topics", self.moves_executed)
         };
         format!("{}\n{what}\n", table.render())
     }

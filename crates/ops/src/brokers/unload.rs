@@ -94,9 +94,10 @@ impl Operation for Unload {
 impl Output for Unloaded {
     fn text(&self) -> String {
         let Unloaded { broker_id, started, total, succeeded, pending, .. } = self;
-        let moved = match started {
-            false => format!("{pending} of {total} topics on broker {broker_id} would move"),
-            true => format!("moved {succeeded} of {total} topics off broker {broker_id}"),
+        let moved = if *started {
+            format!("moved {succeeded} of {total} topics off broker {broker_id}")
+        } else {
+            format!("{pending} of {total} topics on broker {broker_id} would move")
         };
         match self.failed_topics.as_slice() {
             [] => moved,

@@ -86,9 +86,10 @@ impl Output for Drifts {
                 lines.push(format!("            {change} at {at} by {by}"));
             }
         }
-        match lines.is_empty() {
-            true => "no drift: all objects match their manifests".to_owned(),
-            false => lines.join("\n"),
+        if lines.is_empty() {
+            "no drift: all objects match their manifests".to_owned()
+        } else {
+            lines.join("\n")
         }
     }
 

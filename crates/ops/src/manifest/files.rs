@@ -98,12 +98,13 @@ fn expand(path: &Path) -> Result<Vec<PathBuf>, OpError> {
         }
     }
     found.sort();
-    match found.is_empty() {
-        true => Err(OpError::usage(format!(
+    if found.is_empty() {
+        Err(OpError::usage(format!(
             "directory `{}` has no file that ends in .yml, .yaml or .json",
             path.display()
-        ))),
-        false => Ok(found),
+        )))
+    } else {
+        Ok(found)
     }
 }
 
@@ -122,9 +123,10 @@ fn stdin() -> Result<String, OpError> {
     let mut text = Vec::new();
     let read = std::io::stdin().lock().take(BYTES_MAX + 1).read_to_end(&mut text);
     read.map_err(unreadable)?;
-    match text.len() as u64 > BYTES_MAX {
-        true => Err(OpError::usage(format!("stdin has more than {BYTES_MAX} bytes"))),
-        false => text_file::decode(text).map_err(unreadable),
+    if text.len() as u64 > BYTES_MAX {
+        Err(OpError::usage(format!("stdin has more than {BYTES_MAX} bytes")))
+    } else {
+        text_file::decode(text).map_err(unreadable)
     }
 }
 

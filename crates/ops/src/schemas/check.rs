@@ -214,9 +214,10 @@ impl Output for CompatibilityReport {
     }
 
     fn notes(&self) -> Vec<String> {
-        match self.truncated {
-            true => vec!["more problems were found than are listed; fix these first".to_owned()],
-            false => Vec::new(),
+        if self.truncated {
+            vec!["more problems were found than are listed; fix these first".to_owned()]
+        } else {
+            Vec::new()
         }
     }
 

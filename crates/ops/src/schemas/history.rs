@@ -70,9 +70,12 @@ impl Operation for History {
 
 impl From<SchemaHistoryEntry> for SchemaChange {
     fn from(wire: SchemaHistoryEntry) -> SchemaChange {
-        let value = |text: String| match text.is_empty() {
-            true => Value::Null,
-            false => serde_json::from_str(&text).unwrap_or(Value::String(text)),
+        let value = |text: String| {
+            if text.is_empty() {
+                Value::Null
+            } else {
+                serde_json::from_str(&text).unwrap_or(Value::String(text))
+            }
         };
         SchemaChange {
             at: wire.at,

@@ -80,12 +80,13 @@ impl Output for Registered {
     }
 
     fn notes(&self) -> Vec<String> {
-        match self.is_new_version {
-            true => Vec::new(),
-            false => vec![format!(
+        if self.is_new_version {
+            Vec::new()
+        } else {
+            vec![format!(
                 "the definition is equivalent to version {}; no new version was created",
                 self.version
-            )],
+            )]
         }
     }
 }

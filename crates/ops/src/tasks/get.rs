@@ -77,9 +77,12 @@ impl Output for TaskDetails {
 
 fn lines(detailed: &DetailedTask) -> String {
     let DetailedTask { task, result, history, is_expired } = detailed;
-    let shown = |result: &TaskResult| match result.is_truncated {
-        true => format!("{}… (see danube ctl tasks result {})", result.payload, task.id),
-        false => result.payload.clone(),
+    let shown = |result: &TaskResult| {
+        if result.is_truncated {
+            format!("{}… (see danube ctl tasks result {})", result.payload, task.id)
+        } else {
+            result.payload.clone()
+        }
     };
     let described = |result: &TaskResult| {
         let kind = if result.content_type.is_empty() { "not stated" } else { &result.content_type };

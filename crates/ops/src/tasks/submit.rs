@@ -67,12 +67,12 @@ impl Operation for Submit {
                 return Err(OpError::refused(why).help("upgrade the broker"));
             }
         };
-        let mut outcome = match waits {
-            false => TaskOutcome::submitted(&id, None),
-            true => wait
-                .outcome(session, &id, String::new())
+        let mut outcome = if waits {
+            wait.outcome(session, &id, String::new())
                 .await
-                .unwrap_or_else(|error| TaskOutcome::submitted(&id, Some(error.message))),
+                .unwrap_or_else(|error| TaskOutcome::submitted(&id, Some(error.message)))
+        } else {
+            TaskOutcome::submitted(&id, None)
         };
         outcome.warnings = published.warnings;
         Ok(outcome)

@@ -112,9 +112,10 @@ pub(crate) fn settings_table(settings: &[Setting]) -> String {
     for Setting { name, value, unit, origin } in settings {
         let is_number = value.bytes().all(|byte| byte.is_ascii_digit());
         // The names of duration settings already end in `_ms`.
-        let shown = match is_number && !unit.is_empty() && unit != "ms" {
-            true => format!("{value} {unit}"),
-            false => value.clone(),
+        let shown = if is_number && !unit.is_empty() && unit != "ms" {
+            format!("{value} {unit}")
+        } else {
+            value.clone()
         };
         table.row([name.clone(), shown, origin.clone()]);
     }

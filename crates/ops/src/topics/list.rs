@@ -87,13 +87,14 @@ impl Output for Topics {
         let mut table =
             Table::new(&["TOPIC", "BROKER", "DELIVERY", "INTENT", "BACKLOG", "CONSUMERS", "IN/S"]);
         for topic in &self.0 {
-            let [backlog, consumers, rate] = match topic.is_unknown {
-                true => ["unknown", "-", "-"].map(str::to_owned),
-                false => [
+            let [backlog, consumers, rate] = if topic.is_unknown {
+                ["unknown", "-", "-"].map(str::to_owned)
+            } else {
+                [
                     topic.backlog.to_string(),
                     topic.consumers.to_string(),
                     format!("{:.1}", topic.in_per_s),
-                ],
+                ]
             };
             table.row([
                 topic.topic.clone(),

@@ -190,9 +190,10 @@ impl Output for Messages {
                 Rfc3339(WallMs(message.publish_time)).to_string(),
                 message.routing_key.as_deref().map_or_else(|| "-".to_owned(), one_line),
                 message.size.to_string(),
-                match message.attributes.is_empty() {
-                    true => "-".to_owned(),
-                    false => table_cell(&pairs.collect::<Vec<_>>().join(",")),
+                if message.attributes.is_empty() {
+                    "-".to_owned()
+                } else {
+                    table_cell(&pairs.collect::<Vec<_>>().join(","))
                 },
                 message.encoding.clone(),
                 match &message.payload {

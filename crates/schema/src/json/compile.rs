@@ -540,12 +540,12 @@ impl Compiler<'_> {
         parts: &mut Vec<(String, Node)>,
     ) -> Result<(), SchemaError> {
         // The validator honours `dependencies` in every draft.
-        let keys: &[&str] = match self.draft(location).is_draft7_or_earlier() {
-            true => &["dependencies"],
-            false if self.rules == KeywordRules::FirstRelease => {
-                &["dependentRequired", "dependentSchemas"]
-            }
-            false => &["dependencies", "dependentRequired", "dependentSchemas"],
+        let keys: &[&str] = if self.draft(location).is_draft7_or_earlier() {
+            &["dependencies"]
+        } else if self.rules == KeywordRules::FirstRelease {
+            &["dependentRequired", "dependentSchemas"]
+        } else {
+            &["dependencies", "dependentRequired", "dependentSchemas"]
         };
         for key in keys {
             let Some(Value::Object(dependencies)) = object.get(*key) else { continue };

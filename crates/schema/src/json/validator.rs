@@ -143,9 +143,12 @@ fn rewrite_id(id: &str) -> String {
 
 /// Percent-encodes every byte of `text` except letters, digits and the characters in `kept`.
 fn percent_encode(text: &str, kept: &str) -> String {
-    let encode = |byte: u8| match byte.is_ascii_alphanumeric() || kept.as_bytes().contains(&byte) {
-        true => char::from(byte).to_string(),
-        false => format!("%{byte:02X}"),
+    let encode = |byte: u8| {
+        if byte.is_ascii_alphanumeric() || kept.as_bytes().contains(&byte) {
+            char::from(byte).to_string()
+        } else {
+            format!("%{byte:02X}")
+        }
     };
     text.bytes().map(encode).collect()
 }

@@ -108,9 +108,10 @@ impl Consumer {
     /// ```
     pub fn ack(&self, message: &Message) -> Ack {
         let deliveries = DeliveryRanges::one(message.range());
-        let ticket = match message.is_leased {
-            true => message.queue.ack(deliveries),
-            false => unleased(message, deliveries),
+        let ticket = if message.is_leased {
+            message.queue.ack(deliveries)
+        } else {
+            unleased(message, deliveries)
         };
         Ack { first: Some(ticket), others: Vec::new() }
     }
@@ -156,9 +157,10 @@ impl Consumer {
     /// ```
     pub fn nack(&self, message: &Message, delay: Duration, reason: impl Into<String>) -> Ack {
         let range = message.range();
-        let ticket = match message.is_leased {
-            true => message.queue.nack(range, delay, reason.into()),
-            false => unleased(message, DeliveryRanges::one(range)),
+        let ticket = if message.is_leased {
+            message.queue.nack(range, delay, reason.into())
+        } else {
+            unleased(message, DeliveryRanges::one(range))
         };
         Ack { first: Some(ticket), others: Vec::new() }
     }
@@ -177,9 +179,10 @@ impl Consumer {
     /// ```
     pub fn extend(&self, message: &Message, by: Duration) -> Extension {
         let range = message.range();
-        Extension(match message.is_leased {
-            true => message.queue.extend(range, by),
-            false => unleased(message, DeliveryRanges::one(range)),
+        Extension(if message.is_leased {
+            message.queue.extend(range, by)
+        } else {
+            unleased(message, DeliveryRanges::one(range))
         })
     }
 

@@ -122,9 +122,10 @@ impl PartitionOpener {
         };
         let mut opened = Vec::new();
         for topic in added {
-            let name = match **topic == *self.spec.topic {
-                true => self.spec.name.clone(),
-                false => format!("{}-{}", self.spec.name, set.producers.len()),
+            let name = if **topic == *self.spec.topic {
+                self.spec.name.clone()
+            } else {
+                format!("{}-{}", self.spec.name, set.producers.len())
             };
             let schema = self.spec.schema.clone();
             let spec = ProducerSpec { topic: topic.as_str().into(), name, schema, ..self.spec };

@@ -108,9 +108,10 @@ impl Client {
         timeout: Duration,
     ) -> Result<Option<TaskResult>, Error> {
         let id = parse_id(&id.to_string())?;
-        let ended = match timeout.is_zero() {
-            true => self.fetch_task(&id, Duration::from_millis(1)).await?,
-            false => tokio::time::timeout(timeout, self.until_ended(&id)).await.ok().transpose()?,
+        let ended = if timeout.is_zero() {
+            self.fetch_task(&id, Duration::from_millis(1)).await?
+        } else {
+            tokio::time::timeout(timeout, self.until_ended(&id)).await.ok().transpose()?
         };
         match ended {
             Some(info) => info.into_result(id.to_string()),

@@ -7,8 +7,9 @@ use danube_core::delivery::EngineEffect;
 pub fn check(model: &Model, observation: &Observation<'_>) -> Result<(), String> {
     let Observation::Effect(EngineEffect::Deliver { .. }) = observation else { return Ok(()) };
     let window_max = model.window_max.max(1) as usize;
-    match model.in_flight.len() >= window_max {
-        true => Err(format!("{} in flight, but the window is {window_max}", model.in_flight.len())),
-        false => Ok(()),
+    if model.in_flight.len() >= window_max {
+        Err(format!("{} in flight, but the window is {window_max}", model.in_flight.len()))
+    } else {
+        Ok(())
     }
 }

@@ -81,9 +81,10 @@ impl Driver {
                         assert!(self.bodies.contains(&offset));
                         let delay_ms = Some(HOUR_MS);
                         let reason = Some("later".to_owned());
-                        events.push(match offset.0 < DELAYED && attempt == 1 {
-                            true => EngineEvent::Nacked { offset, attempt: None, delay_ms, reason },
-                            false => EngineEvent::Acked { offset, attempt: None },
+                        events.push(if offset.0 < DELAYED && attempt == 1 {
+                            EngineEvent::Nacked { offset, attempt: None, delay_ms, reason }
+                        } else {
+                            EngineEvent::Acked { offset, attempt: None }
                         });
                         events.push(EngineEvent::Drained { consumer, count: 1 });
                     }

@@ -91,10 +91,11 @@ impl CompactionThrottle {
         if interval_ms > 0 && now >= self.synced_at.saturating_add(interval_ms) {
             self.synced_at = now;
             if self.shared.unsynced.load(Acquire) {
-                match options.background {
+                if options.background {
                     // Sync in the background, so that no append blocks.
-                    true => drop(self.shared.commands.push_always(WriterCommand::SyncSoon)),
-                    false => drop(flush(&self.shared)?),
+                    let _ = self.shared.commands.push_always(WriterCommand::SyncSoon);
+                } else {
+                    flush(&self.shared)?;
                 }
             }
         }

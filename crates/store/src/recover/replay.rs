@@ -18,18 +18,18 @@ pub(crate) fn replay_messages(
     header: &FrameHeader,
     payload: &[u8],
 ) -> Result<Vec<AttachedProgress>, String> {
-    let (extras, messages) = match header.extras {
-        true => extras::split(payload).ok_or("what is beside a frame's records does not fit")?,
-        false => (&[][..], payload),
+    let (extras, messages) = if header.extras {
+        extras::split(payload).ok_or("what is beside a frame's records does not fit")?
+    } else {
+        (&[][..], payload)
     };
     if !records_are_well_formed(messages, header.count) {
         return Err("a frame's records do not fit".to_owned());
     }
-    let extras = match header.extras {
-        true => {
-            FrameExtras::decode(extras).ok_or("what is beside a frame's records is not known")?
-        }
-        false => FrameExtras::default(),
+    let extras = if header.extras {
+        FrameExtras::decode(extras).ok_or("what is beside a frame's records is not known")?
+    } else {
+        FrameExtras::default()
     };
     let first = header.first;
     let batch = BatchLocation {

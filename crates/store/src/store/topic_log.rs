@@ -203,9 +203,8 @@ impl TopicLog {
     /// Returns the offset at which the last `count` messages start.
     pub fn last(&self, count: u64) -> Offset {
         let state = self.topic.state.lock();
-        let skip_gap = |from: u64, (first, end): &(u64, u64)| match from < *end {
-            true => from.saturating_sub(end - first),
-            false => from,
+        let skip_gap = |from: u64, (first, end): &(u64, u64)| {
+            if from < *end { from.saturating_sub(end - first) } else { from }
         };
         Offset(state.gaps.iter().rev().fold(state.committed_end.saturating_sub(count), skip_gap))
     }

@@ -25,9 +25,10 @@ fn a_disk_failure_is_reported_until_a_write_or_probe_succeeds() {
             assert!(store.disk_failure().is_some(), "the probe fails as well");
             disk.set(|condition| *condition = Condition::default());
             assert!(store.disk_failure().is_some(), "no write or probe has succeeded yet");
-            match by_probe {
-                true => store.probe(),
-                false => drop(append(&log, "after", WalSyncMode::FsyncBatch).expect("stored")),
+            if by_probe {
+                store.probe()
+            } else {
+                append(&log, "after", WalSyncMode::FsyncBatch).expect("stored");
             }
             assert_eq!(store.disk_failure(), None);
         }

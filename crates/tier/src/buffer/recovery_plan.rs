@@ -38,9 +38,10 @@ pub(super) struct RecoveryPlan {
 impl BufferSurvey {
     /// Fails if no server responded.
     pub fn require_reachable(&self) -> Result<(), WriteBufferError> {
-        match self.reachable.is_empty() {
-            true => Err(WriteBufferError::Unreachable(self.describe(None))),
-            false => Ok(()),
+        if self.reachable.is_empty() {
+            Err(WriteBufferError::Unreachable(self.describe(None)))
+        } else {
+            Ok(())
         }
     }
 

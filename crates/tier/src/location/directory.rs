@@ -136,9 +136,10 @@ impl ObjectStore for DirectoryStore {
             let meta = found.meta.clone();
             let range = found.range.clone();
             let first = range.start..range.end.min(range.start + READ_BYTES);
-            let first = match is_head || first.is_empty() {
-                true => Bytes::new(),
-                false => inline(GetResult { range: first, ..found }.bytes())?,
+            let first = if is_head || first.is_empty() {
+                Bytes::new()
+            } else {
+                inline(GetResult { range: first, ..found }.bytes())?
             };
             Ok((meta, range, first))
         });

@@ -48,9 +48,10 @@ impl Default for Connector {
 
 impl HttpConnector for Connector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
-        let options = match self.has_system_certificates {
-            true => options.clone(),
-            false => options.clone().with_no_system_certificates(true),
+        let options = if self.has_system_certificates {
+            options.clone()
+        } else {
+            options.clone().with_no_system_certificates(true)
         };
         let general = options.clone().with_timeout_disabled().with_read_timeout(READ_TIMEOUT);
         Ok(HttpClient::new(Service {

@@ -44,9 +44,10 @@ pub(super) fn configure(
              access key"
         );
     }
-    let endpoint = match options.contains_key("endpoint") {
-        true => setting(Key::Endpoint),
-        false => setting(Key::S3Endpoint).or_else(|| setting(Key::Endpoint)),
+    let endpoint = if options.contains_key("endpoint") {
+        setting(Key::Endpoint)
+    } else {
+        setting(Key::S3Endpoint).or_else(|| setting(Key::Endpoint))
     };
     let Some(endpoint) = endpoint else { return Ok(builder) };
     let is_virtual = setting(Key::VirtualHostedStyleRequest).is_some_and(|value| {

@@ -128,9 +128,10 @@ fn plan_listings(
     let groups = numbers.chunk_by(move |a, b| is_directory || b - a <= PAGE_OBJECTS);
     groups.map(move |group| {
         // A directory is listed in no order, so its listing cannot stop early.
-        let (cost, last) = match is_directory {
-            true => (DIRECTORY_LISTING_COST, u64::MAX),
-            false => (BUCKET_LISTING_COST, group[group.len() - 1]),
+        let (cost, last) = if is_directory {
+            (DIRECTORY_LISTING_COST, u64::MAX)
+        } else {
+            (BUCKET_LISTING_COST, group[group.len() - 1])
         };
         (group, (group.len() > cost).then(|| group[0]..=last))
     })

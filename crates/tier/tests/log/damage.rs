@@ -112,9 +112,10 @@ impl Owner {
     /// Deletes an object, or cuts off its second half.
     async fn damage(&self, at: &ObjectPath, truncates: bool) {
         let bytes = self.store.get(at).await.expect("found").bytes().await.expect("read");
-        match truncates {
-            true => drop(self.store.put(at, bytes.slice(..bytes.len() / 2).into()).await),
-            false => self.store.delete(at).await.expect("deleted"),
+        if truncates {
+            drop(self.store.put(at, bytes.slice(..bytes.len() / 2).into()).await)
+        } else {
+            self.store.delete(at).await.expect("deleted")
         }
     }
 

@@ -129,9 +129,10 @@ impl RateBaseline {
         let published_rate = rate(published.saturating_sub(self.published));
         // Adding or removing a subscription changes the finished total although no message was
         // processed.
-        let finished_rate = match sums.subscriptions == self.subscriptions {
-            true => rate(sums.finished.saturating_sub(self.finished)),
-            false => 0,
+        let finished_rate = if sums.subscriptions == self.subscriptions {
+            rate(sums.finished.saturating_sub(self.finished))
+        } else {
+            0
         };
         *self = RateBaseline::start(published, sums);
         for (to, value) in [

@@ -95,13 +95,16 @@ impl TopicHandle {
         if let Some(mut check) =
             OwnershipCheck::of(&self.0.deps, (self.0.topic.id, self.0.topic.epoch))
         {
-            poll_fn(|cx| match check.is_confirmed(cx) {
-                true => Poll::Ready(Ok(())),
-                false if check.has_left() => Poll::Ready(Err(Fault::retry(format!(
-                    "topic `{}` has left this broker; try again",
-                    self.0.topic.name
-                )))),
-                false => Poll::Pending,
+            poll_fn(|cx| {
+                if check.is_confirmed(cx) {
+                    return Poll::Ready(Ok(()));
+                }
+                if check.has_left() {
+                    let why =
+                        format!("topic `{}` has left this broker; try again", self.0.topic.name);
+                    return Poll::Ready(Err(Fault::retry(why)));
+                }
+                Poll::Pending
             })
             .await?;
         }

@@ -518,9 +518,10 @@ impl ConsumerQueue {
             staged.iter().filter_map(|(_, delivery)| delivery.as_ref()).map(queued_len).sum();
         let mut queue = self.shared.queue.lock();
         queue.bytes += bytes;
-        match queue.items.is_empty() {
-            true => queue.items = staged,
-            false => queue.items.append(&mut staged),
+        if queue.items.is_empty() {
+            queue.items = staged;
+        } else {
+            queue.items.append(&mut staged)
         }
         let waker = queue.waker.take();
         drop(queue);

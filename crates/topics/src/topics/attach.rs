@@ -60,9 +60,10 @@ impl Topics {
         let must_store_consumer =
             request.reconnects_by_id || request.kind != SubscriptionType::Shared;
         let Subscribe { subscription, kind, consumer, key_filters, .. } = &request;
-        let is_recorded = view.topic(topic).is_some_and(|topic| match must_store_consumer {
-            true => topic.knows_consumer(subscription, *kind, consumer, key_filters),
-            false => {
+        let is_recorded = view.topic(topic).is_some_and(|topic| {
+            if must_store_consumer {
+                topic.knows_consumer(subscription, *kind, consumer, key_filters)
+            } else {
                 topic.subscriptions.get(subscription).is_some_and(|stored| stored.kind == *kind)
             }
         });

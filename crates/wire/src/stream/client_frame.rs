@@ -185,9 +185,8 @@ impl ClientFrame {
         share_min: usize,
         share: &mut impl FnMut(&mut BytesMut, &Bytes),
     ) {
-        self.write_around(out, |out, messages| match messages.len() < share_min {
-            true => out.put_slice(messages),
-            false => share(out, messages),
+        self.write_around(out, |out, messages| {
+            if messages.len() < share_min { out.put_slice(messages) } else { share(out, messages) }
         });
     }
 

@@ -60,9 +60,10 @@ fn unresponsive(broker: NodeId) -> Problem {
 
 /// A cause may name another tenant's topic, so it is left out unless `may_see_causes`.
 fn item(problem: Problem, may_see_causes: bool) -> Attention {
-    let (why, next) = match may_see_causes {
-        true => (problem.finding.description, problem.finding.remedy),
-        false => (problem.summary(), None),
+    let (why, next) = if may_see_causes {
+        (problem.finding.description, problem.finding.remedy)
+    } else {
+        (problem.summary(), None)
     };
     Attention {
         code: problem.kind.code().to_owned(),

@@ -106,9 +106,10 @@ pub(super) async fn call(
 /// All topics share the log, so its sizes would show a tenant the traffic of the others.
 fn visible_log_stats(deps: &AdminDeps, caller: &Caller, view: &catalog::Catalog) -> StoreStats {
     let stats = deps.store.stats();
-    match caller.may_see_broker_usage(&deps.access, view) {
-        true => stats,
-        false => StoreStats { failures: stats.failures, ..StoreStats::default() },
+    if caller.may_see_broker_usage(&deps.access, view) {
+        stats
+    } else {
+        StoreStats { failures: stats.failures, ..StoreStats::default() }
     }
 }
 

@@ -114,10 +114,7 @@ fn any_schema_change() -> impl Strategy<Value = Change> {
     let name = || prop::sample::select(vec!["a", "b"]);
     let registered =
         (name(), 0_u8..6, 0_u64..6, any::<bool>()).prop_map(|(name, text, expects, refers)| {
-            let references = match refers {
-                true => [(subject("a"), 1)].into(),
-                false => BTreeMap::new(),
-            };
+            let references = if refers { [(subject("a"), 1)].into() } else { BTreeMap::new() };
             RegisterSchema { references, ..register(name, &text.to_string(), expects) }.into()
         });
     prop_oneof![

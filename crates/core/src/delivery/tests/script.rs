@@ -380,9 +380,10 @@ impl ScriptRunner {
             }
         };
         let Tick(ms) = self.now;
-        self.shown.push(match self.shows_time {
-            true => format!("{}.{:03}s:{shown}", ms / 1_000, ms % 1_000),
-            false => shown,
+        self.shown.push(if self.shows_time {
+            format!("{}.{:03}s:{shown}", ms / 1_000, ms % 1_000)
+        } else {
+            shown
         });
     }
 

@@ -55,9 +55,12 @@ impl Claim {
 }
 
 fn line(key: &str, claim: &Claim) -> String {
-    let list = |words: &BTreeSet<String>| match words.is_empty() {
-        true => NONE.to_owned(),
-        false => words.iter().map(String::as_str).collect::<Vec<_>>().join(" "),
+    let list = |words: &BTreeSet<String>| {
+        if words.is_empty() {
+            NONE.to_owned()
+        } else {
+            words.iter().map(String::as_str).collect::<Vec<_>>().join(" ")
+        }
     };
     match claim {
         Claim::Exists => key.to_owned(),

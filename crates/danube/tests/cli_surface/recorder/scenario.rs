@@ -91,8 +91,9 @@ pub fn shape(facts: &mut Facts, path: &str, value: &Value, with_values: bool) {
             "object"
         }
     };
-    match with_values && !value.is_object() {
-        true => facts.add(path, Claim::equals(value)),
-        false => facts.add(path, Claim::at_most([kind])),
+    if with_values && !value.is_object() {
+        facts.add(path, Claim::equals(value))
+    } else {
+        facts.add(path, Claim::at_most([kind]))
     }
 }

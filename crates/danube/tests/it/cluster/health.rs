@@ -95,10 +95,12 @@ impl Scene {
         let in_metrics = metrics.lines().filter(|line| !line.ends_with(" 0")).filter_map(|line| {
             line.strip_prefix("danube_health_problems{problem=\"")?.split('"').next()
         });
-        let health = match codes.contains("no_quorum") {
-            true => "no quorum",
-            false if codes.is_empty() => "healthy",
-            false => "degraded",
+        let health = if codes.contains("no_quorum") {
+            "no quorum"
+        } else if codes.is_empty() {
+            "healthy"
+        } else {
+            "degraded"
         };
         let listed: BTreeSet<&str> = codes.iter().map(String::as_str).collect();
         let is_ready = ready.starts_with("HTTP/1.1 200");

@@ -85,9 +85,10 @@ fn raft_address() -> String {
     static COUNT: AtomicU32 = AtomicU32::new(1);
     let process = std::process::id();
     let count = COUNT.fetch_add(1, Ordering::Relaxed);
-    match cfg!(target_os = "linux") {
-        true => format!("127.252.{}.{}:{}", process >> 8 & 0xff, process & 0xff, 7650 + count),
-        false => format!("127.0.0.1:{}", 7650 + count),
+    if cfg!(target_os = "linux") {
+        format!("127.252.{}.{}:{}", process >> 8 & 0xff, process & 0xff, 7650 + count)
+    } else {
+        format!("127.0.0.1:{}", 7650 + count)
     }
 }
 

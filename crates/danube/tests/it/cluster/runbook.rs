@@ -89,9 +89,10 @@ impl Operator {
         let node = &mut self.cluster.nodes[at];
         let moved = self.cluster.home.path().join("moved");
         node.lose_machine(&moved, &as_strs(flags));
-        match keeps_disk {
-            true => std::fs::rename(&moved, node.data_dir()).expect("moved back"),
-            false => std::fs::remove_dir_all(&moved).expect("removed"),
+        if keeps_disk {
+            std::fs::rename(&moved, node.data_dir()).expect("moved back")
+        } else {
+            std::fs::remove_dir_all(&moved).expect("removed")
         }
     }
 

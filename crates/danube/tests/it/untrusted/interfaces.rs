@@ -62,9 +62,10 @@ fn texts(value: &Value) -> Vec<String> {
 fn security_flags(node: &Node) -> Vec<String> {
     let tls = node.data_dir().join("tls");
     let flag = |name: &str, file: &str| format!("--{name}={}", tls.join(file).display());
-    match node.addresses().admin.starts_with("https://") {
-        true => vec![flag("ca", "ca.pem"), flag("token-file", "bootstrap_admin.token")],
-        false => Vec::new(),
+    if node.addresses().admin.starts_with("https://") {
+        vec![flag("ca", "ca.pem"), flag("token-file", "bootstrap_admin.token")]
+    } else {
+        Vec::new()
     }
 }
 
@@ -221,9 +222,12 @@ pub struct Browser {
 }
 
 fn percent_encode(text: &str) -> String {
-    let encode = |byte: u8| match byte.is_ascii_alphanumeric() || byte == b'-' {
-        true => char::from(byte).to_string(),
-        false => format!("%{byte:02X}"),
+    let encode = |byte: u8| {
+        if byte.is_ascii_alphanumeric() || byte == b'-' {
+            char::from(byte).to_string()
+        } else {
+            format!("%{byte:02X}")
+        }
     };
     text.bytes().map(encode).collect()
 }

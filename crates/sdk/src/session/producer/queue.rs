@@ -421,9 +421,10 @@ impl SendQueue {
             batch.fail(&error, &mut self.resolved);
             leaves_a_gap |= is_refused && batch.first_sequence > 0;
         }
-        match leaves_a_gap && self.is_attached {
-            true => QueueAction::Reopen(self.sequence_gap_failure()),
-            false => QueueAction::Continue,
+        if leaves_a_gap && self.is_attached {
+            QueueAction::Reopen(self.sequence_gap_failure())
+        } else {
+            QueueAction::Continue
         }
     }
 

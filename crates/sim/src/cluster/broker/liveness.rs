@@ -65,10 +65,13 @@ impl Broker {
                     .filter(|(node, broker)| *node != self.node && broker.accepts_topics());
                 others.any(|(node, _)| self.peer(node).is_some_and(|peer| !peer.reports_problem()))
             };
-            let observation = match self.phase().is_broken() {
-                true if has_uploading_peer() => Observation::FailingAlone,
-                false if self.phase().is_healthy() => Observation::Working,
-                _ => Observation::Undecided,
+            let is_broken = self.phase().is_broken();
+            let observation = if is_broken && has_uploading_peer() {
+                Observation::FailingAlone
+            } else if !is_broken && self.phase().is_healthy() {
+                Observation::Working
+            } else {
+                Observation::Undecided
             };
             let changes = evacuation.on(observation, &view);
             self.is_evacuating.set(evacuation.must_fail_over());

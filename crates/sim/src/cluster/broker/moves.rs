@@ -110,9 +110,10 @@ impl Broker {
                     }
                     let handover = change.handover.filter(|_| !world.has(Bug::ReleasesAnyMove));
                     let change = ReleaseTopic { handover, ..change };
-                    let released = match self.ambush_release(change) {
-                        true => Err(Fault::retry("the request timed out")),
-                        false => self.commit(change).await,
+                    let released = if self.ambush_release(change) {
+                        Err(Fault::retry("the request timed out"))
+                    } else {
+                        self.commit(change).await
                     };
                     if released.is_ok() {
                         world.note("moved", format_args!("{} to {}", attempt.name, attempt.to));
@@ -158,9 +159,10 @@ impl Broker {
         let is_written = self.append(write.log, &messages).is_some();
         self.incoming.borrow_mut().end_write(attempt, is_written && !is_last);
         let waits = write.waits_for_upload && !self.world.has(Bug::ConfirmsPartsBeforeUpload);
-        match is_written && (!waits || self.wait_for_upload(CALL_TIMEOUT_MS, || false).await) {
-            true => Ok(end_of(&self.messages(id))),
-            false => Err(Fault::retry("the part was not stored")),
+        if is_written && (!waits || self.wait_for_upload(CALL_TIMEOUT_MS, || false).await) {
+            Ok(end_of(&self.messages(id)))
+        } else {
+            Err(Fault::retry("the part was not stored"))
         }
     }
 }

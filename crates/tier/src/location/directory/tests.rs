@@ -32,9 +32,10 @@ fn record_syncs(root: &mut Root, failures: usize) -> watch::Receiver<Vec<PathBuf
     let (tx, rx) = watch::channel(Vec::new());
     root.sync_directory = Box::new(move |directory| {
         tx.send_modify(|synced| synced.push(directory.to_owned()));
-        match tx.borrow().len() <= failures {
-            true => Err(std::io::Error::other("input/output error")),
-            false => Ok(()),
+        if tx.borrow().len() <= failures {
+            Err(std::io::Error::other("input/output error"))
+        } else {
+            Ok(())
         }
     });
     rx

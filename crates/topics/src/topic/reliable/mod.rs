@@ -110,9 +110,10 @@ impl Completions {
     }
 
     fn take(&self) -> Vec<Completion> {
-        match self.signals.take_completed() {
-            true => std::mem::take(&mut self.done.lock()),
-            false => Vec::new(),
+        if self.signals.take_completed() {
+            std::mem::take(&mut self.done.lock())
+        } else {
+            Vec::new()
         }
     }
 }

@@ -97,9 +97,10 @@ impl ReliableSubscription {
     fn remove_worker(&mut self, turn: &mut Turn<'_>, worker: &Option<ConsumerName>) {
         let Some(pulls) = self.pulls.as_deref_mut() else { return };
         for call in std::mem::take(&mut pulls.waiting) {
-            match call.worker == *worker {
-                true => drop(call.reply.send(Ok(None))),
-                false => pulls.waiting.push_back(call),
+            if call.worker == *worker {
+                drop(call.reply.send(Ok(None)))
+            } else {
+                pulls.waiting.push_back(call)
             }
         }
         pulls.present.retain(|name, until| name != worker && *until > turn.now);
