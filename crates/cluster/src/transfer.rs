@@ -192,7 +192,9 @@ impl Transfers {
     async fn run_attempt(&self, attempt: &mut OutgoingMove) -> Result<(), Fault> {
         let id = attempt.topic.id;
         let log = self.store.topic(id, attempt.topic.epoch);
-        let (mut suspended, mut large_permit, mut has_sent) = (None, None, false);
+        let mut suspended = None;
+        let mut large_permit = None;
+        let mut has_sent = false;
         let mut target = TargetLimit::default();
         let mut effect = attempt.start(self.storage.is_log_current(), &self.catalog.view());
         loop {
@@ -273,7 +275,8 @@ impl Transfers {
     }
 
     async fn send_part(&self, attempt: &OutgoingMove, part: LogPart) -> Result<PartTaken, Fault> {
-        let (topic, epoch) = (attempt.topic.id.0, attempt.next_epoch().0);
+        let topic = attempt.topic.id.0;
+        let epoch = attempt.next_epoch().0;
         let part = LogPart { topic, epoch, attempt: attempt.attempt, ..part };
         let bytes = part.frames.len();
         let taken = self

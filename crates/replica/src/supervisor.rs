@@ -73,8 +73,10 @@ impl Supervisor {
 
     /// Keeps the replica running until the broker stops or leaves the group.
     async fn host(&self) {
-        let (options, owner) = (&self.groups.options, self.owner);
-        let (mut last_error, mut failed_reads) = (None, 0);
+        let options = &self.groups.options;
+        let owner = self.owner;
+        let mut last_error = None;
+        let mut failed_reads = 0;
         while options.cluster.view().hosts_replica(options.node, owner) {
             let result = self.run_once(failed_reads >= READ_ATTEMPTS).await;
             failed_reads =
