@@ -1,16 +1,49 @@
-//! Macros that define gRPC methods with routing, authorization and metrics. Every [`Fault`] becomes
-//! a gRPC status here.
+//! The steps that every unary call passes through, whichever protocol carried it: routing to the
+//! topic's owner, authorization, the audit log and metrics.
+//!
+//! The steps work on trait objects, so they are compiled once and not for each of the RPCs.
 
+mod grpc;
+
+pub(crate) use grpc::{
+    adapter, decode_message, decode_response, grpc_method, scatter_gather, typed, unary,
+    unary_with_caller,
+};
+
+use bytes::Bytes;
 use danube_broker_access::AccessControl;
-use danube_broker_cluster::gateway::Gateway;
+use danube_broker_access::guard::{self, AuthRequest, CallContext, Caller, UnresponsiveBrokers};
+use danube_broker_cluster::gateway::{self, CallError, Gateway, LocalCall, RoutedRequest};
 use danube_broker_telemetry::metrics::Metrics;
+use danube_catalog::access::{self, Access};
 use danube_core::Fault;
-use danube_wire::status::{code_name, to_status};
+use danube_wire::status::{code_name, code_of};
+use danube_wire::unary::{Message, decode};
+use futures::future::BoxFuture;
 use std::sync::Arc;
-use tonic::{Response, Status};
+use tonic::Response;
 
-/// The steps that every RPC passes through: routing to the topic's owner, access control and
-/// metrics.
+/// The result of a call to one of the broker's services.
+pub type CallFuture<'a, T> = BoxFuture<'a, Result<T, CallError>>;
+
+/// Decodes the response of the broker to which a call was forwarded.
+pub(crate) type DecodeReply<T> = fn(Response<Bytes>) -> Result<T, Fault>;
+
+/// An RPC, with its row of the access table.
+pub(crate) struct Method {
+    service: &'static str,
+    name: &'static str,
+    access: Access,
+}
+
+impl Method {
+    /// A constant for a method that the access table lacks does not compile.
+    pub(crate) const fn of(service: &'static str, name: &'static str) -> Method {
+        Method { service, name, access: access::of_method(service, name) }
+    }
+}
+
+/// Routes, authorizes and counts calls.
 #[derive(Clone)]
 pub struct Dispatcher {
     pub gateway: Arc<Gateway>,
@@ -18,175 +51,200 @@ pub struct Dispatcher {
     pub metrics: Arc<Metrics>,
 }
 
-/// Counts an RPC in the metrics and converts its error, if any, into a gRPC status.
-pub(crate) fn record_response<T>(
-    metrics: &Metrics,
-    service: &'static str,
-    method: &'static str,
-    result: Result<T, Fault>,
-) -> Result<Response<T>, Status> {
-    match result {
-        Ok(reply) => {
-            metrics.call(service, method, "ok");
-            Ok(Response::new(reply))
+impl Dispatcher {
+    /// Handles a call on the broker that owns its topic, where `handler` runs once it is authorized.
+    pub(crate) async fn routed<R, T, F>(
+        &self,
+        method: &'static Method,
+        context: &CallContext,
+        request: R,
+        decode_reply: DecodeReply<T>,
+        handler: impl Fn(Caller, R) -> F + Send,
+    ) -> Result<T, CallError>
+    where
+        R: RoutedRequest + Clone + Send,
+        T: Send,
+        F: Future<Output = Result<T, Fault>> + Send,
+    {
+        let mut call = TypedCall { request: Some(request), handler, reply: None };
+        match self.route(method, context, &mut call).await? {
+            Some(response) => Ok(decode_reply(response)?),
+            None => Ok(call.into_reply()),
         }
-        Err(fault) => {
-            tracing::debug!(service, method, %fault, kind = ?fault.kind, "RPC failed");
-            let status = to_status(&fault);
-            metrics.call(service, method, code_name(status.code()));
-            Err(status)
+    }
+
+    /// Authorizes a call, and runs `handler` on this broker.
+    pub(crate) async fn local<R, T, F>(
+        &self,
+        method: &'static Method,
+        context: &CallContext,
+        request: R,
+        handler: impl Fn(Caller, R) -> F + Send,
+    ) -> Result<T, Fault>
+    where
+        R: RoutedRequest + Clone + Send,
+        T: Send,
+        F: Future<Output = Result<T, Fault>> + Send,
+    {
+        let mut call = TypedCall { request: Some(request), handler, reply: None };
+        let mut local = Local { dispatcher: self, method, context, call: &mut call, is_last: true };
+        local.run().await?;
+        Ok(call.into_reply())
+    }
+
+    /// Handles a call that covers all topics. `widen` adjusts the request, each broker responds for
+    /// the topics that it owns, and `merge` combines the responses, the local one first. The local
+    /// handler also reports on the topics of the brokers that do not respond.
+    pub(crate) async fn gathered<R, T, F>(
+        &self,
+        method: &'static Method,
+        context: &CallContext,
+        request: R,
+        widen: fn(&mut R),
+        merge: fn(&R, Vec<T>) -> T,
+        handler: impl Fn(Caller, R) -> F + Send,
+    ) -> Result<T, Fault>
+    where
+        R: RoutedRequest + Clone + Send,
+        T: Message + Default,
+        F: Future<Output = Result<T, Fault>> + Send,
+    {
+        let mut widened = request.clone();
+        widen(&mut widened);
+        let queries = gateway::gather(&self.gateway, method.access.call, context, &widened);
+        let Some(queries) = queries else {
+            return self.local(method, context, request, handler).await;
+        };
+        let mut replies = Vec::new();
+        let mut unresponsive = Vec::new();
+        for (broker, response) in queries.await {
+            match response.and_then(|bytes| decode(bytes).ok()) {
+                Some(reply) => replies.push(reply),
+                None => unresponsive.push(broker),
+            }
         }
+        let unresponsive_brokers = Some(UnresponsiveBrokers(unresponsive.into()));
+        let context = CallContext { unresponsive_brokers, ..context.clone() };
+        replies.insert(0, self.local(method, &context, widened, handler).await?);
+        Ok(merge(&request, replies))
+    }
+
+    /// Returns the error for a request that could not be parsed: `fault`, unless the caller may not
+    /// call `method` at all.
+    pub(crate) async fn refuse(
+        &self,
+        method: &'static Method,
+        context: &CallContext,
+        fault: Fault,
+    ) -> Fault {
+        let request = AuthRequest::of(&self.access, context, &fault);
+        let admitted = guard::admit(&self.access, &method.access, request).await;
+        let fault = admitted.err().unwrap_or(fault);
+        self.count(method.service, method.name, Some(&fault));
+        fault
+    }
+
+    /// Counts a call in the metrics, with its error if it has failed.
+    pub(crate) fn count(&self, service: &'static str, method: &'static str, error: Option<&Fault>) {
+        let Some(fault) = error else { return self.metrics.call(service, method, "ok") };
+        tracing::debug!(service, method, %fault, kind = ?fault.kind, "RPC failed");
+        self.metrics.call(service, method, code_name(code_of(fault.kind)));
+    }
+
+    /// Returns the response of another broker, or `None` if `call` has run here.
+    fn route<'a>(
+        &'a self,
+        method: &'static Method,
+        context: &'a CallContext,
+        call: &'a mut dyn ErasedCall,
+    ) -> CallFuture<'a, Option<Response<Bytes>>> {
+        let is_routed = gateway::is_routed(&self.gateway, &method.access);
+        let mut local = Local { dispatcher: self, method, context, call, is_last: !is_routed };
+        Box::pin(async move {
+            if is_routed {
+                return gateway::route(&self.gateway, &method.access, context, &mut local).await;
+            }
+            local.admit_and_run().await?;
+            Ok(None)
+        })
     }
 }
 
-/// Defines a unary method of a tonic service from its name, handler and message types. The call is
-/// routed to the broker that owns its topic and is authorized there. A method without an entry in
-/// the access table does not compile.
-macro_rules! unary {
-    // The handler takes only the field `$part` of the service's dependencies.
-    ($service:literal, $method:ident, $part:ident: $call:path, $request:ty => $reply:ty) => {
-        crate::dispatch::method!($method, $request => $reply, |this, request| {
-            crate::dispatch::routed!(this, $service, $method, request, |admitted, request| {
-                let _ = &admitted;
-                $call(&this.deps.$part, request.into_inner())
-            })
-        });
-    };
-    ($service:literal, $method:ident, $call:path, $request:ty => $reply:ty) => {
-        crate::dispatch::method!($method, $request => $reply, |this, request| {
-            crate::dispatch::routed!(this, $service, $method, request, |admitted, request| {
-                let _ = &admitted;
-                $call(&this.deps, request.into_inner())
-            })
-        });
-    };
-}
-pub(crate) use unary;
+/// A [`TypedCall`] without its types.
+trait ErasedCall: Send {
+    fn request(&self) -> &dyn RoutedRequest;
 
-/// Like [`unary`], but also passes the caller's identity to the handler, for auditing or for
-/// filtering the response.
-macro_rules! unary_with_caller {
-    // The handler takes only the field `$part` of the service's dependencies.
-    ($service:literal, $method:ident, $part:ident: $call:path, $request:ty => $reply:ty) => {
-        crate::dispatch::method!($method, $request => $reply, |this, request| {
-            crate::dispatch::routed!(this, $service, $method, request, |admitted, request| {
-                let caller = danube_broker_access::guard::Caller::of(&request, admitted.claims.clone());
-                $call(&this.deps.$part, caller, request.into_inner())
-            })
-        });
-    };
-    ($service:literal, $method:ident, $call:path, $request:ty => $reply:ty) => {
-        crate::dispatch::method!($method, $request => $reply, |this, request| {
-            crate::dispatch::routed!(this, $service, $method, request, |admitted, request| {
-                let caller = danube_broker_access::guard::Caller::of(&request, admitted.claims.clone());
-                $call(&this.deps, caller, request.into_inner())
-            })
-        });
-    };
+    /// Runs the handler and keeps its reply. The last run needs no copy of the request.
+    fn handle(&mut self, caller: Caller, is_last: bool) -> BoxFuture<'_, Result<(), Fault>>;
 }
-pub(crate) use unary_with_caller;
 
-/// Like [`unary_with_caller`], for an RPC that covers all topics. `$widen` adjusts the request,
-/// each broker responds for the topics that it owns, and `$merge` combines the responses. A
-/// request that `$is_local` accepts is handled by this broker alone.
-macro_rules! scatter_gather {
-    ($service:literal, $method:ident, $call:path, $request:ty => $reply:ty, $widen:expr, $merge:expr $(, unless $is_local:path)?) => {
-        crate::dispatch::method!($method, $request => $reply, |this, request| Box::pin(async move {
-            const ACCESS: danube_catalog::access::Access =
-                danube_catalog::access::of_method($service, stringify!($method));
-            let handle_locally = |request: tonic::Request<$request>| -> danube_broker_cluster::gateway::ResponseFuture<'_, $reply> {
-                crate::dispatch::admitted!(this, $service, $method, request, |admitted| {
-                    let caller = danube_broker_access::guard::Caller::of(&request, admitted.claims.clone());
-                    $call(&this.deps, caller, request.into_inner())
-                })
-            };
-            $(if $is_local(request.get_ref()) {
-                return handle_locally(request).await;
-            })?
-            let fan_out = (&ACCESS, $widen, $merge);
-            danube_broker_cluster::gateway::gather(&this.dispatcher.gateway, fan_out, request, handle_locally).await
-        }));
-    };
+/// A request, its handler, and the reply once the handler has succeeded.
+struct TypedCall<R, H, T> {
+    request: Option<R>,
+    handler: H,
+    reply: Option<T>,
 }
-pub(crate) use scatter_gather;
 
-/// Defines a method of the service that is aliased as `This` at the call site, in the form that
-/// `async_trait` expands to, because that attribute cannot see into macros.
-///
-/// The body is a separate function without lifetime bounds, because the compiler repeats its costly
-/// `Send` check for each distinct set of bounds.
-macro_rules! method {
-    ($method:ident, $request:ty => $reply:ty, |$this:ident, $given:ident| $body:expr) => {
-        fn $method<'a, 'b>(
-            &'a self,
-            given: tonic::Request<$request>,
-        ) -> danube_broker_cluster::gateway::ResponseFuture<'b, $reply>
-        where
-            'a: 'b,
-            Self: 'b,
-        {
-            fn handle(
-                $this: &This,
-                $given: tonic::Request<$request>,
-            ) -> danube_broker_cluster::gateway::ResponseFuture<'_, $reply> {
-                $body
-            }
-            handle(self, given)
-        }
-    };
+impl<R, H, T> TypedCall<R, H, T> {
+    fn into_reply(self) -> T {
+        self.reply.expect("the handler has succeeded")
+    }
 }
-pub(crate) use method;
 
-/// Handles an RPC locally, or forwards it to the broker that owns its topic.
-macro_rules! routed {
-    ($this:ident, $service:literal, $method:ident, $given:ident, |$admitted:ident, $request:ident| $call:expr) => {{
-        const ACCESS: danube_catalog::access::Access =
-            danube_catalog::access::of_method($service, stringify!($method));
-        danube_broker_cluster::gateway::serve(
-            &$this.dispatcher.gateway,
-            &ACCESS,
-            $given,
-            move |$request| {
-                crate::dispatch::admitted!($this, $service, $method, $request, |$admitted| $call)
-            },
-        )
-    }};
-}
-pub(crate) use routed;
+impl<R, H, T, F> ErasedCall for TypedCall<R, H, T>
+where
+    R: RoutedRequest + Clone + Send,
+    H: Fn(Caller, R) -> F + Send,
+    F: Future<Output = Result<T, Fault>> + Send,
+    T: Send,
+{
+    fn request(&self) -> &dyn RoutedRequest {
+        self.request.as_ref().expect("nothing follows the last run")
+    }
 
-/// Authorizes an RPC, runs its handler on this broker and counts the result.
-macro_rules! admitted {
-    ($this:ident, $service:literal, $method:ident, $request:ident, |$admitted:ident| $call:expr) => {
+    fn handle(&mut self, caller: Caller, is_last: bool) -> BoxFuture<'_, Result<(), Fault>> {
         Box::pin(async move {
-            const ACCESS: danube_catalog::access::Access =
-                danube_catalog::access::of_method($service, stringify!($method));
-            let auth_request =
-                danube_broker_access::guard::AuthRequest::of(&$this.dispatcher.access, &$request);
-            let result = match danube_broker_access::guard::admit(
-                &$this.dispatcher.access,
-                &ACCESS,
-                auth_request,
-            )
-            .await
-            {
-                Ok($admitted) => {
-                    let call = $call;
-                    danube_broker_access::guard::run_audited(
-                        &$this.dispatcher.access,
-                        $admitted,
-                        call,
-                    )
-                    .await
-                }
-                Err(fault) => Err(fault),
-            };
-            crate::dispatch::record_response(
-                &$this.dispatcher.metrics,
-                $service,
-                stringify!($method),
-                result,
-            )
+            let request = if is_last { self.request.take() } else { self.request.clone() };
+            let request = request.expect("nothing follows the last run");
+            self.reply = Some((self.handler)(caller, request).await?);
+            Ok(())
         })
-    };
+    }
 }
-pub(crate) use admitted;
+
+/// A call on this broker.
+struct Local<'a> {
+    dispatcher: &'a Dispatcher,
+    method: &'static Method,
+    context: &'a CallContext,
+    call: &'a mut dyn ErasedCall,
+    /// Whether the call runs only once.
+    is_last: bool,
+}
+
+impl Local<'_> {
+    async fn admit_and_run(&mut self) -> Result<(), Fault> {
+        let Local { dispatcher, method, context, is_last, .. } = *self;
+        let access = &dispatcher.access;
+        let request = AuthRequest::of(access, context, self.call.request());
+        let result = match guard::admit(access, &method.access, request).await {
+            Ok(admitted) => {
+                let caller = Caller::of(context, admitted.claims.clone());
+                guard::run_audited(access, admitted, self.call.handle(caller, is_last)).await
+            }
+            Err(fault) => Err(fault),
+        };
+        dispatcher.count(method.service, method.name, result.as_ref().err());
+        result
+    }
+}
+
+impl LocalCall for Local<'_> {
+    fn request(&self) -> &dyn RoutedRequest {
+        self.call.request()
+    }
+
+    fn run(&mut self) -> BoxFuture<'_, Result<(), Fault>> {
+        Box::pin(self.admit_and_run())
+    }
+}

@@ -22,6 +22,7 @@ pub mod stream;
 pub mod tasks;
 
 pub use admin::ConfigFiles;
-pub use dispatch::Dispatcher;
+pub use danube_broker_cluster::gateway::CallError;
+pub use dispatch::{CallFuture, Dispatcher};
 pub use services::Services;
 pub use status::BrokerStatus;

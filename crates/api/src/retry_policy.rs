@@ -8,8 +8,12 @@ use danube_core::{Fault, SubscriptionName, TopicId, TopicName};
 use danube_wire::proto::stream as proto;
 
 pub(crate) fn parse(retry: proto::RetryPolicy) -> Result<RetryPolicy, Fault> {
-    check_duration("backoff_ms", retry.backoff_ms.unwrap_or(0))?;
-    Ok(RetryPolicy { retries: retry.retries, backoff_ms: retry.backoff_ms })
+    let retry = RetryPolicy { retries: retry.retries, backoff_ms: retry.backoff_ms };
+    check(retry).map(|()| retry)
+}
+
+pub(crate) fn check(retry: RetryPolicy) -> Result<(), Fault> {
+    check_duration("backoff_ms", retry.backoff_ms.unwrap_or(0))
 }
 
 /// Applies a worker's retry policy to its subscription. Returns a warning if another policy

@@ -4,7 +4,7 @@ mod native;
 
 pub use native::NativeSchemas;
 
-use crate::dispatch::{Dispatcher, unary, unary_with_caller};
+use crate::dispatch::{Dispatcher, adapter, typed, unary, unary_with_caller};
 use danube_broker_registry::Schemas;
 use danube_broker_registry::{check, compatibility, delete, get, register, topic_config};
 use danube_wire::proto::danube_schema as proto;
@@ -27,6 +27,14 @@ impl Registry {
 /// The service type that the method macros refer to.
 type This = Registry;
 
+/// The calls that the HTTP and SQS APIs make too.
+impl Registry {
+    typed!(
+        "SchemaRegistry", get_topic_schema_config, proto::GetTopicSchemaConfigRequest => proto::GetTopicSchemaConfigResponse,
+        |deps, _, request| topic_config::get(deps, request)
+    );
+}
+
 impl SchemaRegistry for Registry {
     unary_with_caller!("SchemaRegistry", register_schema, register::call, proto::RegisterSchemaRequest => proto::RegisterSchemaResponse);
     unary!("SchemaRegistry", get_schema, get::by_id, proto::GetSchemaRequest => proto::GetSchemaResponse);
@@ -37,6 +45,6 @@ impl SchemaRegistry for Registry {
     unary_with_caller!("SchemaRegistry", set_compatibility_mode, compatibility::set, proto::SetCompatibilityModeRequest => proto::SetCompatibilityModeResponse);
     unary_with_caller!("SchemaRegistry", configure_topic_schema, topic_config::configure, proto::ConfigureTopicSchemaRequest => proto::ConfigureTopicSchemaResponse);
     unary_with_caller!("SchemaRegistry", update_topic_validation_policy, topic_config::set_policy, proto::UpdateTopicValidationPolicyRequest => proto::UpdateTopicValidationPolicyResponse);
-    unary!("SchemaRegistry", get_topic_schema_config, topic_config::get, proto::GetTopicSchemaConfigRequest => proto::GetTopicSchemaConfigResponse);
+    adapter!(get_topic_schema_config, proto::GetTopicSchemaConfigRequest => proto::GetTopicSchemaConfigResponse);
     unary_with_caller!("SchemaRegistry", list_subjects, get::subjects, proto::ListSubjectsRequest => proto::ListSubjectsResponse);
 }

@@ -79,7 +79,7 @@ fn edge_backend(options: &BrokerOptions, parts: &Parts) -> danube_edge::Backend 
 fn mqtt_backend(parts: &Parts, forwarder: Option<Arc<Forwarder>>) -> danube_mqtt::Backend {
     let Connections([client_slots, ..]) = &*parts.connections;
     danube_mqtt::Backend {
-        queues: Arc::new(parts.queues.clone()),
+        queues: parts.queues.clone(),
         catalog: parts.catalog.clone(),
         topics: parts.topics.clone(),
         access: parts.access.clone(),

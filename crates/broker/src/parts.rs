@@ -422,16 +422,14 @@ impl Parts {
 
     pub(crate) fn web_backend(&self, options: WebOptions) -> Arc<Backend> {
         let Connections([client_slots, ..]) = &*self.connections;
-        let admin = Arc::new(self.admin());
         let tasks =
             TaskService { dispatcher: self.dispatcher.clone(), deps: self.task_deps.clone() };
         Arc::new(Backend {
-            queues: Arc::new(self.queues.clone()),
-            tasks: Arc::new(tasks),
-            control: admin.clone(),
-            topic_admin: admin,
-            registry: Arc::new(self.registry()),
-            native_schemas: Arc::new(self.native_schemas()),
+            queues: self.queues.clone(),
+            tasks,
+            admin: self.admin(),
+            registry: self.registry(),
+            native_schemas: self.native_schemas(),
             schemas: self.schemas.clone(),
             catalog: CatalogReader::new(self.catalog.clone()),
             access: self.access.clone(),

@@ -6,6 +6,7 @@
 //!
 //! A call is retried if the owner dies while handling it, unless it could then take effect twice.
 
+mod call;
 mod gather;
 mod hold;
 pub(crate) mod owners;
@@ -13,18 +14,18 @@ pub mod relay;
 mod repeat;
 mod unary;
 
+pub use call::{CallError, LocalCall, RoutedRequest};
 pub use gather::gather;
-pub use unary::serve;
+pub use unary::{is_routed, route};
 
 use crate::client::Peers;
+use axum::http::HeaderMap;
 use danube_broker_access::AccessControl;
-use danube_broker_access::peer::Peer;
+use danube_broker_access::guard::CallContext;
 use danube_broker_node::{Availability, CatalogClient};
 use danube_catalog::{Catalog, Topic};
 use danube_core::{Fault, NodeId, TopicName};
 use danube_wire::peer::{CLIENT_ADDRESS, CLIENT_CONNECTION, was_not_here};
-use danube_wire::status::to_status;
-use danube_wire::unary::Outgoing;
 use futures::future::BoxFuture;
 use std::error::Error;
 use std::sync::Arc;
@@ -32,8 +33,8 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
-use tonic::metadata::{KeyAndValueRef, MetadataMap};
-use tonic::{Code, Extensions, Request, Response, Status};
+use tonic::metadata::MetadataMap;
+use tonic::{Code, Response, Status};
 
 /// Maximum number of calls waiting for an owner. A call counts once more for every
 /// `HELD_BYTES_PER_PERMIT` bytes of its size.
@@ -135,20 +136,22 @@ fn is_client_method(path: &str) -> bool {
 
 /// Builds the headers of a forwarded call: the client's credentials, trace context, Danube headers,
 /// address and connection id.
-fn forwarded_metadata(metadata: &MetadataMap, extensions: &Extensions) -> MetadataMap {
-    let mut forwarded = MetadataMap::new();
-    for entry in metadata.iter() {
-        if let KeyAndValueRef::Ascii(key, value) = entry
-            && FORWARDED_HEADER_PREFIXES.iter().any(|prefix| key.as_str().starts_with(prefix))
-        {
-            forwarded.insert(key.clone(), value.clone());
+fn forwarded_metadata(context: &CallContext) -> MetadataMap {
+    let mut headers = HeaderMap::new();
+    for (name, value) in &context.headers {
+        let text = name.as_str();
+        let is_binary = text.ends_with("-bin");
+        if !is_binary && FORWARDED_HEADER_PREFIXES.iter().any(|prefix| text.starts_with(prefix)) {
+            headers.insert(name.clone(), value.clone());
         }
     }
-    match extensions.get::<Peer>().and_then(|peer| peer.address().ip().to_string().parse().ok()) {
+    let mut forwarded = MetadataMap::from_headers(headers);
+    let peer = context.peer.as_ref();
+    match peer.and_then(|peer| peer.address().ip().to_string().parse().ok()) {
         Some(address) => forwarded.insert(CLIENT_ADDRESS, address),
         None => forwarded.remove(CLIENT_ADDRESS),
     };
-    if let Some(peer) = extensions.get::<Peer>() {
+    if let Some(peer) = peer {
         forwarded.insert(CLIENT_CONNECTION, peer.connection().0.into());
     }
     forwarded
@@ -157,53 +160,33 @@ fn forwarded_metadata(metadata: &MetadataMap, extensions: &Extensions) -> Metada
 /// The future returned by a unary gRPC handler.
 pub type ResponseFuture<'a, T> = BoxFuture<'a, Result<Response<T>, Status>>;
 
-/// A request saved so that it can be sent more than once.
-struct SavedRequest<R> {
-    metadata: MetadataMap,
-    extensions: Extensions,
-    message: R,
-}
-
-impl<R: Clone + Outgoing + 'static> SavedRequest<R> {
-    fn to_request(&self) -> Request<R> {
-        let metadata = self.metadata.clone();
-        let extensions = self.extensions.clone();
-        Request::from_parts(metadata, extensions, self.message.clone())
-    }
-
-    fn forwarded(&self) -> Request<Box<dyn Outgoing>> {
-        let mut request = Request::new(Box::new(self.message.clone()) as Box<dyn Outgoing>);
-        *request.metadata_mut() = forwarded_metadata(&self.metadata, &self.extensions);
-        request
-    }
-}
-
 /// Delays a call of `len` bytes until the catalog changes or the retry delay passes.
 ///
 /// # Errors
-/// `Unavailable` with `why` after the deadline, or `ResourceExhausted` if too many calls are
-/// waiting.
+/// `Retry` with `why` after the deadline, or `Exhausted` if too many calls are waiting.
 async fn wait_for_retry(
     gateway: &Gateway,
-    (deadline, len): (Instant, usize),
+    deadline: Instant,
+    len: usize,
     why: &str,
-) -> Result<(), Status> {
+) -> Result<(), Fault> {
     let Ok(_held) = gateway.held.try_acquire_many(1 + (len / HELD_BYTES_PER_PERMIT) as u32) else {
-        let fault =
-            Fault::exhausted(format!("too many calls are waiting for unreachable brokers: {why}"));
-        return Err(to_status(&fault));
+        let why = format!("too many calls are waiting for unreachable brokers: {why}");
+        return Err(Fault::exhausted(why));
     };
     if Instant::now() >= deadline {
         // A lost majority is why the topic of an unreachable owner has not failed over.
         let cause = gateway.availability.why_presumed_dead().filter(|cause| !why.contains(cause));
         let why = cause.map_or_else(|| why.to_owned(), |cause| format!("{why}; {cause}"));
-        return Err(to_status(&Fault::retry(why)));
+        return Err(Fault::retry(why));
     }
     let mut revisions = gateway.catalog.watch();
     let next = (Instant::now() + RETRY_DELAY).min(deadline);
     tokio::select! {
         _ = timeout_at(next, revisions.changed()) => Ok(()),
-        () = gateway.stopping.cancelled() => Err(Status::unavailable("the broker is stopping; connect again")),
+        () = gateway.stopping.cancelled() => {
+            Err(Fault::retry("the broker is stopping; connect again"))
+        }
     }
 }
 

@@ -2,16 +2,16 @@
 
 use danube_broker_access::AccessControl;
 use danube_broker_access::connections::ConnectionSlots;
+use danube_broker_api::queues::QueueService;
 use danube_broker_node::CatalogClient;
 use danube_broker_telemetry::metrics::Metrics;
 use danube_broker_topics::Topics;
 use danube_core::{Fault, TopicName};
-use danube_wire::proto::queue::queues_server::Queues;
 use std::sync::Arc;
 
-/// The services of one broker. A publish is authorized and forwarded like one over gRPC.
+/// The services of one broker. A publish is authorized, and forwarded to its topic's owner.
 pub struct Backend {
-    pub queues: Arc<dyn Queues>,
+    pub queues: QueueService,
     /// Used to create the mapped topics and their namespaces, and to set their sync mode to
     /// `fsync_batch`.
     pub catalog: CatalogClient,

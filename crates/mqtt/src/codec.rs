@@ -311,7 +311,7 @@ fn with_len(out: &mut Vec<u8>, first: u8, write: impl FnOnce(&mut Vec<u8>)) {
     while len > 0x7F {
         out.insert(at, len as u8 | 0x80);
         at += 1;
-        len = len >> 7;
+        len >>= 7;
     }
     out.insert(at, len as u8);
 }

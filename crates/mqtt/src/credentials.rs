@@ -2,16 +2,14 @@
 
 use crate::packet::Reason;
 use danube_broker_access::AccessControl;
-use danube_broker_access::guard::StreamAuthorization;
+use danube_broker_access::guard::{CallContext, StreamAuthorization};
 use danube_broker_access::peer::Peer;
 use danube_core::FaultKind;
 use http::header::AUTHORIZATION;
 use http::{HeaderMap, HeaderValue};
 use std::sync::Arc;
-use tonic::metadata::MetadataMap;
-use tonic::{Extensions, Request};
 
-/// The `Authorization` header for a connection's publish RPCs. Empty on a broker without
+/// The `Authorization` header for a connection's publishes. Empty on a broker without
 /// authentication.
 #[derive(Clone, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Credentials(Option<HeaderValue>);
@@ -21,8 +19,8 @@ impl Credentials {
         self.0.iter().map(|value| (AUTHORIZATION, value.clone())).collect()
     }
 
-    pub(crate) fn request<T>(&self, message: T) -> Request<T> {
-        Request::from_parts(MetadataMap::from_headers(self.headers()), Extensions::new(), message)
+    pub(crate) fn context(&self) -> CallContext {
+        CallContext::new(self.headers(), None)
     }
 }
 

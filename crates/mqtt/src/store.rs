@@ -12,22 +12,19 @@ use crate::options::MqttOptions;
 use crate::packet::Publish;
 use crate::session::{Outcome, Submission};
 use crate::topics::MappedTopic;
+use danube_broker_api::queues::{self, Message, MissingTopic, Published};
 use danube_broker_telemetry::Clock;
 use danube_broker_telemetry::metrics::{MqttResult, MqttStats};
 use danube_core::{Fault, FaultKind, ProducerId, TopicName, ValidationPolicy};
 use danube_wire::limit::{check_message_len, truncate_reason};
 use danube_wire::peer::Copies;
 use danube_wire::proto::danube::StreamMessage;
-use danube_wire::proto::queue::{PublishRequest, Published};
-use danube_wire::proto::stream::Message;
 use danube_wire::record::{self, header};
-use danube_wire::status::from_status;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
-use tonic::Status;
 
 /// Maximum number of attempts to publish a batch while the topic's owner has not yet applied a
 /// catalog change.
@@ -141,10 +138,8 @@ impl Store {
         let mut results = self.publish(credentials, topic, &valid).await.map(Vec::into_iter);
         for queued in valid {
             match results.as_mut().map(Iterator::next) {
-                Ok(Some(Published { id: Some(_), .. })) => self.finish(queued, Outcome::Stored),
-                Ok(Some(Published { code, error, .. })) => {
-                    refused.push((queued, from_status(&Status::new(code.into(), error))));
-                }
+                Ok(Some(Ok(_))) => self.finish(queued, Outcome::Stored),
+                Ok(Some(Err(fault))) => refused.push((queued, fault)),
                 Ok(None) => self.fail(queued, &Fault::internal("a publish has no result")),
                 Err(fault) => self.fail(queued, fault),
             }
@@ -206,25 +201,25 @@ impl Store {
         credentials: &Credentials,
         topic: &MappedTopic,
         batch: &[Queued],
-    ) -> Result<Vec<Published>, Fault> {
+    ) -> Result<Published, Fault> {
         if batch.is_empty() {
             return Ok(Vec::new());
         }
+        let context = credentials.context();
         let mut attempt = 1;
         loop {
             topic.prepare().await?;
-            let request = PublishRequest {
-                topic: topic.name.to_string(),
-                messages: batch.iter().map(|queued| self.message(queued)).collect(),
-                schema_subject: topic.subject().unwrap_or_default(),
-                must_exist: true,
+            let messages = batch.iter().map(|queued| self.message(queued)).collect();
+            let request = queues::Publish {
+                schema_subject: topic.subject(),
+                if_missing: MissingTopic::Fail,
                 must_store: true,
                 must_sync: true,
-                ..PublishRequest::default()
+                ..queues::Publish::new(topic.name.clone(), messages)
             };
-            let fault = match self.backend.queues.publish(credentials.request(request)).await {
-                Ok(response) => return Ok(response.into_inner().results),
-                Err(status) => from_status(&status),
+            let fault = match self.backend.queues.publish(&context, request).await {
+                Ok(results) => return Ok(results),
+                Err(error) => error.fault,
             };
             // Only `Precondition` and `NotFound` are safe to retry: nothing has been stored.
             if attempt == ATTEMPTS_MAX

@@ -19,8 +19,8 @@ pub mod topic;
 mod topics;
 
 pub use topics::{
-    DormantRegistration, IfMissing, Suspended, Topics, TopicsConfig, key_filters, owner_down,
-    retry_if_not_found, schedules,
+    DormantRegistration, IfMissing, LeaseIssuer, Suspended, Topics, TopicsConfig, key_filters,
+    owner_down, retry_if_not_found, schedules,
 };
 
 /// A hash map with a fast non-cryptographic hasher, for lookups that happen once per message.

@@ -1,4 +1,4 @@
-//! The broker as this crate sees it: its gRPC services, called without serialisation.
+//! The broker as this crate sees it: its services, and the credentials for calling them.
 
 use crate::body::{BodyMemory, RequestBody};
 use crate::options::WebOptions;
@@ -8,33 +8,27 @@ use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderValue};
 use danube_broker_access::AccessControl;
 use danube_broker_access::connections::ConnectionSlots;
-use danube_broker_access::guard::is_authenticated;
-use danube_broker_access::peer::Peer;
+use danube_broker_access::guard::{CallContext, is_authenticated};
+use danube_broker_api::admin::Admin;
+use danube_broker_api::queues::{Operation, QueueService};
+use danube_broker_api::schemas::{NativeSchemas, Registry};
+use danube_broker_api::tasks::TaskService;
 use danube_broker_node::CatalogClient;
 use danube_broker_registry::Schemas;
 use danube_catalog::Catalog;
 use danube_core::{Fault, FaultKind, NodeId, TopicName};
-use danube_wire::proto::control::control_server::Control;
-use danube_wire::proto::danube_admin::topic_admin_server::TopicAdmin;
-use danube_wire::proto::danube_schema::schema_registry_server::SchemaRegistry;
-use danube_wire::proto::queue::queues_server::Queues;
-use danube_wire::proto::stream::schemas_server::Schemas as NativeSchemas;
-use danube_wire::proto::task::tasks_server::Tasks;
-use danube_wire::status::from_status;
 use std::sync::Arc;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
-use tonic::metadata::MetadataMap;
-use tonic::{Extensions, Request, Response, Status};
 
-/// The services of one broker. Each call is authorized, audited and forwarded like one over gRPC.
+/// The services of one broker. Each call is authorized, audited, and forwarded to its topic's
+/// owner.
 pub struct Backend {
-    pub queues: Arc<dyn Queues>,
-    pub tasks: Arc<dyn Tasks>,
-    pub control: Arc<dyn Control>,
-    pub topic_admin: Arc<dyn TopicAdmin>,
-    pub registry: Arc<dyn SchemaRegistry>,
-    pub native_schemas: Arc<dyn NativeSchemas>,
+    pub queues: QueueService,
+    pub tasks: TaskService,
+    pub admin: Admin,
+    pub registry: Registry,
+    pub native_schemas: NativeSchemas,
     /// Encodes and decodes payloads without authorization. Use it only with a schema that the
     /// caller has just fetched through `native_schemas`.
     pub schemas: Arc<Schemas>,
@@ -51,9 +45,22 @@ pub struct Backend {
 
 impl Backend {
     /// Returns whether the caller has a valid token or needs none.
-    pub(crate) fn is_authenticated(&self, credentials: &Credentials) -> bool {
-        let request = credentials.request(());
-        is_authenticated(&self.access, request.metadata(), request.extensions())
+    pub(crate) fn is_authenticated(&self, credentials: &CallContext) -> bool {
+        is_authenticated(&self.access, credentials)
+    }
+
+    /// Returns a request that was `parsed`. Only a caller that may make such calls learns why it is
+    /// malformed.
+    pub(crate) async fn well_formed<T>(
+        &self,
+        operation: Operation,
+        credentials: &CallContext,
+        parsed: Result<T, Fault>,
+    ) -> Result<T, Fault> {
+        match parsed {
+            Ok(request) => Ok(request),
+            Err(fault) => Err(self.queues.refuse(operation, credentials, fault).await),
+        }
     }
 
     /// Runs a call that waits, and fails with `Retry` if the broker stops first.
@@ -76,7 +83,7 @@ impl Backend {
     /// slot.
     pub(crate) async fn read_body(
         &self,
-        credentials: &Credentials,
+        credentials: &CallContext,
         body: Body,
     ) -> Result<RequestBody, Fault> {
         let is_authenticated = self.access.security().tokens.is_none()
@@ -88,7 +95,7 @@ impl Backend {
     }
 
     /// Moves an authenticated caller's connection to the clients' connection limit.
-    pub(crate) fn count_as_client(&self, credentials: &Credentials) -> Result<(), Fault> {
+    pub(crate) fn count_as_client(&self, credentials: &CallContext) -> Result<(), Fault> {
         if credentials.peer.as_ref().is_none_or(|peer| self.client_slots.adopt(peer)) {
             return Ok(());
         }
@@ -126,50 +133,27 @@ impl CatalogReader {
     }
 }
 
-/// The parts of an HTTP request that are passed on to its RPCs. Other headers are left out, so that
-/// a caller cannot set those that brokers use between themselves.
-#[derive(Clone, Default)]
-pub(crate) struct Credentials {
-    headers: HeaderMap,
-    peer: Option<Peer>,
+/// Takes the `Authorization` header, the trace context and the connection of `request`. Other
+/// headers are left out, so that a caller cannot set those that brokers use between themselves.
+pub(crate) fn credentials_of(request: &Parts) -> CallContext {
+    let mut headers = HeaderMap::new();
+    for (name, value) in &request.headers {
+        if matches!(name.as_str(), "authorization" | "traceparent" | "tracestate") {
+            headers.append(name, value.clone());
+        }
+    }
+    CallContext::new(headers, request.extensions.get().cloned())
 }
 
-impl Credentials {
-    /// Takes the `Authorization` header, the trace context and the connection of `request`.
-    pub(crate) fn of(request: &Parts) -> Credentials {
-        let mut headers = HeaderMap::new();
-        for (name, value) in &request.headers {
-            if matches!(name.as_str(), "authorization" | "traceparent" | "tracestate") {
-                headers.append(name, value.clone());
-            }
-        }
-        Credentials { headers, peer: request.extensions.get().cloned() }
-    }
-
-    /// Replaces the `Authorization` header with a token that the request carried elsewhere.
-    ///
-    /// # Errors
-    /// `Unauthenticated` if the token has control characters.
-    pub(crate) fn with_token(mut self, token: &str) -> Result<Credentials, Fault> {
-        let mut value = HeaderValue::try_from(format!("Bearer {token}")).map_err(|_| {
-            Fault::new(FaultKind::Unauthenticated, "the token contains control characters")
-        })?;
-        value.set_sensitive(true);
-        self.headers.insert(AUTHORIZATION, value);
-        Ok(self)
-    }
-
-    /// Builds an RPC request on behalf of the caller.
-    pub(crate) fn request<T>(&self, message: T) -> Request<T> {
-        let mut extensions = Extensions::new();
-        if let Some(peer) = &self.peer {
-            extensions.insert(peer.clone());
-        }
-        Request::from_parts(MetadataMap::from_headers(self.headers.clone()), extensions, message)
-    }
-}
-
-/// Returns the message or the error of an RPC.
-pub(crate) fn reply<T>(result: Result<Response<T>, Status>) -> Result<T, Fault> {
-    result.map(Response::into_inner).map_err(|status| from_status(&status))
+/// Replaces the `Authorization` header with a token that the request carried elsewhere.
+///
+/// # Errors
+/// `Unauthenticated` if the token has control characters.
+pub(crate) fn with_token(mut credentials: CallContext, token: &str) -> Result<CallContext, Fault> {
+    let mut value = HeaderValue::try_from(format!("Bearer {token}")).map_err(|_| {
+        Fault::new(FaultKind::Unauthenticated, "the token contains control characters")
+    })?;
+    value.set_sensitive(true);
+    credentials.headers.insert(AUTHORIZATION, value);
+    Ok(credentials)
 }

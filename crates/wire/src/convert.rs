@@ -67,6 +67,18 @@ pub fn stream_position(position: Option<stream::Position>) -> Option<Position> {
     })
 }
 
+/// Converts a position to a `danube.stream.v1.Position`.
+pub fn to_stream_position(position: Position) -> stream::Position {
+    use stream::position::At;
+    let at = match position {
+        Position::Earliest => At::Earliest(true),
+        Position::Latest => At::Latest(true),
+        Position::Offset(offset) => At::Offset(offset.0),
+        Position::Time(at) => At::Time(at.0),
+    };
+    stream::Position { at: Some(at) }
+}
+
 /// Parses a delivery mode as `danube.control.v1` spells it: `NonReliable` or `Reliable`. Case, `-`
 /// and `_` are ignored.
 ///

@@ -18,10 +18,9 @@ const RETRY_HINT: &str = "; try again in about 200 ms, and more slowly each time
 /// an outage instead of the error.
 pub const STATUS_LEN_MAX: usize = 6_144;
 
-/// Converts `fault` to a gRPC status. The message of an [`Exhausted`](FaultKind::Exhausted) error
-/// gets a hint on when to retry.
-pub fn to_status(fault: &Fault) -> Status {
-    let code = match fault.kind {
+/// Returns the status code for faults of `kind`.
+pub fn code_of(kind: FaultKind) -> Code {
+    match kind {
         FaultKind::Retry => Code::Unavailable,
         FaultKind::Exhausted => Code::ResourceExhausted,
         FaultKind::Invalid => Code::InvalidArgument,
@@ -32,9 +31,14 @@ pub fn to_status(fault: &Fault) -> Status {
         FaultKind::Denied => Code::PermissionDenied,
         FaultKind::Unsupported => Code::Unimplemented,
         FaultKind::Internal => Code::Internal,
-    };
+    }
+}
+
+/// Converts `fault` to a gRPC status. The message of an [`Exhausted`](FaultKind::Exhausted) error
+/// gets a hint on when to retry.
+pub fn to_status(fault: &Fault) -> Status {
     let hint = if fault.kind == FaultKind::Exhausted { RETRY_HINT } else { "" };
-    Status::new(code, fit_header(&format!("{}{hint}", fault.message)))
+    Status::new(code_of(fault.kind), fit_header(&format!("{}{hint}", fault.message)))
 }
 
 /// Truncates `message` so that it takes at most [`STATUS_LEN_MAX`] bytes in `grpc-message`.
@@ -72,11 +76,10 @@ pub fn code_name(code: Code) -> &'static str {
     }
 }
 
-/// Converts a gRPC status to a [`Fault`]; the inverse of [`to_status`]. Codes that the broker never
-/// sends map to the kind with the same remedy. An empty message is replaced by the code's
-/// description.
-pub fn from_status(status: &Status) -> Fault {
-    let kind = match status.code() {
+/// Returns the kind of fault for a status code; the inverse of [`code_of`]. Codes that the broker
+/// never sends map to the kind with the same remedy.
+pub fn kind_of(code: Code) -> FaultKind {
+    match code {
         Code::Unavailable | Code::DeadlineExceeded | Code::Aborted | Code::Cancelled => {
             FaultKind::Retry
         }
@@ -89,7 +92,13 @@ pub fn from_status(status: &Status) -> Fault {
         Code::PermissionDenied => FaultKind::Denied,
         Code::Unimplemented => FaultKind::Unsupported,
         Code::Internal | Code::Unknown | Code::DataLoss | Code::Ok => FaultKind::Internal,
-    };
+    }
+}
+
+/// Converts a gRPC status to a [`Fault`]; the inverse of [`to_status`]. An empty message is replaced
+/// by the code's description.
+pub fn from_status(status: &Status) -> Fault {
+    let kind = kind_of(status.code());
     match status.message() {
         "" => Fault::new(kind, status.code().description()),
         message => Fault::new(kind, message.strip_suffix(RETRY_HINT).unwrap_or(message)),

@@ -185,6 +185,7 @@ const ALLOWED: &[Allowed] = &[
         name: "danube-mqtt",
         internal: &[
             "danube-broker-access",
+            "danube-broker-api",
             "danube-broker-node",
             "danube-broker-telemetry",
             "danube-broker-topics",
@@ -212,6 +213,7 @@ const ALLOWED: &[Allowed] = &[
         name: "danube-web",
         internal: &[
             "danube-broker-access",
+            "danube-broker-api",
             "danube-broker-node",
             "danube-broker-registry",
             "danube-broker-telemetry",

@@ -3,9 +3,8 @@
 //! A self-reported name proves nothing, so it is recorded with the caller's IP address. A name from
 //! a token is authenticated.
 
-use super::AccessControl;
-use super::StreamAuthorization;
 use super::resource::AuthResource;
+use super::{AccessControl, CallContext, StreamAuthorization};
 use crate::peer::{Connection, Peer};
 use danube_catalog::Catalog;
 use danube_catalog::access::Permission;
@@ -15,7 +14,6 @@ use danube_core::{Fault, NamespaceName, TopicName};
 use danube_keys::TokenClaims;
 use danube_wire::peer::CLIENT_CONNECTION;
 use std::sync::Arc;
-use tonic::Request;
 
 /// Header in which Danube's own tools report their user's name.
 const ACTOR_HEADER: &str = "x-danube-actor";
@@ -40,22 +38,21 @@ pub struct Caller {
 }
 
 impl Caller {
-    /// Extracts the caller of `request`; `claims` is its verified token.
-    pub fn of<T>(request: &Request<T>, claims: Option<TokenClaims>) -> Caller {
-        let actor = request.metadata().get(ACTOR_HEADER).and_then(|value| value.to_str().ok());
+    /// Returns the caller of the call with `context`; `claims` is its verified token.
+    pub fn of(context: &CallContext, claims: Option<TokenClaims>) -> Caller {
         let name = match &claims {
             Some(claims) => Some(claims.principal.to_string()),
-            None => actor.and_then(sanitize_name),
+            None => context.header(ACTOR_HEADER).and_then(sanitize_name),
         };
-        let is_native = request.metadata().contains_key(NATIVE_HEADER);
-        let unresponsive_brokers = request.extensions().get().cloned();
-        let peer: Option<Peer> = request.extensions().get().cloned();
-        let forwarded = request
-            .metadata()
-            .get(CLIENT_CONNECTION)
-            .and_then(|value| value.to_str().ok()?.parse().ok());
-        let connection = forwarded.map(Connection).or(peer.as_ref().map(Peer::connection));
-        Caller { claims, name, is_native, unresponsive_brokers, peer, connection }
+        let forwarded = context.header(CLIENT_CONNECTION).and_then(|id| id.parse().ok());
+        Caller {
+            claims,
+            name,
+            is_native: context.headers.contains_key(NATIVE_HEADER),
+            unresponsive_brokers: context.unresponsive_brokers.clone(),
+            peer: context.peer.clone(),
+            connection: forwarded.map(Connection).or(context.peer.as_ref().map(Peer::connection)),
+        }
     }
 
     /// Formats the caller for a history entry as "name from address". Uses `claimed_name` if the
@@ -155,8 +152,7 @@ fn sanitize_name(name: &str) -> Option<String> {
     (!name.is_empty()).then_some(name)
 }
 
-/// Request extension that lists unresponsive brokers, whose topics the receiving broker reports on
-/// in their place. It is never forwarded.
+/// The brokers that did not respond to a cluster-wide query. The list is never forwarded.
 #[derive(Debug, Clone)]
 pub struct UnresponsiveBrokers(pub Arc<[NodeId]>);
 
@@ -166,16 +162,13 @@ mod tests {
 
     #[test]
     fn attribution_includes_name_and_address() {
-        let mut request = Request::new(());
-        assert_eq!(Caller::of(&request, None).attribution(""), "unknown");
-        assert_eq!(Caller::of(&request, None).attribution("danube-py"), "danube-py");
-        request.metadata_mut().insert(ACTOR_HEADER, "ann".parse().expect("text"));
-        request.extensions_mut().insert(Peer::new(
-            "10.0.0.7:4711".parse().expect("an address"),
-            false,
-            Vec::new(),
-        ));
-        let caller = Caller::of(&request, None);
+        let mut context = CallContext::default();
+        assert_eq!(Caller::of(&context, None).attribution(""), "unknown");
+        assert_eq!(Caller::of(&context, None).attribution("danube-py"), "danube-py");
+        context.headers.insert(ACTOR_HEADER, "ann".parse().expect("text"));
+        let address = "10.0.0.7:4711".parse().expect("an address");
+        context.peer = Some(Peer::new(address, false, Vec::new()));
+        let caller = Caller::of(&context, None);
         assert_eq!(caller.attribution("danube-py"), "ann from 10.0.0.7");
         assert_eq!(Caller { name: None, ..caller }.attribution("\n"), "10.0.0.7");
     }

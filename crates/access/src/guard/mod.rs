@@ -9,10 +9,12 @@
 
 mod caller;
 mod changes;
+mod context;
 mod resource;
 mod stream_authorization;
 
 pub use caller::{Caller, UnresponsiveBrokers};
+pub use context::CallContext;
 pub use stream_authorization::StreamAuthorization;
 
 use crate::audit::Audit;
@@ -31,12 +33,9 @@ use danube_core::edge::EDGE_HEADER;
 use danube_core::{Fault, FaultKind, TopicName};
 use danube_keys::{AuditEntry, PeerAuthError, TokenClaims};
 use danube_wire::peer::{CLIENT_ADDRESS, FORWARDED};
-use danube_wire::status::{code_name, to_status};
-use resource::AuthResource;
-pub use resource::AuthorizableRequest;
+use danube_wire::status::{code_name, code_of};
+pub use resource::{AuthResource, AuthorizableRequest, resource_of_receipt};
 use std::sync::Arc;
-use tonic::Extensions;
-use tonic::metadata::MetadataMap;
 
 /// Access rule of the unary publish RPC, which counts against the publish quota.
 const SEND: Access = access::of_method("ProducerService", "send_message");
@@ -80,18 +79,18 @@ pub struct AuthRequest<'a> {
 }
 
 impl AuthRequest<'_> {
-    /// Extracts the authorization inputs from a gRPC request. Returns `None` if authentication is
-    /// off.
-    pub fn of<'a, R: AuthorizableRequest>(
+    /// Extracts the authorization inputs of a call. Returns `None` if authentication is off.
+    pub fn of<'a>(
         control: &AccessControl,
-        request: &'a tonic::Request<R>,
+        context: &'a CallContext,
+        request: &dyn AuthorizableRequest,
     ) -> Option<AuthRequest<'a>> {
         control.security.tokens.as_ref()?;
         Some(AuthRequest {
-            headers: request.metadata().as_ref(),
-            peer: request.extensions().get(),
-            resource: request.get_ref().resource(&control.catalog.view()),
-            secondary_topic: request.get_ref().secondary_topic(),
+            headers: &context.headers,
+            peer: context.peer.as_ref(),
+            resource: request.resource(&control.catalog.view()),
+            secondary_topic: request.secondary_topic(),
         })
     }
 
@@ -271,7 +270,7 @@ fn ended(entry: AuditEntry, fault: Option<&Fault>) -> AuditEntry {
         None => AuditEntry { at, ..entry },
         Some(fault) => AuditEntry {
             at,
-            outcome: code_name(to_status(fault).code()).to_owned(),
+            outcome: code_name(code_of(fault.kind)).to_owned(),
             why: Some(fault.message.clone()),
             ..entry
         },
@@ -279,12 +278,12 @@ fn ended(entry: AuditEntry, fault: Option<&Fault>) -> AuditEntry {
 }
 
 /// Returns the topic whose owner must handle `request`, if it names a topic.
-pub fn topic_of(request: &impl AuthorizableRequest, view: &Catalog) -> Option<TopicName> {
+pub fn topic_of(request: &dyn AuthorizableRequest, view: &Catalog) -> Option<TopicName> {
     topic_named(request, view).map(|name| request.routing_topic(view).unwrap_or(name))
 }
 
 /// Returns the topic that `request` is authorized against, if any.
-pub fn topic_named(request: &impl AuthorizableRequest, view: &Catalog) -> Option<TopicName> {
+pub fn topic_named(request: &dyn AuthorizableRequest, view: &Catalog) -> Option<TopicName> {
     match request.resource(view).ok()?.resolved() {
         AuthResource::Topic(name) => Some(name.clone()),
         _ => None,
@@ -292,12 +291,8 @@ pub fn topic_named(request: &impl AuthorizableRequest, view: &Catalog) -> Option
 }
 
 /// Returns whether the call has a valid token or authentication is off.
-pub fn is_authenticated(
-    control: &AccessControl,
-    metadata: &MetadataMap,
-    extensions: &Extensions,
-) -> bool {
-    control.identify(metadata.as_ref(), extensions.get()).is_ok()
+pub fn is_authenticated(control: &AccessControl, context: &CallContext) -> bool {
+    control.identify(&context.headers, context.peer.as_ref()).is_ok()
 }
 
 /// Returns whether the caller has `permission` on `topic`. This is a check before forwarding; the
@@ -305,14 +300,15 @@ pub fn is_authenticated(
 pub fn may_forward(
     control: &AccessControl,
     view: &Catalog,
-    (metadata, extensions): (&MetadataMap, &Extensions),
+    context: &CallContext,
     permission: Permission,
     topic: &TopicName,
 ) -> bool {
     let may = |claims: TokenClaims| {
         control.may(view, &claims, permission, &AuthResource::Topic(topic.clone()))
     };
-    control.identify(metadata.as_ref(), extensions.get()).is_ok_and(|claims| claims.is_none_or(may))
+    let claims = control.identify(&context.headers, context.peer.as_ref());
+    claims.is_ok_and(|claims| claims.is_none_or(may))
 }
 
 /// Records a rejected peer RPC in the audit log without waiting for the write.

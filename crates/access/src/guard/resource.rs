@@ -175,13 +175,13 @@ fn client_topic(view: &Catalog, id: u64, topic: Option<TopicId>) -> Result<AuthR
     Ok(AuthResource::ById { kind: "the topic of client", id, found: Box::new(found) })
 }
 
-fn receipt_topic(view: &Catalog, first: Option<&queue::Settlement>) -> Result<AuthResource, Fault> {
-    let Some(first) = first else { return Ok(AuthResource::Unknown) };
-    let id = first.receipt.parse::<LeaseReceipt>()?.topic;
+/// Returns the topic that issued `receipt`, as the resource to authorize.
+pub fn resource_of_receipt(view: &Catalog, receipt: LeaseReceipt) -> AuthResource {
+    let id = receipt.topic;
     let found = view
         .topic_by_id(id)
         .map_or(AuthResource::Unknown, |(name, _)| AuthResource::Topic(name.clone()));
-    Ok(AuthResource::ById { kind: "topic id", id: id.0.into(), found: Box::new(found) })
+    AuthResource::ById { kind: "topic id", id: id.0.into(), found: Box::new(found) }
 }
 
 fn schema_by_id(view: &Catalog, id: u64) -> Result<AuthResource, Fault> {
@@ -269,6 +269,20 @@ macro_rules! cluster {
     )+};
 }
 
+/// Stands for a request about this topic.
+impl AuthorizableRequest for TopicName {
+    fn resource(&self, _: &Catalog) -> Result<AuthResource, Fault> {
+        Ok(AuthResource::Topic(self.clone()))
+    }
+}
+
+/// Stands for a request that could not be parsed. Only an authorized caller learns why.
+impl AuthorizableRequest for Fault {
+    fn resource(&self, _: &Catalog) -> Result<AuthResource, Fault> {
+        Err(self.clone())
+    }
+}
+
 impl AuthorizableRequest for danube::StreamMessage {
     fn resource(&self, _: &Catalog) -> Result<AuthResource, Fault> {
         message_topic(self.msg_id.as_ref())
@@ -312,19 +326,13 @@ resources! {
     });
     danube::ListSegmentDescriptorsRequest: |req, _| topic(&req.topic);
 
-    queue::PublishRequest: |req, _| topic(&req.topic);
-    queue::PullRequest: |req, _| {
-        if req.topic.contains('*') { Ok(AuthResource::Unknown) } else { topic(&req.topic) }
-    };
     queue::AttachRequest: |req, _| {
         if req.topic.contains('*') { Ok(AuthResource::Unknown) } else { topic(&req.topic) }
     };
     queue::ReceiveRequest: |req, _| topic(&req.topic);
-    // The handler rejects receipts of other topics, and checks each further topic of a list.
-    queue::SettleRequest: |req, view| receipt_topic(view, req.settlements.first());
+    // The handler checks each further topic of a list.
     queue::FindReadyRequest: |req, _| topic(req.topics.first().map_or("", String::as_str));
     queue::CountRequest: |req, _| topic(&req.topic);
-    queue::ReadRequest: |req, _| topic(&req.topic);
     queue::ListPartitionsRequest: |_req, _| Ok(AuthResource::Unknown);
     queue::ExportRequest: |req, _| topic(req.partition.as_ref().map_or("", |of| &of.topic));
     task::ListTasksRequest: |_req, _| Ok(AuthResource::Unknown);

@@ -73,9 +73,6 @@ pub(super) fn names_no_topic(request: &control::ListConnectionsRequest) -> bool 
     request.topic.is_none()
 }
 
-/// Leaves the request unchanged, because every broker receives the same query.
-pub(super) fn keep_request(_: &mut control::ListConnectionsRequest) {}
-
 pub(super) fn merge(
     request: &control::ListConnectionsRequest,
     responses: Vec<control::ListConnectionsResponse>,

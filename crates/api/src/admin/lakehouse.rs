@@ -60,9 +60,6 @@ fn local_exports(deps: &AdminDeps) -> Vec<LakehouseExport> {
     exports
 }
 
-/// Leaves the request unchanged, because any broker may have all of the largest lags.
-pub(super) fn keep_request(_: &mut DescribeLakehouseRequest) {}
-
 /// Adds the responses up, and keeps the exports with the largest lag.
 pub(super) fn merge(
     request: &DescribeLakehouseRequest,

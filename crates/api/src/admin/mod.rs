@@ -47,7 +47,7 @@ mod webhooks;
 mod write_buffer;
 
 use crate::dispatch::Dispatcher;
-use crate::dispatch::{scatter_gather, unary, unary_with_caller};
+use crate::dispatch::{adapter, scatter_gather, typed, unary, unary_with_caller};
 pub use config::ConfigFiles;
 use danube_broker_registry as schema;
 use danube_catalog::SPREAD_LEVEL;
@@ -78,6 +78,34 @@ impl Admin {
 
 /// The service type that the RPC macros implement methods for.
 type This = Admin;
+
+/// The calls that the HTTP and SQS APIs make too.
+impl Admin {
+    typed!(
+        "TopicAdmin", delete_topic, proto::TopicRequest => proto::TopicResponse,
+        |deps, caller, request| delete_topic::call(deps, caller, request)
+    );
+    typed!(
+        "TopicAdmin", set_subscription_failure_policy, proto::SetSubscriptionFailurePolicyRequest => proto::SubscriptionResponse,
+        |deps, caller, request| failure_policy::set(deps, caller, request)
+    );
+    typed!(
+        "Control", create_topic, control::CreateTopicRequest => control::CreateTopicResponse,
+        |deps, caller, request| create_topic::with_intent(deps, caller, request)
+    );
+    typed!(
+        "Control", purge_topic, control::PurgeTopicRequest => control::PurgeTopicResponse,
+        |deps, _, request| purge_topic::call(deps, request)
+    );
+    typed!(
+        "Control", configure_topic, control::ConfigureTopicRequest => control::ConfigureTopicResponse,
+        |deps, caller, request| configure_topic::call(deps, caller, request)
+    );
+    typed!(
+        "Control", create_subscription, control::CreateSubscriptionRequest => control::CreateSubscriptionResponse,
+        |deps, caller, request| subscriptions::create(deps, caller, request)
+    );
+}
 
 impl BrokerAdmin for Admin {
     unary!("BrokerAdmin", list_brokers, cluster::list, proto::Empty => proto::BrokerListResponse);
@@ -120,12 +148,12 @@ impl TopicAdmin for Admin {
     unary!("TopicAdmin", list_broker_topics, list_topics::of_broker, proto::BrokerRequest => proto::TopicInfoListResponse);
     unary_with_caller!("TopicAdmin", create_topic, create_topic::plain, proto::NewTopicRequest => proto::TopicResponse);
     unary_with_caller!("TopicAdmin", create_partitioned_topic, create_topic::partitioned, proto::PartitionedTopicRequest => proto::TopicResponse);
-    unary_with_caller!("TopicAdmin", delete_topic, delete_topic::call, proto::TopicRequest => proto::TopicResponse);
+    adapter!(delete_topic, proto::TopicRequest => proto::TopicResponse);
     unary!("TopicAdmin", unload_topic, unload_topic::call, proto::TopicRequest => proto::TopicResponse);
     unary!("TopicAdmin", list_subscriptions, subscriptions::list, proto::TopicRequest => proto::SubscriptionListResponse);
     unary_with_caller!("TopicAdmin", unsubscribe, subscriptions::delete, proto::SubscriptionRequest => proto::SubscriptionResponse);
     unary!("TopicAdmin", describe_topic, describe_topic::compatible, proto::DescribeTopicRequest => proto::DescribeTopicResponse);
-    unary_with_caller!("TopicAdmin", set_subscription_failure_policy, failure_policy::set, proto::SetSubscriptionFailurePolicyRequest => proto::SubscriptionResponse);
+    adapter!(set_subscription_failure_policy, proto::SetSubscriptionFailurePolicyRequest => proto::SubscriptionResponse);
     unary!("TopicAdmin", get_subscription_failure_policy, failure_policy::get, proto::GetSubscriptionFailurePolicyRequest => proto::GetSubscriptionFailurePolicyResponse);
     unary_with_caller!("TopicAdmin", set_subscription_dispatch_config, subscriptions::set_dispatch, proto::SetSubscriptionDispatchConfigRequest => proto::SubscriptionResponse);
     unary!("TopicAdmin", get_subscription_dispatch_config, subscriptions::get_dispatch, proto::GetSubscriptionDispatchConfigRequest => proto::GetSubscriptionDispatchConfigResponse);
@@ -155,14 +183,14 @@ impl SecurityAdmin for Admin {
 }
 
 impl Control for Admin {
-    unary_with_caller!("Control", create_topic, create_topic::with_intent, control::CreateTopicRequest => control::CreateTopicResponse);
+    adapter!(create_topic, control::CreateTopicRequest => control::CreateTopicResponse);
     unary!("Control", describe_topic, describe_topic::native, control::DescribeTopicRequest => control::DescribeTopicResponse);
     unary!("Control", get_document, documents::get, control::GetDocumentRequest => control::GetDocumentResponse);
     unary!("Control", list_documents, documents::list, control::ListDocumentsRequest => control::ListDocumentsResponse);
     unary_with_caller!("Control", peek_messages, peek_messages::call, control::PeekMessagesRequest => control::PeekMessagesResponse);
     unary!("Control", seek_subscription, seek_subscription::call, control::SeekSubscriptionRequest => control::SeekSubscriptionResponse);
-    unary!("Control", purge_topic, purge_topic::call, control::PurgeTopicRequest => control::PurgeTopicResponse);
-    scatter_gather!("Control", list_topics, overview::list::call, control::ListTopicsRequest => control::ListTopicsResponse, overview::merge::keep_request, overview::merge::topics);
+    adapter!(purge_topic, control::PurgeTopicRequest => control::PurgeTopicResponse);
+    scatter_gather!("Control", list_topics, overview::list::call, control::ListTopicsRequest => control::ListTopicsResponse, |_| {}, overview::merge::topics);
     unary!("Control", explain_failure_policy, failure_policy::explain, control::ExplainFailurePolicyRequest => control::ExplainFailurePolicyResponse);
     unary_with_caller!("Control", replay_dead_letters, replay_dead_letters::call, control::ReplayDeadLettersRequest => control::ReplayDeadLettersResponse);
     unary_with_caller!("Control", check_schema, schemas: schema::control::check, control::CheckSchemaRequest => control::CheckSchemaResponse);
@@ -170,10 +198,10 @@ impl Control for Admin {
     unary_with_caller!("Control", set_compatibility, schemas: schema::control::set_with_levels, control::SetCompatibilityRequest => control::SetCompatibilityResponse);
     unary_with_caller!("Control", delete_subject, schemas: schema::control::delete_subject, control::DeleteSubjectRequest => control::DeleteSubjectResponse);
     unary!("Control", explain_topic, explain::call, control::ExplainTopicRequest => control::ExplainTopicResponse);
-    unary_with_caller!("Control", configure_topic, configure_topic::call, control::ConfigureTopicRequest => control::ConfigureTopicResponse);
+    adapter!(configure_topic, control::ConfigureTopicRequest => control::ConfigureTopicResponse);
     unary!("Control", get_namespace_policies, namespace_policies::get, control::GetNamespacePoliciesRequest => control::GetNamespacePoliciesResponse);
     unary_with_caller!("Control", set_namespace_policies, namespace_policies::set, control::SetNamespacePoliciesRequest => control::GetNamespacePoliciesResponse);
-    unary_with_caller!("Control", create_subscription, subscriptions::create, control::CreateSubscriptionRequest => control::CreateSubscriptionResponse);
+    adapter!(create_subscription, control::CreateSubscriptionRequest => control::CreateSubscriptionResponse);
     unary_with_caller!("Control", set_webhook, webhooks::set, control::SetWebhookRequest => control::SetWebhookResponse);
     unary_with_caller!("Control", apply_manifest, apply::call, control::ApplyManifestRequest => control::ApplyManifestResponse);
     unary!("Control", export_manifest, manifests::export, control::ExportManifestRequest => control::ExportManifestResponse);
@@ -182,7 +210,7 @@ impl Control for Admin {
     unary_with_caller!("Control", who_am_i, security::who_am_i, control::WhoAmIRequest => control::WhoAmIResponse);
     unary!("Control", check_access, security::check_access, control::CheckAccessRequest => control::CheckAccessResponse);
     scatter_gather!("Control", overview, overview::call, control::OverviewRequest => control::OverviewResponse, overview::merge::widen, overview::merge::overviews);
-    scatter_gather!("Control", list_connections, connections::list, control::ListConnectionsRequest => control::ListConnectionsResponse, connections::keep_request, connections::merge, unless connections::names_no_topic);
+    scatter_gather!("Control", list_connections, connections::list, control::ListConnectionsRequest => control::ListConnectionsResponse, |_| {}, connections::merge, unless connections::names_no_topic);
     unary!("Control", describe_storage, storage::describe, control::DescribeStorageRequest => control::DescribeStorageResponse);
     unary!("Control", describe_cluster, describe_cluster::call, control::DescribeClusterRequest => control::DescribeClusterResponse);
     unary_with_caller!("Control", force_move, cluster::force_move, control::ForceMoveRequest => control::ForceMoveResponse);
@@ -191,7 +219,7 @@ impl Control for Admin {
     unary_with_caller!("Control", back_up, backup::call, control::BackUpRequest => control::BackUpResponse);
     unary_with_caller!("Control", describe_topic_replication, topic_replication::describe, control::DescribeTopicReplicationRequest => control::TopicReplication);
     unary!("Control", describe_edge, edge::describe, control::DescribeEdgeRequest => control::DescribeEdgeResponse);
-    scatter_gather!("Control", describe_lakehouse, lakehouse::describe, control::DescribeLakehouseRequest => control::DescribeLakehouseResponse, lakehouse::keep_request, lakehouse::merge);
+    scatter_gather!("Control", describe_lakehouse, lakehouse::describe, control::DescribeLakehouseRequest => control::DescribeLakehouseResponse, |_| {}, lakehouse::merge);
     unary!("Control", list_drift, manifests::drift, control::ListDriftRequest => control::ListDriftResponse);
     unary!("Control", list_schema_history, schemas: schema::control::history, control::ListSchemaHistoryRequest => control::ListSchemaHistoryResponse);
 }

@@ -52,7 +52,7 @@ pub(super) async fn call(
 ) -> Result<ExportResponse, Fault> {
     let partition = request.partition.unwrap_or_default();
     let name = TopicName::parse(&partition.topic)?;
-    let limit = read::limit(request.max)?;
+    let limit = read::limit(Some(request.max).filter(|max| *max > 0))?;
     let subscription = SubscriptionName::parse(&request.subscription)?;
     if !subscription.is_export() {
         return Err(Fault::invalid(format!(
@@ -79,7 +79,7 @@ pub(super) async fn call(
         if has_messages {
             let batch = topic.read_available(Position::Offset(Offset(request.from)), limit).await?;
             response.next = batch.next.0;
-            response.messages = read::messages(&name, batch)?;
+            response.messages = super::wire::encode_stored(read::messages(&name, batch)?);
         }
     }
     let view = deps.catalog.view();

@@ -1,61 +1,48 @@
-//! `Queues/Publish` on one topic or partition, at its owner.
+//! A publish to one topic or partition, at its owner.
 //!
 //! Invalid messages are refused one by one. The others are stored in one append, so they get
 //! consecutive offsets or fail together, unless the request has a [`Sequence`].
 //!
 //! Invariant: a request whose messages are all malformed creates no topic and assigns no schema.
 
-use super::QueueService;
-use super::attach::delivery_of;
 use super::deps::QueueDeps;
 use super::sequenced::Sequence;
-use crate::dispatch::routed;
+use super::{Message, MessageId, MissingTopic, Operation, Publish, Published, QueueService, wire};
+use crate::dispatch::CallFuture;
 use bytes::Bytes;
-use danube_broker_access::guard::Caller;
-use danube_broker_cluster::gateway::ResponseFuture;
-use danube_broker_registry::{self as schema, RequestedSchemaVersion, TaggedPayload};
+use danube_broker_access::guard::{CallContext, Caller};
+use danube_broker_registry::{self as schema, RequestedSchemaVersion};
 use danube_broker_telemetry::Clock;
 use danube_broker_telemetry::traces::SampledTraceContext;
-use danube_broker_topics::topic::{ANONYMOUS_NAME, TopicHandle, parse_task};
-use danube_catalog::settings::Limit;
+use danube_broker_topics::topic::{ANONYMOUS_NAME, Candidate, TopicHandle, parse_task};
 use danube_core::{Delivery, Fault, Offset, ProducerId, TopicName, WalSyncMode};
 use danube_wire::limit::{MESSAGE_LEN_MAX, check_message_len};
 use danube_wire::proto::danube::StreamMessage;
-use danube_wire::proto::queue::{MessageId, PublishRequest, PublishResponse, Published};
-use danube_wire::proto::stream::Message;
 use danube_wire::record;
-use danube_wire::status::to_status;
 use danube_wire::trace_context::{TRACEPARENT, TRACESTATE};
-use tonic::Request;
-use tonic::metadata::MetadataMap;
 
 /// Maximum number of messages of one publish.
 pub(super) const PUBLISHED_MAX: usize = 1_000;
 /// The longest trace header that is copied to messages. W3C Trace Context asks for this much.
 const TRACE_HEADER_LEN_MAX: usize = 512;
 
-pub(super) fn call(
-    this: &QueueService,
-    request: Request<PublishRequest>,
-) -> ResponseFuture<'_, PublishResponse> {
-    routed!(this, "Queues", publish, request, |admitted, request| {
-        let caller = Caller::of(&request, admitted.claims.clone());
-        at_owner(&this.deps, caller, request)
-    })
-}
-
-pub(super) fn refused(fault: &Fault) -> Published {
-    Published { id: None, code: to_status(fault).code() as i32, error: fault.message.clone() }
+pub(super) fn call<'a>(
+    this: &'a QueueService,
+    context: &'a CallContext,
+    request: Publish,
+) -> CallFuture<'a, Published> {
+    let method = Operation::Publish.method();
+    let handler = |caller, request| at_owner(&this.deps, context, caller, request);
+    Box::pin(this.dispatcher.routed(method, context, request, wire::decode_published, handler))
 }
 
 async fn at_owner(
     deps: &QueueDeps,
+    context: &CallContext,
     caller: Caller,
-    request: Request<PublishRequest>,
-) -> Result<PublishResponse, Fault> {
-    let (metadata, _, request) = request.into_parts();
-    let create_as = delivery_of(request.create_as());
-    let name = TopicName::parse(&request.topic)?;
+    request: Publish,
+) -> Result<Published, Fault> {
+    let name = request.topic;
     let count = request.messages.len();
     if !(1..=PUBLISHED_MAX).contains(&count) {
         return Err(Fault::invalid(format!(
@@ -63,17 +50,11 @@ async fn at_owner(
         )));
     }
     let principal = caller.token().map(|claims| claims.principal.to_string());
-    let sequence = Sequence::of(&request, &principal.unwrap_or_default())?;
-    let choice = match request.schema_subject.as_str() {
-        "" => None,
-        subject => Some(schema::choose(
-            &deps.schemas,
-            caller.token(),
-            &name,
-            subject,
-            RequestedSchemaVersion::Latest,
-        )?),
-    };
+    let principal = principal.unwrap_or_default();
+    let sequence = request.sequence.map(|sequence| Sequence::of(&sequence, &principal));
+    let latest = RequestedSchemaVersion::Latest;
+    let choose = |subject| schema::choose(&deps.schemas, caller.token(), &name, subject, latest);
+    let choice = request.schema_subject.as_deref().map(choose).transpose()?;
     if let Some(claims) = caller.token() {
         deps.access.quotas().publish(&claims.principal, deps.clock.now(), count as u64)?;
     }
@@ -81,19 +62,23 @@ async fn at_owner(
     let mut messages: Vec<_> =
         request.messages.into_iter().map(|message| to_stored(message, now)).collect();
     if deps.traces.is_enabled() {
-        inherit_trace(&metadata, &mut messages);
+        inherit_trace(context, &mut messages);
     }
     let has_subject = deps.catalog.view().topic(&name).map(|topic| topic.schema_subject.is_some());
-    let creates = has_subject.is_none() && !request.must_exist;
+    let creates = has_subject.is_none() && request.if_missing != MissingTopic::Fail;
     let adopts = choice.is_some() && has_subject != Some(true);
     if (creates || adopts)
         && let Some(results) = refuse_all(&name, &messages)
     {
-        return Ok(PublishResponse { results });
+        return Ok(results);
     }
     // The rare steps are boxed to keep the future of every publish small.
     let topic = if creates {
-        Box::pin(deps.create_topic(&name, create_as)).await?
+        let delivery = match request.if_missing {
+            MissingTopic::CreateAs(delivery) => Some(delivery),
+            MissingTopic::Fail | MissingTopic::CreateQueue => None,
+        };
+        Box::pin(deps.create_topic(&name, delivery)).await?
     } else {
         deps.topics.get(&name).await?
     };
@@ -126,19 +111,10 @@ async fn store(
     topic: &TopicHandle,
     sequence: Option<Sequence>,
     messages: &[StreamMessage],
-) -> Result<PublishResponse, Fault> {
+) -> Result<Published, Fault> {
     let identity = topic.identity();
     let arrived = deps.clock.elapsed();
-    let producer = ProducerId::derive(identity.id, "");
-    let mut records = Vec::with_capacity(messages.len());
-    // For each message, its index in `records` or the reason of its refusal.
-    let mut indexes = Vec::with_capacity(messages.len());
-    for message in messages {
-        indexes.push(encode(topic, producer, message).map(|record| {
-            records.push(record);
-            records.len() - 1
-        }));
-    }
+    let (records, indexes) = encode(topic, messages);
     let offsets: Vec<Result<Offset, Fault>> = match sequence {
         _ if records.is_empty() => Vec::new(),
         Some(sequence) if identity.delivery == Delivery::Reliable => {
@@ -166,47 +142,44 @@ async fn store(
                 stored.as_ref().copied().map_err(|fault| fault.kind),
             );
         }
-        results.push(match stored {
-            Ok(offset) => {
-                let id = MessageId {
-                    topic: identity.name.as_str().to_owned(),
-                    topic_id: identity.id.0,
-                    offset: offset.0,
-                };
-                Published { id: Some(id), ..Published::default() }
-            }
-            Err(fault) => {
-                topic.metrics().refused(fault.kind, 1);
-                refused(&fault)
-            }
-        });
+        if let Err(fault) = &stored {
+            topic.metrics().refused(fault.kind, 1);
+        }
+        let id = |offset| MessageId { topic: identity.name.clone(), topic_id: identity.id, offset };
+        results.push(stored.map(id));
     }
     match offsets.first() {
         Some(Err(fault)) if offsets.iter().all(Result::is_err) => Err(fault.clone()),
-        _ => Ok(PublishResponse { results }),
+        _ => Ok(results),
     }
 }
 
+/// Returns the records of the messages that the topic admits, and for each message its index in
+/// those records or the reason of its refusal.
 fn encode(
     topic: &TopicHandle,
-    producer: ProducerId,
-    message: &StreamMessage,
-) -> Result<Bytes, Fault> {
-    check_message_len(&topic.identity().name, message, topic.limit(Limit::MaxMessageSize))?;
-    let schema_id = message.schema_id;
-    let schema_version = message.schema_version;
-    topic.check_schema(TaggedPayload { schema_id, schema_version, payload: &message.payload })?;
-    topic.admit_task(attributes(message))?;
-    Ok(record::encode(producer, message))
+    messages: &[StreamMessage],
+) -> (Vec<Bytes>, Vec<Result<usize, Fault>>) {
+    let producer = ProducerId::derive(topic.identity().id, "");
+    let rules = topic.message_rules();
+    let mut records = Vec::with_capacity(messages.len());
+    let mut indexes = Vec::with_capacity(messages.len());
+    for message in messages {
+        indexes.push(rules.admit(Candidate::Decoded(message)).map(|()| {
+            records.push(record::encode(producer, message));
+            records.len() - 1
+        }));
+    }
+    (records, indexes)
 }
 
 /// Returns the refusals of `messages`, if no topic would accept any of them.
-fn refuse_all(name: &TopicName, messages: &[StreamMessage]) -> Option<Vec<Published>> {
+fn refuse_all(name: &TopicName, messages: &[StreamMessage]) -> Option<Published> {
     let check = |message: &StreamMessage| {
         check_message_len(name, message, MESSAGE_LEN_MAX)?;
         parse_task(name, attributes(message))
     };
-    messages.iter().map(|message| check(message).err().map(|fault| refused(&fault))).collect()
+    messages.iter().map(|message| check(message).err().map(Err)).collect()
 }
 
 fn attributes(message: &StreamMessage) -> impl Iterator<Item = (&str, &str)> {
@@ -232,8 +205,8 @@ fn trace_parent(message: &StreamMessage) -> Option<SampledTraceContext> {
 }
 
 /// Copies the request's sampled trace context to the messages that have none.
-fn inherit_trace(metadata: &MetadataMap, messages: &mut [StreamMessage]) {
-    let header = |name: &'static str| metadata.get(name)?.to_str().ok();
+fn inherit_trace(context: &CallContext, messages: &mut [StreamMessage]) {
+    let header = |name: &str| context.header(name);
     if header(TRACEPARENT).and_then(|parent| SampledTraceContext::read(parent, None)).is_none() {
         return;
     }

@@ -1,24 +1,19 @@
-//! `Queues/Pull` on one topic or partition, at its owner.
+//! A pull from one topic or partition, at its owner.
 
-use super::QueueService;
 use super::deps::{QueueDeps, deadline};
-use crate::dispatch::routed;
+use super::{Lease, Operation, Pull, PullCreates, PullSource, Pulled, QueueService, wire};
+use crate::dispatch::CallFuture;
 use crate::retry_policy;
-use danube_broker_access::guard::Caller;
-use danube_broker_cluster::gateway::ResponseFuture;
+use danube_broker_access::guard::{CallContext, Caller};
 use danube_broker_node::CALL_TIMEOUT;
 use danube_broker_topics::IfMissing;
 use danube_broker_topics::topic::PulledMessage;
 use danube_catalog::RESULTS_LEVEL;
 use danube_catalog::access::Permission;
-use danube_catalog::change::RetryPolicy;
 use danube_catalog::time_limits::check_duration;
+use danube_core::Fault;
 use danube_core::delivery::PullDemand;
-use danube_core::name::ConsumerName;
-use danube_core::{Fault, SubscriptionName, TopicName};
-use danube_wire::proto::queue::{Leased, MessageId, PullRequest, PullResponse};
 use tokio::time::{Instant, timeout};
-use tonic::Request;
 
 /// Maximum number of messages of one pull.
 const PULLED_MAX: u32 = 1_000;
@@ -32,66 +27,61 @@ pub(super) fn check_max(max: u32) -> Result<(), Fault> {
     Ok(())
 }
 
-/// A pull's validated options.
-pub(super) struct PullOptions {
-    pub subscription: SubscriptionName,
+/// How much a pull may take, and until when it waits.
+pub(super) struct PullLimits {
     pub demand: PullDemand,
     pub deadline: Instant,
-    retry: Option<RetryPolicy>,
-    worker: Option<ConsumerName>,
 }
 
-impl PullOptions {
-    pub(super) fn parse(deps: &QueueDeps, request: &PullRequest) -> Result<PullOptions, Fault> {
+impl PullLimits {
+    /// Checks the numbers in `request`, and that the cluster allows pulls.
+    pub(super) fn of(deps: &QueueDeps, request: &Pull) -> Result<PullLimits, Fault> {
+        let lease_ms = request.lease_ms.unwrap_or(0);
         check_max(request.max)?;
-        check_duration("lease_ms", request.lease_ms)?;
+        check_duration("lease_ms", lease_ms)?;
         if !deps.catalog.view().accepts_level(RESULTS_LEVEL) {
             return Err(Fault::precondition(
-                "messages can be pulled once the cluster's upgrade is complete: danube ctl cluster finalize-upgrade",
+                "messages can be pulled once the cluster's upgrade is complete: danube ctl cluster \
+                 finalize-upgrade",
             ));
         }
-        let bytes = Some(request.bytes_max)
-            .filter(|bytes| (1..PULLED_BYTES_MAX).contains(bytes))
-            .unwrap_or(PULLED_BYTES_MAX);
-        let worker = Some(request.worker.as_str()).filter(|name| !name.is_empty());
-        Ok(PullOptions {
-            worker: worker.map(ConsumerName::parse).transpose()?,
-            subscription: SubscriptionName::parse(&request.subscription)?,
-            demand: PullDemand { messages: request.max.max(1), bytes, lease_ms: request.lease_ms },
-            deadline: deadline(request.wait_ms)?,
-            retry: request.retry.map(retry_policy::parse).transpose()?,
-        })
+        let deadline = deadline(request.wait_ms)?;
+        request.retry.map_or(Ok(()), retry_policy::check)?;
+        let bytes = request.bytes_max.filter(|bytes| (1..PULLED_BYTES_MAX).contains(bytes));
+        let bytes = bytes.unwrap_or(PULLED_BYTES_MAX);
+        let demand = PullDemand { messages: request.max.max(1), bytes, lease_ms };
+        Ok(PullLimits { demand, deadline })
     }
 }
 
-pub(super) fn call(
-    this: &QueueService,
-    request: Request<PullRequest>,
-) -> ResponseFuture<'_, PullResponse> {
-    routed!(this, "Queues", pull, request, |admitted, request| {
-        let caller = Caller::of(&request, admitted.claims.clone());
-        at_owner(&this.deps, caller, request.into_inner())
-    })
+pub(super) fn call<'a>(
+    this: &'a QueueService,
+    context: &'a CallContext,
+    request: Pull,
+) -> CallFuture<'a, Pulled> {
+    let method = Operation::Pull.method();
+    let handler = |caller, request| at_owner(&this.deps, caller, request);
+    Box::pin(this.dispatcher.routed(method, context, request, wire::decode_pulled, handler))
 }
 
-async fn at_owner(
-    deps: &QueueDeps,
-    caller: Caller,
-    request: PullRequest,
-) -> Result<PullResponse, Fault> {
-    let name = TopicName::parse(&request.topic)?;
-    let PullOptions { subscription, demand, deadline, retry, worker } =
-        PullOptions::parse(deps, &request)?;
+async fn at_owner(deps: &QueueDeps, caller: Caller, request: Pull) -> Result<Pulled, Fault> {
+    let PullLimits { demand, deadline } = PullLimits::of(deps, &request)?;
+    let Pull { source, subscription, retry, worker, creates, .. } = request;
+    let PullSource::Topic(name) = source else {
+        return Err(Fault::invalid("`leave` needs a topic, and not a pattern"));
+    };
     let topics = &deps.topics;
-    let may_create = !request.must_exist;
+    let may_create = creates != PullCreates::Nothing;
     if request.leave {
         let worker = worker.ok_or_else(|| Fault::invalid("`leave` needs `worker`"))?;
         // A probe asks the first partition.
         let first = deps.catalog.view().partitions(&name).into_iter().next().unwrap_or(name);
         topics.get(&first).await?.leave_pulls(subscription, worker).await?;
-        return Ok(PullResponse::default());
+        return Ok(Pulled::default());
     }
-    if may_create && !request.topic_must_exist && deps.catalog.view().partitions(&name).is_empty() {
+    if creates == PullCreates::TopicAndSubscription
+        && deps.catalog.view().partitions(&name).is_empty()
+    {
         match caller.check(&deps.access, Permission::Produce, &name) {
             Ok(()) => drop(deps.create_topic(&name, None).await?),
             Err(_) => drop(topics.get_or_create_from_template(&name).await?),
@@ -128,22 +118,11 @@ async fn at_owner(
             .wait(&auth, deadline, topics.pull(&name, &subscription, worker.as_ref(), demand, true))
             .await?;
     }
-    Ok(PullResponse {
-        messages: messages.iter().map(|message| leased(&name, message)).collect(),
-        warning,
-    })
-}
-
-fn leased(name: &TopicName, PulledMessage { receipt, lease_ms, record }: &PulledMessage) -> Leased {
-    Leased {
-        id: Some(MessageId {
-            topic: name.to_string(),
-            topic_id: receipt.topic.0,
-            offset: receipt.offset.0,
-        }),
-        receipt: receipt.to_string(),
-        attempt: receipt.attempt,
-        lease_ms: *lease_ms,
-        message: Some(record.to_native()),
-    }
+    let lease = |PulledMessage { receipt, lease_ms, record }| Lease {
+        topic: name.clone(),
+        receipt,
+        lease_ms,
+        message: record.to_native(),
+    };
+    Ok(Pulled { leases: messages.into_iter().map(lease).collect(), warning })
 }

@@ -1,4 +1,4 @@
-//! `Queues/Pull` on a pattern or a partitioned topic, at the broker that receives it.
+//! A pull from a pattern or a partitioned topic, at the broker that receives it.
 //!
 //! It asks the owners which partitions are ready, and then pulls from those without waiting. It
 //! therefore never leases more than it returns.
@@ -7,23 +7,20 @@
 //! can fill the pull. Only a pull that waits, and the first of a series, list all topics.
 
 use super::find_ready::PULLED_TOPICS_MAX;
-use super::pull::{self, PullOptions};
+use super::pull::{self, PullLimits};
 use super::selection::Selection;
-use super::{QueueService, part_of, shares};
-use crate::dispatch::admitted;
-use danube_broker_access::guard::{Caller, is_authenticated};
+use super::{Operation, Pull, PullCreates, PullSource, Pulled, QueueService, shares};
+use crate::CallError;
+use danube_broker_access::guard::{CallContext, Caller, is_authenticated};
 use danube_catalog::Catalog;
 use danube_catalog::access::Permission;
 use danube_core::{Fault, FaultKind, NodeId, TopicName};
-use danube_wire::proto::queue::queues_server::Queues;
-use danube_wire::proto::queue::{FindReadyRequest, FindReadyResponse, PullRequest, PullResponse};
-use danube_wire::status::{from_status, to_status};
+use danube_wire::proto::queue::{FindReadyRequest, FindReadyResponse};
 use futures::FutureExt;
 use futures::future::{join_all, select_all};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
-use tonic::{Request, Response, Status};
 
 /// The pause after repeated rounds without messages, and between two searches of the catalog.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
@@ -40,44 +37,46 @@ type ByOwner = BTreeMap<NodeId, Vec<TopicName>>;
 
 pub(super) async fn call(
     this: &QueueService,
-    request: Request<PullRequest>,
-) -> Result<Response<PullResponse>, Status> {
+    context: &CallContext,
+    request: Pull,
+) -> Result<Pulled, CallError> {
     let deps = &this.deps;
-    let topic = &request.get_ref().topic;
-    let _permit =
-        deps.waiting.enter(request.get_ref().wait_ms).map_err(|fault| to_status(&fault))?;
-    let mut is_many = topic.contains('*');
-    if let Ok(name) = TopicName::parse(topic)
-        && deps.catalog.view().topic(&name).is_none()
-        && is_authenticated(&deps.access, request.metadata(), request.extensions())
-    {
-        deps.catalog.catch_up_if_missing(&name).await;
-        is_many = deps.catalog.view().partitions(&name).iter().any(|partition| *partition != name);
+    let _permit = deps.waiting.enter(request.wait_ms)?;
+    let is_many = match &request.source {
+        PullSource::Pattern(_) => true,
+        PullSource::Topic(name) => is_partitioned(this, context, name).await,
+    };
+    if !is_many || request.leave {
+        return pull::call(this, context, request).await;
     }
-    if !is_many || request.get_ref().leave {
-        return pull::call(this, request).await;
+    let handler = |caller, request| run(this, context, caller, request);
+    Ok(this.dispatcher.local(Operation::Pull.method(), context, request, handler).await?)
+}
+
+/// Returns false to a caller that is not authenticated, whose pull is then refused as a whole.
+async fn is_partitioned(this: &QueueService, context: &CallContext, name: &TopicName) -> bool {
+    let deps = &this.deps;
+    if deps.catalog.view().topic(name).is_some() || !is_authenticated(&deps.access, context) {
+        return false;
     }
-    admitted!(this, "Queues", pull, request, |admitted| {
-        let caller = Caller::of(&request, admitted.claims.clone());
-        run(this, caller, request)
-    })
-    .await
+    deps.catalog.catch_up_if_missing(name).await;
+    deps.catalog.view().partitions(name).iter().any(|partition| partition != name)
 }
 
 async fn run(
     this: &QueueService,
+    context: &CallContext,
     caller: Caller,
-    request: Request<PullRequest>,
-) -> Result<PullResponse, Fault> {
+    request: Pull,
+) -> Result<Pulled, Fault> {
     let deps = &this.deps;
-    let asked = request.get_ref();
-    let options = PullOptions::parse(deps, asked)?;
-    let selection = Selection::parse(&asked.topic)?;
+    let limits = PullLimits::of(deps, &request)?;
+    let selection = Selection::parse(&request.source.to_string())?;
     // Callers with different permissions would make each other skip topics.
     let principal = caller.token().map(|claims| claims.principal.to_string());
     let (series, is_known) =
-        deps.pull_positions.series((&asked.topic, &asked.subscription, principal));
-    let pull = ManyPull { this, caller, request, options, selection, series };
+        deps.pull_positions.series((&request.source, &request.subscription, principal));
+    let pull = ManyPull { this, context, caller, request, limits, selection, series };
     if !is_known {
         for (owner, names) in pull.partitions(&deps.catalog.view())? {
             deps.pull_positions.set(series, owner, &names[deps.next_turn() as usize % names.len()]);
@@ -88,9 +87,10 @@ async fn run(
 
 struct ManyPull<'a> {
     this: &'a QueueService,
+    context: &'a CallContext,
     caller: Caller,
-    request: Request<PullRequest>,
-    options: PullOptions,
+    request: Pull,
+    limits: PullLimits,
     selection: Selection,
     /// The key of this pull's positions.
     series: u64,
@@ -105,19 +105,19 @@ struct Window {
 }
 
 impl ManyPull<'_> {
-    async fn until_deadline(&self) -> Result<PullResponse, Fault> {
+    async fn until_deadline(&self) -> Result<Pulled, Fault> {
         let deps = &self.this.deps;
-        let deadline = self.options.deadline;
+        let deadline = self.limits.deadline;
         let mut has_waited = false;
         loop {
             let mut response = self.pull_available().await?;
-            if response.messages.is_empty() && Instant::now() < deadline {
+            if response.leases.is_empty() && Instant::now() < deadline {
                 let auth = self.caller.clone().into_stream_authorization();
                 let partitions = self.partitions(&deps.catalog.view())?;
                 let ready = deps.wait(&auth, deadline, self.until_ready(&partitions)).await?;
                 response = self.pull_from(ready).await?;
             }
-            if !response.messages.is_empty() || Instant::now() >= deadline {
+            if !response.leases.is_empty() || Instant::now() >= deadline {
                 return Ok(response);
             }
             // A topic at its rate limit stays ready and gives nothing.
@@ -135,7 +135,7 @@ impl ManyPull<'_> {
     /// Returns the partitions that the caller may pull from. Those of dead brokers are left out,
     /// unless there are no others.
     fn partitions(&self, view: &Catalog) -> Result<ByOwner, Fault> {
-        let text = &self.request.get_ref().topic;
+        let text = &self.request.source;
         let mut by_owner = ByOwner::new();
         let all = self.selection.between(view, None, None).filter(|(name, _)| self.may_pull(name));
         for (count, (name, topic)) in all.enumerate() {
@@ -171,14 +171,14 @@ impl ManyPull<'_> {
     }
 
     /// Tries one owner after the other. Fails only if all do.
-    async fn pull_available(&self) -> Result<PullResponse, Fault> {
-        let mut outcome: Option<Result<PullResponse, Fault>> = None;
+    async fn pull_available(&self) -> Result<Pulled, Fault> {
+        let mut outcome: Option<Result<Pulled, Fault>> = None;
         for (owner, is_dead) in self.owners() {
             if is_dead && outcome.is_some() {
                 break;
             }
             match self.pull_at(owner).await.transpose() {
-                Some(Ok(response)) if !response.messages.is_empty() => return Ok(response),
+                Some(Ok(response)) if !response.leases.is_empty() => return Ok(response),
                 Some(pulled) => outcome = outcome.filter(Result::is_ok).or(Some(pulled)),
                 None => {}
             }
@@ -188,7 +188,7 @@ impl ManyPull<'_> {
 
     /// Goes around the topics of `owner` until some give messages. Returns `None` if it has no
     /// topics.
-    async fn pull_at(&self, owner: NodeId) -> Result<Option<PullResponse>, Fault> {
+    async fn pull_at(&self, owner: NodeId) -> Result<Option<Pulled>, Fault> {
         let deps = &self.this.deps;
         let mut has_succeeded = false;
         let mut failure = None;
@@ -217,7 +217,7 @@ impl ManyPull<'_> {
                     position.insert(TopicName::parse(last)?),
                 );
                 let response = self.pull_from(ready).await?;
-                if !response.messages.is_empty() {
+                if !response.leases.is_empty() {
                     return Ok(Some(response));
                 }
             } else if names.len() < len {
@@ -230,11 +230,7 @@ impl ManyPull<'_> {
                 break;
             }
         }
-        if has_succeeded {
-            Ok(Some(PullResponse::default()))
-        } else {
-            failure.map_or(Ok(None), Err)
-        }
+        if has_succeeded { Ok(Some(Pulled::default())) } else { failure.map_or(Ok(None), Err) }
     }
 
     /// Returns up to `len` topics of `owner` after `after`, and not beyond `last`.
@@ -251,7 +247,7 @@ impl ManyPull<'_> {
         let is_local = owner == deps.catalog.node();
         let selected = self.selection.between(&view, after, last);
         for (name, topic) in selected.filter(|(_, topic)| topic.owner == owner) {
-            if is_local && deps.topics.is_drained(name, topic, &self.options.subscription) {
+            if is_local && deps.topics.is_drained(name, topic, &self.request.subscription) {
                 window.has_skipped = window.has_skipped || self.may_pull(name);
             } else if self.may_pull(name) {
                 window.names.push(name.clone());
@@ -285,7 +281,7 @@ impl ManyPull<'_> {
         for names in partitions.values() {
             // After an error, the next round reports it or asks again.
             let wait = async move {
-                let found = self.find_ready(names, self.request.get_ref().wait_ms).await;
+                let found = self.find_ready(names, self.request.wait_ms).await;
                 if found.is_err() {
                     sleep(OWNER_TIMEOUT).await;
                 }
@@ -301,56 +297,46 @@ impl ManyPull<'_> {
         names: &[TopicName],
         wait_ms: u64,
     ) -> Result<FindReadyResponse, Fault> {
-        let PullRequest { subscription, must_exist, .. } = self.request.get_ref();
         let find = FindReadyRequest {
             topics: names.iter().map(|name| name.as_str().to_owned()).collect(),
-            subscription: subscription.clone(),
+            subscription: self.request.subscription.to_string(),
             wait_ms,
-            must_exist: *must_exist,
+            must_exist: self.request.creates == PullCreates::Nothing,
             is_pattern: self.selection.is_pattern(),
-            max: self.options.demand.messages,
+            max: self.limits.demand.messages,
         };
-        let found = self.this.find_ready(part_of(&self.request, find)).await;
-        found.map(Response::into_inner).map_err(|status| from_status(&status))
+        Ok(self.this.find_ready(self.context, find).await?)
     }
 
     /// Divides the pull among the `ready` partitions. An error counts only if nothing was leased.
-    async fn pull_from(&self, ready: FindReadyResponse) -> Result<PullResponse, Fault> {
-        let demand = self.options.demand;
-        let pulls: Vec<_> = shares::divide(demand.messages, &ready.counts)
-            .into_iter()
-            .zip(ready.topics)
-            .filter(|(max, _)| *max > 0)
-            .map(|(max, topic)| {
-                let bytes_max = demand.bytes.saturating_mul(max).div_ceil(demand.messages);
-                let part = PullRequest {
-                    topic,
-                    max,
-                    bytes_max,
-                    wait_ms: 0,
-                    must_exist: true,
-                    ..self.request.get_ref().clone()
-                };
-                timeout(OWNER_TIMEOUT, pull::call(self.this, part_of(&self.request, part)))
-            })
-            .collect();
-        let mut all = PullResponse::default();
+    async fn pull_from(&self, ready: FindReadyResponse) -> Result<Pulled, Fault> {
+        let demand = self.limits.demand;
+        let shares = shares::divide(demand.messages, &ready.counts);
+        let mut pulls = Vec::new();
+        for (max, topic) in shares.into_iter().zip(ready.topics).filter(|(max, _)| *max > 0) {
+            let part = Pull {
+                source: PullSource::Topic(TopicName::parse(&topic)?),
+                max,
+                bytes_max: Some(demand.bytes.saturating_mul(max).div_ceil(demand.messages)),
+                wait_ms: 0,
+                creates: PullCreates::Nothing,
+                ..self.request.clone()
+            };
+            pulls.push(timeout(OWNER_TIMEOUT, pull::call(self.this, self.context, part)));
+        }
+        let mut all = Pulled::default();
         let mut failure = None;
+        let late = |_| Fault::retry("a partition could not lease its messages in time; try again");
         for pulled in join_all(pulls).await {
-            let pulled = pulled.unwrap_or_else(|_| {
-                Err(Status::unavailable(
-                    "a partition could not lease its messages in time; try again",
-                ))
-            });
-            match pulled.map(Response::into_inner).map_err(|status| from_status(&status)) {
+            match pulled.map_err(late).and_then(|pulled| pulled.map_err(Fault::from)) {
                 Ok(part) => {
-                    all.messages.extend(part.messages);
+                    all.leases.extend(part.leases);
                     all.warning = all.warning.or(part.warning);
                 }
                 Err(fault) if fault.kind == FaultKind::NotFound => {}
                 Err(fault) => failure = Some(fault),
             }
         }
-        failure.filter(|_| all.messages.is_empty()).map_or(Ok(all), Err)
+        failure.filter(|_| all.leases.is_empty()).map_or(Ok(all), Err)
     }
 }

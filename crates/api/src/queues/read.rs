@@ -1,23 +1,18 @@
-//! `Queues/Read`: follows the log of one partition without a subscription.
+//! Follows the log of one partition without a subscription.
 //!
 //! Invariant: a read from the `next` of a response repeats no message and skips no retained one.
 
 use super::deps::{QueueDeps, deadline};
-use super::{QueueService, part_of};
-use crate::dispatch::routed;
-use danube_broker_access::guard::Caller;
-use danube_broker_cluster::gateway::ResponseFuture;
+use super::{Operation, Page, QueueService, Read, Stored, wire};
+use crate::CallError;
+use crate::dispatch::CallFuture;
+use danube_broker_access::guard::{CallContext, Caller};
 use danube_broker_topics::topic::{FollowedBatch, TopicHandle};
 use danube_catalog::access::Permission;
 use danube_core::{Fault, Position, TopicName};
 use danube_store::ReadLimit;
-use danube_wire::convert::stream_position;
-use danube_wire::proto::queue::{ReadRequest, ReadResponse, Stored};
-use danube_wire::proto::stream::{self, position::At};
 use danube_wire::record::Record;
-use danube_wire::status::to_status;
 use tokio::time::Instant;
-use tonic::{Request, Response, Status};
 
 /// Maximum number of messages of one read.
 const READ_MAX: u32 = 1_000;
@@ -27,38 +22,31 @@ const READ_BYTES_MAX: usize = 2 << 20;
 
 pub(super) async fn call(
     this: &QueueService,
-    mut request: Request<ReadRequest>,
-) -> Result<Response<ReadResponse>, Status> {
-    let wait_ms = request.get_ref().wait_ms;
-    let _permit = this.deps.waiting.enter(wait_ms).map_err(|fault| to_status(&fault))?;
-    if wait_ms > 0 && this.deps.catalog.in_cluster() && start(request.get_ref()) == Position::Latest
-    {
+    context: &CallContext,
+    mut request: Read,
+) -> Result<Page, CallError> {
+    let _permit = this.deps.waiting.enter(request.wait_ms)?;
+    if request.wait_ms > 0 && this.deps.catalog.in_cluster() && request.from == Position::Latest {
         // If the topic moves, the call is sent again, and `latest` would then be a later offset.
-        let probe = ReadRequest { wait_ms: 0, ..request.get_ref().clone() };
-        let found = route(this, part_of(&request, probe)).await?.into_inner();
+        let found = route(this, context, Read { wait_ms: 0, ..request.clone() }).await?;
         let end = found.messages.first().map_or(found.next, |first| first.offset);
-        request.get_mut().from = Some(stream::Position { at: Some(At::Offset(end)) });
+        request.from = Position::Offset(end);
     }
-    route(this, request).await
+    route(this, context, request).await
 }
 
-fn start(request: &ReadRequest) -> Position {
-    stream_position(request.from).unwrap_or(Position::Latest)
+fn route<'a>(
+    this: &'a QueueService,
+    context: &'a CallContext,
+    request: Read,
+) -> CallFuture<'a, Page> {
+    let method = Operation::Read.method();
+    let handler = |caller, request| at_owner(&this.deps, caller, request);
+    Box::pin(this.dispatcher.routed(method, context, request, wire::decode_page, handler))
 }
 
-fn route(this: &QueueService, request: Request<ReadRequest>) -> ResponseFuture<'_, ReadResponse> {
-    routed!(this, "Queues", read, request, |admitted, request| {
-        let caller = Caller::of(&request, admitted.claims.clone());
-        at_owner(&this.deps, caller, request.into_inner())
-    })
-}
-
-async fn at_owner(
-    deps: &QueueDeps,
-    caller: Caller,
-    request: ReadRequest,
-) -> Result<ReadResponse, Fault> {
-    let name = TopicName::parse(&request.topic)?;
+async fn at_owner(deps: &QueueDeps, caller: Caller, request: Read) -> Result<Page, Fault> {
+    let name = request.topic;
     let deadline = deadline(request.wait_ms)?;
     let limit = limit(request.max)?;
     let partitions = deps.catalog.partitions(&name)?;
@@ -69,12 +57,12 @@ async fn at_owner(
         )));
     }
     let topic = deps.topics.get(&name).await?;
-    let topic_id = topic.identity().id.0;
-    let mut batch = topic.read_available(start(&request), limit).await?;
+    let topic_id = topic.identity().id;
+    let mut batch = topic.read_available(request.from, limit).await?;
     if batch.records.is_empty() && Instant::now() < deadline {
         let auth = caller.into_stream_authorization();
         auth.allow(&deps.access, Permission::ReadPayload, &name)?;
-        let from = match start(&request) {
+        let from = match request.from {
             // A time in the future has no offset yet.
             time @ Position::Time(_) => time,
             _ => Position::Offset(batch.next),
@@ -82,13 +70,12 @@ async fn at_owner(
         batch =
             deps.wait(&auth, deadline, follow(deps, topic, from, limit)).await?.unwrap_or(batch);
     }
-    Ok(ReadResponse { next: batch.next.0, messages: messages(&name, batch)?, topic_id })
+    Ok(Page { next: batch.next, messages: messages(&name, batch)?, topic_id })
 }
 
-pub(super) fn limit(max: u32) -> Result<ReadLimit, Fault> {
-    let records_max = match max {
-        0 => READ_DEFAULT,
-        max @ 1..=READ_MAX => max,
+pub(super) fn limit(max: Option<u32>) -> Result<ReadLimit, Fault> {
+    let records_max = match max.unwrap_or(READ_DEFAULT) {
+        max @ 0..=READ_MAX => max,
         max => {
             return Err(Fault::invalid(format!("`max` is {max}; at most {READ_MAX} is allowed")));
         }
@@ -102,7 +89,7 @@ pub(super) fn messages(name: &TopicName, batch: FollowedBatch) -> Result<Vec<Sto
         let record = Record::parse(stored).map_err(|error| {
             Fault::internal(format!("cannot read offset {offset} of topic `{name}`: {error}"))
         })?;
-        messages.push(Stored { offset: offset.0, message: Some(record.to_native()) });
+        messages.push(Stored { offset, message: record.to_native() });
     }
     Ok(messages)
 }

@@ -1,12 +1,12 @@
-//! The producer name and sequence number of a `Queues/Publish`.
+//! The producer name and sequence number of a publish.
 //!
 //! Invariant: a message's number in its partition depends only on the request. A refused message
 //! uses up its number, so a repeat never returns another message's id, even if a limit has changed.
 
+use super::ProducerSequence;
 use bytes::Bytes;
 use danube_broker_topics::topic::TopicHandle;
 use danube_core::{Fault, Offset, ProducerId};
-use danube_wire::proto::queue::PublishRequest;
 use futures::future::join_all;
 
 /// Maximum length in bytes of the producer name of a publish.
@@ -14,6 +14,34 @@ const PRODUCER_LEN_MAX: usize = 255;
 /// The largest integer that every JSON parser reads exactly.
 const LAST_SEQUENCE: u64 = (1 << 53) - 1;
 
+impl ProducerSequence {
+    /// Returns `None` for an empty name with the number 0.
+    ///
+    /// # Errors
+    /// `Invalid` if one of them is missing or out of range.
+    pub fn parse(producer: String, first: u64) -> Result<Option<ProducerSequence>, Fault> {
+        match (producer.len(), first) {
+            (0, 0) => Ok(None),
+            (1..=PRODUCER_LEN_MAX, 1..=LAST_SEQUENCE) => {
+                Ok(Some(ProducerSequence { producer, first }))
+            }
+            _ => Err(Fault::invalid(format!(
+                "give both a producer name of 1 to {PRODUCER_LEN_MAX} bytes and a sequence number \
+                 from 1 to {LAST_SEQUENCE}, or neither"
+            ))),
+        }
+    }
+
+    /// Makes the producer's name depend on the number of partitions. After the topic has grown, a
+    /// repeat is split differently, and a partition must not mistake its new messages for
+    /// duplicates.
+    pub(super) fn rename_for_split(&mut self, partitions: usize) {
+        let id = ProducerId::streamless("", &self.producer);
+        self.producer = format!("{:x}/{partitions}", id.0);
+    }
+}
+
+/// A [`ProducerSequence`] with the id under which the log knows the producer.
 #[derive(Clone, Copy)]
 pub(super) struct Sequence {
     producer: ProducerId,
@@ -21,19 +49,9 @@ pub(super) struct Sequence {
 }
 
 impl Sequence {
-    /// Returns `None` for a request without a producer.
-    pub(super) fn of(request: &PublishRequest, principal: &str) -> Result<Option<Sequence>, Fault> {
-        match (request.producer.len(), request.sequence) {
-            (0, 0) => Ok(None),
-            (1..=PRODUCER_LEN_MAX, first @ 1..=LAST_SEQUENCE) => {
-                let producer = ProducerId::streamless(principal, &request.producer);
-                Ok(Some(Sequence { producer, first }))
-            }
-            _ => Err(Fault::invalid(format!(
-                "give both a producer name of 1 to {PRODUCER_LEN_MAX} bytes and a sequence number \
-                 from 1 to {LAST_SEQUENCE}, or neither"
-            ))),
-        }
+    pub(super) fn of(sequence: &ProducerSequence, principal: &str) -> Sequence {
+        let producer = ProducerId::streamless(principal, &sequence.producer);
+        Sequence { producer, first: sequence.first }
     }
 
     /// Stores `records`, which are the messages at the ascending `positions` of the request, with
@@ -72,16 +90,4 @@ impl Sequence {
         }
         results
     }
-}
-
-/// Makes the producer's name depend on the number of partitions. After the topic has grown, a
-/// repeat is split differently, and a partition must not mistake its new messages for duplicates.
-pub(super) fn rename_for_split(
-    request: &mut PublishRequest,
-    partitions: usize,
-) -> Result<(), Fault> {
-    if let Some(sequence) = Sequence::of(request, "")? {
-        request.producer = format!("{:x}/{partitions}", sequence.producer.0);
-    }
-    Ok(())
 }

@@ -1,29 +1,25 @@
-//! `Queues/Settle`: acks, nacks, extends and parks by receipt.
+//! Acks, nacks, extends and parks messages by their receipts.
 //!
 //! Invariant: a request with a malformed or unauthorized settlement changes nothing. Otherwise
 //! each owner applies its part whatever happens at the others, even if the call then fails.
 
 use super::deps::QueueDeps;
-use super::{QueueService, part_of};
-use crate::dispatch::routed;
-use danube_broker_access::guard::{Caller, is_authenticated, may_forward};
-use danube_broker_cluster::gateway::ResponseFuture;
-use danube_broker_topics::topic::{
-    ClientDisposition, ClientSettlement, SETTLED_LEN_MAX, park, shared_reason,
-};
+use super::{Ack, Action, Extend, Operation, QueueService, Settle, Settled, Settlement, wire};
+use crate::CallError;
+use crate::dispatch::CallFuture;
+use danube_broker_access::guard::{CallContext, Caller, is_authenticated, may_forward};
+use danube_broker_topics::LeaseIssuer;
+use danube_broker_topics::topic::{ClientDisposition, SETTLED_LEN_MAX, park, shared_reason};
 use danube_catalog::access::Permission;
 use danube_catalog::time_limits::check_duration;
-use danube_core::delivery::{LeaseReceipt, TaskHeartbeat};
+use danube_core::delivery::TaskHeartbeat;
 use danube_core::task::CHECKPOINT_LEN_MAX;
-use danube_core::{Delivery, Fault, SubscriptionId, TopicId};
+use danube_core::{Fault, SubscriptionId, TopicId};
 use danube_wire::limit::truncate_reason;
-use danube_wire::proto::queue::settlement::Action;
-use danube_wire::proto::queue::{Ack, Extend, SettleRequest, SettleResponse, Settled, Settlement};
 use danube_wire::task_event::{check_result, shorten};
 use futures::future::join_all;
 use futures::{FutureExt, StreamExt, stream};
 use std::collections::BTreeMap;
-use tonic::{Request, Response, Status};
 
 /// Maximum number of subscriptions that one call settles concurrently at one broker.
 const CONCURRENT_MAX: usize = 256;
@@ -34,75 +30,66 @@ type Groups = BTreeMap<(TopicId, SubscriptionId), Vec<usize>>;
 
 pub(super) async fn call(
     this: &QueueService,
-    mut request: Request<SettleRequest>,
-) -> Result<Response<SettleResponse>, Status> {
+    context: &CallContext,
+    Settle(mut settlements): Settle,
+) -> Result<Vec<Settled>, CallError> {
     let deps = &this.deps;
     // The handler reports a malformed request, after it has authenticated the caller.
-    let groups = group(&request.get_ref().settlements).unwrap_or_default();
-    let credentials = (request.metadata(), request.extensions());
+    let groups = group(&settlements).unwrap_or_default();
     // To a catalog that lags, the receipt of a new topic would look like that of a deleted one.
-    if groups
-        .keys()
-        .next_back()
-        .is_some_and(|(topic, _)| *topic >= deps.catalog.view().next_topic())
+    let newest = groups.keys().next_back();
+    if newest.is_some_and(|(topic, _)| *topic >= deps.catalog.view().next_topic())
         && deps.catalog.in_cluster()
-        && is_authenticated(&deps.access, credentials.0, credentials.1)
+        && is_authenticated(&deps.access, context)
     {
-        deps.catalog
-            .meta()
-            .catch_up()
-            .await
-            .map_err(|fault| danube_wire::status::to_status(&fault))?;
+        deps.catalog.meta().catch_up().await?;
     }
     if groups.len() <= 1 {
-        return route(this, request).await;
+        return route(this, context, settlements).await;
     }
     let view = deps.catalog.view();
     let is_denied = |topic: TopicId| {
         view.topic_by_id(topic).is_some_and(|(name, _)| {
-            !may_forward(&deps.access, &view, credentials, Permission::Consume, name)
+            !may_forward(&deps.access, &view, context, Permission::Consume, name)
         })
     };
     let denied =
         groups.iter().find(|((topic, _), _)| is_denied(*topic)).map(|(_, positions)| positions[0]);
     if let Some(position) = denied {
         // The first settlement is the one that is authorized, and its denial is audited.
-        request.get_mut().settlements.swap(0, position);
-        return route(this, request).await;
+        settlements.swap(0, position);
+        return route(this, context, settlements).await;
     }
-    let mut settlements = std::mem::take(&mut request.get_mut().settlements);
     let mut outcomes = vec![STALE; settlements.len()];
+    let mut settlements: Vec<_> = settlements.into_iter().map(Some).collect();
     // Calls that wait for an unreachable owner must not take the places of the others.
     let mut by_owner = BTreeMap::<_, Vec<_>>::new();
     for ((topic, _), positions) in groups {
-        let settlements =
-            positions.iter().map(|at| std::mem::take(&mut settlements[*at])).collect();
-        let call = route(this, part_of(&request, SettleRequest { settlements }));
+        let part = positions.iter().filter_map(|at| settlements[*at].take()).collect();
+        let call = route(this, context, part);
         let owner = view.topic_by_id(topic).map(|(_, topic)| topic.owner);
-        by_owner.entry(owner).or_default().push(call.map(move |response| (positions, response)));
+        by_owner.entry(owner).or_default().push(call.map(move |reply| (positions, reply)));
     }
     let mut owners = Vec::with_capacity(by_owner.len());
     for calls in by_owner.into_values() {
         owners
             .push(stream::iter(calls).buffer_unordered(CONCURRENT_MAX).boxed().collect::<Vec<_>>());
     }
-    for (positions, response) in join_all(owners).await.into_iter().flatten() {
-        positions
-            .iter()
-            .zip(response?.into_inner().outcomes)
-            .for_each(|(at, outcome)| outcomes[*at] = outcome);
+    for (positions, reply) in join_all(owners).await.into_iter().flatten() {
+        positions.iter().zip(reply?).for_each(|(at, outcome)| outcomes[*at] = outcome);
     }
-    Ok(Response::new(SettleResponse { outcomes }))
+    Ok(outcomes)
 }
 
-fn route(
-    this: &QueueService,
-    request: Request<SettleRequest>,
-) -> ResponseFuture<'_, SettleResponse> {
-    routed!(this, "Queues", settle, request, |admitted, request| {
-        let caller = Caller::of(&request, admitted.claims.clone());
-        at_owner(&this.deps, caller, request.into_inner())
-    })
+fn route<'a>(
+    this: &'a QueueService,
+    context: &'a CallContext,
+    settlements: Vec<Settlement>,
+) -> CallFuture<'a, Vec<Settled>> {
+    let method = Operation::Settle.method();
+    let request = Settle(settlements);
+    let handler = |caller, request| at_owner(&this.deps, caller, request);
+    Box::pin(this.dispatcher.routed(method, context, request, wire::decode_settled, handler))
 }
 
 /// Validates all settlements and groups them.
@@ -114,24 +101,21 @@ fn group(settlements: &[Settlement]) -> Result<Groups, Fault> {
         )));
     }
     let mut groups = Groups::new();
-    for (position, settlement) in settlements.iter().enumerate() {
-        let receipt: LeaseReceipt = settlement.receipt.parse()?;
-        check(settlement.action.as_ref())?;
+    for (position, Settlement { receipt, action }) in settlements.iter().enumerate() {
+        check(action)?;
         groups.entry((receipt.topic, receipt.subscription)).or_default().push(position);
     }
     Ok(groups)
 }
 
-fn check(action: Option<&Action>) -> Result<(), Fault> {
+fn check(action: &Action) -> Result<(), Fault> {
     let check_len = |what: &str, bytes: &[u8]| match bytes.len() {
         0..=CHECKPOINT_LEN_MAX => Ok(()),
         len => Err(Fault::invalid(format!(
             "{what} has {len} bytes; at most {CHECKPOINT_LEN_MAX} are allowed"
         ))),
     };
-    match action
-        .ok_or_else(|| Fault::invalid("a settlement needs `ack`, `nack`, `extend` or `park`"))?
-    {
+    match action {
         Action::Ack(Ack { result: Some(_), may_be_late: true }) => {
             Err(Fault::invalid("an ack with `may_be_late` cannot have a result"))
         }
@@ -162,41 +146,27 @@ fn check(action: Option<&Action>) -> Result<(), Fault> {
 async fn at_owner(
     deps: &QueueDeps,
     caller: Caller,
-    request: SettleRequest,
-) -> Result<SettleResponse, Fault> {
-    let mut groups = group(&request.settlements)?.into_keys();
-    let view = deps.catalog.view();
-    let target = groups.next().and_then(|(topic, subscription)| {
-        let (name, topic) =
-            view.topic_by_id(topic).filter(|(_, topic)| topic.delivery == Delivery::Reliable)?;
-        let (subscription, _) =
-            topic.subscriptions.iter().find(|(_, record)| record.id == subscription)?;
-        Some((name, topic.id, subscription))
-    });
-    if groups.next().is_some() {
+    Settle(settlements): Settle,
+) -> Result<Vec<Settled>, Fault> {
+    if group(&settlements)?.len() > 1 {
         return Err(Fault::retry("this client's permissions have changed; try again"));
     }
-    let all_stale = SettleResponse { outcomes: vec![STALE; request.settlements.len()] };
-    let Some((name, id, subscription)) = target else { return Ok(all_stale) };
+    let count = settlements.len();
+    let view = deps.catalog.view();
+    let issuer = settlements.first().and_then(|first| LeaseIssuer::of(&view, first.receipt));
+    let Some(issuer) = issuer else { return Ok(vec![STALE; count]) };
     // The topic may have been unknown when the call was admitted.
-    caller.check(&deps.access, Permission::Consume, name)?;
-    let Some(topic) = deps.topics.get_by_id(id).await? else { return Ok(all_stale) };
-    let mut settlements = Vec::with_capacity(request.settlements.len());
-    for Settlement { receipt, action } in request.settlements {
-        let receipt: LeaseReceipt = receipt.parse()?;
-        // The last offset has no end, and so would be an empty range instead of a stale one.
-        let offset = receipt.offset.min(danube_core::Offset(u64::MAX - 1));
-        settlements.extend(action.map(|action| ClientSettlement {
-            attempt: Some(receipt.attempt_id()),
-            ..ClientSettlement::of(offset, disposition(action))
-        }));
-    }
-    let outcomes = topic.settle(subscription.clone(), settlements).await?.into_iter();
-    let outcomes = outcomes.map(|outcome| Settled {
+    caller.check(&deps.access, Permission::Consume, &issuer.topic)?;
+    let leases = settlements.into_iter();
+    let leases = leases.map(|Settlement { receipt, action }| (receipt, disposition(action)));
+    let Some(outcomes) = deps.topics.settle_leases(issuer, leases.collect()).await? else {
+        return Ok(vec![STALE; count]);
+    };
+    let outcomes = outcomes.into_iter().map(|outcome| Settled {
         is_stale: !outcome.stale.is_empty(),
         lease_ms: outcome.held_ms.unwrap_or(0),
     });
-    Ok(SettleResponse { outcomes: outcomes.collect() })
+    Ok(outcomes.collect())
 }
 
 fn disposition(action: Action) -> ClientDisposition {

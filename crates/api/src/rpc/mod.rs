@@ -20,25 +20,23 @@ mod subscribe;
 mod topic_lookup;
 mod topic_partitions;
 
-use crate::dispatch::Dispatcher;
-use crate::dispatch::{admitted, method, unary, unary_with_caller};
-use danube_broker_access::guard::Caller;
-use danube_broker_cluster::gateway;
+use crate::dispatch::{Dispatcher, Method, decode_response, grpc_method, unary, unary_with_caller};
+use danube_broker_access::guard::{CallContext, Caller};
+use danube_broker_cluster::gateway::CallError;
 use danube_broker_cluster::gateway::relay::{RoutedMessages, is_served_elsewhere, relay};
 use danube_broker_topics::topic::{ClientDisposition, ClientSettlement};
-use danube_catalog::access::{self, Access};
 use danube_core::name::{ConsumerName, ProducerName};
-use danube_core::{ConsumerId, Fault, Offset, SubscriptionName, TopicName};
-use danube_wire::peer::{not_here, was_forwarded};
+use danube_core::{ConsumerId, Fault, FaultKind, Offset, SubscriptionName, TopicName};
 use danube_wire::proto::danube as proto;
 use danube_wire::proto::danube::consumer_service_server::ConsumerService;
 use danube_wire::proto::danube::discovery_server::Discovery;
 use danube_wire::proto::danube::health_check_server::HealthCheck;
 use danube_wire::proto::danube::producer_service_server::ProducerService;
 use danube_wire::proto::danube::storage_service_server::StorageService;
+use danube_wire::receipt;
 pub use deps::RpcDeps;
 use std::sync::Arc;
-use tonic::{Code, Response};
+use tonic::Response;
 
 /// Implements all gRPC services of the protobuf package `danube`.
 #[derive(Clone)]
@@ -51,6 +49,63 @@ impl Rpc {
     pub fn new(dispatcher: Dispatcher, deps: Arc<RpcDeps>) -> Rpc {
         Rpc { dispatcher, deps }
     }
+
+    async fn send(
+        &self,
+        context: &CallContext,
+        request: proto::StreamMessage,
+    ) -> Result<Response<proto::MessageResponse>, CallError> {
+        const METHOD: Method = Method::of("ProducerService", "send_message");
+        let wants_receipt = context.headers.contains_key(receipt::HEADER);
+        let handler = |_, request| send_message::call(&self.deps, request, wants_receipt);
+        self.dispatcher.routed(&METHOD, context, request, decode_response, handler).await
+    }
+
+    async fn receive(
+        &self,
+        context: &CallContext,
+        request: proto::ReceiveRequest,
+    ) -> Result<RoutedMessages, CallError> {
+        const METHOD: Method = Method::of("ConsumerService", "receive_messages");
+        let gateway = &self.dispatcher.gateway;
+        if let Some(messages) = relay(gateway, context, request) {
+            return Ok(messages);
+        }
+        let is_elsewhere = || is_served_elsewhere(gateway, ConsumerId(request.consumer_id));
+        // The forwarding broker may learn that this one has taken the topic over before this one
+        // does.
+        let was_elsewhere = is_elsewhere();
+        let handler = |caller, request| receive_messages::call(&self.deps, caller, request);
+        let opened = self.dispatcher.local(&METHOD, context, request, handler).await;
+        opened.map(RoutedMessages::Local).map_err(|fault| {
+            let has_next_owner = self.deps.stopping.is_cancelled()
+                || (fault.kind == FaultKind::Retry && (was_elsewhere || is_elsewhere()));
+            CallError { fault, is_misrouted: context.is_forwarded() && has_next_owner }
+        })
+    }
+
+    async fn look_up(
+        &self,
+        context: &CallContext,
+        request: proto::TopicLookupRequest,
+    ) -> Result<Response<proto::TopicLookupResponse>, CallError> {
+        const METHOD: Method = Method::of("Discovery", "topic_lookup");
+        let handler = |caller, request| topic_lookup::call(&self.deps, caller, request);
+        let found = self.dispatcher.local(&METHOD, context, request, handler).await?;
+        Ok(topic_lookup::with_brokers(&self.deps, Response::new(found)))
+    }
+
+    async fn list_partitions(
+        &self,
+        context: &CallContext,
+        request: proto::TopicLookupRequest,
+    ) -> Result<Response<proto::TopicPartitionsResponse>, CallError> {
+        const METHOD: Method = Method::of("Discovery", "topic_partitions");
+        let wants_receipt = context.headers.contains_key(receipt::HEADER);
+        let handler = |_, request| topic_partitions::call(&self.deps, request, wants_receipt);
+        let found = self.dispatcher.local(&METHOD, context, request, handler).await?;
+        Ok(topic_lookup::with_brokers(&self.deps, found))
+    }
 }
 
 /// The service type that the method macros refer to.
@@ -58,46 +113,20 @@ type This = Rpc;
 
 impl ProducerService for Rpc {
     unary_with_caller!("ProducerService", create_producer, create_producer::call, proto::ProducerRequest => proto::ProducerResponse);
-    method!(send_message, proto::StreamMessage => proto::MessageResponse, |this, request| {
-        const ACCESS: Access = access::of_method("ProducerService", "send_message");
-        gateway::serve(&this.dispatcher.gateway, &ACCESS, request, move |request| {
-            let sent = admitted!(this, "ProducerService", send_message, request, |admitted| {
-                send_message::call(&this.deps, request)
-            });
-            // The handler builds the whole response, because it may add a header.
-            Box::pin(async move { sent.await.map(Response::into_inner) })
-        })
-    });
+    grpc_method!(
+        send_message, proto::StreamMessage => proto::MessageResponse,
+        |this, context, request| Ok(this.send(&context, request).await?)
+    );
 }
 
 impl ConsumerService for Rpc {
     type ReceiveMessagesStream = RoutedMessages;
 
     unary!("ConsumerService", subscribe, subscribe::call, proto::ConsumerRequest => proto::ConsumerResponse);
-    method!(receive_messages, proto::ReceiveRequest => RoutedMessages, |this, request| Box::pin(async move {
-        if let Some(messages) = relay(&this.dispatcher.gateway, &request) {
-            return Ok(Response::new(messages));
-        }
-        let is_forwarded = was_forwarded(request.metadata());
-        let consumer = ConsumerId(request.get_ref().consumer_id);
-        let is_elsewhere = || is_served_elsewhere(&this.dispatcher.gateway, consumer);
-        // The forwarding broker may learn that this one has taken the topic over before this one
-        // does.
-        let was_elsewhere = is_elsewhere();
-        let opened = admitted!(this, "ConsumerService", receive_messages, request, |admitted| {
-            let caller = Caller::of(&request, admitted.claims.clone());
-            receive_messages::call(&this.deps, caller, request.into_inner())
-        });
-        opened.await.map(|stream| stream.map(RoutedMessages::Local)).map_err(|mut status| {
-            // Mark the error so that the forwarding broker waits for the topic's next owner.
-            let should_retry = this.deps.stopping.is_cancelled()
-                || (status.code() == Code::Unavailable && (was_elsewhere || is_elsewhere()));
-            if is_forwarded && should_retry {
-                not_here(status.metadata_mut());
-            }
-            status
-        })
-    }));
+    grpc_method!(
+        receive_messages, proto::ReceiveRequest => RoutedMessages,
+        |this, context, request| Ok(Response::new(this.receive(&context, request).await?))
+    );
     unary_with_caller!("ConsumerService", ack, ack::call, proto::AckRequest => proto::AckResponse);
     unary_with_caller!("ConsumerService", nack, nack::call, proto::NackRequest => proto::NackResponse);
     unary_with_caller!("ConsumerService", extend_visibility, extend_visibility::call, proto::ExtendVisibilityRequest => proto::ExtendVisibilityResponse);
@@ -106,23 +135,14 @@ impl ConsumerService for Rpc {
 }
 
 impl Discovery for Rpc {
-    method!(topic_lookup, proto::TopicLookupRequest => proto::TopicLookupResponse, |this, request| {
-        let response = admitted!(this, "Discovery", topic_lookup, request, |admitted| {
-            let caller = Caller::of(&request, admitted.claims.clone());
-            topic_lookup::call(&this.deps, caller, request.into_inner())
-        });
-        Box::pin(async move { Ok(topic_lookup::with_brokers(&this.deps, response.await?)) })
-    });
-    method!(topic_partitions, proto::TopicLookupRequest => proto::TopicPartitionsResponse, |this, request| {
-        const ACCESS: Access = access::of_method("Discovery", "topic_partitions");
-        let response = gateway::serve(&this.dispatcher.gateway, &ACCESS, request, move |request| {
-            let found = admitted!(this, "Discovery", topic_partitions, request, |admitted| {
-                topic_partitions::call(&this.deps, request)
-            });
-            Box::pin(async move { found.await.map(Response::into_inner) })
-        });
-        Box::pin(async move { Ok(topic_lookup::with_brokers(&this.deps, response.await?)) })
-    });
+    grpc_method!(
+        topic_lookup, proto::TopicLookupRequest => proto::TopicLookupResponse,
+        |this, context, request| Ok(this.look_up(&context, request).await?)
+    );
+    grpc_method!(
+        topic_partitions, proto::TopicLookupRequest => proto::TopicPartitionsResponse,
+        |this, context, request| Ok(this.list_partitions(&context, request).await?)
+    );
 }
 
 impl HealthCheck for Rpc {

@@ -6,27 +6,23 @@
 
 use super::partitioning;
 use crate::rpc::deps::RpcDeps;
-use danube_broker_registry::TaggedPayload;
 use danube_broker_telemetry::traces::SampledTraceContext;
 use danube_broker_topics::retry_if_not_found;
-use danube_broker_topics::topic::TopicHandle;
-use danube_catalog::settings::Limit;
+use danube_broker_topics::topic::{Candidate, TopicHandle};
 use danube_core::name::ProducerName;
 use danube_core::{Delivery, Fault, Offset, ProducerId, TopicName};
-use danube_wire::limit::check_message_len;
 use danube_wire::proto::danube as proto;
 use danube_wire::trace_context::{TRACEPARENT, TRACESTATE};
 use danube_wire::{receipt, record};
 use std::sync::Arc;
+use tonic::Response;
 use tonic::metadata::AsciiMetadataValue;
-use tonic::{Request, Response};
 
 pub(super) async fn call(
     deps: &Arc<RpcDeps>,
-    request: Request<proto::StreamMessage>,
+    request: proto::StreamMessage,
+    wants_receipt: bool,
 ) -> Result<Response<proto::MessageResponse>, Fault> {
-    let wants_receipt = request.metadata().contains_key(receipt::HEADER);
-    let request = request.into_inner();
     let id = request
         .msg_id
         .as_ref()
@@ -41,7 +37,7 @@ pub(super) async fn call(
     let handle = deps.topics.get(&topic).await.map_err(retry_if_not_found)?;
     let parent = parent(deps, &request);
     let arrived = deps.clock.elapsed();
-    let published = publish(&handle, &topic, (producer, name), request).await;
+    let published = publish(&handle, &topic, producer, name, request).await;
     if let Some(parent) = parent {
         let took = deps.clock.elapsed().saturating_sub(arrived);
         let result = published.as_ref().copied().map_err(|fault| fault.kind);
@@ -72,23 +68,17 @@ fn parent(deps: &RpcDeps, request: &proto::StreamMessage) -> Option<SampledTrace
 async fn publish(
     handle: &TopicHandle,
     topic: &TopicName,
-    (producer, name): (ProducerId, ProducerName),
+    producer: ProducerId,
+    name: ProducerName,
     request: proto::StreamMessage,
 ) -> Result<Offset, Fault> {
-    check_message_len(topic, &request, handle.limit(Limit::MaxMessageSize))?;
     if producer.topic() != Some(handle.identity().id) {
         return Err(Fault::retry(format!(
             "producer {producer} belongs to an earlier topic of the name `{topic}`; \
              create the producer again"
         )));
     }
-    let tagged = TaggedPayload {
-        schema_id: request.schema_id,
-        schema_version: request.schema_version,
-        payload: &request.payload,
-    };
-    handle.check_schema(tagged)?;
-    handle.admit_task(request.attributes.iter().map(|(name, value)| (&**name, &**value)))?;
+    handle.message_rules().admit(Candidate::Decoded(&request))?;
     let record = record::encode(producer, &request);
     handle.publish(producer, name, &[record]).await
 }

@@ -9,15 +9,14 @@ use danube_core::{Delivery, Fault, TopicName, ValidationPolicy};
 use danube_wire::proto::danube as proto;
 use danube_wire::receipt;
 use std::sync::Arc;
+use tonic::Response;
 use tonic::metadata::AsciiMetadataValue;
-use tonic::{Request, Response};
 
 pub(super) async fn call(
     deps: &Arc<RpcDeps>,
-    request: Request<proto::TopicLookupRequest>,
+    request: proto::TopicLookupRequest,
+    wants_receipt: bool,
 ) -> Result<Response<proto::TopicPartitionsResponse>, Fault> {
-    let wants_receipt = request.metadata().contains_key(receipt::HEADER);
-    let request = request.into_inner();
     let topic = TopicName::parse(&request.topic)?;
     deps.catalog.catch_up_if_missing(&topic).await;
     let view = deps.catalog.view();

@@ -1,6 +1,6 @@
 //! The service `danube.stream.v1.Schemas`, from which native clients fetch schemas.
 
-use crate::dispatch::{Dispatcher, unary};
+use crate::dispatch::{Dispatcher, adapter, typed};
 use danube_broker_registry::native::get;
 use danube_wire::proto::stream as proto;
 use danube_wire::proto::stream::schemas_server::Schemas;
@@ -22,6 +22,14 @@ impl NativeSchemas {
 }
 /// The service type that the method macros refer to.
 type This = NativeSchemas;
+
+/// The calls that the HTTP and SQS APIs make too.
+impl NativeSchemas {
+    typed!(
+        "Schemas", get_schema, proto::GetSchemaRequest => proto::GetSchemaResponse,
+        |deps, _, request| get(deps, request)
+    );
+}
 impl Schemas for NativeSchemas {
-    unary!("Schemas", get_schema, get, proto::GetSchemaRequest => proto::GetSchemaResponse);
+    adapter!(get_schema, proto::GetSchemaRequest => proto::GetSchemaResponse);
 }

@@ -10,7 +10,7 @@ pub(super) mod publish;
 use super::refusal::Refused;
 use super::session::{self, Incoming};
 use crate::stream::deps::SessionDeps;
-use danube_broker_access::guard::StreamAuthorization;
+use danube_broker_access::guard::{CallContext, StreamAuthorization};
 use danube_broker_cluster::gateway::relay::session::ClientCall;
 use danube_wire::proto::stream::Refusal;
 use danube_wire::stream::{BrokerFrame, ClientFrame};
@@ -21,7 +21,6 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 use tonic::codegen::BoxStream;
 use tonic::codegen::http::request::Parts;
-use tonic::metadata::MetadataMap;
 
 /// Capacity of each adapter channel. It is one message, so that backpressure reaches the other
 /// side.
@@ -55,8 +54,7 @@ impl Call {
         let incoming = Incoming::Adapter(incoming);
         let peer = request.extensions.get();
         let replies = Box::pin(session::serve(Arc::clone(deps), auth, peer, incoming));
-        let metadata = MetadataMap::from_headers(request.headers.clone());
-        let client = ClientCall { metadata, extensions: request.extensions.clone() };
+        let client = ClientCall(CallContext::new(request.headers.clone(), peer.cloned()));
         (Call { deps: Arc::clone(deps), client }, Session { frames, replies })
     }
 

@@ -20,11 +20,11 @@ mod settle;
 
 use crate::discovery::describe_cluster;
 use crate::dispatch::Dispatcher;
-use crate::dispatch::record_response;
 use danube_broker_access::guard::{self, StreamAuthorization};
 use danube_wire::limit::REQUEST_LEN_MAX;
 use danube_wire::peer::SESSION_BROKER;
 use danube_wire::proto::stream::ConsumeRequest;
+use danube_wire::status::to_status;
 use danube_wire::stream::{
     BrokerFrame, ClientFrame, ClientFrames, ConsumeResponse, SessionServer, StreamHandler,
 };
@@ -69,7 +69,8 @@ impl Sessions {
     /// when it is used.
     fn admit(&self, method: &'static str, request: &Parts) -> Result<StreamAuthorization, Status> {
         let auth = guard::admit_session(&self.deps.access, request);
-        Ok(record_response(&self.dispatcher.metrics, "Stream", method, auth)?.into_inner())
+        self.dispatcher.count("Stream", method, auth.as_ref().err());
+        auth.map_err(|fault| to_status(&fault))
     }
 }
 

@@ -11,7 +11,7 @@ use super::refusal::Refused;
 use crate::stream::deps::SessionDeps;
 use bytes::Bytes;
 use danube_broker_access::guard::StreamAuthorization;
-use danube_broker_registry::{self as schema, RequestedSchemaVersion, TaggedPayload};
+use danube_broker_registry::{self as schema, RequestedSchemaVersion};
 use danube_broker_telemetry::traces::SampledTraceContext;
 use danube_broker_topics::serving_thread::submit_appends;
 use danube_broker_topics::topic::{
@@ -28,11 +28,9 @@ use danube_core::sequence::{BatchOrigin, RUNS_MAX};
 use danube_core::{Delivery, Fault, Intent, ProducerId, TopicId, TopicName, ValidationPolicy};
 use danube_store::{Appended, PendingAppends, RecordBatchBuilder};
 use danube_wire::convert;
-use danube_wire::limit::{check_encoded_fields, too_long};
 use danube_wire::proto::stream as proto;
-use danube_wire::record::Record;
 use danube_wire::record::forwarded::SKIP_MARKER;
-use danube_wire::record::native::{self, RecordFraming, ValidatedMessage};
+use danube_wire::record::native::{RecordFraming, ValidatedMessage};
 use danube_wire::stream::{Batch, EncodedMessages};
 use futures::FutureExt;
 use std::collections::VecDeque;
@@ -319,19 +317,13 @@ fn encode_batch(
     let topic = &producer.topic;
     let bytes = messages.bytes();
     let count = messages.count() as usize;
-    // Look up the topic's limits and schema settings once per batch.
-    let validator = MessageValidator {
-        deps,
-        handle: topic,
-        len_max: topic.limit(Limit::MaxMessageSize),
-        schema_validator: topic.schema_validator().snapshot(),
-    };
+    let rules = topic.message_rules();
     let traces = deps.traces.is_enabled();
     let mut runs: Few<MessageRun> = Few::new();
     let mut refused = Vec::new();
     let mut is_run_open = false;
     for (sequence, range) in (first_sequence..).zip(messages.ranges()) {
-        match validator.check(bytes, range.clone()) {
+        match rules.parse_and_admit(bytes, range.clone()) {
             Ok(checked) => {
                 if !is_run_open {
                     runs.push(MessageRun::new(
@@ -365,40 +357,6 @@ fn encode_batch(
         }
     }
     (runs, refused)
-}
-
-/// Validates the messages of one batch against the topic's size, schema and task rules.
-struct MessageValidator<'a> {
-    deps: &'a SessionDeps,
-    handle: &'a TopicHandle,
-    len_max: u32,
-    schema_validator: schema::ValidatorSnapshot<'a>,
-}
-
-impl MessageValidator<'_> {
-    /// Checks that the encoded message at `range` may be stored in the topic.
-    fn check(&self, bytes: &Bytes, range: Range<usize>) -> Result<ValidatedMessage, Fault> {
-        let MessageValidator { deps, handle, len_max, schema_validator } = self;
-        let topic = &handle.identity().name;
-        if range.len() > *len_max as usize {
-            return Err(too_long(topic, range.len(), *len_max));
-        }
-        let checked = native::check(bytes, range.clone()).map_err(|error| {
-            Fault::invalid(format!("topic `{topic}`: {error}; encode the message again"))
-        })?;
-        check_encoded_fields(topic, bytes, range.clone(), &checked)?;
-        let schema_id = checked.schema_id;
-        let schema_version = checked.schema_version;
-        let payload = &bytes[checked.payload.clone()];
-        schema_validator
-            .check(&deps.schemas, TaggedPayload { schema_id, schema_version, payload })?;
-        if checked.is_task
-            && let Ok(record) = Record::parse_body(bytes.slice(range))
-        {
-            handle.admit_task(record.entries())?;
-        }
-        Ok(checked)
-    }
 }
 
 fn requested_version(version: Option<&proto::schema_reference::Version>) -> RequestedSchemaVersion {

@@ -278,9 +278,6 @@ fn sort_and_truncate(request: &ListTasksRequest, response: &mut ListTasksRespons
     response.gaps.truncate(GAPS_MAX);
 }
 
-/// Leaves the request unchanged, because every broker receives the same query.
-pub(super) fn keep_request(_: &mut ListTasksRequest) {}
-
 pub(super) fn merge(
     request: &ListTasksRequest,
     responses: Vec<ListTasksResponse>,

@@ -12,8 +12,8 @@ mod results;
 mod row;
 mod schedule;
 
-use crate::dispatch::Dispatcher;
-use crate::dispatch::{scatter_gather, unary, unary_with_caller};
+use crate::dispatch::{CallFuture, Dispatcher, Method, adapter, typed, unary};
+use danube_broker_access::guard::CallContext;
 use danube_wire::proto::task as proto;
 use danube_wire::proto::task::tasks_server::{Tasks, TasksServer};
 pub use deps::TaskDeps;
@@ -32,15 +32,60 @@ pub fn server(dispatcher: Dispatcher, deps: &Arc<TaskDeps>) -> TasksServer<TaskS
 /// The service type that the RPC macros implement methods for.
 type This = TaskService;
 
+/// The calls that the HTTP and SQS APIs make too.
+impl TaskService {
+    /// Lists the tasks on all brokers.
+    pub fn list_tasks<'a>(
+        &'a self,
+        context: &'a CallContext,
+        request: proto::ListTasksRequest,
+    ) -> CallFuture<'a, proto::ListTasksResponse> {
+        const METHOD: Method = Method::of("Tasks", "list_tasks");
+        let handler = |caller, request| list::call(&self.deps, caller, request);
+        let listed =
+            self.dispatcher.gathered(&METHOD, context, request, |_| {}, list::merge, handler);
+        Box::pin(async move { Ok(listed.await?) })
+    }
+
+    typed!(
+        "Tasks", create_queue, proto::CreateQueueRequest => proto::CreateQueueResponse,
+        |deps, _, request| create_queue::call(deps, request)
+    );
+    typed!(
+        "Tasks", get_results, proto::GetResultsRequest => proto::GetResultsResponse,
+        |deps, _, request| results::call(deps, request)
+    );
+    typed!(
+        "Tasks", cancel_tasks, proto::CancelTasksRequest => proto::CancelTasksResponse,
+        |deps, _, request| cancel::call(deps, request)
+    );
+    typed!(
+        "Tasks", resume_task, proto::ResumeTaskRequest => proto::Changed,
+        |deps, _, request| park::resume(deps, request)
+    );
+    typed!(
+        "Tasks", probe_task, proto::ProbeTaskRequest => proto::ProbeTaskResponse,
+        |deps, _, request| probe::call(deps, request)
+    );
+    typed!(
+        "Tasks", set_schedule, proto::SetScheduleRequest => proto::SetScheduleResponse,
+        |deps, caller, request| schedule::set(deps, caller, request)
+    );
+    typed!(
+        "Tasks", list_schedules, proto::ListSchedulesRequest => proto::ListSchedulesResponse,
+        |deps, _, request| schedule::list(deps, request)
+    );
+}
+
 impl Tasks for TaskService {
-    unary!("Tasks", create_queue, create_queue::call, proto::CreateQueueRequest => proto::CreateQueueResponse);
-    scatter_gather!("Tasks", list_tasks, list::call, proto::ListTasksRequest => proto::ListTasksResponse, list::keep_request, list::merge);
-    unary!("Tasks", get_results, results::call, proto::GetResultsRequest => proto::GetResultsResponse);
-    unary!("Tasks", cancel_tasks, cancel::call, proto::CancelTasksRequest => proto::CancelTasksResponse);
+    adapter!(create_queue, proto::CreateQueueRequest => proto::CreateQueueResponse);
+    adapter!(list_tasks, proto::ListTasksRequest => proto::ListTasksResponse);
+    adapter!(get_results, proto::GetResultsRequest => proto::GetResultsResponse);
+    adapter!(cancel_tasks, proto::CancelTasksRequest => proto::CancelTasksResponse);
     unary!("Tasks", park_task, park::park, proto::ParkTaskRequest => proto::Changed);
-    unary!("Tasks", resume_task, park::resume, proto::ResumeTaskRequest => proto::Changed);
+    adapter!(resume_task, proto::ResumeTaskRequest => proto::Changed);
     unary!("Tasks", unblock_task, park::unblock, proto::UnblockTaskRequest => proto::Changed);
-    unary!("Tasks", probe_task, probe::call, proto::ProbeTaskRequest => proto::ProbeTaskResponse);
-    unary_with_caller!("Tasks", set_schedule, schedule::set, proto::SetScheduleRequest => proto::SetScheduleResponse);
-    unary!("Tasks", list_schedules, schedule::list, proto::ListSchedulesRequest => proto::ListSchedulesResponse);
+    adapter!(probe_task, proto::ProbeTaskRequest => proto::ProbeTaskResponse);
+    adapter!(set_schedule, proto::SetScheduleRequest => proto::SetScheduleResponse);
+    adapter!(list_schedules, proto::ListSchedulesRequest => proto::ListSchedulesResponse);
 }

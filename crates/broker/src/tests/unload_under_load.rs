@@ -8,7 +8,7 @@ use crate::broker::Broker;
 use crate::options::BrokerOptions;
 use crate::parts::Parts;
 use crate::tests::messages::LocalMessages;
-use danube_broker_api::admin::Admin;
+use danube_broker_admin::Admin;
 use danube_broker_api::rpc::Rpc;
 use danube_broker_topics::scan;
 use danube_catalog::change::{CreateTopic, SetFailurePolicy};
@@ -271,7 +271,9 @@ impl Fixture {
                     wal_sync_mode: Some(mode.into()),
                     ..Default::default()
                 };
-                self.admin.configure_topic(Request::new(request)).await.expect("configured");
+                Control::configure_topic(&self.admin, Request::new(request))
+                    .await
+                    .expect("configured");
             } else {
                 let request = danube_admin::TopicRequest { name: TOPIC.into() };
                 self.admin.unload_topic(Request::new(request)).await.expect("unloaded");

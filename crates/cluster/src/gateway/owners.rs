@@ -60,9 +60,7 @@ pub(crate) async fn call<'a>(
         let stranded_for =
             view.topic(partition).and_then(|topic| hold::stranded_for(&view, topic, Clock::wall()));
         let deadline = arrived + hold::limit(arrived.elapsed(), stranded_for, false);
-        wait_for_retry(gateway, (deadline, 0), &why)
-            .await
-            .map_err(|status| from_status(&status))?;
+        wait_for_retry(gateway, deadline, 0, &why).await?;
     }
 }
 

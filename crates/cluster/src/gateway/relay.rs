@@ -9,13 +9,14 @@ pub mod session;
 use super::{Gateway, TopicRoute, forwarded_metadata, is_retryable, owner_changed, wait_for_retry};
 use crate::client::owner_unreachable;
 use bytes::Bytes;
-use danube_broker_access::guard;
+use danube_broker_access::guard::{self, CallContext};
 use danube_broker_topics::topic::ConsumerStream;
 use danube_catalog::access::Permission;
 use danube_core::{ConsumerId, NodeId, TopicName};
 use danube_wire::delivery::Sent;
-use danube_wire::peer::{was_forwarded, was_replaced};
+use danube_wire::peer::was_replaced;
 use danube_wire::proto::danube::ReceiveRequest;
+use danube_wire::status::to_status;
 use danube_wire::unary::Outgoing;
 use futures::stream::{BoxStream, Stream, unfold};
 use futures::{StreamExt, ready};
@@ -71,24 +72,27 @@ struct ConsumerRelay {
 
 /// Returns a relayed stream for `request`, or `None` if the local handler must answer, for example
 /// because the topic is local or the caller is not authorized.
-pub fn relay(gateway: &Arc<Gateway>, request: &Request<ReceiveRequest>) -> Option<RoutedMessages> {
-    if !gateway.catalog.in_cluster() || was_forwarded(request.metadata()) {
+pub fn relay(
+    gateway: &Arc<Gateway>,
+    context: &CallContext,
+    request: ReceiveRequest,
+) -> Option<RoutedMessages> {
+    if !gateway.catalog.in_cluster() || context.is_forwarded() {
         return None;
     }
     let view = gateway.catalog.view();
-    let topic = ConsumerId(request.get_ref().consumer_id).topic();
+    let topic = ConsumerId(request.consumer_id).topic();
     let (name, _) = view.topic_by_id(topic?)?;
-    let parts = (request.metadata(), request.extensions());
     if TopicRoute::resolve(gateway, &view, name, PATH) == TopicRoute::Local
-        || !guard::may_forward(&gateway.access, &view, parts, Permission::Consume, name)
+        || !guard::may_forward(&gateway.access, &view, context, Permission::Consume, name)
     {
         return None;
     }
     let relay = ConsumerRelay {
         gateway: Arc::clone(gateway),
         topic: name.clone(),
-        metadata: forwarded_metadata(request.metadata(), request.extensions()),
-        request: *request.get_ref(),
+        metadata: forwarded_metadata(context),
+        request,
         upstream: None,
         deadline: Instant::now() + OWNER_WAIT_TIMEOUT,
         has_ended: false,
@@ -153,10 +157,10 @@ impl ConsumerRelay {
                 return self.end(status);
             }
 
-            if let Err(status) =
-                wait_for_retry(&self.gateway, (self.deadline, 0), status.message()).await
+            if let Err(fault) =
+                wait_for_retry(&self.gateway, self.deadline, 0, status.message()).await
             {
-                return self.end(status);
+                return self.end(to_status(&fault));
             }
         }
     }

@@ -3,8 +3,6 @@
 //! Invariant: a call that is not idempotent is sent again only if no earlier attempt can have run.
 
 use danube_broker_topics::in_doubt;
-use danube_wire::proto::queue::PublishRequest;
-use std::any::Any;
 use std::error::Error;
 use tonic::{ConnectError, Status};
 
@@ -17,12 +15,9 @@ const NON_IDEMPOTENT_METHODS: [&str; 5] = [
     "/danube.control.v1.Control/ReplayDeadLetters",
 ];
 
-/// Returns whether it does no harm if the call of `method` with `request` runs twice.
-pub(super) fn is_idempotent(method: &str, request: &dyn Any) -> bool {
-    match request.downcast_ref::<PublishRequest>() {
-        Some(publish) => publish.sequence > 0,
-        None => !NON_IDEMPOTENT_METHODS.contains(&method),
-    }
+/// Returns whether it does no harm if a call of `method` runs twice.
+pub(super) fn is_idempotent(method: &str) -> bool {
+    !NON_IDEMPOTENT_METHODS.contains(&method)
 }
 
 /// Returns whether the attempt that failed with `status` may have taken effect.
@@ -41,14 +36,11 @@ mod tests {
     use std::io;
 
     #[test]
-    fn a_publish_is_idempotent_only_with_a_sequence_number() {
-        let method = "/danube.queue.v1.Queues/Publish";
-        assert!(!is_idempotent(method, &PublishRequest::default()));
-        assert!(is_idempotent(method, &PublishRequest { sequence: 1, ..Default::default() }));
-        assert!(is_idempotent("/danube.ConsumerService/Ack", &()));
+    fn the_methods_that_are_not_idempotent_exist() {
+        assert!(is_idempotent("/danube.ConsumerService/Ack"));
         for method in NON_IDEMPOTENT_METHODS {
             assert_eq!(danube_catalog::access::of(method).call, method);
-            assert!(!is_idempotent(method, &()));
+            assert!(!is_idempotent(method));
         }
     }
 

@@ -16,7 +16,7 @@ use super::settlement::{self, ClientSettlement, SettleCallback, SettlementOutcom
 use super::stream::{ActorSignals, ConsumerProtocol};
 use crate::{Few, in_doubt};
 use danube_broker_node::CALL_TIMEOUT;
-use danube_broker_registry::{TaggedPayload, TopicValidator};
+use danube_broker_registry::TopicValidator;
 use danube_broker_telemetry::metrics::TopicMetrics;
 use danube_catalog as catalog;
 use danube_catalog::settings::Limit;
@@ -173,11 +173,6 @@ impl TopicHandle {
     /// Returns a handle that does not keep the topic loaded.
     pub(crate) fn unpinned(&self) -> TopicHandle {
         TopicHandle(Arc::clone(&self.0), Pinning::Unpinned)
-    }
-
-    /// Validates a message against the topic's schema, as its validation policy demands.
-    pub fn check_schema(&self, message: TaggedPayload<'_>) -> Result<(), Fault> {
-        self.0.validator.check(&self.0.deps.schemas, message)
     }
 
     /// Loads a topic from the catalog and the log. Returns its handle and a future that runs the

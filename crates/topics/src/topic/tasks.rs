@@ -94,7 +94,7 @@ impl TopicHandle {
     ///
     /// # Errors
     /// `Invalid`, naming the offending attribute.
-    pub fn admit_task<'a>(
+    pub(super) fn admit_task<'a>(
         &self,
         attributes: impl Iterator<Item = (&'a str, &'a str)>,
     ) -> Result<(), Fault> {

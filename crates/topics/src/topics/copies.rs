@@ -5,33 +5,14 @@
 //! written.
 
 use super::Topics;
-use crate::topic::{ClientDisposition, ClientSettlement, TopicHandle, check_target};
+use crate::topic::{Candidate, ClientDisposition, ClientSettlement, TopicHandle, check_target};
 use bytes::Bytes;
-use danube_broker_registry::TaggedPayload;
 use danube_catalog::RESULTS_LEVEL;
-use danube_catalog::settings::Limit;
 use danube_core::name::ProducerName;
 use danube_core::task::TaskId;
 use danube_core::{Fault, ProducerId, SubscriptionName, TopicId};
 use danube_wire::peer::Copies;
 use danube_wire::record::{Record, header};
-
-/// Checks a payload that is new to the topic against its schema and size limit.
-fn check(handle: &TopicHandle, record: &Record) -> Result<(), Fault> {
-    let schema_id = record.schema_id();
-    let schema_version = record.schema_version();
-    let payload = &record.payload();
-    handle.check_schema(TaggedPayload { schema_id, schema_version, payload })?;
-    let len_max = handle.limit(Limit::MaxMessageSize);
-    if len_max > 0 && payload.len() > len_max as usize {
-        return Err(Fault::invalid(format!(
-            "its payload has {} bytes; topic `{}` accepts at most {len_max}",
-            payload.len(),
-            handle.identity().name
-        )));
-    }
-    Ok(())
-}
 
 /// Returns the failed task that a replayed dead letter stands for, and its subscription.
 fn replayed_task(stored: &Bytes) -> Option<(TaskId, SubscriptionName)> {
@@ -105,7 +86,7 @@ impl Topics {
             let record = Record::parse(Bytes::clone(stored));
             let record = record.map_err(|error| Fault::invalid(error.to_string()))?;
             if copies.is_edited {
-                check(&handle, &record)?;
+                handle.message_rules().admit(Candidate::EditedCopy(&record))?;
             }
         }
         let Some(name) = copies.producer else { return handle.append_copies(copies).await };

@@ -9,19 +9,16 @@
 
 use super::Topics;
 use crate::results_mark::ResultsMark;
-use crate::topic::{FeatureMark, TopicHandle, task_keys};
+use crate::topic::{Candidate, FeatureMark, TopicHandle, task_keys};
 use bytes::Bytes;
 use danube_broker_access::SecurityOptions;
-use danube_broker_registry::TaggedPayload;
 use danube_broker_telemetry::Clock;
-use danube_catalog::settings::Limit;
 use danube_catalog::{AUDIT_TOPIC, Catalog, Schedule, Topic};
 use danube_core::delivery::ProgressRecord;
 use danube_core::delivery::records::{DedupEntry, TaskStep};
 use danube_core::ids::partition_of;
 use danube_core::task::{KeyHash, attribute};
 use danube_core::{Fault, ProducerId, SubscriptionId, TopicId, TopicName, WallMs};
-use danube_wire::limit::check_message_len;
 use danube_wire::proto::danube::StreamMessage;
 use danube_wire::record::{self, header};
 use parking_lot::Mutex;
@@ -222,14 +219,9 @@ fn message(name: &str, schedule: &Schedule, nominal: WallMs) -> StreamMessage {
 /// Encodes a scheduled message, or logs an error and returns `None` if the topic rejects it. The
 /// rejection is permanent, so it is not retried.
 fn validate_and_encode(handle: &TopicHandle, message: &StreamMessage) -> Option<Bytes> {
-    let tagged = TaggedPayload { schema_id: None, schema_version: None, payload: &message.payload };
-    let attributes = message.attributes.iter().map(|(name, value)| (&**name, &**value));
-    let checked =
-        check_message_len(&handle.identity().name, message, handle.limit(Limit::MaxMessageSize))
-            .and_then(|()| handle.check_schema(tagged))
-            .and_then(|()| handle.admit_task(attributes));
-    if let Err(fault) = checked {
-        tracing::error!(%fault, schedule = message.attributes.get(attribute::SCHEDULE), "skipped a scheduled firing");
+    if let Err(fault) = handle.message_rules().admit(Candidate::Decoded(message)) {
+        let schedule = message.attributes.get(attribute::SCHEDULE);
+        tracing::error!(%fault, schedule, "skipped a scheduled firing");
         handle.metrics().refused(fault.kind, 1);
         return None;
     }

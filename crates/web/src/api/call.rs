@@ -1,9 +1,10 @@
 //! A request that has been matched to its route.
 
 use super::url::Query;
-use crate::backend::{Backend, Credentials};
+use crate::backend::Backend;
 use crate::body::RequestBody;
 use axum::http::HeaderMap;
+use danube_broker_access::guard::CallContext;
 use danube_core::Fault;
 use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -14,7 +15,7 @@ const WATCHERS_MAX: usize = 10_000;
 pub(super) struct Call {
     pub backend: Arc<Backend>,
     pub watchers: Watchers,
-    pub credentials: Credentials,
+    pub credentials: CallContext,
     /// The topic, pattern or task id in the path. It is not validated.
     pub name: String,
     pub query: Query,

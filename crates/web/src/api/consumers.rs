@@ -1,13 +1,11 @@
 //! `:attach` and `:receive`: a named consumer of any subscription type.
 
 use super::call::Call;
-use super::json::messages::{LeasedMessage, TopicKind};
-use super::leases::leased_message;
+use super::json::messages::{LeasedMessage, Message, TopicKind};
 use super::response::json_response;
-use crate::backend::reply;
 use axum::response::Response;
 use danube_core::{Fault, Position};
-use danube_wire::proto::stream::position::At;
+use danube_wire::convert::to_stream_position;
 use danube_wire::proto::{queue as proto, stream};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -77,21 +75,16 @@ pub(super) async fn attach(call: Call) -> Result<Response, Fault> {
         Some(SubscriptionType::Failover) => stream::SubscriptionType::Failover,
         Some(SubscriptionType::KeyShared) => stream::SubscriptionType::KeyShared,
     };
-    let at = position.as_deref().map(Position::parse).transpose()?.map(|position| match position {
-        Position::Earliest => At::Earliest(true),
-        Position::Latest => At::Latest(true),
-        Position::Offset(offset) => At::Offset(offset.0),
-        Position::Time(time) => At::Time(time.0),
-    });
-    let request = call.credentials.request(proto::AttachRequest {
+    let position = position.as_deref().map(Position::parse).transpose()?;
+    let request = proto::AttachRequest {
         topic: call.name,
         subscription,
         consumer_name: consumer,
         r#type: kind.into(),
-        start: at.map(|at| stream::Position { at: Some(at) }),
+        start: position.map(to_stream_position),
         create_as: TopicKind::number(create_as),
-    });
-    let attached = reply(call.backend.queues.attach(request).await)?;
+    };
+    let attached = call.backend.queues.attach(&call.credentials, request).await?;
     let handle = Some(attached.handle).filter(|handle| !handle.is_empty());
     Ok(json_response(&AttachResponse { handle, topics: attached.topics }))
 }
@@ -101,16 +94,22 @@ pub(super) async fn attach(call: Call) -> Result<Response, Fault> {
 pub(super) async fn receive(call: Call) -> Result<Response, Fault> {
     let ReceiveRequest { handle, received, max, wait_ms, close } = call.body.json()?;
     drop(call.body);
-    let request = call.credentials.request(proto::ReceiveRequest {
+    let request = proto::ReceiveRequest {
         topic: call.name,
         handle,
         received: received.unwrap_or(0),
         max: max.unwrap_or(1),
         wait_ms: wait_ms.unwrap_or(1_000),
         close: close.unwrap_or(false),
-    });
-    let receiving = async { reply(call.backend.queues.receive(request).await) };
+    };
+    let receiving = async { Ok(call.backend.queues.receive(&call.credentials, request).await?) };
     let messages = call.backend.unless_stopping(receiving).await?.messages;
     let messages = messages.into_iter().map(leased_message).collect();
     Ok(json_response(&ReceiveResponse { messages }))
+}
+
+fn leased_message(leased: proto::Leased) -> LeasedMessage {
+    let id = leased.id.unwrap_or_default();
+    let message = Message::new(&id.topic, id.offset, leased.message.unwrap_or_default());
+    LeasedMessage::new(message, leased.receipt, leased.attempt, leased.lease_ms)
 }

@@ -1,6 +1,6 @@
 //! `:events`: one partition as server-sent events.
 //!
-//! The next `Read` RPC starts only when the client has consumed the previous page, and each is
+//! The next read starts only when the client has consumed the previous page, and each is
 //! authorized again.
 //!
 //! Invariant: a client that resumes with `Last-Event-ID` sees no gap and no repeat.
@@ -9,14 +9,12 @@ use super::call::Call;
 use super::json::error::ErrorResponse;
 use super::json::messages::Message;
 use super::response::{EVENT_STREAM, is_transient, json_line, response};
-use crate::backend::reply;
+use crate::backend::with_token;
 use axum::body::Body;
 use axum::http::{HeaderValue, header};
 use axum::response::Response;
-use danube_core::Fault;
-use danube_wire::proto::queue::{ReadRequest, ReadResponse, Stored};
-use danube_wire::proto::stream::Position;
-use danube_wire::proto::stream::position::At;
+use danube_broker_api::queues::{Operation, Page, Read, Stored};
+use danube_core::{Fault, Offset, Position, TopicId, TopicName};
 use futures::{StreamExt as _, stream};
 use std::convert::Infallible;
 use tokio::sync::OwnedSemaphorePermit;
@@ -33,7 +31,7 @@ pub(super) async fn follow(mut call: Call) -> Result<Response, Fault> {
                 "give the token in `Authorization` or in `access_token`, not in both",
             ));
         }
-        call.credentials = call.credentials.with_token(token)?;
+        call.credentials = with_token(call.credentials, token)?;
     }
     let last_id = call.headers.get("last-event-id").filter(|id| !id.is_empty());
     let last_id = last_id.map(|id| String::from_utf8_lossy(id.as_bytes()).into_owned());
@@ -50,32 +48,33 @@ pub(super) async fn follow(mut call: Call) -> Result<Response, Fault> {
     Ok(response)
 }
 
-pub(super) fn start(from: Option<&str>, last_id: Option<&str>) -> Result<At, Fault> {
+pub(super) fn start(from: Option<&str>, last_id: Option<&str>) -> Result<Position, Fault> {
     let from = match from {
-        None | Some("latest") => At::Latest(true),
-        Some("earliest") => At::Earliest(true),
-        Some(offset) => At::Offset(
+        None | Some("latest") => Position::Latest,
+        Some("earliest") => Position::Earliest,
+        Some(offset) => Position::Offset(
             offset
                 .parse()
+                .map(Offset)
                 .map_err(|_| Fault::invalid("`from` must be `earliest`, `latest` or an offset"))?,
         ),
     };
     let Some(id) = last_id else { return Ok(from) };
     let next = id.parse::<i128>().ok().and_then(|id| u64::try_from(id.checked_add(1)?).ok());
-    next.map(At::Offset).ok_or_else(|| {
+    next.map(|next| Position::Offset(Offset(next))).ok_or_else(|| {
         Fault::invalid(format!("`Last-Event-ID` is `{id}`, which is not the id of an event"))
     })
 }
 
-async fn open(call: Call, from: At) -> Result<Body, Fault> {
+async fn open(call: Call, from: Position) -> Result<Body, Fault> {
     let first = read(&call, from, 0).await?;
     // A token in the URL was first verified by that read, so only now can the connection count as a
     // client's.
     call.backend.count_as_client(&call.credentials)?;
-    if let At::Offset(offset) = from
+    if let Position::Offset(offset) = from
         && first.messages.is_empty()
     {
-        let end = read(&call, At::Latest(true), 0).await?.next;
+        let end = read(&call, Position::Latest, 0).await?.next;
         if offset > end {
             return Err(Fault::precondition(format!(
                 "offset {offset} is beyond the end of topic `{}`, which is {end}; if the topic was recreated, start from `earliest`",
@@ -84,7 +83,7 @@ async fn open(call: Call, from: At) -> Result<Body, Fault> {
         }
     }
     let events = match from {
-        At::Latest(_) if first.messages.is_empty() => position_event(first.next),
+        Position::Latest if first.messages.is_empty() => position_event(first.next.0),
         _ => message_events(&call.name, first.messages),
     };
     let follower = Follower {
@@ -104,22 +103,23 @@ async fn open(call: Call, from: At) -> Result<Body, Fault> {
     Ok(Body::from_stream(chunks.map(Ok::<_, Infallible>)))
 }
 
-async fn read(call: &Call, from: At, wait_ms: u64) -> Result<ReadResponse, Fault> {
-    let from = Some(Position { at: Some(from) });
-    let request = ReadRequest { topic: call.name.clone(), from, wait_ms, ..ReadRequest::default() };
-    reply(call.backend.queues.read(call.credentials.request(request)).await)
+async fn read(call: &Call, from: Position, wait_ms: u64) -> Result<Page, Fault> {
+    let topic = TopicName::parse(&call.name);
+    let topic = call.backend.well_formed(Operation::Read, &call.credentials, topic).await?;
+    let request = Read { topic, from, max: None, wait_ms };
+    Ok(call.backend.queues.read(&call.credentials, request).await?)
 }
 
 struct Follower {
     call: Call,
-    next: u64,
-    topic_id: u32,
+    next: Offset,
+    topic_id: TopicId,
     _permit: OwnedSemaphorePermit,
 }
 
 impl Follower {
     async fn next_events(&mut self) -> Result<String, Fault> {
-        let reading = read(&self.call, At::Offset(self.next), KEEPALIVE_MS);
+        let reading = read(&self.call, Position::Offset(self.next), KEEPALIVE_MS);
         let page = self.call.backend.unless_stopping(reading).await?;
         if page.topic_id != self.topic_id {
             return Err(Fault::not_found(format!("topic `{}` was deleted", self.call.name)));
@@ -135,8 +135,8 @@ pub(super) fn message_events(topic: &str, messages: Vec<Stored>) -> String {
     if messages.is_empty() {
         return ":\n\n".to_owned();
     }
-    let event = |Stored { offset, message }| {
-        let data = json_line(&Message::new(topic, offset, message.unwrap_or_default()));
+    let event = |Stored { offset: Offset(offset), message }| {
+        let data = json_line(&Message::new(topic, offset, message));
         format!("id: {offset}\ndata: {data}\n")
     };
     messages.into_iter().map(event).collect()

@@ -7,47 +7,28 @@ use super::json::settle::{
     Ack, AckWithResult, Extend, Extended, Nack, NewResult, Park, SettleRequest, SettleResponse,
 };
 use super::response::{error_response_with, json_response};
-use crate::backend::reply;
 use axum::response::Response;
+use danube_broker_api::queues::{
+    self, Action, Lease, Operation, Pull, PullCreates, PullSource, Settle, Settlement,
+};
 use danube_catalog::Catalog;
-use danube_core::task::attribute::{ANSWER, CHECKPOINT};
-use danube_core::{Delivery, Fault, FaultKind, TopicName};
-use danube_wire::proto::queue::settlement::Action;
-use danube_wire::proto::queue::{self as proto, Settlement};
-use danube_wire::proto::stream::{RetryPolicy, TaskError, TaskResult};
+use danube_catalog::change::RetryPolicy;
+use danube_core::name::ConsumerName;
+use danube_core::{Delivery, Fault, FaultKind, SubscriptionName, TopicName};
+use danube_wire::proto::stream::{TaskError, TaskResult};
 
-/// Handles `:pull`. The RPC must run in this future, which the server drops when the caller
+/// Handles `:pull`. The call must run in this future, which the server drops when the caller
 /// disconnects. In a spawned task, it would lease messages to a caller that has left.
 pub(super) async fn pull(call: Call) -> Result<Response, Fault> {
-    let PullRequest {
-        subscription,
-        max,
-        wait_ms,
-        lease_ms,
-        retries,
-        backoff_ms,
-        worker,
-        must_exist,
-        leave,
-    } = call.body.json()?;
+    let body: PullRequest = call.body.json()?;
     drop(call.body);
-    if max == Some(0) {
+    if body.max == Some(0) {
         return Err(Fault::invalid("`max` is 0; give at least 1"));
     }
-    let request = call.credentials.request(proto::PullRequest {
-        topic: call.name.clone(),
-        subscription,
-        max: max.unwrap_or(1),
-        wait_ms: wait_ms.unwrap_or(0),
-        lease_ms: lease_ms.unwrap_or(0),
-        retry: (retries.is_some() || backoff_ms.is_some())
-            .then_some(RetryPolicy { retries, backoff_ms }),
-        worker: worker.unwrap_or_default(),
-        topic_must_exist: must_exist.unwrap_or(false),
-        leave: leave.unwrap_or(false),
-        ..proto::PullRequest::default()
-    });
-    let pulled = match reply(call.backend.queues.pull(request).await) {
+    let request = parse_pull(&call.name, body);
+    let request = call.backend.well_formed(Operation::Pull, &call.credentials, request).await?;
+    let pulled = call.backend.queues.pull(&call.credentials, request).await;
+    let pulled = match pulled.map_err(Fault::from) {
         Err(fault)
             if fault.kind == FaultKind::Precondition
                 && is_non_reliable(&call.backend.catalog.view(), &call.name) =>
@@ -56,8 +37,31 @@ pub(super) async fn pull(call: Call) -> Result<Response, Fault> {
         }
         pulled => pulled?,
     };
-    let messages = pulled.messages.into_iter().map(leased_message).collect();
+    let messages = pulled.leases.into_iter().map(leased_message).collect();
     Ok(json_response(&PullResponse { messages, warning: pulled.warning }))
+}
+
+fn parse_pull(source: &str, body: PullRequest) -> Result<Pull, Fault> {
+    let PullRequest { retries, backoff_ms, .. } = body;
+    let creates = if body.must_exist == Some(true) {
+        PullCreates::Subscription
+    } else {
+        PullCreates::TopicAndSubscription
+    };
+    let worker = body.worker.as_deref().filter(|name| !name.is_empty());
+    Ok(Pull {
+        source: PullSource::parse(source)?,
+        worker: worker.map(ConsumerName::parse).transpose()?,
+        subscription: SubscriptionName::parse(&body.subscription)?,
+        max: body.max.unwrap_or(1),
+        bytes_max: None,
+        wait_ms: body.wait_ms.unwrap_or(0),
+        lease_ms: body.lease_ms,
+        retry: (retries.is_some() || backoff_ms.is_some())
+            .then_some(RetryPolicy { retries, backoff_ms }),
+        creates,
+        leave: body.leave.unwrap_or(false),
+    })
 }
 
 fn is_non_reliable(view: &Catalog, topic: &str) -> bool {
@@ -68,27 +72,20 @@ fn is_non_reliable(view: &Catalog, topic: &str) -> bool {
         .any(|topic| topic.delivery == Delivery::NonReliable)
 }
 
-pub(super) fn leased_message(leased: proto::Leased) -> LeasedMessage {
-    let id = leased.id.unwrap_or_default();
-    let mut message = leased.message.unwrap_or_default();
-    LeasedMessage {
-        receipt: leased.receipt,
-        attempt: leased.attempt,
-        lease_ms: leased.lease_ms,
-        checkpoint: message.attributes.remove(CHECKPOINT),
-        answer: message.attributes.remove(ANSWER),
-        message: Message::new(&id.topic, id.offset, message),
-    }
+fn leased_message(Lease { topic, receipt, lease_ms, message }: Lease) -> LeasedMessage {
+    let message = Message::new(topic.as_str(), receipt.offset.0, message);
+    LeasedMessage::new(message, receipt.to_string(), receipt.attempt, lease_ms)
 }
 
 pub(super) async fn settle(call: Call) -> Result<Response, Fault> {
     let request: SettleRequest = call.body.json()?;
     let extensions = request.extend.as_ref().map_or(0, Vec::len);
-    let settlements = settlements(request)?;
-    let receipts: Vec<_> =
-        settlements.iter().map(|settlement| settlement.receipt.clone()).collect();
-    let request = call.credentials.request(proto::SettleRequest { settlements });
-    let outcomes = reply(call.backend.queues.settle(request).await)?.outcomes;
+    let (receipts, actions): (Vec<_>, Vec<_>) = settlements(request)?.into_iter().unzip();
+    let parse =
+        |(receipt, action): (&String, _)| Ok(Settlement { receipt: receipt.parse()?, action });
+    let parsed = receipts.iter().zip(actions).map(parse).collect();
+    let parsed = call.backend.well_formed(Operation::Settle, &call.credentials, parsed).await?;
+    let outcomes = call.backend.queues.settle(&call.credentials, Settle(parsed)).await?;
     let mut response = SettleResponse::default();
     for (index, (receipt, outcome)) in receipts.into_iter().zip(outcomes).enumerate() {
         if outcome.is_stale {
@@ -100,13 +97,13 @@ pub(super) async fn settle(call: Call) -> Result<Response, Fault> {
     Ok(json_response(&response))
 }
 
-/// Returns the settlements of a request, with the extensions first.
-pub(super) fn settlements(request: SettleRequest) -> Result<Vec<Settlement>, Fault> {
+/// Returns each receipt of a request and its action, with the extensions first.
+pub(super) fn settlements(request: SettleRequest) -> Result<Vec<(String, Action)>, Fault> {
     let mut all = Vec::new();
-    let mut add = |receipt, action| all.push(Settlement { receipt, action: Some(action) });
+    let mut add = |receipt, action| all.push((receipt, action));
     for Extend { receipt, lease_ms, status, checkpoint } in request.extend.unwrap_or_default() {
         let checkpoint = checkpoint.map(|bytes| bytes.0);
-        add(receipt, Action::Extend(proto::Extend { lease_ms, status, checkpoint }));
+        add(receipt, Action::Extend(queues::Extend { lease_ms, status, checkpoint }));
     }
     for (index, ack) in request.ack.unwrap_or_default().into_iter().enumerate() {
         let (receipt, result) = match ack {
@@ -114,7 +111,7 @@ pub(super) fn settlements(request: SettleRequest) -> Result<Vec<Settlement>, Fau
             Ack::WithResult(AckWithResult { receipt, result }) => (receipt, result),
         };
         let result = result.map(|result| task_result(result, index)).transpose()?;
-        add(receipt, Action::Ack(proto::Ack { result, may_be_late: false }));
+        add(receipt, Action::Ack(queues::Ack { result, may_be_late: false }));
     }
     for Nack { receipt, delay_ms, reason, error } in request.nack.unwrap_or_default() {
         let error = error.map(|error| TaskError {
@@ -125,10 +122,10 @@ pub(super) fn settlements(request: SettleRequest) -> Result<Vec<Settlement>, Fau
         });
         let delay_ms = delay_ms.unwrap_or(0);
         let reason = reason.unwrap_or_default();
-        add(receipt, Action::Nack(proto::Nack { delay_ms, reason, error }));
+        add(receipt, Action::Nack(queues::Nack { delay_ms, reason, error }));
     }
     for Park { receipt, reason, timeout_ms, default_answer } in request.park.unwrap_or_default() {
-        let park = proto::Park {
+        let park = queues::Park {
             reason: reason.unwrap_or_default(),
             timeout_ms: timeout_ms.unwrap_or(0),
             default_answer: default_answer.unwrap_or_default().0,

@@ -17,7 +17,7 @@ mod tasks;
 mod tests;
 mod url;
 
-use crate::backend::{Backend, Credentials};
+use crate::backend::{Backend, credentials_of};
 use axum::extract::Request;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::Response;
@@ -46,7 +46,7 @@ async fn dispatch(
     request: Request,
 ) -> Result<Response, Fault> {
     let (request, body) = request.into_parts();
-    let credentials = Credentials::of(&request);
+    let credentials = credentials_of(&request);
     // Read the body before routing: an error response that leaves it unread would close the
     // connection.
     let body = backend.read_body(&credentials, body).await?;

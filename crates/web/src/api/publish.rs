@@ -7,48 +7,69 @@ use super::json::messages::{
 use super::json::payload::Payload;
 use super::response::json_response;
 use super::url::parse_number;
-use crate::backend::reply;
 use axum::http::HeaderMap;
 use axum::response::Response;
 use bytes::Bytes;
+use danube_broker_api::queues::{
+    Message, MessageId, MissingTopic, Operation, ProducerSequence, Publish, Published,
+};
 use danube_broker_telemetry::Clock;
 use danube_catalog::time_limits::DURATION_MS_MAX;
 use danube_core::task::attribute::{DEDUP_KEY, DELIVER_AT};
-use danube_core::{Fault, WallMs};
-use danube_wire::proto::queue::{PublishRequest, Published};
-use danube_wire::proto::stream::Message;
-use danube_wire::status::from_status;
+use danube_core::{Delivery, Fault, TopicName, WallMs};
 use std::num::NonZeroU64;
 use std::ops::RangeInclusive;
-use tonic::Status;
 
 pub(super) const SEQUENCE: RangeInclusive<u64> = 1..=(1 << 53) - 1;
 
 pub(super) async fn one(call: Call) -> Result<Response, Fault> {
-    let request = from_headers(&call.headers, call.body.bytes.clone(), Clock::wall())?;
-    let published = send(call, request).await?.pop().unwrap_or_default();
-    Ok(json_response(&PublishResponse { id: id_of(published)? }))
+    let draft = from_headers(&call.headers, call.body.bytes.clone(), Clock::wall())?;
+    let published = send(call, draft).await?.pop();
+    let id = published.ok_or_else(|| Fault::internal("a publish has no result"))??;
+    Ok(json_response(&PublishResponse { id: id_text(&id) }))
 }
 
 pub(super) async fn batch(call: Call) -> Result<Response, Fault> {
-    let request = from_batch(call.body.json()?, &call.headers)?;
-    let results = send(call, request).await?.into_iter().map(|published| match id_of(published) {
-        Ok(id) => BatchResult::Stored { id },
+    let draft = from_batch(call.body.json()?, &call.headers)?;
+    let results = send(call, draft).await?.into_iter().map(|published| match published {
+        Ok(id) => BatchResult::Stored { id: id_text(&id) },
         Err(fault) => BatchResult::Refused { error: fault.into() },
     });
     Ok(json_response(&BatchResponse { results: results.collect() }))
 }
 
-async fn send(call: Call, request: PublishRequest) -> Result<Vec<Published>, Fault> {
-    let request = call.credentials.request(PublishRequest { topic: call.name, ..request });
-    Ok(reply(call.backend.queues.publish(request).await)?.results)
+/// What the headers or the body of a request say about a publish.
+pub(super) struct Draft {
+    pub messages: Vec<Message>,
+    schema_subject: Option<String>,
+    producer: Option<String>,
+    sequence: Option<u64>,
+    if_missing: MissingTopic,
+    must_store: bool,
 }
 
-fn id_of(published: Published) -> Result<String, Fault> {
-    match published.id {
-        Some(id) => Ok(message_id(&id.topic, id.offset)),
-        None => Err(from_status(&Status::new(published.code.into(), published.error))),
+impl Draft {
+    fn into_request(self, topic: &str) -> Result<Publish, Fault> {
+        let request = Publish::new(TopicName::parse(topic)?, self.messages);
+        let producer = self.producer.unwrap_or_default();
+        Ok(Publish {
+            schema_subject: self.schema_subject.filter(|subject| !subject.is_empty()),
+            if_missing: self.if_missing,
+            must_store: self.must_store,
+            sequence: ProducerSequence::parse(producer, self.sequence.unwrap_or(0))?,
+            ..request
+        })
     }
+}
+
+async fn send(call: Call, draft: Draft) -> Result<Published, Fault> {
+    let request = draft.into_request(&call.name);
+    let request = call.backend.well_formed(Operation::Publish, &call.credentials, request).await?;
+    Ok(call.backend.queues.publish(&call.credentials, request).await?)
+}
+
+fn id_text(id: &MessageId) -> String {
+    message_id(id.topic.as_str(), id.offset.0)
 }
 
 fn is_message_option(header: &str) -> bool {
@@ -68,12 +89,12 @@ fn is_mislabelled_form(content_type: &str, payload: &[u8]) -> bool {
         && !(payload.contains(&b'=') && payload.iter().all(is_encoded))
 }
 
-/// Builds the RPC request for a `:publish` from its headers and body. The caller sets the topic.
+/// Reads the headers and the body of a `:publish`.
 pub(super) fn from_headers(
     headers: &HeaderMap,
     payload: Bytes,
     now: WallMs,
-) -> Result<PublishRequest, Fault> {
+) -> Result<Draft, Fault> {
     let mut message = Message { payload, publish_time: now.0, ..Message::default() };
     let mut subject = None;
     let mut producer = None;
@@ -108,12 +129,13 @@ pub(super) fn from_headers(
         }
     }
     let sequence = sequence.map(|text| parse_number("Danube-Sequence", &text, SEQUENCE));
-    Ok(PublishRequest {
+    Ok(Draft {
         messages: vec![message],
-        producer: producer.unwrap_or_default(),
-        sequence: sequence.transpose()?.unwrap_or(0),
-        schema_subject: subject.unwrap_or_default(),
-        ..PublishRequest::default()
+        schema_subject: subject,
+        producer,
+        sequence: sequence.transpose()?,
+        if_missing: MissingTopic::CreateQueue,
+        must_store: false,
     })
 }
 
@@ -125,11 +147,8 @@ fn attribute_name(header: &str) -> Result<&str, Fault> {
     })
 }
 
-/// Builds the RPC request for a `:batch` from its JSON body. The caller sets the topic.
-pub(super) fn from_batch(
-    batch: BatchRequest,
-    headers: &HeaderMap,
-) -> Result<PublishRequest, Fault> {
+/// Reads the JSON body of a `:batch`.
+pub(super) fn from_batch(batch: BatchRequest, headers: &HeaderMap) -> Result<Draft, Fault> {
     if let Some(name) = headers.keys().find(|name| is_message_option(name.as_str())) {
         return Err(Fault::invalid(format!(
             "header `{name}` applies only to `:publish`; give each message of a batch its own `key` and `attributes`"
@@ -148,14 +167,18 @@ pub(super) fn from_batch(
             ..Message::default()
         });
     }
-    Ok(PublishRequest {
+    let if_missing = match batch.create_as {
+        _ if batch.must_exist == Some(true) => MissingTopic::Fail,
+        Some(TopicKind::Reliable) => MissingTopic::CreateAs(Delivery::Reliable),
+        Some(TopicKind::NonReliable) => MissingTopic::CreateAs(Delivery::NonReliable),
+        None => MissingTopic::CreateQueue,
+    };
+    Ok(Draft {
         messages,
-        schema_subject: batch.schema.unwrap_or_default(),
-        producer: batch.producer.unwrap_or_default(),
-        sequence: batch.sequence.map_or(0, NonZeroU64::get),
-        create_as: TopicKind::number(batch.create_as),
+        schema_subject: batch.schema,
+        producer: batch.producer,
+        sequence: batch.sequence.map(NonZeroU64::get),
+        if_missing,
         must_store: batch.must_store.unwrap_or(false),
-        must_exist: batch.must_exist.unwrap_or(false),
-        ..PublishRequest::default()
     })
 }

@@ -5,7 +5,6 @@ use super::call::Call;
 use super::json::error::Error;
 use super::json::payload::{Base64, Payload, require_one_payload};
 use super::response::json_response;
-use crate::backend::reply;
 use axum::response::Response;
 use danube_broker_registry::convert::{Conversion, convert};
 use danube_core::{Fault, FaultKind, TopicName};
@@ -68,9 +67,9 @@ pub(super) async fn of_topic(call: Call) -> Result<Response, Fault> {
     let (subject, is_enforced) = if let Some(subject) = call.query.get("subject") {
         (subject.to_owned(), None)
     } else {
-        let request =
-            call.credentials.request(GetTopicSchemaConfigRequest { topic_name: call.name.clone() });
-        let config = reply(call.backend.registry.get_topic_schema_config(request).await)?;
+        let request = GetTopicSchemaConfigRequest { topic_name: call.name.clone() };
+        let config =
+            call.backend.registry.get_topic_schema_config(&call.credentials, request).await?;
         (config.schema_subject, Some(config.validation_policy.eq_ignore_ascii_case("enforce")))
     };
     let found = fetch(&call, Which::Subject(subject), None).await?;
@@ -119,12 +118,12 @@ async fn fetch(
     version: Option<u32>,
 ) -> Result<GetSchemaResponse, Fault> {
     let request = GetSchemaRequest { which: Some(which), version };
-    let get = || call.backend.native_schemas.get_schema(call.credentials.request(request.clone()));
-    match reply(get().await) {
+    let get = || call.backend.native_schemas.get_schema(&call.credentials, request.clone());
+    match get().await.map_err(Fault::from) {
         // The version may have just been registered through another broker.
         Err(fault) if fault.kind == FaultKind::NotFound => {
             call.backend.catalog.catch_up().await;
-            reply(get().await)
+            Ok(get().await?)
         }
         found => found,
     }

@@ -2,7 +2,6 @@
 
 use super::call::Call;
 use super::response::json_response;
-use crate::backend::reply;
 use axum::response::Response;
 use danube_core::{Fault, FaultKind};
 use danube_wire::proto::control::CreateSubscriptionRequest;
@@ -45,15 +44,21 @@ pub(super) struct ProbeResponse {
 
 pub(super) async fn create(call: Call) -> Result<Response, Fault> {
     call.body.json::<Empty>()?;
-    let request = call.credentials.request(CreateQueueRequest { topic: call.name });
-    reply(call.backend.tasks.create_queue(request).await)?;
+    let request = CreateQueueRequest { topic: call.name };
+    call.backend.tasks.create_queue(&call.credentials, request).await?;
     Ok(json_response(&Empty {}))
 }
 
 pub(super) async fn subscribe(call: Call) -> Result<Response, Fault> {
     let SubscribeRequest { subscription, r#type, position } = call.body.json()?;
     let create = CreateSubscriptionRequest { topic: call.name, subscription, r#type, position };
-    match reply(call.backend.control.create_subscription(call.credentials.request(create)).await) {
+    match call
+        .backend
+        .admin
+        .create_subscription(&call.credentials, create)
+        .await
+        .map_err(Fault::from)
+    {
         Err(fault) if fault.kind != FaultKind::AlreadyExists => Err(fault),
         result => Ok(json_response(&SubscribeResponse { created: result.is_ok() })),
     }
@@ -62,8 +67,8 @@ pub(super) async fn subscribe(call: Call) -> Result<Response, Fault> {
 pub(super) async fn probe(call: Call) -> Result<Response, Fault> {
     let offset =
         call.query.get("offset").map(|_| call.query.number("offset", OFFSET)).transpose()?;
-    let request = call.credentials.request(ProbeTaskRequest { topic: call.name, offset });
-    let probe = reply(call.backend.tasks.probe_task(request).await)?;
+    let request = ProbeTaskRequest { topic: call.name, offset };
+    let probe = call.backend.tasks.probe_task(&call.credentials, request).await?;
     let is_lost = offset.map(|_| probe.is_lost);
     Ok(json_response(&ProbeResponse { has_consumers: probe.has_consumers, is_lost }))
 }

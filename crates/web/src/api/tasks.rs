@@ -3,7 +3,6 @@
 use super::call::Call;
 use super::json::tasks as json;
 use super::response::json_response;
-use crate::backend::reply;
 use axum::response::Response;
 use danube_core::task::TaskId;
 use danube_core::{Fault, FaultKind, TopicName};
@@ -63,8 +62,8 @@ async fn get_results(
 ) -> Result<proto::GetResultsResponse, Fault> {
     let _permit = (request.wait_ms > 0).then(|| call.watchers.enter()).transpose()?;
     let topic = request.topic.clone();
-    let response = call.backend.tasks.get_results(call.credentials.request(request));
-    let found = call.backend.unless_stopping(async { reply(response.await) }).await;
+    let response = call.backend.tasks.get_results(&call.credentials, request);
+    let found = call.backend.unless_stopping(async { Ok(response.await?) }).await;
     found.map_err(|fault| match fault.kind {
         FaultKind::NotFound => partition_required(call, &topic).unwrap_or(fault),
         _ => fault,
@@ -82,14 +81,14 @@ fn partition_required(call: &Call, topic: &str) -> Option<Fault> {
 }
 
 pub(super) async fn list(call: Call) -> Result<Response, Fault> {
-    let request = call.credentials.request(proto::ListTasksRequest {
+    let request = proto::ListTasksRequest {
         topic: call.query.text("topic"),
         task: call.query.text("task"),
         root: call.query.text("root"),
         state: call.query.text("state"),
         limit: call.query.number("limit", LIMIT)? as u32,
-    });
-    let listed = reply(call.backend.tasks.list_tasks(request).await)?;
+    };
+    let listed = call.backend.tasks.list_tasks(&call.credentials, request).await?;
     Ok(json_response(&json::TaskList {
         tasks: listed.tasks.into_iter().map(json::Task::from).collect(),
         states: listed.states.into_iter().collect(),
@@ -100,12 +99,10 @@ pub(super) async fn list(call: Call) -> Result<Response, Fault> {
 
 pub(super) async fn cancel(call: Call) -> Result<Response, Fault> {
     let json::CancelRequest { root, reason } = call.body.json()?;
-    let request = call.credentials.request(proto::CancelTasksRequest {
-        topic: call.name,
-        root,
-        reason: reason.unwrap_or_default(),
-    });
-    let interrupted = reply(call.backend.tasks.cancel_tasks(request).await)?.interrupted;
+    let request =
+        proto::CancelTasksRequest { topic: call.name, root, reason: reason.unwrap_or_default() };
+    let interrupted =
+        call.backend.tasks.cancel_tasks(&call.credentials, request).await?.interrupted;
     Ok(json_response(&json::CancelResponse { interrupted }))
 }
 
@@ -116,12 +113,13 @@ pub(super) async fn resume(call: Call) -> Result<Response, Fault> {
     if id.topic != topic && id.topic.base() != topic {
         return Err(Fault::invalid(format!("task `{id}` is not in topic `{topic}`")));
     }
-    let request = call.credentials.request(proto::ResumeTaskRequest {
+    let request = proto::ResumeTaskRequest {
         task,
         subscription: subscription.unwrap_or_default(),
         answer: answer.unwrap_or_default().0,
-    });
-    let subscriptions = reply(call.backend.tasks.resume_task(request).await)?.subscriptions;
+    };
+    let subscriptions =
+        call.backend.tasks.resume_task(&call.credentials, request).await?.subscriptions;
     Ok(json_response(&json::ResumeResponse { subscriptions }))
 }
 
@@ -135,15 +133,15 @@ pub(super) async fn set_schedule(call: Call) -> Result<Response, Fault> {
         key: schedule.key,
         attributes: schedule.attributes.unwrap_or_default(),
     });
-    let request =
-        call.credentials.request(proto::SetScheduleRequest { topic: call.name, name, schedule });
-    let next = reply(call.backend.tasks.set_schedule(request).await)?.next;
+    let request = proto::SetScheduleRequest { topic: call.name, name, schedule };
+    let next = call.backend.tasks.set_schedule(&call.credentials, request).await?.next;
     Ok(json_response(&json::ScheduleResponse { next }))
 }
 
 pub(super) async fn list_schedules(call: Call) -> Result<Response, Fault> {
-    let request = call.credentials.request(proto::ListSchedulesRequest { topic: call.name });
-    let listed = reply(call.backend.tasks.list_schedules(request).await)?.schedules.into_iter();
+    let request = proto::ListSchedulesRequest { topic: call.name };
+    let listed =
+        call.backend.tasks.list_schedules(&call.credentials, request).await?.schedules.into_iter();
     let schedules = listed.map(|proto::ListedSchedule { name, when, next }| json::ListedSchedule {
         name,
         when,

@@ -6,10 +6,8 @@ use super::{events, leases, openapi, publish};
 use crate::body::parse_json;
 use axum::http::{HeaderMap, HeaderName, HeaderValue};
 use bytes::Bytes;
-use danube_core::{Fault, FaultKind, WallMs};
-use danube_wire::proto::queue::Stored;
-use danube_wire::proto::stream::Message;
-use danube_wire::proto::stream::position::At;
+use danube_broker_api::queues::{Message, Stored};
+use danube_core::{Fault, FaultKind, Offset, Position, WallMs};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use proptest::collection::{btree_map, vec};
 use proptest::prelude::*;
@@ -103,21 +101,21 @@ proptest! {
 
     #[test]
     fn a_message_is_one_event_and_resumes_after_itself(payload in payloads(), offset in 0..u64::MAX) {
-        let message = Some(Message { payload: payload.clone().into(), ..Message::default() });
-        let event = events::message_events("/a/b", vec![Stored { offset, message }]);
+        let message = Message { payload: payload.clone().into(), ..Message::default() };
+        let event = events::message_events("/a/b", vec![Stored { offset: Offset(offset), message }]);
         let lines: Vec<_> = event.split(['\n', '\r']).collect();
         prop_assert_eq!(&lines[2..], ["", ""]);
         let data: Value = serde_json::from_str(&lines[1]["data: ".len()..])?;
         prop_assert_eq!(data["text"].as_str(), str::from_utf8(&payload).ok());
         let resumed = events::start(Some("earliest"), lines[0].strip_prefix("id: "))?;
-        prop_assert_eq!(resumed, At::Offset(offset + 1));
+        prop_assert_eq!(resumed, Position::Offset(Offset(offset + 1)));
     }
 
     #[test]
     fn a_position_resumes_at_itself(next in prop_oneof![Just(0), any::<u64>()], junk in "-?[0-9a]{0,41}") {
         let event = events::position_event(next);
         let id = event.lines().find_map(|line| line.strip_prefix("id: "));
-        prop_assert_eq!(events::start(None, id)?, At::Offset(next));
+        prop_assert_eq!(events::start(None, id)?, Position::Offset(Offset(next)));
         prop_assert!(is_ok_or_invalid(events::start(None, Some(&junk))));
     }
 }

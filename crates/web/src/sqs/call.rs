@@ -7,15 +7,15 @@ use super::address::{ACCOUNT, CredentialScope, is_identifier, topic_of_url};
 use super::error::{ErrorCode, SqsError};
 use super::params::Params;
 use super::queue::Queue;
-use crate::backend::{Backend, Credentials};
+use crate::backend::{Backend, credentials_of, with_token};
 use axum::http::request::Parts;
 use axum::http::uri::Authority;
+use danube_broker_access::guard::CallContext;
 use danube_broker_access::guard::{AuthRequest, Caller, admit};
 use danube_broker_access::peer::Peer;
 use danube_catalog::access::{Access, of_method};
 use danube_core::{Fault, FaultKind, TopicName};
 use danube_wire::proto::control::ListTopicsRequest;
-use danube_wire::proto::queue::CountRequest;
 
 /// The access rule for finding a queue and reading its attributes.
 pub(super) const LOOKUP: &Access = &of_method("Queues", "count");
@@ -24,7 +24,7 @@ const AUTHORITY_LEN: usize = 260;
 
 pub(super) struct Call<'a> {
     pub backend: &'a Backend,
-    pub credentials: Credentials,
+    pub credentials: CallContext,
     pub namespace: &'a str,
     /// The region that the client has signed for. It only appears in ARNs.
     pub region: &'a str,
@@ -40,8 +40,8 @@ impl<'a> Call<'a> {
         let scope = header(head, "authorization").and_then(CredentialScope::parse);
         let access_key = scope.as_ref().map(|scope| scope.access_key);
         let credentials = match header(head, "x-amz-security-token").or(access_key) {
-            Some(token) => Credentials::of(head).with_token(token)?,
-            None => Credentials::of(head),
+            Some(token) => with_token(credentials_of(head), token)?,
+            None => credentials_of(head),
         };
         let region = scope.map(|scope| scope.region).filter(|region| is_identifier(region));
         let namespace = backend.options.sqs_namespace.as_str();
@@ -68,10 +68,9 @@ impl<'a> Call<'a> {
         rule: &'static Access,
         topic: &TopicName,
     ) -> Result<(), SqsError> {
-        let about = CountRequest { topic: topic.to_string(), ..Default::default() };
         let access = &self.backend.access;
-        let request = self.credentials.request(about);
-        admit(access, rule, AuthRequest::of(access, &request)).await?;
+        let request = AuthRequest::of(access, &self.credentials, topic);
+        admit(access, rule, request).await?;
         Ok(())
     }
 
@@ -81,9 +80,9 @@ impl<'a> Call<'a> {
         const LIST: &Access = &of_method("Control", "list_topics");
         let about = ListTopicsRequest::default();
         let access = &self.backend.access;
-        let request = self.credentials.request(about);
-        let admitted = admit(access, LIST, AuthRequest::of(access, &request)).await?;
-        Ok(Caller::of(&request, admitted.claims))
+        let request = AuthRequest::of(access, &self.credentials, &about);
+        let admitted = admit(access, LIST, request).await?;
+        Ok(Caller::of(&self.credentials, admitted.claims))
     }
 
     /// Returns the queue that `QueueUrl` names. Its settings may lag a change made through another

@@ -4,6 +4,7 @@ use axum::body::Body;
 use axum::http::header::CONTENT_TYPE;
 use axum::http::{HeaderValue, StatusCode};
 use axum::response::Response;
+use danube_broker_api::CallError;
 use danube_core::{Fault, FaultKind, text};
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -81,6 +82,12 @@ pub(super) fn invalid(message: impl AsRef<str>) -> SqsError {
 
 pub(super) fn missing(parameter: &str) -> SqsError {
     ErrorCode::MissingParameter.because(format!("the request needs `{parameter}`"))
+}
+
+impl From<CallError> for SqsError {
+    fn from(error: CallError) -> SqsError {
+        error.fault.into()
+    }
 }
 
 impl From<Fault> for SqsError {

@@ -8,7 +8,6 @@ use super::labels::is_tag;
 use super::params::{Params, TextMap};
 use super::queue::{Queue, SUBSCRIPTION};
 use super::queue_attributes::report;
-use crate::backend::reply;
 use danube_catalog::access::Permission;
 use danube_core::{NamespaceName, TopicName};
 use danube_wire::proto::queue::{CountRequest, CountResponse, FindReadyRequest};
@@ -81,9 +80,9 @@ async fn count(call: &Call<'_>, queue: &Queue) -> Result<CountResponse, SqsError
                 must_exist: true,
                 ..Default::default()
             };
-            let _ = queues.find_ready(call.credentials.request(find)).await;
+            let _ = queues.find_ready(&call.credentials, find).await;
         }
-        let part = reply(queues.count(call.credentials.request(request)).await)?;
+        let part = queues.count(&call.credentials, request).await?;
         total.waiting += part.waiting;
         total.running += part.running;
         total.delayed += part.delayed;

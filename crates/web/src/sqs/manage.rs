@@ -7,7 +7,6 @@ use super::labels::{LabelChange, is_tag};
 use super::params::{Params, TextMap};
 use super::queue::SUBSCRIPTION;
 use super::queue_attributes::{AttributeChange, LAST_MODIFIED, default_policy, fifo_mismatch};
-use crate::backend::reply;
 use danube_broker_telemetry::Clock;
 use danube_catalog::TopicOverrides;
 use danube_catalog::access::{Access, of_method};
@@ -60,7 +59,7 @@ async fn create_missing(
     change: AttributeChange,
     mut labels: LabelChange,
 ) -> Result<(), SqsError> {
-    let control = &call.backend.control;
+    let control = &call.backend.admin;
     let view = call.backend.catalog.view();
     let adopted = view.partitions(topic).first().and_then(|first| view.topic(first));
     let current = adopted.map_or_else(TopicOverrides::default, |topic| (*topic.overrides).clone());
@@ -75,7 +74,9 @@ async fn create_missing(
             intent: Some("task_queue".to_owned()),
             ..Default::default()
         };
-        created(reply(control.create_topic(call.credentials.request(request)).await).map(drop))?;
+        created(
+            control.create_topic(&call.credentials, request).await.map_err(Fault::from).map(drop),
+        )?;
     }
     set_policy(call, topic, &change.policy).await?;
     let mut settings = TextMap::from([("lease_max".to_owned(), "12h".to_owned())]);
@@ -92,7 +93,13 @@ async fn create_missing(
         r#type: Some(kind.as_str().to_owned()),
         ..Default::default()
     };
-    created(reply(control.create_subscription(call.credentials.request(request)).await).map(drop))
+    created(
+        control
+            .create_subscription(&call.credentials, request)
+            .await
+            .map_err(Fault::from)
+            .map(drop),
+    )
 }
 
 /// Converts the result of creating a topic or subscription. `AlreadyExists` is a success, since a
@@ -151,7 +158,7 @@ pub(super) async fn untag(call: &Call<'_>, mut params: Params) -> Result<Value, 
 pub(super) async fn purge(call: &Call<'_>, mut params: Params) -> Result<Value, SqsError> {
     let queue = call.latest_queue(PURGE, &mut params).await?;
     let request = PurgeTopicRequest { name: queue.topic.to_string(), ..Default::default() };
-    let purged = reply(call.backend.control.purge_topic(call.credentials.request(request)).await)?;
+    let purged = call.backend.admin.purge_topic(&call.credentials, request).await?;
     match purged.partitions.into_iter().find_map(|partition| partition.error) {
         Some(error) => Err(ErrorCode::ServiceUnavailable.because(error)),
         None => Ok(json!({})),
@@ -161,7 +168,7 @@ pub(super) async fn purge(call: &Call<'_>, mut params: Params) -> Result<Value, 
 pub(super) async fn delete(call: &Call<'_>, mut params: Params) -> Result<Value, SqsError> {
     let queue = call.latest_queue(DELETE, &mut params).await?;
     let request = TopicRequest { name: queue.topic.to_string() };
-    reply(call.backend.topic_admin.delete_topic(call.credentials.request(request)).await)?;
+    call.backend.admin.delete_topic(&call.credentials, request).await?;
     Ok(json!({}))
 }
 
@@ -181,12 +188,17 @@ async fn set_policy(
     topic: &TopicName,
     policy: &FailurePolicy,
 ) -> Result<(), Fault> {
-    let request = call.credentials.request(SetSubscriptionFailurePolicyRequest {
+    let request = SetSubscriptionFailurePolicyRequest {
         topic: topic.to_string(),
         subscription: SUBSCRIPTION.to_string(),
         failure_policy: Some(to_admin_failure_policy(policy)?),
-    });
-    reply(call.backend.topic_admin.set_subscription_failure_policy(request).await).map(drop)
+    };
+    call.backend
+        .admin
+        .set_subscription_failure_policy(&call.credentials, request)
+        .await
+        .map_err(Fault::from)
+        .map(drop)
 }
 
 async fn configure(
@@ -195,12 +207,17 @@ async fn configure(
     labels: LabelChange,
     queue_settings: TextMap,
 ) -> Result<(), Fault> {
-    let request = call.credentials.request(ConfigureTopicRequest {
+    let request = ConfigureTopicRequest {
         topic: topic.to_string(),
         labels: labels.set.into_iter().collect(),
         clear: labels.remove.iter().map(|key| format!("labels.{key}")).collect(),
         queue: queue_settings.into_iter().collect(),
         ..Default::default()
-    });
-    reply(call.backend.control.configure_topic(request).await).map(drop)
+    };
+    call.backend
+        .admin
+        .configure_topic(&call.credentials, request)
+        .await
+        .map_err(Fault::from)
+        .map(drop)
 }

@@ -11,15 +11,15 @@ use super::queue_attributes::{
     SHORTEST_LEASE_MS, VISIBILITY_SECONDS_MAX, WAIT, WAIT_SECONDS_MAX, lease_ms,
 };
 use super::settle::visibility;
-use crate::backend::reply;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use danube_broker_api::queues::{
+    Lease, Message, Pull, PullCreates, PullSource, Settle, Settlement,
+};
 use danube_broker_telemetry::Clock;
 use danube_catalog::access::{Access, of_method};
 use danube_core::TopicName;
 use danube_core::task::attribute::{DEDUP_KEY, FAIRNESS_KEY};
-use danube_wire::proto::queue::{Leased, PullRequest, SettleRequest, Settlement};
-use danube_wire::proto::stream::Message;
 use danube_wire::record::header::{ORIGINAL_TOPIC, ORIGINAL_TOPIC_OFFSET};
 use serde::Serialize;
 use serde_json::Value;
@@ -58,25 +58,20 @@ pub(super) async fn messages(
 ) -> Result<ReceiveResponse, SqsError> {
     let queue = call.queue(PULL, &mut params).await?;
     let wait_seconds = params.number("WaitTimeSeconds", 0..=WAIT_SECONDS_MAX)?;
-    let request = PullRequest {
-        topic: queue.topic.to_string(),
-        subscription: SUBSCRIPTION.to_string(),
-        max: params.number("MaxNumberOfMessages", 1..=SQS_BATCH_LEN_MAX as u64)?.unwrap_or(1)
-            as u32,
+    let max = params.number("MaxNumberOfMessages", 1..=SQS_BATCH_LEN_MAX as u64)?.unwrap_or(1);
+    let request = Pull {
+        max: max as u32,
         wait_ms: wait_seconds.unwrap_or_else(|| WAIT.number(queue.labels())) * 1_000,
-        lease_ms: params
-            .number("VisibilityTimeout", 0..=VISIBILITY_SECONDS_MAX)?
-            .map_or(0, lease_ms),
-        must_exist: true,
-        ..Default::default()
+        lease_ms: params.number("VisibilityTimeout", 0..=VISIBILITY_SECONDS_MAX)?.map(lease_ms),
+        creates: PullCreates::Nothing,
+        ..Pull::new(PullSource::Topic(queue.topic.clone()), SUBSCRIPTION.clone())
     };
     let system_names =
         [params.names("AttributeNames")?, params.names("MessageSystemAttributeNames")?].concat();
     let attribute_names = params.names("MessageAttributeNames")?;
     drop(params);
-    let pulled = reply(call.backend.queues.pull(call.credentials.request(request)).await)
-        .map_err(|fault| queue_error(&queue.topic, fault))?
-        .messages;
+    let pulled = call.backend.queues.pull(&call.credentials, request).await;
+    let pulled = pulled.map_err(|error| queue_error(&queue.topic, error.fault))?.leases;
     let mut response = ReceiveResponse::default();
     if !pulled.is_empty() {
         end_shortest_leases(call, &pulled).await;
@@ -91,19 +86,15 @@ pub(super) async fn messages(
 }
 
 /// Makes messages with a visibility timeout of 0 visible before the client's next request.
-async fn end_shortest_leases(call: &Call<'_>, pulled: &[Leased]) {
+async fn end_shortest_leases(call: &Call<'_>, pulled: &[Lease]) {
     let settlements: Vec<_> = pulled
         .iter()
         .filter(|leased| leased.lease_ms <= SHORTEST_LEASE_MS)
-        .map(|leased| Settlement { receipt: leased.receipt.clone(), action: Some(visibility(0)) })
+        .map(|leased| Settlement { receipt: leased.receipt, action: visibility(0) })
         .collect();
     if !settlements.is_empty() {
         // After an error the leases expire by themselves.
-        let _ = call
-            .backend
-            .queues
-            .settle(call.credentials.request(SettleRequest { settlements }))
-            .await;
+        let _ = call.backend.queues.settle(&call.credentials, Settle(settlements)).await;
     }
 }
 
@@ -115,9 +106,7 @@ struct MessageRenderer<'a> {
 }
 
 impl MessageRenderer<'_> {
-    fn render(&self, leased: Leased) -> ReceivedMessage {
-        let id = leased.id.unwrap_or_default();
-        let mut message = leased.message.unwrap_or_default();
+    fn render(&self, Lease { receipt, mut message, .. }: Lease) -> ReceivedMessage {
         let body = match std::str::from_utf8(&message.payload) {
             Ok(text) => text.to_owned(),
             Err(_) => {
@@ -127,16 +116,16 @@ impl MessageRenderer<'_> {
         };
         let message_id = self
             .original_id(&message)
-            .unwrap_or_else(|| self.queue.message_id(id.topic_id, id.offset));
+            .unwrap_or_else(|| self.queue.message_id(receipt.topic.0, receipt.offset.0));
         let attributes = MessageAttributes::load(&message.attributes, &self.attribute_names);
         let attributes_md5 = attributes.md5();
         ReceivedMessage {
             message_id,
-            receipt_handle: leased.receipt,
+            receipt_handle: receipt.to_string(),
             body_md5: md5_hex(body.as_bytes()),
             body,
             attributes: (!self.system_names.is_empty())
-                .then(|| self.system_attributes(&message, leased.attempt, id.offset)),
+                .then(|| self.system_attributes(&message, receipt.attempt, receipt.offset.0)),
             message_attributes: attributes_md5.is_some().then(|| attributes.into_json()),
             attributes_md5,
         }

@@ -10,17 +10,13 @@ use super::queue::{Queue, md5_hex, sequence_number};
 use super::queue_attributes::{
     CONTENT_DEDUP, DEDUP_SCOPE, DELAY, DELAY_SECONDS_MAX, MESSAGE_SIZE, SQS_MESSAGE_LEN_MAX,
 };
-use crate::backend::reply;
+use danube_broker_api::queues::{Message, MissingTopic, Publish};
 use danube_broker_telemetry::Clock;
 use danube_catalog::access::{Access, of_method};
-use danube_core::WallMs;
 use danube_core::task::attribute::{DEDUP_KEY, DELIVER_AT, FAIRNESS_KEY};
-use danube_wire::proto::queue::PublishRequest;
-use danube_wire::proto::stream::Message;
-use danube_wire::status::from_status;
+use danube_core::{Fault, WallMs};
 use ring::digest::{SHA256, digest};
 use serde::Serialize;
-use tonic::{Code, Status};
 
 const PUBLISH: &Access = &of_method("Queues", "publish");
 /// Maximum length of a group id and of a deduplication id.
@@ -79,24 +75,19 @@ async fn publish(
     if messages.is_empty() {
         return Ok(outcomes);
     }
-    let request = PublishRequest {
-        topic: queue.topic.to_string(),
-        messages,
-        must_exist: true,
+    let request = Publish {
+        if_missing: MissingTopic::Fail,
         must_store: true,
-        ..Default::default()
+        ..Publish::new(queue.topic.clone(), messages)
     };
-    let published = reply(call.backend.queues.publish(call.credentials.request(request)).await)
-        .map_err(|fault| queue_error(&queue.topic, fault))?;
-    let mut results = published.results.into_iter();
+    let published = call.backend.queues.publish(&call.credentials, request).await;
+    let published = published.map_err(|error| queue_error(&queue.topic, error.fault))?;
+    let mut results = published.into_iter();
     let complete = |outcome: Outcome<SentMessage>| -> Outcome<SentMessage> {
         let mut response = outcome?;
-        let result = results.next().unwrap_or_default();
-        let id = result
-            .id
-            .ok_or_else(|| from_status(&Status::new(Code::from(result.code), result.error)))?;
-        response.message_id = queue.message_id(id.topic_id, id.offset);
-        response.sequence_number = rules.is_fifo.then(|| sequence_number(id.offset));
+        let id = results.next().ok_or_else(|| Fault::internal("a publish has no result"))??;
+        response.message_id = queue.message_id(id.topic_id.0, id.offset.0);
+        response.sequence_number = rules.is_fifo.then(|| sequence_number(id.offset.0));
         Ok(response)
     };
     Ok(outcomes.into_iter().map(complete).collect())

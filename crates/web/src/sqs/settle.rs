@@ -6,10 +6,8 @@ use super::error::{ErrorCode, SqsError, missing};
 use super::params::Params;
 use super::queue::Queue;
 use super::queue_attributes::VISIBILITY_SECONDS_MAX;
-use crate::backend::reply;
+use danube_broker_api::queues::{Ack, Action, Extend, Nack, Settle, Settlement};
 use danube_catalog::access::{Access, of_method};
-use danube_wire::proto::queue::settlement::Action;
-use danube_wire::proto::queue::{Ack, Extend, Nack, SettleRequest, Settlement};
 use serde_json::{Value, json};
 
 const SETTLE: &Access = &of_method("Queues", "settle");
@@ -57,8 +55,7 @@ async fn settle(
     if settlements.is_empty() {
         return Ok(outcomes);
     }
-    let request = call.credentials.request(SettleRequest { settlements });
-    let settled = reply(call.backend.queues.settle(request).await)?.outcomes;
+    let settled = call.backend.queues.settle(&call.credentials, Settle(settlements)).await?;
     for (outcome, settled) in outcomes.iter_mut().filter(|outcome| outcome.is_ok()).zip(settled) {
         if settled.is_stale && operation == Operation::ChangeVisibility {
             *outcome = Err(ErrorCode::MessageNotInflight.because(
@@ -70,13 +67,13 @@ async fn settle(
 }
 
 fn parse(queue: &Queue, mut entry: Params, operation: Operation) -> Result<Settlement, SqsError> {
-    let receipt = entry.required("ReceiptHandle")?;
-    if !receipt.parse().is_ok_and(|receipt| queue.has_issued(receipt)) {
+    let handle = entry.required("ReceiptHandle")?;
+    let Some(receipt) = handle.parse().ok().filter(|receipt| queue.has_issued(*receipt)) else {
         return Err(ErrorCode::ReceiptHandleIsInvalid.because(format!(
-            "`{receipt}` is not a receipt handle of queue `{}`",
+            "`{handle}` is not a receipt handle of queue `{}`",
             queue.topic.topic()
         )));
-    }
+    };
     let action = match operation {
         Operation::Delete => Action::Ack(Ack { result: None, may_be_late: true }),
         Operation::ChangeVisibility => {
@@ -84,7 +81,7 @@ fn parse(queue: &Queue, mut entry: Params, operation: Operation) -> Result<Settl
             visibility(seconds.ok_or_else(|| missing("VisibilityTimeout"))?)
         }
     };
-    Ok(Settlement { receipt, action: Some(action) })
+    Ok(Settlement { receipt, action })
 }
 
 /// Returns the settlement action that makes a message visible again after `seconds`. For 0 it is a

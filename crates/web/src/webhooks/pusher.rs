@@ -8,8 +8,8 @@ use super::headers;
 use danube_broker_access::push::{PushEndpoint, PushPolicy};
 use danube_broker_node::{CALL_TIMEOUT, CatalogClient};
 use danube_broker_telemetry::Clock;
-use danube_broker_topics::Topics;
-use danube_broker_topics::topic::{ClientDisposition, ClientSettlement, PulledMessage};
+use danube_broker_topics::topic::{ClientDisposition, PulledMessage};
+use danube_broker_topics::{LeaseIssuer, Topics};
 use danube_core::delivery::{LeaseReceipt, PullDemand};
 use danube_core::task::TaskId;
 use danube_core::{Fault, FaultKind, SubscriptionName, SubscriptionType, TopicName};
@@ -157,16 +157,6 @@ impl Pusher {
         })
     }
 
-    /// Returns whether the topic and subscription that issued `receipt` still exist. It is false
-    /// after a deletion, even if the name is in use again.
-    fn is_current(&self, source: &Source, receipt: LeaseReceipt) -> bool {
-        let view = self.catalog.view();
-        let record = view
-            .topic_by_id(receipt.topic)
-            .and_then(|(_, topic)| topic.subscriptions.get(&source.subscription));
-        record.is_some_and(|record| record.id == receipt.subscription)
-    }
-
     async fn deliver(
         self: Arc<Self>,
         source: Source,
@@ -175,13 +165,13 @@ impl Pusher {
     ) {
         let receipt = message.receipt;
         let disposition = match self.destination(&source) {
-            Ok(Destination { endpoint, .. }) if self.is_current(&source, receipt) => {
+            Ok(Destination { endpoint, .. }) if self.issuer(receipt).is_some() => {
                 self.post(&source, endpoint, message).await
             }
             _ => ClientDisposition::Extend { by_ms: 0 },
         };
         drop(permit);
-        if let Err(fault) = self.settle(&source, receipt, disposition).await {
+        if let Err(fault) = self.settle(receipt, disposition).await {
             tracing::debug!(topic = %source.topic, %fault, "cannot record a webhook's response; the message will be posted again");
         }
     }
@@ -212,18 +202,16 @@ impl Pusher {
         }
     }
 
+    fn issuer(&self, receipt: LeaseReceipt) -> Option<LeaseIssuer> {
+        LeaseIssuer::of(&self.catalog.view(), receipt)
+    }
+
     async fn settle(
         &self,
-        source: &Source,
         receipt: LeaseReceipt,
         disposition: ClientDisposition,
     ) -> Result<(), Fault> {
-        let topic = self.topics.get_by_id(receipt.topic).await?;
-        let Some(topic) = topic.filter(|_| self.is_current(source, receipt)) else { return Ok(()) };
-        let settlement = ClientSettlement {
-            attempt: Some(receipt.attempt_id()),
-            ..ClientSettlement::of(receipt.offset, disposition)
-        };
-        topic.settle(source.subscription.clone(), vec![settlement]).await.map(drop)
+        let Some(issuer) = self.issuer(receipt) else { return Ok(()) };
+        self.topics.settle_leases(issuer, vec![(receipt, disposition)]).await.map(drop)
     }
 }

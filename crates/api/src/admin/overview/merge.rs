@@ -26,9 +26,6 @@ pub(super) fn is_reported_here(deps: &AdminDeps, caller: &Caller, topic: &Topic)
         || caller.unresponsive_brokers.as_ref().is_some_and(|brokers| brokers.0.contains(&owner))
 }
 
-/// Leaves the request unchanged, because every broker is queried for the same page.
-pub(in crate::admin) fn keep_request(_: &mut ListTopicsRequest) {}
-
 /// Merges topic list pages, ending at the last name up to which every broker's list is complete.
 /// The first response decides each topic's owner, because brokers may disagree during a move.
 /// Statistics come from that owner.

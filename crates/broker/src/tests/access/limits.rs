@@ -240,8 +240,11 @@ async fn a_tenant_creates_no_subscription_past_the_limit() {
 async fn durations_beyond_the_limit_are_refused_by_the_calls_that_take_them() {
     let fixture = Fixture::open().await.add_tenants().await;
     let handle = fixture.broker.parts().topics.get(&TopicName::parse(QUEUE).expect("a name")).await;
-    let delayed = [(attribute::DELIVER_AT, "864000000000000000")].into_iter();
-    let refused = handle.expect("it exists").admit_task(delayed).expect_err("27 million years");
+    let attributes = [(attribute::DELIVER_AT.to_owned(), "864000000000000000".to_owned())].into();
+    let delayed = danube_wire::proto::danube::StreamMessage { attributes, ..Default::default() };
+    let candidate = danube_broker_topics::topic::Candidate::Decoded(&delayed);
+    let refused =
+        handle.expect("it exists").message_rules().admit(candidate).expect_err("27 million years");
     assert!(refused.message.contains("2199"), "{refused}");
 
     let too_long = DURATION_MS_MAX + 1_000;

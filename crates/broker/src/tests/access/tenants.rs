@@ -288,9 +288,12 @@ async fn a_foreign_schema_id_in_a_message_reveals_nothing_of_its_subject() {
     assert_eq!(peeked.into_inner().messages[0].decoded, None);
 
     let orders = parts.topics.get(&TopicName::parse("/a/orders").expect("a name")).await;
+    let payload = vec![2].into();
     let tagged =
-        danube_broker_registry::TaggedPayload { schema_id, schema_version: None, payload: &[2] };
-    let refused = orders.expect("it exists").check_schema(tagged).expect_err("enforced");
+        danube_wire::proto::danube::StreamMessage { schema_id, payload, ..Default::default() };
+    let candidate = danube_broker_topics::topic::Candidate::Decoded(&tagged);
+    let refused =
+        orders.expect("it exists").message_rules().admit(candidate).expect_err("enforced");
     assert!(!refused.message.contains("b-avro"), "{refused}");
 }
 

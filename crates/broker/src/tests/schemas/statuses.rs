@@ -58,7 +58,10 @@ async fn each_rejection_has_the_expected_status_code() {
     fixture.create_topic("/default/t").await;
     let get =
         || Request::new(proto::GetTopicSchemaConfigRequest { topic_name: "/default/t".into() });
-    assert_eq!(code(registry.get_topic_schema_config(get()).await), Code::NotFound);
+    assert_eq!(
+        code(SchemaRegistry::get_topic_schema_config(registry, get()).await),
+        Code::NotFound
+    );
     let failed =
         |result: Result<(), Status>| result.map_or_else(|status| status.code(), |()| Code::Ok);
     for (topic, subject, policy, expected) in [
@@ -82,7 +85,10 @@ async fn each_rejection_has_the_expected_status_code() {
         failed(fixture.set_policy("/default/t", "panic", false).await),
         Code::InvalidArgument
     );
-    let config = registry.get_topic_schema_config(get()).await.expect("exists").into_inner();
+    let config = SchemaRegistry::get_topic_schema_config(registry, get())
+        .await
+        .expect("exists")
+        .into_inner();
     assert_eq!(
         (config.schema_subject.as_str(), config.validation_policy.as_str()),
         ("s", "enforce")

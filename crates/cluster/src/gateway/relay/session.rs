@@ -4,25 +4,21 @@
 //! quotas.
 
 use crate::gateway::{Gateway, TopicRoute, forwarded_metadata};
-use danube_broker_access::guard;
+use danube_broker_access::guard::{self, CallContext};
 use danube_catalog::access::Permission;
 use danube_core::TopicName;
 use danube_wire::limit::REQUEST_LEN_MAX;
 use danube_wire::stream::{self, BrokerFrame, ClientFrame};
 use futures::Stream;
 use std::time::Duration;
-use tonic::metadata::MetadataMap;
-use tonic::{Extensions, Request, Streaming};
+use tonic::{Request, Streaming};
 
 const PATH: &str = "/danube.stream.v1.Stream/Session";
 /// How long the other broker may take to accept a session.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The headers and the connection of a client's call.
-pub struct ClientCall {
-    pub metadata: MetadataMap,
-    pub extensions: Extensions,
-}
+/// A client's call that opens a session.
+pub struct ClientCall(pub CallContext);
 
 impl ClientCall {
     /// Returns the URL of the other broker that serves `topic`. Returns `None` if this broker must
@@ -42,8 +38,7 @@ impl ClientCall {
         let TopicRoute::Remote(_, url) = TopicRoute::resolve(gateway, &view, &topic, PATH) else {
             return None;
         };
-        let call = (&self.metadata, &self.extensions);
-        guard::may_forward(&gateway.access, &view, call, permission, &topic).then_some(url)
+        guard::may_forward(&gateway.access, &view, &self.0, permission, &topic).then_some(url)
     }
 
     /// Opens a session at `url` that sends `frames`.
@@ -58,7 +53,7 @@ impl ClientCall {
     ) -> Result<Streaming<BrokerFrame>, String> {
         let mut channel = gateway.peers.channel(url).await?;
         let mut request = Request::new(frames);
-        *request.metadata_mut() = forwarded_metadata(&self.metadata, &self.extensions);
+        *request.metadata_mut() = forwarded_metadata(&self.0);
         let opening = stream::open(&mut channel, request, REQUEST_LEN_MAX);
         match tokio::time::timeout(OPEN_TIMEOUT, opening).await {
             Ok(Ok(response)) => Ok(response.into_inner()),

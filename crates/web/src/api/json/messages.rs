@@ -2,6 +2,7 @@
 
 use super::error::Error;
 use super::payload::{Base64, Payload, require_one_payload};
+use danube_core::task::attribute::{ANSWER, CHECKPOINT};
 use danube_wire::proto::stream;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -129,6 +130,20 @@ pub(crate) struct LeasedMessage {
     /// The answer with which a parked task was resumed, in base64.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub answer: Option<String>,
+}
+
+impl LeasedMessage {
+    /// Moves the checkpoint and the answer out of the attributes of `message`.
+    pub(crate) fn new(
+        mut message: Message,
+        receipt: String,
+        attempt: u32,
+        lease_ms: u64,
+    ) -> LeasedMessage {
+        let checkpoint = message.attributes.remove(CHECKPOINT);
+        let answer = message.attributes.remove(ANSWER);
+        LeasedMessage { message, receipt, attempt, lease_ms, checkpoint, answer }
+    }
 }
 
 #[derive(Serialize, JsonSchema)]

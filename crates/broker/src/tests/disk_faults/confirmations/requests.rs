@@ -126,14 +126,14 @@ async fn pull(parts: &Parts, topic: &TopicName) -> Response {
         lease_ms: LEASE_MS,
         ..PullRequest::default()
     };
-    let pulled = parts.queues.pull(Request::new(request)).await.ok()?.into_inner();
+    let pulled = Queues::pull(&parts.queues, Request::new(request)).await.ok()?.into_inner();
     Some(Claim::Leased(pulled.messages.first()?.receipt.parse().expect("a receipt")))
 }
 
 async fn settle(parts: &Parts, receipt: LeaseReceipt, settlement: Settlement) -> Response {
     let settlements =
         vec![queue::Settlement { receipt: receipt.to_string(), action: Some(settlement.action()) }];
-    parts.queues.settle(Request::new(SettleRequest { settlements })).await.ok()?;
+    Queues::settle(&parts.queues, Request::new(SettleRequest { settlements })).await.ok()?;
     // Each receipt is settled in only one way, so a stale one reports that this has happened.
     Some(match settlement {
         Settlement::Ack | Settlement::AckWithResult => Claim::Finished(receipt.offset),
@@ -145,7 +145,7 @@ async fn settle(parts: &Parts, receipt: LeaseReceipt, settlement: Settlement) ->
 async fn resume(parts: &Parts, topic: &TopicName, offset: Offset) -> Response {
     let tasks = TaskService { dispatcher: parts.dispatcher.clone(), deps: parts.task_deps.clone() };
     let request = ResumeTaskRequest { task: format!("{topic}@{offset}"), ..Default::default() };
-    match tasks.resume_task(Request::new(request)).await {
+    match Tasks::resume_task(&tasks, Request::new(request)).await {
         Err(status) if status.code() != Code::FailedPrecondition => None,
         _ => Some(Claim::NotParked(offset)),
     }
@@ -154,7 +154,8 @@ async fn resume(parts: &Parts, topic: &TopicName, offset: Offset) -> Response {
 async fn purge(parts: &Parts, topic: &TopicName, to: u64) -> Response {
     let position = Some(format!("offset:{to}"));
     let request = PurgeTopicRequest { name: topic.to_string(), position, dry_run: false };
-    let purged = parts.admin().purge_topic(Request::new(request)).await.ok()?.into_inner();
+    let purged =
+        Control::purge_topic(&parts.admin(), Request::new(request)).await.ok()?.into_inner();
     let partition = purged.partitions.into_iter().find(|partition| partition.error.is_none())?;
     Some(Claim::PurgedBelow(Offset(partition.new_start)))
 }

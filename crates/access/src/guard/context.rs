@@ -1,0 +1,38 @@
+//! What the broker knows about the origin of a call, whichever protocol carried it.
+
+use super::UnresponsiveBrokers;
+use crate::peer::Peer;
+use axum::http::HeaderMap;
+use danube_wire::peer::FORWARDED;
+
+/// The headers and the connection of a call. They authenticate it, here and at another broker.
+#[derive(Debug, Clone, Default)]
+pub struct CallContext {
+    pub headers: HeaderMap,
+    /// `None` for a call from inside the process.
+    pub peer: Option<Peer>,
+    /// Brokers that did not respond, whose topics this broker reports on in their place.
+    pub unresponsive_brokers: Option<UnresponsiveBrokers>,
+}
+
+impl CallContext {
+    pub fn new(headers: HeaderMap, peer: Option<Peer>) -> CallContext {
+        CallContext { headers, peer, unresponsive_brokers: None }
+    }
+
+    /// Separates a gRPC request into its context and its message.
+    pub fn split<T>(request: tonic::Request<T>) -> (CallContext, T) {
+        let (metadata, mut extensions, message) = request.into_parts();
+        (CallContext::new(metadata.into_headers(), extensions.remove()), message)
+    }
+
+    /// Returns whether another broker has forwarded the call.
+    pub fn is_forwarded(&self) -> bool {
+        self.headers.contains_key(FORWARDED)
+    }
+
+    /// Returns the value of a header, if it is ASCII text.
+    pub fn header(&self, name: &str) -> Option<&str> {
+        self.headers.get(name)?.to_str().ok()
+    }
+}

@@ -1,0 +1,241 @@
+//! The requests and replies of the [`QueueService`](super::QueueService).
+
+use danube_broker_access::guard::{AuthResource, AuthorizableRequest, resource_of_receipt};
+use danube_catalog::Catalog;
+use danube_catalog::change::RetryPolicy;
+use danube_core::delivery::LeaseReceipt;
+use danube_core::name::ConsumerName;
+use danube_core::{
+    Delivery, Fault, Offset, Position, SubscriptionName, TopicId, TopicName, TopicPattern,
+};
+pub use danube_wire::proto::queue::settlement::Action;
+pub use danube_wire::proto::queue::{Ack, Extend, Nack, Park, Settled};
+pub use danube_wire::proto::stream::Message;
+use std::fmt;
+
+/// Stores messages in a topic or a partition.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Publish {
+    pub topic: TopicName,
+    /// A `publish_time` of 0 means now.
+    pub messages: Vec<Message>,
+    /// Tags the messages with the latest schema of this subject.
+    pub schema_subject: Option<String>,
+    pub if_missing: MissingTopic,
+    /// Refuses a topic that stores no messages.
+    pub must_store: bool,
+    /// Refuses a topic that does not fsync before it acknowledges.
+    pub must_sync: bool,
+    pub sequence: Option<ProducerSequence>,
+}
+
+impl Publish {
+    /// Returns a request that creates a missing topic as a task queue, and has no other options.
+    pub fn new(topic: TopicName, messages: Vec<Message>) -> Publish {
+        Publish {
+            topic,
+            messages,
+            schema_subject: None,
+            if_missing: MissingTopic::CreateQueue,
+            must_store: false,
+            must_sync: false,
+            sequence: None,
+        }
+    }
+}
+
+/// What a publish does if its topic does not exist.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum MissingTopic {
+    Fail,
+    CreateQueue,
+    /// Create it as a producer with this delivery mode would.
+    CreateAs(Delivery),
+}
+
+/// With these, an unchanged repeat of a publish stores nothing twice and returns the same ids.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ProducerSequence {
+    pub(super) producer: String,
+    /// The number of the request's first message.
+    pub(super) first: u64,
+}
+
+/// For each message of a publish, in order, its id or why it was refused.
+pub type Published = Vec<Result<MessageId, Fault>>;
+
+/// Identifies a stored message.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct MessageId {
+    /// The topic or partition.
+    pub topic: TopicName,
+    /// Differs between topics that have had the same name.
+    pub topic_id: TopicId,
+    pub offset: Offset,
+}
+
+/// Leases messages of a subscription.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Pull {
+    pub source: PullSource,
+    pub subscription: SubscriptionName,
+    /// The most messages to lease.
+    pub max: u32,
+    /// A partition adds no further message once it has given this many bytes.
+    pub bytes_max: Option<u32>,
+    /// How long to wait for the first message.
+    pub wait_ms: u64,
+    /// `None` takes the subscription's ack timeout.
+    pub lease_ms: Option<u64>,
+    pub retry: Option<RetryPolicy>,
+    /// The name that tasks show for these leases.
+    pub worker: Option<ConsumerName>,
+    pub creates: PullCreates,
+    /// Leases nothing: `worker` has stopped, and no longer counts as a consumer.
+    pub leave: bool,
+}
+
+impl Pull {
+    /// Returns a pull of one message that does not wait, and creates what is missing.
+    pub fn new(source: PullSource, subscription: SubscriptionName) -> Pull {
+        Pull {
+            source,
+            subscription,
+            max: 1,
+            bytes_max: None,
+            wait_ms: 0,
+            lease_ms: None,
+            retry: None,
+            worker: None,
+            creates: PullCreates::TopicAndSubscription,
+            leave: false,
+        }
+    }
+}
+
+/// The topics from which a pull takes messages.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub enum PullSource {
+    /// A topic or a partition.
+    Topic(TopicName),
+    Pattern(TopicPattern),
+}
+
+impl PullSource {
+    /// # Errors
+    /// `Invalid` if `text` is neither a topic's name nor a pattern.
+    pub fn parse(text: &str) -> Result<PullSource, Fault> {
+        if text.contains('*') {
+            TopicPattern::parse(text).map(PullSource::Pattern)
+        } else {
+            TopicName::parse(text).map(PullSource::Topic)
+        }
+    }
+}
+
+impl fmt::Display for PullSource {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            PullSource::Topic(name) => name.fmt(f),
+            PullSource::Pattern(pattern) => pattern.fmt(f),
+        }
+    }
+}
+
+/// What a pull creates if it is missing.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PullCreates {
+    Nothing,
+    Subscription,
+    /// The topic too, if a template matches it or the caller may publish to it.
+    TopicAndSubscription,
+}
+
+/// The reply to a [`Pull`].
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct Pulled {
+    pub leases: Vec<Lease>,
+    /// For example, that an operator's failure policy overrides the pull's retry policy.
+    pub warning: Option<String>,
+}
+
+/// A leased message.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Lease {
+    /// The topic or partition.
+    pub topic: TopicName,
+    /// Has the message's offset, and the number of this attempt.
+    pub receipt: LeaseReceipt,
+    /// The duration that was granted.
+    pub lease_ms: u64,
+    pub message: Message,
+}
+
+/// Ends or extends leases of any topics. Those of one message are applied in order.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Settle(pub Vec<Settlement>);
+
+/// What to do with one lease.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Settlement {
+    pub receipt: LeaseReceipt,
+    pub action: Action,
+}
+
+/// Reads one partition without a subscription.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Read {
+    pub topic: TopicName,
+    pub from: Position,
+    /// The most messages to return. `None` takes the default.
+    pub max: Option<u32>,
+    /// How long to wait for the first message.
+    pub wait_ms: u64,
+}
+
+/// The reply to a [`Read`].
+#[derive(Debug, Clone, PartialEq)]
+pub struct Page {
+    pub messages: Vec<Stored>,
+    /// The offset from which to continue.
+    pub next: Offset,
+    /// Differs between topics that have had the same name.
+    pub topic_id: TopicId,
+}
+
+/// A message of a [`Page`].
+#[derive(Debug, Clone, PartialEq)]
+pub struct Stored {
+    pub offset: Offset,
+    pub message: Message,
+}
+
+impl AuthorizableRequest for Publish {
+    fn resource(&self, view: &Catalog) -> Result<AuthResource, Fault> {
+        self.topic.resource(view)
+    }
+}
+
+impl AuthorizableRequest for Pull {
+    /// The handler checks each topic of a pattern.
+    fn resource(&self, view: &Catalog) -> Result<AuthResource, Fault> {
+        match &self.source {
+            PullSource::Topic(name) => name.resource(view),
+            PullSource::Pattern(_) => Ok(AuthResource::Unknown),
+        }
+    }
+}
+
+impl AuthorizableRequest for Settle {
+    /// The handler refuses receipts of other topics than the first one's.
+    fn resource(&self, view: &Catalog) -> Result<AuthResource, Fault> {
+        let first = self.0.first();
+        Ok(first.map_or(AuthResource::Unknown, |first| resource_of_receipt(view, first.receipt)))
+    }
+}
+
+impl AuthorizableRequest for Read {
+    fn resource(&self, view: &Catalog) -> Result<AuthResource, Fault> {
+        self.topic.resource(view)
+    }
+}

@@ -1,0 +1,321 @@
+//! Converts the service's requests and replies to and from the messages of `danube.queue.v1`, for
+//! gRPC clients and for calls that are forwarded to another broker.
+
+use super::attach::delivery_of;
+use super::types::{
+    Lease, MessageId, MissingTopic, Page, ProducerSequence, Publish, Published, Pull, PullCreates,
+    PullSource, Pulled, Read, Settle, Settled, Settlement, Stored,
+};
+use crate::dispatch::decode_message;
+use crate::retry_policy;
+use bytes::Bytes;
+use danube_broker_cluster::gateway::RoutedRequest;
+use danube_core::name::ConsumerName;
+use danube_core::{Delivery, Fault, Offset, Position, SubscriptionName, TopicId, TopicName};
+use danube_wire::convert::{stream_position, to_stream_position};
+use danube_wire::proto::{queue as proto, stream};
+use danube_wire::status::{code_of, kind_of};
+use danube_wire::unary::Outgoing;
+use tonic::Response;
+
+/// Protobuf does not tell an absent value from an empty one.
+fn unless_default<T: Default + PartialEq>(value: T) -> Option<T> {
+    (value != T::default()).then_some(value)
+}
+
+pub(super) fn parse_publish(request: proto::PublishRequest) -> Result<Publish, Fault> {
+    let if_missing = match delivery_of(request.create_as()) {
+        _ if request.must_exist => MissingTopic::Fail,
+        Some(delivery) => MissingTopic::CreateAs(delivery),
+        None => MissingTopic::CreateQueue,
+    };
+    Ok(Publish {
+        topic: TopicName::parse(&request.topic)?,
+        messages: request.messages,
+        schema_subject: unless_default(request.schema_subject),
+        if_missing,
+        must_store: request.must_store,
+        must_sync: request.must_sync,
+        sequence: ProducerSequence::parse(request.producer, request.sequence)?,
+    })
+}
+
+impl RoutedRequest for Publish {
+    fn to_wire(&self) -> Box<dyn Outgoing> {
+        let create_as = match self.if_missing {
+            MissingTopic::Fail | MissingTopic::CreateQueue => stream::Delivery::Unspecified,
+            MissingTopic::CreateAs(Delivery::Reliable) => stream::Delivery::Reliable,
+            MissingTopic::CreateAs(Delivery::NonReliable) => stream::Delivery::NonReliable,
+        };
+        let sequence = self.sequence.as_ref();
+        Box::new(proto::PublishRequest {
+            topic: self.topic.to_string(),
+            messages: self.messages.clone(),
+            schema_subject: self.schema_subject.clone().unwrap_or_default(),
+            must_exist: self.if_missing == MissingTopic::Fail,
+            must_store: self.must_store,
+            producer: sequence.map(|sequence| sequence.producer.clone()).unwrap_or_default(),
+            sequence: sequence.map_or(0, |sequence| sequence.first),
+            create_as: create_as.into(),
+            must_sync: self.must_sync,
+        })
+    }
+
+    fn is_idempotent(&self, _: &str) -> bool {
+        self.sequence.is_some()
+    }
+}
+
+pub(super) fn encode_published(results: Published) -> proto::PublishResponse {
+    let encode = |result| match result {
+        Ok(MessageId { topic, topic_id, offset }) => {
+            let topic = topic.as_str().to_owned();
+            let id = proto::MessageId { topic, topic_id: topic_id.0, offset: offset.0 };
+            proto::Published { id: Some(id), ..proto::Published::default() }
+        }
+        Err(Fault { kind, message }) => {
+            proto::Published { id: None, code: code_of(kind) as i32, error: message }
+        }
+    };
+    proto::PublishResponse { results: results.into_iter().map(encode).collect() }
+}
+
+pub(super) fn decode_published(response: Response<Bytes>) -> Result<Published, Fault> {
+    let response: proto::PublishResponse = decode_message(response)?;
+    let decode = |proto::Published { id, code, error }| {
+        let id = id.ok_or_else(|| Fault::new(kind_of(code.into()), error))?;
+        let topic = TopicName::parse(&id.topic)?;
+        Ok(MessageId { topic, topic_id: TopicId(id.topic_id), offset: Offset(id.offset) })
+    };
+    Ok(response.results.into_iter().map(decode).collect())
+}
+
+pub(super) fn parse_pull(request: proto::PullRequest) -> Result<Pull, Fault> {
+    let creates = if request.must_exist {
+        PullCreates::Nothing
+    } else if request.topic_must_exist {
+        PullCreates::Subscription
+    } else {
+        PullCreates::TopicAndSubscription
+    };
+    Ok(Pull {
+        source: PullSource::parse(&request.topic)?,
+        worker: unless_default(request.worker.as_str()).map(ConsumerName::parse).transpose()?,
+        subscription: SubscriptionName::parse(&request.subscription)?,
+        max: request.max.max(1),
+        bytes_max: unless_default(request.bytes_max),
+        wait_ms: request.wait_ms,
+        lease_ms: unless_default(request.lease_ms),
+        retry: request.retry.map(retry_policy::parse).transpose()?,
+        creates,
+        leave: request.leave,
+    })
+}
+
+impl RoutedRequest for Pull {
+    fn to_wire(&self) -> Box<dyn Outgoing> {
+        Box::new(proto::PullRequest {
+            topic: self.source.to_string(),
+            subscription: self.subscription.to_string(),
+            max: self.max,
+            wait_ms: self.wait_ms,
+            lease_ms: self.lease_ms.unwrap_or(0),
+            retry: self.retry.map(|retry| stream::RetryPolicy {
+                retries: retry.retries,
+                backoff_ms: retry.backoff_ms,
+            }),
+            must_exist: self.creates == PullCreates::Nothing,
+            bytes_max: self.bytes_max.unwrap_or(0),
+            worker: self.worker.as_ref().map(ToString::to_string).unwrap_or_default(),
+            topic_must_exist: self.creates == PullCreates::Subscription,
+            leave: self.leave,
+        })
+    }
+}
+
+pub(super) fn encode_pulled(pulled: Pulled) -> proto::PullResponse {
+    let encode = |Lease { topic, receipt, lease_ms, message }| proto::Leased {
+        id: Some(proto::MessageId {
+            topic: topic.as_str().to_owned(),
+            topic_id: receipt.topic.0,
+            offset: receipt.offset.0,
+        }),
+        receipt: receipt.to_string(),
+        attempt: receipt.attempt,
+        lease_ms,
+        message: Some(message),
+    };
+    let messages = pulled.leases.into_iter().map(encode).collect();
+    proto::PullResponse { messages, warning: pulled.warning }
+}
+
+pub(super) fn decode_pulled(response: Response<Bytes>) -> Result<Pulled, Fault> {
+    let response: proto::PullResponse = decode_message(response)?;
+    let decode = |leased: proto::Leased| {
+        Ok(Lease {
+            topic: TopicName::parse(&leased.id.unwrap_or_default().topic)?,
+            receipt: leased.receipt.parse()?,
+            lease_ms: leased.lease_ms,
+            message: leased.message.unwrap_or_default(),
+        })
+    };
+    let leases = response.messages.into_iter().map(decode).collect::<Result<_, Fault>>()?;
+    Ok(Pulled { leases, warning: response.warning })
+}
+
+pub(super) fn parse_settle(request: proto::SettleRequest) -> Result<Settle, Fault> {
+    let parse = |proto::Settlement { receipt, action }| {
+        let no_action = || Fault::invalid("a settlement needs `ack`, `nack`, `extend` or `park`");
+        Ok(Settlement { receipt: receipt.parse()?, action: action.ok_or_else(no_action)? })
+    };
+    request.settlements.into_iter().map(parse).collect::<Result<_, Fault>>().map(Settle)
+}
+
+impl RoutedRequest for Settle {
+    fn to_wire(&self) -> Box<dyn Outgoing> {
+        let encode = |settlement: &Settlement| proto::Settlement {
+            receipt: settlement.receipt.to_string(),
+            action: Some(settlement.action.clone()),
+        };
+        Box::new(proto::SettleRequest { settlements: self.0.iter().map(encode).collect() })
+    }
+}
+
+pub(super) fn encode_settled(outcomes: Vec<Settled>) -> proto::SettleResponse {
+    proto::SettleResponse { outcomes }
+}
+
+pub(super) fn decode_settled(response: Response<Bytes>) -> Result<Vec<Settled>, Fault> {
+    Ok(decode_message::<proto::SettleResponse>(response)?.outcomes)
+}
+
+pub(super) fn parse_read(request: proto::ReadRequest) -> Result<Read, Fault> {
+    Ok(Read {
+        topic: TopicName::parse(&request.topic)?,
+        from: stream_position(request.from).unwrap_or(Position::Latest),
+        max: unless_default(request.max),
+        wait_ms: request.wait_ms,
+    })
+}
+
+impl RoutedRequest for Read {
+    fn to_wire(&self) -> Box<dyn Outgoing> {
+        Box::new(proto::ReadRequest {
+            topic: self.topic.to_string(),
+            from: Some(to_stream_position(self.from)),
+            max: self.max.unwrap_or(0),
+            wait_ms: self.wait_ms,
+        })
+    }
+}
+
+pub(super) fn encode_stored(messages: Vec<Stored>) -> Vec<proto::Stored> {
+    let encode =
+        |Stored { offset, message }| proto::Stored { offset: offset.0, message: Some(message) };
+    messages.into_iter().map(encode).collect()
+}
+
+pub(super) fn encode_page(page: Page) -> proto::ReadResponse {
+    let messages = encode_stored(page.messages);
+    proto::ReadResponse { messages, next: page.next.0, topic_id: page.topic_id.0 }
+}
+
+pub(super) fn decode_page(response: Response<Bytes>) -> Result<Page, Fault> {
+    let response: proto::ReadResponse = decode_message(response)?;
+    let decode = |proto::Stored { offset, message }| Stored {
+        offset: Offset(offset),
+        message: message.unwrap_or_default(),
+    };
+    Ok(Page {
+        messages: response.messages.into_iter().map(decode).collect(),
+        next: Offset(response.next),
+        topic_id: TopicId(response.topic_id),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::queues::{Ack, Action, Message};
+    use danube_catalog::change::RetryPolicy;
+    use danube_core::WallMs;
+    use danube_wire::unary::decode;
+
+    const RECEIPT: &str = "r1-3-4-17-2-0000002a";
+
+    fn topic() -> TopicName {
+        TopicName::parse("/default/jobs").unwrap()
+    }
+
+    fn message() -> Message {
+        Message { payload: "x".into(), routing_key: Some("key".into()), ..Message::default() }
+    }
+
+    fn response(message: impl Outgoing) -> Response<Bytes> {
+        Response::new(message.encoded())
+    }
+
+    #[test]
+    fn a_forwarded_publish_and_its_results_arrive_unchanged() {
+        let non_reliable = MissingTopic::CreateAs(Delivery::NonReliable);
+        for if_missing in [MissingTopic::Fail, MissingTopic::CreateQueue, non_reliable] {
+            let publish = Publish {
+                schema_subject: Some("orders".into()),
+                if_missing,
+                must_store: true,
+                must_sync: true,
+                sequence: ProducerSequence::parse("producer".into(), 7).unwrap(),
+                ..Publish::new(topic(), vec![message()])
+            };
+            assert_eq!(parse_publish(decode(publish.to_wire().encoded()).unwrap()), Ok(publish));
+        }
+        let id = MessageId { topic: topic(), topic_id: TopicId(3), offset: Offset(17) };
+        let results = vec![Ok(id), Err(Fault::exhausted("full"))];
+        assert_eq!(decode_published(response(encode_published(results.clone()))), Ok(results));
+    }
+
+    #[test]
+    fn a_publish_is_idempotent_only_with_a_sequence_number() {
+        let plain = Publish::new(topic(), vec![message()]);
+        assert!(!plain.is_idempotent(""));
+        let sequence = ProducerSequence::parse("producer".into(), 1).unwrap();
+        assert!(Publish { sequence, ..plain }.is_idempotent(""));
+    }
+
+    #[test]
+    fn a_forwarded_pull_and_its_leases_arrive_unchanged() {
+        use PullCreates::{Nothing, Subscription, TopicAndSubscription};
+        for creates in [Nothing, Subscription, TopicAndSubscription] {
+            let pull = Pull {
+                max: 5,
+                bytes_max: Some(100),
+                wait_ms: 20,
+                lease_ms: Some(30),
+                retry: Some(RetryPolicy { retries: Some(0), backoff_ms: None }),
+                worker: Some(ConsumerName::parse("host-1").unwrap()),
+                creates,
+                leave: true,
+                ..Pull::new(PullSource::Topic(topic()), SubscriptionName::parse("w").unwrap())
+            };
+            assert_eq!(parse_pull(decode(pull.to_wire().encoded()).unwrap()), Ok(pull));
+        }
+        let receipt = RECEIPT.parse().unwrap();
+        let lease = Lease { topic: topic(), receipt, lease_ms: 30, message: message() };
+        let pulled = Pulled { leases: vec![lease], warning: Some("overridden".into()) };
+        assert_eq!(decode_pulled(response(encode_pulled(pulled.clone()))), Ok(pulled));
+    }
+
+    #[test]
+    fn forwarded_settlements_and_reads_arrive_unchanged() {
+        let action = Action::Ack(Ack { result: None, may_be_late: true });
+        let settle = Settle(vec![Settlement { receipt: RECEIPT.parse().unwrap(), action }]);
+        assert_eq!(parse_settle(decode(settle.to_wire().encoded()).unwrap()), Ok(settle));
+        for from in [Position::Earliest, Position::Offset(Offset(4)), Position::Time(WallMs(9))] {
+            let read = Read { topic: topic(), from, max: Some(3), wait_ms: 5 };
+            assert_eq!(parse_read(decode(read.to_wire().encoded()).unwrap()), Ok(read));
+        }
+        let messages = vec![Stored { offset: Offset(4), message: message() }];
+        let page = Page { messages, next: Offset(5), topic_id: TopicId(3) };
+        assert_eq!(decode_page(response(encode_page(page.clone()))), Ok(page));
+    }
+}

@@ -1,0 +1,122 @@
+//! Decides whether a topic accepts a message: by the topic's role, the size limits, the schema and
+//! the task attributes. Every way to publish ends in [`MessageRules::admit`].
+
+use super::TopicHandle;
+use bytes::Bytes;
+use danube_broker_registry::{TaggedPayload, ValidatorSnapshot};
+use danube_catalog::settings::Limit;
+use danube_core::Fault;
+use danube_wire::limit::{check_encoded_fields, check_message_len, too_long};
+use danube_wire::proto::danube::StreamMessage;
+use danube_wire::record::Record;
+use danube_wire::record::native::{self, ValidatedMessage};
+use std::ops::Range;
+
+/// A message that is about to be stored.
+#[derive(Clone, Copy)]
+pub enum Candidate<'a> {
+    Decoded(&'a StreamMessage),
+    /// A message of the native protocol, which stays encoded at `range` of `bytes`.
+    Encoded {
+        bytes: &'a Bytes,
+        range: &'a Range<usize>,
+        parsed: &'a ValidatedMessage,
+    },
+    /// A replayed dead letter with a new payload. Only that payload is checked, because the broker
+    /// has added to the attributes since they were admitted.
+    EditedCopy(&'a Record),
+}
+
+/// The rules of one topic at one moment, which are looked up once for a batch.
+pub struct MessageRules<'a> {
+    topic: &'a TopicHandle,
+    len_max: u32,
+    schema: ValidatorSnapshot<'a>,
+    /// Fails if only the broker writes to the topic.
+    is_publishable: Result<(), Fault>,
+}
+
+impl TopicHandle {
+    pub fn message_rules(&self) -> MessageRules<'_> {
+        MessageRules {
+            topic: self,
+            len_max: self.limit(Limit::MaxMessageSize),
+            schema: self.schema_validator().snapshot(),
+            is_publishable: Ok(()),
+        }
+    }
+}
+
+impl MessageRules<'_> {
+    /// Checks that the topic may store `message`.
+    ///
+    /// # Errors
+    /// The first rule that the message breaks.
+    #[inline]
+    pub fn admit(&self, message: Candidate<'_>) -> Result<(), Fault> {
+        self.is_publishable.clone()?;
+        let name = &self.topic.identity().name;
+        match message {
+            Candidate::Decoded(message) => {
+                check_message_len(name, message, self.len_max)?;
+                self.check_schema(message.schema_id, message.schema_version, &message.payload)?;
+                let attributes = message.attributes.iter();
+                self.topic.admit_task(attributes.map(|(name, value)| (&**name, &**value)))
+            }
+            Candidate::Encoded { bytes, range, parsed } => {
+                check_encoded_fields(name, bytes, range.clone(), parsed)?;
+                let payload = &bytes[parsed.payload.clone()];
+                self.check_schema(parsed.schema_id, parsed.schema_version, payload)?;
+                if parsed.is_task
+                    && let Ok(record) = Record::parse_body(bytes.slice(range.clone()))
+                {
+                    self.topic.admit_task(record.entries())?;
+                }
+                Ok(())
+            }
+            Candidate::EditedCopy(record) => {
+                let payload = record.payload();
+                self.check_schema(record.schema_id(), record.schema_version(), &payload)?;
+                if self.len_max > 0 && payload.len() > self.len_max as usize {
+                    return Err(Fault::invalid(format!(
+                        "its payload has {} bytes; topic `{name}` accepts at most {}",
+                        payload.len(),
+                        self.len_max
+                    )));
+                }
+                Ok(())
+            }
+        }
+    }
+
+    /// Parses the message at `range` of `bytes`, unless it is too large, and admits it.
+    ///
+    /// # Errors
+    /// As [`admit`](Self::admit), or `Invalid` if the message is malformed.
+    #[inline]
+    pub fn parse_and_admit(
+        &self,
+        bytes: &Bytes,
+        range: Range<usize>,
+    ) -> Result<ValidatedMessage, Fault> {
+        let name = &self.topic.identity().name;
+        if range.len() > self.len_max as usize {
+            return Err(too_long(name, range.len(), self.len_max));
+        }
+        let parsed = native::check(bytes, range.clone()).map_err(|error| {
+            Fault::invalid(format!("topic `{name}`: {error}; encode the message again"))
+        })?;
+        self.admit(Candidate::Encoded { bytes, range: &range, parsed: &parsed })?;
+        Ok(parsed)
+    }
+
+    fn check_schema(
+        &self,
+        schema_id: Option<u64>,
+        schema_version: Option<u32>,
+        payload: &[u8],
+    ) -> Result<(), Fault> {
+        let tagged = TaggedPayload { schema_id, schema_version, payload };
+        self.schema.check(&self.topic.0.deps.schemas, tagged)
+    }
+}
