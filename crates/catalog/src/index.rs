@@ -33,6 +33,11 @@ impl<G: Ord + Clone, K: Ord, V: Clone> Index<G, K, V> {
         }
     }
 
+    /// Returns the entries of `group`, or `None` if it has none.
+    pub(crate) fn group(&self, group: &G) -> Option<&Map<K, V>> {
+        self.0.get(group)
+    }
+
     /// Returns the entries of `group`, ordered by key.
     pub(crate) fn entries<'a, Q: Ord + ?Sized>(
         &'a self,

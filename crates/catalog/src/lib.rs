@@ -25,6 +25,7 @@ mod authorization;
 mod backup;
 mod broker;
 mod dead_letter_persistence;
+mod dead_letter_sources;
 mod diagnosis;
 mod document;
 mod failover;
@@ -53,6 +54,7 @@ mod template;
 mod tests;
 mod tombstones;
 mod topic;
+mod topic_role;
 mod wal;
 mod webhook;
 mod write_buffer;
@@ -91,6 +93,7 @@ pub use topic::{
     Branch, CONSUMERS_MAX, Consumer, Failover, POLICIES_AHEAD_MAX, SchemaConfig, Subscription,
     Topic, TopicSchema, TopicSchemaRecord,
 };
+pub use topic_role::TopicRole;
 pub use wal::Wal;
 pub use webhook::{WEBHOOK_LEVEL, Webhook};
 pub use write_buffer::{OnWaitTimeout, WriteBuffer};
@@ -101,6 +104,7 @@ use danube_core::ids::{Incarnation, NodeId, SchemaId, TopicId, WallMs};
 use danube_core::name::{NamespaceName, TopicName};
 use danube_core::pattern::TopicPattern;
 use danube_core::schema::SubjectName;
+use dead_letter_sources::DeadLetterSources;
 use log_end::ContentToken;
 use recent_changes::RecentTopicChanges;
 use replication::Replication;
@@ -159,6 +163,8 @@ pub struct Catalog {
     /// Index from topic ID to name, derived from `topics`.
     names: Map<TopicId, TopicName>,
     templates: Map<TopicPattern, Template>,
+    /// Index of what names each dead-letter topic, derived from `topics` and `templates`.
+    dead_letter_sources: DeadLetterSources,
     security: Security,
     next_schema: SchemaId,
     subjects: Map<SubjectName, Subject>,
@@ -206,6 +212,7 @@ impl Default for Catalog {
             topics: Map::new_sync(),
             names: Map::new_sync(),
             templates: Map::new_sync(),
+            dead_letter_sources: DeadLetterSources::default(),
             security: Security::default(),
             next_schema: SchemaId(1),
             subjects: Map::new_sync(),

@@ -6,6 +6,7 @@
 //! never a partial catalog.
 
 use super::applied::Applied;
+use super::dead_letter_sources::DeadLetterSources;
 use super::log_end::ContentToken;
 use super::namespace::limits_before_level_4;
 use super::recent_changes::RecentTopicChanges;
@@ -272,6 +273,7 @@ impl Catalog {
         }
         let catalog = Catalog {
             subject_uses: SubjectUses::build(read.topics.iter(), read.subjects.iter()),
+            dead_letter_sources: DeadLetterSources::build(&read.topics, &read.templates),
             level: read.level,
             next_topic: read.next_topic,
             incarnation: read.incarnation,

@@ -339,8 +339,9 @@ impl Catalog {
             topic.failure_policy(subscription)?.dead_letter_topic.clone()
         };
         let receives_dead_letters = || {
-            self.topics().any(|(of, topic)| {
-                topic.dead_letter_topic(&of.base()).as_ref() == Some(name)
+            let sources = self.dead_letter_sources.topics(name, "");
+            sources.filter_map(|source| self.topic(source)).any(|topic| {
+                topic.overrides.dead_letter_topic.as_ref() == Some(name)
                     || topic.subscriptions.keys().any(|subscription| {
                         dead_letter_target(topic, subscription).as_ref() == Some(name)
                     })

@@ -158,7 +158,8 @@ impl TopicName {
         TopicName::parse(&format!("{self}{PARTITION_INFIX}{index}"))
     }
 
-    /// Returns whether the name ends in `-dlq`, which marks a dead-letter topic.
+    /// Returns whether the name ends in `-dlq`, the default name of a dead-letter topic. A topic
+    /// with another name can hold dead letters too; the catalog knows each topic's role.
     pub fn is_dead_letter(&self) -> bool {
         self.0.ends_with(DEAD_LETTER_SUFFIX)
     }

@@ -709,6 +709,7 @@ impl Catalog {
         next.level = next.level.max(command.level);
         next.align_dead_letter_persistence(self);
         next.align_history_topics(self);
+        next.index_dead_letter_sources(self);
         *self = next;
         Ok(outcome)
     }

@@ -10,6 +10,7 @@ mod log_end;
 mod operations;
 mod redundancy;
 mod replication;
+mod roles;
 mod security;
 mod storage;
 mod tasks;

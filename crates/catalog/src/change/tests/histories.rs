@@ -1,6 +1,8 @@
 //! Property tests of the catalog's invariants over random sequences of commands.
 
 use super::*;
+use crate::TopicRole;
+use crate::dead_letter_sources::DeadLetterSources;
 use danube_core::ids::SubscriptionId;
 use proptest::prelude::*;
 use std::collections::BTreeMap;
@@ -238,8 +240,22 @@ fn key(name: &TopicName) -> String {
     format!("/topics/{}/{}", name.namespace(), name.topic().replace('/', "%2F"))
 }
 
+/// Asserts that the index of dead-letter sources equals a rebuilt one, and that a pattern that
+/// matches everything selects exactly the queues.
+fn check_roles(catalog: &Catalog) {
+    let rebuilt = DeadLetterSources::build(&catalog.topics, &catalog.templates);
+    assert_eq!(catalog.dead_letter_sources, rebuilt);
+    let everything = pattern("/**");
+    for (name, _) in catalog.topics() {
+        let role = catalog.topic_role(name);
+        assert!(!name.is_dead_letter() || role == TopicRole::DeadLetters, "{name}");
+        assert_eq!(catalog.pattern_selects(&everything, name), role == TopicRole::Queue, "{name}");
+    }
+}
+
 fn check_invariants(catalog: &Catalog) {
     check_subjects(catalog);
+    check_roles(catalog);
     for (name, topic) in catalog.topics() {
         assert_eq!(catalog.topic_by_id(topic.id).map(|(found, _)| found), Some(name));
         assert!(catalog.namespace(&name.namespace()).is_some(), "{name} has no namespace");

@@ -1,0 +1,118 @@
+//! An index from each dead-letter topic with a custom name to the topics and templates that name
+//! it. It is derived from the catalog and never stored. Names that end in `-dlq` are left out,
+//! because their role needs no lookup.
+
+use crate::index::Index;
+use crate::{Catalog, Map, Template, Topic};
+use danube_core::name::TopicName;
+use danube_core::pattern::TopicPattern;
+use std::collections::BTreeSet;
+
+#[derive(Debug, Clone, PartialEq, Default)]
+pub(crate) struct DeadLetterSources {
+    /// For each target, its source topics and partitions, keyed by text for a search by prefix.
+    topics: Index<TopicName, String, TopicName>,
+    templates: Index<TopicName, TopicPattern>,
+}
+
+impl DeadLetterSources {
+    pub(crate) fn build(
+        topics: &Map<TopicName, Topic>,
+        templates: &Map<TopicPattern, Template>,
+    ) -> DeadLetterSources {
+        let mut sources = DeadLetterSources::default();
+        for (name, topic) in topics.iter() {
+            sources.add_topic(name, topic);
+        }
+        sources.set_templates(templates);
+        sources
+    }
+
+    fn add_topic(&mut self, name: &TopicName, topic: &Topic) {
+        for target in custom_targets(topic) {
+            self.topics.insert(target.clone(), name.to_string(), name.clone());
+        }
+    }
+
+    fn remove_topic(&mut self, name: &TopicName, topic: &Topic) {
+        for target in custom_targets(topic) {
+            self.topics.remove(target, &name.to_string());
+        }
+    }
+
+    fn set_templates(&mut self, templates: &Map<TopicPattern, Template>) {
+        self.templates = Index::default();
+        for (pattern, template) in templates.iter() {
+            if let Some(target) = &template.overrides.dead_letter_topic
+                && !target.is_dead_letter()
+            {
+                self.templates.insert(target.clone(), pattern.clone(), ());
+            }
+        }
+    }
+
+    /// Returns the topics and partitions that name `target` and whose names begin with `prefix`.
+    pub(crate) fn topics<'a>(
+        &'a self,
+        target: &'a TopicName,
+        prefix: &'a str,
+    ) -> impl Iterator<Item = &'a TopicName> {
+        let entries = self.topics.group(target).into_iter();
+        entries
+            .flat_map(move |sources| sources.range(prefix.to_owned()..))
+            .take_while(move |(text, _)| text.starts_with(prefix))
+            .map(|(_, source)| source)
+    }
+
+    /// Returns the patterns of the templates that name `target`.
+    pub(crate) fn templates<'a>(
+        &'a self,
+        target: &'a TopicName,
+    ) -> impl Iterator<Item = &'a TopicPattern> {
+        self.templates.entries(target).map(|(pattern, ())| pattern)
+    }
+
+    /// Returns whether any topic or template names `target`.
+    pub(crate) fn contains(&self, target: &TopicName) -> bool {
+        self.topics.group(target).is_some() || self.templates.group(target).is_some()
+    }
+}
+
+/// Returns the dead-letter topics that `topic` names in its overrides, its subscriptions' failure
+/// policies and its pending policies. A policy counts whatever its poison policy, because its
+/// target may still hold earlier dead letters.
+pub(crate) fn named_targets(topic: &Topic) -> impl Iterator<Item = &TopicName> {
+    let policies = topic.subscriptions.values().filter_map(|record| record.failure_policy.as_ref());
+    policies
+        .chain(topic.pending_policies.values())
+        .filter_map(|policy| policy.dead_letter_topic.as_ref())
+        .chain(&topic.overrides.dead_letter_topic)
+}
+
+fn custom_targets(topic: &Topic) -> BTreeSet<&TopicName> {
+    named_targets(topic).filter(|target| !target.is_dead_letter()).collect()
+}
+
+impl Catalog {
+    /// Updates the index for the topics and templates that have changed since `before`.
+    pub(crate) fn index_dead_letter_sources(&mut self, before: &Catalog) {
+        let Some(touched) = self.recent_changes.since(&before.recent_changes) else {
+            self.dead_letter_sources = DeadLetterSources::build(&self.topics, &self.templates);
+            return;
+        };
+        let mut sources = before.dead_letter_sources.clone();
+        // In order of ID, a deleted topic is removed before a new one of the same name is added.
+        for id in touched.collect::<BTreeSet<_>>() {
+            if let Some((name, topic)) = before.topic_by_id(id) {
+                sources.remove_topic(name, topic);
+            }
+            if let Some((name, topic)) = self.topic_by_id(id) {
+                sources.add_topic(name, topic);
+            }
+        }
+        if !self.templates.ptr_eq(&before.templates) {
+            sources.set_templates(&self.templates);
+        }
+        self.dead_letter_sources = sources;
+    }
+}
