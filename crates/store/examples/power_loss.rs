@@ -89,10 +89,9 @@ fn run(first: u64, histories: u64, bug: Option<PlantedBug>) -> ExitCode {
     let (counts, operations, mut failures) =
         total.into_inner().unwrap_or_else(|poisoned| poisoned.into_inner());
     println!(
-        "{histories} histories from seed {first}: {} processes, {} kills, {} power losses, {} crashes \
-         during recovery, {} bits flipped, {} direct writes, {} spare files, {} acknowledged, \
-         {} rejected, {operations} operations; \
-         {} histories failed",
+        "{histories} histories from seed {first}: {} processes, {} kills, {} power losses, {} \
+         crashes during recovery, {} bits flipped, {} direct writes, {} spare files, {} \
+         acknowledged, {} rejected, {operations} operations; {} histories failed",
         counts.processes,
         counts.kills,
         counts.power_losses,

@@ -170,7 +170,7 @@ impl Compactor {
     /// Returns whether a maintenance round can be skipped: no work is pending, nothing was written
     /// since the last retention check, and that check is recent.
     fn is_idle(&mut self) -> bool {
-        let SharedLog { options, counters, has_deleted, obsolete, .. } = &*self.shared;
+        let SharedLog { options, counters, has_deleted, space, .. } = &*self.shared;
         let frames = counters.frames.load(Relaxed);
         let now = options.clock.tick();
         let last = std::mem::replace(&mut self.last_retention_check, (frames, now));
@@ -178,7 +178,7 @@ impl Compactor {
         let is_idle = last.0 == frames
             && now < last.1.after_ms(interval_ms)
             && !(self.dirty || self.has_more || has_deleted.load(Relaxed))
-            && obsolete.lock().is_empty()
+            && !space.has_obsolete()
             && self.full_files().is_empty();
         if is_idle {
             self.last_retention_check = last;
@@ -204,12 +204,12 @@ impl Compactor {
             self.shared.counters.maintenance_failures.fetch_add(1, Relaxed);
         }
         let is_urgent = self.reclaim() == Reclaim::Urgently;
-        if self.out_of_space || self.shared.disk_full.load(Relaxed) || is_urgent {
+        if self.out_of_space || self.shared.space.is_full() || is_urgent {
             // Delete the spare files, because pending writes need their space.
-            let spares = std::mem::take(&mut *self.shared.spares.lock());
+            let spares = self.shared.space.take_spares_beyond(0);
             remove(&self.shared, spares);
         }
-        if !self.out_of_space && !self.shared.disk_full.load(Relaxed) {
+        if !self.out_of_space && !self.shared.space.is_full() {
             ensure_reserve_file(&self.shared);
             let SharedLog { disk, options, .. } = &*self.shared;
             checkpoint::keep_reserve(&**disk, &options.dir, self.checkpoint_bytes);
@@ -225,7 +225,7 @@ impl Compactor {
 
     fn work(&mut self, files_max: usize) -> Result<(), MaintenanceError> {
         self.throttle.sync_if_due()?;
-        let obsolete = std::mem::take(&mut *self.shared.obsolete.lock());
+        let obsolete = self.shared.space.take_obsolete();
         remove(&self.shared, obsolete);
         let clock = &self.shared.options.clock;
         let now = self.wall.now(clock.wall(), clock.tick());
@@ -265,10 +265,9 @@ impl Compactor {
     }
 
     fn rules(&self) -> CompactionRules {
-        let SharedLog { options, disk_full, tuned, .. } = &*self.shared;
-        let is_full = disk_full.load(Relaxed)
-            || self.backoff_rounds > 1
-            || self.reclaim() == Reclaim::Urgently;
+        let SharedLog { options, space, tuned, .. } = &*self.shared;
+        let is_full =
+            space.is_full() || self.backoff_rounds > 1 || self.reclaim() == Reclaim::Urgently;
         let allowed = tuned.space_limits().map_or(u64::MAX, |limits| limits.compaction_bytes_max);
         // On a full disk, compact recent files too instead of waiting for more acks.
         let keep = if is_full { 0 } else { options.journal_files_keep as u64 };
@@ -321,8 +320,8 @@ impl Compactor {
     /// If the disk is full and most messages in the active journal file are acknowledged, asks the
     /// writer to start a new file, so that the old one can be deleted.
     fn roll_if_reclaimable(&self) {
-        let newest = self.shared.files.lock().last_key_value().map(|(sequence, _)| *sequence);
-        let Some(newest) = newest.filter(|_| self.shared.disk_full.load(Relaxed)) else { return };
+        let newest = self.shared.files.newest();
+        let Some(newest) = newest.filter(|_| self.shared.space.is_full()) else { return };
         let topics = self.shared.all_topics();
         let sums = topics.iter().map(|topic| reclaimable_bytes(topic, newest));
         let (total, reclaimable) =
@@ -349,8 +348,12 @@ fn remove(shared: &SharedLog, paths: Vec<PathBuf>) {
             Ok(()) => drop(shared.counters.files_removed.fetch_add(1, Relaxed)),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
             Err(error) => {
-                tracing::warn!(path = %path.display(), %error, "failed to delete an obsolete log file; will retry");
-                shared.obsolete.lock().push(path);
+                tracing::warn!(
+                    path = %path.display(),
+                    %error,
+                    "failed to delete an obsolete log file; will retry"
+                );
+                shared.space.add_obsolete(path);
             }
         }
     }

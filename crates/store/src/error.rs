@@ -34,7 +34,10 @@ pub enum OpenError {
     #[error("{} is in use by another process; stop it, or choose another directory", dir.display())]
     Locked { dir: PathBuf },
     /// A file system operation failed.
-    #[error("cannot {action} {}: {error}; check that the disk is mounted and writable", path.display())]
+    #[error(
+        "cannot {action} {}: {error}; check that the disk is mounted and writable",
+        path.display()
+    )]
     Io {
         /// The operation that failed, as a verb phrase.
         action: &'static str,
@@ -50,7 +53,10 @@ pub enum OpenError {
     Version { path: PathBuf, version: u32, supported: u32 },
     /// A log in the old on-disk format 3 cannot be migrated. The log is unchanged, so the release
     /// that wrote it can still open it.
-    #[error("cannot migrate the log in {} from format 3 (the log is unchanged): {reason}", dir.display())]
+    #[error(
+        "cannot migrate the log in {} from format 3 (the log is unchanged): {reason}",
+        dir.display()
+    )]
     Migration {
         dir: PathBuf,
         /// Why the migration failed and what the operator should do.
@@ -72,7 +78,10 @@ pub enum OpenError {
         found: u64,
     },
     /// The sequence number in a journal file's name differs from the one in its header.
-    #[error("the header of {} identifies it as journal file {sequence}; rename the file to match", path.display())]
+    #[error(
+        "the header of {} identifies it as journal file {sequence}; rename the file to match",
+        path.display()
+    )]
     Misnamed {
         path: PathBuf,
         /// The sequence number in the file's header.
@@ -197,7 +206,11 @@ pub enum ReadError {
     #[error("the next message has not been replicated or uploaded yet; try again in a moment")]
     NotUploaded,
     /// Reading the file failed.
-    #[error("cannot read offset {offset} of topic {topic} from {}: {error}; try again, then check the disk", path.display())]
+    #[error(
+        "cannot read offset {offset} of topic {topic} from {}: {error}; try again, then check the \
+         disk",
+        path.display()
+    )]
     Io {
         topic: TopicId,
         /// First offset that could not be read.
@@ -240,8 +253,11 @@ impl From<ReadError> for Fault {
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum MaintenanceError {
     /// A file system operation failed.
-    #[error("cannot {action} {}: {error}; free disk space or repair the disk; the operation will be \
-         retried", path.display())]
+    #[error(
+        "cannot {action} {}: {error}; free disk space or repair the disk; the operation will be \
+         retried",
+        path.display()
+    )]
     Io {
         /// The operation that failed, as a verb phrase.
         action: &'static str,

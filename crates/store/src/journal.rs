@@ -12,7 +12,7 @@ use crate::journal::space::WritePriority;
 use crate::shared::SharedLog;
 use std::io::{self, IoSlice};
 use std::sync::Arc;
-use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
+use std::sync::atomic::Ordering::Relaxed;
 
 pub(crate) mod gather;
 pub(crate) mod group;
@@ -110,7 +110,7 @@ impl Journal {
     fn mark_all_durable(&mut self, next_lsn: u64) {
         self.durable_lsn = next_lsn;
         self.needs_rewrite = false;
-        self.shared.sync_failed_from.store(u64::MAX, Release);
+        self.shared.durability.clear_failed_sync();
         self.unsynced.clear();
         self.unsynced.shrink_to(1024);
     }
@@ -121,7 +121,7 @@ impl Journal {
         self.shared.record_io_failure();
         self.needs_rewrite = !self.unsynced.is_empty();
         if self.needs_rewrite {
-            self.shared.sync_failed_from.fetch_min(sequence, Release);
+            self.shared.durability.record_failed_sync(sequence);
         }
     }
 
@@ -137,7 +137,7 @@ impl Journal {
         let mut reserved = self.extend(bytes, priority);
         if reserved.is_err()
             && priority != WritePriority::Large
-            && self.shared.reserve.load(Acquire) > 0
+            && self.shared.space.reserve_bytes() > 0
         {
             let _ = self.finish_sync();
             if self.needs_rewrite {
@@ -153,14 +153,14 @@ impl Journal {
             self.shared.health.out_of_space_count.fetch_add(1, Relaxed);
         }
         match &reserved {
-            Err(error) if !self.shared.disk_full.swap(true, Relaxed) => {
-                tracing::warn!(%error, "the journal's disk is full; accepting only small messages and acks");
+            Err(error) if self.shared.space.set_full(true) => {
+                tracing::warn!(
+                    %error,
+                    "the journal's disk is full; accepting only small messages and acks"
+                );
                 self.shared.wake.notify();
             }
-            Ok(())
-                if priority == WritePriority::Large
-                    && self.shared.disk_full.swap(false, Relaxed) =>
-            {
+            Ok(()) if priority == WritePriority::Large && self.shared.space.set_full(false) => {
                 tracing::info!("the journal's disk has free space again");
             }
             _ => {}

@@ -16,7 +16,6 @@ use danube_core::Offset;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Acquire;
 
 /// Number of reader threads.
 pub(crate) const READERS: usize = 2;
@@ -167,7 +166,7 @@ impl Readers {
         range: &ReadRange,
     ) -> Result<(u64, ExtentReader), ReadFailure> {
         let ReadRange { extent, index } = range;
-        let rewrites = self.shared.rewrites.load(Acquire);
+        let rewrites = self.shared.durability.rewrites();
         let mut open = self.open.lock();
         let cached = open.iter().position(|(opened_at, open)| {
             (*opened_at, open.ancestry.topic, open.extent.file) == (rewrites, topic.id, extent.file)
@@ -188,7 +187,12 @@ impl Readers {
         let (open, corruption) = opened.map_err(fail)?;
         if let Some(corruption) = corruption {
             let path = self.shared.path(extent.file);
-            tracing::warn!(topic = %topic.id, path = %path.display(), position = corruption.position, "segment index is damaged; falling back to a slower scan");
+            tracing::warn!(
+                topic = %topic.id,
+                path = %path.display(),
+                position = corruption.position,
+                "segment index is damaged; falling back to a slower scan"
+            );
         }
         Ok((rewrites, open))
     }
@@ -274,7 +278,7 @@ impl ReadSink for ExportedFrames {
 
     fn take(&mut self, topic: &Topic, messages: FrameMessages, limit: ReadLimit) -> bool {
         let FrameMessages { first, time, batch, .. } = messages;
-        ExportedFrames::take(self, topic.id, (first, time), &batch, limit.bytes_max)
+        ExportedFrames::take(self, topic.id, first, time, &batch, limit.bytes_max)
     }
 }
 

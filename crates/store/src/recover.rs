@@ -71,8 +71,17 @@ pub(crate) struct RecoveredLog {
     pub lost: Vec<(TopicId, Range<u64>)>,
     /// For each topic, the end of the acknowledged offsets that were discarded with a torn write.
     pub torn_ends: BTreeMap<TopicId, u64>,
-    /// The torn write at the end of the journal, if any: file, byte offset and length.
-    pub torn: Option<(PathBuf, u64, u64)>,
+    /// The torn write at the end of the journal, if any.
+    pub torn: Option<TornWrite>,
+}
+
+/// An incomplete write at the end of the journal.
+#[derive(Debug, Clone)]
+pub(crate) struct TornWrite {
+    pub path: PathBuf,
+    /// The byte offset at which the write begins.
+    pub position: u64,
+    pub bytes: u64,
 }
 
 /// Recovers the log in `dir` from its checkpoint and journal.
@@ -121,7 +130,10 @@ pub(crate) fn replay_journal(
         && let Err(error) = checkpoint::store(disk, dir, checkpoint)
     {
         // Delete nothing: the older copy may still need files that the newer one does not.
-        tracing::warn!(%error, "failed to write the second copy of the checkpoint; keeping obsolete files for now");
+        tracing::warn!(
+            %error,
+            "failed to write the second copy of the checkpoint; keeping obsolete files for now"
+        );
         obsolete.clear();
         copies_match = false;
     }
@@ -172,8 +184,9 @@ pub(crate) fn replay_journal(
     Ok(recovery.finish(files))
 }
 
-/// Returns the value of the compactor's counter that is part of a file's number, if any. The counter
-/// must resume above all of them: readers cache open files by number, also after their deletion.
+/// Returns the value of the compactor's counter that is part of a file's number, if any. The
+/// counter must resume above all of them: readers cache open files by number, also after their
+/// deletion.
 fn counter_of(number: u64) -> Option<u64> {
     let (level, count) = level_and_count(number);
     // Other files of level 0 have a journal sequence number in place of the counter.
@@ -189,11 +202,11 @@ fn restore(
 ) -> HashMap<TopicId, TopicState> {
     let restored =
         checkpoint.iter().flat_map(|checkpoint| &checkpoint.topics).map(|(id, snapshot)| {
-            let stopped = snapshot.damage.as_ref().map(|(file, position, what)| Damage {
+            let stopped = snapshot.damage.as_ref().map(|damage| Damage {
                 topic: *id,
-                file: dir.join(file),
-                position: *position,
-                what: what.clone(),
+                file: dir.join(&damage.file),
+                position: damage.position,
+                what: damage.what.clone(),
             });
             let mut files = snapshot.extents.iter().map(|extent| extent.file);
             let missing = files.find(|file| !present.contains(file)).map(|file| Damage {

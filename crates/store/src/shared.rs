@@ -4,17 +4,22 @@
 //! branch of.
 
 use crate::disk::Disk;
-use crate::error::{AppendError, Damage, ReadError};
+use crate::error::{AppendError, ReadError};
 use crate::format::batch::RecordBatch;
 use crate::format::directory::TopicSnapshot;
-use crate::format::header::{file_path, is_journal};
+use crate::format::header::file_path;
 use crate::options::StoreOptions;
 use crate::options::flush_times::FlushCounters;
 use crate::options::tuning::EffectiveTuning;
 use crate::shared::completion::{Completions, WriteCallback, call_guarded};
 use crate::shared::deferred::DeferredAcks;
+use crate::shared::durability::JournalDurability;
 use crate::shared::health::DiskHealth;
+use crate::shared::journal_files::JournalFiles;
+use crate::shared::losses::RecoveryLosses;
+use crate::shared::pins::PinnedFiles;
 use crate::shared::queue::{Queue, Refused};
+use crate::shared::space::DiskSpace;
 use crate::shared::wake::WakeSignal;
 use crate::topic::Topic;
 use crate::topic::export::ExportedFrames;
@@ -22,17 +27,22 @@ use crate::topic::read_batch::{ReadBatch, ReadLimit};
 use danube_core::delivery::progress::ProgressRecord;
 use danube_core::sequence::OpenedProducer;
 use danube_core::{Epoch, Offset, ProducerId, TopicId, WalSyncMode};
-use parking_lot::{Mutex, RwLock};
-use std::collections::{BTreeMap, HashMap};
+use parking_lot::RwLock;
+use std::collections::HashMap;
 use std::path::PathBuf;
-use std::sync::atomic::Ordering::{Acquire, Release};
+use std::sync::atomic::Ordering::Release;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, OnceLock, Weak};
 
 pub(crate) mod completion;
 pub(crate) mod deferred;
+pub(crate) mod durability;
 pub(crate) mod health;
+pub(crate) mod journal_files;
+pub(crate) mod losses;
+pub(crate) mod pins;
 pub(crate) mod queue;
+pub(crate) mod space;
 pub(crate) mod wake;
 
 /// The offsets assigned to a successful append.
@@ -107,9 +117,13 @@ pub(crate) struct WriteRequest {
     pub work: WritePayload,
 }
 
-/// Subscription progress to commit atomically with an append: the topic, its handle's epoch and the
-/// records.
-pub(crate) type AttachedProgressWrite = (Arc<Topic>, Epoch, Vec<ProgressRecord>);
+/// Subscription progress to commit atomically with an append.
+pub(crate) struct AttachedProgressWrite {
+    pub topic: Arc<Topic>,
+    /// The topic epoch of the caller's handle, for fencing.
+    pub epoch: Epoch,
+    pub records: Vec<ProgressRecord>,
+}
 
 /// The payload of a [`WriteRequest`] and its completion callback.
 pub(crate) enum WritePayload {
@@ -225,8 +239,7 @@ pub(crate) struct LogCounters {
     pub flushes: FlushCounters,
 }
 
-/// State that the handles and threads of one [`Store`](crate::Store) share, grouped by the thread
-/// that writes it.
+/// State that the handles and threads of one [`Store`](crate::Store) share.
 pub(crate) struct SharedLog {
     // Set when the log is opened and never changed.
     pub options: StoreOptions,
@@ -234,83 +247,31 @@ pub(crate) struct SharedLog {
     /// Whether a full journal file may be synced in the background while the next one is written.
     /// This requires that recovery can tell a process restart from a reboot.
     pub can_defer_sync: bool,
-    /// Whether recovery found that a power loss may have erased unsynced frames at the end of the
-    /// journal, possibly including all data of some topics.
-    pub tail_lost: bool,
-    /// For each topic, the end of the acknowledged offsets that recovery discarded with a torn
-    /// write.
-    pub torn_ends: BTreeMap<TopicId, u64>,
-    /// Corruption found by recovery for which it cannot tell which topics lost frames.
-    pub unattributed_damage: Option<Damage>,
-    /// Corruption found by recovery that may have lost acks or cursor changes of topics that remain
-    /// usable.
-    pub lost_progress: Option<Damage>,
+    pub losses: RecoveryLosses,
 
     // Written by callers, through `Store` and `TopicLog` handles.
     /// Settings that can change at run time. They override the fields of the same name in
     /// `options`.
     pub tuned: EffectiveTuning,
     pub topics: RwLock<HashMap<TopicId, Arc<Topic>>>,
-    /// File numbers of the segments that open snapshots are reading, with one entry per snapshot.
-    /// These files may be deleted, but must not be overwritten for reuse.
-    pub pinned_segments: Mutex<Vec<u64>>,
     /// Whether topics were deleted since the last checkpoint. The maintenance thread clears it.
     pub has_deleted: AtomicBool,
 
-    // Written by the writer thread.
-    /// Lets a caller write a lone append itself. Set before the writer first sleeps.
-    pub writer_role: OnceLock<Weak<dyn WriterRole>>,
-    /// Maps the sequence number of each journal file to its first log sequence number. The
-    /// maintenance thread removes a file once it is sealed and checkpointed.
-    pub files: Mutex<BTreeMap<u64, u64>>,
-    /// Journal files below this sequence number are durable and never written again.
-    pub full_below: AtomicU64,
-    /// All frames below this log sequence number are in the journal files and will not be rolled
-    /// back. They may not be synced yet.
-    pub written_lsn: AtomicU64,
-    /// All frames below this log sequence number are fsynced.
-    pub durable_lsn: AtomicU64,
-    /// Sequence number of the journal file that still has its temporary file name, or `u64::MAX` if
-    /// there is none.
-    pub unnamed: AtomicU64,
-    /// Number of times that journal files were rewritten after a failed sync.
-    pub rewrites: AtomicU64,
-    /// First journal file whose acknowledged contents cannot be trusted because a sync failed, or
-    /// `u64::MAX` if there is none.
-    pub sync_failed_from: AtomicU64,
-    /// Whether a power loss could lose acknowledged writes.
-    pub unsynced: AtomicBool,
-    /// Whether any publish has waited for an fsync. Only then is it worth zero-filling journal
-    /// files in advance.
-    pub waits_for_syncs: AtomicBool,
-    /// Whether the last large append failed for lack of disk space.
-    pub disk_full: AtomicBool,
+    // The journal and the disk.
+    pub files: JournalFiles,
+    pub durability: JournalDurability,
+    pub pinned: PinnedFiles,
+    pub space: DiskSpace,
     /// Whether writes to the disk are failing.
     pub health: DiskHealth,
 
-    // Written by the maintenance thread.
-    /// Paths of full-size files that the writer can overwrite as future journal files. Their
-    /// contents are irrelevant.
-    pub spares: Mutex<Vec<PathBuf>>,
-    /// Size in bytes of the file that reserves disk space for small writes on a full disk; 0 while
-    /// there is no such file.
-    pub reserve: AtomicU64,
-    /// Files to delete: nothing reads them and no future checkpoint will list them.
-    pub obsolete: Mutex<Vec<PathBuf>>,
-
-    // Written by the code that uploads the journal, through `WalReader`.
-    /// Sequence number of the first journal file that is not fully uploaded to the object store. It
-    /// and later files stay unsealed if possible. `u64::MAX` if no uploader is running.
-    pub uploaded_below: AtomicU64,
-    /// Generation counter of the WAL readers for each remote destination (object store, write
-    /// buffer). Only the reader with the latest generation is active.
-    pub wal_reader_counts: [AtomicU64; 2],
-    /// Acknowledgements that the writer has deferred until their frames are stored remotely.
-    pub deferred_acks: DeferredAcks,
-
-    // Queues, signals and counters that any thread may write to.
+    // Queues, signals and counters.
     /// Work for the writer thread.
     pub commands: Queue<WriterCommand>,
+    /// Lets a caller write a lone append itself. Set before the writer first sleeps.
+    pub writer_role: OnceLock<Weak<dyn WriterRole>>,
+    /// Acknowledgements that the writer has deferred until their frames are stored remotely.
+    pub deferred_acks: DeferredAcks,
     /// Work for the reader threads.
     pub reads: Queue<ReadRequest>,
     /// Wakes the maintenance thread.
@@ -321,12 +282,6 @@ pub(crate) struct SharedLog {
 impl SharedLog {
     pub(crate) fn path(&self, number: u64) -> PathBuf {
         file_path(&self.options.dir, number)
-    }
-
-    /// Returns whether file `number` is a journal file whose contents cannot be trusted because a
-    /// sync failed.
-    pub(crate) fn has_failed_sync(&self, number: u64) -> bool {
-        is_journal(number) && number >= self.sync_failed_from.load(Acquire)
     }
 
     /// Returns all topics, sorted by id, so that the caller need not hold the table's lock.

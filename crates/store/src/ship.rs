@@ -17,11 +17,12 @@ use crate::read::FileCache;
 use crate::segment::scan::{FrameScanner, ScanResult};
 use crate::shared::SharedLog;
 use crate::shared::deferred::DeferredAckQueue;
+use crate::shared::journal_files::{UploadStart, WalDestination};
 use danube_core::TopicId;
 use std::collections::HashMap;
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::{AcqRel, Acquire, Release};
+use std::sync::atomic::Ordering::Acquire;
 
 pub(crate) mod journal_snapshot;
 pub(crate) mod rebuild;
@@ -74,30 +75,13 @@ pub struct WalReader {
     is_at_damage: bool,
 }
 
-/// The remote destination that a [`WalReader`] reads for.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum WalDestination {
-    /// The object store. Journal files stay unsealed until their frames have been uploaded to it.
-    ObjectStore,
-    /// The write buffer, a low-latency remote store in front of the object store. It receives
-    /// frames as soon as they are written, without waiting for a local fsync.
-    WriteBuffer,
-}
-
 impl Drop for WalReader {
     /// Lets maintenance seal the journal files that were kept for upload, and fails the writes that
     /// wait for an upload. Does nothing if a newer reader has taken over.
     fn drop(&mut self) {
-        // Hold the lock that a new reader takes, so that this cannot release that reader's files.
-        let files = self.shared.files.lock();
-        if self.shared.wal_reader_counts[self.destination as usize].load(Acquire) != self.generation
-        {
+        if !self.shared.files.close_reader(self.destination, self.generation) {
             return;
         }
-        if self.destination == WalDestination::ObjectStore {
-            self.shared.uploaded_below.store(u64::MAX, Release);
-        }
-        drop(files);
         self.deferred_acks().set_notifier(None);
         self.deferred_acks().fail_pending();
         self.shared.wake.notify();
@@ -108,15 +92,9 @@ impl WalReader {
     /// Creates a reader for the object store that starts at the oldest unsealed frame.
     pub(crate) fn new(shared: Arc<SharedLog>) -> WalReader {
         let files = FileCache::new(Arc::clone(&shared), Arc::clone(&shared.disk));
-        // Hold this file from now on, unless it is already being sealed.
-        let journal_files = shared.files.lock();
-        let (first, lsn) =
-            journal_files.first_key_value().map_or((0, 0), |(file, lsn)| (*file, *lsn));
-        shared.uploaded_below.store(first, Release);
+        let UploadStart { file, lsn, generation } = shared.files.open_object_store_reader();
         let destination = WalDestination::ObjectStore;
-        let at = (first, FILE_HEADER_LEN as u64);
-        let generation = shared.wal_reader_counts[destination as usize].fetch_add(1, AcqRel) + 1;
-        drop(journal_files);
+        let at = (file, FILE_HEADER_LEN as u64);
         let tip = JournalTip { lsn, ..JournalTip::default() };
         WalReader { shared, files, tip, at, destination, generation, is_at_damage: false }
     }
@@ -127,7 +105,7 @@ impl WalReader {
         let files = FileCache::new(Arc::clone(&shared), Arc::clone(&shared.disk));
         let destination = WalDestination::WriteBuffer;
         let at = (u64::MAX, 0);
-        let generation = shared.wal_reader_counts[destination as usize].fetch_add(1, AcqRel) + 1;
+        let generation = shared.files.open_write_buffer_reader();
         shared.deferred_acks.buffer.resume();
         WalReader {
             shared,
@@ -165,10 +143,7 @@ impl WalReader {
     /// Records that all frames below log sequence number `end` are uploaded, so that their journal
     /// files may be sealed.
     pub fn mark_uploaded(&self, end: u64) {
-        let files = self.shared.files.lock();
-        let file_of_end = files.iter().rev().find(|(_, first)| **first <= end);
-        let below = file_of_end.map_or(0, |(file, _)| *file);
-        self.shared.uploaded_below.store(below, Release);
+        self.shared.files.mark_uploaded(end);
     }
 
     /// Returns the number of journal files sealed since the log was opened. When it grows, a new
@@ -190,7 +165,7 @@ impl WalReader {
 
     /// Returns the log sequence number after the last frame that has been written.
     pub fn written_end(&self) -> u64 {
-        self.shared.written_lsn.load(Acquire)
+        self.shared.durability.written_lsn()
     }
 
     /// Returns whether the last error of [`next_chunk`](Self::next_chunk) was damage in the
@@ -241,49 +216,45 @@ impl WalReader {
         bytes_max: usize,
     ) -> Result<Option<WalChunk>, MaintenanceError> {
         self.is_at_damage = false;
-        let written = self.shared.written_lsn.load(Acquire);
+        let written = self.shared.durability.written_lsn();
         let end = match self.destination {
             // A request to the writer would wait for the next group's fsync.
-            WalDestination::ObjectStore if self.shared.durable_lsn.load(Acquire) < written => {
+            WalDestination::ObjectStore if self.shared.durability.durable_lsn() < written => {
                 flush(&self.shared)?
             }
             WalDestination::ObjectStore | WalDestination::WriteBuffer => written,
         };
         loop {
             // Skip frames whose files have been sealed and have left the journal.
-            self.tip.lsn = self.tip.lsn.max(self.oldest().unwrap_or(end));
+            self.tip.lsn = self.tip.lsn.max(self.shared.files.oldest_start().unwrap_or(end));
             if self.tip.lsn >= end {
                 return Ok(None);
             }
             let start = (self.tip, self.at);
-            let rewrites = self.shared.rewrites.load(Acquire);
-            let error = match self.read_chunk((number, id), bytes_max, end) {
+            let rewrites = self.shared.durability.rewrites();
+            let error = match self.read_chunk(number, id, bytes_max, end) {
                 Ok(chunk) => return Ok(Some(chunk)),
                 Err(error) => error,
             };
             // After a failed sync, frames are unreadable only until they have been rewritten.
             self.is_at_damage = error.kind() == io::ErrorKind::InvalidData
-                && !self.shared.has_failed_sync(self.at.0)
-                && rewrites == self.shared.rewrites.load(Acquire);
+                && !self.shared.durability.has_failed_sync(self.at.0)
+                && rewrites == self.shared.durability.rewrites();
             let error =
                 MaintenanceError::io("read a WAL chunk from", &self.shared.path(self.at.0), &error);
             (self.tip, self.at) = start;
             // Retry only if the file was sealed during the read because it could not be held any
             // longer.
-            if self.oldest().is_some_and(|oldest| oldest <= self.tip.lsn) {
+            if self.shared.files.oldest_start().is_some_and(|oldest| oldest <= self.tip.lsn) {
                 return Err(error);
             }
         }
     }
 
-    /// Returns the first log sequence number that is still in the journal.
-    fn oldest(&self) -> Option<u64> {
-        self.shared.files.lock().first_key_value().map(|(_, lsn)| *lsn)
-    }
-
     fn read_chunk(
         &mut self,
-        (number, id): (u64, u128),
+        number: u64,
+        id: u128,
         bytes_max: usize,
         end: u64,
     ) -> io::Result<WalChunk> {
@@ -330,15 +301,8 @@ impl WalReader {
     /// Returns the journal file that holds the next frame, and the log sequence number at which to
     /// stop reading it.
     fn file(&self, end: u64) -> (u64, u64) {
-        let files = self.shared.files.lock();
-        let mut until = end;
-        for (file, first) in files.iter().rev() {
-            if *first <= self.tip.lsn {
-                return (*file, until);
-            }
-            until = until.min(*first);
-        }
-        (self.at.0, until)
+        let (file, until) = self.shared.files.locate(self.tip.lsn, end);
+        (file.unwrap_or(self.at.0), until)
     }
 }
 

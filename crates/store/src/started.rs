@@ -46,9 +46,9 @@ pub enum LogMismatch {
     /// The log is older than the catalog: it was restored from a backup or is a different log.
     #[error(
         "the log in {} is older than the catalog: it was last opened by start number {in_log} of \
-         this broker, but the catalog records start number {last}. Restore the latest log. If it is \
-         lost, run `danube doctor --accept-lost-log {}` to continue with this one, without \
-         the later messages",
+         this broker, but the catalog records start number {last}. Restore the latest log. If it \
+         is lost, run `danube doctor --accept-lost-log {}` to continue with this one, without the \
+         later messages",
         dir.display(), dir.display()
     )]
     Older {

@@ -4,7 +4,7 @@ use crate::compact::Compactor;
 use crate::compact::snapshot::{LogSnapshotter, SnapshotSegment};
 use crate::compact::{checkpoint, flush};
 use crate::disk::{Disk, OsDisk};
-use crate::error::{AppendError, CloseError, Damage, MaintenanceError, OpenError};
+use crate::error::{AppendError, CloseError, MaintenanceError, OpenError};
 use crate::journal::space::ensure_reserve_file;
 use crate::journal::writer::Writer;
 use crate::options::tuning::Tuning;
@@ -22,7 +22,7 @@ use std::fmt;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::{Acquire, Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
 use std::thread::{Builder, JoinHandle};
 
 mod branch;
@@ -134,20 +134,14 @@ impl Store {
     /// offset that it could have acknowledged. After corruption whose topics are unknown, it is
     /// marked as damaged.
     pub fn register_topics(&self, topics: impl IntoIterator<Item = TopicId>) {
-        let SharedLog { tail_lost, unattributed_damage, .. } = &*self.shared;
-        if !*tail_lost && unattributed_damage.is_none() {
+        let losses = &self.shared.losses;
+        if !losses.may_include_whole_topics() {
             return;
         }
         let mut table = self.shared.topics.write();
         for id in topics {
-            let damage =
-                unattributed_damage.as_ref().map(|damage| Damage { topic: id, ..damage.clone() });
-            table.entry(id).or_insert_with(|| {
-                let tail_lost = *tail_lost;
-                let recorded = damage.is_some();
-                let state = TopicState { tail_lost, damage, recorded, ..TopicState::default() };
-                Arc::new(Topic::new(id, state))
-            });
+            let missing = || Arc::new(Topic::new(id, losses.state_of_missing_topic(id)));
+            table.entry(id).or_insert_with(missing);
         }
     }
 
@@ -165,9 +159,7 @@ impl Store {
     /// Returns the location of journal damage that may have lost acks of topics that are still
     /// usable, if there is any. The affected messages will be redelivered.
     pub fn lost_progress(&self) -> Option<String> {
-        let location =
-            |damage: &Damage| format!("byte {} of {}", damage.position, damage.file.display());
-        self.shared.lost_progress.as_ref().map(location)
+        self.shared.losses.lost_progress_location()
     }
 
     /// Returns a handle to topic `id` at `epoch`, and fences writes through handles with a lower
@@ -237,7 +229,7 @@ impl Store {
 
     /// Calls `done` once everything written so far can be restored from the object store.
     pub fn when_uploaded(&self, done: impl FnOnce(Result<(), AppendError>) + Send + 'static) {
-        match self.shared.written_lsn.load(Acquire).checked_sub(1) {
+        match self.shared.durability.written_lsn().checked_sub(1) {
             Some(last) => self.shared.deferred_acks.object_store.push(last, done),
             None => done(Ok(())),
         }
@@ -279,7 +271,7 @@ impl Store {
     /// Returns the log sequence number below which all frames are fsynced, without causing an
     /// fsync. After a crash or power loss, [`end_at_open`](Self::end_at_open) is at least this.
     pub fn durable_end(&self) -> u64 {
-        self.shared.durable_lsn.load(Acquire)
+        self.shared.durability.durable_lsn()
     }
 
     /// Syncs everything written so far and returns the next log sequence number.
@@ -316,7 +308,7 @@ impl Store {
         StoreStats {
             topics: topics.len() as u64,
             topics_damaged: damaged,
-            files: files.lock().len() as u64 + counters.pending_compaction.load(Relaxed),
+            files: files.count() as u64 + counters.pending_compaction.load(Relaxed),
             segments: counters.segments.load(Relaxed),
             segment_bytes,
             checkpoint: counters.checkpoint.load(Relaxed),

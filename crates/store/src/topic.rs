@@ -6,7 +6,7 @@
 
 use crate::error::Damage;
 use crate::format::batch::RecordBatch;
-use crate::format::directory::{RecordedProgress, TopicSnapshot};
+use crate::format::directory::{RecordedDamage, RecordedProgress, TopicSnapshot};
 use crate::format::extent::{BatchLocation, Extent, ExtentBuilder, IndexEntry};
 use crate::format::lineage::{Lineage, TopicAncestry};
 use crate::topic::read_batch::{ReadBatch, ReadLimit};
@@ -203,7 +203,7 @@ impl TopicState {
             damage: self.damage.as_ref().map(|damage| {
                 let file = damage.file.file_name().unwrap_or_default();
                 let file = file.to_string_lossy().into_owned();
-                (file, damage.position, damage.what.clone())
+                RecordedDamage { file, position: damage.position, what: damage.what.clone() }
             }),
         })
     }

@@ -51,7 +51,7 @@ impl Checkpoint {
         for snapshot in self.topics.values() {
             needed.extend(snapshot.extents.iter().map(|extent| extent.file));
             needed.extend(
-                snapshot.damage.iter().filter_map(|(file, ..)| file_number(Path::new(file))),
+                snapshot.damage.iter().filter_map(|damage| file_number(Path::new(&damage.file))),
             );
         }
         needed
@@ -151,7 +151,10 @@ pub(crate) fn load(disk: &dyn Disk, dir: &Path) -> Result<CheckpointCopies, Open
                 return Err(OpenError::Version { path, version, supported: CHECKPOINT_VERSION });
             }
             _ => {
-                tracing::warn!(path = %path.display(), "a checkpoint file is damaged; using the other copy");
+                tracing::warn!(
+                    path = %path.display(),
+                    "a checkpoint file is damaged; using the other copy"
+                );
                 copies.damaged = Some(path);
             }
         }

@@ -58,7 +58,7 @@ impl Compactor {
         {
             return;
         }
-        let Some(active) = files.lock().keys().next_back().copied() else { return };
+        let Some(active) = files.newest() else { return };
         let topics = self.shared.all_topics();
         let retained: u64 = topics.iter().map(|topic| retained_bytes(topic, active, now)).sum();
         if retained < written / 2 {

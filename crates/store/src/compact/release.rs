@@ -28,7 +28,7 @@ impl Compactor {
         // Sync first: the checkpoint must not be ahead of the journal that survives a power loss.
         let next_lsn = flush(&self.shared)?;
         // If journal file `from` does not exist yet, it will start at `next_lsn`.
-        let journal_lsn = files.lock().get(&from).copied().unwrap_or(next_lsn);
+        let journal_lsn = files.start_of(from).unwrap_or(next_lsn);
         self.checkpoint += 1;
         let mut checkpoint = Checkpoint {
             id: self.checkpoint,
@@ -50,10 +50,7 @@ impl Compactor {
         counters.checkpoint.store(checkpoint.id, Relaxed);
         self.checkpoint_bytes = stored;
         self.dirty = false;
-        let mut files = files.lock();
-        let rest = files.split_off(&from);
-        *files = rest;
-        drop(files);
+        files.remove_below(from);
         let obsolete = self.sealed.extract_if(.., |file, _| !needed.contains(file));
         let obsolete: Vec<u64> = obsolete.map(|(file, _)| file).collect();
         self.release(obsolete);
@@ -79,11 +76,14 @@ impl Compactor {
         }
         // Sync the rename first: a recycled file must not reappear under its old name after a power
         // loss.
-        let SharedLog { disk, options, spares, .. } = &*self.shared;
+        let SharedLog { disk, options, space, .. } = &*self.shared;
         match disk.sync_dir(&options.dir) {
-            Ok(()) => spares.lock().extend(recycled),
+            Ok(()) => space.add_spares(recycled),
             Err(error) => {
-                tracing::warn!(%error, "failed to sync the log directory; not recycling these journal files")
+                tracing::warn!(
+                    %error,
+                    "failed to sync the log directory; not recycling these journal files"
+                )
             }
         }
     }

@@ -210,7 +210,7 @@ impl Compactor {
         let extents = finished.map_err(|error| self.write_failed(path, &error))?;
         let dir = &shared.options.dir;
         if let Err(error) = shared.disk.sync_dir(dir) {
-            shared.obsolete.lock().push(path.to_path_buf());
+            shared.space.add_obsolete(path.to_path_buf());
             return Err(MaintenanceError::io("sync", dir, &error));
         }
         Ok(extents)

@@ -17,7 +17,7 @@ use crate::segment;
 use crate::shared::SharedLog;
 use danube_core::{TopicId, WallMs};
 use std::sync::Arc;
-use std::sync::atomic::Ordering::{Acquire, Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
 
 impl Compactor {
     /// Seals up to `files_max` full journal files, oldest first.
@@ -28,18 +28,13 @@ impl Compactor {
 
     /// Returns the full journal files that can be sealed now.
     pub(super) fn full_files(&self) -> Vec<u64> {
-        let SharedLog { full_below, uploaded_below, disk_full, options, .. } = &*self.shared;
-        let files = self.shared.files.lock();
-        let waits_for_upload =
-            files.len() <= options.journal_files_held_max && !disk_full.load(Relaxed);
-        let uploaded_below = if waits_for_upload { uploaded_below.load(Acquire) } else { u64::MAX };
-        let full_below = full_below.load(Acquire).min(uploaded_below);
-        files.range(self.sealed_below.min(full_below)..full_below).map(|(file, _)| *file).collect()
+        let SharedLog { files, space, options, .. } = &*self.shared;
+        files.sealable(self.sealed_below, options.journal_files_held_max, space)
     }
 
     /// Returns the first log sequence number of the newest journal file.
     pub(super) fn lsn(&mut self) -> u64 {
-        let last = self.shared.files.lock().last_key_value().map_or(0, |(_, lsn)| *lsn);
+        let last = self.shared.files.newest_start().unwrap_or(0);
         self.lsn = self.lsn.max(last);
         self.lsn
     }
@@ -81,7 +76,12 @@ impl Compactor {
             if let Err(error) = sealed {
                 // The file stays readable without an index, only slower, until it is compacted.
                 let path = shared.path(number);
-                tracing::warn!(path = %path.display(), %error, "failed to write the index of a full journal file; reads from it are slower until it is compacted");
+                tracing::warn!(
+                    path = %path.display(),
+                    %error,
+                    "failed to write the index of a full journal file; reads from it are slower \
+                     until it is compacted"
+                );
                 parts.iter_mut().for_each(|(_, part)| part.extent = part.without_index());
             }
         }

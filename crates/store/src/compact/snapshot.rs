@@ -107,7 +107,7 @@ impl LogSnapshotter {
         });
         let files = files.collect::<Result<Vec<SnapshotSegment>, _>>()?;
         let end = super::flush(&shared)?;
-        shared.pinned_segments.lock().extend(files.iter().map(|file| file.number));
+        shared.pinned.pin(files.iter().map(|file| file.number));
         let lsn = checkpoint.journal_lsn;
         let mut newest = BTreeMap::new();
         for extent in checkpoint.topics.values().flat_map(|topic| &topic.extents) {
@@ -144,13 +144,7 @@ pub(super) fn open(shared: &SharedLog, number: u64) -> io::Result<SnapshotSegmen
 
 impl Drop for LogSnapshot {
     fn drop(&mut self) {
-        let mut pinned = self.shared.pinned_segments.lock();
-        for file in &self.files {
-            // Remove only one entry: a newer snapshot may have pinned the same file.
-            if let Some(at) = pinned.iter().rposition(|number| *number == file.number) {
-                pinned.swap_remove(at);
-            }
-        }
+        self.shared.pinned.unpin(self.files.iter().map(|file| file.number));
     }
 }
 

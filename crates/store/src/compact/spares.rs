@@ -28,16 +28,13 @@ const WRITE_BYTES: usize = 128 << 10;
 impl Compactor {
     /// Deletes surplus spare journal files once the log has been idle for a while.
     pub(super) fn trim_spares(&mut self) {
-        let SharedLog { options, counters, spares, .. } = &*self.shared;
+        let SharedLog { options, counters, space, .. } = &*self.shared;
         let now = options.clock.tick();
         let written = counters.bytes.load(Relaxed);
         if std::mem::replace(&mut self.last_write.0, written) != written {
             self.last_write.1 = now;
         } else if now >= self.last_write.1.after_ms(SPARE_IDLE_MS) {
-            let mut spares = spares.lock();
-            let keep = options.spare_files_max.min(spares.len());
-            let surplus = spares.split_off(keep);
-            drop(spares);
+            let surplus = space.take_spares_beyond(options.spare_files_max);
             remove(&self.shared, surplus);
         }
     }
@@ -48,16 +45,13 @@ impl Compactor {
     /// reach `journal_files_max`, because reusing a file's cached pages is cheaper than allocating
     /// new ones.
     pub(super) fn recycle(&self, path: &Path, sequence: u64, others: usize) -> Option<PathBuf> {
-        let SharedLog { disk, options, spares, files, pinned_segments, .. } = &*self.shared;
+        let SharedLog { disk, options, space, files, pinned, .. } = &*self.shared;
         let spares_max = match options.spare_files_max {
             0 => 0,
-            configured => {
-                configured.max(options.journal_files_max.saturating_sub(files.lock().len()))
-            }
+            configured => configured.max(options.journal_files_max.saturating_sub(files.count())),
         };
         // A file that a snapshot still reads must not be overwritten.
-        if spares.lock().len() + others >= spares_max || pinned_segments.lock().contains(&sequence)
-        {
+        if space.spare_count() + others >= spares_max || pinned.contains(sequence) {
             return None;
         }
         let len = disk.open(path).and_then(|file| file.len());
@@ -70,22 +64,26 @@ impl Compactor {
     /// makes fsyncs faster. Runs only once, and only after some publish has waited for an fsync.
     pub(super) fn prepare_spares(&mut self) {
         let shared = Arc::clone(&self.shared);
-        let SharedLog { disk, options, spares, waits_for_syncs, .. } = &*shared;
-        if self.spares_prepared || !waits_for_syncs.load(Relaxed) {
+        let SharedLog { disk, options, space, durability, .. } = &*shared;
+        if self.spares_prepared || !durability.waits_for_syncs() {
             return;
         }
-        let ready = spares.lock().clone();
+        let ready = space.spares();
         let wanted = options.spare_files_max.saturating_sub(ready.len());
         // Count down from the top, because recycled spares have low numbers.
         let names = (0..=u64::MAX).rev().map(|number| spare_path(&options.dir, number));
         for path in names.filter(|path| !ready.contains(path)).take(wanted) {
             let written = disk.create(&path).and_then(|file| self.write_zeros(&*file));
             if let Err(error) = written {
-                tracing::debug!(path = %path.display(), %error, "failed to create a zero-filled spare journal file");
+                tracing::debug!(
+                    path = %path.display(),
+                    %error,
+                    "failed to create a zero-filled spare journal file"
+                );
                 remove(&shared, vec![path]);
                 break;
             }
-            spares.lock().push(path);
+            space.add_spares([path]);
         }
         // Do not retry after a failure; recycled files will become available later.
         self.spares_prepared = true;

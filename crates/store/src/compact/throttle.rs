@@ -6,9 +6,10 @@
 //! the disk is full, or there is no maintenance thread.
 
 use crate::error::{AppendError, MaintenanceError};
+use crate::shared::journal_files::JournalBacklog;
 use crate::shared::{SharedLog, WriterCommand};
 use std::sync::Arc;
-use std::sync::atomic::Ordering::{Acquire, Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::mpsc;
 use std::time::Duration;
 
@@ -70,11 +71,11 @@ impl CompactionThrottle {
             // The next maintenance round hits the same error and reports it.
             tracing::debug!(%error, "periodic journal sync failed");
         }
-        let SharedLog { options, counters, disk_full, wake, .. } = &*self.shared;
+        let SharedLog { options, counters, space, wake, .. } = &*self.shared;
         let written = counters.bytes.load(Relaxed);
         let client_bytes =
             written.saturating_sub(std::mem::replace(&mut self.journal_bytes, written));
-        if options.background && client_bytes > 0 && !disk_full.load(Relaxed) {
+        if options.background && client_bytes > 0 && !space.is_full() {
             self.step = self.step.next(client_bytes, self.sleep_us_max());
             wake.sleep(Duration::from_micros(self.step.sleep_us));
         } else {
@@ -90,7 +91,7 @@ impl CompactionThrottle {
         let interval_ms = self.shared.tuned.sync_interval_ms();
         if interval_ms > 0 && now >= self.synced_at.saturating_add(interval_ms) {
             self.synced_at = now;
-            if self.shared.unsynced.load(Acquire) {
+            if self.shared.durability.has_unsynced() {
                 if options.background {
                     // Sync in the background, so that no append blocks.
                     let _ = self.shared.commands.push_always(WriterCommand::SyncSoon);
@@ -104,12 +105,8 @@ impl CompactionThrottle {
 
     fn sleep_us_max(&self) -> u64 {
         let SharedLog { files, counters, options, .. } = &*self.shared;
-        let files = files.lock();
-        let frames = match (files.first_key_value(), files.last_key_value()) {
-            (Some((_, first)), Some((_, last))) => last.saturating_sub(*first),
-            _ => 0,
-        };
-        let backlog = files.len() as u64 + counters.pending_compaction.load(Relaxed);
+        let JournalBacklog { files, frames } = files.backlog();
+        let backlog = files + counters.pending_compaction.load(Relaxed);
         sleep_us_max(backlog, frames, options.journal_files_max as u64)
     }
 }

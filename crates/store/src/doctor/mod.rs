@@ -16,7 +16,7 @@ use crate::format::header::file_path;
 use crate::format::lineage::TopicAncestry;
 use crate::migrate::{LogFormat, detect};
 use crate::recover::lock::DirLock;
-use crate::recover::{RecoveredLog, recover};
+use crate::recover::{RecoveredLog, TornWrite, recover};
 use crate::segment::{Corruption, ExtentReader};
 use crate::topic::TopicState;
 use danube_core::TopicId;
@@ -195,7 +195,7 @@ fn recovery_findings(
         let impact = "acknowledged messages of any topic may be redelivered".to_owned();
         report.problems.push(damage(file, Some(position), what, impact, Vec::new()));
     }
-    if let Some((path, position, bytes)) = recovered.torn.clone() {
+    if let Some(TornWrite { path, position, bytes }) = recovered.torn.clone() {
         let what = format!("a torn write: {bytes} bytes at the end of the journal");
         let impact =
             "the write was never guaranteed durable; the next start discards it".to_owned();

@@ -292,7 +292,8 @@ mod tests {
             count in prop_oneof![0_u32..5, any::<u32>()],
         ) {
             let parsed = RecordBatch::parse(Bytes::from(payload.clone()), extras_len, count, 0);
-            let is_well_formed = payload.get(extras_len..).is_some_and(|rest| records_are_well_formed(rest, count));
+            let is_well_formed =
+                payload.get(extras_len..).is_some_and(|rest| records_are_well_formed(rest, count));
             prop_assert_eq!(parsed.is_some(), is_well_formed);
             if let Some(batch) = parsed {
                 prop_assert_eq!(batch.records().count(), count as usize);

@@ -46,8 +46,18 @@ pub(crate) struct TopicSnapshot {
     pub lineage: Lineage,
     pub progress: Vec<(SubscriptionId, RecordedProgress)>,
     pub sequences: ProducerSequences,
-    /// The corruption that made the topic unavailable, as (file name, byte offset, description).
-    pub damage: Option<(String, u64, String)>,
+    /// The corruption that made the topic unavailable.
+    pub damage: Option<RecordedDamage>,
+}
+
+/// The location and description of corruption, as a [`TopicSnapshot`] stores it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct RecordedDamage {
+    /// The file's name, without its directory.
+    pub file: String,
+    /// The byte offset in the file.
+    pub position: u64,
+    pub what: String,
 }
 
 pub(crate) fn encode(directory: &TopicDirectory) -> Vec<u8> {
@@ -70,7 +80,7 @@ fn encode_topic(out: &mut Vec<u8>, id: TopicId, snapshot: &TopicSnapshot) {
         [snapshot.sealed, snapshot.offset_min, snapshot.time].map(u64::to_le_bytes).concat(),
     );
     out.push(flags);
-    if let Some((file, position, what)) = &snapshot.damage {
+    if let Some(RecordedDamage { file, position, what }) = &snapshot.damage {
         text(out, file);
         out.extend(position.to_le_bytes());
         text(out, what);
@@ -132,7 +142,11 @@ fn decode_topic(input: &mut ByteReader<'_>) -> Option<(TopicId, TopicSnapshot)> 
     let time = input.u64()?;
     let flags = input.u8()?;
     let damaged = flags & DAMAGED != 0;
-    let damage = if damaged { Some((input.text()?, input.u64()?, input.text()?)) } else { None };
+    let damage = if damaged {
+        Some(RecordedDamage { file: input.text()?, position: input.u64()?, what: input.text()? })
+    } else {
+        None
+    };
     let is_branch = flags & BRANCHED != 0;
     let lineage = if is_branch { Lineage::decode(input)? } else { Lineage::default() };
     let mut extents = Vec::new();

@@ -296,7 +296,10 @@ mod tests {
         }
 
         #[test]
-        fn decoding_arbitrary_bytes_never_panics(bytes in prop::collection::vec(any::<u8>(), 0..99), file in any::<u64>()) {
+        fn decoding_arbitrary_bytes_never_panics(
+            bytes in prop::collection::vec(any::<u8>(), 0..99),
+            file in any::<u64>(),
+        ) {
             let _ = (Extent::decode(&mut ByteReader(&bytes)), decode_index(file, &bytes));
         }
     }

@@ -152,7 +152,9 @@ mod tests {
         }
 
         #[test]
-        fn decoding_arbitrary_bytes_never_panics(bytes in prop::collection::vec(any::<u8>(), 0..90)) {
+        fn decoding_arbitrary_bytes_never_panics(
+            bytes in prop::collection::vec(any::<u8>(), 0..90),
+        ) {
             let _ = split(&bytes).map(|(extras, _)| FrameExtras::decode(extras));
         }
     }

@@ -125,7 +125,9 @@ mod tests {
 
     proptest! {
         #[test]
-        fn progress_records_round_trip_and_reject_truncation(steps in prop::collection::vec((any::<u32>(), step()), 0..9)) {
+        fn progress_records_round_trip_and_reject_truncation(
+            steps in prop::collection::vec((any::<u32>(), step()), 0..9),
+        ) {
             let records: Vec<ProgressRecord> = steps
                 .into_iter()
                 .map(|(id, step)| ProgressRecord { subscription: SubscriptionId(id), step })
@@ -140,7 +142,10 @@ mod tests {
         }
 
         #[test]
-        fn decoding_arbitrary_bytes_never_panics(bytes in prop::collection::vec(any::<u8>(), 0..80), count in any::<u32>()) {
+        fn decoding_arbitrary_bytes_never_panics(
+            bytes in prop::collection::vec(any::<u8>(), 0..80),
+            count in any::<u32>(),
+        ) {
             let _ = decode(&bytes, count);
         }
     }

@@ -14,7 +14,7 @@ use crate::shared::SharedLog;
 use std::io::{self, IoSlice};
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::{Acquire, Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
 
 /// Zeros written after each group commit in a reused journal file, so that recovery does not
 /// mistake the stale data that follows for a torn write.
@@ -227,7 +227,7 @@ impl ActiveFile {
         let end = self.end_of(bytes);
         let max = shared.tuned.file_bytes_max();
         let mut wanted = end.saturating_add(priority.headroom(options));
-        if shared.reserve.load(Acquire) >= reserve_bytes(options) {
+        if shared.space.reserve_bytes() >= reserve_bytes(options) {
             // The reserve file provides the headroom once this file is full.
             wanted = wanted.min(max.max(end));
         }
@@ -329,7 +329,8 @@ mod tests {
                 prop_assert_eq!(all.len(), BYTES);
                 prop_assert_eq!(&all[..end], &expected);
                 prop_assert!(all[end..zeros].iter().all(|byte| *byte == 0));
-                prop_assert!(all[zeros.max(active.zeroed_end as usize)..].iter().all(|byte| *byte == 255));
+                let untouched = &all[zeros.max(active.zeroed_end as usize)..];
+                prop_assert!(untouched.iter().all(|byte| *byte == 255));
             }
         }
     }

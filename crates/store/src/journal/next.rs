@@ -59,12 +59,15 @@ impl BlankFile {
         let file_bytes_max = shared.tuned.file_bytes_max();
         let reserve = reserve_bytes(options);
         let bytes = bytes + FILE_HEADER_LEN as u64;
-        let spare = shared.spares.lock().pop();
+        let spare = shared.space.take_spare();
         if let Some(spare) = spare {
             match reuse(shared, &spare, bytes, temporary) {
                 Ok(blank) => return Ok(blank),
                 Err(error) => {
-                    tracing::debug!(%error, "failed to reuse a spare journal file; creating a new one");
+                    tracing::debug!(
+                        %error,
+                        "failed to reuse a spare journal file; creating a new one"
+                    );
                     let _ = disk.remove(temporary);
                 }
             }

@@ -10,7 +10,6 @@ use crate::disk::DiskFile;
 use crate::error::AppendError;
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::{Acquire, Relaxed};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::thread::Builder;
 
@@ -46,15 +45,12 @@ impl Journal {
     pub(super) fn overlap_room(&self) -> u64 {
         let shared = &*self.shared;
         let Some(active) = &self.active else { return 0 };
-        if self.previous.is_some()
-            || self.background_sync.is_some()
-            || shared.disk_full.load(Relaxed)
-        {
+        if self.previous.is_some() || self.background_sync.is_some() || shared.space.is_full() {
             return 0;
         }
         let max = shared.tuned.file_bytes_max();
         let room = max.saturating_sub(active.end_of(0));
-        let has_reserve = shared.reserve.load(Acquire) >= reserve_bytes(&shared.options);
+        let has_reserve = shared.space.reserve_bytes() >= reserve_bytes(&shared.options);
         if has_reserve && active.is_preallocated_to(max) {
             return room;
         }

@@ -16,7 +16,6 @@ use crate::format::header::{journal_copy_path, journal_new_path};
 use crate::shared::SharedLog;
 use danube_core::TopicId;
 use std::io::{self, IoSlice};
-use std::sync::atomic::Ordering::Release;
 
 /// Bytes to buffer per write while rewriting frames.
 const WRITE_BYTES: usize = 1 << 20;
@@ -115,8 +114,12 @@ impl Journal {
         let _ = disk.remove(&journal_new_path(&options.dir));
         let count = moved.len();
         self.relocate(&moved, active.sequence);
-        self.shared.rewrites.fetch_add(1, Release);
-        tracing::warn!(path = %active.path.display(), frames = count, "rewrote unsynced frames to a new journal file after a failed sync");
+        self.shared.durability.record_rewrite();
+        tracing::warn!(
+            path = %active.path.display(),
+            frames = count,
+            "rewrote unsynced frames to a new journal file after a failed sync"
+        );
         self.mark_all_durable(next_lsn);
         self.install(active);
         Ok(())

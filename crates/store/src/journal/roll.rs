@@ -10,7 +10,7 @@ use super::{Journal, JournalTip};
 use crate::error::AppendError;
 use crate::format::header::{FILE_HEADER_LEN, journal_new_path};
 use crate::journal::space::reserve_bytes;
-use std::sync::atomic::Ordering::{Relaxed, Release};
+use std::sync::atomic::Ordering::Relaxed;
 
 /// Factor by which a journal file may exceed its configured size while the previous file is still
 /// syncing.
@@ -112,10 +112,8 @@ impl Journal {
         let counters = &self.shared.counters;
         counters.files_created.fetch_add(1, Relaxed);
         counters.bytes_before_active.store(counters.bytes.load(Relaxed), Relaxed);
-        self.shared.files.lock().insert(sequence, active.start_lsn);
         let durable_below = self.previous.as_ref().map_or(sequence, PreviousFile::sequence);
-        self.shared.unnamed.store(if active.is_named() { u64::MAX } else { sequence }, Release);
-        self.shared.full_below.store(durable_below, Release);
+        self.shared.files.add(sequence, active.start_lsn, active.is_named(), durable_below);
         self.active = Some(active);
         self.direct.reset();
         self.shared.wake.notify();
@@ -130,7 +128,10 @@ impl Journal {
             return previous.wait(&self.shared).inspect_err(|_| self.mark_sync_failed(sequence));
         };
         if let Err(error) = previous.wait(&self.shared) {
-            tracing::warn!(%error, "background sync of a journal file failed; switching to a new file");
+            tracing::warn!(
+                %error,
+                "background sync of a journal file failed; switching to a new file"
+            );
             self.next_sequence = active.sequence;
             self.mark_sync_failed(sequence);
             return Err(error);
@@ -138,8 +139,7 @@ impl Journal {
         active.mark_renamed();
         self.mark_durable_below(active.start_lsn);
         active.synced_len = active.synced_len.max(FILE_HEADER_LEN as u64);
-        self.shared.unnamed.store(u64::MAX, Release);
-        self.shared.full_below.store(active.sequence, Release);
+        self.shared.files.mark_named(active.sequence);
         self.active = Some(active);
         self.shared.wake.notify();
         Ok(())

@@ -14,7 +14,6 @@ use crate::shared::{SharedLog, WritePayload};
 use std::io::{self, ErrorKind};
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::{Acquire, Release};
 
 /// Size in bytes of the reserve file, which holds disk space for small writes and acks on a full
 /// disk. Large appends must also leave this much free in a journal file.
@@ -130,7 +129,10 @@ impl Preallocation {
                 }
                 Err(error) => {
                     // The journal works without preallocation; syncs are just slower.
-                    tracing::debug!(%error, "failed to preallocate a journal file; continuing without preallocation");
+                    tracing::debug!(
+                        %error,
+                        "failed to preallocate a journal file; continuing without preallocation"
+                    );
                     self.bytes = u64::MAX;
                     return Ok(());
                 }
@@ -159,20 +161,20 @@ impl Preallocation {
 /// Creates the reserve file, which holds disk space for small writes on a full disk, unless it
 /// exists. Makes it smaller if space is short. Must not be called concurrently.
 pub(crate) fn ensure_reserve_file(shared: &SharedLog) {
-    let SharedLog { disk, options, reserve, .. } = shared;
-    if reserve.load(Acquire) > 0 {
+    let SharedLog { disk, options, space, .. } = shared;
+    if space.reserve_bytes() > 0 {
         return;
     }
     let path = reserve_path(&options.dir);
     let bytes_max = reserve_bytes(options);
     let found = disk.open(&path).and_then(|file| file.len()).unwrap_or(0);
     if (bytes_max / SHRINK_MAX..=bytes_max).contains(&found) {
-        return reserve.store(found, Release);
+        return space.set_reserve_bytes(found);
     }
     let _ = disk.remove(&path);
     let created = disk.create(&path).and_then(|file| reserve_some(&*file, bytes_max));
     match created {
-        Ok(bytes) => reserve.store(bytes, Release),
+        Ok(bytes) => space.set_reserve_bytes(bytes),
         Err(error) => {
             tracing::debug!(%error, "failed to create the journal's reserve file");
             let _ = disk.remove(&path);
@@ -201,12 +203,12 @@ pub(crate) fn take_reserve(
     bytes: u64,
     temporary: &Path,
 ) -> io::Result<(Arc<dyn DiskFile>, Preallocation)> {
-    let SharedLog { disk, options, reserve, .. } = shared;
-    let reserved_bytes = reserve.load(Acquire);
+    let SharedLog { disk, options, space, .. } = shared;
+    let reserved_bytes = space.reserve_bytes();
     if reserved_bytes < bytes {
         return Err(ErrorKind::NotFound.into());
     }
-    reserve.store(0, Release);
+    space.set_reserve_bytes(0);
     disk.rename(&reserve_path(&options.dir), temporary)?;
     // Sync the rename, so that a power loss cannot leave new data under the old name.
     disk.sync_dir(&options.dir)?;

@@ -25,7 +25,7 @@ use crate::topic::unreplicated::PendingBatch;
 use crate::topic::{CachedBatch, Topic, UNSYNCED_MESSAGES_MAX};
 use danube_core::{Epoch, Offset, WalSyncMode};
 use std::sync::Arc;
-use std::sync::atomic::Ordering::{Relaxed, Release};
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 mod commit;
@@ -104,8 +104,8 @@ impl Writer {
         if roll {
             self.journal.rotate(self.tip);
         }
-        self.shared.unsynced.store(self.journal.has_unsynced(), Release);
-        self.shared.durable_lsn.store(self.journal.durable_lsn(), Release);
+        self.shared.durability.set_has_unsynced(self.journal.has_unsynced());
+        self.shared.durability.set_durable_lsn(self.journal.durable_lsn());
         let due = self.shared.commands.load().0 > 0;
         self.group.clear(due);
     }
@@ -196,7 +196,7 @@ impl Writer {
             return roll_back(framed, &error, &mut self.completions);
         }
         self.count_group();
-        self.shared.written_lsn.store(early_tip.lsn, Release);
+        self.shared.durability.set_written_lsn(early_tip.lsn);
         tombstones.into_iter().for_each(|frame| self.journal.track_unsynced(frame));
         self.publish_all(before_sync, false);
         if after_sync.is_empty() {

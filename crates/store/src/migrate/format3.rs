@@ -10,7 +10,7 @@ use crate::compact::checkpoint::{self, COPIES, Checkpoint, CheckpointCopies};
 use crate::disk::{Disk, DiskFile, read_new_available};
 use crate::error::OpenError;
 use crate::format::batch::RecordBatch;
-use crate::format::directory::{self, TopicDirectory, TopicSnapshot};
+use crate::format::directory::{self, RecordedDamage, TopicDirectory, TopicSnapshot};
 use crate::format::extras;
 use crate::format::frame::{FRAME_PAYLOAD_MAX, FrameKind};
 use crate::format::header::{FILE_HEADER_LEN, FileHeader, file_number, file_path};
@@ -143,8 +143,9 @@ impl Format3Log {
             && list(disk, &dir.join(SEGMENT_DIR))?.iter().any(|path| is_segment_file(path));
         if has_only_segments || listing.check(dir, &copies).is_err() {
             return Err(refuse(
-                "both copies of its checkpoint are missing, damaged or outdated; restore checkpoint.1 \
-                 from a backup, or run `danube doctor --repair` of the release that wrote the log"
+                "both copies of its checkpoint are missing, damaged or outdated; restore \
+                 checkpoint.1 from a backup, or run `danube doctor --repair` of the release that \
+                 wrote the log"
                     .to_owned(),
             ));
         }
@@ -398,7 +399,11 @@ fn decode_topic(
     let flags = input.u8()?;
     let damage = match flags & DAMAGED {
         0 => None,
-        _ => Some((input.text()?, input.u64()?, input.text()?)),
+        _ => Some(RecordedDamage {
+            file: input.text()?,
+            position: input.u64()?,
+            what: input.text()?,
+        }),
     };
     for _ in 0..input.u32()? {
         let offsets = input.u64()?..input.u64()?;

@@ -304,15 +304,17 @@ impl Stager<'_> {
         }
         let needed = self.old.bytes().div_ceil(1 << 20);
         self.refuse(format!(
-            "the disk is full; free enough space for a second copy of the log (about {needed} MiB) and start again"
+            "the disk is full; free enough space for a second copy of the log (about {needed} MiB) \
+             and start again"
         ))
     }
 
     fn damaged(&self, SegmentFlaw { topic, path, flaw }: &SegmentFlaw) -> OpenError {
         let Corruption { position, what, .. } = flaw;
         self.refuse(format!(
-            "messages of topic {topic} cannot be read at byte {position} of {}: {what}; restore the file \
-             from a backup, or run `danube doctor --repair` to migrate without the lost messages",
+            "messages of topic {topic} cannot be read at byte {position} of {}: {what}; restore \
+             the file from a backup, or run `danube doctor --repair` to migrate without the lost \
+             messages",
             path.display()
         ))
     }

@@ -65,7 +65,9 @@ pub(crate) fn classify_failure(
     }
     let error = match cause {
         // After a failed sync the kernel may have dropped these pages, but the writer has a copy.
-        ReadFailureCause::Damaged(..) if shared.has_failed_sync(file) => DATA_MOVING.to_owned(),
+        ReadFailureCause::Damaged(..) if shared.durability.has_failed_sync(file) => {
+            DATA_MOVING.to_owned()
+        }
         ReadFailureCause::Io(error) => error.to_string(),
         ReadFailureCause::Damaged(position, what) => {
             let what = format!("{what}, offset {offset}");

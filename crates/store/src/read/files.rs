@@ -2,20 +2,23 @@
 
 use super::failure::DATA_MOVING;
 use crate::disk::{Disk, DiskFile};
-use crate::format::header::{FILE_HEADER_LEN, FileHeader, is_journal, journal_new_path};
+use crate::format::header::{FILE_HEADER_LEN, FileHeader, journal_new_path};
 use crate::shared::SharedLog;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Acquire;
 
 /// Maximum number of files kept open between reads.
 const OPEN_MAX: usize = 16;
 
-/// An entry of the open-file cache: the number of journal rewrites (after failed fsyncs) when the
-/// file was opened, the file number and the handle.
-type CachedFile = (u64, u64, Arc<dyn DiskFile>);
+/// An entry of the open-file cache.
+struct CachedFile {
+    /// The number of journal rewrites (after failed fsyncs) when the file was opened.
+    rewrites: u64,
+    number: u64,
+    file: Arc<dyn DiskFile>,
+}
 
 /// An LRU cache of open log files.
 pub(crate) struct FileCache {
@@ -35,23 +38,23 @@ impl FileCache {
 
     /// Evicts file `number` from the cache.
     pub(crate) fn evict(&self, number: u64) {
-        self.open.lock().retain(|(_, open, _)| *open != number);
+        self.open.lock().retain(|cached| cached.number != number);
     }
 
     /// Returns a handle to file `number`, opening it if it is not cached.
     pub(crate) fn get(&self, number: u64) -> io::Result<Arc<dyn DiskFile>> {
-        let rewrites = self.shared.rewrites.load(Acquire);
+        let rewrites = self.shared.durability.rewrites();
         let mut open = self.open.lock();
         let cached =
-            open.iter().position(|(opened_at, open, _)| (*opened_at, *open) == (rewrites, number));
+            open.iter().position(|cached| cached.rewrites == rewrites && cached.number == number);
         let cached = cached.and_then(|at| open.remove(at));
         // Do not hold the lock while opening a file.
         drop(open);
         let entry = match cached {
             Some(entry) => entry,
-            None => (rewrites, number, self.open_now(number)?),
+            None => CachedFile { rewrites, number, file: self.open_now(number)? },
         };
-        let file = Arc::clone(&entry.2);
+        let file = Arc::clone(&entry.file);
         let mut open = self.open.lock();
         if open.len() >= OPEN_MAX {
             open.pop_front();
@@ -61,8 +64,8 @@ impl FileCache {
     }
 
     fn open_now(&self, number: u64) -> io::Result<Arc<dyn DiskFile>> {
-        let SharedLog { disk, options, unnamed, full_below, .. } = &*self.shared;
-        let was_unnamed = unnamed.load(Acquire) == number;
+        let SharedLog { disk, options, files, .. } = &*self.shared;
+        let was_unnamed = files.is_unnamed(number);
         if was_unnamed && let Ok(file) = disk.open(&journal_new_path(&options.dir)) {
             // Check the header: the temporary name may belong to the next file by now.
             let mut bytes = [0; FILE_HEADER_LEN];
@@ -71,8 +74,7 @@ impl FileCache {
                 return Ok(file);
             }
         }
-        let is_full = !is_journal(number) || number < full_below.load(Acquire);
-        let disk = if is_full { &self.full } else { disk };
+        let disk = if files.is_full(number) { &self.full } else { disk };
         disk.open(&self.shared.path(number)).map_err(|error| match error.kind() {
             io::ErrorKind::NotFound if was_unnamed => io::Error::other(DATA_MOVING),
             _ => error,

@@ -2,7 +2,7 @@
 //! discarded. For other unreadable ranges, the header of the next valid frame tells which topic
 //! lost data.
 
-use super::{JournalPosition, Recovery};
+use super::{JournalPosition, Recovery, TornWrite};
 use crate::error::OpenError;
 use crate::format::frame::FrameKind;
 use crate::format::header::FILE_HEADER_LEN;
@@ -116,8 +116,14 @@ impl Recovery<'_> {
         let position = location.position;
         let frames = following.frames;
         let bytes = len - position;
-        tracing::warn!(%path, position, bytes, frames, "discarded a torn write at the end of the journal; it was never guaranteed durable");
-        self.found.torn = Some((files[at].path.clone(), position, bytes));
+        tracing::warn!(
+            %path,
+            position,
+            bytes,
+            frames,
+            "discarded a torn write at the end of the journal; it was never guaranteed durable"
+        );
+        self.found.torn = Some(TornWrite { path: files[at].path.clone(), position, bytes });
         for (topic, end) in &following.acked_ends {
             let state = self.found.topics.entry(*topic).or_default();
             state.offset_min = state.offset_min.max(*end);

@@ -112,7 +112,11 @@ impl LogListing {
 /// Deletes a temporary file left by a crash. Its data is still in other files.
 fn remove(disk: &dyn Disk, temporary: &Path) {
     if let Err(error) = disk.remove(temporary) {
-        tracing::warn!(path = %temporary.display(), %error, "failed to delete an incomplete temporary file");
+        tracing::warn!(
+            path = %temporary.display(),
+            %error,
+            "failed to delete an incomplete temporary file"
+        );
     }
 }
 

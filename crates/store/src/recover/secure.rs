@@ -44,7 +44,11 @@ impl UnsyncedFile {
             match self.replace(disk, dir) {
                 Err(error) if is_full(&error) => {
                     let path = path.display();
-                    tracing::warn!(%path, %error, "not enough disk space to copy the newest journal file; syncing it in place");
+                    tracing::warn!(
+                        %path,
+                        %error,
+                        "not enough disk space to copy the newest journal file; syncing it in place"
+                    );
                 }
                 replaced => return replaced.map_err(|error| OpenError::io("copy", path, &error)),
             }

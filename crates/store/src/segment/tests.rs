@@ -124,7 +124,11 @@ fn a_corrupt_index_falls_back_to_scanning() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 64, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig {
+        cases: 64,
+        failure_persistence: None,
+        ..ProptestConfig::default()
+    })]
 
     #[test]
     fn intact_messages_are_read_and_lost_ones_reported(
@@ -158,12 +162,17 @@ proptest! {
         for salvaged in left {
             let (offsets, flaws) = read(&mut open(dir.path(), 5, salvaged).0, 0, 9_000);
             prop_assert!(flaws.is_empty(), "{flaws:?}");
-            prop_assert_eq!((offsets.first(), offsets.len() as u64), (Some(&salvaged.base), salvaged.records));
+            prop_assert_eq!(
+                (offsets.first(), offsets.len() as u64),
+                (Some(&salvaged.base), salvaged.records)
+            );
         }
     }
 
     #[test]
-    fn reading_arbitrary_bytes_never_panics(mut bytes in prop::collection::vec(any::<u8>(), 64..300)) {
+    fn reading_arbitrary_bytes_never_panics(
+        mut bytes in prop::collection::vec(any::<u8>(), 64..300),
+    ) {
         let dir = tempfile::tempdir().expect("directory");
         let path = dir.path().join("f");
         let len = bytes.len();

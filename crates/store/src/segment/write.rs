@@ -261,7 +261,11 @@ impl SegmentWriter {
     pub(crate) fn discard(self, disk: &dyn Disk) {
         let temporary = &self.temporary;
         if let Err(error) = disk.remove(temporary) {
-            tracing::warn!(path = %temporary.display(), %error, "failed to delete an incomplete compacted file");
+            tracing::warn!(
+                path = %temporary.display(),
+                %error,
+                "failed to delete an incomplete compacted file"
+            );
         }
     }
 

@@ -60,7 +60,7 @@ impl JournalSnapshot {
     /// maintenance meanwhile.
     fn open(shared: &Arc<SharedLog>, end: u64) -> io::Result<JournalSnapshot> {
         let cache = FileCache::new(Arc::clone(shared), Arc::clone(&shared.disk));
-        let starts = shared.files.lock().clone();
+        let starts = shared.files.starts();
         let mut files = VecDeque::new();
         let mut end = end;
         for (number, first) in starts.into_iter().rev() {
@@ -71,7 +71,7 @@ impl JournalSnapshot {
                 end = first;
             }
         }
-        shared.pinned_segments.lock().extend(files.iter().map(|file| file.number));
+        shared.pinned.pin(files.iter().map(|file| file.number));
         Ok(JournalSnapshot { shared: Arc::clone(shared), files })
     }
 
@@ -114,11 +114,7 @@ impl JournalSnapshot {
 
     fn close_first(&mut self) {
         let Some(file) = self.files.pop_front() else { return };
-        let mut pinned = self.shared.pinned_segments.lock();
-        // Remove only one entry: another snapshot may have pinned the same file.
-        if let Some(at) = pinned.iter().rposition(|number| *number == file.number) {
-            pinned.swap_remove(at);
-        }
+        self.shared.pinned.unpin([file.number]);
     }
 }
 

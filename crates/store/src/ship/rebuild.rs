@@ -54,10 +54,18 @@ pub struct LogRebuilder {
     incarnation: u32,
     /// Sequence number of the next journal file.
     next: u64,
-    /// The journal file that is being written: path, handle and length.
-    file: Option<(PathBuf, Arc<dyn DiskFile>, u64)>,
+    /// The journal file that is being written.
+    file: Option<OutputFile>,
     /// Bytes that are buffered for the current journal file and not yet written.
     buffer: Vec<u8>,
+}
+
+/// A journal file that is being rebuilt.
+struct OutputFile {
+    path: PathBuf,
+    file: Arc<dyn DiskFile>,
+    /// The bytes written so far.
+    len: u64,
 }
 
 impl LogRebuilder {
@@ -170,14 +178,14 @@ impl LogRebuilder {
     /// Returns the number of the journal file for the next frames, starting a new file if
     /// necessary.
     fn file(&mut self, chunk: &FileHeader) -> Result<u64, RebuildError> {
-        if self.file.as_ref().is_some_and(|(.., len)| *len >= self.file_len) {
+        if self.file.as_ref().is_some_and(|output| output.len >= self.file_len) {
             self.close()?;
         }
         if self.file.is_none() {
             let path = file_path(&self.dir, self.next);
             let file = self.disk.create(&path);
             let file = file.map_err(|error| OpenError::io("create", &path, &error))?;
-            self.file = Some((path, file, 0));
+            self.file = Some(OutputFile { path, file, len: 0 });
             self.next += 1;
             let header = FileHeader {
                 sequence: self.next - 1,
@@ -193,7 +201,7 @@ impl LogRebuilder {
     }
 
     fn write(&mut self) -> Result<(), RebuildError> {
-        let Some((path, file, len)) = &mut self.file else { return Ok(()) };
+        let Some(OutputFile { path, file, len }) = &mut self.file else { return Ok(()) };
         let written = file.write_at(*len, &mut [IoSlice::new(&self.buffer)]);
         written.map_err(|error| OpenError::io("write", path, &error))?;
         *len += self.buffer.len() as u64;
@@ -203,7 +211,7 @@ impl LogRebuilder {
 
     fn close(&mut self) -> Result<(), RebuildError> {
         self.write()?;
-        let Some((path, file, _)) = self.file.take() else { return Ok(()) };
+        let Some(OutputFile { path, file, .. }) = self.file.take() else { return Ok(()) };
         Ok(file.sync_data().map_err(|error| OpenError::io("sync", &path, &error))?)
     }
 }

@@ -32,7 +32,7 @@ impl Store {
 
     /// Returns whether the disk is so full that only small messages and acks are accepted.
     pub fn is_full(&self) -> bool {
-        self.shared.disk_full.load(Relaxed)
+        self.shared.space.is_full()
     }
 
     /// Sets or lifts the limits on the log's use of disk space. The end of [`Reclaim::Urgently`]
@@ -43,7 +43,7 @@ impl Store {
             return;
         }
         if before == Some(Reclaim::Urgently) {
-            self.shared.disk_full.store(false, Relaxed);
+            self.shared.space.set_full(false);
         }
         self.shared.tuned.needs_pass.store(true, Relaxed);
         self.shared.wake.notify();

@@ -159,7 +159,11 @@ fn run(ops: Vec<Op>, cache_bytes_max: usize) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 96, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig {
+        cases: 96,
+        failure_persistence: None,
+        ..ProptestConfig::default()
+    })]
 
     #[test]
     fn a_branch_starts_with_the_source_messages_and_then_diverges(

@@ -81,7 +81,7 @@ fn deferred_acknowledgements_arrive_in_one_list_per_upload() {
     sink.append(&log, &[OsCacheFlush; 4], &mut PendingAppends::default());
     store.wait_idle();
     assert!(sink.run().is_empty());
-    let written = log.shared.written_lsn.load(Ordering::Acquire);
+    let written = log.shared.durability.written_lsn();
     log.shared.deferred_acks.object_store.mark_stored(written - 2);
     store.close().expect("closes");
     assert_eq!(sink.run(), [[Some(0), Some(1)], [None, None]]);

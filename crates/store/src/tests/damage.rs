@@ -251,11 +251,18 @@ fn a_newer_format_and_a_misnamed_file_are_rejected() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 96, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig {
+        cases: 96,
+        failure_persistence: None,
+        ..ProptestConfig::default()
+    })]
 
     #[test]
     fn arbitrary_corruption_causes_no_panic_and_no_gap_in_a_running_topic(
-        corruptions in prop::collection::vec((0.0..1.0_f64, 0_usize..200, any::<u8>(), any::<bool>()), 1..5),
+        corruptions in prop::collection::vec(
+            (0.0..1.0_f64, 0_usize..200, any::<u8>(), any::<bool>()),
+            1..5,
+        ),
         keep in 0.0..1.3_f64,
         tail in prop::collection::vec(any::<u8>(), 0..100),
     ) {
@@ -264,7 +271,8 @@ proptest! {
         for (at, len, seed, zero) in corruptions {
             let at = (at * bytes.len() as f64) as usize;
             for (step, byte) in bytes.iter_mut().skip(at).take(len).enumerate() {
-                *byte = if zero { 0 } else { byte.wrapping_mul(31).wrapping_add(seed) ^ step as u8 };
+                let scrambled = byte.wrapping_mul(31).wrapping_add(seed) ^ step as u8;
+                *byte = if zero { 0 } else { scrambled };
             }
         }
         bytes.truncate((keep * bytes.len() as f64) as usize);

@@ -23,7 +23,8 @@ fn op() -> impl Strategy<Value = Op> {
     ];
     let sizes = prop::collection::vec(prop_oneof![0_usize..60, 15_000_usize..18_000], 1..5);
     prop_oneof![
-        8 => (topic(), sizes, sync).prop_map(|(topic, sizes, sync)| Op::Append { topic, sizes, sync }),
+        8 => (topic(), sizes, sync)
+            .prop_map(|(topic, sizes, sync)| Op::Append { topic, sizes, sync }),
         6 => (topic(), 0_u64..40, 0_usize..9, 0_usize..9000).prop_map(
             |(topic, from, records_max, bytes_max)| Op::Read { topic, from, records_max, bytes_max }
         ),
@@ -137,7 +138,11 @@ fn run(ops: Vec<Op>, cache_bytes_max: usize) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 64, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig {
+        cases: 64,
+        failure_persistence: None,
+        ..ProptestConfig::default()
+    })]
 
     #[test]
     fn agrees_with_a_vector_per_topic(

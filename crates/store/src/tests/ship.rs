@@ -123,9 +123,10 @@ fn a_rebuild_rejects_missing_and_damaged_chunks() {
     let missing = rebuilder.append_chunk(&chunks[2].bytes).expect_err("a chunk is missing");
     let end = chunks[0].end;
     let begin = chunks[2].begin;
-    assert!(
-        matches!(missing, RebuildError::Missing { expected, found } if (expected, found) == (end, begin))
-    );
+    assert!(matches!(
+        missing,
+        RebuildError::Missing { expected, found } if (expected, found) == (end, begin)
+    ));
     for at in [5, 70, 200] {
         let mut bytes = chunks[1].bytes.clone();
         bytes[at] ^= 1;

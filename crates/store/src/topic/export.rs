@@ -25,8 +25,8 @@ pub struct ExportedFrames {
 /// One decoded frame of an exported topic.
 #[derive(Debug)]
 pub(crate) enum ImportedFrame {
-    /// A batch of messages, as (first offset, timestamp, records).
-    Messages(u64, u64, RecordBatch),
+    /// A batch of messages with its first offset and timestamp.
+    Messages { first: u64, time: u64, batch: RecordBatch },
     /// The topic's metadata, decoded and in its original encoding.
     State(Box<TopicSnapshot>, Vec<u8>),
 }
@@ -41,7 +41,8 @@ impl ExportedFrames {
     pub(crate) fn take(
         &mut self,
         topic: TopicId,
-        (first, time): (u64, u64),
+        first: u64,
+        time: u64,
         batch: &RecordBatch,
         bytes_max: usize,
     ) -> bool {
@@ -51,7 +52,7 @@ impl ExportedFrames {
         }
         let count = batch.len() as u32;
         let kind = FrameKind::Messages;
-        self.frames.extend(frame(topic, kind, (first, time, count), &payload));
+        self.frames.extend(frame(topic, kind, first, time, count, &payload));
         self.next = Offset(first + u64::from(count));
         true
     }
@@ -61,13 +62,15 @@ impl ExportedFrames {
 pub(crate) fn encode_state(topic: TopicId, snapshot: TopicSnapshot) -> Vec<u8> {
     let time = snapshot.time;
     let payload = directory::encode(&TopicDirectory::from([(topic, snapshot)]));
-    frame(topic, FrameKind::State, (0, time, 1), &payload)
+    frame(topic, FrameKind::State, 0, time, 1, &payload)
 }
 
 fn frame(
     topic: TopicId,
     kind: FrameKind,
-    (first, time, count): (u64, u64, u32),
+    first: u64,
+    time: u64,
+    count: u32,
     payload: &[u8],
 ) -> Vec<u8> {
     let header = FrameHeader {
@@ -106,7 +109,7 @@ pub(crate) fn decode_frames(topic: TopicId, frames: &Bytes) -> Option<Vec<Import
         decoded.push(match header.kind {
             FrameKind::Messages => {
                 let batch = RecordBatch::parse(payload, 0, header.count, header.payload_crc)?;
-                ImportedFrame::Messages(header.first, header.time, batch)
+                ImportedFrame::Messages { first: header.first, time: header.time, batch }
             }
             FrameKind::State => {
                 let (_, snapshot) = directory::decode(&payload, 1)?.pop_first()?;

@@ -1,7 +1,7 @@
 //! Tests of the checkpoint encoding: golden bytes, corruption detection and arbitrary input.
 
 use super::*;
-use crate::format::directory::{RecordedProgress, TopicSnapshot};
+use crate::format::directory::{RecordedDamage, RecordedProgress, TopicSnapshot};
 use crate::format::extent::Extent;
 use crate::format::header::compacted_number;
 use crate::format::lineage::{Lineage, TopicAncestry};
@@ -52,7 +52,8 @@ fn sample() -> Checkpoint {
         progress: vec![(SubscriptionId(3), RecordedProgress { progress, anchored: true })],
         damage: None,
     };
-    let damage = Some((format!("journal-{:020}.log", 7), 64, "gone".to_owned()));
+    let file = format!("journal-{:020}.log", 7);
+    let damage = Some(RecordedDamage { file, position: 64, what: "gone".to_owned() });
     let stopped = TopicSnapshot { epoch: 1, synced_mode: true, damage, ..TopicSnapshot::default() };
     let lineage = TopicAncestry::from(TopicId(5)).branch(20);
     let branch = TopicSnapshot { sealed: 20, lineage, ..TopicSnapshot::default() };
@@ -96,7 +97,10 @@ fn every_bit_flip_and_truncation_is_detected() {
 proptest! {
     /// Decodes arbitrary bodies with a valid checksum, such as an encoder bug would produce.
     #[test]
-    fn decoding_arbitrary_bytes_never_panics(body in prop::collection::vec(any::<u8>(), 0..200), count in 0_u32..4) {
+    fn decoding_arbitrary_bytes_never_panics(
+        body in prop::collection::vec(any::<u8>(), 0..200),
+        count in 0_u32..4,
+    ) {
         let mut bytes = encode(&sample());
         bytes.truncate(64);
         bytes[44..48].copy_from_slice(&count.to_le_bytes());

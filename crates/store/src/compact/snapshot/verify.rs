@@ -1,6 +1,7 @@
 //! Checks a snapshot for damage before it replaces an intact remote copy.
 
 use super::{LogSnapshot, SnapshotSegment};
+use crate::format::directory::RecordedDamage;
 use crate::format::header::{FILE_HEADER_LEN, original_number};
 use crate::format::lineage::TopicAncestry;
 use crate::segment::ExtentReader;
@@ -21,7 +22,7 @@ impl LogSnapshot {
         is_selected: impl Fn(TopicId) -> bool,
     ) -> io::Result<Option<String>> {
         let topics: Vec<_> = self.topics.iter().filter(|(id, _)| is_selected(**id)).collect();
-        if let Some((file, position, what)) =
+        if let Some(RecordedDamage { file, position, what }) =
             topics.iter().find_map(|(_, topic)| topic.damage.as_ref())
         {
             return Ok(Some(format!("{what} at byte {position} of {file}")));

@@ -78,26 +78,32 @@ impl Repairer<'_> {
             let read =
                 self.disk.open(&path).and_then(|file| Ok((read_directory(&*file, *number)?, file)));
             match read.map_err(|error| self.fail("read", &path, &error))? {
-                (Some((footer, topics)), _) => sealed.push((footer.lsn, *number, topics)),
+                (Some((footer, topics)), _) => {
+                    sealed.push(FileDirectory { lsn: footer.lsn, number: *number, topics });
+                }
                 (None, file) => unsealed.push((*number, file)),
             }
         }
-        let last =
-            sealed.iter().filter(|(_, number, _)| is_journal(*number)).max_by_key(|entry| entry.1);
+        let last = sealed
+            .iter()
+            .map(|directory| directory.number)
+            .filter(|number| is_journal(*number))
+            .max();
         let first = listing.journal.first().map_or(0, |file| file.sequence);
-        let from = last.map_or(first, |(_, number, _)| number + 1);
+        let from = last.map_or(first, |number| number + 1);
         let next = listing.journal.iter().find(|file| file.sequence >= from);
         let lsn = match next.map(|file| file.header) {
             Some(Some(header)) => header.start_lsn,
             // The header is unreadable. Starting at 0 discards no frames.
             Some(None) => 0,
-            None => sealed.iter().map(|(lsn, ..)| *lsn).max().unwrap_or(0),
+            None => sealed.iter().map(|directory| directory.lsn).max().unwrap_or(0),
         };
         for (number, file) in unsealed {
             if !is_journal(number) || number < from {
                 let path = file_path(self.dir, number);
                 let found = scan_directory(file, number);
-                sealed.push((0, number, found.map_err(|error| self.fail("read", &path, &error))?));
+                let topics = found.map_err(|error| self.fail("read", &path, &error))?;
+                sealed.push(FileDirectory { lsn: 0, number, topics });
             }
         }
         let headers = listing.journal.iter().filter_map(|file| file.header);
@@ -132,12 +138,21 @@ impl Repairer<'_> {
     }
 }
 
-/// Merges the per-topic metadata of several segment files, each given as (log sequence number, file
-/// number, metadata). The newest file takes precedence where they conflict.
-fn merge(mut directories: Vec<(u64, u64, TopicDirectory)>) -> TopicDirectory {
-    directories.sort_by_key(|(lsn, number, _)| std::cmp::Reverse((*lsn, *number)));
+/// The per-topic metadata of one segment file.
+struct FileDirectory {
+    /// The log sequence number at which the metadata was written, or 0 if that is unknown.
+    lsn: u64,
+    /// The file's number.
+    number: u64,
+    topics: TopicDirectory,
+}
+
+/// Merges the per-topic metadata of several segment files. The newest file takes precedence where
+/// they conflict.
+fn merge(mut directories: Vec<FileDirectory>) -> TopicDirectory {
+    directories.sort_by_key(|directory| std::cmp::Reverse((directory.lsn, directory.number)));
     let mut topics = TopicDirectory::new();
-    for (id, snapshot) in directories.into_iter().flat_map(|(.., topics)| topics) {
+    for (id, snapshot) in directories.into_iter().flat_map(|directory| directory.topics) {
         let merged = topics.entry(id).or_insert_with(|| {
             let mut first = snapshot.clone();
             first.extents.clear();

@@ -295,7 +295,8 @@ proptest! {
         sealed_only in any::<bool>(),
         hits in prop::collection::vec((0.0..1.0_f64, 1_usize..30_000, any::<u8>()), 1..6),
     ) {
-        let fixture = sample(if sealed_only { StoredIn::Sealed } else { StoredIn::Compacted }).copy();
+        let stored_in = if sealed_only { StoredIn::Sealed } else { StoredIn::Compacted };
+        let fixture = sample(stored_in).copy();
         let original = fs::read(&fixture.path).expect("reads");
         let mut bytes = original.clone();
         for (at, len, seed) in hits {

@@ -10,7 +10,7 @@ use super::{Writer, frame_len};
 use crate::error::AppendError;
 use crate::format::frame::JournalTip;
 use crate::shared::WriterCommand;
-use std::sync::atomic::Ordering::{Relaxed, Release};
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 /// Consecutive frames that are written and wait for the same fsync.
@@ -116,12 +116,12 @@ impl Writer {
     /// Publishes the synced `commit`, whose frames end before `next_lsn`.
     fn publish_commit(&mut self, commit: PendingCommit, next_lsn: u64) {
         self.shared.counters.syncs.fetch_add(1, Relaxed);
-        if !self.shared.waits_for_syncs.swap(true, Relaxed) {
+        if self.shared.durability.record_wait_for_sync() {
             self.shared.wake.notify();
         }
         self.record_flush_time(commit.started);
-        self.shared.durable_lsn.store(self.journal.durable_lsn(), Release);
-        self.shared.written_lsn.store(next_lsn, Release);
+        self.shared.durability.set_durable_lsn(self.journal.durable_lsn());
+        self.shared.durability.set_written_lsn(next_lsn);
         self.publish_all(commit.writes, true);
     }
 

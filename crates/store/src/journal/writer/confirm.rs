@@ -9,7 +9,6 @@ use super::{RemoteWait, Writer, acknowledge};
 use crate::error::AppendError;
 use crate::shared::{ConfirmRequest, WriteRequest};
 use danube_core::WalSyncMode;
-use std::sync::atomic::Ordering::Release;
 
 impl Writer {
     /// Completes `request`. All earlier writes must have been published or rolled back.
@@ -59,7 +58,7 @@ impl Writer {
         self.completions.deliver();
         self.journal.flush(self.tip.lsn)?;
         self.unsynced_messages = 0;
-        self.shared.durable_lsn.store(self.journal.durable_lsn(), Release);
+        self.shared.durability.set_durable_lsn(self.journal.durable_lsn());
         Ok(())
     }
 }

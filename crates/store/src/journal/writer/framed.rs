@@ -196,7 +196,7 @@ pub(super) fn apply_attached_progress(
     mut level: Persistence,
 ) -> Option<StrongestTopic<'_>> {
     let mut strongest = None;
-    for (topic, epoch, records) in attached {
+    for AttachedProgressWrite { topic, epoch, records } in attached {
         let mut state = topic.state.lock();
         if state.deleted {
             continue;

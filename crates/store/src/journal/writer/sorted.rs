@@ -187,7 +187,7 @@ fn affected_topics(write: &WriteRequest) -> impl Iterator<Item = (&Topic, Epoch)
             &[]
         }
     };
-    let others = attached.iter().map(|(topic, epoch, _)| (&**topic, *epoch));
+    let others = attached.iter().map(|progress| (&*progress.topic, progress.epoch));
     std::iter::once((&*write.topic, write.epoch)).chain(others)
 }
 

@@ -180,7 +180,10 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(12))]
     #[test]
     fn arbitrary_reads_return_the_file_contents(
-        reads in prop::collection::vec((0..2_usize, 0..FILE_BYTES + MIB, 1..6_usize, 1..2 * MIB, 0..MIB / 4), 1..12),
+        reads in prop::collection::vec(
+            (0..2_usize, 0..FILE_BYTES + MIB, 1..6_usize, 1..2 * MIB, 0..MIB / 4),
+            1..12,
+        ),
         background in any::<bool>(),
     ) {
         let fixture = Fixture::new(2, background);

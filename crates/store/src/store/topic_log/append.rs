@@ -12,7 +12,8 @@ use crate::shared::Appended;
 use crate::shared::completion::{CompletionSink, WriteCallback};
 use crate::shared::queue::{LoneTicket, Refused};
 use crate::shared::{
-    ConfirmRequest, OpenProducerRequest, SharedLog, WritePayload, WriteRequest, WriterCommand,
+    AttachedProgressWrite, ConfirmRequest, OpenProducerRequest, SharedLog, WritePayload,
+    WriteRequest, WriterCommand,
 };
 use bytes::{BufMut, Bytes};
 use danube_core::delivery::progress::ProgressRecord;
@@ -171,8 +172,14 @@ impl TopicLog {
             Ok(batch) => batch,
             Err(error) => return done(Err(error)),
         };
-        let attached =
-            attached.into_iter().map(|(log, records)| (log.topic, log.epoch, records)).collect();
+        let attached = attached
+            .into_iter()
+            .map(|(log, records)| AttachedProgressWrite {
+                topic: log.topic,
+                epoch: log.epoch,
+                records,
+            })
+            .collect();
         let done = Some(self.callback(done));
         self.write(WritePayload::Append { batch, imported: None, attached, done }, sync);
     }
@@ -208,7 +215,9 @@ impl TopicLog {
             WritePayload::Record { records: progress, payload, done: Some(self.callback(done)) };
         let (write, bytes) = self.command(work, sync)?;
         let pushed = self.shared.commands.push_quietly(write, bytes);
-        let is_first = pushed.map_err(|refused| reject_write(&self.shared, refused)).ok()?;
+        let is_first = pushed
+            .map_err(|(refused, command)| reject_write(&self.shared, refused, command))
+            .ok()?;
         is_first.then(|| WriterWakeup { shared: Some(Arc::clone(&self.shared)), lone: None })
     }
 
@@ -235,9 +244,9 @@ impl TopicLog {
 
     fn write(&self, work: WritePayload, sync: WalSyncMode) {
         if let Some((write, bytes)) = self.command(work, sync)
-            && let Err(refused) = self.shared.commands.push(write, bytes)
+            && let Err((refused, command)) = self.shared.commands.push(write, bytes)
         {
-            reject_write(&self.shared, refused);
+            reject_write(&self.shared, refused, command);
         }
     }
 
@@ -254,7 +263,7 @@ impl TopicLog {
     }
 }
 
-fn reject_write(shared: &SharedLog, (refused, command): (Refused, WriterCommand)) {
+fn reject_write(shared: &SharedLog, refused: Refused, command: WriterCommand) {
     if let WriterCommand::Write(write) = command {
         shared.counters.refused.fetch_add(1, Relaxed);
         write.work.reject(refused.into());
@@ -322,7 +331,8 @@ impl PendingAppends {
         let shared = self.shared.as_ref()?;
         let (write, bytes) = self.writes.pop()?;
         let pushed = shared.commands.push_lone(write, bytes);
-        let ticket = pushed.map_err(|refused| reject_write(shared, refused)).ok()??;
+        let ticket =
+            pushed.map_err(|(refused, command)| reject_write(shared, refused, command)).ok()??;
         Some(WriterWakeup { shared: Some(Arc::clone(shared)), lone: Some(ticket) })
     }
 
@@ -332,7 +342,9 @@ impl PendingAppends {
             && !self.writes.is_empty()
         {
             let refused = shared.commands.push_all(self.writes.drain(..));
-            refused.into_iter().for_each(|refused| reject_write(shared, refused));
+            refused
+                .into_iter()
+                .for_each(|(refused, command)| reject_write(shared, refused, command));
         }
     }
 }

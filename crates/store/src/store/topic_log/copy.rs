@@ -79,7 +79,7 @@ impl TopicLog {
         for frame in decoded {
             let tx = tx.clone();
             let work = match frame {
-                ImportedFrame::Messages(first, time, batch) => {
+                ImportedFrame::Messages { first, time, batch } => {
                     let done = move |outcome: Result<_, _>| drop(tx.send(outcome.map(drop)));
                     let imported = Some(ImportPosition { first, time });
                     let done = Some(WriteCallback::new(None, done));

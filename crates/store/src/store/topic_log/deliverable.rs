@@ -5,7 +5,6 @@ use crate::error::ReadError;
 use crate::topic::read_batch::{ReadBatch, ReadLimit};
 use crate::topic::unreplicated::{PendingBatch, Unreplicated};
 use danube_core::Offset;
-use std::sync::atomic::Ordering::Acquire;
 
 type ReadCallback = Box<dyn FnOnce(Result<ReadBatch, ReadError>) + Send>;
 
@@ -18,13 +17,8 @@ impl TopicLog {
             state.unreplicated = None;
         } else if state.unreplicated.is_none() {
             let mut unreplicated = Unreplicated::default();
-            if let Some(lsn) = self
-                .shared
-                .written_lsn
-                .load(Acquire)
-                .checked_sub(1)
-                .filter(|_| state.committed_end > 0)
-            {
+            let last_written = self.shared.durability.written_lsn().checked_sub(1);
+            if let Some(lsn) = last_written.filter(|_| state.committed_end > 0) {
                 unreplicated.push(PendingBatch { lsn, first: 0 }, 0);
             }
             state.unreplicated = Some(Box::new(unreplicated));

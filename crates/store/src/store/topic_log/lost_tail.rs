@@ -18,14 +18,14 @@ impl TopicLog {
     pub fn lost_tail(&self, reached: Offset) -> Option<LostTail> {
         let state = self.topic.state.lock();
         let first = Offset(state.committed_end);
-        let torn_end = self.shared.torn_ends.get(&self.topic.id).copied().map(Offset);
+        let torn_end = self.shared.losses.torn_end(self.topic.id);
         let subscriptions = state.progress.iter().filter(|(id, _)| !id.is_reserved());
         let cursors = subscriptions.map(|(_, tracked)| tracked.progress.cursor());
         let end = cursors.chain(torn_end).fold(reached, Offset::max);
         if end > first {
             return Some(LostTail::Certain { first, end });
         }
-        let is_possible = self.shared.tail_lost && state.tail_lost && !state.synced_mode;
+        let is_possible = self.shared.losses.tail_lost && state.tail_lost && !state.synced_mode;
         is_possible.then_some(LostTail::Possible { first, last_written: WallMs(state.time) })
     }
 }

@@ -315,7 +315,8 @@ impl TopicOracle {
             let dropped = self.must_be_kept(*offset) > *offset;
             if must(kept) && !seen.contains_key(offset) && !dropped {
                 return Err(format!(
-                    "offset {offset} was acknowledged to survive {:?} and is gone ({start} to {next})",
+                    "offset {offset} was acknowledged to survive {:?} and is gone ({start} to \
+                     {next})",
                     kept.survives
                 ));
             }

@@ -47,7 +47,8 @@ pub(super) fn check_producers(
         let later = found.is_some_and(|(at, _)| at > *offset && (at < end || ahead));
         if found != Some((*offset, *sequence)) && !later {
             return Err(format!(
-                "producer {producer} is at {found:?}, but its last message is {sequence} at offset {offset}"
+                "producer {producer} is at {found:?}, but its last message is {sequence} at offset \
+                 {offset}"
             ));
         }
     }
@@ -57,7 +58,8 @@ pub(super) fn check_producers(
         let other = at.is_some_and(|(_, bytes)| parse_origin(bytes) != Some((producer, sequence)));
         if other || (last.0 >= end && !ahead) {
             return Err(format!(
-                "producer {producer} is at {sequence}, offset {last}, but that offset has no such message"
+                "producer {producer} is at {sequence}, offset {last}, but that offset has no such \
+                 message"
             ));
         }
     }
@@ -135,7 +137,8 @@ impl History {
             let keeps_all = kept.is_some_and(|candidate| candidate.retention == Retention::FOREVER);
             if (has_message && !has_step && trusted) || (has_step && !has_message && keeps_all) {
                 return Err(format!(
-                    "topic {}: only half of an atomic write survived: message {has_message}, step {has_step} ({offset:?} of topic {})",
+                    "topic {}: only half of an atomic write survived: message {has_message}, step \
+                     {has_step} ({offset:?} of topic {})",
                     topic.0, other.0
                 ));
             }
