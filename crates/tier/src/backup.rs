@@ -49,8 +49,9 @@ pub enum BackupError {
     #[error("{0} is in use as shared storage; backups need a prefix or directory of their own")]
     SharedStorage(String),
     #[error(
-        "{0} lacks the object `{OWNER}` that this cluster stored there. Check that every broker has \
-         its volume mounted; if it was emptied on purpose, run danube ctl cluster backup --to again"
+        "{0} lacks the object `{OWNER}` that this cluster stored there. Check that every broker \
+         has its volume mounted; if it was emptied on purpose, run danube ctl cluster backup --to \
+         again"
     )]
     Unclaimed(String),
     #[error("there is no complete backup at {0}")]

@@ -72,4 +72,6 @@ pub use survey::{RemoteLogEnd, remote_log_end};
 pub use sweep::sweep_partial_uploads;
 pub use tiered_disk::TieredDisk;
 pub use tiered_disk::retention::LocalRetention;
-pub use uploader::{LogUploader, UploadError};
+pub use uploader::{
+    LogUploader, OffloadOptions, ScrubOptions, UploadError, UploadMode, UploaderOptions,
+};

@@ -73,8 +73,8 @@ impl RemoteStoreHealth {
         failure.as_ref().map(|(since, _)| since.elapsed())
     }
 
-    /// Returns what the [scrub](crate::LogUploader::with_scrub) found missing from this broker's
-    /// log, until it is repaired. Requests may succeed meanwhile.
+    /// Returns what the [scrub](crate::ScrubOptions) found missing from this broker's log, until
+    /// it is repaired. Requests may succeed meanwhile.
     pub fn damage(&self) -> Option<String> {
         self.damage.lock().clone()
     }

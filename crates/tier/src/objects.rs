@@ -262,10 +262,17 @@ pub(crate) async fn identify_object(store: &RemoteStore, at: &Path) -> Option<Ob
                 return Some(ObjectContent::Batch(WriteId(0)));
             }
             Ok(Err(error)) => {
-                tracing::warn!(%at, %error, "failed to read an object header from the object store; retrying")
+                tracing::warn!(
+                    %at,
+                    %error,
+                    "failed to read an object header from the object store; retrying"
+                )
             }
             Err(_) => {
-                tracing::warn!(%at, "timed out reading an object header from the object store; retrying")
+                tracing::warn!(
+                    %at,
+                    "timed out reading an object header from the object store; retrying"
+                )
             }
         }
         tokio::time::sleep(RETRY_DELAY).await;

@@ -80,8 +80,8 @@ impl Pacer {
         floor.max(self.recent_bytes as u64)
     }
 
-    /// Records a transfer, which completes the journal up to `reached`. Returns the new limit, given
-    /// that `journaled` bytes have been written.
+    /// Records a transfer, which completes the journal up to `reached`. Returns the new limit,
+    /// given that `journaled` bytes have been written.
     pub(crate) fn on_progress(
         &mut self,
         now: Instant,

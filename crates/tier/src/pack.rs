@@ -264,7 +264,10 @@ async fn read(
         match pack.and_then(|pack| unpack(&pack, &numbers)) {
             Some(objects) => return numbers.zip(objects).map(Ok).collect(),
             None => {
-                tracing::warn!(at = %pack_path(generation, &numbers), "failed to read a pack; falling back to individual objects")
+                tracing::warn!(
+                    at = %pack_path(generation, &numbers),
+                    "failed to read a pack; falling back to individual objects"
+                )
             }
         }
     }

@@ -47,29 +47,59 @@ pub enum ProbeCheck {
     Delete,
 }
 
-/// Every probe check with its name and a description for operators.
-const CHECKS: [(ProbeCheck, &str, &str); 6] = [
-    (ProbeCheck::Create, "create", "create-if-absent fails for an existing object"),
-    (ProbeCheck::Race, "race", "exactly one of eight concurrent creates of an object succeeds"),
-    (ProbeCheck::Read, "read", "a read returns the bytes that were written"),
-    (ProbeCheck::Range, "range", "a ranged read returns the requested bytes"),
-    (ProbeCheck::List, "list", "a new object appears in listings"),
-    (ProbeCheck::Delete, "delete", "a deleted object can no longer be read"),
+/// A probe check with its name and a description for operators.
+struct CheckInfo {
+    check: ProbeCheck,
+    name: &'static str,
+    description: &'static str,
+}
+
+/// Every probe check, in the order in which they run.
+const CHECKS: [CheckInfo; 6] = [
+    CheckInfo {
+        check: ProbeCheck::Create,
+        name: "create",
+        description: "create-if-absent fails for an existing object",
+    },
+    CheckInfo {
+        check: ProbeCheck::Race,
+        name: "race",
+        description: "exactly one of eight concurrent creates of an object succeeds",
+    },
+    CheckInfo {
+        check: ProbeCheck::Read,
+        name: "read",
+        description: "a read returns the bytes that were written",
+    },
+    CheckInfo {
+        check: ProbeCheck::Range,
+        name: "range",
+        description: "a ranged read returns the requested bytes",
+    },
+    CheckInfo {
+        check: ProbeCheck::List,
+        name: "list",
+        description: "a new object appears in listings",
+    },
+    CheckInfo {
+        check: ProbeCheck::Delete,
+        name: "delete",
+        description: "a deleted object can no longer be read",
+    },
 ];
 
 impl ProbeCheck {
-    fn row(self) -> (&'static str, &'static str) {
-        let row = CHECKS.iter().find(|row| row.0 == self).expect("each check has a row");
-        (row.1, row.2)
+    fn row(self) -> &'static CheckInfo {
+        CHECKS.iter().find(|row| row.check == self).expect("each check has a row")
     }
 
     pub fn as_str(self) -> &'static str {
-        self.row().0
+        self.row().name
     }
 
     /// Returns a description of the check for operators.
     pub fn description(self) -> &'static str {
-        self.row().1
+        self.row().description
     }
 }
 
@@ -117,7 +147,7 @@ impl From<Error> for CheckFailure {
 pub async fn probe(store: &RemoteStore) -> ProbeReport {
     let probe_run = ProbeRun { store, prefix: Path::from(format!("probe/{:016x}", random())) };
     let mut findings = Vec::new();
-    for (check, ..) in CHECKS {
+    for CheckInfo { check, .. } in CHECKS {
         let began = Instant::now();
         let result = tokio::time::timeout(CHECK_TIMEOUT, probe_run.run(check)).await;
         let result =

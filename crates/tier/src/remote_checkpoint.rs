@@ -68,6 +68,14 @@ enum SegmentUpload {
     GivenUp,
 }
 
+/// What a remote checkpoint is named after.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct CheckpointName {
+    pub(crate) generation: u64,
+    /// The generation's next object number, or a higher one if a checkpoint already has that.
+    pub(crate) next: u64,
+}
+
 /// Uploads the segments of `snapshot` that the object store lacks, then the remote checkpoint,
 /// named after `generation` and its next object number. Retries until it succeeds.
 ///
@@ -78,7 +86,7 @@ enum SegmentUpload {
 /// store is listed. `journal_end` reports how far this generation's WAL chunks cover the journal.
 pub(crate) async fn upload_checkpoint(
     store: &RemoteStore,
-    (generation, next): (u64, u64),
+    CheckpointName { generation, next }: CheckpointName,
     from: u64,
     catalog_snapshot: Vec<u8>,
     snapshot: LogSnapshot,
@@ -111,7 +119,11 @@ pub(crate) async fn upload_checkpoint(
             if failures >= FAILURES_BEFORE_RETAKE && taken.is_outdated() {
                 return SegmentUpload::GivenUp;
             }
-            tracing::warn!(at = %segment_path(&file), %error, "failed to upload a segment; retrying");
+            tracing::warn!(
+                at = %segment_path(&file),
+                %error,
+                "failed to upload a segment; retrying"
+            );
             tokio::time::sleep(RETRY_DELAY).await;
         }
         SegmentUpload::Stored
@@ -192,7 +204,10 @@ pub(crate) async fn newest_checkpoint(
         match checkpoint.and_then(|(_, body)| RemoteCheckpoint::decode(&body)) {
             Some(checkpoint) => return Ok(Some((generation, stored, checkpoint))),
             None => {
-                tracing::warn!(%path, "a remote checkpoint is damaged; falling back to an earlier one")
+                tracing::warn!(
+                    %path,
+                    "a remote checkpoint is damaged; falling back to an earlier one"
+                )
             }
         }
     }
@@ -258,7 +273,10 @@ pub(crate) async fn run_gc(
         Ok(0) => {}
         Ok(deleted) => tracing::debug!(deleted, "deleted unreferenced objects"),
         Err(error) => {
-            tracing::warn!(%error, "garbage collection of the object store failed; the next run will retry")
+            tracing::warn!(
+                %error,
+                "garbage collection of the object store failed; the next run will retry"
+            )
         }
     }
     collected.is_ok() && interrupt.has_changed().is_ok_and(|is_interrupted| !is_interrupted)
@@ -394,7 +412,8 @@ mod tests {
 
     async fn write_checkpoint(
         store: &RemoteStore,
-        (generation, next): (u64, u64),
+        generation: u64,
+        next: u64,
         from: u64,
         files: [u64; 2],
     ) {
@@ -435,9 +454,9 @@ mod tests {
         for at in &packs {
             write(&store, at, 100).await;
         }
-        write_checkpoint(&store, (1, 1), 1, [1, 2]).await;
-        write_checkpoint(&store, (2, 1), 1, [2, 3]).await;
-        write_checkpoint(&store, (2, 3), 2, [3, 4]).await;
+        write_checkpoint(&store, 1, 1, 1, [1, 2]).await;
+        write_checkpoint(&store, 2, 1, 1, [2, 3]).await;
+        write_checkpoint(&store, 2, 3, 2, [3, 4]).await;
         for other in ["committed", "cluster/id", "buffer/1"] {
             write(&store, &other.into(), 200).await;
         }

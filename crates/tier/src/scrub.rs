@@ -49,7 +49,7 @@ pub(crate) struct Scrubber {
     store: RemoteStore,
     health: Arc<RemoteStoreHealth>,
     is_directory: bool,
-    pub(crate) interval: Duration,
+    interval: Duration,
     needed: NeededObjects,
     running: JoinSet<PassOutcome>,
     /// The end of the last pass, or the start of the generation.
@@ -61,17 +61,20 @@ pub(crate) struct Scrubber {
 }
 
 impl Scrubber {
+    /// Creates the scrubber of `generation`. `interval` replaces the default time between passes.
     pub(crate) fn new(
         store: RemoteStore,
         generation: u64,
         backend: RemoteBackend,
         health: Arc<RemoteStoreHealth>,
+        interval: Option<Duration>,
     ) -> Scrubber {
         let is_directory = backend == RemoteBackend::Filesystem;
+        let default_interval = if is_directory { DIRECTORY_INTERVAL } else { BUCKET_INTERVAL };
         Scrubber {
             store,
             is_directory,
-            interval: if is_directory { DIRECTORY_INTERVAL } else { BUCKET_INTERVAL },
+            interval: interval.unwrap_or(default_interval),
             needed: NeededObjects::new(generation),
             running: JoinSet::new(),
             last_pass: Instant::now(),

@@ -10,8 +10,9 @@ use danube_core::{Epoch, Incarnation, Offset, TopicId, WalSyncMode};
 use danube_store::disk::OsDisk;
 use danube_store::{AppendError, ReadLimit, Store, StoreOptions, TopicLog};
 use danube_tier::{
-    LocalRetention, LogUploader, OwnershipError, RestoreError, RestoreMode, StorageLocation,
-    TieredDisk, UploadError, UploadProgress, begin_generation, restore,
+    LocalRetention, LogUploader, OffloadOptions, OwnershipError, RestoreError, RestoreMode,
+    StorageLocation, TieredDisk, UploadError, UploadProgress, UploaderOptions, begin_generation,
+    restore,
 };
 use futures::StreamExt;
 use futures::stream::BoxStream;
@@ -104,8 +105,10 @@ fn start_uploader(
         let count = calls.fetch_add(1, Relaxed);
         (is_forced || count == 0).then(|| format!("log {generation}, {count}").into_bytes())
     };
-    let uploader = LogUploader::new(Arc::clone(to), generation, Arc::new(catalog_snapshot), tx);
-    let uploader = uploader.with_checkpoint_interval_bytes(every);
+    let options =
+        UploaderOptions { checkpoint_interval_bytes: every, ..UploaderOptions::default() };
+    let uploader =
+        LogUploader::new(Arc::clone(to), generation, Arc::new(catalog_snapshot), tx, options);
     (tokio::spawn(uploader.run(from.wal_reader(), from.snapshotter())), progress)
 }
 
@@ -469,8 +472,9 @@ async fn backpressure_applies_while_checkpoints_lag_behind_chunks() {
         .await
         .expect("the location is empty");
     let (tx, mut progress) = watch::channel(UploadProgress::default());
-    let uploader = LogUploader::new(store, generation, Arc::new(|_| Some(Vec::new())), tx);
-    tokio::spawn(uploader.with_checkpoint_per_file().run(log.wal_reader(), log.snapshotter()));
+    let options = UploaderOptions { checkpoint_per_file: true, ..UploaderOptions::default() };
+    let uploader = LogUploader::new(store, generation, Arc::new(|_| Some(Vec::new())), tx, options);
+    tokio::spawn(uploader.run(log.wal_reader(), log.snapshotter()));
     publish(&topic, "first".to_owned()).await;
     wait_for_upload(&mut progress, 1).await;
     blocking_store.is_open.send_replace(false);
@@ -509,13 +513,20 @@ async fn offloaded_segments_are_read_compacted_and_restored() {
             .await
             .expect("this broker owns the log");
         let (tx, mut progress) = watch::channel(UploadProgress::default());
-        let uploader =
-            LogUploader::new(Arc::clone(&shared), generation, Arc::new(|_| Some(vec![])), tx);
         let (_retention_tx, retention) =
             watch::channel(LocalRetention { bytes_max: Some(100_000), since: None });
-        let uploader = uploader
-            .with_checkpoint_interval_bytes(200_000)
-            .with_offloading(Arc::clone(&disk), retention);
+        let uploader_options = UploaderOptions {
+            checkpoint_interval_bytes: 200_000,
+            offload: Some(OffloadOptions { disk: Arc::clone(&disk), retention }),
+            ..UploaderOptions::default()
+        };
+        let uploader = LogUploader::new(
+            Arc::clone(&shared),
+            generation,
+            Arc::new(|_| Some(vec![])),
+            tx,
+            uploader_options,
+        );
         let uploader = tokio::spawn(uploader.run(store.wal_reader(), store.snapshotter()));
         for number in 0..900 {
             let topic = 1 + number % 7;
@@ -575,8 +586,10 @@ async fn last_file_of_an_idle_log_is_offloaded_once_sealed_and_old() {
         .expect("this broker owns the log");
     let (tx, mut progress) = watch::channel(UploadProgress::default());
     let (retention_tx, retention) = watch::channel(LocalRetention::default());
-    let uploader = LogUploader::new(shared, generation, Arc::new(|_| Some(vec![])), tx);
-    let uploader = uploader.with_offloading(Arc::clone(&disk), retention);
+    let offload = Some(OffloadOptions { disk: Arc::clone(&disk), retention });
+    let uploader_options = UploaderOptions { offload, ..UploaderOptions::default() };
+    let uploader =
+        LogUploader::new(shared, generation, Arc::new(|_| Some(vec![])), tx, uploader_options);
     let checkpoints = uploader.checkpoints();
     let _uploader = tokio::spawn(uploader.run(store.wal_reader(), store.snapshotter()));
     let log = store.topic(TopicId(1), Epoch(1));

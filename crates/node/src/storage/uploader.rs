@@ -19,9 +19,10 @@ use danube_protocol::session::{
 };
 use danube_store::{LogSnapshotter, WalReader};
 use danube_tier::{
-    CatalogSnapshotFn, LocalRetention, LogUploader, OwnershipError, RemoteBackend, RemoteStore,
-    RemoteStoreHealth, StorageLocation, StorageLocationError, UploadError, UploadProgress,
-    ValkeyWriter, WriteBufferError, begin_generation, monitor_replicas, open_monitored,
+    CatalogSnapshotFn, LocalRetention, LogUploader, OffloadOptions, OwnershipError, RemoteBackend,
+    RemoteStore, RemoteStoreHealth, ScrubOptions, StorageLocation, StorageLocationError,
+    UploadError, UploadMode, UploadProgress, UploaderOptions, ValkeyWriter, WriteBufferError,
+    begin_generation, monitor_replicas, open_monitored,
 };
 use parking_lot::Mutex;
 use std::convert::Infallible;
@@ -379,18 +380,21 @@ impl UploadSupervisor {
             Some(_) => catalog_snapshot_source(self.meta.clone()),
             None => replicas::checkpoint_snapshot_source(self.meta.clone()),
         };
-        let mut uploader = LogUploader::new(store.clone(), run, snapshots, tx)
-            .with_scrub(backend, Arc::clone(&health));
-        if location.is_none() {
-            uploader = uploader.for_replicas(protected_topics(self.meta.clone()));
-        }
-        if self.has_successors {
-            uploader = uploader.with_checkpoint_per_file();
-        }
-        let uploader = match self.shared.disk.get() {
-            Some(disk) => uploader.with_offloading(Arc::clone(disk), self.retention.clone()),
-            None => uploader,
+        let mode = match location {
+            Some(_) => UploadMode::ObjectStore,
+            None => UploadMode::Replicas { protected: protected_topics(self.meta.clone()) },
         };
+        let options = UploaderOptions {
+            mode,
+            checkpoint_per_file: self.has_successors,
+            scrub: Some(ScrubOptions { backend, health: Arc::clone(&health), interval: None }),
+            offload: self.shared.disk.get().map(|disk| OffloadOptions {
+                disk: Arc::clone(disk),
+                retention: self.retention.clone(),
+            }),
+            ..UploaderOptions::default()
+        };
+        let uploader = LogUploader::new(store.clone(), run, snapshots, tx, options);
         let flush_requested = uploader.flush_notifier();
         let costs = uploader.costs();
         let states = uploader.checkpoints();
@@ -455,7 +459,8 @@ impl UploadSupervisor {
             *self.shared.buffer.lock() = Some((config.on_wait_timeout == OnWaitTimeout::Fail, rx));
             let buffering = ValkeyWriter::new(
                 buffer(config),
-                (&location, run),
+                &location,
+                run,
                 catalog_snapshot_source(self.meta.clone()),
                 progress.clone(),
                 tx,

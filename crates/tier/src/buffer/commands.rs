@@ -31,7 +31,8 @@ const GENERATIONS_CLEANED: usize = 64;
 
 /// Start of every writer script: names the keys and fails if a successor has set the fence.
 const PRELUDE: &str = "
-local stream, fence, marker, counter, snapshot, ttl = KEYS[1], KEYS[2], KEYS[3], KEYS[4], KEYS[5], ARGV[1]
+local stream, fence, marker, counter, snapshot, ttl = \
+  KEYS[1], KEYS[2], KEYS[3], KEYS[4], KEYS[5], ARGV[1]
 if redis.call('EXISTS', fence) == 1 then
   return redis.error_reply('FENCED another broker has taken over this log')
 end
@@ -40,8 +41,10 @@ end
 /// id of its last entry.
 const OPEN: &str = "
 redis.call('XTRIM', stream, 'MINID', ARGV[2])
-if string.sub(redis.call('GET', marker) or '', 1, #ARGV[3]) ~= ARGV[3] then redis.call('DEL', stream) end
-if redis.call('EXISTS', stream) == 0 then redis.call('XADD', stream, 'MAXLEN', 0, '0-1', 'cut', '') end
+if string.sub(redis.call('GET', marker) or '', 1, #ARGV[3]) ~= ARGV[3] then \
+  redis.call('DEL', stream) end
+if redis.call('EXISTS', stream) == 0 then \
+  redis.call('XADD', stream, 'MAXLEN', 0, '0-1', 'cut', '') end
 redis.call('EXPIRE', stream, ttl)
 redis.call('SET', marker, ARGV[4], 'EX', ttl)
 redis.call('SET', counter, ARGV[5], 'EX', ttl)

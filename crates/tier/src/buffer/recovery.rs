@@ -54,7 +54,8 @@ impl ValkeyBuffer {
                     Some(newer) => catalog_snapshot = Some(newer),
                     None => tracing::warn!(
                         server = server.address,
-                        "the write buffer has lost its catalog snapshot; topics created after the last upload may be missing"
+                        "the write buffer has lost its catalog snapshot; topics created after the \
+                         last upload may be missing"
                     ),
                 }
             }

@@ -199,7 +199,12 @@ impl Drop for Session {
         let body = ended_body(self.marker.end);
         runtime.spawn(async move {
             if let Err(error) = with_timeout(store.put(&path, body)).await {
-                tracing::warn!(%path, %error, "the end of a write buffer session was not recorded; a restore of this generation will need the buffer");
+                tracing::warn!(
+                    %path,
+                    %error,
+                    "the end of a write buffer session was not recorded; a restore of this \
+                     generation will need the buffer"
+                );
             }
         });
     }

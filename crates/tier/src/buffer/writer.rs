@@ -52,7 +52,8 @@ impl ValkeyWriter {
     /// is healthy.
     pub fn new(
         buffer: ValkeyBuffer,
-        (location, generation): (&str, u64),
+        location: &str,
+        generation: u64,
         catalog_snapshot: CatalogSnapshotFn,
         progress: watch::Receiver<UploadProgress>,
         error_tx: watch::Sender<Option<String>>,

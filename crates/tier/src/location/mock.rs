@@ -21,7 +21,8 @@ pub(crate) struct MockServer {
 pub(crate) fn response(status: u16, headers: &str, len: usize, body: &str) -> String {
     format!(
         "HTTP/1.1 {status} X\r\nconnection: close\r\netag: \"1\"\r\n\
-         last-modified: Thu, 01 Jan 2026 00:00:00 GMT\r\n{headers}content-length: {len}\r\n\r\n{body}"
+         last-modified: Thu, 01 Jan 2026 00:00:00 GMT\r\n\
+         {headers}content-length: {len}\r\n\r\n{body}"
     )
 }
 

@@ -157,7 +157,8 @@ mod tests {
     #[test]
     fn profile_reads_only_its_own_section() {
         let text = "[default]\naws_access_key_id = no\n# aws_access_key_id = no\n[ logs ]\n\
-                    aws_access_key_id=AKIA\naws_secret_access_key = a=b\noutput = json\n[other]\nregion = no\n";
+                    aws_access_key_id=AKIA\naws_secret_access_key = a=b\noutput = json\n\
+                    [other]\nregion = no\n";
         let found = section(text, "logs");
         let found: Vec<_> = found.iter().map(|(key, value)| (&**key, &**value)).collect();
         assert_eq!(found, [("access_key", "AKIA"), ("secret_key", "a=b")]);

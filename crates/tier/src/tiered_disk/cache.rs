@@ -78,7 +78,14 @@ impl DiskBlockCache {
             .disk
             .create(&self.path)
             .and_then(|file| self.disk.remove(&self.path).map(|()| file));
-        created.inspect_err(|error| tracing::warn!(path = %self.path.display(), %error, "failed to create the disk cache; reading offloaded segments without it")).ok()
+        if let Err(error) = &created {
+            tracing::warn!(
+                path = %self.path.display(),
+                %error,
+                "failed to create the disk cache; reading offloaded segments without it"
+            );
+        }
+        created.ok()
     }
 }
 

@@ -38,7 +38,11 @@ impl TieredDisk {
             for segment in segments.iter().take_while(|_| files.has_changed().is_ok()) {
                 // Most errors mean that the segment has been deleted or offloaded meanwhile.
                 if let Err(error) = self.repair(&store, segment).await {
-                    tracing::debug!(path = %segment.path.display(), %error, "cannot compare a segment with its replica");
+                    tracing::debug!(
+                        path = %segment.path.display(),
+                        %error,
+                        "cannot compare a segment with its replica"
+                    );
                 }
             }
             schedule.on_pass(data);

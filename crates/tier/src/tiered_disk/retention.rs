@@ -80,7 +80,10 @@ impl TieredDisk {
             let files = files.borrow_and_update().clone();
             let retention = *retention.borrow_and_update();
             if let Err(error) = self.apply_retention(files, retention).await {
-                tracing::warn!(%error, "failed to offload or download a segment while applying local retention");
+                tracing::warn!(
+                    %error,
+                    "failed to offload or download a segment while applying local retention"
+                );
             }
         }
     }

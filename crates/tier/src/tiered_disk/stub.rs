@@ -123,7 +123,10 @@ impl TieredDisk {
             return Err(ErrorKind::NotFound.into());
         }
         self.store_stub(path, &stub.encode())?;
-        tracing::warn!(path = %stub_path(path).display(), "repaired a corrupt stub from the remote log");
+        tracing::warn!(
+            path = %stub_path(path).display(),
+            "repaired a corrupt stub from the remote log"
+        );
         Ok(stub)
     }
 

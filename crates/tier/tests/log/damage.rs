@@ -1,7 +1,7 @@
 //! Objects that are lost under a running uploader, or before a restore.
 
 use super::*;
-use danube_tier::{RemoteBackend, RemoteStore, RemoteStoreHealth};
+use danube_tier::{RemoteBackend, RemoteStore, RemoteStoreHealth, ScrubOptions};
 use futures::TryStreamExt;
 use object_store::ObjectStoreExt;
 
@@ -80,11 +80,20 @@ impl Owner {
         let generation = begin_generation(&self.store, "memory", self.dir.path(), 1).await;
         let (tx, mut progress) = watch::channel(UploadProgress::default());
         let snapshot = Arc::new(|is_forced: bool| is_forced.then(Vec::new));
+        let options = UploaderOptions {
+            scrub: Some(ScrubOptions {
+                backend: RemoteBackend::S3,
+                health: Arc::clone(&self.health),
+                interval: Some(Duration::from_millis(500)),
+            }),
+            offload: Some(OffloadOptions {
+                disk: Arc::clone(&self.disk),
+                retention: self.retention.subscribe(),
+            }),
+            ..UploaderOptions::default()
+        };
         let uploader =
-            LogUploader::new(self.store.clone(), generation.expect("begun"), snapshot, tx)
-                .with_scrub(RemoteBackend::S3, Arc::clone(&self.health))
-                .with_scrub_interval(Duration::from_millis(500))
-                .with_offloading(Arc::clone(&self.disk), self.retention.subscribe());
+            LogUploader::new(self.store.clone(), generation.expect("begun"), snapshot, tx, options);
         let checkpoints = uploader.checkpoints();
         let task = tokio::spawn(uploader.run(self.log.wal_reader(), self.log.snapshotter()));
         let restorable = progress.wait_for(|progress| progress.safe_at.is_some());

@@ -137,7 +137,10 @@ impl Root {
                 return Err(refused(why.to_owned()));
             }
             Some(_) => {
-                tracing::info!(path = %self.path.display(), "the shared directory was mounted again");
+                tracing::info!(
+                    path = %self.path.display(),
+                    "the shared directory was mounted again"
+                );
             }
             None => {}
         }

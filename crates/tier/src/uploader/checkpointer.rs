@@ -1,0 +1,184 @@
+//! Takes and uploads remote checkpoints, and serves the requests for them.
+
+use super::error::UploadError;
+use super::options::UploadMode;
+use crate::adopt::RemoteCheckpoints;
+use crate::local_damage::{check_snapshot, unreadable_segment};
+use crate::monitored::RemoteStoreHealth;
+use crate::progress::CatalogSnapshotFn;
+use crate::remote_checkpoint::{CheckpointName, UploadedCheckpoint, upload_checkpoint};
+use crate::remote_store::RemoteStore;
+use crate::tiered_disk::retention::UploadedSegment;
+use danube_store::{LogSnapshot, LogSnapshotter};
+use futures::future::BoxFuture;
+use object_store::path::Path;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{mpsc, oneshot, watch};
+
+/// A local checkpoint, and a catalog snapshot that was taken after it.
+pub(super) struct TakenCheckpoint {
+    pub snapshot: LogSnapshot,
+    pub catalog_snapshot: Vec<u8>,
+}
+
+/// A completed step of taking a remote checkpoint.
+pub(super) enum CheckpointStep {
+    Taken(TakenCheckpoint),
+    Uploaded(UploadedCheckpoint),
+    /// The upload was given up in favour of a newer checkpoint.
+    GivenUp,
+}
+
+/// A step in progress. It advances only while it is polled.
+pub(super) type PendingStep = BoxFuture<'static, Result<CheckpointStep, UploadError>>;
+
+/// Builds the steps of one generation's remote checkpoints. The caller runs one step at a time.
+pub(super) struct Checkpointer {
+    store: RemoteStore,
+    generation: u64,
+    catalog_snapshot: CatalogSnapshotFn,
+    /// Segments known to be in the object store. `None` before the first checkpoint and while one
+    /// is being uploaded.
+    uploaded_segments: Option<BTreeSet<Path>>,
+    /// Number in the object name of the last remote checkpoint.
+    last_number: u64,
+    handle: RemoteCheckpoints,
+    requests: mpsc::Receiver<oneshot::Sender<()>>,
+    /// Notified when the requested remote checkpoint has been uploaded.
+    waiter: Option<oneshot::Sender<()>>,
+    /// Segments referenced by the newest remote checkpoint, published for local retention.
+    files: watch::Sender<Vec<UploadedSegment>>,
+}
+
+impl Checkpointer {
+    /// Creates the checkpointer of `generation`. `health` counts the copies of adopted segments.
+    pub(super) fn new(
+        store: RemoteStore,
+        generation: u64,
+        catalog_snapshot: CatalogSnapshotFn,
+        mode: &UploadMode,
+        health: Option<Arc<RemoteStoreHealth>>,
+    ) -> Checkpointer {
+        let (requests_tx, requests) = mpsc::channel(1);
+        let mut handle = RemoteCheckpoints::new(store.clone(), requests_tx);
+        if let Some(health) = health {
+            handle.health = health;
+        }
+        if mode.is_replicas() {
+            handle.gc_grace = Duration::ZERO;
+        }
+        Checkpointer {
+            store,
+            generation,
+            catalog_snapshot,
+            uploaded_segments: None,
+            last_number: 0,
+            handle,
+            requests,
+            waiter: None,
+            files: watch::Sender::default(),
+        }
+    }
+
+    /// Returns the handle that requests checkpoints and runs garbage collection.
+    pub(super) fn handle(&self) -> &RemoteCheckpoints {
+        &self.handle
+    }
+
+    /// Subscribes to the segments that the newest remote checkpoint references.
+    pub(super) fn watch_files(&self) -> watch::Receiver<Vec<UploadedSegment>> {
+        self.files.subscribe()
+    }
+
+    /// Waits for a request for a checkpoint. Cancel safe.
+    pub(super) async fn next_request(&mut self) -> Option<oneshot::Sender<()>> {
+        self.requests.recv().await
+    }
+
+    /// Notifies `waiter` when the next checkpoint is uploaded. No step may be in progress, or that
+    /// checkpoint could be older than the request.
+    pub(super) fn accept_request(&mut self, waiter: oneshot::Sender<()>) {
+        self.waiter = Some(waiter);
+    }
+
+    pub(super) fn is_requested(&self) -> bool {
+        self.waiter.is_some()
+    }
+
+    /// Returns the first step, which captures a checkpoint. For replicas it fails on local damage.
+    pub(super) fn take(&self, snapshotter: &Arc<LogSnapshotter>, mode: &UploadMode) -> PendingStep {
+        let snapshotter = Arc::clone(snapshotter);
+        let store = self.store.clone();
+        let mode = mode.clone();
+        let catalog_snapshot = Arc::clone(&self.catalog_snapshot);
+        Box::pin(async move {
+            // Snapshot the catalog second, so that it covers every topic in the checkpoint.
+            let take =
+                move || snapshotter.take().map(|snapshot| (snapshot, catalog_snapshot(true)));
+            let taken = tokio::task::spawn_blocking(take).await;
+            // A panic in the task is a bug, so propagate it.
+            let (mut snapshot, catalog_snapshot) =
+                taken.expect("the checkpoint task does not panic").map_err(|error| {
+                    let damage = unreadable_segment(&error).filter(|_| mode.is_replicas());
+                    damage.map_or_else(|| error.into(), UploadError::LocalDamage)
+                })?;
+            if let UploadMode::Replicas { protected } = mode {
+                snapshot = check_snapshot(&store, snapshot, protected)
+                    .await?
+                    .map_err(UploadError::LocalDamage)?;
+            }
+            let catalog_snapshot = catalog_snapshot.unwrap_or_default();
+            Ok(CheckpointStep::Taken(TakenCheckpoint { snapshot, catalog_snapshot }))
+        })
+    }
+
+    /// Makes the next checkpoint upload the `lost` segments again.
+    pub(super) fn forget_segments(&mut self, lost: &[Path]) {
+        let Some(uploaded) = &mut self.uploaded_segments else { return };
+        for segment in lost {
+            uploaded.remove(segment);
+        }
+    }
+
+    /// Returns the second step, which uploads `taken`. A restore replays the log objects from
+    /// number `from` on, and `next_number` is that of the next log object.
+    pub(super) fn upload(
+        &mut self,
+        taken: TakenCheckpoint,
+        from: u64,
+        next_number: u64,
+        journal_end: watch::Receiver<u64>,
+    ) -> PendingStep {
+        let TakenCheckpoint { snapshot, catalog_snapshot } = taken;
+        let uploaded_segments = self.uploaded_segments.take();
+        self.last_number = next_number.max(self.last_number + 1);
+        let name = CheckpointName { generation: self.generation, next: self.last_number };
+        let store = self.store.clone();
+        Box::pin(async move {
+            let stored = upload_checkpoint(
+                &store,
+                name,
+                from,
+                catalog_snapshot,
+                snapshot,
+                uploaded_segments,
+                journal_end,
+            )
+            .await;
+            Ok(stored.map_or(CheckpointStep::GivenUp, CheckpointStep::Uploaded))
+        })
+    }
+
+    /// Publishes the `files` of an uploaded checkpoint, which are stored as `objects`, and notifies
+    /// the caller that requested it.
+    pub(super) fn finish(&mut self, files: Vec<UploadedSegment>, objects: BTreeSet<Path>) {
+        self.files.send_replace(files);
+        self.uploaded_segments = Some(objects);
+        if let Some(waiter) = self.waiter.take() {
+            // The caller need not wait.
+            let _ = waiter.send(());
+        }
+    }
+}

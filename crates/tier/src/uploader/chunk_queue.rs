@@ -1,0 +1,134 @@
+//! Reads WAL chunks and catalog snapshots, and holds them until their upload starts.
+
+use crate::objects::{ObjectKind, encode_object, random_write_id};
+use crate::pacing::{JournalMark, UnreadMarks};
+use crate::progress::CatalogSnapshotFn;
+use danube_core::upload::WriteId;
+use danube_store::{MaintenanceError, WalChunk, WalReader};
+use object_store::PutPayload;
+use std::collections::VecDeque;
+use std::sync::Arc;
+use tokio::time::Instant;
+
+/// The part of the journal that a WAL chunk holds.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct ChunkSpan {
+    /// Log sequence number of the first frame.
+    pub begin: u64,
+    /// Log sequence number of the first frame after the chunk.
+    pub end: u64,
+    /// Total bytes journaled before the chunk.
+    pub bytes_before: u64,
+}
+
+/// A log object whose upload has not started yet.
+pub(super) struct QueuedObject {
+    pub id: WriteId,
+    pub payload: PutPayload,
+    /// `None` for a catalog snapshot.
+    pub span: Option<ChunkSpan>,
+    /// Once this object is committed, everything written before this mark is in the object store.
+    pub covers_until: Option<JournalMark>,
+}
+
+/// The result of one read of the journal.
+pub(super) struct JournalRead {
+    /// The end of the journal before the read.
+    pub mark: JournalMark,
+    /// `None` if the journal had no new frames.
+    pub chunk: Result<Option<WalChunk>, MaintenanceError>,
+    /// A snapshot that must be stored before the chunk.
+    pub catalog_snapshot: Option<Vec<u8>>,
+}
+
+/// The log objects that wait for their upload, in order. The caller reads only while the queue is
+/// empty, so it holds at most one catalog snapshot and one chunk.
+pub(super) struct ChunkQueue {
+    catalog_snapshot: CatalogSnapshotFn,
+    /// Size limit of one WAL chunk.
+    chunk_bytes: usize,
+    queue: VecDeque<QueuedObject>,
+    marks: UnreadMarks,
+    /// Approximate number of journaled bytes that have been read into WAL chunks.
+    bytes_chunked: u64,
+}
+
+impl ChunkQueue {
+    pub(super) fn new(catalog_snapshot: CatalogSnapshotFn, chunk_bytes: usize) -> ChunkQueue {
+        ChunkQueue {
+            catalog_snapshot,
+            chunk_bytes,
+            queue: VecDeque::new(),
+            marks: UnreadMarks::default(),
+            bytes_chunked: 0,
+        }
+    }
+
+    /// Sets the total bytes journaled when the upload starts.
+    pub(super) fn start_at(&mut self, bytes_journaled: u64) {
+        self.bytes_chunked = bytes_journaled;
+    }
+
+    pub(super) fn bytes_chunked(&self) -> u64 {
+        self.bytes_chunked
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.queue.is_empty()
+    }
+
+    /// Reads the next chunk on a blocking thread, with `number` and `id` in its header. Also takes
+    /// a catalog snapshot if the catalog has changed or `force_snapshot` is set. Queues neither.
+    pub(super) async fn read(
+        &self,
+        mut wal_reader: WalReader,
+        number: u64,
+        id: WriteId,
+        force_snapshot: bool,
+    ) -> (WalReader, JournalRead) {
+        let now = Instant::now();
+        let catalog_snapshot = Arc::clone(&self.catalog_snapshot);
+        let journaled = wal_reader.bytes_journaled();
+        let mark = JournalMark { at: now, end: wal_reader.written_end(), bytes: journaled };
+        let chunk_bytes = self.chunk_bytes;
+        let read = tokio::task::spawn_blocking(move || {
+            let chunk = wal_reader.next_chunk(number, id.0, chunk_bytes);
+            // Take the catalog snapshot after reading the chunk and store it before the chunk, so
+            // that it covers every topic in the chunk.
+            let catalog_snapshot = catalog_snapshot(force_snapshot);
+            (wal_reader, JournalRead { mark, chunk, catalog_snapshot })
+        });
+        // The blocking task is never cancelled.
+        read.await.expect("the WAL reader task does not panic")
+    }
+
+    pub(super) fn push_catalog_snapshot(&mut self, catalog_snapshot: &[u8]) {
+        let id = random_write_id();
+        let payload = encode_object(ObjectKind::CatalogSnapshot, id, catalog_snapshot).into();
+        self.queue.push_back(QueuedObject { id, payload, span: None, covers_until: None });
+    }
+
+    /// Queues a chunk that was read after `mark` was taken.
+    pub(super) fn push_chunk(&mut self, id: WriteId, chunk: WalChunk, mark: JournalMark) {
+        let WalChunk { bytes, begin, end, .. } = chunk;
+        let bytes_before = self.bytes_chunked;
+        let covers_until = self.marks.on_chunk(mark, end);
+        // Chunks may include frames from before this process started, which the mark does not
+        // count.
+        self.bytes_chunked = if bytes.len() < self.chunk_bytes {
+            mark.bytes
+        } else {
+            mark.bytes.min(bytes_before + bytes.len() as u64)
+        };
+        let span = Some(ChunkSpan { begin, end, bytes_before });
+        self.queue.push_back(QueuedObject { id, payload: bytes.into(), span, covers_until });
+    }
+
+    pub(super) fn pop(&mut self) -> Option<QueuedObject> {
+        self.queue.pop_front()
+    }
+
+    pub(super) fn last_mut(&mut self) -> Option<&mut QueuedObject> {
+        self.queue.back_mut()
+    }
+}

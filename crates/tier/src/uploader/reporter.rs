@@ -1,0 +1,120 @@
+//! Measures the progress of the upload, and publishes it to other tasks.
+
+use super::object_writer::InFlightObject;
+use super::options::UploadMode;
+use crate::pacing::{JournalMark, Pacer, Transfer};
+use crate::progress::UploadProgress;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+/// The upload's progress and the channels on which it is published. Recording publishes nothing.
+pub(super) struct ProgressReporter {
+    pacer: Pacer,
+    /// Log sequence number up to which WAL chunks are committed. Updated even while the log is not
+    /// yet restorable.
+    journal_end: watch::Sender<u64>,
+    /// Number of the last committed object, published once the log is restorable.
+    committed: watch::Sender<u64>,
+    progress: UploadProgress,
+    progress_tx: watch::Sender<UploadProgress>,
+}
+
+impl ProgressReporter {
+    pub(super) fn new(
+        mode: &UploadMode,
+        progress_tx: watch::Sender<UploadProgress>,
+    ) -> ProgressReporter {
+        let pacer = match mode {
+            UploadMode::ObjectStore => Pacer::default(),
+            UploadMode::Replicas { .. } => Pacer::for_replicas(),
+        };
+        let is_replicated = mode.is_replicas();
+        ProgressReporter {
+            pacer,
+            journal_end: watch::Sender::new(0),
+            committed: watch::Sender::new(0),
+            progress: UploadProgress { is_replicated, ..UploadProgress::default() },
+            progress_tx,
+        }
+    }
+
+    /// Returns the log sequence number of the first frame that is not uploaded.
+    pub(super) fn end(&self) -> u64 {
+        self.progress.end
+    }
+
+    pub(super) fn watch_journal_end(&self) -> watch::Receiver<u64> {
+        self.journal_end.subscribe()
+    }
+
+    pub(super) fn watch_committed(&self) -> watch::Receiver<u64> {
+        self.committed.subscribe()
+    }
+
+    /// Records a committed object, for which a pack of `pack_bytes` is also being uploaded.
+    /// `journaled` is the total size of the journal's writes.
+    pub(super) fn record_object(
+        &mut self,
+        object: &InFlightObject,
+        pack_bytes: u64,
+        journaled: u64,
+    ) {
+        let bytes = object.payload.content_length() as u64;
+        self.progress.objects += 1;
+        self.progress.bytes += bytes + pack_bytes;
+        self.progress.end = object.end.unwrap_or(self.progress.end);
+        let transfer = Transfer { bytes, duration: object.started.elapsed() };
+        self.record_transfer(transfer, object.covers_until, journaled);
+    }
+
+    /// Records that nothing was left to upload at `mark`.
+    pub(super) fn record_caught_up(&mut self, mark: JournalMark) {
+        self.record_transfer(Transfer::default(), Some(mark), mark.bytes);
+    }
+
+    /// Records a committed transfer, which completes the journal up to `reached`.
+    fn record_transfer(
+        &mut self,
+        transfer: Transfer,
+        reached: Option<JournalMark>,
+        journaled: u64,
+    ) {
+        let now = Instant::now();
+        self.progress.pace_at = Some(self.pacer.on_progress(now, transfer, reached, journaled));
+        self.progress.backlog_allowance = self.pacer.allowance();
+        self.progress.safe_at = reached.map(|mark| mark.at).or(self.progress.safe_at);
+        self.progress.advanced_at = Some(now);
+    }
+
+    /// Records an uploaded checkpoint of `bytes` that covers the frames below `lsn`.
+    pub(super) fn record_checkpoint(&mut self, lsn: u64, bytes: u64) {
+        // Frames sealed before this generation began are covered by the checkpoint but by no WAL
+        // chunk.
+        self.progress.end = self.progress.end.max(lsn);
+        self.progress.bytes += bytes;
+    }
+
+    /// Sets the backpressure threshold, and returns whether it has changed.
+    pub(super) fn set_backpressure_at(&mut self, threshold: Option<u64>) -> bool {
+        std::mem::replace(&mut self.progress.backpressure_at, threshold) != threshold
+    }
+
+    /// Publishes the progress. The log must be restorable.
+    pub(super) fn publish(&self) {
+        self.progress_tx.send_replace(self.progress);
+    }
+
+    pub(super) fn publish_journal_end(&self) {
+        self.journal_end.send_replace(self.progress.end);
+    }
+
+    /// Publishes the number of the last committed object. The log must be restorable.
+    pub(super) fn publish_committed(&self, stored: u64) {
+        self.committed.send_if_modified(|last| std::mem::replace(last, stored) != stored);
+    }
+
+    /// Has the `committed` marker written again, although its value has not changed.
+    pub(super) fn refresh_marker(&self) {
+        self.committed.send_modify(|_| {});
+    }
+}
