@@ -1,6 +1,6 @@
 //! The topics that a pull from a pattern or a partitioned topic covers, as a ring in name order.
 
-use danube_catalog::{Catalog, Topic, is_history_topic};
+use danube_catalog::{Catalog, Topic};
 use danube_core::{Delivery, Fault, TopicName, TopicPattern};
 
 type Entries<'a> = Box<dyn Iterator<Item = (&'a TopicName, &'a Topic)> + 'a>;
@@ -42,7 +42,7 @@ impl Selection {
 
     /// Yields all topics, including the non-reliable ones, from which a pattern cannot pull.
     pub(super) fn all<'a>(&'a self, view: &'a Catalog) -> impl Iterator<Item = &'a TopicName> {
-        self.after(view, None).map(|(name, _)| name).filter(move |name| self.contains(name))
+        self.after(view, None).map(|(name, _)| name).filter(move |name| self.contains(view, name))
     }
 
     /// Lazily yields the topics after `after` up to and including `last`, wrapping around at the
@@ -58,7 +58,8 @@ impl Selection {
             self.after(view, after).take_while(move |(name, _)| wraps || Some(*name) <= last);
         let tail = self.after(view, None).take_while(move |(name, _)| wraps && Some(*name) <= last);
         head.chain(tail).filter(move |(name, topic)| {
-            (topic.delivery == Delivery::Reliable || !self.is_pattern()) && self.contains(name)
+            (topic.delivery == Delivery::Reliable || !self.is_pattern())
+                && self.contains(view, name)
         })
     }
 
@@ -69,12 +70,10 @@ impl Selection {
         Box::new(entries.skip_while(move |(name, _)| Some(*name) == after))
     }
 
-    fn contains(&self, name: &TopicName) -> bool {
+    fn contains(&self, view: &Catalog, name: &TopicName) -> bool {
         match &self.source {
             Source::Partitioned(base) => name.base() == *base,
-            Source::Pattern(pattern) => {
-                pattern.matches(&name.base()) && !name.is_dead_letter() && !is_history_topic(name)
-            }
+            Source::Pattern(pattern) => view.pattern_selects(pattern, name),
         }
     }
 }

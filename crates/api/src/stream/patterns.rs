@@ -91,14 +91,10 @@ impl Patterns {
             let entry = &mut rest[0];
             for (id, topic) in view.topics_from(entry.next) {
                 entry.next = TopicId(id.0 + 1);
-                let base = topic.base();
                 let already_matches = |other: &PatternSubscription| {
-                    other.consumer == entry.consumer && other.pattern.matches(&base)
+                    other.consumer == entry.consumer && view.pattern_selects(&other.pattern, topic)
                 };
-                // Patterns never match dead-letter topics; a consumer must join those by name.
-                if !entry.pattern.matches(&base)
-                    || topic.is_dead_letter()
-                    || danube_catalog::is_history_topic(topic)
+                if !view.pattern_selects(&entry.pattern, topic)
                     || earlier.iter().any(already_matches)
                 {
                     continue;

@@ -12,7 +12,7 @@ use danube_broker_topics::history_search::Detail;
 use danube_broker_topics::scan;
 use danube_broker_topics::topic::{FeatureMark, TaskSelector};
 use danube_catalog::access::Permission::ReadPayload;
-use danube_catalog::{Topic, is_history_topic};
+use danube_catalog::{Topic, TopicRole};
 use danube_core::task::{FAILED_STATES, STATES, TaskId, attribute, has_ended};
 use danube_core::{Delivery, Fault, Intent, Offset, Position, TopicName, TopicPattern};
 use danube_store::{ReadLimit, TopicLog};
@@ -65,14 +65,14 @@ pub(super) async fn call(
     for (name, topic) in view.topics().filter(|(name, entry)| {
         entry.owner == deps.catalog.node()
             && entry.delivery == Delivery::Reliable
-            && !is_history_topic(name)
+            && view.topic_role(name) != TopicRole::History
     }) {
         let log = deps.topics.log_of(name, topic)?;
         let is_selected = match (&task_id, &pattern) {
             (Some(id), _) => id.topic == *name && id.offset < log.bounds().next,
             (None, Some(pattern)) => pattern.matches(name) || pattern.matches(&name.base()),
             (None, None) => {
-                is_queue(name, topic, &log)
+                is_queue(view.topic_role(name), topic, &log)
                     || root.as_ref().is_some_and(|entry| entry.topic == *name)
             }
         };
@@ -104,12 +104,12 @@ fn wants_latest(request: &ListTasksRequest) -> bool {
 
 /// Checks whether a topic is a task queue that has had a task. Decides which topics are listed when
 /// the request names none.
-fn is_queue(name: &TopicName, topic: &Topic, log: &TopicLog) -> bool {
+fn is_queue(role: TopicRole, topic: &Topic, log: &TopicLog) -> bool {
     let is_declared =
         topic.settings.as_ref().is_some_and(|entry| entry.intent == Intent::TaskQueue)
             || !topic.overrides.queue.is_empty();
     log.end() > Offset(0)
-        && !name.is_dead_letter()
+        && role != TopicRole::DeadLetters
         && (is_declared || FeatureMark::ALL.iter().any(|mark| mark.is_in(log)))
 }
 

@@ -193,7 +193,9 @@ fn topic_row(
 ) -> Markup {
     let is_open = open.is_some_and(|open| open.topic == row.topic);
     let partitions = count(row.partitions.into(), "partition", "partitions");
-    let dead_letters_path = topic_path(&format!("{}-dlq", row.topic), &["dead-letters"]);
+    // A dead-letter topic has a row of its own if its source is not listed.
+    let source = row.topic.strip_suffix("-dlq").unwrap_or(&row.topic);
+    let dead_letters_path = topic_path(&format!("{source}-dlq"), &["dead-letters"]);
     html! {
         tr id=(anchor(&row.topic)) {
             th scope="row" {

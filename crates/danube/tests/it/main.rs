@@ -49,6 +49,7 @@ mod stop;
 mod tasks;
 mod templates;
 mod tools;
+mod topic_roles;
 mod traces;
 mod trust_store;
 mod typed_input;

@@ -50,7 +50,7 @@ pub(super) async fn call(
     let health = health::items(deps, &caller, &view).await;
     let visible = view.topics().filter(|(name, topic)| {
         merge::is_reported_here(deps, &caller, topic)
-            && !danube_catalog::is_history_topic(name)
+            && view.topic_role(name) != catalog::TopicRole::History
             && caller.may_see_topic(&deps.access, &view, name)
     });
     let parts: Vec<PartitionSnapshot<'_>> =
@@ -122,6 +122,7 @@ struct PartitionSnapshot<'a> {
     partitions: u32,
     /// For a dead-letter topic, its source topic if that still exists.
     source: Option<TopicName>,
+    holds_dead_letters: bool,
     topic: &'a catalog::Topic,
     /// The partition's log, or `None` for a `NonReliable` topic or one whose state is unknown.
     log: Option<TopicLog>,
@@ -164,6 +165,7 @@ impl<'a> PartitionSnapshot<'a> {
             base,
             partitions,
             source,
+            holds_dead_letters: view.topic_role(name) == catalog::TopicRole::DeadLetters,
             topic,
             log,
             bounds,
@@ -175,7 +177,7 @@ impl<'a> PartitionSnapshot<'a> {
 
     /// Returns the number of dead letters that have not been replayed.
     fn pending_dead_letters(&self) -> u64 {
-        let Some(log) = self.log.as_ref().filter(|_| self.name.is_dead_letter()) else { return 0 };
+        let Some(log) = self.log.as_ref().filter(|_| self.holds_dead_letters) else { return 0 };
         log.subscription(SubscriptionId::REPLAY, Offset(0))
             .backlog(self.bounds.next)
             .min(log.count())
@@ -276,7 +278,7 @@ fn rows<'a>(parts: &[&'a PartitionSnapshot<'a>], search: &TopicSearch) -> Vec<Ov
 /// Builds one row that aggregates a group of topics.
 fn group_row<'a>(name: String, parts: &[&'a PartitionSnapshot<'a>]) -> Option<OverviewRow<'a>> {
     // Dead-letter topics do not count toward the group's size.
-    let queues = parts.iter().copied().filter(|part| !part.name.is_dead_letter());
+    let queues = parts.iter().copied().filter(|part| !part.holds_dead_letters);
     let topics = if queues.clone().next().is_some() { count(queues) } else { 1 };
     Some(OverviewRow { topics, partitions: 0, ..row(name, parts)? })
 }
@@ -289,7 +291,9 @@ fn row<'a>(name: String, parts: &[&'a PartitionSnapshot<'a>]) -> Option<Overview
     figures.subscriptions = max_of(|gauges| gauges.sums.subscriptions).unwrap_or(0);
     figures.consumers = max_of(|gauges| gauges.sums.consumers).unwrap_or(0);
     figures.producers = max_of(|gauges| gauges.producers).unwrap_or(0);
-    let dead_letters = parts.iter().map(|part| part.pending_dead_letters()).sum();
+    // A row counts the messages of `<topic>-dlq`. A custom dead-letter topic may serve many rows.
+    let default_named = parts.iter().filter(|part| part.name.is_dead_letter());
+    let dead_letters = default_named.map(|part| part.pending_dead_letters()).sum();
     let PartitionSnapshot { topic, partitions, base, .. } = parts.first()?;
     let is_partial = name == base.as_str() && parts.len() < *partitions as usize;
     Some(OverviewRow {
