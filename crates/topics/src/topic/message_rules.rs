@@ -42,7 +42,7 @@ impl TopicHandle {
             topic: self,
             len_max: self.limit(Limit::MaxMessageSize),
             schema: self.schema_validator().snapshot(),
-            is_publishable: Ok(()),
+            is_publishable: self.0.deps.catalog.view().check_publishable(&self.identity().name),
         }
     }
 }
