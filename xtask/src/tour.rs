@@ -88,7 +88,8 @@ pub fn parse_page(page: &str) -> Result<Vec<Block>> {
             match rest.split_once("not-run=\"").or(rest.split_once("tested-by=\"")) {
                 Some((_, why)) if why.len() > 3 => return Ok(None),
                 _ => bail!(
-                    "the block on line {line} is not run and does not say why; add not-run=\"REASON\""
+                    "the block on line {line} is not run and does not say why; add \
+                     not-run=\"REASON\""
                 ),
             }
         }
@@ -189,8 +190,8 @@ mod tests {
 
     #[test]
     fn blocks_are_parsed_with_their_attributes() {
-        let readme = "# x\n```sh tour terminal=1 until=\"danube ready\"\na\nb\n```\ntext\n\
-            ```sh\nnot ours\n```\n```sh tour terminal=2\nc\n```\n```text tour terminal=2\nd\n\n```\n";
+        let readme = "# x\n```sh tour terminal=1 until=\"danube ready\"\na\nb\n```\ntext\n```sh\n\
+            not ours\n```\n```sh tour terminal=2\nc\n```\n```text tour terminal=2\nd\n\n```\n";
         let run = |script: &str, until: Option<&str>| Action::Run {
             script: script.to_string(),
             until: until.map(String::from),

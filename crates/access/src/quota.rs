@@ -87,8 +87,8 @@ impl Quotas {
                 Ok(())
             }
             ms => Err(Fault::exhausted(format!(
-                "`{who}` is at this broker's auth.max_publish_rate of {max} messages per second; retry \
-                 after {ms} ms"
+                "`{who}` is at this broker's auth.max_publish_rate of {max} messages per second; \
+                 retry after {ms} ms"
             ))),
         })
     }

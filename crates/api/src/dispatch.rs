@@ -52,7 +52,8 @@ pub struct Dispatcher {
 }
 
 impl Dispatcher {
-    /// Handles a call on the broker that owns its topic, where `handler` runs once it is authorized.
+    /// Handles a call on the broker that owns its topic, where `handler` runs once it is
+    /// authorized.
     pub(crate) async fn routed<R, T, F>(
         &self,
         method: &'static Method,

@@ -40,6 +40,7 @@ pub(crate) async fn apply(
         ),
     };
     Ok(Some(format!(
-        "the worker's retry settings do not apply to subscription `{subscription}` of `{name}`: {why}"
+        "the worker's retry settings do not apply to subscription `{subscription}` of `{name}`: \
+         {why}"
     )))
 }

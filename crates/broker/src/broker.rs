@@ -317,8 +317,8 @@ fn broker_url(options: &BrokerOptions, bound: SocketAddr) -> String {
         }
         None => {
             if bound.ip().is_unspecified() {
-                tracing::warn!(%bound, "clients may be unable to reach this broker; set --advertised-addr, since \
-                     {bound} is a wildcard address");
+                tracing::warn!(%bound, "clients may be unable to reach this broker; set \
+                    --advertised-addr, since {bound} is a wildcard address");
             }
             format!("{scheme}://{bound}")
         }

@@ -16,7 +16,8 @@ pub(crate) const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 pub enum StartError {
     /// A listen address could not be bound, for example because the port is in use.
     #[error(
-        "cannot listen on {address} (the {what} address): {error}; stop the process that uses it, or choose another with --{what}-addr (port 0 picks a free port)"
+        "cannot listen on {address} (the {what} address): {error}; stop the process that uses it, \
+         or choose another with --{what}-addr (port 0 picks a free port)"
     )]
     Listen {
         /// Name of the listener: `broker`, `admin`, `http`, `mqtt` or `raft`.
@@ -27,7 +28,13 @@ pub enum StartError {
         error: std::io::Error,
     },
     /// The data directory cannot be created or written.
-    #[error("cannot use the data directory {}: {error}; choose one that this user can write with --data-dir", path.display())]
+    #[
+        error(
+            "cannot use the data directory {}: {error}; choose one that this user can write with \
+             --data-dir",
+            path.display()
+        )
+    ]
     DataDir {
         /// Path of the data directory.
         path: PathBuf,
@@ -35,7 +42,13 @@ pub enum StartError {
         error: std::io::Error,
     },
     /// The log directory cannot be created.
-    #[error("cannot use the log directory {}: {error}; choose one that this user can write with --wal-dir (under systemd, add it to ReadWritePaths)", path.display())]
+    #[
+        error(
+            "cannot use the log directory {}: {error}; choose one that this user can write with \
+             --wal-dir (under systemd, add it to ReadWritePaths)",
+            path.display()
+        )
+    ]
     LogDir {
         /// Path of the log directory.
         path: PathBuf,

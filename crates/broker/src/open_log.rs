@@ -111,7 +111,10 @@ async fn open_with(
     };
     let (mut startup, mut effect) = Startup::start(evidence);
     if accepts_loss {
-        tracing::warn!(log = %dir.display(), "opening the log as it is, after a restore or `danube doctor --accept-lost-log`");
+        tracing::warn!(
+            log = %dir.display(),
+            "opening the log as it is, after a restore or `danube doctor --accept-lost-log`"
+        );
     }
     let location = Destination::of(&view, meta.node()).and_then(|at| at.url(meta.node()).ok());
     let not_written = |error: OwnershipError| StartError::Options(error.to_string());

@@ -249,7 +249,9 @@ async fn restore_backup(
         return Err(RestoreFailed::BackupOnJoiningBroker(backups.location().to_string()));
     }
     let manifest = backups.manifest(number).await?;
-    tracing::info!(number = manifest.number, begun_at = %Rfc3339(manifest.begun_at), "restoring a backup");
+    tracing::info!(
+        number = manifest.number, begun_at = %Rfc3339(manifest.begun_at), "restoring a backup"
+    );
     begin_restore(options)?;
     let accepts_loss = mode == RestoreMode::TakeOverDamaged;
     let restored = backup::restore(options, backups, &manifest, accepts_loss, progress).await?;

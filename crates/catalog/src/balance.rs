@@ -288,7 +288,10 @@ impl<'a> LoadModel<'a> {
                 || catalog.load_manager().excludes(name)
                 || !may_move(topic)
 // Moving it could keep its topic from ever being gathered and expired.
-|| (name.partition().is_some() && self.weight(topic) <= self.idle && catalog.expires_after_idle_ms(name).is_some())
+|| (
+    name.partition().is_some() && self.weight(topic) <= self.idle
+        && catalog.expires_after_idle_ms(name).is_some()
+)
         };
         let groups_of = |node: &NodeId| {
             let movable = catalog.placement_groups(*node).filter(|group| !group.iter().any(stays));

@@ -35,7 +35,8 @@ pub(crate) struct Replication {
     pub zones: BTreeMap<NodeId, String>,
     /// Unreachable brokers whose disks an operator has declared lost.
     pub lost: BTreeSet<NodeId>,
-    /// By the owner of the log. An entry outlives that broker, since a replica may return much later.
+    /// By the owner of the log. An entry outlives that broker, since a replica may return much
+    /// later.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub accepted_losses: BTreeMap<NodeId, AcceptedLoss>,
 }
@@ -252,8 +253,8 @@ impl Catalog {
         self.replication_mut().accepted_losses.insert(owner, AcceptedLoss { epoch, survivors });
     }
 
-    /// Returns whether the replica on `node`, from `epoch`, may have acknowledged writes that the log
-    /// of `owner` went on without. The owner's own replica has nothing that its log lacks.
+    /// Returns whether the replica on `node`, from `epoch`, may have acknowledged writes that the
+    /// log of `owner` went on without. The owner's own replica has nothing that its log lacks.
     pub fn was_replica_left_behind(&self, node: NodeId, owner: NodeId, epoch: u64) -> bool {
         self.replication.accepted_losses.get(&owner).is_some_and(|loss| {
             node != owner && (1..loss.epoch).contains(&epoch) && !loss.survivors.contains(&node)

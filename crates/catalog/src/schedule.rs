@@ -262,7 +262,9 @@ mod tests {
             schedule `s`: `Vienna` is not a time zone, such as Europe/Vienna
             schedule `s`: `5ms` is not a duration of at least 1s, such as 30s, 5m or 1d
             schedule `s`: set either `every`, or `cron` with an optional `timezone`"#]]
-            .assert_eq(&wrong.map(|schedule| schedule.check("s").expect_err("wrong").message).join("\n"));
+            .assert_eq(
+                &wrong.map(|schedule| schedule.check("s").expect_err("wrong").message).join("\n")
+            );
     }
 
     #[test]

@@ -67,8 +67,10 @@ const KINDS: [&str; 9] = [
      [<{name: s#, failure_policy: {ack_timeout_ms: $}},>]}]",
     "roles: [<{name: r#, permissions: [Lookup]},>]\n\
      bindings: [<{id: b#, principal: 'user:u#-$', roles: [r#], scope: cluster},>]",
-    "bindings: [<{id: b#, principal: 'user:u$', roles: [producer], scope: topic, resource: /a/t#},>]",
-    "bindings: [<{id: b#, principal: 'user:u#', roles: [consumer], scope: namespace, resource: n$},>]",
+    "bindings: [<{id: b#, principal: 'user:u$', roles: [producer], scope: topic, resource: \
+     /a/t#},>]",
+    "bindings: [<{id: b#, principal: 'user:u#', roles: [consumer], scope: namespace, resource: \
+     n$},>]",
     "topics: [<{name: t#, intent: task_queue, dlq: shared, schedules: {s: {every: $h}}},>]",
 ];
 

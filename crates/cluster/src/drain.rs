@@ -151,8 +151,12 @@ async fn drain_self(catalog: &CatalogClient, reason: &str) {
         // This is the only broker, or the whole cluster is shutting down.
         () = catalog.until(is_last) => {}
         drained = drain => match drained {
-            Ok((topics, 0)) => tracing::info!(topics, reason, "this broker's topics have moved to other brokers"),
-            Ok((topics, stayed)) => tracing::warn!(topics, stayed, "timed out before all topics moved to other brokers"),
+            Ok((topics, 0)) => tracing::info!(
+                topics, reason, "this broker's topics have moved to other brokers"
+            ),
+            Ok((topics, stayed)) => tracing::warn!(
+                topics, stayed, "timed out before all topics moved to other brokers"
+            ),
             Err(fault) => tracing::warn!(%fault, "topics were not moved and stay on this broker"),
         },
     }

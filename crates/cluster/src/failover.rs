@@ -193,7 +193,9 @@ impl RestoredLog {
         let root = root.transpose().map_err(|error| Fault::retry(error.to_string()))?;
         let [former, own] = [owner, failovers.catalog.node()].map(storage::prefix);
         let adopted = failovers.store.adopt_segments(&self.log, logs, |files| {
-            tracing::info!(broker = %owner, files = files.len(), "adopted sealed segments of the failed broker");
+            tracing::info!(
+                broker = %owner, files = files.len(), "adopted sealed segments of the failed broker"
+            );
             let copied = failovers.stopping.run_until_cancelled(async {
                 if let Some(root) = &root {
                     return adoption.copy_segments(root, [&former, &own], files).await;
@@ -375,7 +377,11 @@ impl Failovers {
                     .is_some();
                 self.checks.record_failover(*owner, outcome.as_ref().err());
                 if let (Err(fault), true) = (outcome, is_unreachable) {
-                    tracing::warn!(broker = %owner, %fault, "cannot fail over the topics of an unreachable broker yet");
+                    tracing::warn!(
+                        broker = %owner,
+                        %fault,
+                        "cannot fail over the topics of an unreachable broker yet"
+                    );
                     tokio::time::sleep(RETRY_DELAY).await;
                 }
             }

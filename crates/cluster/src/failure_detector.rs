@@ -46,7 +46,10 @@ async fn check(
                 Event::Liveness(&members)
             }
             Effect::DeclareDead(broker) => {
-                tracing::warn!(%broker, "a broker is unreachable; its topics fail over to other brokers where possible");
+                tracing::warn!(
+                    %broker,
+                    "a broker is unreachable; its topics fail over to other brokers where possible"
+                );
                 match catalog.commit(LoseBroker { broker }).await? {
                     Outcome::BrokerChanged { moved } => Event::DeclaredDead { moved },
                     _ => Event::DeclaredDead { moved: 0 },

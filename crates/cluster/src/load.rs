@@ -170,13 +170,19 @@ impl LoadManager {
             let model = LoadModel::new(&view, &reports);
             for change in model.busy_flag_changes() {
                 if self.catalog.commit(change).await.is_ok() {
-                    tracing::info!(broker = %change.broker, busy = change.is_busy, "a broker's busy flag changed; new topics go to brokers that are not busy");
+                    tracing::info!(
+                        broker = %change.broker,
+                        busy = change.is_busy,
+                        "a broker's busy flag changed; new topics go to brokers that are not busy"
+                    );
                 }
             }
             let moves = balancer.decide(model, Clock::wall());
             for PlannedMove { topics, from, reason, .. } in &moves {
                 for (topic, assign) in topics {
-                    tracing::info!(%topic, %from, to = %assign.to, reason, "moving a topic to balance load");
+                    tracing::info!(
+                        %topic, %from, to = %assign.to, reason, "moving a topic to balance load"
+                    );
                 }
             }
             self.start_moves(&moves).await;

@@ -86,7 +86,9 @@ impl SuffixRecovery {
                 .map(|(id, _)| (id, progress.remove(&id).unwrap_or_default()))
                 .collect();
             if let Err(fault) = self.recover_all(&mut progress).await {
-                tracing::warn!(%fault, "cannot yet republish messages that exist only on this broker's disk");
+                tracing::warn!(
+                    %fault, "cannot yet republish messages that exist only on this broker's disk"
+                );
                 tokio::time::sleep(RETRY_DELAY).await;
             }
         }
@@ -152,7 +154,12 @@ impl SuffixRecovery {
             && self.storage.is_remote_log_damaged()
             && let Err(fault) = scan::read(&left.log, first, BATCH_LIMIT).await
         {
-            tracing::warn!(topic = %left.name, %first, %fault, "cannot republish the messages of a lost segment");
+            tracing::warn!(
+                topic = %left.name,
+                %first,
+                %fault,
+                "cannot republish the messages of a lost segment"
+            );
             return Ok(());
         }
         self.republish(left, lost.first..lost.end).await
@@ -178,7 +185,12 @@ impl SuffixRecovery {
                 let mut copies = Copies { topic: left.log.id().0, records, ..Copies::default() };
                 origins.add_to(&mut copies);
                 self.topics.publish_copies(copies).await?;
-                tracing::warn!(topic = %left.name, count, first = %batch.first, "republished messages that were left on this broker by a failover");
+                tracing::warn!(
+                    topic = %left.name,
+                    count,
+                    first = %batch.first,
+                    "republished messages that were left on this broker by a failover"
+                );
             }
             *left.next = batch.next;
         }

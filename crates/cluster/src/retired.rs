@@ -43,7 +43,9 @@ pub async fn run(catalog: CatalogClient) {
         if catalog.meta().stats().is_leader
             && let Err(why) = delete(&catalog).await
         {
-            tracing::warn!(%why, "cannot delete the logs of removed brokers; the next scan will retry");
+            tracing::warn!(
+                %why, "cannot delete the logs of removed brokers; the next scan will retry"
+            );
         }
     }
 }

@@ -180,7 +180,9 @@ impl Transfers {
             let Some(mut attempt) = self.next_attempt(id) else { return };
             let Err(fault) = self.run_attempt(&mut attempt).await else { return };
             drop(permit);
-            tracing::warn!(topic = %attempt.name, to = %attempt.to, %fault, "cannot move a topic yet; retrying");
+            tracing::warn!(
+                topic = %attempt.name, to = %attempt.to, %fault, "cannot move a topic yet; retrying"
+            );
             // Back off, but wake early if the move is cancelled.
             let until = Instant::now() + backoff.after(&attempt);
             while let Ok(Ok(())) = timeout_at(until, revisions.changed()).await
@@ -221,7 +223,12 @@ impl Transfers {
                 }
                 Effect::Release { change, retried } => {
                     if let Some(fault) = retried {
-                        tracing::warn!(topic = %attempt.name, %fault, "a topic move is waiting for a majority of the voting brokers to be reachable");
+                        tracing::warn!(
+                            topic = %attempt.name,
+                            %fault,
+                            "a topic move is waiting for a majority of the voting brokers to be \
+                             reachable"
+                        );
                         let mut revisions = self.catalog.watch();
                         revisions.mark_unchanged();
                         let _ = timeout(RETRY_BACKOFF_MIN, revisions.changed()).await;
@@ -229,7 +236,11 @@ impl Transfers {
                     Ok(Event::Released(self.catalog.commit(change).await.map(drop)))
                 }
                 Effect::Cancel(change) => {
-                    tracing::warn!(topic = %attempt.name, to = %attempt.to, "cancelling a topic move because its target is unreachable");
+                    tracing::warn!(
+                        topic = %attempt.name,
+                        to = %attempt.to,
+                        "cancelling a topic move because its target is unreachable"
+                    );
                     self.catalog.commit(change).await.map(|_| Event::Cancelled)
                 }
                 Effect::Finish(result) => {

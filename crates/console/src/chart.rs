@@ -64,13 +64,20 @@ pub(crate) fn chart(
         figure.chart {
             figcaption { (name) " " strong { (unit.format(value)) } }
             div.plot {
-                div.scale aria-hidden="true" { span { (unit.format(top)) } span { (unit.format(top / 2.0)) } span { "0" } }
-                svg viewBox={ "0 0 " (WIDTH) " " (HEIGHT) } preserveAspectRatio="none" role="img" aria-label=(label) {
-                    path.grid d={ "M0 0H" (WIDTH) "M0 " (HEIGHT / 2.0) "H" (WIDTH) "M0 " (HEIGHT) "H" (WIDTH) } {}
+                div.scale aria-hidden="true" {
+                    span { (unit.format(top)) } span { (unit.format(top / 2.0)) } span { "0" }
+                }
+                svg viewBox={ "0 0 " (WIDTH) " " (HEIGHT) } preserveAspectRatio="none" role="img"
+                aria-label=(label) {
+                    path.grid d={
+                        "M0 0H" (WIDTH) "M0 " (HEIGHT / 2.0) "H" (WIDTH) "M0 " (HEIGHT) "H" (WIDTH)
+                    } {}
                     path.area d=(svg_path(axis, top, points, true)) {}
                     path.line d=(svg_path(axis, top, points, false)) {}
                 }
-                div.times aria-hidden="true" { span { (ago(axis.span_ms)) } span { (ago(axis.span_ms / 2)) } span { "now" } }
+                div.times aria-hidden="true" {
+                    span { (ago(axis.span_ms)) } span { (ago(axis.span_ms / 2)) } span { "now" }
+                }
             }
         }
     }

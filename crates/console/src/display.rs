@@ -179,8 +179,8 @@ pub(crate) fn describe_status(code: &str) -> StatusDescription {
         "upload_failing" => (
             StatusLevel::Bad,
             "Upload failing",
-            "Topics that depend on replication or shared storage reject publishes. The Cluster page \
-             has the cause.",
+            "Topics that depend on replication or shared storage reject publishes. The Cluster \
+             page has the cause.",
         ),
         "no_quorum" => (
             StatusLevel::Bad,

@@ -131,7 +131,9 @@ pub(crate) fn render(
             input type="hidden" name="then" value=(then);
             @for (name, property) in fields {
                 @let given = given(&name);
-                @let shown = given.as_deref().map(|given| without_secrets(op, &name, property, given));
+                @let shown = given.as_deref().map(
+                    |given| without_secrets(op, &name, property, given)
+                );
                 @if shown != given { (secrets_omitted()) }
                 (field(&name, property, required.contains(&name.as_str()), shown))
             }
@@ -162,7 +164,8 @@ fn field(name: &str, property: &Value, is_required: bool, given: Option<String>)
     if kind == "boolean" {
         return html! {
             div.field.check {
-                input id=(id) type="checkbox" name=(field) value="true" checked[given.as_deref() == Some("true")] aria-describedby=(hint);
+                input id=(id) type="checkbox" name=(field) value="true"
+                checked[given.as_deref() == Some("true")] aria-describedby=(hint);
                 label for=(id) { (label) }
                 p.hint id=(hint) { (help) }
             }
@@ -180,11 +183,13 @@ fn field(name: &str, property: &Value, is_required: bool, given: Option<String>)
                 }
             } @else if kind == "array" || MULTILINE_ARGUMENTS.contains(&name) {
                 textarea id=(id) name=(field) rows=(if kind == "array" { 2 } else { 8 })
-                    required[is_required] spellcheck="false" aria-describedby=(hint) { (given.unwrap_or_default()) }
+                    required[is_required] spellcheck="false"
+                    aria-describedby=(hint) { (given.unwrap_or_default()) }
             } @else {
                 input id=(id) name=(field) type=(if kind == "integer" { "number" } else { "text" })
                     value=(given.unwrap_or_default()) required[is_required]
-                    min=[(kind == "integer").then_some("0")] autocomplete="off" spellcheck="false" aria-describedby=(hint);
+                    min=[(kind == "integer").then_some("0")] autocomplete="off" spellcheck="false"
+                    aria-describedby=(hint);
             }
             p.hint id=(hint) { (help) @if kind == "array" { "; one per line" } }
         }
@@ -248,7 +253,8 @@ pub(crate) fn hidden_arguments(
     html! {
         (hidden_fields(&public))
         @if !secrets.is_empty() {
-            input type="hidden" name=(HELD_SECRETS_FIELD) value=(shared.held.hold(op, secrets).as_str());
+            input type="hidden"
+            name=(HELD_SECRETS_FIELD) value=(shared.held.hold(op, secrets).as_str());
         }
     }
 }
@@ -256,7 +262,12 @@ pub(crate) fn hidden_arguments(
 /// Renders the notice that tells the user to re-enter credentials, because they were left out when
 /// the form was shown again.
 pub(crate) fn secrets_omitted() -> Markup {
-    html! { p.notice { "Values that may contain credentials are not shown again. Re-enter them before submitting." } }
+    html! {
+        p.notice {
+            "Values that may contain credentials are not shown again. Re-enter them before \
+             submitting."
+        }
+    }
 }
 
 /// Returns the value `given` of a form field with secrets removed, so that it can be shown again. A
@@ -281,7 +292,9 @@ fn hidden_fields(arguments: &Map<String, Value>) -> Markup {
     html! {
         @for (name, value) in arguments {
             @if let Value::Array(values) = value {
-                @for value in values { input type="hidden" name={ "one." (name) } value=(text(value)); }
+                @for value in values {
+                    input type="hidden" name={ "one." (name) } value=(text(value));
+                }
             } @else {
                 input type="hidden" name={ "arg." (name) } value=(text(value));
             }

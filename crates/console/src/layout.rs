@@ -124,8 +124,12 @@ pub(crate) fn document(page: &ConsolePage, shared: &ConsoleState, request: &Page
             head {
                 meta charset="utf-8";
                 meta name="viewport" content="width=device-width, initial-scale=1";
-                meta name="color-scheme" content=(if theme == "auto" { "light dark" } else { theme });
-                title { @if let Some(current_tab) = current_tab { (current_tab) " · " } (page.title) " · Danube" }
+                meta name="color-scheme"
+                content=(if theme == "auto" { "light dark" } else { theme });
+                title {
+                    @if let Some(current_tab) = current_tab { (current_tab) " · " } (page.title)
+                    " · Danube"
+                }
                 link rel="stylesheet" href="/assets/console.css";
                 link rel="icon" href="/assets/icon.svg" type="image/svg+xml";
                 @if live.is_some() && !page.skips_reload {
@@ -139,17 +143,25 @@ pub(crate) fn document(page: &ConsolePage, shared: &ConsoleState, request: &Page
                 main #content tabindex="-1" {
                     @if !page.breadcrumbs.is_empty() {
                         nav.trail aria-label="Breadcrumb" {
-                            ol { @for (name, path) in &page.breadcrumbs { li { a href=(path) { (name) } } } }
+                            ol {
+                                @for (name, path) in &page.breadcrumbs {
+                                    li { a href=(path) { (name) } }
+                                }
+                            }
                         }
                     }
                     div.head {
                         h1 { (page.title) }
-                        @if live.is_some() { span #pulse.pulse role="status" { "Reload to update" } }
+                        @if live.is_some() {
+                            span #pulse.pulse role="status" { "Reload to update" }
+                        }
                     }
                     @if !page.tabs.is_empty() {
                         nav.tabs aria-label={ "Pages of " (page.title) } {
                             ul { @for tab in &page.tabs { li {
-                                a href=(tab.path) aria-current=[tab.is_current.then_some("page")] { (tab.name) " " span.count { (tab.count) } }
+                                a href=(tab.path) aria-current=[tab.is_current.then_some("page")] {
+                                    (tab.name) " " span.count { (tab.count) }
+                                }
                             } } }
                         }
                     }
@@ -182,8 +194,13 @@ fn success_notice(shared: &ConsoleState, request: &PageRequest) -> Option<Markup
     let lines = lines.chain(reply.notes.iter().map(String::as_str));
     Some(html! {
         div.notice.good role="status" {
-            p { (chip(StatusLevel::Good, "Done")) " " @for line in lines { span.line { (sentence(line)) " " } } }
-            @if is_long { details { summary { "Details" } pre.payload tabindex="0" { (reply.text) } } }
+            p {
+                (chip(StatusLevel::Good, "Done")) " "
+                @for line in lines { span.line { (sentence(line)) " " } }
+            }
+            @if is_long {
+                details { summary { "Details" } pre.payload tabindex="0" { (reply.text) } }
+            }
             p.quiet { code { (line) } }
         }
     })
@@ -200,7 +217,9 @@ fn header(page: &ConsolePage, shared: &ConsoleState, request: &PageRequest) -> M
                 ul {
                     @for (path, name) in sections {
                         li {
-                            a href=(path) aria-current=[(page.section == *path).then_some("page")] { (name) }
+                            a href=(path) aria-current=[
+                                (page.section == *path).then_some("page")
+                            ] { (name) }
                         }
                     }
                 }

@@ -74,7 +74,10 @@ impl PayloadView {
             @else if matches!(self, PayloadView::Bytes(_)) { pre.dump tabindex="0" { (text) } }
             @else { pre.payload tabindex="0" { (truncate(&text, LONG_LEN_MAX)) } }
             @if len > LONG_LEN_MAX {
-                p.quiet { "The payload is truncated. " code { "danube ctl topics peek" } " prints all of it." }
+                p.quiet {
+                    "The payload is truncated. " code { "danube ctl topics peek" }
+                    " prints all of it."
+                }
             }
         }
     }
@@ -200,8 +203,8 @@ mod tests {
             pretty_print(r#"{"b":1.50, "a" : [ ],"t":"x, {\"y\": [1]}","l":[1,{"k":null}]}"#);
         assert_eq!(
             printed,
-            "{\n  \"b\": 1.50,\n  \"a\": [],\n  \"t\": \"x, {\\\"y\\\": [1]}\",\n  \"l\": [\n    1,\n    \
-             {\n      \"k\": null\n    }\n  ]\n}"
+            "{\n  \"b\": 1.50,\n  \"a\": [],\n  \"t\": \"x, {\\\"y\\\": [1]}\",\n  \"l\": [\n    \
+             1,\n    {\n      \"k\": null\n    }\n  ]\n}"
         );
         pretty_print(&"[".repeat(10_000));
     }

@@ -179,7 +179,9 @@ async fn confirm(
             p { strong { (sentence(&warning.unwrap_or_else(|| op.about()))) } }
             p { "This cannot be undone." }
         }
-        @for (name, value) in op.redact(&arguments).iter().filter(|(name, _)| form::is_multiline(name)) {
+        @for (name, value) in op.redact(&arguments).iter().filter(
+            |(name, _)| form::is_multiline(name)
+        ) {
             h2 { "Submitted " (name) }
             pre.payload tabindex="0" { (value.as_str().unwrap_or_default()) }
         }
@@ -194,7 +196,9 @@ async fn confirm(
             @if let Some(then) = then { input type="hidden" name="then" value=(then); }
             div.actions {
                 button class=(form::class(op)) type="submit" { "Confirm" }
-                a.action href=(then.unwrap_or("/")) { @if op.spec.path.1 == "cancel" { "Back" } @else { "Cancel" } }
+                a.action href=(then.unwrap_or("/")) {
+                    @if op.spec.path.1 == "cancel" { "Back" } @else { "Cancel" }
+                }
             }
         }
     };
@@ -220,7 +224,8 @@ mod tests {
         let arguments = without_message_content(arguments.as_object().expect("an object"));
         assert_eq!(
             op.command_line(&arguments),
-            "danube ctl topics publish /a/t --message '<omitted>' --key '<omitted>' --attribute '<omitted>'"
+            "danube ctl topics publish /a/t --message '<omitted>' --key '<omitted>' --attribute \
+             '<omitted>'"
         );
     }
 }

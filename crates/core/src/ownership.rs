@@ -6,7 +6,7 @@
 //! | loading succeeds; fails | `Loading` to `Serving`; to `Absent` |
 //! | a drain is requested | `Loading`, `Serving` to `Draining` |
 //! | the topic's actor exits | `Draining` to `Absent` or `Elsewhere` |
-//! | the catalog assigns another broker | `Absent` to `Elsewhere`; `Loading`, `Serving` to `Draining` |
+//! | another broker is assigned | `Absent` to `Elsewhere`; `Loading`, `Serving` to `Draining` |
 //! | the catalog assigns this broker | `Elsewhere` to `Absent` |
 //! | a hold begins; ends | `Absent` to `Held`; to `Absent` |
 //!
@@ -101,42 +101,73 @@ pub fn step(state: LifecycleState, event: LifecycleEvent) -> (LifecycleState, Li
         (Absent, LifecycleEvent::Hold) => (Held, Nothing),
         (Held, LifecycleEvent::Needed) => (Held, Wait),
         // Deletion or shutdown makes the hold unnecessary.
-        (Held, LifecycleEvent::Release | LifecycleEvent::Drain(DrainReason::Delete | DrainReason::Shutdown)) => (Absent, Nothing),
+        (
+            Held,
+            LifecycleEvent::Release | LifecycleEvent::Drain(
+                DrainReason::Delete | DrainReason::Shutdown
+            )
+        ) => (Absent, Nothing),
 
         (Loading, LifecycleEvent::Needed) => (Loading, Wait),
         (Loading, LifecycleEvent::Loaded) => (Serving, Start),
         (Loading, LifecycleEvent::LoadFailed) => (Absent, Nothing),
         // There is no actor to stop yet. The one being created will never be started.
         (Loading, LifecycleEvent::Drain(reason)) => (Draining(reason), Nothing),
-        (Loading, LifecycleEvent::Assigned(Some(node))) => (Draining(DrainReason::Move(node)), Nothing),
+        (
+            Loading, LifecycleEvent::Assigned(Some(node))
+        ) => (Draining(DrainReason::Move(node)), Nothing),
 
         (Serving, LifecycleEvent::Needed) => (Serving, Serve),
         (Serving, LifecycleEvent::Drain(reason)) => (Draining(reason), Stop),
-        (Serving, LifecycleEvent::Assigned(Some(node))) => (Draining(DrainReason::Move(node)), Stop),
+        (
+            Serving, LifecycleEvent::Assigned(Some(node))
+        ) => (Draining(DrainReason::Move(node)), Stop),
         // The actor failed. The next request creates a new one.
         (Serving, LifecycleEvent::Ended) => (Absent, Nothing),
 
-        (Draining(DrainReason::Idle | DrainReason::Unload), LifecycleEvent::Needed) => (state, Wait),
+        (
+            Draining(DrainReason::Idle | DrainReason::Unload), LifecycleEvent::Needed
+        ) => (state, Wait),
         (Draining(_), LifecycleEvent::Needed) => (state, Refuse),
         (Draining(reason), LifecycleEvent::Drain(other)) => (Draining(reason.max(other)), Nothing),
-        (Draining(DrainReason::Idle | DrainReason::Unload | DrainReason::Move(_)), LifecycleEvent::Assigned(node)) => {
+        (
+            Draining(DrainReason::Idle | DrainReason::Unload | DrainReason::Move(_)),
+            LifecycleEvent::Assigned(node)
+        ) => {
             (Draining(node.map_or(DrainReason::Unload, DrainReason::Move)), Nothing)
         }
-        (Draining(DrainReason::Move(node)), LifecycleEvent::Loaded | LifecycleEvent::LoadFailed | LifecycleEvent::Ended) => {
+        (
+            Draining(DrainReason::Move(node)),
+            LifecycleEvent::Loaded | LifecycleEvent::LoadFailed | LifecycleEvent::Ended
+        ) => {
             (Elsewhere(node), Nothing)
         }
-        (Draining(_), LifecycleEvent::Loaded | LifecycleEvent::LoadFailed | LifecycleEvent::Ended) => (Absent, Nothing),
+        (
+            Draining(_), LifecycleEvent::Loaded | LifecycleEvent::LoadFailed | LifecycleEvent::Ended
+        ) => (Absent, Nothing),
 
         (Elsewhere(_), LifecycleEvent::Needed) => (state, Refuse),
         (Elsewhere(_), LifecycleEvent::Assigned(node)) => (node.map_or(Absent, Elsewhere), Nothing),
 
         // Ignore stale and redundant events.
-        (Absent, LifecycleEvent::Loaded | LifecycleEvent::LoadFailed | LifecycleEvent::Drain(_) | LifecycleEvent::Ended)
+        (
+            Absent,
+            LifecycleEvent::Loaded | LifecycleEvent::LoadFailed | LifecycleEvent::Drain(_) |
+            LifecycleEvent::Ended
+        )
         | (Loading, LifecycleEvent::Ended)
         | (Serving, LifecycleEvent::Loaded | LifecycleEvent::LoadFailed)
         | (Draining(DrainReason::Delete | DrainReason::Shutdown), LifecycleEvent::Assigned(_))
-        | (Elsewhere(_), LifecycleEvent::Loaded | LifecycleEvent::LoadFailed | LifecycleEvent::Drain(_) | LifecycleEvent::Ended)
-        | (Held, LifecycleEvent::Loaded | LifecycleEvent::LoadFailed | LifecycleEvent::Drain(_) | LifecycleEvent::Ended)
+        | (
+            Elsewhere(_),
+            LifecycleEvent::Loaded | LifecycleEvent::LoadFailed | LifecycleEvent::Drain(_) |
+            LifecycleEvent::Ended
+        )
+        | (
+            Held,
+            LifecycleEvent::Loaded | LifecycleEvent::LoadFailed | LifecycleEvent::Drain(_) |
+            LifecycleEvent::Ended
+        )
         | (Absent | Held | Loading | Serving, LifecycleEvent::Assigned(None))
         // A hold does not apply to a topic that is in use or assigned to another broker.
         | (_, LifecycleEvent::Hold | LifecycleEvent::Release) => (state, Nothing),
@@ -216,9 +247,12 @@ mod tests {
         let expected = [
             "absent: loading Load, held, -, -, -, -, -, -, -, -, -, at 3",
             "held: - Wait, -, absent, -, -, -, -, absent, absent, -, -, at 3",
-            "loading: - Wait, -, -, serving Start, absent, d:idle, d:unload, d:delete, d:stop, -, -, d:to 3",
-            "serving: - Serve, -, -, -, -, d:idle Stop, d:unload Stop, d:delete Stop, d:stop Stop, absent, -, d:to 3 Stop",
-            "d:idle: - Wait, -, -, absent, absent, -, d:unload, d:delete, d:stop, absent, d:unload, d:to 3",
+            "loading: - Wait, -, -, serving Start, absent, d:idle, d:unload, d:delete, d:stop, -, \
+             -, d:to 3",
+            "serving: - Serve, -, -, -, -, d:idle Stop, d:unload Stop, d:delete Stop, d:stop Stop, \
+             absent, -, d:to 3 Stop",
+            "d:idle: - Wait, -, -, absent, absent, -, d:unload, d:delete, d:stop, absent, \
+             d:unload, d:to 3",
             "d:unload: - Wait, -, -, absent, absent, -, -, d:delete, d:stop, absent, -, d:to 3",
             "d:to 2: - Refuse, -, -, at 2, at 2, -, -, d:delete, d:stop, at 2, d:unload, d:to 3",
             "d:delete: - Refuse, -, -, absent, absent, -, -, -, d:stop, absent, -, -",

@@ -62,7 +62,8 @@ impl TopicPattern {
                 "**" if parts.peek().is_none() => {}
                 "**" => {
                     return invalid(
-                        "has `**` before its end; only the last part may be `**`, so use `*` for the others",
+                        "has `**` before its end; only the last part may be `**`, so use `*` for \
+                         the others",
                     );
                 }
                 part if part.contains('*') => {

@@ -167,7 +167,9 @@ mod tests {
 
     fn input() -> impl Strategy<Value = SchedulerInput> {
         prop_oneof![
-            4 => (1_u32..8, 1_u64..40).prop_map(|(queue, count)| SchedulerInput::Arrive(queue, count)),
+            4 => (1_u32..8, 1_u64..40).prop_map(
+                |(queue, count)| SchedulerInput::Arrive(queue, count)
+            ),
             2 => (0_u64..30).prop_map(SchedulerInput::Grant),
             4 => (1_u64..20).prop_map(SchedulerInput::Fill),
             1 => (1_u32..8).prop_map(SchedulerInput::Leave),
@@ -216,15 +218,24 @@ mod tests {
                             capacity -= sent;
                             credit -= sent;
                             passed.remove(&quota.queue);
-                            for (queue, _) in work.iter().filter(|(q, left)| **q != quota.queue && **left > 0) {
+                            for (queue, _) in work.iter().filter(
+                                |(q, left)| **q != quota.queue && **left > 0
+                            ) {
                                 let times = passed.entry(*queue).or_default();
                                 let times = times.entry(quota.queue).or_default();
                                 *times += u32::from(sent > 0);
-                                prop_assert!(*times < 2, "queue {queue} waits while {} has two turns", quota.queue);
+                                prop_assert!(
+                                    *times < 2,
+                                    "queue {queue} waits while {} has two turns",
+                                    quota.queue
+                                );
                             }
                         }
                         let left: u64 = work.values().sum();
-                        prop_assert!(capacity == 0 || credit == 0 || left == 0, "{left} messages were left despite free capacity and credit");
+                        prop_assert!(
+                            capacity == 0 || credit == 0 || left == 0,
+                            "{left} messages were left despite free capacity and credit"
+                        );
                     }
                 }
             }

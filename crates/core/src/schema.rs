@@ -91,7 +91,13 @@ fn unknown_value(what: &str, got: &str, choices: &str) -> Fault {
 /// Implements `as_str`, `Display` and `FromStr` for an enum, given each variant's spelling and
 /// aliases.
 macro_rules! impl_spellings {
-    ($name:ident, $what:literal, $choices:literal, $($variant:ident = $word:literal $(| $alias:literal)*),+) => {
+    (
+        $name:ident,
+        $what:literal,
+        $choices:literal,
+        $($variant:ident = $word:literal $(| $alias:literal)*),
+        +
+    ) => {
         impl $name {
             /// Returns the canonical lower-case spelling used in the API.
             pub fn as_str(self) -> &'static str {

@@ -209,7 +209,9 @@ mod tests {
             for (value, (step, key)) in steps.into_iter().enumerate() {
                 match step {
                     0 => prop_assert_eq!(map.insert(key, value), tree.insert(key, value)),
-                    1 => prop_assert_eq!(map.get_or_insert_with(key, || value), tree.entry(key).or_insert(value)),
+                    1 => prop_assert_eq!(
+                        map.get_or_insert_with(key, || value), tree.entry(key).or_insert(value)
+                    ),
                     2 => {
                         map.retain(|other, _| *other > key);
                         tree.retain(|other, _| *other > key);
@@ -217,7 +219,9 @@ mod tests {
                     _ => prop_assert_eq!(map.remove(&key), tree.remove(&key)),
                 }
                 prop_assert!(map.iter().eq(&tree) && map.values_mut().eq(tree.values_mut()));
-                prop_assert!(map.range(key..).eq(tree.range(key..)) && map.range(..key).eq(tree.range(..key)));
+                prop_assert!(
+                    map.range(key..).eq(tree.range(key..)) && map.range(..key).eq(tree.range(..key))
+                );
                 prop_assert_eq!((map.len(), map.get(&1)), (tree.len(), tree.get(&1)));
                 prop_assert_eq!(map.is_empty(), tree.is_empty());
                 prop_assert_eq!(map.get_mut(&1), tree.get_mut(&1));

@@ -93,7 +93,8 @@ fn accept(disk: &dyn Disk, dir: &Path) -> Result<(), Failure> {
     started::accept(disk, &log).map_err(refused)?;
     output::line(format!(
         "the next broker start will accept the log in {} as it is; new offsets continue above all \
-         earlier ones, and lost messages are recovered only if replicas or shared storage have them",
+         earlier ones, and lost messages are recovered only if replicas or shared storage have \
+         them",
         log.display()
     ))
 }
@@ -111,18 +112,41 @@ fn exit_status(
     let left = damage(after);
     match (found, left, repaired) {
         (0, 0, _) => Ok(()),
-        (_, 0, true) if is_recoverable => Err(Failure::refused(format!("damage was found and repaired in {}", places(found)))
-            .help("start the broker: it takes the data listed above from the log's replicas or shared storage, if they have it")),
-        (_, left, true) if is_recoverable => Err(Failure::refused(format!("damage that cannot be repaired is left in {}", places(left)))
-            .help("start the broker: it rebuilds the log from its replicas or shared storage")),
-        (found, _, false) if is_recoverable => Err(Failure::refused(format!("damage was found in {}", places(found)))
-            .help("run it again with --repair; the next start then rebuilds the log from its replicas or shared storage")),
-        (_, 0, true) => Err(Failure::refused(format!("damage was found and repaired in {}", places(found)))
-            .help("lost data is listed above; start the broker, and keep `quarantine/` until you have checked your topics")),
-        (_, left, true) => Err(Failure::refused(format!("damage that cannot be repaired is left in {}", places(left)))
-            .help("restore the files named above from a backup, or delete the affected topics")),
-        (found, _, false) => Err(Failure::refused(format!("damage was found in {}", places(found)))
-            .help("run it again with --repair, after making a copy of the directory if you can")),
+        (_, 0, true) if is_recoverable => {
+            Err(Failure::refused(format!("damage was found and repaired in {}", places(found)))
+                .help(
+                    "start the broker: it takes the data listed above from the log's replicas or \
+                     shared storage, if they have it",
+                ))
+        }
+        (_, left, true) if is_recoverable => Err(Failure::refused(format!(
+            "damage that cannot be repaired is left in {}",
+            places(left)
+        ))
+        .help("start the broker: it rebuilds the log from its replicas or shared storage")),
+        (found, _, false) if is_recoverable => {
+            Err(Failure::refused(format!("damage was found in {}", places(found))).help(
+                "run it again with --repair; the next start then rebuilds the log from its \
+                 replicas or shared storage",
+            ))
+        }
+        (_, 0, true) => {
+            Err(Failure::refused(format!("damage was found and repaired in {}", places(found)))
+                .help(
+                    "lost data is listed above; start the broker, and keep `quarantine/` until you \
+                     have checked your topics",
+                ))
+        }
+        (_, left, true) => Err(Failure::refused(format!(
+            "damage that cannot be repaired is left in {}",
+            places(left)
+        ))
+        .help("restore the files named above from a backup, or delete the affected topics")),
+        (found, _, false) => {
+            Err(Failure::refused(format!("damage was found in {}", places(found))).help(
+                "run it again with --repair, after making a copy of the directory if you can",
+            ))
+        }
     }
 }
 
@@ -163,7 +187,8 @@ impl DataDirLayout {
         });
         if !is_journal {
             return Err(Failure::usage(format!("`{}` has no journal", data_dir.display())).help(
-                "give the --data-dir that the broker was started with, or its --wal-dir if it had one",
+                "give the --data-dir that the broker was started with, or its --wal-dir if it had \
+                 one",
             ));
         }
         let catalog = data_dir.join("raft").join(CATALOG_FILE_NAME);

@@ -150,11 +150,14 @@ fn command(program: &Path, config: &Path) -> Command {
 
 fn check(program: &Path, config: &Path) -> Result<(), Failure> {
     let checked = command(program, config).arg("--check").output().map_err(|error| {
-        Failure::refused(format!("cannot run the lakehouse exporter {}: {error}", program.display()))
-            .help(
-                "build it with `cargo build --release --manifest-path lakehouse/Cargo.toml \
-                 --target-dir target` and keep it beside `danube`, or start with --node-role broker",
-            )
+        Failure::refused(format!(
+            "cannot run the lakehouse exporter {}: {error}",
+            program.display()
+        ))
+        .help(
+            "build it with `cargo build --release --manifest-path lakehouse/Cargo.toml \
+             --target-dir target` and keep it beside `danube`, or start with --node-role broker",
+        )
     })?;
     let stderr = String::from_utf8_lossy(&checked.stderr);
     let why = stderr.trim().trim_start_matches("error: ");

@@ -27,7 +27,14 @@ const ADMIN_VARIABLES: [(&str, &str); 5] = [
 #[derive(Debug, Clone, Default, clap::Args)]
 pub struct Security {
     /// Use TLS; implied by https:// and by the flags below
-    #[arg(help_heading = HEADING, long, env = "DANUBE_TLS", value_parser = FalseyValueParser::new())]
+    #[
+        arg(
+            help_heading = HEADING,
+            long,
+            env = "DANUBE_TLS",
+            value_parser = FalseyValueParser::new()
+        )
+    ]
     pub tls: bool,
     /// CA certificate that verifies the broker [default: the system's trust store]
     #[arg(help_heading = HEADING, long, value_name = "FILE", env = "DANUBE_CA")]
@@ -39,7 +46,15 @@ pub struct Security {
     #[arg(help_heading = HEADING, long, value_name = "FILE", env = "DANUBE_KEY")]
     pub tls_key: Option<PathBuf>,
     /// Authentication token; other users of this machine can see command lines
-    #[arg(help_heading = HEADING, long, value_name = "TOKEN", env = "DANUBE_TOKEN", hide_env_values = true)]
+    #[
+        arg(
+            help_heading = HEADING,
+            long,
+            value_name = "TOKEN",
+            env = "DANUBE_TOKEN",
+            hide_env_values = true
+        )
+    ]
     pub token: Option<Hidden>,
     /// File with the authentication token; reread on each use
     #[arg(help_heading = HEADING, long, value_name = "FILE")]

@@ -241,7 +241,9 @@ async fn run_exporter(exporter: Exporter) -> Result<(), Failure> {
     notify::stopping();
     tokio::select! {
         stopped = exporter.stop() => stopped,
-        name = signals.next() => Err(Failure::refused(format!("stopped by a second signal, {name}"))),
+        name = signals.next() => Err(
+            Failure::refused(format!("stopped by a second signal, {name}"))
+        ),
     }
 }
 

@@ -93,7 +93,11 @@ fn tls_config() -> Result<ClientTlsConfig, String> {
     match (file("CLIENT_CERTIFICATE")?, file("CLIENT_KEY")?) {
         (Some(certificate), Some(key)) => Ok(config.identity(Identity::from_pem(certificate, key))),
         (None, None) => Ok(config),
-        _ => Err("set both OTEL_EXPORTER_OTLP_CLIENT_CERTIFICATE and OTEL_EXPORTER_OTLP_CLIENT_KEY, or neither".to_owned()),
+        _ => Err(
+            "set both OTEL_EXPORTER_OTLP_CLIENT_CERTIFICATE and OTEL_EXPORTER_OTLP_CLIENT_KEY, or \
+             neither"
+                .to_owned(),
+        ),
     }
 }
 

@@ -274,7 +274,9 @@ mod tests {
     #[test]
     fn written_yaml_round_trips() {
         let document = json!({
-            "topics": [{ "name": "/default/t", "labels": {}, "limits": [1, -2, 0.5] }, [], [[true, "n"]]],
+            "topics": [
+                { "name": "/default/t", "labels": {}, "limits": [1, -2, 0.5] }, [], [[true, "n"]]
+            ],
             "a: b": { "why": "line\nline", "number": "12", "null": null, "deep": { "er": "x y" } },
         });
         let text = write(&document);

@@ -68,7 +68,8 @@ mod tests {
             let is_kept = |(topic, offset): &(usize, u64)| cursors.get(topic) <= Some(offset);
             prop_assert!(messages.iter().map(is_kept).is_sorted());
             let total = messages.len() as u64;
-            let kept = if 10 * total > bytes_max { (bytes_max - bytes_max / 10) / 10 } else { total };
+            let kept =
+                if 10 * total > bytes_max { (bytes_max - bytes_max / 10) / 10 } else { total };
             prop_assert_eq!(messages.into_iter().filter(is_kept).count() as u64, kept);
         }
     }

@@ -153,7 +153,9 @@ impl Source {
         drop(epochs);
         if count > 0 {
             self.grace.lock().release(to.0);
-            tracing::warn!(topic = %self.name, count, %from, %to, "messages will not be forwarded: {why}");
+            tracing::warn!(
+                topic = %self.name, count, %from, %to, "messages will not be forwarded: {why}"
+            );
         }
     }
 

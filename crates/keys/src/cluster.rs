@@ -102,7 +102,8 @@ mod tests {
         assert_eq!(*secret.token_secret(), "uShl7Qsdp-NpZscs9Wzl4ZG2eYEsfBd2qSEVJRjDSlM");
         assert_eq!(
             BASE64.encode(secret.authority().public_key()),
-            "BJ8LHliEOnznCf85kaQdmSguw-hjAFUHtoNXIPu3S0bxOlEhuB4uEftOlYn0J3R3gxA87-MjtPsapt_f0wfhEz8"
+            "BJ8LHliEOnznCf85kaQdmSguw-hjAFUHtoNXIPu3S0\
+             bxOlEhuB4uEftOlYn0J3R3gxA87-MjtPsapt_f0wfhEz8"
         );
         let padded = ClusterSecret::new(&format!(" {SECRET}\n")).expect("long enough");
         assert_eq!(padded.token_secret(), secret.token_secret());

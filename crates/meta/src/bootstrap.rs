@@ -43,8 +43,8 @@ pub(crate) fn next_step(
         let other_seeds =
             if info.seeds.is_empty() { "none".to_owned() } else { info.seeds.join(",") };
         return BootstrapStep::Wait(format!(
-            "the broker at {seed} was started with other seed nodes ({other_seeds}); start all with the same \
-             --seed-nodes"
+            "the broker at {seed} was started with other seed nodes ({other_seeds}); start all \
+             with the same --seed-nodes"
         ));
     }
     let members: BTreeMap<u64, String> =

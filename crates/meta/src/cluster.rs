@@ -327,7 +327,8 @@ impl RaftCluster {
                 let sender_cluster = name(sender_cluster);
                 let own_cluster = name(&own_cluster);
                 wrong_peer(format!(
-                    "this broker belongs to cluster {own_cluster}, not to the sender's cluster {sender_cluster}"
+                    "this broker belongs to cluster {own_cluster}, not to the sender's cluster \
+                     {sender_cluster}"
                 ))
             }
         }
@@ -498,7 +499,11 @@ impl RaftCluster {
                 let response = tokio::select! {
                     response = self.call_peer((Some(leader), &address), rpc) => response,
                     _ = deposed => {
-                        Err(PeerTransportError { is_refused: false, why: "the leader changed".to_owned() })
+                        Err(
+                            PeerTransportError {
+                                is_refused: false, why: "the leader changed".to_owned()
+                            }
+                        )
                     }
                 };
                 match response {

@@ -81,7 +81,11 @@ impl MemberFile {
             }
             Err(MetaError::Damaged { path, why }) => {
                 let kept = set_aside(&path)?;
-                tracing::error!(why, kept = %kept.display(), "the catalog file is damaged; fetching the catalog from the other brokers");
+                tracing::error!(
+                    why,
+                    kept = %kept.display(),
+                    "the catalog file is damaged; fetching the catalog from the other brokers"
+                );
                 CatalogFile::open(dir, member.node)?
             }
             Err(error) => return Err(error),

@@ -458,7 +458,12 @@ async fn write(
         written = cluster.write(CommandBatch { commands }) => written,
         // Without a quorum the write would block shutdown forever.
         () = cluster.published.closing(), if !cluster.address.is_empty() => {
-            Err(Fault::retry("the catalog is closing; the change may still happen, so check on another broker"))
+            Err(
+                Fault::retry(
+                    "the catalog is closing; the change may still happen, so check on another \
+                     broker"
+                )
+            )
         }
     };
     match written {

@@ -72,7 +72,9 @@ impl Shared {
     /// Records in the metrics why a connection ended, and closes its socket in the background.
     fn close(&self, framed: Framed, reason: Option<Reason>) {
         let peer = framed.stream.connect_info();
-        tracing::debug!(from = %peer.address(), client = peer.client(), ?reason, "MQTT connection ended");
+        tracing::debug!(
+            from = %peer.address(), client = peer.client(), ?reason, "MQTT connection ended"
+        );
         self.ingest.store.stats().count_close(match reason {
             None => MqttClose::Client,
             Some(Reason::TooLarge) => MqttClose::TooLarge,

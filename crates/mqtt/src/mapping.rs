@@ -40,7 +40,8 @@ impl TopicMapping {
         };
         if pattern.is_empty() || !levels.iter().enumerate().all(is_valid) {
             return Err(Fault::invalid(format!(
-                "mqtt_pattern `{pattern}` is not a topic filter: `+` must be a whole level, and `#` the whole last level"
+                "mqtt_pattern `{pattern}` is not a topic filter: `+` must be a whole level, and \
+                 `#` the whole last level"
             )));
         }
         if topic.namespace().as_str() == SYSTEM_NAMESPACE
@@ -49,7 +50,8 @@ impl TopicMapping {
             || topic.partition().is_some()
         {
             return Err(Fault::invalid(format!(
-                "danube_topic `{topic}` is a partition, or a system, history or dead-letter topic; choose another name"
+                "danube_topic `{topic}` is a partition, or a system, history or dead-letter topic; \
+                 choose another name"
             )));
         }
         topic.dead_letter()?;
@@ -74,7 +76,8 @@ impl TopicMapping {
             None => AttributeValue::Constant(value.to_owned()),
             Some(number) => AttributeValue::Level(self.wildcard(number).ok_or_else(|| {
                 Fault::invalid(format!(
-                    "extract_attributes: `{value}` names no `+` of the pattern `{}`; the first is `$1`",
+                    "extract_attributes: `{value}` names no `+` of the pattern `{}`; the first is \
+                     `$1`",
                     self.levels.join("/")
                 ))
             })?),

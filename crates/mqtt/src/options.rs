@@ -53,7 +53,8 @@ impl MqttOptions {
         let Some(edge) = &self.edge_name else { return self.check_schemas() };
         match self.topic_mappings.iter().find(|mapping| mapping.topic().namespace() != *edge) {
             Some(mapping) => Err(Fault::invalid(format!(
-                "mqtt.topic_mappings: danube_topic `{}` is outside `/{edge}/`, so it would not be forwarded",
+                "mqtt.topic_mappings: danube_topic `{}` is outside `/{edge}/`, so it would not be \
+                 forwarded",
                 mapping.topic()
             ))),
             None => Ok(()),
@@ -67,7 +68,8 @@ impl MqttOptions {
         for mapping in &self.topic_mappings {
             if *schemas.entry(mapping.topic()).or_insert(mapping.schema()) != mapping.schema() {
                 return Err(Fault::invalid(format!(
-                    "mqtt.topic_mappings: the mappings to `{}` differ in schema_subject or validation_policy",
+                    "mqtt.topic_mappings: the mappings to `{}` differ in schema_subject or \
+                     validation_policy",
                     mapping.topic()
                 )));
             }

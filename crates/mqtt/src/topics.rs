@@ -96,7 +96,8 @@ impl MappedTopic {
         {
             if topic.delivery == Delivery::NonReliable {
                 return Err(Fault::precondition(format!(
-                    "topic `{name}` is NonReliable and stores no messages; delete it, or map MQTT to another topic"
+                    "topic `{name}` is NonReliable and stores no messages; delete it, or map MQTT \
+                     to another topic"
                 )));
             }
             let settings = self.catalog.settings(&view, partition, topic);

@@ -131,8 +131,8 @@ impl CatalogClient {
             return Ok(());
         }
         Err(Fault::precondition(format!(
-            "tasks need format level {TASKS_LEVEL}; once all brokers run this version, raise the level: \
-             danube ctl cluster finalize-upgrade"
+            "tasks need format level {TASKS_LEVEL}; once all brokers run this version, raise the \
+             level: danube ctl cluster finalize-upgrade"
         )))
     }
 
@@ -184,7 +184,8 @@ impl CatalogClient {
         let partitions = self.view().partitions(name);
         if partitions.is_empty() {
             return Err(Fault::not_found(format!(
-                "topic `{name}` not found; `danube ctl topics list --namespace {}` lists the existing topics",
+                "topic `{name}` not found; `danube ctl topics list --namespace {}` lists the \
+                 existing topics",
                 name.namespace()
             )));
         }

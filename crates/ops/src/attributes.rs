@@ -43,6 +43,9 @@ fn list_warning(name: &str, value: &str) -> Option<String> {
     pairs.any(|(key, _)| is_key(key.trim())).then(|| {
         let name = excerpt(name, 80);
         let value = excerpt(value, 80);
-        format!("attribute `{name}` has the single value `{value}`; to set several attributes, repeat -a")
+        format!(
+            "attribute `{name}` has the single value `{value}`; to set several attributes, repeat \
+             -a"
+        )
     })
 }

@@ -227,7 +227,9 @@ mod tests {
             (
                 "topics",
                 "seek",
-                json!({"topic": "/d/jobs", "subscription": "w", "to": "offset:80", "dry_run": false}),
+                json!(
+                    {"topic": "/d/jobs", "subscription": "w", "to": "offset:80", "dry_run": false}
+                ),
                 "danube ctl topics seek /d/jobs --subscription w --to offset:80",
             ),
             (

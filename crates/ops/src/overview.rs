@@ -30,14 +30,23 @@ pub struct Overview {
     #[arg(
         long,
         value_name = "BY",
-        value_parser = flags::one_of(["name", "backlog", "in", "out", "blocked", "consumers", "messages"])
+        value_parser = flags::one_of(
+            ["name", "backlog", "in", "out", "blocked", "consumers", "messages"]
+        )
     )]
     sort: Option<String>,
     /// Number of topics to skip
     #[arg(long, value_name = "N")]
     skip: Option<u32>,
     /// Maximum number of topics to show [default: 20]
-    #[arg(short = 'n', long, value_name = "N", value_parser = clap::value_parser!(u32).range(0..=500))]
+    #[
+        arg(
+            short = 'n',
+            long,
+            value_name = "N",
+            value_parser = clap::value_parser!(u32).range(0..=500)
+        )
+    ]
     limit: Option<u32>,
 }
 

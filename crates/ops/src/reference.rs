@@ -39,8 +39,8 @@ fn section(op: &Op) -> String {
     let help: Vec<&str> = help.lines().map(str::trim_end).collect();
     let help = help.join("\n");
     format!(
-        "\n### {call}\n\nIt {effect}. Permission: {}. Tool: `{tool}`.{aliases}\n\n```text\n{}\n```\n\n\
-         Example: `{}`\n",
+        "\n### {call}\n\nIt {effect}. Permission: {}. Tool: `{tool}`.{aliases}\n\n```text\n{}\n\
+         ```\n\nExample: `{}`\n",
         op.spec.access.permission_name(),
         help.trim_end(),
         format!("{call} {}", op.spec.example).trim_end(),

@@ -174,7 +174,9 @@ mod tests {
         let op = OPS.iter().find(|op| op.spec.path.1 == "object-store").expect("listed");
         let given = json!({
             "root": "logs",
-            "options": ["region=eu", "secret_key=pw", "endpoint=http://a:pw@h", "Pw==", {"k": "pw"}],
+            "options": [
+                "region=eu", "secret_key=pw", "endpoint=http://a:pw@h", "Pw==", {"k": "pw"}
+            ],
             "option": "secret_key=pw",
         });
         let options = [

@@ -12,6 +12,7 @@ pub(crate) fn command() -> Command {
 
 /// Returns the explanatory error if the command line uses `serve`.
 pub(crate) fn refusal(matches: &ArgMatches) -> Option<clap::Error> {
-    const WHY: &str = "`serve` is not needed: the broker serves the web console itself, and `danube mcp --http` starts the MCP server";
+    const WHY: &str = "`serve` is not needed: the broker serves the web console itself, and \
+        `danube mcp --http` starts the MCP server";
     matches.subcommand_matches("serve").map(|_| clap::Error::raw(ErrorKind::InvalidSubcommand, WHY))
 }

@@ -193,8 +193,8 @@ impl ToolAccess {
             ToolAccess::Default => {
                 "You may read, create, set policies and cancel tasks. Tools that destroy or move \
                  data (delete, unsubscribe, seek, replay, prune) or change permissions are not \
-                 offered; the operator can allow them with --allow-destructive. Ask the user before \
-                 you change the cluster's members, storage or topic placement."
+                 offered; the operator can allow them with --allow-destructive. Ask the user \
+                 before you change the cluster's members, storage or topic placement."
             }
             ToolAccess::Destructive => {
                 "You may do everything. Tools that destroy or move data, or change \
@@ -573,7 +573,14 @@ mod tests {
             ("peek_messages", json!({"topic": "/agents/tasks", "start_offset": 7, "count": 3})),
             (
                 "seek_subscription",
-                json!({"topic": "/agents/tasks", "subscription": "w", "to_offset": 7, "confirm_destructive": true}),
+                json!(
+                    {
+                        "topic": "/agents/tasks",
+                        "subscription": "w",
+                        "to_offset": 7,
+                        "confirm_destructive": true
+                    }
+                ),
             ),
             (
                 "seek_subscription",

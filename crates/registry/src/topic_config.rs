@@ -185,6 +185,13 @@ pub async fn adopt(
     let by = format!("producer {producer}");
     let change = AdoptSchemaSubject { topic: topic.clone(), subject: subject.clone(), by };
     schemas.catalog.commit_and_wait(change).await?;
-    tracing::info!(%topic, %subject, schema_id, version, %producer, "assigned the first producer's schema subject to the topic");
+    tracing::info!(
+        %topic,
+        %subject,
+        schema_id,
+        version,
+        %producer,
+        "assigned the first producer's schema subject to the topic"
+    );
     Ok(())
 }

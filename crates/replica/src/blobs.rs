@@ -158,8 +158,14 @@ impl Blobs {
         }
         self.run(move |blobs| {
             blobs.read_blocks(&blob, range).inspect_err(|error| {
-                if let Some(is_intact) = blobs.files.lock().get_mut(&blob).filter(|is_intact| **is_intact) {
-                    tracing::warn!(%error, is_corrupt = is_damage(error), "cannot read a replica's file; fetching it from another broker");
+                if let Some(is_intact) =
+                    blobs.files.lock().get_mut(&blob).filter(|is_intact| **is_intact)
+                {
+                    tracing::warn!(
+                        %error,
+                        is_corrupt = is_damage(error),
+                        "cannot read a replica's file; fetching it from another broker"
+                    );
                     *is_intact = false;
                 }
             })

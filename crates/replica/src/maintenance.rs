@@ -86,7 +86,11 @@ async fn fetch_missing(groups: &Arc<Groups>, replica: &Replica) -> Infallible {
                 continue;
             };
             if let Err(fault) = replica.blobs.write(blob, data).await.map_err(retry) {
-                tracing::warn!(owner = %replica.link.owner, %fault, "cannot store a part of a broker's log in its replica");
+                tracing::warn!(
+                    owner = %replica.link.owner,
+                    %fault,
+                    "cannot store a part of a broker's log in its replica"
+                );
                 sleep(WRITE_RETRY_DELAY).await;
                 break;
             }
@@ -105,7 +109,11 @@ async fn delete_if_lost(client: &GroupClient, replica: &Replica, blob: Blob) {
     let Some(name) = replica.index.read().name_of(&blob) else { return };
     let delete = DeleteObjects { names: vec![name.clone()], reservations: Vec::new() };
     if client.propose(Command::Delete(delete), Bytes::new()).await.is_ok() {
-        tracing::warn!(owner = %replica.link.owner, name, "no remaining replica has this object of a broker's log");
+        tracing::warn!(
+            owner = %replica.link.owner,
+            name,
+            "no remaining replica has this object of a broker's log"
+        );
     }
 }
 

@@ -25,7 +25,12 @@ pub(crate) async fn move_files(groups: &Groups, owner: NodeId, replica: u64) -> 
     let target = groups.options.dir.join(format!("{owner}{INFIX}{replica}"));
     let path = target.clone();
     blocking(move || dir.move_to(path)).await?;
-    tracing::error!(%owner, dir = %target.display(), "the other replicas of a broker's log may have lost writes that this one has; it was set aside");
+    tracing::error!(
+        %owner,
+        dir = %target.display(),
+        "the other replicas of a broker's log may have lost writes that this one has; it was set \
+         aside"
+    );
     groups.set_aside.send_modify(|dirs| {
         if !dirs.contains(&target) {
             dirs.push(target);

@@ -1,4 +1,5 @@
-//! The life of one replica: opening or founding it, rebuilding it after damage, and deleting it once
+//! The life of one replica: opening or founding it, rebuilding it after damage, and deleting it
+//! once
 //! this broker has left the group.
 //!
 //! Invariant: a replica is deleted only if its group is known to have all its committed entries.
@@ -66,7 +67,9 @@ impl Supervisor {
         match self.delete().await {
             Ok(()) => tracing::info!(%owner, "deleted a replica that this broker no longer needs"),
             Err(error) => {
-                tracing::warn!(%owner, %error, "cannot delete a replica that this broker no longer needs")
+                tracing::warn!(
+                    %owner, %error, "cannot delete a replica that this broker no longer needs"
+                )
             }
         }
     }
@@ -87,7 +90,9 @@ impl Supervisor {
             let Err(error) = result else { continue };
             let why = format!("its replica has failed: {error}");
             if last_error.replace(why.clone()).as_ref() != Some(&why) {
-                tracing::warn!(%owner, %error, "the replica of a broker's log has failed; opening it again");
+                tracing::warn!(
+                    %owner, %error, "the replica of a broker's log has failed; opening it again"
+                );
             }
             self.withdraw(why);
             if self.stopping.run_until_cancelled(tokio::time::sleep(REOPEN_DELAY)).await.is_none() {
@@ -190,7 +195,12 @@ impl Supervisor {
             Err(error) if is_damage(&error) || (discards_unreadable && is_unreadable(&error)) => {
                 let dir = self.groups.dir(owner);
                 if blocking(move || dir.has_log()).await? {
-                    tracing::error!(%owner, %error, "the replica of a broker's log is damaged; rebuilding it from the other replicas");
+                    tracing::error!(
+                        %owner,
+                        %error,
+                        "the replica of a broker's log is damaged; rebuilding it from the other \
+                         replicas"
+                    );
                     self.groups.counters.lock().repairs += 1;
                 }
                 self.open_files(true).await?

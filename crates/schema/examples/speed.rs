@@ -24,7 +24,14 @@ fn main() {
             .expect("a valid definition")
     };
     let fields: Vec<Value> = (0..20)
-        .map(|at| json!({"name": format!("f{at}"), "type": if at % 2 == 0 { json!("string") } else { json!(["null", "long"]) }}))
+        .map(|at| {
+            json!(
+                {
+                    "name": format!("f{at}"),
+                    "type": if at % 2 == 0 { json!("string") } else { json!(["null", "long"]) }
+                }
+            )
+        })
         .collect();
     let avro = parse(SchemaType::Avro, &json!({"type": "record", "name": "R", "fields": fields}));
     let mut payload = Vec::new();
@@ -53,7 +60,11 @@ fn main() {
         let version = |count: usize| match kind {
             SchemaType::Avro => {
                 let fields: Vec<Value> = (0..count)
-                    .map(|at| json!({"name": format!("f{at}"), "type": ["null", "string"], "default": null}))
+                    .map(|at| {
+                        json!(
+                            {"name": format!("f{at}"), "type": ["null", "string"], "default": null}
+                        )
+                    })
                     .collect();
                 json!({"type": "record", "name": "R", "fields": fields}).to_string()
             }

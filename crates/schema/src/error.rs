@@ -46,8 +46,8 @@ pub enum SchemaError {
     },
     /// The definition refers to a name that is defined neither in it nor in the schema registry.
     #[error(
-        "{kind} definition refers to `{name}` at `{path}`, which is neither in the definition nor in the \
-         registry; register it first (nothing is ever fetched from elsewhere)"
+        "{kind} definition refers to `{name}` at `{path}`, which is neither in the definition nor \
+         in the registry; register it first (nothing is ever fetched from elsewhere)"
     )]
     UnknownReference {
         kind: SchemaType,

@@ -35,7 +35,8 @@ const SCHEMAS: [(SchemaType, &str); 8] = [
     (
         SchemaType::JsonSchema,
         r##"{"type":"object","properties":{"k":{"$ref":"#"},"s":{"pattern":"^(a|b)+$"}},
-            "additionalProperties":{"anyOf":[{"multipleOf":0.1},{"uniqueItems":true},{"$ref":"#"}]}}"##,
+            "additionalProperties":{"anyOf":[{"multipleOf":0.1},{"uniqueItems":true},
+            {"$ref":"#"}]}}"##,
     ),
     (
         SchemaType::JsonSchema,

@@ -86,7 +86,9 @@ impl<T: Serialize> TypedProducer<T> {
     /// Fails if the value does not match the schema, or with any error of [`Producer::send`].
     ///
     /// ```no_run
-    /// # async fn example(prices: danube_sdk::TypedProducer<f64>) -> Result<(), danube_sdk::Error> {
+    /// # async fn example(
+    /// #     prices: danube_sdk::TypedProducer<f64>,
+    /// # ) -> Result<(), danube_sdk::Error> {
     /// prices.send(&9.5).await?;
     /// # Ok(())
     /// # }
@@ -102,7 +104,9 @@ impl<T: Serialize> TypedProducer<T> {
     /// Fails if the value does not match the schema, or with any error of [`Producer::enqueue`].
     ///
     /// ```no_run
-    /// # async fn example(prices: danube_sdk::TypedProducer<f64>) -> Result<(), danube_sdk::Error> {
+    /// # async fn example(
+    /// #     prices: danube_sdk::TypedProducer<f64>,
+    /// # ) -> Result<(), danube_sdk::Error> {
     /// let receipt = prices.enqueue(&9.5, |message| message.key("tea")).await?;
     /// # let _ = receipt;
     /// # Ok(())
@@ -127,7 +131,9 @@ impl<T: Serialize> TypedProducer<T> {
     /// Returns the underlying producer, which publishes raw bytes.
     ///
     /// ```no_run
-    /// # async fn example(prices: danube_sdk::TypedProducer<f64>) -> Result<(), danube_sdk::Error> {
+    /// # async fn example(
+    /// #     prices: danube_sdk::TypedProducer<f64>,
+    /// # ) -> Result<(), danube_sdk::Error> {
     /// prices.untyped().flush().await?;
     /// # Ok(())
     /// # }
@@ -142,7 +148,9 @@ impl<T: Serialize> TypedProducer<T> {
     /// See [`Producer::close`].
     ///
     /// ```no_run
-    /// # async fn example(prices: danube_sdk::TypedProducer<f64>) -> Result<(), danube_sdk::Error> {
+    /// # async fn example(
+    /// #     prices: danube_sdk::TypedProducer<f64>,
+    /// # ) -> Result<(), danube_sdk::Error> {
     /// prices.close().await?;
     /// # Ok(())
     /// # }
@@ -252,7 +260,9 @@ impl<T: DeserializeOwned> TypedConsumer<T> {
     /// because the message must still be acked or nacked.
     ///
     /// ```no_run
-    /// # async fn example(prices: danube_sdk::TypedConsumer<f64>) -> Result<(), danube_sdk::Error> {
+    /// # async fn example(
+    /// #     prices: danube_sdk::TypedConsumer<f64>,
+    /// # ) -> Result<(), danube_sdk::Error> {
     /// use std::time::Duration;
     ///
     /// let message = prices.next().await?;
@@ -278,7 +288,9 @@ impl<T: DeserializeOwned> TypedConsumer<T> {
     /// Acknowledges a message. See [`Consumer::ack`].
     ///
     /// ```no_run
-    /// # async fn example(prices: danube_sdk::TypedConsumer<f64>) -> Result<(), danube_sdk::Error> {
+    /// # async fn example(
+    /// #     prices: danube_sdk::TypedConsumer<f64>,
+    /// # ) -> Result<(), danube_sdk::Error> {
     /// let message = prices.next().await?;
     /// prices.ack(&message).await?;
     /// # Ok(())
@@ -291,7 +303,9 @@ impl<T: DeserializeOwned> TypedConsumer<T> {
     /// Negatively acknowledges a message. See [`Consumer::nack`].
     ///
     /// ```no_run
-    /// # async fn example(prices: danube_sdk::TypedConsumer<f64>) -> Result<(), danube_sdk::Error> {
+    /// # async fn example(
+    /// #     prices: danube_sdk::TypedConsumer<f64>,
+    /// # ) -> Result<(), danube_sdk::Error> {
     /// let message = prices.next().await?;
     /// prices.nack(&message, std::time::Duration::ZERO, "not now").await?;
     /// # Ok(())

@@ -184,7 +184,12 @@ async fn release_topic(topics: Arc<Topics>, mover: Option<Mover>, id: TopicId, o
     if let Some(mover) = mover
         && let Err(fault) = mover.forget_foreign(id).await
     {
-        tracing::warn!(%id, %fault, "cannot delete the local log of a topic that another broker owns; it stays until the next start");
+        tracing::warn!(
+            %id,
+            %fault,
+            "cannot delete the local log of a topic that another broker owns; it stays until the \
+             next start"
+        );
     }
 }
 

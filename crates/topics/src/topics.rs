@@ -389,7 +389,12 @@ impl Topics {
             return Ok(());
         };
         if view.topic_by_id(from).is_none() {
-            tracing::warn!(topic = %name, %source, "the source topic was deleted during branching; the branch gets only the messages still in its log");
+            tracing::warn!(
+                topic = %name,
+                %source,
+                "the source topic was deleted during branching; the branch gets only the messages \
+                 still in its log"
+            );
         }
         let log = self.deps.store.topic(id, topic.epoch);
         log.set_persistence(self.deps.catalog.settings(&view, name, topic).persistence.value);
@@ -586,8 +591,8 @@ impl Topics {
             }
             Delivery::Reliable => Ok(self.deps.store.topic(topic.id, topic.epoch)),
             Delivery::NonReliable => Err(Fault::precondition(format!(
-                "topic `{name}` keeps no messages: it is NonReliable, so they go only to \
-                 connected consumers"
+                "topic `{name}` keeps no messages: it is NonReliable, so they go only to connected \
+                 consumers"
             ))),
         }
     }

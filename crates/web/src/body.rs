@@ -210,7 +210,9 @@ mod tests {
 
     proptest! {
         #[test]
-        fn text_does_not_count_as_values(texts in prop::collection::vec(r#"[a,\[{"\\]{0,8}"#, 1..8)) {
+        fn text_does_not_count_as_values(
+            texts in prop::collection::vec(r#"[a,\[{"\\]{0,8}"#, 1..8)
+        ) {
             prop_assert_eq!(count_values(&serde_json::to_vec(&texts)?), texts.len());
         }
     }

@@ -67,7 +67,11 @@ pub fn parse_origin(text: &str) -> Result<String, String> {
         }
     };
     normalized().ok_or_else(|| {
-        format!("`{}` is not an origin; write it like `https://app.example.com`, without a path or wildcard", text.escape_debug())
+        format!(
+            "`{}` is not an origin; write it like `https://app.example.com`, without a path or \
+             wildcard",
+            text.escape_debug()
+        )
     })
 }
 

@@ -15,7 +15,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 const AMZ_TARGET: &str = "x-amz-target";
-const DISABLED: &str = "the HTTP and SQS APIs are off at this broker; set `http.api` to `on`, or leave it at `auto` and enable authentication";
+const DISABLED: &str = "the HTTP and SQS APIs are off at this broker; set `http.api` to `on`, or \
+    leave it at `auto` and enable authentication";
 
 /// The HTTP and SQS APIs of one listener.
 pub struct WebServer {

@@ -354,8 +354,8 @@ fn describe_tls_error(error: &rustls::Error) -> String {
     let why = match error {
         // `BadSignature` occurs when a different CA has the same name as a trusted one.
         rustls::Error::InvalidCertificate(UnknownIssuer | BadSignature) => {
-            "its certificate comes from an authority that is not trusted here; give that authority's \
-             certificate (`--ca`), which a broker with `--auth-mode auto-tls` keeps in \
+            "its certificate comes from an authority that is not trusted here; give that \
+             authority's certificate (`--ca`), which a broker with `--auth-mode auto-tls` keeps in \
              `<data-dir>/tls/ca.pem`"
         }
         rustls::Error::InvalidCertificate(NotValidForName | NotValidForNameContext { .. }) => {

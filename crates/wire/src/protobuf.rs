@@ -221,7 +221,9 @@ mod tests {
 
     proptest! {
         #[test]
-        fn varint_field_round_trips(value in any::<u64>(), shift in 0_u32..64, field in 1_u32..1 << 29) {
+        fn varint_field_round_trips(
+            value in any::<u64>(), shift in 0_u32..64, field in 1_u32..1 << 29
+        ) {
             let value = value >> shift;
             let mut bytes = Vec::new();
             put_number(&mut bytes, field, value);
@@ -230,7 +232,9 @@ mod tests {
         }
 
         #[test]
-        fn iteration_terminates_on_arbitrary_bytes(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
+        fn iteration_terminates_on_arbitrary_bytes(
+            bytes in prop::collection::vec(any::<u8>(), 0..200)
+        ) {
             let steps = walk(&bytes);
             prop_assert!(steps.len() <= bytes.len());
             for (number, value) in steps.into_iter().flatten() {

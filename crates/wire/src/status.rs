@@ -95,8 +95,8 @@ pub fn kind_of(code: Code) -> FaultKind {
     }
 }
 
-/// Converts a gRPC status to a [`Fault`]; the inverse of [`to_status`]. An empty message is replaced
-/// by the code's description.
+/// Converts a gRPC status to a [`Fault`]; the inverse of [`to_status`]. An empty message is
+/// replaced by the code's description.
 pub fn from_status(status: &Status) -> Fault {
     let kind = kind_of(status.code());
     match status.message() {

@@ -26,7 +26,8 @@ fn defaults_apply() {
 #[test]
 fn entries_of_one_table_are_merged() {
     let config = with(
-        "  - {namespace: shop, topic: /eu/*, table_name: sales, compaction: {max_flush_interval_seconds: 2m}}
+        "  - {namespace: shop, topic: /eu/*, table_name: sales, compaction: \
+         {max_flush_interval_seconds: 2m}}
 compaction: {target_parquet_size_mb: 3}",
     );
     let [table] = &config.tables[..] else { panic!("one table") };

@@ -126,7 +126,8 @@ impl Context {
             JUMP_MIN.. => tracing::warn!(
                 topic,
                 from,
-                "the log starts after a jump of its offsets; messages before it may have been removed"
+                "the log starts after a jump of its offsets; messages before it may have been \
+                 removed"
             ),
             count => {
                 tracing::warn!(topic, from, count, "offsets were removed before their export");

@@ -59,17 +59,17 @@ fn first(from: u64, response: Option<ExportResponse>) -> Result<(u64, Option<Sto
 
 pub fn pause(topic: &str, key: Key) -> Error {
     Error::Refused(format!(
-        "topic `{topic}` ends before the table property `{NEXT}{key}`: a power loss or a restore has \
-         removed exported messages. If new messages skip their offsets, the export resumes; \
+        "topic `{topic}` ends before the table property `{NEXT}{key}`: a power loss or a restore \
+         has removed exported messages. If new messages skip their offsets, the export resumes; \
          otherwise set that property to the first offset that is used again"
     ))
 }
 
 pub fn refusal(topic: &str, key: Key, position: Position) -> Error {
     Error::Refused(format!(
-        "topic `{topic}` lacks messages that were exported up to offset {}: the broker was restored \
-         to an earlier state. Export into a new table, or set the table property `{NEXT}{key}` to \
-         the first offset that is used again",
+        "topic `{topic}` lacks messages that were exported up to offset {}: the broker was \
+         restored to an earlier state. Export into a new table, or set the table property \
+         `{NEXT}{key}` to the first offset that is used again",
         position.next
     ))
 }

@@ -156,9 +156,9 @@ mod tests {
         let options = map("access_key=own secret_key=own region=options");
         let own = Settings::new(&options, &map("s3.region=property"), false).unwrap();
         let environment = map("AWS_ENDPOINT_URL_S3=http://127.0.0.1:1");
-        let vended = map(
-            "s3.endpoint=http://127.0.0.1:2 s3.access-key-id=v s3.secret-access-key=v s3.session-token=t",
-        );
+        let vended =
+            map("s3.endpoint=http://127.0.0.1:2 s3.access-key-id=v s3.secret-access-key=v \
+                s3.session-token=t");
         let merged = own.resolve(&environment, &vended).unwrap();
         assert_eq!(
             [Key::Region, Key::AccessKeyId, Key::Endpoint].map(|key| &merged[&key]),

@@ -9,6 +9,7 @@ mod dependencies;
 mod docs;
 mod interop;
 mod licences;
+mod line_width;
 mod manifests;
 mod module_docs;
 mod profiles;
@@ -52,6 +53,7 @@ const CHECKS: &[(&str, Check)] = &[
     ("all packages have the same version", versions::check),
     ("the dist profile optimises every crate", profiles::check),
     ("every Rust file has a module comment", module_docs::check),
+    ("Rust lines fit in 100 columns", line_width::check),
     ("no to-do markers, stubs or disabled tests", unfinished::check),
     ("every page is in the docs index", docs::check),
     ("ARCHITECTURE.md matches the source tree", architecture::check),

@@ -84,7 +84,8 @@ pub fn purity(workspace: &Workspace) -> Result<()> {
     shell.create_dir(probe.join("src"))?;
     shell.write_file(
         probe.join("Cargo.toml"),
-        "[package]\nname = \"purity-probe\"\nversion = \"0.0.0\"\nedition = \"2024\"\n[workspace]\n",
+        "[package]\nname = \"purity-probe\"\nversion = \"0.0.0\"\nedition = \"2024\"\n\
+         [workspace]\n",
     )?;
     let body: String = FORBIDDEN.iter().map(|(_, line)| format!("    {line}\n")).collect();
     shell.write_file(probe.join("src/lib.rs"), format!("pub fn probe() {{\n{body}}}\n"))?;

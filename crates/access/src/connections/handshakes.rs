@@ -85,10 +85,15 @@ impl Handshakes {
         let acceptor = self.acceptor.clone();
         let read_len = self.read_len;
         self.pending.spawn(async move {
-            let result = tokio::time::timeout(PREFACE_TIMEOUT, handshake(acceptor, connection, read_len));
+            let result =
+                tokio::time::timeout(PREFACE_TIMEOUT, handshake(acceptor, connection, read_len));
             let result = result.await.unwrap_or(Err(HandshakeFailure::Timeout));
             if let Err(failure) = result {
-                tracing::debug!(%from, reason = HANDSHAKE_FAILURE_LABELS[failure as usize], "TLS handshake failed");
+                tracing::debug!(
+                    %from,
+                    reason = HANDSHAKE_FAILURE_LABELS[failure as usize],
+                    "TLS handshake failed"
+                );
             }
             result
         });

@@ -120,7 +120,8 @@ impl AccessControl {
             FaultKind::Denied,
             format!(
                 "`{}` may not use schema subject `{}`, because none of its topics has it; an \
-                 administrator of the cluster can attach it with `danube ctl topics configure-schema`",
+                 administrator of the cluster can attach it with `danube ctl topics \
+                 configure-schema`",
                 claims.principal,
                 subject.escape_debug()
             ),

@@ -437,8 +437,8 @@ impl AccessControl {
         let needed = permission.as_str();
         let hint = match resource {
             AuthResource::Subject(_) if permission == Permission::ManageSchema => {
-                "; a binding on a namespace covers the subjects named `NAMESPACE/NAME` that no other \
-                 namespace uses"
+                "; a binding on a namespace covers the subjects named `NAMESPACE/NAME` that no \
+                 other namespace uses"
             }
             _ => "",
         };
@@ -446,8 +446,8 @@ impl AccessControl {
         Err(Fault::new(
             FaultKind::Denied,
             format!(
-                "`{principal}` lacks {needed} on {resource}{hint}; a cluster administrator can grant a role \
-                 with this permission: `danube ctl security bindings create`"
+                "`{principal}` lacks {needed} on {resource}{hint}; a cluster administrator can \
+                 grant a role with this permission: `danube ctl security bindings create`"
             ),
         ))
     }

@@ -237,7 +237,12 @@ fn dead_letter_topic_of(
 /// authorize; after `and`, the permission needed on a second topic; after `at`, the topic whose
 /// owner handles the request.
 macro_rules! resources {
-    ($($request:ty: |$self:ident, $view:pat_param| $resource:expr $(, and $secondary_topic:expr $(=> at $at:path)?)?;)+) => {$(
+    (
+        $(
+            $request:ty: |$self:ident,
+            $view:pat_param| $resource:expr $(, and $secondary_topic:expr $(=> at $at:path)?)?;
+        )+
+    ) => {$(
         impl AuthorizableRequest for $request {
             fn resource(&self, $view: &Catalog) -> Result<AuthResource, Fault> {
                 let $self = self;

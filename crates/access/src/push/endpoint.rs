@@ -52,8 +52,8 @@ pub fn parse_secret(text: &str) -> Result<Vec<u8>, Fault> {
         Some(text).filter(|text| text.len() <= 2 * KEY_LEN_MAX).map(str::trim).and_then(decode);
     key.filter(|key| (KEY_LEN_MIN..=KEY_LEN_MAX).contains(&key.len())).ok_or_else(|| {
         Fault::invalid(format!(
-            "the webhook's secret must be {KEY_LEN_MIN} to {KEY_LEN_MAX} bytes in base64, optionally \
-             after `whsec_`; make one with `openssl rand -base64 32`"
+            "the webhook's secret must be {KEY_LEN_MIN} to {KEY_LEN_MAX} bytes in base64, \
+             optionally after `whsec_`; make one with `openssl rand -base64 32`"
         ))
     })
 }
@@ -83,7 +83,9 @@ mod tests {
 
     proptest! {
         #[test]
-        fn an_accepted_url_keeps_its_meaning_when_stored(text in r"https?://[a-cX0-9.:@/?%ä\[\]-]{0,16}|\PC{0,30}") {
+        fn an_accepted_url_keeps_its_meaning_when_stored(
+            text in r"https?://[a-cX0-9.:@/?%ä\[\]-]{0,16}|\PC{0,30}"
+        ) {
             if let Ok(url) = parse_url(&text) {
                 prop_assert!(url.has_host() && !url.authority().contains('@'));
                 prop_assert_eq!(parse_url(url.as_str()), Ok(url));

@@ -82,7 +82,11 @@ mod tests {
             prop_assert!(allows(&host, &url) && allows(&entry, &url));
             let next_port = format!("http://{host}:{}", port + 1);
             prop_assert!(!allows(&entry, &next_port));
-            for url in [format!("http://{other}{joint}{host}"), format!("http://{host}.{other}"), format!("http://{host}@{other}")] {
+            for url in [
+                format!("http://{other}{joint}{host}"),
+                format!("http://{host}.{other}"),
+                format!("http://{host}@{other}")
+            ] {
                 prop_assert!(!allows(&host, &url), "{}", url);
             }
         }

@@ -34,7 +34,8 @@ pub(super) async fn call(
         (None, Some(ns)) => BranchPoint::Time(WallMs(ns / 1_000_000)),
         (Some(_), Some(_)) => {
             return Err(Fault::invalid(format!(
-                "topic `{source}` can be branched at an offset or at a time; give one of at_offset and at_timestamp_ns"
+                "topic `{source}` can be branched at an offset or at a time; give one of at_offset \
+                 and at_timestamp_ns"
             )));
         }
     };

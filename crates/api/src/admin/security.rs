@@ -148,7 +148,9 @@ pub(super) async fn issue_token(
             request.subject
         )));
     }
-    tracing::info!(principal = %issued.claims.principal, by = caller.attribution(""), "token issued");
+    tracing::info!(
+        principal = %issued.claims.principal, by = caller.attribution(""), "token issued"
+    );
     Ok(proto::IssueTokenResponse {
         token: issued.token,
         expires_at: issued.claims.expires_at.0 / SECOND_MS,

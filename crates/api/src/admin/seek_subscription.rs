@@ -29,7 +29,9 @@ pub(super) async fn call(
             match deps.partitions.seek(&partition, &subscription, new).await {
                 Ok(old) => {
                     result.old_offset = old.0;
-                    tracing::info!(topic = %partition, %subscription, %old, %new, "subscription cursor moved");
+                    tracing::info!(
+                        topic = %partition, %subscription, %old, %new, "subscription cursor moved"
+                    );
                 }
                 Err(fault) => result.error = Some(fault.message),
             }

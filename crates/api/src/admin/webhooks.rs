@@ -36,7 +36,13 @@ pub(super) async fn set(
         SetWebhook { topic: topic.clone(), subscription: subscription.clone(), create, set };
     deps.access.commit_and_wait_as(change, &caller).await?;
     if is_new && let Err(fault) = allow_long_delays(deps, &topic, &subscription).await {
-        tracing::warn!(%topic, %subscription, %fault, "cannot raise the webhook's maximum redelivery delay; use `danube ctl topics set-failure-policy`");
+        tracing::warn!(
+            %topic,
+            %subscription,
+            %fault,
+            "cannot raise the webhook's maximum redelivery delay; use `danube ctl topics \
+             set-failure-policy`"
+        );
     }
     let url = deps.catalog.view().webhook(&topic, &subscription).map(Webhook::shown_url);
     match &url {

@@ -109,7 +109,10 @@ impl WaitingCalls {
     ) -> Result<SemaphorePermit<'_>, Fault> {
         let permits = if wait_ms > 0 { topics.div_ceil(TOPICS_PER_PERMIT) } else { 0 };
         self.0.try_acquire_many(permits as u32).map_err(|_| {
-            Fault::exhausted(format!("{WAITING_CALLS_MAX} requests are waiting for messages at this broker; try again later"))
+            Fault::exhausted(format!(
+                "{WAITING_CALLS_MAX} requests are waiting for messages at this broker; try again \
+                 later"
+            ))
         })
     }
 }
@@ -156,7 +159,9 @@ impl QueueDeps {
             biased;
             fault = auth.ended(&self.access) => Err(fault),
             result = timeout_at(deadline, event) => result.unwrap_or_else(|_| Ok(T::default())),
-            () = self.stopping.cancelled() => Err(Fault::retry("the broker is stopping; try again")),
+            () = self.stopping.cancelled() => Err(
+                Fault::retry("the broker is stopping; try again")
+            ),
         }
     }
 

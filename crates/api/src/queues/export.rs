@@ -56,7 +56,8 @@ pub(super) async fn call(
     let subscription = SubscriptionName::parse(&request.subscription)?;
     if !subscription.is_export() {
         return Err(Fault::invalid(format!(
-            "an export cannot use subscription `{subscription}`; use `lakehouse` or `lakehouse.NAME`"
+            "an export cannot use subscription `{subscription}`; use `lakehouse` or \
+             `lakehouse.NAME`"
         )));
     }
     if !find(&deps.catalog.view(), &name, &partition)?.is_for_export(&subscription) {

@@ -89,7 +89,8 @@ async fn at_owner(
     }
     if request.must_sync && topic.identity().wal_sync_mode() != WalSyncMode::FsyncBatch {
         return Err(Fault::precondition(format!(
-            "topic `{name}` does not sync before it acknowledges; set its wal_sync_mode to fsync_batch"
+            "topic `{name}` does not sync before it acknowledges; set its wal_sync_mode to \
+             fsync_batch"
         )));
     }
     if let Some(choice) = choice.as_ref().filter(|_| adopts) {

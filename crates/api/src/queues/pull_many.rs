@@ -141,7 +141,8 @@ impl ManyPull<'_> {
         for (count, (name, topic)) in all.enumerate() {
             if count == PULLED_TOPICS_MAX {
                 return Err(Fault::precondition(format!(
-                    "`{text}` matches more than {PULLED_TOPICS_MAX} topics; pull with narrower patterns"
+                    "`{text}` matches more than {PULLED_TOPICS_MAX} topics; pull with narrower \
+                     patterns"
                 )));
             }
             by_owner.entry(topic.owner).or_default().push(name.clone());

@@ -52,7 +52,8 @@ async fn at_owner(deps: &QueueDeps, caller: Caller, request: Read) -> Result<Pag
     let partitions = deps.catalog.partitions(&name)?;
     if let Some(first) = partitions.first().filter(|first| **first != name) {
         return Err(Fault::invalid(format!(
-            "topic `{name}` has {} partitions, but a read follows only one; name a partition, such as `{first}`",
+            "topic `{name}` has {} partitions, but a read follows only one; name a partition, such \
+             as `{first}`",
             partitions.len()
         )));
     }

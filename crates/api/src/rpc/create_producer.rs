@@ -42,7 +42,13 @@ pub(super) async fn call(
     let handle = deps.topics.get_or_create(&attached, delivery).await?;
     let stored = handle.identity().delivery;
     if stored != delivery {
-        tracing::info!(%topic, producer = %name, asked = delivery.as_str(), stored = stored.as_str(), "the producer requested a different delivery mode; using the topic's stored mode");
+        tracing::info!(
+            %topic,
+            producer = %name,
+            asked = delivery.as_str(),
+            stored = stored.as_str(),
+            "the producer requested a different delivery mode; using the topic's stored mode"
+        );
     }
     if let Some(choice) = choice {
         schema::adopt(&deps.schemas, &topic, &name, &choice).await?;

@@ -112,7 +112,12 @@ impl Rpc {
 type This = Rpc;
 
 impl ProducerService for Rpc {
-    unary_with_caller!("ProducerService", create_producer, create_producer::call, proto::ProducerRequest => proto::ProducerResponse);
+    unary_with_caller!(
+        "ProducerService",
+        create_producer,
+        create_producer::call,
+        proto::ProducerRequest => proto::ProducerResponse
+    );
     grpc_method!(
         send_message, proto::StreamMessage => proto::MessageResponse,
         |this, context, request| Ok(this.send(&context, request).await?)
@@ -122,16 +127,38 @@ impl ProducerService for Rpc {
 impl ConsumerService for Rpc {
     type ReceiveMessagesStream = RoutedMessages;
 
-    unary!("ConsumerService", subscribe, subscribe::call, proto::ConsumerRequest => proto::ConsumerResponse);
+    unary!(
+        "ConsumerService",
+        subscribe,
+        subscribe::call,
+        proto::ConsumerRequest => proto::ConsumerResponse
+    );
     grpc_method!(
         receive_messages, proto::ReceiveRequest => RoutedMessages,
         |this, context, request| Ok(Response::new(this.receive(&context, request).await?))
     );
     unary_with_caller!("ConsumerService", ack, ack::call, proto::AckRequest => proto::AckResponse);
-    unary_with_caller!("ConsumerService", nack, nack::call, proto::NackRequest => proto::NackResponse);
-    unary_with_caller!("ConsumerService", extend_visibility, extend_visibility::call, proto::ExtendVisibilityRequest => proto::ExtendVisibilityResponse);
-    unary_with_caller!("ConsumerService", report_progress, report_progress::call, proto::ReportProgressRequest => proto::ReportProgressResponse);
-    unary!("ConsumerService", cancel_task_tree, cancel_task_tree::call, proto::CancelTaskTreeRequest => proto::CancelTaskTreeResponse);
+    unary_with_caller!(
+        "ConsumerService", nack, nack::call, proto::NackRequest => proto::NackResponse
+    );
+    unary_with_caller!(
+        "ConsumerService",
+        extend_visibility,
+        extend_visibility::call,
+        proto::ExtendVisibilityRequest => proto::ExtendVisibilityResponse
+    );
+    unary_with_caller!(
+        "ConsumerService",
+        report_progress,
+        report_progress::call,
+        proto::ReportProgressRequest => proto::ReportProgressResponse
+    );
+    unary!(
+        "ConsumerService",
+        cancel_task_tree,
+        cancel_task_tree::call,
+        proto::CancelTaskTreeRequest => proto::CancelTaskTreeResponse
+    );
 }
 
 impl Discovery for Rpc {
@@ -146,7 +173,12 @@ impl Discovery for Rpc {
 }
 
 impl HealthCheck for Rpc {
-    unary_with_caller!("HealthCheck", health_check, health_check::call, proto::HealthCheckRequest => proto::HealthCheckResponse);
+    unary_with_caller!(
+        "HealthCheck",
+        health_check,
+        health_check::call,
+        proto::HealthCheckRequest => proto::HealthCheckResponse
+    );
 }
 
 impl StorageService for Rpc {

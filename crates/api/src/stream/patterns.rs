@@ -55,8 +55,8 @@ impl Patterns {
     ) -> Result<(), Fault> {
         if self.subscriptions.len() >= PATTERNS_MAX {
             return Err(Fault::exhausted(format!(
-                "one session can have {PATTERNS_MAX} patterns; open another, or use a wider one than \
-                 `{pattern}`"
+                "one session can have {PATTERNS_MAX} patterns; open another, or use a wider one \
+                 than `{pattern}`"
             )));
         }
         // A client repeats a pattern after it has lost the pattern's topics, so match from the

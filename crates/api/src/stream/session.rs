@@ -145,8 +145,11 @@ impl SessionReader {
             tokio::select! {
                 biased;
                 // A task that panicked has been logged; the client's request times out.
-                Some(done) = self.background.join_next() => done.into_iter().for_each(|done| self.handle_result(done)),
-                requests = self.outbox.reattach_requests() => requests.into_iter().for_each(|queue| self.reattach(queue)),
+                Some(done) = self.background.join_next() => done.into_iter().for_each(
+                    |done| self.handle_result(done)
+                ),
+                requests = self.outbox.reattach_requests() =>
+                    requests.into_iter().for_each(|queue| self.reattach(queue)),
                 Ok(()) = self.topic_created.changed(), if !self.patterns.is_empty() => {}
                 frame = incoming.next() => match frame? {
                     Some(frame) => self.handle_frame(frame).await?,

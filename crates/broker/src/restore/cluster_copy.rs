@@ -62,7 +62,10 @@ pub(super) async fn copy(
                     let why = format!("there is no such log, and `{topic}` depends on it");
                     return Err(RestoreFailed::NotCopied { location, why });
                 }
-                tracing::warn!(broker = %owner, "a broker has uploaded no log; its topics are empty in the copy");
+                tracing::warn!(
+                    broker = %owner,
+                    "a broker has uploaded no log; its topics are empty in the copy"
+                );
                 continue;
             }
             Err(error) => return Err(restore_failed(error, mode)),

@@ -27,7 +27,8 @@ impl Catalog {
             && is_history_topic(&name)
         {
             return Err(Fault::precondition(format!(
-                "`{name}` is reserved for the history of a queue; change or delete that queue instead"
+                "`{name}` is reserved for the history of a queue; change or delete that queue \
+                 instead"
             )));
         }
         match change {
@@ -133,8 +134,8 @@ impl Catalog {
             check_task(&task)?;
             if task.deliver_at.is_some() {
                 return Err(Fault::invalid(
-                    "a schedule cannot have `x-danube-deliver-at-ms`, which names a single time; shift \
-                     its firings with `cron`",
+                    "a schedule cannot have `x-danube-deliver-at-ms`, which names a single time; \
+                     shift its firings with `cron`",
                 ));
             }
         }

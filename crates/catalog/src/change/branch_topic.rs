@@ -30,7 +30,8 @@ pub(super) const OUTCOMES: &[&str] = &[
 ///     target: TopicName::parse("/default/jobs-again")?,
 ///     ends: vec![Offset(700)],
 /// };
-/// let fault = Catalog::default().apply(&Command::new(branch.into(), WallMs(5))).expect_err("no such topic");
+/// let applied = Catalog::default().apply(&Command::new(branch.into(), WallMs(5)));
+/// let fault = applied.expect_err("no such topic");
 /// assert_eq!(fault.kind, FaultKind::NotFound);
 /// # Ok::<(), danube_core::Fault>(())
 /// ```

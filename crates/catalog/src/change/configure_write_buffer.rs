@@ -24,7 +24,8 @@ pub(super) const OUTCOMES: &[&str] = &[
 /// # use danube_core::{FaultKind, WallMs};
 /// let buffer = WriteBuffer::of_profile(vec!["redis://127.0.0.1:6379".into()], Some("dev"))?;
 /// let configure = ConfigureWriteBuffer { buffer: Some(buffer) };
-/// let fault = Catalog::default().apply(&Command::new(configure.into(), WallMs(5))).expect_err("no store");
+/// let applied = Catalog::default().apply(&Command::new(configure.into(), WallMs(5)));
+/// let fault = applied.expect_err("no store");
 /// assert_eq!(fault.kind, FaultKind::Precondition);
 /// # Ok::<(), danube_core::Fault>(())
 /// ```

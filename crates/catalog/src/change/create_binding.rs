@@ -20,7 +20,8 @@ pub(super) const OUTCOMES: &[&str] = &[
 /// ```
 /// # use danube_catalog::{Catalog, access::Permission, change::*, security::*};
 /// # use danube_core::{BindingId, PrincipalName, RoleName, TopicName, WallMs};
-/// let shop = Principal { kind: PrincipalKind::ServiceAccount, name: PrincipalName::parse("shop")? };
+/// let shop =
+///     Principal { kind: PrincipalKind::ServiceAccount, name: PrincipalName::parse("shop")? };
 /// let binding = Binding {
 ///     id: BindingId::parse("shop-writes")?,
 ///     principal: shop.clone(),

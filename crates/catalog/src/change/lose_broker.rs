@@ -23,7 +23,8 @@ pub const LOSE_TOPICS_MAX: usize = 1_024;
 /// # use danube_catalog::{Catalog, change::*};
 /// # use danube_core::{FaultKind, NodeId, WallMs};
 /// let lose = LoseBroker { broker: NodeId(7) };
-/// let fault = Catalog::default().apply(&Command::new(lose.into(), WallMs(5))).expect_err("no such broker");
+/// let applied = Catalog::default().apply(&Command::new(lose.into(), WallMs(5)));
+/// let fault = applied.expect_err("no such broker");
 /// assert_eq!(fault.kind, FaultKind::NotFound);
 /// ```
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

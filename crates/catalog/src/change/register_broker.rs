@@ -19,7 +19,13 @@ pub(super) const OUTCOMES: &[&str] =
 /// # use danube_catalog::{Catalog, BrokerAddresses, change::*};
 /// # use danube_core::{NodeId, WallMs};
 /// let text = |port| format!("http://a:{port}");
-/// let at = BrokerAddresses { broker: text(6650), admin: text(6650), http: text(8080), raft: "a:7650".into(), proxy: None };
+/// let at = BrokerAddresses {
+///     broker: text(6650),
+///     admin: text(6650),
+///     http: text(8080),
+///     raft: "a:7650".into(),
+///     proxy: None,
+/// };
 /// let register = RegisterBroker { at, level: LEVEL, drained: false };
 /// let mut catalog = Catalog::default();
 /// catalog.apply(&Command::new(register.into(), WallMs(5)).from_node(NodeId(7)))?;

@@ -39,7 +39,8 @@ pub const TAGS_MAX: usize = 64;
 ///     subject: SubjectName::parse("greetings")?,
 ///     schema_type: SchemaType::String,
 ///     definition: "".into(),
-///     fingerprint: "sha256:473287f8298dba7163a897908958f7c0eae733e25d2e027992ea2edc9bed2fa8".into(),
+///     fingerprint: "sha256:473287f8298dba7163a897908958f7c0eae733e25d2e027992ea2edc9bed2fa8"
+///         .into(),
 ///     references: Default::default(),
 ///     description: "".into(),
 ///     created_by: "docs".into(),

@@ -22,7 +22,8 @@ pub(super) const OUTCOMES: &[&str] = &[
 /// ```
 /// # use danube_catalog::{Catalog, change::*};
 /// # use danube_core::{Epoch, FaultKind, NodeId, TopicId, WallMs};
-/// let release = ReleaseTopic { topic: TopicId(1), epoch: Epoch(1), to: Some(NodeId(2)), handover: None };
+/// let release =
+///     ReleaseTopic { topic: TopicId(1), epoch: Epoch(1), to: Some(NodeId(2)), handover: None };
 /// let command = Command::new(release.into(), WallMs(5));
 /// let fault = Catalog::default().apply(&command).expect_err("no such topic");
 /// assert_eq!(fault.kind, FaultKind::NotFound);

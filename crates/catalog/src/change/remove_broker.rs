@@ -17,7 +17,8 @@ pub(super) const OUTCOMES: &[&str] =
 /// # use danube_catalog::{Catalog, change::*};
 /// # use danube_core::{FaultKind, NodeId, WallMs};
 /// let remove = RemoveBroker { broker: NodeId(7) };
-/// let fault = Catalog::default().apply(&Command::new(remove.into(), WallMs(5))).expect_err("no such broker");
+/// let applied = Catalog::default().apply(&Command::new(remove.into(), WallMs(5)));
+/// let fault = applied.expect_err("no such broker");
 /// assert_eq!(fault.kind, FaultKind::NotFound);
 /// ```
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

@@ -17,7 +17,8 @@ pub(super) const OUTCOMES: &[&str] = &["set", "too long: invalid", "unknown brok
 /// # use danube_core::{FaultKind, NodeId, WallMs};
 /// let state = BrokerState::Draining;
 /// let drain = SetBrokerState { broker: NodeId(7), state, reason: "a new disk".into() };
-/// let fault = Catalog::default().apply(&Command::new(drain.into(), WallMs(5))).expect_err("no such broker");
+/// let applied = Catalog::default().apply(&Command::new(drain.into(), WallMs(5)));
+/// let fault = applied.expect_err("no such broker");
 /// assert_eq!(fault.kind, FaultKind::NotFound);
 /// ```
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

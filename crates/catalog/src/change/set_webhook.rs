@@ -101,7 +101,8 @@ impl SetWebhook {
                 Ok(NewSubscription { kind: existing.kind, starts: BTreeMap::new() })
             }
             (Some(_), Some(_)) => Err(Fault::already_exists(format!(
-                "subscription `{subscription}` of topic `{topic}` exists; change it with `danube ctl topics set-webhook`"
+                "subscription `{subscription}` of topic `{topic}` exists; change it with `danube \
+                 ctl topics set-webhook`"
             ))),
             (None, None) => Err(Fault::not_found(format!(
                 "topic `{topic}` has no subscription `{subscription}`"

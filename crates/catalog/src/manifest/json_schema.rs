@@ -19,7 +19,8 @@ pub fn json_schema() -> Value {
             "apiVersion": {"const": "danube/v1"},
             "metadata": object("", json!({"owner": {
                 "type": "string",
-                "description": "The manifest's owner. --prune deletes objects that this owner applied earlier and no longer declares",
+                "description": "The manifest's owner. --prune deletes objects that this owner \
+                    applied earlier and no longer declares",
                 "default": "apply",
             }}), &[]),
             "namespaces": {"type": "array", "items": {"anyOf": [
@@ -31,20 +32,28 @@ pub fn json_schema() -> Value {
             "topics": {"type": "array", "items": topic(&policies)},
             "roles": {"type": "array", "items": role()},
             "bindings": {"type": "array", "items": binding()},
-            "shared_fs": object("Remote storage for the log, in a shared directory that survives the loss of a broker's machine", json!({
+            "shared_fs": object("Remote storage for the log, in a shared directory that survives \
+                the loss of a broker's machine", json!({
                 "root": {"type": "string", "description": "Path of the shared directory"},
                 "persistence": new_topics(),
                 "force": {"type": "boolean", "default": false,
-                    "description": "Change the storage even if topics depend on the current one for durability"},
+                    "description": "Change the storage even if topics depend on the current one \
+                        for durability"},
             }), &["root"]),
             "object_store": object("Remote storage for the log, in an object store", json!({
                 "backend": {"enum": ["s3", "gcs", "azblob", "filesystem"]},
-                "root": {"type": "string", "description": "The bucket, optionally followed by a key prefix"},
-                "options": {"type": "object", "additionalProperties": {"type": ["string", "number", "boolean"]},
-                    "description": "Connection options and credentials, such as region, endpoint, access_key, secret_key"},
+                "root": {
+                    "type": "string",
+                    "description": "The bucket, optionally followed by a key prefix"
+                },
+                "options": {"type": "object",
+                    "additionalProperties": {"type": ["string", "number", "boolean"]},
+                    "description": "Connection options and credentials, such as region, endpoint, \
+                        access_key, secret_key"},
                 "persistence": new_topics(),
                 "force": {"type": "boolean", "default": false,
-                    "description": "Change the storage even if topics depend on the current one for durability"},
+                    "description": "Change the storage even if topics depend on the current one \
+                        for durability"},
             }), &["backend", "root"]),
             "write_buffer": write_buffer(),
             "load_manager": load_manager(),
@@ -59,12 +68,22 @@ pub fn json_schema() -> Value {
 fn write_buffer() -> Value {
     let keys = json!({
         "enabled": {"type": "boolean"},
-        "endpoints": {"type": "array", "items": {"type": "string"}, "description": "URLs of the write buffer's servers, such as redis://buffer.example:6379"},
+        "endpoints": {
+            "type": "array",
+            "items": {"type": "string"},
+            "description": "URLs of the write buffer's servers, such as redis://buffer.example:6379"
+        },
         "profile": {"enum": ["ha", "dev"]},
-        "wait_replicas": count("Number of replicas that must confirm a publish before it is acknowledged"),
-        "wait_timeout_ms": count("How long to wait for the replicas' confirmation, in milliseconds"),
+        "wait_replicas": count(
+            "Number of replicas that must confirm a publish before it is acknowledged"
+        ),
+        "wait_timeout_ms": count(
+            "How long to wait for the replicas' confirmation, in milliseconds"
+        ),
         "on_wait_timeout": {"enum": ["fail", "ack"]},
-        "max_cached_closed_segments": count("Ignored: the buffer keeps everything that is not yet in remote storage"),
+        "max_cached_closed_segments": count(
+            "Ignored: the buffer keeps everything that is not yet in remote storage"
+        ),
     });
     object(
         "The write buffer, which holds published messages until they reach remote storage",
@@ -90,7 +109,9 @@ fn load_manager() -> Value {
     let keys = json!({
         "assignment_strategy": {"enum": STRATEGIES, "default": "balanced"},
         "load_report_interval_seconds": number,
-        "rebalancing": object("Whether topics are rebalanced automatically, and how aggressively", rebalancing, &[]),
+        "rebalancing": object(
+            "Whether topics are rebalanced automatically, and how aggressively", rebalancing, &[]
+        ),
     });
     object("How a cluster measures and balances the load of its brokers", keys, &[])
 }
@@ -151,7 +172,10 @@ fn schema_entry() -> Value {
             "subject": {"type": "string"},
             "type": {"enum": ["avro", "json_schema", "protobuf", "string", "number", "bytes"]},
             "definition": {"type": "string", "description": "The schema definition, given inline"},
-            "file": {"type": "string", "description": "Path of a file with the schema definition, relative to the manifest"},
+            "file": {
+                "type": "string",
+                "description": "Path of a file with the schema definition, relative to the manifest"
+            },
             "compatibility": {"enum": ["none", "backward", "forward", "full"]},
             "description": {"type": "string"},
             "tags": {"type": "array", "items": {"type": "string"}},
@@ -176,13 +200,17 @@ fn binding() -> Value {
     object(
         "A role binding: grants roles to a user or service account",
         json!({
-            "id": {"type": "string", "description": "The binding's name, unique within its scope and resource"},
+            "id": {
+                "type": "string",
+                "description": "The binding's name, unique within its scope and resource"
+            },
             "principal": {"type": "string", "pattern": "^(user|service_account):",
                 "description": "user:NAME or service_account:NAME, as named in the tokens"},
             "roles": {"type": "array", "items": {"type": "string"}, "minItems": 1},
             "scope": {"enum": ["cluster", "namespace", "topic"]},
             "resource": {"type": "string",
-                "description": "The namespace name or topic pattern; /agents/** matches all topics in a namespace"},
+                "description": "The namespace name or topic pattern; /agents/** matches all topics \
+                    in a namespace"},
         }),
         &["id", "principal", "roles", "scope"],
     )
@@ -196,39 +224,75 @@ fn topic(policies: &Value) -> Value {
     object(
         "A topic, plain or partitioned",
         json!({
-            "name": {"type": "string", "description": "/namespace/topic, optionally with more path segments"},
-            "intent": {"enum": intents, "description": "The topic's use case, which determines the defaults of its other settings"},
-            "delivery": {"enum": ["Reliable", "NonReliable"], "description": "The delivery mode; needed only without an intent"},
-            "dispatch_strategy": {"enum": ["reliable", "non_reliable"], "description": "Alias of `delivery`"},
-            "partitions": {"type": "integer", "minimum": 1, "maximum": crate::change::PARTITIONS_MAX,
-                "description": "Number of partitions, which can be increased but not reduced. Omit it for a topic without partitions"},
+            "name": {
+                "type": "string",
+                "description": "/namespace/topic, optionally with more path segments"
+            },
+            "intent": {
+                "enum": intents,
+                "description": "The topic's use case, which determines the defaults of its other \
+                    settings"
+            },
+            "delivery": {
+                "enum": ["Reliable", "NonReliable"],
+                "description": "The delivery mode; needed only without an intent"
+            },
+            "dispatch_strategy": {
+                "enum": ["reliable", "non_reliable"], "description": "Alias of `delivery`"
+            },
+            "partitions": {"type": "integer", "minimum": 1,
+                "maximum": crate::change::PARTITIONS_MAX,
+                "description": "Number of partitions, which can be increased but not reduced. Omit \
+                    it for a topic without partitions"},
             "wal_sync": {"enum": ["async", "os_cache_flush", "fsync_batch"],
-                "description": "How far a publish is flushed before it is acknowledged; overrides the intent's default"},
+                "description": "How far a publish is flushed before it is acknowledged; overrides \
+                    the intent's default"},
             "persistence": {"enum": ["wal", "wal_shipped", "wal_buffered", "tier", "replicated"],
-                "description": "Whether messages are stored only on the broker's disk or also on other brokers or in remote storage, and which copy a publish waits for; replicated is another name for tier"},
+                "description": "Whether messages are stored only on the broker's disk or also on \
+                    other brokers or in remote storage, and which copy a publish waits for; \
+                    replicated is another name for tier"},
             "retention": object("", json!({
                 "time": {"type": "string", "description": "7d, 12h, 30m, 45s, 500ms or forever"},
-                "bytes": {"type": ["string", "integer"], "description": "10GiB, 500MB, bytes, or unlimited"},
+                "bytes": {
+                    "type": ["string", "integer"],
+                    "description": "10GiB, 500MB, bytes, or unlimited"
+                },
             }), &[]),
             "dlq": {"anyOf": [
-                {"type": "string", "description": "The dead-letter topic; overrides the intent's default"},
+                {
+                    "type": "string",
+                    "description": "The dead-letter topic; overrides the intent's default"
+                },
                 object("", json!({
                     "topic": {"type": "string"},
                     "create": {"type": "boolean", "default": true,
-                        "description": "Create the dead-letter topic if it is missing; if false, it must already exist"},
+                        "description": "Create the dead-letter topic if it is missing; if false, \
+                            it must already exist"},
                 }), &["topic"]),
             ]},
             "policies": policies,
-            "labels": {"type": "object", "additionalProperties": {"type": ["string", "number", "boolean"]}},
+            "labels": {
+                "type": "object", "additionalProperties": {"type": ["string", "number", "boolean"]}
+            },
             "queue": queue(),
-            "schedules": {"type": "object", "additionalProperties": schedule(), "description": "Recurring messages, keyed by schedule name"},
+            "schedules": {
+                "type": "object",
+                "additionalProperties": schedule(),
+                "description": "Recurring messages, keyed by schedule name"
+            },
             "schema": object("", json!({
                 "subject": {"type": "string"},
                 "validation": {"enum": ["none", "warn", "enforce"]},
                 "payload_validation": {"type": "boolean"},
             }), &["subject"]),
-            "schema_subject": {"type": "string", "description": "Shorthand for `schema` with only a subject"},
-            "storage_mode": {"enum": ["local", "cloud_tiered"], "description": "Alias of `persistence`: local is wal; cloud_tiered is wal_shipped, or wal_buffered with a write buffer"},
+            "schema_subject": {
+                "type": "string", "description": "Shorthand for `schema` with only a subject"
+            },
+            "storage_mode": {
+                "enum": ["local", "cloud_tiered"],
+                "description": "Alias of `persistence`: local is wal; cloud_tiered is wal_shipped, \
+                    or wal_buffered with a write buffer"
+            },
             "subscriptions": {"type": "array", "items": subscription()},
         }),
         &["name"],
@@ -249,12 +313,25 @@ fn queue() -> Value {
 
 fn schedule() -> Value {
     let keys = json!({
-        "cron": {"type": "string", "description": "Cron expression: minute, hour, day, month, weekday, optionally preceded by seconds"},
-        "every": {"type": "string", "description": "A fixed interval to use instead of cron, such as 30s, 5m or 1h"},
-        "timezone": {"type": "string", "default": "UTC", "description": "Time zone of the cron expression, such as Europe/Vienna"},
+        "cron": {
+            "type": "string",
+            "description": "Cron expression: minute, hour, day, month, weekday, optionally \
+                preceded by seconds"
+        },
+        "every": {
+            "type": "string",
+            "description": "A fixed interval to use instead of cron, such as 30s, 5m or 1h"
+        },
+        "timezone": {
+            "type": "string",
+            "default": "UTC",
+            "description": "Time zone of the cron expression, such as Europe/Vienna"
+        },
         "message": {"type": "string", "description": "The payload"},
         "key": {"type": "string", "description": "The routing key"},
-        "attributes": {"type": "object", "additionalProperties": {"type": ["string", "number", "boolean"]}},
+        "attributes": {
+            "type": "object", "additionalProperties": {"type": ["string", "number", "boolean"]}
+        },
     });
     object("A message that the broker publishes on a recurring schedule", keys, &[])
 }
@@ -278,10 +355,13 @@ fn template(policies: &Value) -> Value {
         keys.retain(|key, _| !TOPIC_ONLY_KEYS.contains(&key.as_str()));
     }
     settings["pattern"] = json!({"type": "string",
-        "description": "Topic name pattern: /agents/** matches all topics in a namespace, and * matches one path segment"});
+        "description": "Topic name pattern: /agents/** matches all topics in a namespace, and * \
+            matches one path segment"});
     settings["expires_after_idle"] = json!({"type": "string",
-        "description": "Delete a topic that has no unfinished messages and was unused for this long, such as 1h or 30m"});
-    let about = "A template: the settings for topics that are created automatically on first publish or subscribe";
+        "description": "Delete a topic that has no unfinished messages and was unused for this \
+            long, such as 1h or 30m"});
+    let about = "A template: the settings for topics that are created automatically on first \
+        publish or subscribe";
     object(about, settings, &["pattern"])
 }
 
@@ -290,10 +370,14 @@ fn subscription() -> Value {
         "A subscription, created before its first consumer connects",
         json!({
             "name": {"type": "string"},
-            "type": {"enum": ["exclusive", "shared", "failover", "key_shared"], "default": "shared"},
+            "type": {
+                "enum": ["exclusive", "shared", "failover", "key_shared"], "default": "shared"
+            },
             "start": {"type": "string", "default": "latest",
-                "description": "earliest, latest, offset:N, an RFC 3339 time or a date; used only when the subscription is created"},
-            "failure_policy": object("The retry and dead-letter policy; omitted values are inherited from the topic", json!({
+                "description": "earliest, latest, offset:N, an RFC 3339 time or a date; used only \
+                    when the subscription is created"},
+            "failure_policy": object("The retry and dead-letter policy; omitted values are \
+                inherited from the topic", json!({
                 "max_redelivery_count": count("Re-deliveries after the first delivery"),
                 "ack_timeout_ms": count("How long a consumer may hold a message"),
                 "base_redelivery_delay_ms": count("Delay before the first re-delivery"),

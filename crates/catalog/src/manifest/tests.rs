@@ -739,7 +739,9 @@ quotas: []
     check_problems(
         "- a\n- b\n",
         expect![
-            "m.yml:1: found a list, expected a map with keys: apiVersion, metadata, namespaces, schemas, templates, topics, roles, bindings, shared_fs, object_store, write_buffer, load_manager"
+            "m.yml:1: found a list, expected a map with keys: apiVersion, metadata, namespaces, \
+             schemas, templates, topics, roles, bindings, shared_fs, object_store, write_buffer, \
+             load_manager"
         ],
     );
     check_problems(
@@ -848,7 +850,8 @@ fn the_json_schema_has_the_same_keys_as_the_parser() {
 fn a_changed_storage_secret_is_detected_but_never_shown() {
     let manifest = |secret: &str| {
         format!(
-            "object_store: {{backend: s3, root: b/danube, options: {{region: r, secret_key: {secret}}}}}"
+            "object_store: {{backend: s3, root: b/danube, options: {{region: r, secret_key: \
+             {secret}}}}}"
         )
     };
     let mut catalog = Catalog::default();

@@ -120,7 +120,9 @@ impl Coordinator<'_> {
         tracing::info!(number, location, bytes, uploaded_bytes, "the backup is complete");
         // The catalog has confirmed that no other backup began while the garbage was listed.
         if let Err(fault) = store.delete_garbage(garbage).await.map_err(failed_at(storage)) {
-            tracing::warn!(location, %fault, "cannot delete expired backups; the next backup will retry");
+            tracing::warn!(
+                location, %fault, "cannot delete expired backups; the next backup will retry"
+            );
         }
         Ok(GoodBackup { number, location, begun_at, size })
     }
@@ -238,7 +240,9 @@ impl Coordinator<'_> {
                     return Err(Failure::Final(fault));
                 }
                 Err(Failure::Interrupted(fault)) => {
-                    tracing::debug!(number, attempt, %fault, "the snapshots of a backup do not fit; retrying");
+                    tracing::debug!(
+                        number, attempt, %fault, "the snapshots of a backup do not fit; retrying"
+                    );
                     sleep(SNAPSHOT_RETRY_DELAY).await;
                 }
                 taken => return taken,

@@ -1,6 +1,7 @@
 //! Chooses how this broker reaches each address of another member: directly, or through relays.
 //!
-//! Each address that has been called is probed on a connection of its own. If a link is cut while other brokers
+//! Each address that has been called is probed on a connection of its own. If a link is cut while
+//! other brokers
 //! connect both ends, all calls go through those brokers, and no topic needs to fail over. Calls
 //! between brokers can therefore do without deadlines: a dead link closes its connections.
 

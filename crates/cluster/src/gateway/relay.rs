@@ -130,7 +130,9 @@ impl ConsumerRelay {
                         next = stream.next() => next,
                         () = owner_changed(&self.gateway, &self.topic, *owner) => None,
                         () = self.gateway.stopping.cancelled() => {
-                            return self.end(Status::unavailable("the broker is stopping; connect again"));
+                            return self.end(
+                                Status::unavailable("the broker is stopping; connect again")
+                            );
                         }
                     };
                     match next {

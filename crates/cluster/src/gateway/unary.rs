@@ -68,9 +68,9 @@ pub fn route<'a>(
     })
 }
 
-/// Returns the error for a call of which an earlier attempt may have taken effect. A publisher takes
-/// `Exhausted` to mean that nothing was stored, and would send its messages again with new sequence
-/// numbers.
+/// Returns the error for a call of which an earlier attempt may have taken effect. A publisher
+/// takes `Exhausted` to mean that nothing was stored, and would send its messages again with new
+/// sequence numbers.
 fn after_doubtful_attempt(method: &str, mut error: CallError) -> CallError {
     if method == PUBLISH && error.fault.kind == FaultKind::Exhausted {
         error.fault.kind = FaultKind::Retry;
@@ -152,8 +152,8 @@ impl Routing<'_> {
     }
 
     /// Returns the call's topic and where it is served. A call without one, or an unauthorized one,
-    /// goes to the local handler, which rejects it as if the topic did not exist. It never waits for
-    /// an owner.
+    /// goes to the local handler, which rejects it as if the topic did not exist. It never waits
+    /// for an owner.
     fn destination(&self, view: &Catalog) -> Option<(TopicName, TopicRoute)> {
         let Routing { gateway, access, context, .. } = *self;
         let name = guard::topic_of(self.call.request(), view)?;

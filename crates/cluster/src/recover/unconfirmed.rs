@@ -78,7 +78,13 @@ impl SuffixRecovery {
                 let stored =
                     blocking(move || set_aside.store_messages(id, batch.first, &lines)).await?;
                 let path = stored.map_err(|error| self.not_written(&error))?;
-                tracing::warn!(topic = %left.name, count, path = %path.display(), "set aside messages that a failover left on this broker; it has no record of acknowledging them");
+                tracing::warn!(
+                    topic = %left.name,
+                    count,
+                    path = %path.display(),
+                    "set aside messages that a failover left on this broker; it has no record of \
+                     acknowledging them"
+                );
             }
             *left.next = batch.next;
         }

@@ -70,7 +70,8 @@ impl StorageChecks {
             }
         };
         Err(Fault::precondition(storage.redact(&format!(
-            "the brokers do not share the storage at {}, so topics could not fail over: {}. {remedy}",
+            "the brokers do not share the storage at {}, so topics could not fail over: {}. \
+             {remedy}",
             storage.root,
             problems.join("; ")
         ))))

@@ -36,17 +36,36 @@ pub(super) async fn show(
         }
         (search(who, on))
         @if bindings.is_empty() {
-            p.notice { @if who.or(on).is_some() { "No role bindings match this search." } @else { "There are no role bindings yet." } }
+            p.notice {
+                @if who.or(on).is_some() {
+                    "No role bindings match this search."
+                } @else { "There are no role bindings yet." }
+            }
         } @else { (table(shared, &bindings, &roles.data)) }
         div.actions {
-            (form::link(expect_op(("security bindings", "create")), &[("principal_name", who.unwrap_or_default()), ("resource", on.unwrap_or_default())], HERE, "Grant a role"))
-            (form::link(expect_op(("security", "check")), &[("principal", who.unwrap_or_default()), ("resource", on.unwrap_or_default())], HERE, "Check a permission"))
+            (form::link(
+                expect_op(("security bindings", "create")),
+                &[
+                    ("principal_name", who.unwrap_or_default()),
+                    ("resource", on.unwrap_or_default())
+                ],
+                HERE,
+                "Grant a role"
+            ))
+            (form::link(
+                expect_op(("security", "check")),
+                &[("principal", who.unwrap_or_default()), ("resource", on.unwrap_or_default())],
+                HERE,
+                "Check a permission"
+            ))
             (form::link(expect_op(("security tokens", "issue")), &[], HERE, "Issue a token"))
             (form::link(expect_op(("security tokens", "revoke")), &[], HERE, "Revoke tokens …"))
         }
         h2 { "Roles" }
         (table_of_roles(shared, &roles.data))
-        div.actions { (form::link(expect_op(("security roles", "create")), &[], HERE, "Create a role")) }
+        div.actions {
+            (form::link(expect_op(("security roles", "create")), &[], HERE, "Create a role"))
+        }
     };
     Ok(ConsolePage {
         title: "Access".to_owned(),
@@ -60,8 +79,14 @@ pub(super) async fn show(
 fn search(who: Option<&str>, on: Option<&str>) -> Markup {
     html! {
         form.search method="get" action=(HERE) {
-            div { label for="who" { "Principal" } input #who type="search" name="who" value=[who] placeholder="ann" autocomplete="off" spellcheck="false"; }
-            div { label for="on" { "Topic or namespace" } input #on type="search" name="on" value=[on] placeholder="/agents/tasks" autocomplete="off" spellcheck="false"; }
+            div {
+                label for="who" { "Principal" } input #who type="search" name="who"
+                value=[who] placeholder="ann" autocomplete="off" spellcheck="false";
+            }
+            div {
+                label for="on" { "Topic or namespace" } input #on type="search" name="on"
+                value=[on] placeholder="/agents/tasks" autocomplete="off" spellcheck="false";
+            }
             button.action type="submit" { "Search" }
         }
     }
@@ -74,18 +99,37 @@ fn table(shared: &ConsoleState, bindings: &[Binding], roles: &[Role]) -> Markup 
     };
     html! {
         table.cards {
-            (table_header("Role bindings", &["Principal", "Roles", "Resource", "Binding", "Action"]))
+            (table_header(
+                "Role bindings", &["Principal", "Roles", "Resource", "Binding", "Action"]
+            ))
             tbody { @for binding in bindings {
                 tr {
                     th scope="row" {
                         (binding.principal_name)
-                        span.under { @if binding.principal_type == "user" { "user" } @else { "service account" } }
+                        span.under {
+                            @if binding.principal_type == "user" { "user" }
+                            @else { "service account" }
+                        }
                     }
-                    td.chips data-label="Roles" { @for name in &binding.role_names { span title=[permissions(name)] { (name) } " " } }
+                    td.chips data-label="Roles" {
+                        @for name in &binding.role_names {
+                            span title=[permissions(name)] { (name) } " "
+                        }
+                    }
                     td data-label="Resource" { (binding_scope(binding)) }
                     td data-label="Binding" { (binding.id) }
                     td data-label="Action" {
-                        (button(shared, expect_op(("security bindings", "delete")), &[("id", &binding.id), ("scope", &binding.scope), ("resource", &binding.resource_name)], HERE, "Delete …"))
+                        (button(
+                            shared,
+                            expect_op(("security bindings", "delete")),
+                            &[
+                                ("id", &binding.id),
+                                ("scope", &binding.scope),
+                                ("resource", &binding.resource_name)
+                            ],
+                            HERE,
+                            "Delete …"
+                        ))
                     }
                 }
             } }
@@ -116,7 +160,15 @@ fn table_of_roles(shared: &ConsoleState, roles: &[Role]) -> Markup {
                     td data-label="Permissions" { (role.permissions.join(", ")) }
                     td data-label="Action" {
                         @if role.system { (chip(StatusLevel::Info, "built in")) }
-                        @else { (button(shared, expect_op(("security roles", "delete")), &[("name", &role.name)], HERE, "Delete …")) }
+                        @else {
+                            (button(
+                                shared,
+                                expect_op(("security roles", "delete")),
+                                &[("name", &role.name)],
+                                HERE,
+                                "Delete …"
+                            ))
+                        }
                     }
                 }
             } }

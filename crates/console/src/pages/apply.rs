@@ -12,7 +12,8 @@ use crate::state::ConsoleState;
 use maud::{Markup, html};
 use serde_json::{Value, json};
 
-const EXAMPLE: &str = "namespaces:\n  - agents\ntopics:\n  - name: /agents/tasks\n    intent: task_queue\n    partitions: 6\n";
+const EXAMPLE: &str = "namespaces:\n  - agents\ntopics:\n  - name: /agents/tasks\n    intent: \
+    task_queue\n    partitions: 6\n";
 
 /// Builds the page on which a manifest is entered.
 pub(crate) fn form(shared: &ConsoleState, manifest: &str) -> ConsolePage {
@@ -21,8 +22,8 @@ pub(crate) fn form(shared: &ConsoleState, manifest: &str) -> ConsolePage {
         title: "Apply a manifest".to_owned(),
         section: "/apply",
         body: html! {
-            p.lead { "A manifest declares namespaces, schemas, templates, topics and subscriptions. \
-                 You see a plan first; nothing changes until you apply it." }
+            p.lead { "A manifest declares namespaces, schemas, templates, topics and \
+                subscriptions. You see a plan first; nothing changes until you apply it." }
             (fields(shared, manifest))
             div.actions {
                 (form::link(export, &[], "/apply", "Export as a manifest"))
@@ -40,7 +41,8 @@ fn fields(shared: &ConsoleState, manifest: &str) -> Markup {
             (form::csrf_field(shared))
             div.field {
                 label for="manifest" { "Manifest, in YAML or JSON" }
-                textarea #manifest name="manifest" rows="14" spellcheck="false" required placeholder=(EXAMPLE) { "\n" (manifest) }
+                textarea #manifest name="manifest" rows="14" spellcheck="false"
+                required placeholder=(EXAMPLE) { "\n" (manifest) }
             }
             div.actions { button.action type="submit" { "Plan" } }
         }
@@ -71,14 +73,21 @@ pub(crate) async fn plan(
             @if data.refused { (chip(StatusLevel::Bad, "Cannot be applied")) }
             @else if changes == 0 { (chip(StatusLevel::Good, "Nothing to do")) }
             @else { (chip(StatusLevel::Info, "Planned")) }
-            " " (summary.create) " to create, " (summary.update) " to update, " (summary.prune) " to prune, "
+            " " (summary.create) " to create, " (summary.update) " to update, " (summary.prune)
+            " to prune, "
             (summary.unchanged) " unchanged"
-            @if summary.conflict + summary.blocked > 0 { ", " (summary.conflict) " in conflict, " (summary.blocked) " blocked" }
+            @if summary.conflict + summary.blocked > 0 {
+                ", " (summary.conflict) " in conflict, " (summary.blocked) " blocked"
+            }
             ". Owner: " (data.owner) "."
         }
         ol.plan { @for item in &data.items { (plan_item(item)) } }
         @if !data.undeclared.is_empty() {
-            p.quiet { (count(data.undeclared.len() as u64, "object", "objects")) " no longer declared by this owner: " (data.undeclared.join(", ")) ". " code { "danube ctl apply --prune" } " removes them." }
+            p.quiet {
+                (count(data.undeclared.len() as u64, "object", "objects"))
+                " no longer declared by this owner: " (data.undeclared.join(", ")) ". "
+                code { "danube ctl apply --prune" } " removes them."
+            }
         }
         @if changes > 0 && !data.refused {
             form method="post" action=(form::path(op)) {
@@ -87,7 +96,9 @@ pub(crate) async fn plan(
                 input type="hidden" name="then" value="/topics";
                 div.actions {
                     @if shared.access == Access::On { button.action type="submit" { "Apply" } }
-                    @else { span.notice { "The console is read-only. Apply the manifest in a shell." } }
+                    @else {
+                        span.notice { "The console is read-only. Apply the manifest in a shell." }
+                    }
                 }
             }
         }
@@ -117,7 +128,8 @@ fn plan_item(item: &PlanItem) -> Markup {
         li class={ "plan-" (item.action) } {
             p {
                 span.sign aria-hidden="true" { (sign) } " "
-                @if item.action == "unchanged" { span.quiet { "unchanged" } } @else { (chip(level, &item.action)) }
+                @if item.action == "unchanged" { span.quiet { "unchanged" } }
+                @else { (chip(level, &item.action)) }
                 " " (item.kind) " " strong { (item.name) }
                 @if let Some(at) = &item.at { span.quiet { " (" (at) ")" } }
             }
@@ -125,7 +137,9 @@ fn plan_item(item: &PlanItem) -> Markup {
                 ul { @for field in &item.fields { li { (change(field)) } } }
             }
             @if let Some(why) = &item.why { p { (sentence(why)) } }
-            @for warning in &item.warnings { p { (chip(StatusLevel::Warn, "Warning")) " " (sentence(warning)) } }
+            @for warning in &item.warnings {
+                p { (chip(StatusLevel::Warn, "Warning")) " " (sentence(warning)) }
+            }
         }
     }
 }

@@ -44,7 +44,9 @@ pub(super) async fn show(shared: &ConsoleState) -> Result<ConsolePage, ConsoleEr
         tabs: super::broker_tabs("/broker"),
         live: Some(live),
         body: html! {
-            div.actions { (form::link(expect_op(("brokers", "logs")), &[], "/broker", "Search the log")) }
+            div.actions {
+                (form::link(expect_op(("brokers", "logs")), &[], "/broker", "Search the log"))
+            }
             (members(&cluster.data))
         },
         commands: vec![cluster.command, connected.command, logged.command],
@@ -63,12 +65,23 @@ fn summary(shared: &ConsoleState, cluster: &Cluster, data: &BrokerOverview) -> M
     };
     html! {
         dl.rows {
-            div { dt { "Broker" } dd { (data.broker_id) ", version " (data.version) ", " (cluster.mode) } }
-            div { dt { "Uptime" } dd { (span(data.now.saturating_sub(data.started_at))) ", since " (time(data.started_at)) } }
+            div {
+                dt { "Broker" }
+                dd { (data.broker_id) ", version " (data.version) ", " (cluster.mode) }
+            }
+            div {
+                dt { "Uptime" }
+                dd {
+                    (span(data.now.saturating_sub(data.started_at))) ", since "
+                    (time(data.started_at))
+                }
+            }
             div { dt { "On disk" } dd {
                 (bytes(log.bytes)) " in " (count(log.files, "file", "files")) ", "
                 @if log.failures == 0 { "no failed writes" }
-                @else { (chip(StatusLevel::Bad, &number(log.failures))) " failed writes since startup" }
+                @else {
+                    (chip(StatusLevel::Bad, &number(log.failures))) " failed writes since startup"
+                }
             } }
             div { dt { "This console" } dd { (access) } }
         }
@@ -87,7 +100,9 @@ fn connections(connected: &ConnectionList) -> Markup {
                 ))
                 tbody { @for client in &connected.connections { (connection(client)) } }
             }
-            @if connected.total > shown { p { (shown) " of " (number(connected.total)) " are shown." } }
+            @if connected.total > shown {
+                p { (shown) " of " (number(connected.total)) " are shown." }
+            }
         }
     }
 }
@@ -95,7 +110,11 @@ fn connections(connected: &ConnectionList) -> Markup {
 fn connection(client: &Connection) -> Markup {
     let more = |named: usize, total: u64| {
         let more = total.saturating_sub(named as u64);
-        html! { @if total == 0 { "—" } @else if more > 0 { span.under { "and " (number(more)) " more" } } }
+        html! {
+            @if total == 0 { "—" } @else if more > 0 {
+                span.under { "and " (number(more)) " more" }
+            }
+        }
     };
     html! {
         tr {
@@ -112,7 +131,10 @@ fn connection(client: &Connection) -> Markup {
             }
             td data-label="Consumes" {
                 @for consumed in &client.consumes {
-                    div { (links::subscription(&consumed.topic, &consumed.subscription)) " of " (consumed.topic) }
+                    div {
+                        (links::subscription(&consumed.topic, &consumed.subscription)) " of "
+                        (consumed.topic)
+                    }
                 }
                 (more(client.consumes.len(), client.consumes_total))
             }
@@ -124,7 +146,9 @@ fn warnings(lines: &[LogLine]) -> Markup {
     html! {
         section aria-labelledby="warnings" {
             h2 #warnings { "Recent warnings" }
-            @if lines.is_empty() { p { (chip(StatusLevel::Good, "None")) " The broker has logged no warnings." } }
+            @if lines.is_empty() {
+                p { (chip(StatusLevel::Good, "None")) " The broker has logged no warnings." }
+            }
             @else {
                 table.cards {
                     (table_header("Warnings, newest first", &["Time (UTC)", "Level", "Message"]))
@@ -132,11 +156,17 @@ fn warnings(lines: &[LogLine]) -> Markup {
                         tr {
                             td.word data-label="Time" { (table_time(line.at)) }
                             td.chips data-label="Level" {
-                                (chip(if line.level == "ERROR" { StatusLevel::Bad } else { StatusLevel::Warn }, &line.level.to_lowercase()))
+                                (chip(
+                                    if line.level == "ERROR" { StatusLevel::Bad }
+                                    else { StatusLevel::Warn },
+                                    &line.level.to_lowercase()
+                                ))
                             }
                             td.long data-label="Message" {
                                 (line.message)
-                                @for (name, value) in &line.fields { span.under { (name) ": " (value) } }
+                                @for (name, value) in &line.fields {
+                                    span.under { (name) ": " (value) }
+                                }
                             }
                         }
                     } }

@@ -82,7 +82,13 @@ async fn charts(
 fn current_values(specs: &[ChartSpec]) -> Markup {
     html! {
         dl.tiles { @for (name, unit, value, _) in specs { @if let Some(value) = *value {
-            div { dt { (name) } dd { @if matches!(unit, Unit::PerSecond) { (rate(value)) } @else { (number(value as u64)) } } }
+            div {
+                dt { (name) }
+                dd {
+                    @if matches!(unit, Unit::PerSecond) { (rate(value)) }
+                    @else { (number(value as u64)) }
+                }
+            }
         } } }
     }
 }

@@ -71,7 +71,9 @@ fn backups(state: &Backups) -> Markup {
         section aria-labelledby="backups" {
             h2 #backups { "Backups" }
             @match &state.last_good {
-                Some(good) => p { "The last good backup is " (span(good.age_ms)) " old, at " (good.location) "." },
+                Some(good) => p {
+                    "The last good backup is " (span(good.age_ms)) " old, at " (good.location) "."
+                },
                 None => p { "There is no backup." },
             }
             @if let Some(failure) = &state.last_failure {
@@ -91,7 +93,10 @@ fn brokers(
         section aria-labelledby="brokers" {
             h2 #brokers { "Brokers" }
             table.cards {
-                (table_header("Brokers", &["Broker", "State", "Role", "#Topics", "#Local-only topics", "#Load", "Action"]))
+                (table_header(
+                    "Brokers",
+                    &["Broker", "State", "Role", "#Topics", "#Local-only topics", "#Load", "Action"]
+                ))
                 tbody { @for member in members { (broker(shared, member, distribution)) } }
             }
         }
@@ -122,13 +127,19 @@ fn broker(
     html! {
         tr {
             th scope="row" { (id) span.under { (member.address) } }
-            td.chips data-label="State" { (chip(level, &member.state)) span.under { (member.reason) } }
+            td.chips data-label="State" {
+                (chip(level, &member.state)) span.under { (member.reason) }
+            }
             td data-label="Role" { (member.role) }
             td.n data-label="Topics" {
-                a href=(with_query(&form::path(expect_op(("topics", "list"))), &[("broker", &id)])) { (number(member.topics)) }
+                a href=(with_query(
+                    &form::path(expect_op(("topics", "list"))), &[("broker", &id)]
+                )) { (number(member.topics)) }
             }
             (number_cell("Local-only topics", &number(member.pinned)))
-            (number_cell("Load", &load.map_or("—".to_owned(), |entry| format!("{:.2}", entry.load))))
+            (number_cell(
+                "Load", &load.map_or("—".to_owned(), |entry| format!("{:.2}", entry.load))
+            ))
             td data-label="Action" { (action) }
         }
     }
@@ -141,7 +152,10 @@ fn moving(moves: &Moves) -> Markup {
             @if moves.moves.is_empty() { p { "No topics are being moved." } }
             @else {
                 table.cards {
-                    (table_header("Topics being moved to another broker", &["Topic", "From", "To", "Since", "Waiting for"]))
+                    (table_header(
+                        "Topics being moved to another broker",
+                        &["Topic", "From", "To", "Since", "Waiting for"]
+                    ))
                     tbody { @for topic_move in &moves.moves { tr {
                         th scope="row" { (links::topic(&topic_move.topic)) }
                         td data-label="From" { (topic_move.from) }
@@ -150,7 +164,9 @@ fn moving(moves: &Moves) -> Markup {
                         td data-label="Waiting for" { (topic_move.waits_for) }
                     } } }
                 }
-                @if moves.total > moves.moves.len() as u64 { p { (number(moves.total)) " in total." } }
+                @if moves.total > moves.moves.len() as u64 {
+                    p { (number(moves.total)) " in total." }
+                }
             }
         }
     }

@@ -29,7 +29,8 @@ const INTENT_CHOICES: [IntentChoice; 4] = [
     IntentChoice {
         intent: "task_queue",
         name: "Task queue",
-        about: "Each message is a job for one worker, such as sending an email or resizing an image.",
+        about: "Each message is a job for one worker, such as sending an email or resizing an \
+            image.",
         guarantees: &[
             "Each job is completed, or dead-lettered with the reason so that you can edit \
              and replay it",
@@ -87,9 +88,13 @@ pub(super) async fn show(
             input type="hidden" name="arg.namespace" value=(shared.namespace());
             div.field.name {
                 label for="topic" { "Name" }
-                input #topic name="arg.topic" type="text" required autofocus autocomplete="off" autocapitalize="none" spellcheck="false"
+                input #topic name="arg.topic" type="text" required autofocus autocomplete="off"
+                autocapitalize="none" spellcheck="false"
                     placeholder="orders" value=[given("topic")] aria-describedby="topic-help";
-                p.hint #topic-help { code { "orders" } " is created in the namespace " code { (shared.namespace()) } "; " code { "/shop/orders" } " in the namespace " code { "shop" } "." }
+                p.hint #topic-help {
+                    code { "orders" } " is created in the namespace " code { (shared.namespace()) }
+                    "; " code { "/shop/orders" } " in the namespace " code { "shop" } "."
+                }
             }
             fieldset.choices {
                 legend { "Intent" }
@@ -97,7 +102,9 @@ pub(super) async fn show(
             }
             (advanced_options(given, &subjects.unwrap_or_default()))
             div.actions {
-                @if shared.access == Access::On { button.action type="submit" { "Create the topic" } }
+                @if shared.access == Access::On {
+                    button.action type="submit" { "Create the topic" }
+                }
                 @else { p.notice { "The console is read-only. Run this operation in a shell." } }
                 a.action href="/topics" { "Cancel" }
             }
@@ -139,21 +146,29 @@ fn advanced_options(
             summary { "More" }
             div.field {
                 label for="partitions" { "Partitions" }
-                input #partitions name="arg.partitions" type="number" min="1" value=[partitions] placeholder="none" aria-describedby="partitions-help";
-                p.hint #partitions-help { "Needed only if a single topic cannot keep up. Messages are spread over the \
-                     partitions and are ordered within each." }
+                input #partitions name="arg.partitions" type="number" min="1"
+                value=[partitions] placeholder="none" aria-describedby="partitions-help";
+                p.hint #partitions-help { "Needed only if a single topic cannot keep up. Messages \
+                    are spread over the partitions and are ordered within each." }
             }
             div.field {
                 label for="schema" { "Schema" }
                 select #schema name="arg.schema_subject" aria-describedby="schema-help" {
                     option value="" { "none: accept any message" }
                     @for entry in subjects {
-                        option value=(entry.subject) selected[subject.as_deref() == Some(entry.subject.as_str())] { (entry.subject) }
+                        option value=(entry.subject) selected[
+                            subject.as_deref() == Some(entry.subject.as_str())
+                        ] { (entry.subject) }
                     }
                 }
-                p.hint #schema-help { "Messages are validated against the latest version of the schema." }
+                p.hint #schema-help {
+                    "Messages are validated against the latest version of the schema."
+                }
             }
-            p.hint { "For a topic without an intent, or with custom settings, see " a href=(all) { "all options" } "." }
+            p.hint {
+                "For a topic without an intent, or with custom settings, see "
+                a href=(all) { "all options" } "."
+            }
         }
     }
 }

@@ -45,15 +45,23 @@ pub(super) async fn list(shared: &ConsoleState, name: &str) -> Result<ConsolePag
     let is_truncated = waiting >= DEAD_LETTERS_MAX;
     let body = html! {
         p.lead {
-            @if waiting == 0 { (chip(StatusLevel::Good, "No dead letters")) " Messages that fail permanently appear here with the reason, and can be edited \
-                 and replayed." }
+            @if waiting == 0 { (chip(StatusLevel::Good, "No dead letters")) " Messages that fail \
+                permanently appear here with the reason, and can be edited and replayed." }
             @else {
-                (chip(StatusLevel::Warn, &count(waiting, "dead letter pending", "dead letters pending")))
-                @if is_truncated { " Showing the first " (number(DEAD_LETTERS_MAX)) "; replay them to see the rest." }
+                (chip(
+                    StatusLevel::Warn,
+                    &count(waiting, "dead letter pending", "dead letters pending")
+                ))
+                @if is_truncated {
+                    " Showing the first " (number(DEAD_LETTERS_MAX))
+                    "; replay them to see the rest."
+                }
             }
         }
         @if data.replayed_before > 0 {
-            p.quiet { (count(data.replayed_before, "dead letter was", "dead letters were")) " already replayed and " (if data.replayed_before == 1 { "is" } else { "are" }) " not shown. "
+            p.quiet { (count(data.replayed_before, "dead letter was", "dead letters were")) " \
+                already replayed and "
+                (if data.replayed_before == 1 { "is" } else { "are" }) " not shown. "
                 a href=(topic_path(name, &["messages"])) { "All messages of this topic" } }
         }
         @for (number, ((subscription, cause), dead_letters)) in groups.iter().enumerate() {
@@ -63,8 +71,19 @@ pub(super) async fn list(shared: &ConsoleState, name: &str) -> Result<ConsolePag
             section aria-labelledby="all" {
                 h2 #all { "All dead letters" }
                 div.actions {
-                    (button(shared, expect_op(("topics", "replay-dlq")), &[("topic", name)], &topic_path(name, &["dead-letters"]), "Replay all …"))
-                    (form::link(expect_op(("topics", "replay-dlq")), &[("topic", name)], &topic_path(name, &["dead-letters"]), "Replay with options: target topic, rate, attribute filter"))
+                    (button(
+                        shared,
+                        expect_op(("topics", "replay-dlq")),
+                        &[("topic", name)],
+                        &topic_path(name, &["dead-letters"]),
+                        "Replay all …"
+                    ))
+                    (form::link(
+                        expect_op(("topics", "replay-dlq")),
+                        &[("topic", name)],
+                        &topic_path(name, &["dead-letters"]),
+                        "Replay with options: target topic, rate, attribute filter"
+                    ))
                 }
             }
         }
@@ -128,11 +147,21 @@ fn group(
             div.bar {
                 p.quiet {
                     (count(dead_letters.len() as u64, "dead letter", "dead letters"))
-                    @if let Some(subscription) = subscription { ", failed in subscription " strong { (subscription) } }
-                    @if let [to] = targets.as_slice() && !to.is_empty() { "; replays to " (links::topic(to)) }
+                    @if let Some(subscription) = subscription {
+                        ", failed in subscription " strong { (subscription) }
+                    }
+                    @if let [to] = targets.as_slice() && !to.is_empty() {
+                        "; replays to " (links::topic(to))
+                    }
                 }
                 @if dead_letters.len() > 1 {
-                    (button(shared, expect_op(("topics", "replay-dlq")), &fields, &here, "Replay this group …"))
+                    (button(
+                        shared,
+                        expect_op(("topics", "replay-dlq")),
+                        &fields,
+                        &here,
+                        "Replay this group …"
+                    ))
                 }
             }
             table.cards {
@@ -142,7 +171,9 @@ fn group(
                 ))
                 // Newest first, like the other message lists.
                 tbody { @for dead_letter in dead_letters.iter().rev() {
-                    (row(shared, name, dead_letter, bodies.get(&dead_letter.offset), reasons_differ))
+                    (row(
+                        shared, name, dead_letter, bodies.get(&dead_letter.offset), reasons_differ
+                    ))
                 } }
             }
         }
@@ -164,15 +195,26 @@ fn row(
         tr {
             th scope="row" {
                 a href=(path) { "offset\u{a0}" (dead_letter.offset) }
-                @if dead_letter.replay_count > 1 { span.under { "replayed " (count((dead_letter.replay_count - 1).into(), "time", "times")) " before" } }
+                @if dead_letter.replay_count > 1 {
+                    span.under {
+                        "replayed " (count((dead_letter.replay_count - 1).into(), "time", "times"))
+                        " before"
+                    }
+                }
             }
-            td.word data-label="Published" { @if let Some(message) = message { (table_time(message.publish_time)) } }
+            td.word data-label="Published" {
+                @if let Some(message) = message { (table_time(message.publish_time)) }
+            }
             td.n data-label="Attempts" { (message.and_then(attempts).unwrap_or("—")) }
             (links::key(dead_letter.key.as_deref()))
             td.long data-label="Payload" {
                 @if let Some(message) = message { code { (PayloadView::of(message).preview()) } }
-                @if let (true, Some(reason)) = (shows_reason, &dead_letter.reason) { span.under { (truncate_reason(reason)) } }
-                @if let Some(error) = &dead_letter.error { p { (chip(StatusLevel::Warn, "Cannot be replayed yet")) " " (error) } }
+                @if let (true, Some(reason)) = (shows_reason, &dead_letter.reason) {
+                    span.under { (truncate_reason(reason)) }
+                }
+                @if let Some(error) = &dead_letter.error {
+                    p { (chip(StatusLevel::Warn, "Cannot be replayed yet")) " " (error) }
+                }
             }
             td.doing data-label="Actions" {
                 a.action href=(path) { "Edit" }
@@ -219,21 +261,27 @@ pub(super) async fn detail(
             form.fields method="post" action=(form::path(op)) {
                 (form::csrf_field(shared))
                 input type="hidden" name="then" value=(here);
-                @for (name, value) in fields { input type="hidden" name={ "arg." (name) } value=(value); }
+                @for (name, value) in fields {
+                    input type="hidden" name={ "arg." (name) } value=(value);
+                }
                 div.field {
                     label for="payload" { "Payload" }
-                    textarea #payload name="arg.payload" rows="9" spellcheck="false" aria-describedby="payload-help" { "\n" (text) }
-                    p.hint #payload-help { "The edited payload is validated against the target topic's schema and \
-                         replayed with the same key and attributes. The stored dead letter is not \
-                         changed." }
+                    textarea #payload name="arg.payload" rows="9" spellcheck="false"
+                    aria-describedby="payload-help" { "\n" (text) }
+                    p.hint #payload-help { "The edited payload is validated against the target \
+                        topic's schema and replayed with the same key and attributes. The stored \
+                        dead letter is not changed." }
                 }
-                div.actions { button.action type="submit" disabled[!is_allowed] { "Replay with this payload …" } }
+                div.actions {
+                    button.action type="submit"
+                    disabled[!is_allowed] { "Replay with this payload …" }
+                }
             }
         } @else {
             h2 { "Payload" }
             (PayloadView::of(&data).render_full())
-            p.notice { "This payload is not plain text, so it cannot be edited here. It can be replayed \
-                 unchanged." }
+            p.notice { "This payload is not plain text, so it cannot be edited here. It can be \
+                replayed unchanged." }
             div.actions { (button(shared, op, &fields, &here, "Replay unchanged …")) }
         }
         h2 { "Metadata" }

@@ -43,10 +43,15 @@ fn forwarding(edge: &EdgeStatus) -> Markup {
                         (number(edge.forwarded)) " forwarded, " (number(edge.dropped)) " dropped, "
                         (number(edge.dead_lettered)) " dead-lettered"
                     } }
-                    @if let Some(why) = &edge.last_error { div { dt { "Last error" } dd { (why) } } }
+                    @if let Some(why) = &edge.last_error {
+                        div { dt { "Last error" } dd { (why) } }
+                    }
                 }
             } @else {
-                p { "This broker is not an edge. With " code { "--mode edge" } ", a broker forwards a namespace to a cluster." }
+                p {
+                    "This broker is not an edge. With " code { "--mode edge" }
+                    ", a broker forwards a namespace to a cluster."
+                }
             }
         }
     }
@@ -61,10 +66,13 @@ fn mqtt(listener: Option<&MqttStatus>) -> Markup {
                     div { dt { "Address" } dd { (mqtt.address) } }
                     div { dt { "Connections" } dd { (number(mqtt.connections)) } }
                     div { dt { "Since startup" } dd {
-                        (number(mqtt.stored)) " stored, " (number(mqtt.unmapped)) " without a mapping, "
+                        (number(mqtt.stored)) " stored, " (number(mqtt.unmapped))
+                        " without a mapping, "
                         (number(mqtt.refused)) " refused"
                     } }
-                    @if let Some(why) = &mqtt.last_error { div { dt { "Last refusal" } dd { (why) } } }
+                    @if let Some(why) = &mqtt.last_error {
+                        div { dt { "Last refusal" } dd { (why) } }
+                    }
                 }
             } @else {
                 p { "The MQTT listener is off. Turn it on with " code { "--mqtt-addr" } "." }

@@ -34,15 +34,20 @@ fn exporters(processes: &[ExporterProcess]) -> Markup {
             h2 #exporters { "Exporters" }
             @if processes.is_empty() {
                 p {
-                    "No broker runs an exporter. Set " code { "DANUBE_LAKEHOUSE_CONFIG" } ", or run "
+                    "No broker runs an exporter. Set " code { "DANUBE_LAKEHOUSE_CONFIG" }
+                    ", or run "
                     code { "danube-lakehouse" } " on its own."
                 }
             } @else {
                 table.cards {
-                    (table_header("Exporters that brokers run", &["Broker", "State", "#Restarts", "Last exit"]))
+                    (table_header(
+                        "Exporters that brokers run", &["Broker", "State", "#Restarts", "Last exit"]
+                    ))
                     tbody { @for process in processes { tr {
                         th scope="row" { (process.broker_id) }
-                        td.chips data-label="State" { (chip(level(&process.state), &capitalize(&process.state))) }
+                        td.chips data-label="State" {
+                            (chip(level(&process.state), &capitalize(&process.state)))
+                        }
                         (number_cell("Restarts", &number(process.restarts)))
                         td data-label="Last exit" { (process.last_exit.as_deref().unwrap_or("—")) }
                     } } }
@@ -58,21 +63,34 @@ fn exports(status: &LakehouseStatus) -> Markup {
         section aria-labelledby="exports" {
             h2 #exports { "Exported topics" }
             @for broker in &status.unresponsive_brokers {
-                p { (chip(StatusLevel::Warn, "Incomplete")) " Broker " (broker) " does not respond, so its topics are omitted." }
+                p {
+                    (chip(StatusLevel::Warn, "Incomplete")) " Broker " (broker)
+                    " does not respond, so its topics are omitted."
+                }
             }
             @if shown == 0 { p { "No topic is exported." } }
             @else {
-                p { (count(status.lag, "message is", "messages are")) " not yet committed to a table." }
+                p {
+                    (count(status.lag, "message is", "messages are"))
+                    " not yet committed to a table."
+                }
                 table.cards {
-                    (table_header("Exported topics, sorted by lag", &["Topic", "Subscription", "#Cursor", "#Lag"]))
+                    (table_header(
+                        "Exported topics, sorted by lag",
+                        &["Topic", "Subscription", "#Cursor", "#Lag"]
+                    ))
                     tbody { @for export in &status.exports { tr {
                         th scope="row" { (links::topic(&export.topic)) }
-                        td data-label="Subscription" { (links::subscription(&export.topic, &export.subscription)) }
+                        td data-label="Subscription" {
+                            (links::subscription(&export.topic, &export.subscription))
+                        }
                         (number_cell("Cursor", &number(export.cursor)))
                         (number_cell("Lag", &number(export.lag)))
                     } } }
                 }
-                @if status.total > shown { p { (shown) " of " (number(status.total)) " are shown." } }
+                @if status.total > shown {
+                    p { (shown) " of " (number(status.total)) " are shown." }
+                }
             }
         }
     }

@@ -140,7 +140,9 @@ async fn newest(
         @else { (table(topic, &rows)) }
         nav.pager aria-label="Messages" {
             @if !is_newest { a.action href=(here) { "Newest" } }
-            @if has_older { a.action rel="next" href=(with_query(&here, &[("before", &before)])) { "Older" } }
+            @if has_older {
+                a.action rel="next" href=(with_query(&here, &[("before", &before)])) { "Older" }
+            }
             span.quiet { "Browsing does not affect subscriptions." }
         }
     };
@@ -307,7 +309,8 @@ pub(super) fn position_form(
             }
             div.by-time {
                 label for="time" { "Time" }
-                input #time type="datetime-local" step="1" name="time" value=[request.query("time")];
+                input #time type="datetime-local" step="1" name="time"
+                value=[request.query("time")];
             }
             button.action type="submit" { (submit) }
         }
@@ -350,8 +353,12 @@ pub(super) async fn detail(
         (metadata(&data))
         nav.pager aria-label="Messages" {
             a.action rel="next" href=(message_path(data.offset.saturating_add(1))) { "Newer" }
-            @if data.offset > 0 { a.action rel="prev" href=(message_path(data.offset - 1)) { "Older" } }
-            a.action href=(links::task_path(&format!("{}@{}", data.topic, data.offset))) { "View as a task" }
+            @if data.offset > 0 {
+                a.action rel="prev" href=(message_path(data.offset - 1)) { "Older" }
+            }
+            a.action href=(links::task_path(
+                &format!("{}@{}", data.topic, data.offset)
+            )) { "View as a task" }
         }
     };
     let mut trail = breadcrumbs_including(name);
@@ -380,8 +387,17 @@ pub(super) fn metadata(message: &Message) -> Markup {
     html! {
         dl.rows {
             div { dt { "Topic" } dd { (links::topic(&message.topic)) } }
-            div { dt { "Published" } dd { (time(message.publish_time)) " by " (message.producer_name) } }
-            div { dt { "Key" } dd { @match &message.routing_key { Some(key) => code { (key) }, None => span.quiet { "none" } } } }
+            div {
+                dt { "Published" }
+                dd { (time(message.publish_time)) " by " (message.producer_name) }
+            }
+            div {
+                dt { "Key" } dd {
+                    @match &message.routing_key {
+                        Some(key) => code { (key) }, None => span.quiet { "none" }
+                    }
+                }
+            }
             @if let Some(schema) = schema { div { dt { "Schema" } dd { (schema) } } }
             @for (name, value) in user_attributes { (attribute(name, value)) }
         }

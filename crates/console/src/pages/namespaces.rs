@@ -15,17 +15,27 @@ pub(super) async fn list(shared: &ConsoleState) -> Result<ConsolePage, ConsoleEr
     let OpResult { data, command: line } =
         shared.admin.read::<Vec<String>>(("namespaces", "list"), json!({})).await?;
     let body = html! {
-        p.lead { "A namespace is the first segment of a topic name. Its limits apply to all its topics." }
+        p.lead {
+            "A namespace is the first segment of a topic name. Its limits apply to all its topics."
+        }
         table.cards {
             (table_header("Namespaces", &["Namespace", "Limits"]))
             tbody { @for name in &data {
                 tr {
-                    th scope="row" { a href=(with_query("/topics", &[("namespace", name)])) { (name) } }
-                    td.chips data-label="Limits" { a href=(path(&["namespaces", name])) { "View limits" } }
+                    th scope="row" {
+                        a href=(with_query("/topics", &[("namespace", name)])) { (name) }
+                    }
+                    td.chips data-label="Limits" {
+                        a href=(path(&["namespaces", name])) { "View limits" }
+                    }
                 }
             } }
         }
-        div.actions { (form::link(expect_op(("namespaces", "create")), &[], "/namespaces", "Create a namespace")) }
+        div.actions {
+            (form::link(
+                expect_op(("namespaces", "create")), &[], "/namespaces", "Create a namespace"
+            ))
+        }
     };
     Ok(ConsolePage {
         title: "Namespaces".to_owned(),
@@ -44,8 +54,19 @@ pub(super) async fn detail(shared: &ConsoleState, name: &str) -> Result<ConsoleP
         p { a href=(with_query("/topics", &[("namespace", name)])) { "Topics of this namespace" } }
         (super::topic::settings("Topic limits", &data.policies, true))
         div.actions {
-            (form::link(expect_op(("namespaces", "set-policies")), &[("namespace", name)], &here, "Change the limits"))
-            (button(shared, expect_op(("namespaces", "delete")), &[("name", name)], "/namespaces", "Delete …"))
+            (form::link(
+                expect_op(("namespaces", "set-policies")),
+                &[("namespace", name)],
+                &here,
+                "Change the limits"
+            ))
+            (button(
+                shared,
+                expect_op(("namespaces", "delete")),
+                &[("name", name)],
+                "/namespaces",
+                "Delete …"
+            ))
         }
     };
     Ok(ConsolePage {

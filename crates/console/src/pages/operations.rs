@@ -14,14 +14,20 @@ use maud::{Markup, html};
 
 pub(super) fn list() -> ConsolePage {
     let body = html! {
-        p.lead { "Every operation is available as a form here, as a command of " code { "danube ctl" } ", and as a tool of " code { "danube mcp" } "." }
+        p.lead {
+            "Every operation is available as a form here, as a command of " code { "danube ctl" }
+            ", and as a tool of " code { "danube mcp" } "."
+        }
         @for (noun, about) in NOUNS.iter().chain(&[("", "General")]) {
             section aria-labelledby={ "noun-" (noun) } {
                 h2 id={ "noun-" (noun) } { (about) }
                 dl.rows.tight { @for op in OPS.iter().filter(|op| op.spec.path.0 == *noun) {
                     div {
                         dt { a href=(form::path(op)) { (capitalize(&verb(op))) } }
-                        dd { (sentence(&op.about())) @if op.spec.effect == Effect::Destructive { " " (effect(op)) } }
+                        dd {
+                            (sentence(&op.about()))
+                            @if op.spec.effect == Effect::Destructive { " " (effect(op)) }
+                        }
                     }
                 } }
             }

@@ -42,7 +42,9 @@ pub(super) async fn show(shared: &ConsoleState) -> Result<ConsolePage, ConsoleEr
             section aria-labelledby="largest" {
                 h2 #largest { "Largest backlogs" }
                 (table(data.rows.iter(), None, None))
-                p { a href="/topics?sort=backlog" { "All " (count(data.topics, "topic", "topics")) } }
+                p {
+                    a href="/topics?sort=backlog" { "All " (count(data.topics, "topic", "topics")) }
+                }
             }
         }
     };
@@ -140,18 +142,27 @@ fn attention_entry(line: &AttentionGroup<'_>) -> Markup {
             (chip(description.level, description.label))
             div {
                 p.what {
-                    @if item.topic.is_empty() { (description.advice) } @else { (links::topic(topic)) }
+                    @if item.topic.is_empty() { (description.advice) } @else {
+                        (links::topic(topic))
+                    }
                     @if let Some(name) = &item.subscription {
                         " › " a href=(topic_path(target, &["subscriptions", name])) { (name) }
                     }
                 }
                 p {
-                    @if line.partitions > 1 { "On " (line.partitions) " partitions; on the first: " }
+                    @if line.partitions > 1 {
+                        "On " (line.partitions) " partitions; on the first: "
+                    }
                     (sentence(&item.why))
                 }
                 @if let Some(next) = &item.next { p.quiet { "Next: " (next) } }
-                @if line.backlog > 0 && !matches!(item.code.as_str(), "dead_letters" | "awaiting_answer") {
-                    p.quiet { (count(line.backlog, "message in the backlog", "messages in the backlog")) "." }
+                @if line.backlog > 0 && !matches!(
+                    item.code.as_str(), "dead_letters" | "awaiting_answer"
+                ) {
+                    p.quiet {
+                        (count(line.backlog, "message in the backlog", "messages in the backlog"))
+                        "."
+                    }
                 }
             }
             a.action href=(path) { (label) }
@@ -169,7 +180,9 @@ fn stat_tiles(shared: &ConsoleState, data: &BrokerOverview) -> Markup {
                 dd {
                     @match &data.oldest {
                         Some(oldest) => {
-                            a href=(topic_path(&oldest.topic, &["subscriptions", &oldest.subscription])) {
+                            a href=(topic_path(
+                                &oldest.topic, &["subscriptions", &oldest.subscription]
+                            )) {
                                 (span(data.now.saturating_sub(oldest.publish_time)))
                             }
                         }

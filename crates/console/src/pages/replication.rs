@@ -48,7 +48,9 @@ fn copies(log: &ReplicatedLog) -> Markup {
     let caption = format!("Copies of the log of broker {}", log.owner);
     html! {
         table.cards {
-            (table_header(&caption, &["Copy on", "Zone", "State", "#Entries behind", "#To fetch", "#Disk"]))
+            (table_header(
+                &caption, &["Copy on", "Zone", "State", "#Entries behind", "#To fetch", "#Disk"]
+            ))
             tbody { @for copy in &log.copies { (copy_row(copy)) } }
         }
     }
@@ -83,7 +85,10 @@ fn hosts(hosts: &[ReplicaHost]) -> Markup {
     html! {
         h3 { "Replicas on each broker" }
         table.cards {
-            (table_header("Disk use and repairs", &["Broker", "Zone", "#Replicas", "#Disk", "#Scrubbed", "#Repairs"]))
+            (table_header(
+                "Disk use and repairs",
+                &["Broker", "Zone", "#Replicas", "#Disk", "#Scrubbed", "#Repairs"]
+            ))
             tbody { @for host in hosts { tr {
                 th scope="row" { (host.broker_id) }
                 td data-label="Zone" { (host.zone.as_deref().unwrap_or(ABSENT)) }

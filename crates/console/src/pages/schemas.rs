@@ -22,23 +22,34 @@ pub(super) async fn list(shared: &ConsoleState) -> Result<ConsolePage, ConsoleEr
         shared.admin.read::<Vec<Subject>>(("schemas", "list-subjects"), json!({})).await?;
     let body = html! {
         @if data.is_empty() {
-            p.notice { "No schemas are registered. With a schema, a topic validates messages before \
-                 storing them, and the console can decode Avro and Protobuf." }
+            p.notice { "No schemas are registered. With a schema, a topic validates messages \
+                before storing them, and the console can decode Avro and Protobuf." }
         } @else {
             table.cards {
                 (table_header("Subjects", &["Subject", "Type", "#Latest version", "Compatibility"]))
             tbody { @for subject in &data {
                     tr {
-                        th scope="row" { a href=(path(&["schemas", &subject.subject])) { (subject.subject) } }
+                        th scope="row" {
+                            a href=(path(&["schemas", &subject.subject])) { (subject.subject) }
+                        }
                         td data-label="Type" { (subject.schema_type) }
                         td.n data-label="Latest version" { (subject.latest_version) }
-                        td data-label="Compatibility" { (describe_compatibility(&subject.compatibility_mode)) }
+                        td data-label="Compatibility" {
+                            (describe_compatibility(&subject.compatibility_mode))
+                        }
                     }
                 } }
             }
         }
-        @if shared.is_tenant() { p.quiet { "Begin the name of a new subject with your namespace, as in " code { (shared.namespace()) "/orders" } "." } }
-        div.actions { (form::link(expect_op(("schemas", "register")), &[], "/schemas", "Register a schema")) }
+        @if shared.is_tenant() {
+            p.quiet {
+                "Begin the name of a new subject with your namespace, as in "
+                code { (shared.namespace()) "/orders" } "."
+            }
+        }
+        div.actions {
+            (form::link(expect_op(("schemas", "register")), &[], "/schemas", "Register a schema"))
+        }
     };
     Ok(ConsolePage {
         title: "Schemas".to_owned(),
@@ -69,22 +80,53 @@ pub(super) async fn detail(
     };
     let here = path(&["schemas", subject]);
     let body = html! {
-        p.lead { (latest.data.schema_type) " · " (describe_compatibility(&latest.data.compatibility_mode)) }
+        p.lead {
+            (latest.data.schema_type) " · "
+            (describe_compatibility(&latest.data.compatibility_mode))
+        }
         (table(&here, &versions))
         (compare_form(&here, &versions, old, new))
         @match &older {
             Some(older) => {
                 h2 { "From version " (older.data.version) " to version " (latest.data.version) }
-                (difference(&pretty_definition(&older.data.definition), &pretty_definition(&latest.data.definition)))
+                (difference(
+                    &pretty_definition(&older.data.definition),
+                    &pretty_definition(&latest.data.definition)
+                ))
             }
-            None => { h2 { "Version " (latest.data.version) } pre.payload tabindex="0" { (pretty_definition(&latest.data.definition)) } }
+            None => {
+                h2 { "Version " (latest.data.version) }
+                pre.payload tabindex="0" { (pretty_definition(&latest.data.definition)) }
+            }
         }
         div.actions {
-            (form::link(expect_op(("schemas", "register")), &[("subject", subject), ("schema_type", &latest.data.schema_type)], &here, "Register a version"))
-            (form::link(expect_op(("schemas", "check")), &[("subject", subject), ("schema_type", &latest.data.schema_type)], &here, "Check compatibility"))
-            (form::link(expect_op(("schemas", "set-compatibility")), &[("subject", subject)], &here, "Set the compatibility mode"))
-            (form::link(expect_op(("schemas", "history")), &[("subject", subject)], &here, "History"))
-            (form::link(expect_op(("schemas", "delete")), &[("subject", subject)], "/schemas", "Delete a version …"))
+            (form::link(
+                expect_op(("schemas", "register")),
+                &[("subject", subject), ("schema_type", &latest.data.schema_type)],
+                &here,
+                "Register a version"
+            ))
+            (form::link(
+                expect_op(("schemas", "check")),
+                &[("subject", subject), ("schema_type", &latest.data.schema_type)],
+                &here,
+                "Check compatibility"
+            ))
+            (form::link(
+                expect_op(("schemas", "set-compatibility")),
+                &[("subject", subject)],
+                &here,
+                "Set the compatibility mode"
+            ))
+            (form::link(
+                expect_op(("schemas", "history")), &[("subject", subject)], &here, "History"
+            ))
+            (form::link(
+                expect_op(("schemas", "delete")),
+                &[("subject", subject)],
+                "/schemas",
+                "Delete a version …"
+            ))
         }
     };
     Ok(ConsolePage {
@@ -108,14 +150,27 @@ async fn version(
 fn table(here: &str, versions: &[ListedVersion]) -> Markup {
     html! {
         table.cards {
-            (table_header("Versions", &["Version", "Registered (UTC)", "By", "Description", "Fingerprint"]))
+            (table_header(
+                "Versions", &["Version", "Registered (UTC)", "By", "Description", "Fingerprint"]
+            ))
             tbody { @for entry in versions.iter().rev() {
                 tr {
-                    th scope="row" { a href=(with_query(here, &[("new", &entry.version.to_string())])) { "version " (entry.version) } }
-                    td.word data-label="Registered" { (table_time(entry.created_at.saturating_mul(1_000))) }
+                    th scope="row" {
+                        a href=(with_query(
+                            here, &[("new", &entry.version.to_string())]
+                        )) { "version " (entry.version) }
+                    }
+                    td.word data-label="Registered" {
+                        (table_time(entry.created_at.saturating_mul(1_000)))
+                    }
                     td data-label="By" { (entry.created_by) }
                     td data-label="Description" { (entry.description) }
-                    td data-label="Fingerprint" { code title=(entry.fingerprint) { (entry.fingerprint.get(..FINGERPRINT_LEN).unwrap_or(&entry.fingerprint)) "…" } }
+                    td data-label="Fingerprint" {
+                        code title=(entry.fingerprint) {
+                            (entry.fingerprint.get(..FINGERPRINT_LEN).unwrap_or(&entry.fingerprint))
+                            "…"
+                        }
+                    }
                 }
             } }
         }
@@ -125,7 +180,10 @@ fn table(here: &str, versions: &[ListedVersion]) -> Markup {
 fn compare_form(here: &str, versions: &[ListedVersion], old: Option<u32>, new: u32) -> Markup {
     let options = |chosen: Option<u32>| {
         html! {
-            @for entry in versions { option value=(entry.version) selected[chosen == Some(entry.version)] { "version " (entry.version) } }
+            @for entry in versions {
+                option value=(entry.version)
+                selected[chosen == Some(entry.version)] { "version " (entry.version) }
+            }
         }
     };
     html! {

@@ -117,9 +117,12 @@ fn describe_seek(topic: &Topic, part: &crate::model::PartitionSeekPreview) -> Ma
                 (count(old - new, "message is", "messages are")) " delivered again."
             } @else if new > old {
                 "moves forward from " (number(old)) " to " (number(new)) ": up to "
-                (count(new - old, "message is", "messages are")) " treated as acknowledged and never delivered to this subscription."
+                (count(new - old, "message is", "messages are"))
+                " treated as acknowledged and never delivered to this subscription."
             } @else { "stays at " (number(old)) "; unacknowledged messages are delivered again." }
-            " That leaves " (count(remaining, "message", "messages")) " after the cursor. Unacknowledged deliveries are cancelled, and attempt counts are reset."
+            " That leaves " (count(remaining, "message", "messages"))
+            " after the cursor. Unacknowledged deliveries are cancelled, and attempt counts are \
+             reset."
         }
     }
 }
@@ -140,7 +143,8 @@ async fn first_message(
 fn first_message_preview(message: &Message) -> Markup {
     html! {
         p.quiet {
-            "The first message delivered will be offset " (message.offset) ", published " (time(message.publish_time))
+            "The first message delivered will be offset " (message.offset) ", published "
+            (time(message.publish_time))
             @if let Some(key) = &message.routing_key { ", key " (key) } ":"
         }
         pre.payload tabindex="0" { (PayloadView::of(message).preview()) }

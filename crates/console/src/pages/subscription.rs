@@ -49,16 +49,22 @@ pub(super) async fn show(
     };
     let to = DeadLetterTarget { name: &dead_letter_topic, exists: target_exists };
     let live = html! {
-        @for subscription in partitions_to_report(&per_partition) { (status_panel(shared, topic, subscription, &to, now)) }
+        @for subscription in partitions_to_report(&per_partition) {
+            (status_panel(shared, topic, subscription, &to, now))
+        }
         @if let Some(url) = &first.push_url { p { "Messages are posted to " code { (url) } "." } }
         (stat_tiles(&per_partition))
         @if per_partition.len() > 1 { (partitions(&per_partition)) }
-        @if per_partition.iter().any(|subscription| !subscription.failing.is_empty()) { (failing(&per_partition, now)) }
+        @if per_partition.iter().any(|subscription| !subscription.failing.is_empty()) {
+            (failing(&per_partition, now))
+        }
         (consumers(first, &per_partition))
     };
     let body = html! {
         (actions(shared, topic, first))
-        @if let Some(explanation) = explained.data.subscriptions.get(name) { (failure_policy(topic, name, explanation)) }
+        @if let Some(explanation) = explained.data.subscriptions.get(name) {
+            (failure_policy(topic, name, explanation))
+        }
     };
     let op = expect_op(("topics", "why"));
     let arguments = crate::admin::arguments(json!({"topic": topic, "subscription": name}));
@@ -155,14 +161,21 @@ fn status_panel(
     };
     html! {
         section class=(class) aria-label="Delivery status" {
-            p { (chip(description.level, description.label)) @if subscription.topic != topic { " on partition " (partition(&subscription.topic)) } }
+            p {
+                (chip(description.level, description.label))
+                @if subscription.topic != topic {
+                    " on partition " (partition(&subscription.topic))
+                }
+            }
             p.because {
                 @match blocking {
                     Some(failing) => (blocked(subscription, failing, now)),
                     None => (sentence(&subscription.why)),
                 }
             }
-            @if blocking.is_some() && !matches!(subscription.why_code.as_str(), "key_blocked" | "blocked") {
+            @if blocking.is_some() && !matches!(
+                subscription.why_code.as_str(), "key_blocked" | "blocked"
+            ) {
                 p { "Also: " (sentence(&subscription.why)) }
             }
             @if let (None, Some(failing)) = (blocking, subscription.failing.first()) {
@@ -184,11 +197,21 @@ fn stat_tiles(per_partition: &[&Subscription]) -> Markup {
     html! {
         dl.tiles.small {
             div { dt { "Backlog" } dd { (number(sum(|subscription| subscription.backlog))) } }
-            div { dt { "In flight" } dd { (number(sum(|subscription| subscription.in_flight))) @if window > 0 { span.quiet { " of " (number(window)) } } } }
+            div {
+                dt { "In flight" }
+                dd {
+                    (number(sum(|subscription| subscription.in_flight)))
+                    @if window > 0 { span.quiet { " of " (number(window)) } }
+                }
+            }
             div { dt { "Retrying" } dd { (number(sum(|subscription| subscription.waiting))) } }
             div { dt { "Blocked" } dd { (number(sum(|subscription| subscription.blocked))) } }
-            @if let [subscription] = per_partition { div { dt { "Cursor" } dd { (number(subscription.cursor)) } } }
-            @if unmatched > 0 { div { dt { "Skipped: no matching filter" } dd { (number(unmatched)) } } }
+            @if let [subscription] = per_partition {
+                div { dt { "Cursor" } dd { (number(subscription.cursor)) } }
+            }
+            @if unmatched > 0 {
+                div { dt { "Skipped: no matching filter" } dd { (number(unmatched)) } }
+            }
             @if dropped > 0 { div { dt { "Dropped" } dd { (number(dropped)) } } }
         }
     }
@@ -201,12 +224,26 @@ fn partitions(per_partition: &[&Subscription]) -> Markup {
             table.cards {
                 (table_header(
                     "Subscription status by partition",
-                    &["Partition", "#Cursor", "#Backlog", "#In flight", "#Retrying", "#Blocked", "Status"],
+                    &[
+                        "Partition",
+                        "#Cursor",
+                        "#Backlog",
+                        "#In flight",
+                        "#Retrying",
+                        "#Blocked",
+                        "Status"
+                    ],
                 ))
                 tbody { @for subscription in per_partition {
                     @let why = describe_status(&subscription.why_code);
                     tr {
-                        th scope="row" { (links::subscription_with_label(partition(&subscription.topic), &subscription.topic, &subscription.name)) }
+                        th scope="row" {
+                            (links::subscription_with_label(
+                                partition(&subscription.topic),
+                                &subscription.topic,
+                                &subscription.name
+                            ))
+                        }
                         (number_cell("Cursor", &number(subscription.cursor)))
                         (number_cell("Backlog", &number(subscription.backlog)))
                         (number_cell("In flight", &number(subscription.in_flight)))
@@ -226,7 +263,9 @@ fn blocked(subscription: &Subscription, failing: &FailingMessage, now: u64) -> M
     let path = topic_path(&subscription.topic, &["messages", &failing.offset.to_string()]);
     html! {
         "Blocked "
-        @if let Some(at) = failing.blocked_since { "since " (time_of_day(at)) " (" (span(now.saturating_sub(at))) ") " }
+        @if let Some(at) = failing.blocked_since {
+            "since " (time_of_day(at)) " (" (span(now.saturating_sub(at))) ") "
+        }
         @else { "since before the last broker restart " }
         "by " a href=(path) { "offset\u{a0}" (failing.offset) }
         @if let Some(key) = &failing.key { ", key " code { (key) } }
@@ -242,7 +281,9 @@ fn retry_summary(failing: &FailingMessage, now: u64) -> Markup {
         @if let Some(key) = &failing.key { ", key " code { (key) } }
         ", failed " (count(failing.attempts.into(), "time", "times"))
         @if !failing.reason.is_empty() { "; the last reason was: " q { (failing.reason) } }
-        @if let Some(at) = failing.due_at { "; next attempt in " (span(at.saturating_sub(now))) } "."
+        @if let Some(at) = failing.due_at {
+            "; next attempt in " (span(at.saturating_sub(now)))
+        } "."
     }
 }
 
@@ -266,17 +307,34 @@ fn remedies(
     );
     html! {
         div.actions {
-            a.action href=(topic_path(&subscription.topic, &["messages", &offset])) { "Read the message" }
+            a.action href=(topic_path(
+                &subscription.topic, &["messages", &offset]
+            )) { "Read the message" }
             @if to.exists {
-                (button(shared, expect_op(("topics", "set-failure-policy")), &dead_letter, &here, "Move to the dead-letter topic"))
+                (button(
+                    shared,
+                    expect_op(("topics", "set-failure-policy")),
+                    &dead_letter,
+                    &here,
+                    "Move to the dead-letter topic"
+                ))
             } @else {
-                (button(shared, expect_op(("topics", "create")), &[("topic", to.name), ("intent", "event_stream")], &here, "Create the dead-letter topic first"))
+                (button(
+                    shared,
+                    expect_op(("topics", "create")),
+                    &[("topic", to.name), ("intent", "event_stream")],
+                    &here,
+                    "Create the dead-letter topic first"
+                ))
             }
-            @if subscription.cursor == failing.offset { a.action href=(skip) { "Move the cursor past it …" } }
+            @if subscription.cursor == failing.offset {
+                a.action href=(skip) { "Move the cursor past it …" }
+            }
         }
         p.quiet {
             "Dead-lettering the message sets the failure policy of this subscription to "
-            code { "dead_letter" } ". Blocked messages and future permanent failures are copied to " (to.name) ", where they can be edited and replayed."
+            code { "dead_letter" } ". Blocked messages and future permanent failures are copied to "
+            (to.name) ", where they can be edited and replayed."
         }
     }
 }
@@ -294,7 +352,9 @@ fn failing(per_partition: &[&Subscription], now: u64) -> Markup {
                     tr {
                         th scope="row" {
                             (links::message(&subscription.topic, failing.offset))
-                            @if per_partition.len() > 1 { span.under { "partition " (partition(&subscription.topic)) } }
+                            @if per_partition.len() > 1 {
+                                span.under { "partition " (partition(&subscription.topic)) }
+                            }
                         }
                         (links::key(failing.key.as_deref()))
                         td.chips data-label="State" { (state(failing, now)) }
@@ -330,10 +390,16 @@ fn consumers(first: &Subscription, per_partition: &[&Subscription]) -> Markup {
         section aria-labelledby="consumers" {
             h2 #consumers { "Consumers" }
             @if by_name.is_empty() {
-                p.notice { "No consumer has connected yet. Start one: " (links::consume(base_topic(&first.topic), &first.name)) }
+                p.notice {
+                    "No consumer has connected yet. Start one: "
+                    (links::consume(base_topic(&first.topic), &first.name))
+                }
             } @else {
                 table.cards {
-                    (table_header("Consumers and their in-flight messages", &["Consumer", "State", "#In flight", "Keys"]))
+                    (table_header(
+                        "Consumers and their in-flight messages",
+                        &["Consumer", "State", "#In flight", "Keys"]
+                    ))
                     tbody { @for (name, parts) in &by_name { (consumer(name, parts)) } }
                 }
             }
@@ -353,11 +419,16 @@ fn consumer(name: &str, parts: &[&Consumer]) -> Markup {
             th scope="row" {
                 (name)
                 @if let Some(pattern) = parts.iter().find_map(|part| part.pattern.as_deref()) {
-                    span.under { "subscribed to the pattern " a href=(with_query("/topics", &[("search", pattern)])) { (pattern) } }
+                    span.under {
+                        "subscribed to the pattern "
+                        a href=(with_query("/topics", &[("search", pattern)])) { (pattern) }
+                    }
                 }
             }
             td.chips data-label="State" {
-                @if connected > 0 { (chip(StatusLevel::Good, "Connected")) } @else { (chip(StatusLevel::Warn, "Disconnected")) }
+                @if connected > 0 { (chip(StatusLevel::Good, "Connected")) } @else {
+                    (chip(StatusLevel::Warn, "Disconnected"))
+                }
                 @if parts.len() > 1 { span.under { "on " (connected) " partitions" } }
             }
             (number_cell("In flight", &number(held)))
@@ -377,11 +448,30 @@ fn actions(shared: &ConsoleState, topic: &str, subscription: &Subscription) -> M
     html! {
         div.actions {
             a.action href=(from) { "Unacknowledged messages" }
-            @if let Some(dead_letter_topic) = dead_letter_topic { a.action href=(topic_path(dead_letter_topic, &["dead-letters"])) { "Dead letters" } }
-            a.action href=(topic_path(topic, &["subscriptions", &subscription.name, "seek"])) { "Seek …" }
-            (form::link(expect_op(("topics", "set-dispatch-config")), &names, &here, "Change the in-flight limit"))
-            @if subscription.push_url.is_some() { (form::link(expect_op(("topics", "set-webhook")), &names, &here, "Change the webhook")) }
-            (button(shared, expect_op(("topics", "unsubscribe")), &names, &back, "Remove the subscription …"))
+            @if let Some(dead_letter_topic) = dead_letter_topic {
+                a.action href=(topic_path(dead_letter_topic, &["dead-letters"])) { "Dead letters" }
+            }
+            a.action href=(topic_path(
+                topic, &["subscriptions", &subscription.name, "seek"]
+            )) { "Seek …" }
+            (form::link(
+                expect_op(("topics", "set-dispatch-config")),
+                &names,
+                &here,
+                "Change the in-flight limit"
+            ))
+            @if subscription.push_url.is_some() {
+                (form::link(
+                    expect_op(("topics", "set-webhook")), &names, &here, "Change the webhook"
+                ))
+            }
+            (button(
+                shared,
+                expect_op(("topics", "unsubscribe")),
+                &names,
+                &back,
+                "Remove the subscription …"
+            ))
         }
     }
 }
@@ -394,7 +484,14 @@ fn failure_policy(topic: &str, name: &str, explanation: &SubscriptionExplanation
         section aria-labelledby="policy" {
             h2 #policy { "Failure policy" }
             @if let Some(summary) = &explanation.failures { p.lead { (sentence(summary)) } }
-            div.actions { (form::link(expect_op(("topics", "set-failure-policy")), &names, &here, "Change the failure policy")) }
+            div.actions {
+                (form::link(
+                    expect_op(("topics", "set-failure-policy")),
+                    &names,
+                    &here,
+                    "Change the failure policy"
+                ))
+            }
             (super::topic::settings("All settings", &explanation.settings, false))
         }
     }

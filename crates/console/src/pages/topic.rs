@@ -67,7 +67,10 @@ fn summary(data: &Topic, charts: &Markup, figures: &TopicStats, dead_letters: u6
     html! {
         p.lead {
             @match &data.intent {
-                Some(entry) => { strong { (intent_label(&entry.intent)) } ". " (intent_description(&entry.intent)) },
+                Some(entry) => {
+                    strong { (intent_label(&entry.intent)) } ". "
+                    (intent_description(&entry.intent))
+                },
                 None => "Created without an intent.",
             }
             @if data.is_reliable() { " An acknowledged publish " } @else { " Its messages are " }
@@ -75,8 +78,15 @@ fn summary(data: &Topic, charts: &Markup, figures: &TopicStats, dead_letters: u6
         }
         (charts)
         dl.tiles {
-            @if data.is_reliable() { div { dt { "Messages stored" } dd { a href=(topic_path(&data.topic, &["messages"])) { (number(stored)) } } } }
-            @if let Some(path) = data.dead_letter_topic().map(|name| topic_path(&name, &["dead-letters"])) {
+            @if data.is_reliable() {
+                div {
+                    dt { "Messages stored" }
+                    dd { a href=(topic_path(&data.topic, &["messages"])) { (number(stored)) } }
+                }
+            }
+            @if let Some(path) = data.dead_letter_topic().map(
+                |name| topic_path(&name, &["dead-letters"])
+            ) {
                 div { dt { "Dead letters" } dd { a href=(path) { (number(dead_letters)) } } }
             }
             div { dt { "Producers" } dd { (number(figures.producers)) } }
@@ -103,7 +113,15 @@ fn subscriptions(data: &Topic) -> Markup {
                 table.cards {
                     (table_header(
                         "Subscriptions and their delivery status",
-                        &["Subscription", "#Backlog", "#In flight", "#Retrying", "#Blocked", "#Consumers", "Status"],
+                        &[
+                            "Subscription",
+                            "#Backlog",
+                            "#In flight",
+                            "#Retrying",
+                            "#Blocked",
+                            "#Consumers",
+                            "Status"
+                        ],
                     ))
                     tbody { @for (name, parts) in &by_name { (subscription(data, name, parts)) } }
                 }
@@ -133,10 +151,14 @@ fn subscription(data: &Topic, name: &str, parts: &[&Subscription]) -> Markup {
             (number_cell("In flight", &sum(|part| part.in_flight)))
             (number_cell("Retrying", &sum(|part| part.waiting)))
             (number_cell("Blocked", &sum(|part| part.blocked)))
-            td.n data-label="Consumers" { (parts.iter().map(|part| connected(part)).max().unwrap_or(0)) }
+            td.n data-label="Consumers" {
+                (parts.iter().map(|part| connected(part)).max().unwrap_or(0))
+            }
             td.chips data-label="Status" {
                 (chip(why.level, why.label))
-                @if same_status < parts.len() { " on " (same_status) " of " (parts.len()) " partitions" }
+                @if same_status < parts.len() {
+                    " on " (same_status) " of " (parts.len()) " partitions"
+                }
                 @if why.level != StatusLevel::Good { span.under { (sentence(&urgent.why)) } }
             }
         }
@@ -163,7 +185,9 @@ fn failing(data: &Topic) -> Markup {
                             tr {
                                 th scope="row" { (links::message(&entry.topic, failing.offset)) }
                                 (links::key(failing.key.as_deref()))
-                                td data-label="Subscription" { (links::subscription(&entry.topic, &entry.name)) }
+                                td data-label="Subscription" {
+                                    (links::subscription(&entry.topic, &entry.name))
+                                }
                                 td data-label="Since" {
                                     @match failing.blocked_since {
                                         Some(at) => (time_of_day(at)),
@@ -195,7 +219,9 @@ fn next_steps(data: &Topic) -> Markup {
                 a.action href=(with_query("/tasks", &[("queue", &data.topic)])) { "View its tasks" }
             }
             (form::link(expect_op(("topics", "publish")), &topic, &here, "Publish a message"))
-            (form::link(expect_op(("topics", "create-subscription")), &topic, &here, "Create a subscription"))
+            (form::link(
+                expect_op(("topics", "create-subscription")), &topic, &here, "Create a subscription"
+            ))
         }
     }
 }
@@ -207,15 +233,30 @@ fn partitions(data: &Topic, rows: &[TopicRow]) -> Markup {
             table.cards {
                 (table_header(
                     "Partition statistics",
-                    &["Partition", "#Published", "#Acknowledged", "#Backlog", "#First offset", "#Next offset"],
+                    &[
+                        "Partition",
+                        "#Published",
+                        "#Acknowledged",
+                        "#Backlog",
+                        "#First offset",
+                        "#Next offset"
+                    ],
                 ))
                 tbody {
                     @for part in &data.partitions {
-                        @let figures = rows.iter().find(|row| row.topic == part.name).map(|row| &row.figures);
+                        @let figures = rows.iter().find(
+                            |row| row.topic == part.name
+                        ).map(|row| &row.figures);
                         tr {
-                            th scope="row" { a href=(topic_path(&part.name, &[])) { (partition(&part.name)) } }
-                            (number_cell("Published", &rate(figures.map_or(0.0, |now| now.in_per_s))))
-                            (number_cell("Acknowledged", &rate(figures.map_or(0.0, |now| now.out_per_s))))
+                            th scope="row" {
+                                a href=(topic_path(&part.name, &[])) { (partition(&part.name)) }
+                            }
+                            (number_cell(
+                                "Published", &rate(figures.map_or(0.0, |now| now.in_per_s))
+                            ))
+                            (number_cell(
+                                "Acknowledged", &rate(figures.map_or(0.0, |now| now.out_per_s))
+                            ))
                             (number_cell("Backlog", &number(figures.map_or(0, |now| now.backlog))))
                             (number_cell("First offset", &number(part.start_offset)))
                             (number_cell("Next offset", &number(part.next_offset)))
@@ -262,7 +303,9 @@ fn actions(shared: &ConsoleState, data: &Topic) -> Markup {
             (form::link(expect_op(("topics", "configure")), &topic, &here, "Change settings"))
             (form::link(expect_op(("topics", "configure-schema")), &topic, &here, "Set a schema"))
             (button(expect_op(("topics", "unload")), &here, "Unload the topic"))
-            @if data.is_reliable() { (button(expect_op(("topics", "purge")), &here, "Purge messages …")) }
+            @if data.is_reliable() {
+                (button(expect_op(("topics", "purge")), &here, "Purge messages …"))
+            }
             (button(expect_op(("topics", "delete")), "/topics", "Delete the topic …"))
         }
     }
@@ -286,7 +329,9 @@ fn guarantees(data: &Topic, explained: &TopicExplanation) -> Markup {
                             a href=(crate::request::path(&["schemas", subject])) { (subject) }
                             @if let Some(version) = data.schema_version { ", version " (version) }
                             @if let Some(kind) = &data.schema_type { ", " (kind) }
-                            @if let Some(policy) = &data.validation_policy { ", validation " (policy) }
+                            @if let Some(policy) = &data.validation_policy {
+                                ", validation " (policy)
+                            }
                         }
                         None => "none",
                     }
@@ -307,7 +352,9 @@ pub(super) fn settings(title: &str, settings: &[Setting], is_open: bool) -> Mark
                     @for setting in settings {
                         tr {
                             th scope="row" { (setting.name) }
-                            td data-label="Value" { (setting.value) @if shows_unit(setting) { " " (setting.unit) } }
+                            td data-label="Value" {
+                                (setting.value) @if shows_unit(setting) { " " (setting.unit) }
+                            }
                             td data-label="Source" { (origin(&setting.origin)) }
                         }
                     }

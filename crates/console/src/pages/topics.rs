@@ -58,14 +58,23 @@ pub(super) async fn show(
     let live = html! {
         p.quiet role="status" {
             @match &data.fleet {
-                Some(fleet) => { (count(fleet.topics.into(), "topic", "topics")) " of " (number(data.topics)) }
+                Some(fleet) => {
+                    (count(fleet.topics.into(), "topic", "topics")) " of " (number(data.topics))
+                }
                 None if data.found == data.topics => (count(data.topics, "topic", "topics")),
-                None if search.is_some() => { (count(data.found, "topic", "topics")) " of " (number(data.topics)) }
-                None => { (count(data.topics, "topic", "topics")) " in " (count(data.found, "row", "rows")) }
+                None if search.is_some() => {
+                    (count(data.found, "topic", "topics")) " of " (number(data.topics))
+                }
+                None => {
+                    (count(data.topics, "topic", "topics")) " in "
+                    (count(data.found, "row", "rows"))
+                }
             }
             @if pages > 1 { ", page " (number(page)) " of " (number(pages)) }
         }
-        @if data.rows.is_empty() { (empty_notice(shared, &data, search.is_some() || namespace.is_some())) }
+        @if data.rows.is_empty() {
+            (empty_notice(shared, &data, search.is_some() || namespace.is_some()))
+        }
         @else { (table(data.fleet.iter().chain(&data.rows), open.as_ref(), Some(&toggle))) }
         @if pages > 1 { (pager(page, pages, request)) }
     };
@@ -123,9 +132,11 @@ fn search_form(search: Option<&str>, namespace: Option<&str>, sort: &str) -> Mar
     html! {
         form.search method="get" action="/topics" role="search" {
             div { label for="search" { "Name or pattern" }
-                input #search type="search" name="search" value=[search] autocomplete="off" spellcheck="false"; }
+                input #search type="search" name="search" value=[search] autocomplete="off"
+                spellcheck="false"; }
             div { label for="namespace" { "Namespace" }
-                input #namespace type="text" name="namespace" value=[namespace] autocomplete="off" spellcheck="false"; }
+                input #namespace type="text" name="namespace" value=[namespace] autocomplete="off"
+                spellcheck="false"; }
             div { label for="sort" { "Sort by" }
                 select #sort name="sort" {
                     @for (order, label) in ORDERS {
@@ -155,7 +166,10 @@ pub(super) fn first_steps(shared: &ConsoleState) -> Markup {
         section.steps aria-labelledby="begin" {
             h2 #begin { "There are no topics yet" }
             ol {
-                li { "Choose a name and an intent: " a.action.main href="/topics/new" { "Create a topic" } }
+                li {
+                    "Choose a name and an intent: "
+                    a.action.main href="/topics/new" { "Create a topic" }
+                }
                 li { "Start a consumer: " (links::consume(&topic, "my-service")) }
                 li { "Send a message: " (links::produce(&topic)) }
             }
@@ -174,7 +188,16 @@ pub(super) fn table<'a>(
         table.cards {
             (table_header(
                 "Topic statistics",
-                &["Topic", "Intent", "#Published", "#Acknowledged", "#Backlog", "#In flight", "#Consumers", "State"],
+                &[
+                    "Topic",
+                    "Intent",
+                    "#Published",
+                    "#Acknowledged",
+                    "#Backlog",
+                    "#In flight",
+                    "#Consumers",
+                    "State"
+                ],
             ))
             tbody { @for row in rows {
                 (topic_row(row, open, toggle))
@@ -202,13 +225,16 @@ fn topic_row(
                 @match row.topics {
                     0 => (links::topic(&row.topic)),
                     topics => {
-                        a href=(with_query("/topics", &[("search", &row.topic), ("sort", "backlog")])) { (row.topic) }
+                        a href=(with_query(
+                            "/topics", &[("search", &row.topic), ("sort", "backlog")]
+                        )) { (row.topic) }
                         span.under { (count(topics.into(), "topic", "topics")) }
                     }
                 }
                 @match toggle {
                     _ if row.partitions == 0 => {},
-                    Some(toggle) => a.under.fold href=(toggle(&row.topic)) aria-expanded=(is_open) { (partitions) },
+                    Some(toggle) => a.under.fold href=(toggle(&row.topic))
+                    aria-expanded=(is_open) { (partitions) },
                     None => span.under { (partitions) },
                 }
             }
@@ -225,7 +251,9 @@ fn topic_row(
                 @match (row.dead_letters, row.topics) {
                     (0, _) => {},
                     (total, 1..) => span.under { (count(total, "dead letter", "dead letters")) },
-                    (waiting, 0) => a.under href=(dead_letters_path) { (count(waiting, "dead letter", "dead letters")) },
+                    (waiting, 0) => a.under href=(dead_letters_path) {
+                        (count(waiting, "dead letter", "dead letters"))
+                    },
                 }
             }
         }
@@ -236,7 +264,9 @@ fn topic_row(
 fn partition_row(row: &TopicRow) -> Markup {
     html! {
         tr.part {
-            th scope="row" { a href=(topic_path(&row.topic, &[])) { "partition " (partition(&row.topic)) } }
+            th scope="row" {
+                a href=(topic_path(&row.topic, &[])) { "partition " (partition(&row.topic)) }
+            }
             td {}
             (stat_cells(row))
             td.chips data-label="State" { (state(row)) }
@@ -283,8 +313,14 @@ fn pager(page: u64, pages: u64, request: &PageRequest) -> Markup {
     let at = |target: u64| current_url(request, Some(("page", &target.to_string())));
     html! {
         nav.pager aria-label="Pages" {
-            @if page > 1 { a.action href=(at(1)) { "First" } a.action rel="prev" href=(at(page - 1)) { "Previous" } }
-            @if page < pages { a.action rel="next" href=(at(page + 1)) { "Next" } a.action href=(at(pages)) { "Last" } }
+            @if page > 1 {
+                a.action href=(at(1)) { "First" } a.action rel="prev"
+                href=(at(page - 1)) { "Previous" }
+            }
+            @if page < pages {
+                a.action rel="next" href=(at(page + 1)) { "Next" }
+                a.action href=(at(pages)) { "Last" }
+            }
         }
     }
 }

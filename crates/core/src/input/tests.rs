@@ -108,7 +108,8 @@ fn a_warning_names_the_likely_intent() {
 proptest! {
     #[test]
     fn a_position_of_the_protocol_keeps_its_meaning(
-        text in "time:20[0-9]{2}-0[1-9]-[0-3][0-9][Tt é][01][0-9]:[0-5]0:[0-6]0(\\.[0-9]{1,5})?(Z|z|[+-]0[0-9]:30|.{0,6})"
+        text in "time:20[0-9]{2}-0[1-9]-[0-3][0-9][Tt \
+            é][01][0-9]:[0-5]0:[0-6]0(\\.[0-9]{1,5})?(Z|z|[+-]0[0-9]:30|.{0,6})"
     ) {
         let typed = position(&text, None);
         if let Ok(strict) = Position::parse(&text) {

@@ -14,7 +14,8 @@ pub const QUEUE_SETTINGS: [(&str, &str, &str); 10] = [
     (
         "priorities",
         "strict",
-        "strict (highest priority first) or weighted (the four priorities share deliveries 8:4:2:1)",
+        "strict (highest priority first) or weighted (the four priorities share deliveries \
+         8:4:2:1)",
     ),
     (
         "weights",

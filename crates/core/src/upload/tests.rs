@@ -189,7 +189,10 @@ impl UploadModel {
         let seals = self.seals(bug);
         let holds = |seal: &u64| {
             let is_whole = (1..*seal).all(|number| {
-                matches!(self.store.get(&number), Some(ObjectContent::Batch(WriteId(id))) if *id == number.into())
+                matches!(
+                    self.store.get(&number),
+                    Some(ObjectContent::Batch(WriteId(id))) if *id == number.into()
+                )
             });
             is_whole && self.acked(bug) < *seal
         };

@@ -35,7 +35,9 @@ pub struct Arguments {
     #[arg(
         long,
         value_name = "RATE",
-        value_parser = flags::quantity(Unit::PerSecond, clap::value_parser!(u32).range(1..=1_000_000))
+        value_parser = flags::quantity(
+            Unit::PerSecond, clap::value_parser!(u32).range(1..=1_000_000)
+        )
     )]
     rate: Option<u32>,
 }

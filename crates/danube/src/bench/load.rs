@@ -30,7 +30,9 @@ pub struct Load {
         long,
         value_name = "BYTES",
         default_value_t = 1024,
-        value_parser = flags::quantity(Unit::Bytes, clap::value_parser!(u64).range(SIZE_MIN..=SIZE_MAX))
+        value_parser = flags::quantity(
+            Unit::Bytes, clap::value_parser!(u64).range(SIZE_MIN..=SIZE_MAX)
+        )
     )]
     pub size: u64,
     /// Messages in flight, over all connections together

@@ -140,9 +140,10 @@ mod tests {
 
     #[test]
     fn a_listener_is_found_by_its_port() {
-        let table = "  sl  local_address rem_address   st tx_queue rx_queue tr tm->when retrnsmt   uid  timeout inode\n   \
-                     0: 0100007F:19FA 0100007F:9999 01 00000000:00000000 00:00000000 00000000  1000        0 7 1\n   \
-                     1: 0100007F:19FA 00000000:0000 0A 00000000:00000000 00:00000000 00000000  1000        0 4711 1\n";
+        let table = "  sl  local_address rem_address   st tx_queue rx_queue tr tm->when retrnsmt   \
+            uid  timeout inode\n   0: 0100007F:19FA 0100007F:9999 01 00000000:00000000 00:00000000 \
+            00000000  1000        0 7 1\n   1: 0100007F:19FA 00000000:0000 0A 00000000:00000000 \
+            00:00000000 00000000  1000        0 4711 1\n";
         assert_eq!(listener(table, 6650), Some("4711"));
         assert_eq!(listener(table, 6651), None);
     }

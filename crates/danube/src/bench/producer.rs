@@ -175,7 +175,9 @@ async fn stream(
                 };
                 let at = Instant::now();
                 let (receipt, count) = match batch {
-                    None => (producer.enqueue(NewMessage::new(first)).await.map(PublishReceipt::One), 1),
+                    None => (
+                        producer.enqueue(NewMessage::new(first)).await.map(PublishReceipt::One), 1
+                    ),
                     Some(batch) => {
                         let rest = source.ready(batch.saturating_sub(1));
                         let all = std::iter::once(first).chain(rest).map(NewMessage::new);

@@ -65,8 +65,8 @@ pub async fn run(subject: &Subject, seconds: u64, load: &Load) -> Result<(), Fai
     let with = median(with);
     let ratio = median(ratios);
     let text = format!(
-        "no schema  {without:.0} messages/s\nenforce    {with:.0} messages/s\nenforce reaches {:.1} % \
-         (median of {ROUNDS} rounds of {seconds} s each)",
+        "no schema  {without:.0} messages/s\nenforce    {with:.0} messages/s\n\
+         enforce reaches {:.1} % (median of {ROUNDS} rounds of {seconds} s each)",
         ratio * 100.0
     );
     let document =

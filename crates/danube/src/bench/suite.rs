@@ -219,8 +219,9 @@ impl Row {
 /// Renders the suite's results as a Markdown table.
 fn table(rows: &[Row]) -> String {
     let mut table = String::from(
-        "| workload | msg/s median (min..max) | MB/s | p50 | p99 | p99.9 ms | server CPU s | server \
-         CPU µs/msg | peak RSS MB | lost | twice | runs | setup s |\n|---|---|---|---|---|---|---|---|---|---|---|---|---|",
+        "| workload | msg/s median (min..max) | MB/s | p50 | p99 | p99.9 ms | server CPU s | \
+         server CPU µs/msg | peak RSS MB | lost | twice | runs | setup s |\n\
+         |---|---|---|---|---|---|---|---|---|---|---|---|---|",
     );
     let cell = |number: Option<u64>| number.map_or(String::new(), |number| number.to_string());
     for row in rows {
@@ -229,7 +230,8 @@ fn table(rows: &[Row]) -> String {
         let usage = report.usage.as_ref();
         write!(
             table,
-            "\n| {} | {:.0} ({min:.0}..{max:.0}) | {:.1} | {:.3} | {:.3} | {:.3} | {} | {} | {} | {} | {} | {} | {} |",
+            "\n| {} | {:.0} ({min:.0}..{max:.0}) | {:.1} | {:.3} | {:.3} | {:.3} | {} | {} | {} | \
+             {} | {} | {} | {} |",
             row.name,
             report.rate(),
             report.megabytes_per_second(),

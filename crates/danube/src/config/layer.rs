@@ -102,7 +102,8 @@ impl Layer {
 
     /// Renders this configuration as YAML and JSON files, with secrets removed.
     pub fn files(&self) -> ConfigFiles {
-        const HEAD: &str = "# For danube start --config-file. Secrets and settings stored in the catalog are omitted.\n";
+        const HEAD: &str = "# For danube start --config-file. Secrets and settings stored in the \
+            catalog are omitted.\n";
         let mut shown = Layer { cluster_secret: None, ..self.clone() };
         shown.auth.jwt.secret_key = None;
         shown.edge.token = None;

@@ -3,7 +3,8 @@
 //!
 //! ```text
 //! BrokerOptions::default() ─▶ file.rs ─▶ environment.rs ─▶ flags   (each a `Source`)
-//!                     figment merges ─▶ resolve.rs validates ─▶ Settings   (keys.rs lists the keys)
+//!                     figment merges ─▶ resolve.rs validates ─▶ Settings   (keys.rs lists the
+//! keys)
 //! ```
 //!
 //! Every error names the key and the file, variable or flag that set it. All values are

@@ -69,7 +69,8 @@ fn subjects(mappings: &[TopicMapping]) -> Result<BTreeMap<TopicName, String>, Fa
             && other != subject.as_str()
         {
             return Err(Fault::invalid(format!(
-                "mqtt.topic_mappings: `{}` can have only one schema_subject, not `{other}` and `{subject}`",
+                "mqtt.topic_mappings: `{}` can have only one schema_subject, not `{other}` and \
+                 `{subject}`",
                 mapping.topic()
             )));
         }

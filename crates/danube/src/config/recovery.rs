@@ -50,7 +50,8 @@ mod tests {
 
     #[test]
     fn accepts_the_documented_keys_and_rejects_unknown_ones() {
-        let text = "super_admins: [ada]\nload_manager: {rebalancing: {enabled: false}}\nauto_create_topics: false";
+        let text = "super_admins: [ada]\nload_manager: {rebalancing: {enabled: false}}\n\
+            auto_create_topics: false";
         let (layer, recovery) = parse(text).expect("well formed");
         assert_eq!(layer.auth.super_admins, Some(vec!["ada".to_owned()]));
         assert_eq!(recovery.load_manager.and_then(|manager| manager.rebalance), Some(false));

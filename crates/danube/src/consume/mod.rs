@@ -36,8 +36,8 @@ pub struct Arguments {
     /// created later
     #[arg(short, long, value_name = "TOPIC", default_value = "/default/test_topic")]
     topic: String,
-    /// The consumer's name; replaces a connected consumer of the same name [default: danube_consumer,
-    /// with a unique suffix]
+    /// The consumer's name; replaces a connected consumer of the same name [default:
+    /// danube_consumer, with a unique suffix]
     #[arg(
         short = 'n',
         long,
@@ -51,8 +51,8 @@ pub struct Arguments {
     /// none with --from]
     #[arg(short = 'm', long, value_name = "NAME")]
     subscription: Option<String>,
-    /// Start position: earliest, latest, offset:N or a time such as -1h. Without --subscription, reads
-    /// from there without creating one; with it, sets where a new subscription starts
+    /// Start position: earliest, latest, offset:N or a time such as -1h. Without --subscription,
+    /// reads from there without creating one; with it, sets where a new subscription starts
     #[arg(
         long,
         value_name = "POSITION",
@@ -96,7 +96,15 @@ pub struct Arguments {
     no_ack: bool,
     /// Nack each message with this reason; it is redelivered according to the subscription's
     /// failure policy
-    #[arg(long, value_name = "REASON", num_args = 0..=1, default_missing_value = REASON_DEFAULT, conflicts_with = "no_ack")]
+    #[
+        arg(
+            long,
+            value_name = "REASON",
+            num_args = 0..=1,
+            default_missing_value = REASON_DEFAULT,
+            conflicts_with = "no_ack"
+        )
+    ]
     nack: Option<String>,
     /// Print raw payloads instead of decoding Avro and Protobuf
     #[arg(long)]
@@ -213,7 +221,9 @@ async fn next(
         // Prefer an available message over a timeout that has just expired.
         biased;
         _ = signals.next() => Ok(ReceiveOutcome::Interrupted),
-        message = source.next() => message.map(|message| ReceiveOutcome::Message(Box::new(message))),
+        message = source.next() => message.map(
+            |message| ReceiveOutcome::Message(Box::new(message))
+        ),
         () = silence => Ok(ReceiveOutcome::TimedOut),
     }
 }

@@ -25,7 +25,15 @@ use std::path::PathBuf;
 #[derive(Debug, Args)]
 struct Common {
     /// The broker's address [default: the context's address, else 127.0.0.1:6650]
-    #[arg(help_heading = HEADING, long, value_name = "URL", env = "DANUBE_ADMIN_ENDPOINT", global = true)]
+    #[
+        arg(
+            help_heading = HEADING,
+            long,
+            value_name = "URL",
+            env = "DANUBE_ADMIN_ENDPOINT",
+            global = true
+        )
+    ]
     endpoint: Option<String>,
     /// The cluster to connect to, by its name in the context file
     #[arg(help_heading = HEADING, long, value_name = "NAME", env = "DANUBE_CONTEXT", global = true)]

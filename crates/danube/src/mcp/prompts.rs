@@ -48,13 +48,11 @@ pub(super) fn get(
     };
     let prompt = match name {
         HEALTH => "Check the health of this Danube broker with read-only tools.\n\
-             1. `health_check`: what needs attention, most urgent first, and the topics with the \
-             largest backlog.\n\
-             2. For each topic that it reports, `describe_topic`, and `explain_consumer_stall` for a \
-             stalled subscription.\n\
-             3. `list_drift`: check whether any resource differs from its manifest.\n\
-             Report in a short table each problem, its severity and your proposed fix. Change \
-             nothing."
+            1. `health_check`: what needs attention, most urgent first, and the topics with the \
+            largest backlog.\n2. For each topic that it reports, `describe_topic`, and \
+            `explain_consumer_stall` for a stalled subscription.\n3. `list_drift`: check whether \
+            any resource differs from its manifest.\nReport in a short table each problem, its \
+            severity and your proposed fix. Change nothing."
             .to_owned(),
         TRIAGE => {
             let topic = required("topic")?;
@@ -62,16 +60,15 @@ pub(super) fn get(
                 if topic.ends_with("-dlq") { topic.to_owned() } else { format!("{topic}-dlq") };
             format!(
                 "Messages of `{topic}` were dead-lettered. Find out why.\n\
-                 1. `peek_messages` on `{dlq}`. Each message records its origin \
-                 (x-original-topic, x-original-subscription, x-original-topic-offset), its delivery \
-                 count (x-delivery-attempt) and its failure reason (x-failure-reason).\n\
+                 1. `peek_messages` on `{dlq}`. Each message records its origin (x-original-topic, \
+                 x-original-subscription, x-original-topic-offset), its delivery count \
+                 (x-delivery-attempt) and its failure reason (x-failure-reason).\n\
                  2. Group them by reason and subscription; show one example of each group.\n\
                  3. `get_subscription_failure_policy` of each subscription: do timeout and retries \
-                 fit the work?\n\
-                 4. Say for each group whether it is the message, the consumer or the policy that \
-                 must change.\n\
-                 5. Only after the user has agreed that the cause is fixed: `replay_dlq` with \
-                 `dry_run: true`, show the counts, then for real if that tool is offered."
+                 fit the work?\n4. Say for each group whether it is the message, the consumer or \
+                 the policy that must change.\n5. Only after the user has agreed that the cause is \
+                 fixed: `replay_dlq` with `dry_run: true`, show the counts, then for real if that \
+                 tool is offered."
             )
         }
         EVOLUTION => {
@@ -83,10 +80,9 @@ pub(super) fn get(
                  2. `get_schema_compatibility_mode`: read the subject's compatibility mode.\n\
                  3. Ask the user for the change, write the new definition, and check it with \
                  `check_schema_compatibility`. Explain each incompatibility with its path and \
-                 example.\n\
-                 4. Offer a compatible alternative: an optional field, a default, or a new subject.\n\
-                 5. `register_schema` only when the check passes and the user agrees.\n\
-                 Never lower the compatibility mode to get a definition through.",
+                 example.\n4. Offer a compatible alternative: an optional field, a default, or a \
+                 new subject.\n5. `register_schema` only when the check passes and the user \
+                 agrees.\nNever lower the compatibility mode to get a definition through.",
                 language.unwrap_or_default()
             )
         }
@@ -95,13 +91,13 @@ pub(super) fn get(
             format!(
                 "Help the user set up least-privilege access{scope}.\n\
                  1. `who_am_i`: if authentication is disabled, say first that the broker must be \
-                 started with `--auth-mode auto-tls` or `tls`.\n\
-                 2. `list_roles`, `list_bindings`, `list_topics`: read the current setup.\n\
-                 3. Ask the user which applications and people need access, and what each does.\n\
-                 4. Write `roles` and `bindings` as a manifest, on topics or patterns rather than on the \
-                 cluster, and show its plan with `diff_manifest`.\n\
-                 5. Have the user apply it and issue the tokens in a shell: `danube ctl security tokens \
-                 issue`. Do not handle tokens yourself: this conversation may be read by others."
+                 started with `--auth-mode auto-tls` or `tls`.\n2. `list_roles`, `list_bindings`, \
+                 `list_topics`: read the current setup.\n3. Ask the user which applications and \
+                 people need access, and what each does.\n4. Write `roles` and `bindings` as a \
+                 manifest, on topics or patterns rather than on the cluster, and show its plan \
+                 with `diff_manifest`.\n5. Have the user apply it and issue the tokens in a shell: \
+                 `danube ctl security tokens issue`. Do not handle tokens yourself: this \
+                 conversation may be read by others."
             )
         }
         other => {

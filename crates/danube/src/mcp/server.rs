@@ -197,8 +197,10 @@ fn too_long(data: &Value, len: usize, max: usize) -> OpError {
         return OpError::refused(message)
             .help("get_task shows its beginning; the operator can raise --max-answer-bytes");
     }
-    OpError::refused(format!("the response has {len} bytes; at most {max} are allowed"))
-        .help("request less, such as a smaller count or one topic; the operator can raise --max-answer-bytes")
+    OpError::refused(format!("the response has {len} bytes; at most {max} are allowed")).help(
+        "request less, such as a smaller count or one topic; the operator can raise \
+         --max-answer-bytes",
+    )
 }
 
 fn failed(error: &OpError) -> CallToolResult {

@@ -26,9 +26,9 @@ pub struct Content {
     /// The text to publish; JSON where an Avro or Protobuf schema encodes it
     #[arg(short, long, value_name = "TEXT", allow_negative_numbers = true)]
     message: Option<String>,
-    /// The file to publish, as it is; with an Avro, Protobuf or JSON schema, each JSON document in it
-    /// is a message.
-    /// Without --message and --file, each line of standard input that is not empty is a message
+    /// The file to publish, as it is; with an Avro, Protobuf or JSON schema, each JSON document in
+    /// it is a message. Without --message and --file, each line of standard input that is not empty
+    /// is a message
     #[arg(short, long, value_name = "FILE")]
     file: Option<PathBuf>,
 }
@@ -68,8 +68,8 @@ impl Input {
             (Some(text), _) => Bytes::from(text.clone()),
             (None, Some(path)) => std::fs::read(path).map(Bytes::from).map_err(|error| {
                 Failure::usage(format!("file `{}` cannot be read: {error}", path.display())).help(
-                    "give the path of a readable file, a text with --message, or neither of them to \
-                     publish the lines of standard input",
+                    "give the path of a readable file, a text with --message, or neither of them \
+                     to publish the lines of standard input",
                 )
             })?,
             (None, None) => return Input::lines().await,

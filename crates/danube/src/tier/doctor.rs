@@ -43,7 +43,14 @@ impl Doctor {
 fn document(ProbeReport(findings): &ProbeReport) -> serde_json::Value {
     let findings = findings.iter().map(|finding| {
         let ms = u64::try_from(finding.took.as_millis()).unwrap_or(u64::MAX);
-        json!({"check": finding.check.as_str(), "about": finding.check.description(), "took_ms": ms, "fault": finding.fault})
+        json!(
+            {
+                "check": finding.check.as_str(),
+                "about": finding.check.description(),
+                "took_ms": ms,
+                "fault": finding.fault
+            }
+        )
     });
     findings.collect()
 }

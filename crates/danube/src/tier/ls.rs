@@ -54,7 +54,10 @@ impl Ls {
 fn document(inventory: &StorageInventory) -> Value {
     let logs = inventory.generations.iter().map(|log| {
         json!({
-            "log": log.generation, "host": log.host, "begun_at": log.begun_at, "objects": log.objects.count,
+            "log": log.generation,
+            "host": log.host,
+            "begun_at": log.begun_at,
+            "objects": log.objects.count,
             "bytes": log.objects.bytes, "ended": log.is_fenced,
         })
     });

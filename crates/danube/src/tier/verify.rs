@@ -54,7 +54,7 @@ fn check_intact(copy: &RestoredLog) -> Result<doctor::DoctorReport, Failure> {
     if !report.is_healthy() {
         return Err(Failure::refused("the stored log can be restored only in part").help(
             "put the damaged object back. If its broker runs and has the data on its disk, delete \
-                 the object instead, and the broker uploads it again; for a backup, with the next one",
+             the object instead, and the broker uploads it again; for a backup, with the next one",
         ));
     }
     Ok(report)

@@ -169,9 +169,9 @@ fn protobuf_removals_and_changes_are_breaks_and_additions_are_not() {
 
 #[test]
 fn rust_removals_and_changes_are_breaks_and_additions_are_not() {
-    let source = "mod inner { #[derive(Clone)] pub struct S { pub n: u32, } pub enum E { A, B(u8) } \
-        impl S { pub async fn get(&self, key: &str) -> std::option::Option<u8> {} } \
-        pub trait T { fn one(&self); fn two(&self) {} } } pub use inner::{E, S, T};";
+    let source = "mod inner { #[derive(Clone)] pub struct S { pub n: u32, } pub enum E { A, B(u8) \
+        } impl S { pub async fn get(&self, key: &str) -> std::option::Option<u8> {} } pub trait T \
+        { fn one(&self); fn two(&self) {} } } pub use inner::{E, S, T};";
     let edits = [
         ("{E, S, T}", "{S, T}", true),
         ("pub async fn get", "pub(crate) async fn get", true),

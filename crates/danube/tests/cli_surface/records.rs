@@ -37,7 +37,8 @@ pub fn assert_compatible(surface: &Surface) {
     }
     assert!(
         problems.is_empty(),
-        "programs written against a release would break; keep the old form when adding a new one:\n{}",
+        "programs written against a release would break; keep the old form when adding a new one:\n\
+         {}",
         problems.join("\n")
     );
 }
@@ -70,8 +71,8 @@ fn sample() -> Facts {
 fn an_unchanged_or_extended_interface_is_compatible() {
     let now = sample();
     assert_eq!(breaks(&now.to_string(), &[], &now), [""; 0]);
-    let smaller = "run requires <= --to <1>\nrun --count type in 2..=9\nrun --format values >= text\n\
-                   run: $.key\nstop requires <= --force";
+    let smaller = "run requires <= --to <1>\nrun --count type in 2..=9\n\
+        run --format values >= text\nrun: $.key\nstop requires <= --force";
     assert_eq!(breaks(smaller, &[], &now), [""; 0]);
 }
 

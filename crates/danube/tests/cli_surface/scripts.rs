@@ -129,9 +129,9 @@ fn mcp_token_guards_http_unless_it_is_a_broker_token() {
 fn a_configuration_may_use_anchors_tags_and_other_number_bases() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let path = dir.path().join("danube.yml").display().to_string();
-    let text = "policies:\n  max_producers_per_topic: &most 0x20\n  max_consumers_per_topic: *most\n  \
-                max_publish_rate: !!int 0o17\nbootstrap_namespaces: [!!str agents]\n\
-                log_level: danube_broker\n";
+    let text = "policies:\n  max_producers_per_topic: &most 0x20\n  max_consumers_per_topic: \
+        *most\n  max_publish_rate: !!int 0o17\nbootstrap_namespaces: [!!str agents]\n\
+        log_level: danube_broker\n";
     std::fs::write(&path, text).expect("the directory is writable");
     let node = Node::start_with(&["--config-file", &path]);
     let config = json_of(&ctl(&node, "cluster export-config --format json"));

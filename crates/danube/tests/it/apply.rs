@@ -154,7 +154,8 @@ fn an_invalid_or_conflicting_manifest_changes_nothing_and_the_error_locates_it()
     assert_eq!((run.code, run.stdout.as_str()), (2, ""), "{run:?}");
     let at = format!("{}:4: topic: unknown key `intnet`; did you mean `intent`?", wrong.display());
     assert!(run.stderr.contains(&at), "{}", run.stderr);
-    let impossible = "namespaces: [agents]\ntopics:\n  - {name: /agents/new, intent: audit_log}\n  - {name: /default/live, intent: audit_log}\n";
+    let impossible = "namespaces: [agents]\ntopics:\n  - {name: /agents/new, intent: audit_log}\n  \
+        - {name: /default/live, intent: audit_log}\n";
     let impossible = file(&temp_dir, "impossible.yaml", impossible);
     let run = ctl(&node, &["apply", "-f", text(&impossible)]);
     assert_eq!(run.code, 1, "{run:?}");
@@ -200,7 +201,8 @@ fn applying_an_export_changes_nothing() {
 fn drift_reports_who_changed_what_and_apply_reverts_it() {
     let node = Node::start();
     let temp_dir = temp_dir();
-    let manifest = "topics:\n  - name: jobs\n    intent: task_queue\n    subscriptions: [{name: w, failure_policy: {max_redelivery_count: 8}}]\n";
+    let manifest = "topics:\n  - name: jobs\n    intent: task_queue\n    subscriptions: \
+        [{name: w, failure_policy: {max_redelivery_count: 8}}]\n";
     let path = file(&temp_dir, "m.yaml", manifest);
     assert_eq!(ctl(&node, &["apply", "-f", text(&path)]).code, 0);
     assert_eq!(ctl(&node, &["drift"]).code, 0);
@@ -259,7 +261,9 @@ fn schema_files_are_relative_to_the_manifest_and_env_expands_variables() {
         "order.json",
         r#"{"type": "object", "properties": {"id": {"type": "string"}}}"#,
     );
-    let manifest = "schemas: [{subject: orders, type: json_schema, file: order.json}]\ntopics:\n  - {name: \"${TOPIC}\", intent: event_stream, schema: {subject: orders, validation: enforce}}\n";
+    let manifest = "schemas: [{subject: orders, type: json_schema, file: order.json}]\n\
+        topics:\n  - {name: \"${TOPIC}\", intent: event_stream, schema: {subject: orders, \
+        validation: enforce}}\n";
     let path = file(&temp_dir, "m.yaml", manifest);
     let with_env = |value: Option<&str>| -> Run {
         let mut command = command();

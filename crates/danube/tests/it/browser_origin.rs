@@ -13,7 +13,8 @@ const FOREIGN: &str = "Origin: https://page.example\r\n";
 fn status(at: &str, target: &str, host: &str, headers: &str, body: &[u8]) -> u16 {
     let mut stream = TcpStream::connect(at).expect("it listens");
     let head = format!(
-        "{target} HTTP/1.1\r\nHost: {host}\r\n{headers}Content-Length: {}\r\nConnection: close\r\n\r\n",
+        "{target} HTTP/1.1\r\nHost: {host}\r\n{headers}Content-Length: {}\r\nConnection: close\r\n\
+         \r\n",
         body.len()
     );
     stream.write_all(&[head.as_bytes(), body].concat()).expect("written");
@@ -85,7 +86,8 @@ fn the_mcp_listener_refuses_foreign_names_and_origins() {
     });
     let post = |host: &str, origin: &str| {
         let headers = format!(
-            "{origin}Content-Type: application/json\r\nAccept: application/json, text/event-stream\r\n"
+            "{origin}Content-Type: application/json\r\nAccept: application/json, \
+             text/event-stream\r\n"
         );
         status(at, "POST /mcp", host, &headers, initialize.to_string().as_bytes())
     };

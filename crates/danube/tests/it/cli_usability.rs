@@ -185,7 +185,8 @@ fn destructive_commands_ask_for_confirmation_on_a_terminal() {
         shell.stdin.take().expect("piped").write_all(answer.as_bytes()).expect("written");
         Run::from(shell.wait_with_output().expect("ended"))
     };
-    let question = "topic `/default/t` will be deleted, with all its messages and subscriptions. Continue? [y/N]";
+    let question = "topic `/default/t` will be deleted, with all its messages and subscriptions. \
+        Continue? [y/N]";
     for answer in ["n\n", "\n", "of course\n"] {
         let run = run_in_terminal(&delete, answer);
         assert!(run.code == 1 && run.stdout.contains(question), "{run:?}");

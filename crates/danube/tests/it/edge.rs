@@ -41,7 +41,8 @@ fn an_edge_starts_and_stops_without_its_cluster_and_forwards_later() {
     ctl(&cluster, "namespaces create plant");
     cluster.kill();
     let flags = format!(
-        "--mode edge --edge-name plant --cloud-endpoint {} --edge-token hunter2 --mqtt-addr 127.0.0.1:0",
+        "--mode edge --edge-name plant --cloud-endpoint {} --edge-token hunter2 --mqtt-addr \
+         127.0.0.1:0",
         cluster.addresses().broker
     );
     let flags: Vec<&str> = flags.split(' ').collect();

@@ -135,7 +135,8 @@ async fn an_enforced_schema_is_applied_without_being_named() {
     queues.store(PublishRequest { schema_subject: "count".into(), ..batch(JOBS, &["1"]) }).await;
     ctl(
         &node,
-        "topics configure-schema jobs --subject count --validation-policy enforce --enable-payload-validation",
+        "topics configure-schema jobs --subject count --validation-policy enforce \
+         --enable-payload-validation",
     );
     assert_eq!(
         queues.codes(batch(JOBS, &["{}", "2"])).await,

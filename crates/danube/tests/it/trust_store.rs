@@ -7,8 +7,8 @@ use axum::http::StatusCode;
 fn doctor(endpoint: &str) -> Run {
     let empty = tempfile::tempdir().expect("a directory");
     let line = format!(
-        "tier doctor s3://bucket/danube --store-option endpoint={endpoint} --store-option region=test \
-         --store-option access_key=test --store-option secret_key=test"
+        "tier doctor s3://bucket/danube --store-option endpoint={endpoint} --store-option \
+         region=test --store-option access_key=test --store-option secret_key=test"
     );
     let environment =
         [("SSL_CERT_FILE", "/dev/null"), ("SSL_CERT_DIR", empty.path().to_str().expect("text"))];

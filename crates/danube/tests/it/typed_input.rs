@@ -77,7 +77,8 @@ fn flags_and_manifests_store_the_same_values() {
         queue: {rate_per_key: 10 per minute}
         schedules: {sweep: {every: 14 days, attributes: {x-danube-priority: Bulk}}}
         subscriptions:
-          - {name: w, type: KeyShared, failure_policy: {ack_timeout_ms: 2 min, poison_policy: Drop}}";
+          - {name: w, type: KeyShared, failure_policy: {ack_timeout_ms: 2 min, poison_policy: \
+          Drop}}";
     finish(spawn(&other, "ctl apply -f -"), manifest);
     // A dry run fails if it would change anything.
     finish(spawn(&other, "ctl apply -f - --dry-run"), manifest);

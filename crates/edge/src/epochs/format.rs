@@ -96,7 +96,9 @@ mod tests {
 
     proptest! {
         #[test]
-        fn an_epoch_round_trips([id, first, stored, settled] in any::<[u64; 4]>(), target in any::<Option<u32>>()) {
+        fn an_epoch_round_trips(
+            [id, first, stored, settled] in any::<[u64; 4]>(), target in any::<Option<u32>>()
+        ) {
             let epoch = ProducerEpoch { id, first, stored, settled, target, sent: None };
             let (key, entry) = epoch.encode();
             prop_assert_eq!(ProducerEpoch::decode((&key, &entry)), epoch);

@@ -126,7 +126,9 @@ fn opened(last_sequence: u64) -> Opened {
 fn histories(faults: Vec<Event>) -> impl Strategy<Value = Vec<Event>> {
     let event = prop_oneof![
         4 => prop::bool::weighted(0.2).prop_map(Event::Accept),
-        3 => (0..8_usize, any::<bool>()).prop_map(|(steps, answered)| Event::Forward(steps, answered)),
+        3 => (0..8_usize, any::<bool>()).prop_map(
+            |(steps, answered)| Event::Forward(steps, answered)
+        ),
         2 => prop::sample::select(vec![Event::Save, Event::Crash]),
         2 => prop::sample::select(faults),
     ];

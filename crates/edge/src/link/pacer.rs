@@ -137,7 +137,9 @@ mod tests {
             delay_ms in 0..1_000_u64,
             message in (6..22_u32).prop_map(|shift| 1_u64 << shift),
         ) {
-            prop_assert!(saturate(&mut Pacer::default(), speed, delay_ms, message, 0) >= 40 * speed);
+            prop_assert!(
+                saturate(&mut Pacer::default(), speed, delay_ms, message, 0) >= 40 * speed
+            );
         }
 
         #[test]

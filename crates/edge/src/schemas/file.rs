@@ -74,7 +74,9 @@ mod tests {
     proptest! {
         #[test]
         fn the_file_round_trips_and_damage_is_noticed(
-            schemas in prop::collection::vec(any::<(u64, String, Vec<u8>)>().prop_map(schema), 0..4),
+            schemas in prop::collection::vec(
+                any::<(u64, String, Vec<u8>)>().prop_map(schema), 0..4
+            ),
             at in any::<prop::sample::Index>(),
         ) {
             let mut bytes = encode(&schemas);

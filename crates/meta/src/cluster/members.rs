@@ -350,7 +350,8 @@ impl RaftCluster {
             return Ok(());
         }
         Err(RpcRejection::Fault(Fault::retry(
-            "this broker is the leader and no other broker took over; nothing was changed, try again",
+            "this broker is the leader and no other broker took over; nothing was changed, try \
+             again",
         )))
     }
 

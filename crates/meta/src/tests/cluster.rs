@@ -113,8 +113,12 @@ impl PeerTransport for TestTransport {
             }
             tokio::time::sleep(delay).await;
             let response = handler?.handle(request).await;
-            if matches!(&response.reply, Some(Reply::Append(append)) if matches!(append.result, Some(AppendResult::Success(_))))
-            {
+            if matches!(
+                &response.reply,
+                Some(Reply::Append(append)) if matches!(
+                    append.result, Some(AppendResult::Success(_))
+                )
+            ) {
                 net.0.lock().unwrap().have_entries.insert(to);
             }
             Ok(response)
@@ -339,7 +343,9 @@ async fn standalone_node_grows_into_a_cluster_and_is_then_removed() {
     };
     tokio::select! {
         _ = opening => panic!("the wiped node must not join"),
-        polled = timeout(TIMEOUT, polling) => polled.expect("the original node is reported as not alive"),
+        polled = timeout(TIMEOUT, polling) => polled.expect(
+            "the original node is reported as not alive"
+        ),
     }
     net.disconnect("b");
     joined.close().await;

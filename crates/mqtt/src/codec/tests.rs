@@ -96,7 +96,9 @@ proptest! {
     }
 
     #[test]
-    fn the_library_decodes_every_reply(id in 1..=u16::MAX, filters in 1..=FILTERS_MAX, name in "[a-z]{1,200}") {
+    fn the_library_decodes_every_reply(
+        id in 1..=u16::MAX, filters in 1..=FILTERS_MAX, name in "[a-z]{1,200}"
+    ) {
         for reply in [
             Reply::Accept { session_present: true, assigned_id: Some(name), packet_len_max: 9 },
             Reply::Refuse(Reason::BadPassword),
@@ -112,7 +114,9 @@ proptest! {
             encode(&reply, V5, &mut bytes);
             let (header, mut body) = split(&bytes).unwrap();
             prop_assert_eq!(header.remaining_length as usize, body.len());
-            prop_assert!(decode_body(&header, &mut body, V5).is_ok() && body.is_empty(), "{:?}", reply);
+            prop_assert!(
+                decode_body(&header, &mut body, V5).is_ok() && body.is_empty(), "{:?}", reply
+            );
         }
     }
 }

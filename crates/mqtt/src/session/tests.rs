@@ -76,7 +76,20 @@ proptest! {
     fn acks_keep_their_order_and_a_resumed_session_stores_only_the_rest(
         version in select(vec![Version::V3, Version::V5]),
         plan in prop::collection::vec(
-            (select(vec![Stored, Stored, Stored, Unmapped, DeadLettered, Invalid, Denied, TooLarge, Failed]), any::<u8>()),
+            (
+                select(vec![
+                    Stored,
+                    Stored,
+                    Stored,
+                    Unmapped,
+                    DeadLettered,
+                    Invalid,
+                    Denied,
+                    TooLarge,
+                    Failed
+                ]),
+                any::<u8>()
+            ),
             1..12,
         ),
     ) {
@@ -97,7 +110,8 @@ proptest! {
             prop_assert!((0..sent.len()).all(|answered| known.contains(&answered)));
         }
         let fatal = plan.iter().position(|(outcome, _)| {
-            [TooLarge, Failed].contains(outcome) || version == Version::V3 && [Invalid, Denied].contains(outcome)
+            [TooLarge, Failed].contains(outcome)
+                || version == Version::V3 && [Invalid, Denied].contains(outcome)
         });
         let answer = |ticket: usize| Reply::PubRec(id(ticket), plan[ticket].0.reason());
         prop_assert_eq!(sent, (0..fatal.unwrap_or(plan.len())).map(answer).collect::<Vec<_>>());
@@ -113,7 +127,11 @@ proptest! {
     }
 
     #[test]
-    fn packet_ids_are_a_set(steps in prop::collection::vec((any::<bool>(), select(vec![1, 63, 64, 65, 4_096, u16::MAX])), 0..60)) {
+    fn packet_ids_are_a_set(
+        steps in prop::collection::vec(
+            (any::<bool>(), select(vec![1, 63, 64, 65, 4_096, u16::MAX])), 0..60
+        )
+    ) {
         let mut ids = PacketIds::default();
         let mut model = BTreeSet::new();
         for (inserts, id) in steps {

@@ -416,7 +416,9 @@ impl UploadSupervisor {
         tracing::info!(location = %url, run, "log uploads are working");
         tokio::select! {
             done = uploader.run(wal_reader, snapshotter) => match done {
-                Err(damage @ UploadError::LocalDamage(_)) => Err(self.on_damage(&store, damage).await),
+                Err(
+                    damage @ UploadError::LocalDamage(_)
+                ) => Err(self.on_damage(&store, damage).await),
                 done => Ok(done?),
             },
             never = buffering => match never {},

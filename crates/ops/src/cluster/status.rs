@@ -131,7 +131,8 @@ impl Output for ClusterStatusReport {
         let mut text = format!("Mode: {}", self.mode);
         if let Some(raft) = &self.consensus {
             text += &format!(
-                "\nNode: {} ({})\nLeader: {}\nTerm: {}\nLast Applied: {}\nVoters: {:?}\nLearners: {:?}",
+                "\nNode: {} ({})\nLeader: {}\nTerm: {}\nLast Applied: {}\nVoters: {:?}\n\
+                 Learners: {:?}",
                 raft.self_node_id,
                 raft.raft_addr,
                 raft.leader_id,

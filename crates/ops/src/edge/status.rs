@@ -107,7 +107,8 @@ impl Output for EdgeStatus {
                 format!("Backlog: {backlog} ({backlog_bytes} of {max_bytes} bytes)"),
                 format!("Oldest: {} ms", self.oldest_ms),
                 format!(
-                    "Since the start: {forwarded} forwarded, {dropped} dropped, {dead_lettered} dead-lettered"
+                    "Since the start: {forwarded} forwarded, {dropped} dropped, {dead_lettered} \
+                     dead-lettered"
                 ),
                 format!("Last error: {}", self.last_error.as_deref().unwrap_or("none")),
             ],

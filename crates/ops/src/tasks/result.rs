@@ -218,7 +218,8 @@ impl Output for TaskOutcome {
         }
         if self.is_expired {
             return Some(format!(
-                "the result of `{}` has expired; raise the queue's `keep_finished` to keep results longer",
+                "the result of `{}` has expired; raise the queue's `keep_finished` to keep results \
+                 longer",
                 self.task
             ));
         }

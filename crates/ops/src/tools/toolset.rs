@@ -31,11 +31,12 @@ impl Toolset {
     pub fn about(self) -> &'static str {
         match self {
             Toolset::All => {
-                "Operates a Danube message broker: topics, subscriptions, tasks, schemas, manifests."
+                "Operates a Danube message broker: topics, subscriptions, tasks, schemas, \
+                 manifests."
             }
             Toolset::Topics => {
-                "Manages topics, tasks and schemas on a Danube broker; only the toolset `topics` is \
-                 offered."
+                "Manages topics, tasks and schemas on a Danube broker; only the toolset `topics` \
+                 is offered."
             }
             Toolset::Tasks => {
                 "Runs tasks on a Danube broker; only the toolset `tasks` is offered. submit_task \

@@ -119,7 +119,8 @@ fn summary(topic: &DescribeTopicResponse) -> String {
     if topic.delivery != Delivery::Reliable.as_str() {
         return format!(
             "{name} is non-reliable: it keeps no messages, and only connected consumers receive \
-             them. To keep messages, create a topic with --intent task_queue or --intent event_stream"
+             them. To keep messages, create a topic with --intent task_queue or --intent \
+             event_stream"
         );
     }
     let kind = topic

@@ -101,8 +101,8 @@ impl Output for TopicSchemaSettings {
 
     fn notes(&self) -> Vec<String> {
         let is_unchecked = self.validation_policy == "enforce" && !self.enable_payload_validation;
-        let warning = "warning: without payload validation, `enforce` checks schema ids only, and a \
-                       payload that does not fit is accepted; add --enable-payload-validation";
+        let warning = "warning: without payload validation, `enforce` checks schema ids only, and \
+            a payload that does not fit is accepted; add --enable-payload-validation";
         is_unchecked.then(|| warning.to_owned()).into_iter().collect()
     }
 }

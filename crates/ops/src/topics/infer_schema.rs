@@ -19,7 +19,14 @@ pub struct InferSchema {
     #[command(flatten)]
     topic: TopicArg,
     /// Number of messages to sample
-    #[arg(long, value_name = "COUNT", default_value_t = SAMPLE_SIZE_DEFAULT, value_parser = clap::value_parser!(u32).range(1..=500))]
+    #[
+        arg(
+            long,
+            value_name = "COUNT",
+            default_value_t = SAMPLE_SIZE_DEFAULT,
+            value_parser = clap::value_parser!(u32).range(1..=500)
+        )
+    ]
     sample_size: u32,
 }
 
@@ -56,8 +63,8 @@ impl Operation for InferSchema {
         if response.valid_json_count == 0 {
             let sampled = response.sampled_count;
             return Err(OpError::refused(format!(
-                "no schema of topic `{topic}` can be inferred: none of its latest {sampled} messages \
-                 is JSON"
+                "no schema of topic `{topic}` can be inferred: none of its latest {sampled} \
+                 messages is JSON"
             ))
             .help(format!("inspect the messages: danube ctl topics peek {topic}")));
         }

@@ -175,7 +175,9 @@ impl TopicValidator {
         }
         if let Some(count) = self.count_for_warning(schemas.clock.now()) {
             let fault = failure.fault(schemas, &self.topic, rules);
-            tracing::warn!(topic = %self.topic, policy = %rules.policy, count, "{fault}; accepted anyway");
+            tracing::warn!(
+                topic = %self.topic, policy = %rules.policy, count, "{fault}; accepted anyway"
+            );
         }
         Ok(())
     }

@@ -42,7 +42,8 @@ pub(crate) async fn blocking<T: Send + 'static>(
 #[cfg(test)]
 thread_local! {
     /// A simulated delay that is added to every disk operation.
-    pub(crate) static SLOW_DISKS: std::cell::Cell<Duration> = const { std::cell::Cell::new(Duration::ZERO) };
+    pub(crate) static SLOW_DISKS: std::cell::Cell<Duration> =
+        const { std::cell::Cell::new(Duration::ZERO) };
 }
 
 /// Runs disk I/O after a varying delay in simulated time, even if the caller is cancelled.

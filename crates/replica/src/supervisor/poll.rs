@@ -250,7 +250,11 @@ impl Supervisor {
             }
             Action::Record(change) => return self.groups.options.cluster.commit(change).await,
             Action::Restart(change) => {
-                tracing::warn!(owner = %self.owner, "a majority of a log's replicas is lost; forming a new group from the best remaining one");
+                tracing::warn!(
+                    owner = %self.owner,
+                    "a majority of a log's replicas is lost; forming a new group from the best \
+                     remaining one"
+                );
                 return self.groups.options.cluster.commit(change).await;
             }
             Action::AddLearners(learners) => ChangeMembers::AddNodes(

@@ -107,7 +107,9 @@ fn a_listing_respects_prefix_offset_and_folders() {
 
 proptest! {
     #[test]
-    fn a_snapshot_round_trips_and_other_bytes_are_rejected(objects in vec(("[a-c/]{1,3}", vec(any::<u8>(), 0..400)), 0..8)) {
+    fn a_snapshot_round_trips_and_other_bytes_are_rejected(
+        objects in vec(("[a-c/]{1,3}", vec(any::<u8>(), 0..400)), 0..8)
+    ) {
         let mut index = ObjectIndex::default();
         for (at, (name, data)) in (0..).zip(&objects) {
             index.apply(put(at, name, data));

@@ -177,8 +177,8 @@ impl<'a> Resolver<'a, '_> {
                         format!("{} {:?}", readers.label(reader_id), reader_side),
                         format!("{} {:?}", writers.label(writer_id), writer_side),
                         format!(
-                            "the reader's enum lacks {missing:?} and has no default; add the symbols, or a \
-                             default to the enum itself"
+                            "the reader's enum lacks {missing:?} and has no default; add the \
+                             symbols, or a default to the enum itself"
                         ),
                         None,
                     );
@@ -222,8 +222,8 @@ impl<'a> Resolver<'a, '_> {
                         format!("{label}, no default"),
                         "",
                         format!(
-                            "field `{}` is not in the writer's schema and has no default; give it a \
-                             default, or an alias of the field that it replaces",
+                            "field `{}` is not in the writer's schema and has no default; give it \
+                             a default, or an alias of the field that it replaces",
                             field.name
                         ),
                         None,

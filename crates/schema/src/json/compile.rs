@@ -103,11 +103,11 @@ fn compile_by(
 const INFINITE_RECURSION: &str = "a reference leads back to itself without descending into a \
     property or item, so validation would never terminate";
 
-const DRAFT_04_BOUND: &str = "`true` and `false` are allowed here in draft-04 only; give a number, or add \
-                              \"$schema\": \"http://json-schema.org/draft-04/schema#\"";
+const DRAFT_04_BOUND: &str = "`true` and `false` are allowed here in draft-04 only; give a number, \
+    or add \"$schema\": \"http://json-schema.org/draft-04/schema#\"";
 
-const DRAFT_07_TUPLE: &str = "a list is allowed here up to draft 2019-09; use `prefixItems`, or add \
-                              \"$schema\": \"http://json-schema.org/draft-07/schema#\"";
+const DRAFT_07_TUPLE: &str = "a list is allowed here up to draft 2019-09; use `prefixItems`, or \
+    add \"$schema\": \"http://json-schema.org/draft-07/schema#\"";
 
 /// Returns whether `node` leads to a reference cycle that never descends into the value, so that
 /// validation would not terminate. In `colours`, `true` marks a node being visited and `false` a

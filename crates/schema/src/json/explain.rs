@@ -265,7 +265,8 @@ fn keyword(location: &str) -> &str {
 fn explanation(keyword: &str, detail: &str) -> String {
     match keyword {
         "required" => format!(
-            "the reader requires property `{detail}`, which the writer may leave out; make it optional"
+            "the reader requires property `{detail}`, which the writer may leave out; make it \
+             optional"
         ),
         "additionalProperties" => {
             "the reader refuses properties that the writer allows; leave its objects \

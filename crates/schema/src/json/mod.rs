@@ -104,8 +104,8 @@ impl JsonSchema {
             findings.warn(
                 "#/$schema",
                 "draft_04_integer",
-                "a draft-04 reader refuses `1.0` where it expects an integer, and later drafts allow \
-                 it; write integers without a decimal point",
+                "a draft-04 reader refuses `1.0` where it expects an integer, and later drafts \
+                 allow it; write integers without a decimal point",
             );
         }
         explain::check_can_read(self, writer, level, findings);

@@ -27,8 +27,8 @@ pub(super) fn compare(
             "root_message_changed",
             &old.root,
             &new.root,
-            "payloads are decoded as another message; keep the first message of the file, or name the \
-             old one with a comment `// danube:root=NAME`",
+            "payloads are decoded as another message; keep the first message of the file, or name \
+             the old one with a comment `// danube:root=NAME`",
         );
         // Whatever else differs would be noise when the old root is gone altogether.
         if !new.messages.contains_key(&old.root) {
@@ -209,7 +209,8 @@ impl<'a> ProtobufComparer<'a, '_> {
                     "json_type_changed",
                     type_text(old),
                     type_text(new),
-                    "the binary encoding is the same, the JSON encoding is not; add a new field instead",
+                    "the binary encoding is the same, the JSON encoding is not; add a new field \
+                     instead",
                 );
             }
             TypeChange::Warn(why) => self.findings.warn(path, "type_widened", why),
@@ -474,7 +475,8 @@ fn classify_type_change(old: Type, new: Type) -> TypeChange {
     };
     match (old, new) {
         _ if varint(old) && varint(new) => TypeChange::Warn(
-            "both are variable-length integers; values that do not fit the narrower type are truncated",
+            "both are variable-length integers; values that do not fit the narrower type are \
+             truncated",
         ),
         _ if group(old) != 0 && group(old) == group(new) => {
             if group(old) == 1 {

@@ -43,7 +43,11 @@ fn a_field_without_a_default_is_checked_against_all_versions() {
 #[test]
 fn incompatible_json_changes_report_an_example_document() {
     let open = |properties: Value| j!({"type": "object", "properties": properties});
-    let closed = |properties: Value| j!({"type": "object", "properties": properties, "additionalProperties": false});
+    let closed = |properties: Value| {
+        j!(
+            {"type": "object", "properties": properties, "additionalProperties": false}
+        )
+    };
     let a = j!({"a": {"type": "string"}});
     let ab = j!({"a": {"type": "string"}, "b": {"type": "number"}});
     let string_up_to = |len: u32| j!({"type": "string", "maxLength": len});
@@ -224,7 +228,15 @@ fn avro_aliases_enums_promotions_and_unions_follow_schema_resolution() {
 
 #[test]
 fn avro_defaults_are_checked_at_registration() {
-    let field = |of: Value, default: Value| j!({"type": "record", "name": "R", "fields": [{"name": "f", "type": of, "default": default}]});
+    let field = |of: Value, default: Value| {
+        j!(
+            {
+                "type": "record",
+                "name": "R",
+                "fields": [{"name": "f", "type": of, "default": default}]
+            }
+        )
+    };
     let refused =
         parse_error(SchemaType::Avro, &field(j!(["int", "null"]), j!("null")).to_string());
     assert!(

@@ -74,7 +74,8 @@ fn avro_defaults_that_take_exponential_time_to_check_are_refused() {
     for _ in 0..60 {
         default = j!({"n": default});
     }
-    let definition = j!({"type": "record", "name": "A", "fields": [{"name": "n", "default": default, "type": [
+    let definition = j!({"type": "record", "name": "A",
+        "fields": [{"name": "n", "default": default, "type": [
         "A", {"type": "record", "name": "B", "fields": [{"name": "n", "type": ["A", "B"]}]}]}]});
     assert!(parse_error(SchemaType::Avro, &definition.to_string()).contains("steps to check"));
 }
@@ -100,7 +101,13 @@ fn a_chain_of_avro_records_does_not_overflow_the_stack() {
     let chain = |holder: &str| {
         let link = |at: u32| {
             let next = if at == 0 { "int".to_owned() } else { format!("R{}", at - 1) };
-            j!({"type": "record", "name": format!("R{at}"), "fields": [{"name": "n", "type": next}]})
+            j!(
+                {
+                    "type": "record",
+                    "name": format!("R{at}"),
+                    "fields": [{"name": "n", "type": next}]
+                }
+            )
         };
         let links: Vec<Value> = [j!("null")].into_iter().chain((0..6_000).map(link)).collect();
         avro(&j!({"type": "record", "name": "Top", "fields": [

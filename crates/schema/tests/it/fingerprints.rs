@@ -27,7 +27,9 @@ fn avro() {
         SchemaType::Avro,
         &[
             r#"{"type":"record","name":"n.R","fields":[{"name":"a","type":"int"},{"name":"b","type":"n.R"}]}"#,
-            "{ \"fields\": [ {\"type\": {\"type\":\"int\"}, \"name\":\"a\", \"doc\":\"x\"},\r\n {\"name\":\"b\",\"type\":\"R\"} ],\n\"doc\":\"words\", \"name\":\"R\", \"namespace\":\"n\", \"type\":\"record\"}",
+            "{ \"fields\": [ {\"type\": {\"type\":\"int\"}, \"name\":\"a\", \"doc\":\"x\"},\r\n \
+             {\"name\":\"b\",\"type\":\"R\"} ],\n\"doc\":\"words\", \"name\":\"R\", \
+             \"namespace\":\"n\", \"type\":\"record\"}",
         ],
     );
     assert_same_fingerprint(
@@ -54,7 +56,10 @@ fn json_schema() {
         SchemaType::JsonSchema,
         &[
             r#"{"type":"object","properties":{"title":{"type":"string"}},"maxProperties":2}"#,
-            "{\r\n \"maxProperties\": 2.0, \"title\":\"T\", \"description\":\"d\", \"$comment\":\"c\", \"examples\":[1],\n \"properties\":{\"title\":{\"title\":\"t\",\"type\":\"string\"}}, \"type\":\"object\"}",
+            "{\r\n \"maxProperties\": 2.0, \"title\":\"T\", \"description\":\"d\", \
+             \"$comment\":\"c\", \"examples\":[1],\n \
+             \"properties\":{\"title\":{\"title\":\"t\",\"type\":\"string\"}}, \
+             \"type\":\"object\"}",
         ],
     );
     assert_distinct_fingerprints(
@@ -78,8 +83,12 @@ fn protobuf() {
     assert_same_fingerprint(
         SchemaType::Protobuf,
         &[
-            "syntax = \"proto3\";\nmessage M { string a = 1; int32 b = 2; reserved 5, 6; oneof o { int32 x = 7; int32 y = 8; } oneof q { int32 z = 3; } }\nmessage N {}",
-            "// words\r\nsyntax='proto3';\r\nmessage M {\r\n oneof q { int32 z = 3; } oneof o { int32 y = 8; int32 x = 0x7; }\n int32 b = 2; /* more */ string a = 1; reserved 6, 5; } message N { }",
+            "syntax = \"proto3\";\n\
+             message M { string a = 1; int32 b = 2; reserved 5, 6; oneof o { int32 x = 7; int32 y \
+             = 8; } oneof q { int32 z = 3; } }\nmessage N {}",
+            "// words\r\nsyntax='proto3';\r\n\
+             message M {\r\n oneof q { int32 z = 3; } oneof o { int32 y = 8; int32 x = 0x7; }\n \
+             int32 b = 2; /* more */ string a = 1; reserved 6, 5; } message N { }",
         ],
     );
     assert_distinct_fingerprints(

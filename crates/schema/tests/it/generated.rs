@@ -31,9 +31,11 @@ fn witness(old: &Value, new: &Value) -> Value {
 fn draft_04_is_registered_enforced_and_compared() {
     let price = |exclusive: bool| {
         j!({"$schema": DRAFT_04, "id": "http://example.com/price.json", "$ref": "#/definitions/top",
-            "definitions": {
-                "top": {"allOf": [{"$ref": "#amount"}], "const": "is not a keyword yet"},
-                "amount": {"id": "#amount", "type": "integer", "minimum": 0, "exclusiveMinimum": exclusive}}})
+        "definitions": {
+            "top": {"allOf": [{"$ref": "#amount"}], "const": "is not a keyword yet"},
+            "amount": {
+                "id": "#amount", "type": "integer", "minimum": 0, "exclusiveMinimum": exclusive
+            }}})
     };
     assert!(accepts(&json(&price(true)), &j!(1)) && !accepts(&json(&price(true)), &j!(0)));
     assert_compatible(&price(true), &price(false));
@@ -172,7 +174,11 @@ fn the_same_text_with_a_changed_target_is_a_change() {
     witness(&policy(), &narrower);
     assert_compatible(&narrower, &policy());
     // The change is in a second cycle, which the unchanged cycle only refers to.
-    let list = |of: &str| j!({"type": "array", "items": {"anyOf": [{"type": of}, {"$ref": "#/$defs/value"}]}});
+    let list = |of: &str| {
+        j!(
+            {"type": "array", "items": {"anyOf": [{"type": of}, {"$ref": "#/$defs/value"}]}}
+        )
+    };
     let lists = |of: &str| with(policy(), "/$defs", "value", list(of));
     witness(&lists("number"), &lists("integer"));
 }

@@ -98,8 +98,19 @@ fn reference_cycles_and_long_chains_are_rejected() {
     for schema in [
         j!({"$ref": "#"}),
         j!({"allOf": [{"$ref": "#"}]}),
-        j!({"$ref": "#/$defs/a", "$defs": {"a": {"$ref": "#/$defs/b"}, "b": {"anyOf": [{"$ref": "#/$defs/a"}]}}}),
-        j!({"properties": {"x": {"$ref": "#/$defs/c"}}, "allOf": [{"$ref": "#/$defs/c"}], "$defs": {"c": {"not": {"$ref": "#"}}}}),
+        j!(
+            {
+                "$ref": "#/$defs/a",
+                "$defs": {"a": {"$ref": "#/$defs/b"}, "b": {"anyOf": [{"$ref": "#/$defs/a"}]}}
+            }
+        ),
+        j!(
+            {
+                "properties": {"x": {"$ref": "#/$defs/c"}},
+                "allOf": [{"$ref": "#/$defs/c"}],
+                "$defs": {"c": {"not": {"$ref": "#"}}}
+            }
+        ),
     ] {
         let refused = parse_error(SchemaType::JsonSchema, &schema.to_string());
         assert!(refused.contains("back to itself"), "{refused}");
@@ -132,7 +143,15 @@ fn exponential_recursion_on_a_deep_payload_stops_at_the_work_limit() {
 #[test]
 fn exponential_combinators_are_not_reported_as_compatible() {
     let cases = |offset: u32| -> Value {
-        let one = |at: u32| j!({"oneOf": (0..12).map(|case| j!({"multipleOf": at + case + offset, "minimum": case})).collect::<Vec<_>>()});
+        let one = |at: u32| {
+            j!(
+                {
+                    "oneOf": (0..12).map(
+                        |case| j!({"multipleOf": at + case + offset, "minimum": case})
+                    ).collect::<Vec<_>>()
+                }
+            )
+        };
         j!({"allOf": (2..14).map(one).collect::<Vec<_>>()})
     };
     let old = json(&cases(0));
@@ -143,7 +162,11 @@ fn exponential_combinators_are_not_reported_as_compatible() {
     let mut versions: Vec<u32> = verdict.breaks.iter().map(|found| found.version).collect();
     versions.dedup();
     assert!(verdict.truncated || versions.len() == 60, "unchecked versions must not pass");
-    let alternatives = |at: u32| j!({"anyOf": [{"required": [format!("a{at}")]}, {"required": [format!("b{at}")]}]});
+    let alternatives = |at: u32| {
+        j!(
+            {"anyOf": [{"required": [format!("a{at}")]}, {"required": [format!("b{at}")]}]}
+        )
+    };
     let old = j!({"allOf": (0..30).map(alternatives).collect::<Vec<_>>()});
     let new = j!({"allOf": (0..30).map(|at| alternatives(at + 1)).collect::<Vec<_>>()});
     let verdict = check_pair(Compatibility::Backward, STRICT, &json(&old), &json(&new));
@@ -183,9 +206,14 @@ fn large_enums_and_wide_objects() {
         check_pair(Compatibility::Backward, LENIENT, &avro(&values), &avro(&more)).is_compatible()
     );
     let wide = |of: &str| {
-        json(
-            &j!({"type": "object", "properties": (0..4_000).map(|at| (format!("p{at}"), j!({"type": of}))).collect::<serde_json::Map<_, _>>()}),
-        )
+        json(&j!(
+            {
+                "type": "object",
+                "properties": (0..4_000).map(
+                    |at| (format!("p{at}"), j!({"type": of}))
+                ).collect::<serde_json::Map<_, _>>()
+            }
+        ))
     };
     let verdict = check_pair(Compatibility::Backward, LENIENT, &wide("integer"), &wide("string"));
     assert_eq!((verdict.breaks.len(), verdict.truncated), (danube_schema::FAULTS_MAX, false));
@@ -239,19 +267,67 @@ fn deeply_nested_protobuf_payloads_are_rejected() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 600, failure_persistence: None, ..ProptestConfig::default() })]
+    #![
+        proptest_config(
+            ProptestConfig { cases: 600, failure_persistence: None, ..ProptestConfig::default() }
+        )
+    ]
 
     #[test]
-    fn parsing_random_bytes_never_panics(bytes in prop::collection::vec(any::<u8>(), 0..200), at in 0..6_usize) {
-        let kinds = [SchemaType::Avro, SchemaType::JsonSchema, SchemaType::Protobuf, SchemaType::String, SchemaType::Number, SchemaType::Bytes];
+    fn parsing_random_bytes_never_panics(
+        bytes in prop::collection::vec(any::<u8>(), 0..200), at in 0..6_usize
+    ) {
+        let kinds = [
+            SchemaType::Avro,
+            SchemaType::JsonSchema,
+            SchemaType::Protobuf,
+            SchemaType::String,
+            SchemaType::Number,
+            SchemaType::Bytes
+        ];
         let _ = Schema::parse(kinds[at], &bytes, &NoReferences);
     }
 
     #[test]
     fn parsing_random_tokens_never_panics(words in prop::collection::vec(prop::sample::select(vec![
-        "{", "}", "[", "]", "\"type\"", ":", ",", "\"record\"", "\"name\"", "\"fields\"", "\"int\"", "\"R\"",
-        "\"$ref\"", "\"#\"", "\"items\"", "\"enum\"", "\"symbols\"", "message", "M", "=", "1", ";", "string", "a",
-        "reserved", "to", "max", "oneof", "enum", "-1", "\"\"", "1e999", "null", "syntax", "\"proto3\"", "option", "(", ")",
+        "{",
+        "}",
+        "[",
+        "]",
+        "\"type\"",
+        ":",
+        ",",
+        "\"record\"",
+        "\"name\"",
+        "\"fields\"",
+        "\"int\"",
+        "\"R\"",
+        "\"$ref\"",
+        "\"#\"",
+        "\"items\"",
+        "\"enum\"",
+        "\"symbols\"",
+        "message",
+        "M",
+        "=",
+        "1",
+        ";",
+        "string",
+        "a",
+        "reserved",
+        "to",
+        "max",
+        "oneof",
+        "enum",
+        "-1",
+        "\"\"",
+        "1e999",
+        "null",
+        "syntax",
+        "\"proto3\"",
+        "option",
+        "(",
+        ")",
     ]), 0..40)) {
         let text = words.join(" ");
         for kind in [SchemaType::Avro, SchemaType::JsonSchema, SchemaType::Protobuf] {
@@ -260,13 +336,18 @@ proptest! {
     }
 
     #[test]
-    fn validating_random_payloads_never_panics(payload in prop::collection::vec(any::<u8>(), 0..120), container in any::<bool>()) {
+    fn validating_random_payloads_never_panics(
+        payload in prop::collection::vec(any::<u8>(), 0..120), container in any::<bool>()
+    ) {
         let mut bytes = if container { b"Obj\x01".to_vec() } else { Vec::new() };
         bytes.extend(payload);
         thread_local!(static SCHEMAS: Vec<Schema> = vec![
             parse(SchemaType::Avro, r#"{"type":"record","name":"R","fields":[{"name":"a","type":["null","R","string"]},{"name":"b","type":{"type":"map","values":{"type":"array","items":"double"}}}]}"#),
             json(&j!({"items": {"$ref": "#"}})),
-            proto("syntax=\"proto2\"; message M { optional M m = 1; repeated sint64 n = 2; optional string s = 3; optional group G = 4 { optional M m = 1; } }"),
+            proto(
+                "syntax=\"proto2\"; message M { optional M m = 1; repeated sint64 n = 2; optional \
+                 string s = 3; optional group G = 4 { optional M m = 1; } }"
+            ),
         ]);
         SCHEMAS.with(|schemas| for schema in schemas {
             let _ = schema.validate(&bytes, &limits());

@@ -10,7 +10,16 @@ fn logical(underlying: &str, name: &str) -> Value {
 }
 
 fn fixed(size: u32, name: &str) -> Value {
-    j!({"type": "fixed", "name": "F", "size": size, "logicalType": name, "precision": 8, "scale": 2})
+    j!(
+        {
+            "type": "fixed",
+            "name": "F",
+            "size": size,
+            "logicalType": name,
+            "precision": 8,
+            "scale": 2
+        }
+    )
 }
 
 fn decimal() -> Value {
@@ -177,7 +186,16 @@ fn defaults_are_in_the_encoding_of_the_specification() {
 
 #[test]
 fn whole_numbers_in_a_definition_may_have_a_decimal_point() {
-    let amount = j!({"type": "fixed", "name": "F", "size": 2.0, "logicalType": "decimal", "precision": 4.0, "scale": 2.0});
+    let amount = j!(
+        {
+            "type": "fixed",
+            "name": "F",
+            "size": 2.0,
+            "logicalType": "decimal",
+            "precision": 4.0,
+            "scale": 2.0
+        }
+    );
     let record = j!({"type": "record", "name": "R", "fields": [
         {"name": "amount", "type": amount}, {"name": "count", "type": "long", "default": 1.0}]});
     assert_eq!(encode(&record, &j!({"amount": "12.50"})), Ok(vec![0x04, 0xE2, 2]));

@@ -15,9 +15,12 @@ fn order() -> Schema {
     avro(&j!({"type": "record", "name": "Order", "fields": [
         {"name": "id", "type": "long"},
         {"name": "to", "type": ["null", "string"]},
-        {"name": "lines", "type": {"type": "array", "items": {"type": "record", "name": "Line", "fields": [
+        {"name": "lines", "type": {"type": "array",
+            "items": {"type": "record", "name": "Line", "fields": [
             {"name": "sku", "type": "string"},
-            {"name": "kind", "type": {"type": "enum", "name": "Kind", "symbols": ["NEW", "USED"]}}]}}},
+            {
+                "name": "kind", "type": {"type": "enum", "name": "Kind", "symbols": ["NEW", "USED"]}
+            }]}}},
         {"name": "tags", "type": {"type": "map", "values": "boolean"}}]}))
 }
 
@@ -60,9 +63,13 @@ fn an_avro_container_file() {
             writer.append_value(record).unwrap();
         }
         let file = writer.into_inner().unwrap();
-        let same = avro(
-            &j!({"type":"record","name":"R","fields":[{"name":"a","type":"int"},{"name":"b","type":"string"}]}),
-        );
+        let same = avro(&j!(
+            {
+                "type":"record",
+                "name":"R",
+                "fields":[{"name":"a","type":"int"},{"name":"b","type":"string"}]
+            }
+        ));
         assert_eq!(verdict(&same, &file), "fits");
         let wider = avro(&j!({"type":"record","name":"R","fields":[{"name":"a","type":"long"}]}));
         assert_eq!(verdict(&wider, &file), "fits");
@@ -91,9 +98,13 @@ fn json_documents() {
 
 #[test]
 fn draft_07_and_registered_references() {
-    let old = json(
-        &j!({"$schema": "http://json-schema.org/draft-07/schema#", "items": [{"type": "string"}], "additionalItems": false}),
-    );
+    let old = json(&j!(
+        {
+            "$schema": "http://json-schema.org/draft-07/schema#",
+            "items": [{"type": "string"}],
+            "additionalItems": false
+        }
+    ));
     assert_eq!(verdict(&old, br#"["a"]"#), "fits");
     assert_ne!(verdict(&old, br#"["a", 1]"#), "fits");
     let registry = std::collections::BTreeMap::from([(
@@ -112,8 +123,8 @@ fn draft_07_and_registered_references() {
 #[test]
 fn protobuf_messages() {
     let schema = proto(
-        "syntax = \"proto3\"; message M { int32 id = 1; string name = 2; repeated int32 n = 3; I inner = 4; \
-         message I { double d = 1; } map<string, I> m = 5; }",
+        "syntax = \"proto3\"; message M { int32 id = 1; string name = 2; repeated int32 n = 3; I \
+         inner = 4; message I { double d = 1; } map<string, I> m = 5; }",
     );
     assert_eq!(verdict(&schema, b""), "fits");
     assert_eq!(
@@ -136,7 +147,8 @@ fn protobuf_messages() {
     assert!(verdict(&schema, b"\x12\x7f").contains("needs 127 bytes"));
     assert!(verdict(&schema, br#"{"id":1}"#).starts_with("payload"));
     let two = proto(
-        "syntax=\"proto2\"; message M { required int32 a = 1; optional group G = 2 { optional int32 b = 3; } }",
+        "syntax=\"proto2\"; message M { required int32 a = 1; optional group G = 2 { optional \
+         int32 b = 3; } }",
     );
     assert!(verdict(&two, b"").contains("required field `a`"));
     assert_eq!(verdict(&two, b"\x08\x01\x13\x18\x01\x14"), "fits");

@@ -94,7 +94,11 @@ fn schema() -> impl Strategy<Value = Value> {
                 of
             }),
             prop::collection::vec((0..3_u32, inner.clone()), 2..4).prop_map(|branches| {
-                let branch = |(tag, of)| j!({"required": ["a"], "properties": {"a": {"const": tag}, "b": of}});
+                let branch = |(tag, of)| {
+                    j!(
+                        {"required": ["a"], "properties": {"a": {"const": tag}, "b": of}}
+                    )
+                };
                 j!({"oneOf": branches.into_iter().map(branch).collect::<Vec<_>>()})
             }),
             list.clone().prop_map(|of| j!({"allOf": of})),
@@ -190,24 +194,40 @@ proptest! {
     #![proptest_config(config(1_500))]
 
     #[test]
-    fn json_compatible_means_included(old in schema(), other in schema(), how in 0..6_usize, values in prop::collection::vec(instance(), 24)) {
+    fn json_compatible_means_included(
+        old in schema(),
+        other in schema(),
+        how in 0..6_usize,
+        values in prop::collection::vec(instance(), 24)
+    ) {
         let new = mutate(old.clone(), other, how);
-        let (Some(old_schema), Some(new_schema)) = (try_json(&old), try_json(&new)) else { return Ok(()) };
+        let (Some(old_schema), Some(new_schema)) =
+            (try_json(&old), try_json(&new)) else { return Ok(()) };
         let verdict = check_pair(Compatibility::Backward, STRICT, &old_schema, &new_schema);
         if verdict.is_compatible() {
             for value in &values {
-                prop_assert!(!valid(&old_schema, value) || valid(&new_schema, value), "{old}\n{new}\n{value}");
+                prop_assert!(
+                    !valid(&old_schema, value) || valid(&new_schema, value), "{old}\n{new}\n{value}"
+                );
             }
         }
         for found in &verdict.breaks {
             if let Some(witness) = &found.witness {
-                prop_assert!(valid(&old_schema, witness) && !valid(&new_schema, witness), "{old}\n{new}\n{found}");
+                prop_assert!(
+                    valid(&old_schema, witness) && !valid(&new_schema, witness),
+                    "{old}\n{new}\n{found}"
+                );
             }
             prop_assert!(found.witness.is_some() != (found.rule == "undecided"));
         }
         // The lenient level accepts everything that the strict level accepts.
         if verdict.is_compatible() {
-            prop_assert!(check_pair(Compatibility::Backward, LENIENT, &old_schema, &new_schema).is_compatible(), "{old}\n{new}");
+            prop_assert!(
+                check_pair(
+                    Compatibility::Backward, LENIENT, &old_schema, &new_schema
+                ).is_compatible(),
+                "{old}\n{new}"
+            );
         }
     }
 }
@@ -368,26 +388,42 @@ proptest! {
     #![proptest_config(config(1_200))]
 
     #[test]
-    fn avro_compatible_means_readable(old in avro_record(), other in avro_record(), how in 0..7_usize, seeds in prop::collection::vec(any::<u16>(), 64)) {
+    fn avro_compatible_means_readable(
+        old in avro_record(),
+        other in avro_record(),
+        how in 0..7_usize,
+        seeds in prop::collection::vec(any::<u16>(), 64)
+    ) {
         let new = mutate_avro(old.clone(), &other, how);
-        let parse = |value: &Value| danube_schema::Schema::parse(SchemaType::Avro, value.to_string().as_bytes(), &danube_schema::NoReferences).ok();
+        let parse = |value: &Value| danube_schema::Schema::parse(
+            SchemaType::Avro, value.to_string().as_bytes(), &danube_schema::NoReferences
+        ).ok();
         // Skip generated schemas that are invalid because they repeat a name or a union branch.
-        let (Some(old_schema), Some(new_schema)) = (parse(&old), parse(&new)) else { return Ok(()) };
-        let parse_with_apache = |value: &Value| apache_avro::Schema::parse_str(&value.to_string()).expect("apache-avro accepts the schema");
+        let (Some(old_schema), Some(new_schema)) =
+            (parse(&old), parse(&new)) else { return Ok(()) };
+        let parse_with_apache = |value: &Value|
+        apache_avro::Schema::parse_str(&value.to_string()).expect("apache-avro accepts the schema");
         let writer = parse_with_apache(&old);
         let reader = parse_with_apache(&new);
         let mut at = 0;
-        let mut draws = |below: usize| { at += 1; usize::from(seeds[at % seeds.len()]) % below.max(1) };
+        let mut draws =
+            |below: usize| { at += 1; usize::from(seeds[at % seeds.len()]) % below.max(1) };
         for _ in 0..4 {
             let value = avro_value(&old, &mut draws);
             let written = apache_avro::writer::datum::GenericDatumWriter::builder(&writer).build();
-            let bytes = written.and_then(|writer| writer.write_value_to_vec(value)).expect("the value is of the type");
+            let bytes = written.and_then(
+                |writer| writer.write_value_to_vec(value)
+            ).expect("the value is of the type");
             prop_assert!(old_schema.validate(&bytes, &PayloadLimits::default()).is_ok(), "{old}");
             if bytes.len() > 1 {
                 let torn = &bytes[..bytes.len() - 1];
-                prop_assert!(old_schema.validate(torn, &PayloadLimits::default()).is_err(), "{old}");
+                prop_assert!(
+                    old_schema.validate(torn, &PayloadLimits::default()).is_err(), "{old}"
+                );
             }
-            let compatible = check_pair(Compatibility::Backward, LENIENT, &old_schema, &new_schema).is_compatible();
+            let compatible = check_pair(
+                Compatibility::Backward, LENIENT, &old_schema, &new_schema
+            ).is_compatible();
             let read = apache_avro::reader::datum::GenericDatumReader::builder(&writer)
                 .reader_schema(&reader)
                 .build()
@@ -459,7 +495,12 @@ proptest! {
     #![proptest_config(config(400))]
 
     #[test]
-    fn protobuf_compatible_means_decodable(old in proto_fields(), mut new in proto_fields(), keep in any::<u8>(), seeds in prop::collection::vec(0..250_usize, 24)) {
+    fn protobuf_compatible_means_decodable(
+        old in proto_fields(),
+        mut new in proto_fields(),
+        keep in any::<u8>(),
+        seeds in prop::collection::vec(0..250_usize, 24)
+    ) {
         use prost_reflect::prost::Message as _;
         for field in &old {
             if keep >> field.0 & 1 == 1 {
@@ -477,7 +518,9 @@ proptest! {
         let mut draw = || { at += 1; seeds[at % seeds.len()] };
         for (number, repeated, of) in &old {
             let value = if *repeated {
-                prost_reflect::Value::List((0..draw() % 4).map(|_| proto_value(of, draw())).collect())
+                prost_reflect::Value::List(
+                    (0..draw() % 4).map(|_| proto_value(of, draw())).collect()
+                )
             } else {
                 proto_value(of, draw())
             };
@@ -488,10 +531,20 @@ proptest! {
         if check_pair(Compatibility::Backward, LENIENT, &old_schema, &new_schema).is_compatible() {
             let read = prost_reflect::DynamicMessage::decode(pool(&new_text), bytes.as_slice());
             prop_assert!(read.is_ok(), "{old_text}{new_text}{read:?}");
-            prop_assert!(new_schema.validate(&bytes, &PayloadLimits::default()).is_ok(), "{old_text}{new_text}");
+            prop_assert!(
+                new_schema.validate(&bytes, &PayloadLimits::default()).is_ok(),
+                "{old_text}{new_text}"
+            );
         }
         // Validation must accept exactly the payloads that `prost-reflect` decodes.
-        let prost_accepts = prost_reflect::DynamicMessage::decode(pool(&new_text), bytes.as_slice()).is_ok();
-        prop_assert_eq!(prost_accepts, new_schema.validate(&bytes, &PayloadLimits::default()).is_ok(), "{}{}", old_text, new_text);
+        let prost_accepts =
+            prost_reflect::DynamicMessage::decode(pool(&new_text), bytes.as_slice()).is_ok();
+        prop_assert_eq!(
+            prost_accepts,
+            new_schema.validate(&bytes, &PayloadLimits::default()).is_ok(),
+            "{}{}",
+            old_text,
+            new_text
+        );
     }
 }

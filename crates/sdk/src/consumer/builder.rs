@@ -123,7 +123,8 @@ impl ConsumerBuilder {
     ///
     /// ```no_run
     /// # async fn example(client: danube_sdk::Client) -> Result<(), danube_sdk::Error> {
-    /// let jobs = client.consumer("/tenants/*/jobs", "workers").and("/system/jobs").subscribe().await?;
+    /// let jobs =
+    ///     client.consumer("/tenants/*/jobs", "workers").and("/system/jobs").subscribe().await?;
     /// # Ok(())
     /// # }
     /// ```

@@ -306,7 +306,9 @@ impl Producer {
             return None;
         }
         self.schema().await.unwrap_or_else(|error| {
-            tracing::warn!(topic = self.topic, %error, "failed to fetch schema; payloads are not checked");
+            tracing::warn!(
+                topic = self.topic, %error, "failed to fetch schema; payloads are not checked"
+            );
             self.validates.store(error.is_retryable(), Ordering::Relaxed);
             None
         })

@@ -67,7 +67,9 @@ impl PartitionSet {
                         topic.partitions = partitions;
                     }
                     Err(error) => {
-                        tracing::warn!(%error, topic = topic.name, "cannot open the added partitions; retrying");
+                        tracing::warn!(
+                            %error, topic = topic.name, "cannot open the added partitions; retrying"
+                        );
                     }
                 }
             }

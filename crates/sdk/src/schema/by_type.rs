@@ -158,7 +158,8 @@ impl<'de> Deserializer<'de> for Key<'de> {
     forward!(parsed: deserialize_bool deserialize_f32 deserialize_f64 deserialize_i8 deserialize_i16
         deserialize_i32 deserialize_i64 deserialize_i128 deserialize_u8 deserialize_u16
         deserialize_u32 deserialize_u64 deserialize_u128);
-    forward_to_deserialize_any!(char str string bytes byte_buf unit unit_struct seq tuple tuple_struct
+    forward_to_deserialize_any!(char str string bytes byte_buf unit unit_struct seq tuple
+        tuple_struct
         map struct identifier ignored_any);
 }
 

@@ -45,7 +45,8 @@ impl Client {
     /// ```no_run
     /// # async fn example(client: danube_sdk::Client) -> Result<(), danube_sdk::Error> {
     /// let limit = std::time::Duration::from_secs(10);
-    /// let reply = client.request_reply("/default/weather", "/default/replies", "Linz", None, limit).await?;
+    /// let reply =
+    ///     client.request_reply("/default/weather", "/default/replies", "Linz", None, limit).await?;
     /// println!("{:?}", reply.payload());
     /// # Ok(())
     /// # }
@@ -117,7 +118,9 @@ impl Client {
         let reply = tokio::select! {
             biased;
             Ok(reply) = reply => reply,
-            () = self.wait_until_lost(&id) => return Err(Error::ResponderLost { task: id.to_string() }),
+            () = self.wait_until_lost(&id) => return Err(
+                Error::ResponderLost { task: id.to_string() }
+            ),
         };
         *cached.last_reply.lock() = Some(Instant::now());
         match reply.attribute(attribute::ERROR) {

@@ -174,7 +174,11 @@ impl Task {
                     }
                 };
                 if let Err(error) = self.reply(topic, id, reply).await {
-                    tracing::warn!(%error, task = self.id(), "failed to publish the reply; the task will not be retried");
+                    tracing::warn!(
+                        %error,
+                        task = self.id(),
+                        "failed to publish the reply; the task will not be retried"
+                    );
                 }
                 TaskCommand::Ack
             }
@@ -254,7 +258,8 @@ impl Client {
     /// # async fn example(client: danube_sdk::Client) -> Result<(), danube_sdk::Error> {
     /// use danube_sdk::{Outcome, Task};
     ///
-    /// let worker = client.worker("/default/reports", "workers").concurrency(8).start(|task: Task| async move {
+    /// let builder = client.worker("/default/reports", "workers").concurrency(8);
+    /// let worker = builder.start(|task: Task| async move {
     ///     let first = task.checkpoint().map_or(0, |saved| saved[0]);
     ///     for page in first..100 {
     ///         task.progress(format!("page {page}"), Some(vec![page])).await?;

@@ -107,7 +107,10 @@ async fn an_invalid_message_does_not_fail_its_batch() {
     stream.refuse(batch.producer, (2, 1), Refusal::Invalid, "it is no order").await;
     let error = receipts.remove(1).await.expect_err("refused");
     assert!(
-        matches!(&error, Error::Refused { kind: FaultKind::Invalid, reason, .. } if reason == "it is no order"),
+        matches!(
+            &error,
+            Error::Refused { kind: FaultKind::Invalid, reason, .. } if reason == "it is no order"
+        ),
         "{error}"
     );
     stream.ack_part(batch.producer, (1, 1), 7).await;

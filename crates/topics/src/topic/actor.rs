@@ -478,7 +478,12 @@ impl TopicActor {
         tokio::spawn(async move {
             match deps.catalog.commit(change).await {
                 Err(fault) if fault.kind != FaultKind::NotFound => {
-                    tracing::warn!(%topic, %subscription, %fault, "cannot remove an idle subscription from the catalog");
+                    tracing::warn!(
+                        %topic,
+                        %subscription,
+                        %fault,
+                        "cannot remove an idle subscription from the catalog"
+                    );
                 }
                 _ => tracing::info!(%topic, %subscription, "removed an idle subscription"),
             }

@@ -290,8 +290,8 @@ mod tests {
         assert_eq!(fixture.rejection(6, "p", 1), None);
         let fault = fixture.rejection(6, "p", 1).expect("the rate is reached");
         assert_eq!(fault.kind, FaultKind::Exhausted);
-        let expected = "topic `/default/t` is at its max_publish_rate of 10 messages per second; retry \
-                    after 100 ms";
+        let expected = "topic `/default/t` is at its max_publish_rate of 10 messages per second; \
+            retry after 100 ms";
         assert_eq!(fault.message, expected);
         assert!(
             fixture.rejection(105, "q", 1).is_some(),

@@ -76,7 +76,10 @@ impl TopicHandle {
     ) -> Result<FollowedBatch, Fault> {
         let name = &self.0.topic.name;
         let log = self.0.log.as_ref().ok_or_else(|| {
-            Fault::precondition(format!("topic `{name}` keeps no messages: it is NonReliable, so they go only to connected consumers"))
+            Fault::precondition(format!(
+                "topic `{name}` keeps no messages: it is NonReliable, so they go only to connected \
+                 consumers"
+            ))
         })?;
         let mut next = scan::locate(log, from).await?;
         // A read may end in a gap of the offsets without having found a message.

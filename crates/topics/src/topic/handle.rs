@@ -218,7 +218,11 @@ impl TopicHandle {
             drop(actor);
             let identity = &shared.topic;
             let consumers = ended.unwrap_or_else(|_| {
-                tracing::error!(topic = %identity.name, "the topic's actor failed, which is a defect of the broker; please report it. The next call loads the topic again");
+                tracing::error!(
+                    topic = %identity.name,
+                    "the topic's actor failed, which is a defect of the broker; please report it. \
+                     The next call loads the topic again"
+                );
                 Vec::new()
             });
             let producers = shared.admission.close();

@@ -1,4 +1,5 @@
-//! Slows publishes, and the copies that moves and failovers write, down to the rate at which the log
+//! Slows publishes, and the copies that moves and failovers write, down to the rate at which the
+//! log
 //! is uploaded.
 //!
 //! All topics share one journal, which is uploaded in order. A burst on any topic would otherwise

@@ -149,7 +149,8 @@ impl Producers {
             active.and_then(|id| self.by_id.get(&id)).filter(|holder| holder.exclusive)
         {
             return Err(Fault::precondition(format!(
-                "cannot publish: producer `{}` is attached exclusively, until it has been inactive for {INACTIVITY_MAX_MS} ms",
+                "cannot publish: producer `{}` is attached exclusively, until it has been inactive \
+                 for {INACTIVITY_MAX_MS} ms",
                 holder.name
             )));
         }

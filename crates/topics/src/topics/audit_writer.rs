@@ -40,7 +40,10 @@ async fn run(topics: Weak<Topics>, mut queue: AuditQueue) {
             // The failed write may have been partly stored, so read the chain's end from the log
             // again.
             chain = None;
-            tracing::error!(%fault, "cannot write the audit log; admin operations are blocked until it is writable");
+            tracing::error!(
+                %fault,
+                "cannot write the audit log; admin operations are blocked until it is writable"
+            );
         }
         queue.is_failing.store(written.is_err(), Relaxed);
         for reply in waiting {

@@ -40,7 +40,9 @@ async fn mark_replayed(handle: &TopicHandle, records: &[Bytes]) {
         {
             let mark = ClientSettlement::of(task.offset, ClientDisposition::MarkReplayed);
             if let Err(fault) = handle.change_task(Some(subscription), mark).await {
-                tracing::warn!(%task, %fault, "cannot record a retry; the task may stay listed as failed");
+                tracing::warn!(
+                    %task, %fault, "cannot record a retry; the task may stay listed as failed"
+                );
             }
         }
     }

@@ -102,7 +102,10 @@ impl Topics {
             match self.deps.catalog.commit(ExpireTopics { topics: finished }).await {
                 Ok(Outcome::TopicDeleted { deleted }) => {
                     for topic in deleted {
-                        tracing::info!(topic = %topic.name, "deleted an expired topic: it was idle and had no pending messages");
+                        tracing::info!(
+                            topic = %topic.name,
+                            "deleted an expired topic: it was idle and had no pending messages"
+                        );
                     }
                 }
                 Ok(_) => {}

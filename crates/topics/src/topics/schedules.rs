@@ -131,7 +131,11 @@ async fn fire(
         };
         if let Some(why) = suspension(topics.access.security(), &view, name, schedule_name) {
             if !logged.contains(schedule_name) {
-                tracing::warn!(topic = %name, schedule = schedule_name, "schedule is suspended: {why}; set it again to resume it");
+                tracing::warn!(
+                    topic = %name,
+                    schedule = schedule_name,
+                    "schedule is suspended: {why}; set it again to resume it"
+                );
             }
             suspended.insert(schedule_name.clone());
         } else if let Some(nominal) = schedule.due(last.until, now) {

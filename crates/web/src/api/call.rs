@@ -37,7 +37,10 @@ impl Default for Watchers {
 impl Watchers {
     pub(super) fn enter(&self) -> Result<OwnedSemaphorePermit, Fault> {
         Arc::clone(&self.0).try_acquire_owned().map_err(|_| {
-            Fault::exhausted(format!("{WATCHERS_MAX} requests are waiting for events or results at this broker; try again later"))
+            Fault::exhausted(format!(
+                "{WATCHERS_MAX} requests are waiting for events or results at this broker; try \
+                 again later"
+            ))
         })
     }
 }

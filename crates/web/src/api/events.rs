@@ -77,7 +77,8 @@ async fn open(call: Call, from: Position) -> Result<Body, Fault> {
         let end = read(&call, Position::Latest, 0).await?.next;
         if offset > end {
             return Err(Fault::precondition(format!(
-                "offset {offset} is beyond the end of topic `{}`, which is {end}; if the topic was recreated, start from `earliest`",
+                "offset {offset} is beyond the end of topic `{}`, which is {end}; if the topic was \
+                 recreated, start from `earliest`",
                 call.name
             )));
         }

@@ -54,7 +54,8 @@ async fn dispatch(
     let (target, name) = Target::parse(&path);
     let route = ROUTES.iter().find(|route| route.target == target).ok_or_else(|| {
         Fault::not_found(format!(
-            "`{path}` is not a route; routes look like `/v1/topics/default/jobs:publish`, and `/v1/openapi.json` lists them"
+            "`{path}` is not a route; routes look like `/v1/topics/default/jobs:publish`, and \
+             `/v1/openapi.json` lists them"
         ))
     })?;
     let method = route.method();

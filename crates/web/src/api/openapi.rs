@@ -75,7 +75,11 @@ fn operation(route: &Route, generator: &mut SchemaGenerator) -> Value {
 }
 
 fn path_parameters(target: Target<'_>) -> Vec<Value> {
-    let required = |name: &str, schema: Value| json!({"name": name, "in": "path", "required": true, "schema": schema});
+    let required = |name: &str, schema: Value| {
+        json!(
+            {"name": name, "in": "path", "required": true, "schema": schema}
+        )
+    };
     let name = |example: &str| json!({"type": "string", "minLength": 1, "examples": [example]});
     let namespace = required("namespace", name("default"));
     let topic = required("topic", name("jobs"));

@@ -142,7 +142,8 @@ pub(super) fn from_headers(
 fn attribute_name(header: &str) -> Result<&str, Fault> {
     header.strip_prefix("danube-attr-").filter(|name| !name.is_empty()).ok_or_else(|| {
         Fault::invalid(format!(
-            "unknown header `{header}`; use `Danube-Key`, `Danube-Attr-NAME`, `Danube-Delay-Ms`, `Danube-Producer`, `Danube-Sequence` or `Danube-Schema`"
+            "unknown header `{header}`; use `Danube-Key`, `Danube-Attr-NAME`, `Danube-Delay-Ms`, \
+             `Danube-Producer`, `Danube-Sequence` or `Danube-Schema`"
         ))
     })
 }
@@ -151,7 +152,8 @@ fn attribute_name(header: &str) -> Result<&str, Fault> {
 pub(super) fn from_batch(batch: BatchRequest, headers: &HeaderMap) -> Result<Draft, Fault> {
     if let Some(name) = headers.keys().find(|name| is_message_option(name.as_str())) {
         return Err(Fault::invalid(format!(
-            "header `{name}` applies only to `:publish`; give each message of a batch its own `key` and `attributes`"
+            "header `{name}` applies only to `:publish`; give each message of a batch its own \
+             `key` and `attributes`"
         )));
     }
     let mut messages = Vec::with_capacity(batch.messages.len());

@@ -57,11 +57,15 @@ proptest! {
         let encoded = json!({"messages": [Payload::of(payload.clone())]});
         prop_assert_eq!(encoded["messages"][0]["text"].as_str(), str::from_utf8(&payload).ok());
         let batch = parse_json(encoded.to_string().as_bytes())?;
-        prop_assert_eq!(&publish::from_batch(batch, &HeaderMap::new())?.messages[0].payload, &payload);
+        prop_assert_eq!(
+            &publish::from_batch(batch, &HeaderMap::new())?.messages[0].payload, &payload
+        );
     }
 
     #[test]
-    fn only_attribute_headers_become_attributes(attributes in btree_map("[a-z_-]{1,8}", "[ -~é]*", 0..5)) {
+    fn only_attribute_headers_become_attributes(
+        attributes in btree_map("[a-z_-]{1,8}", "[ -~é]*", 0..5)
+    ) {
         let mut headers = HeaderMap::new();
         headers.insert("authorization", HeaderValue::from_static("Bearer secret"));
         for (name, value) in &attributes {
@@ -93,16 +97,20 @@ proptest! {
             edits.iter().for_each(|(at, byte)| bytes[at % body.len()] = *byte);
             bytes
         });
-        let batch = parse_json(&batch).and_then(|batch| publish::from_batch(batch, &HeaderMap::new()));
+        let batch =
+            parse_json(&batch).and_then(|batch| publish::from_batch(batch, &HeaderMap::new()));
         let settle = parse_json(&settle).and_then(leases::settlements);
         prop_assert!(!edits.is_empty() || (batch.is_ok() && settle.is_ok()));
         prop_assert!(is_ok_or_invalid(batch) && is_ok_or_invalid(settle));
     }
 
     #[test]
-    fn a_message_is_one_event_and_resumes_after_itself(payload in payloads(), offset in 0..u64::MAX) {
+    fn a_message_is_one_event_and_resumes_after_itself(
+        payload in payloads(), offset in 0..u64::MAX
+    ) {
         let message = Message { payload: payload.clone().into(), ..Message::default() };
-        let event = events::message_events("/a/b", vec![Stored { offset: Offset(offset), message }]);
+        let event =
+            events::message_events("/a/b", vec![Stored { offset: Offset(offset), message }]);
         let lines: Vec<_> = event.split(['\n', '\r']).collect();
         prop_assert_eq!(&lines[2..], ["", ""]);
         let data: Value = serde_json::from_str(&lines[1]["data: ".len()..])?;
@@ -112,7 +120,9 @@ proptest! {
     }
 
     #[test]
-    fn a_position_resumes_at_itself(next in prop_oneof![Just(0), any::<u64>()], junk in "-?[0-9a]{0,41}") {
+    fn a_position_resumes_at_itself(
+        next in prop_oneof![Just(0), any::<u64>()], junk in "-?[0-9a]{0,41}"
+    ) {
         let event = events::position_event(next);
         let id = event.lines().find_map(|line| line.strip_prefix("id: "));
         prop_assert_eq!(events::start(None, id)?, Position::Offset(Offset(next)));

@@ -24,8 +24,8 @@ pub(super) fn is_fifo(topic: &TopicName) -> bool {
 pub(super) fn topic_of_name(namespace: &str, name: &str) -> Result<TopicName, SqsError> {
     if !is_queue_name(name) {
         return Err(invalid(format!(
-            "`{name}` is not a queue name; use 1 to {SQS_NAME_LEN_MAX} letters, digits, `-` and `_`, \
-             and end that of a FIFO queue in `.fifo`"
+            "`{name}` is not a queue name; use 1 to {SQS_NAME_LEN_MAX} letters, digits, `-` and \
+             `_`, and end that of a FIFO queue in `.fifo`"
         )));
     }
     let topic = TopicName::parse(&format!("/{namespace}/{name}"))?;

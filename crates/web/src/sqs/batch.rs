@@ -46,7 +46,8 @@ pub(super) fn entries(params: &mut Params) -> Result<(Vec<String>, Vec<Params>),
         let id = entry.text("Id")?.unwrap_or_default();
         if !is_identifier(&id) {
             return Err(ErrorCode::InvalidBatchEntryId.because(format!(
-                "`{id}` is not an entry's id; use 1 to {SQS_NAME_LEN_MAX} letters, digits, `-` and `_`"
+                "`{id}` is not an entry's id; use 1 to {SQS_NAME_LEN_MAX} letters, digits, `-` and \
+                 `_`"
             )));
         }
         if ids.contains(&id) {

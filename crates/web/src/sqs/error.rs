@@ -105,7 +105,8 @@ impl From<Fault> for SqsError {
         };
         if code == ErrorCode::InvalidClientTokenId {
             return code.because(format!(
-                "{}; an SQS client sends its Danube token as the session token or the access key id",
+                "{}; an SQS client sends its Danube token as the session token or the access key \
+                 id",
                 fault.message
             ));
         }

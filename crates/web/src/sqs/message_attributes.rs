@@ -104,8 +104,8 @@ impl MessageAttributes {
         for (name, value) in given.0 {
             if !is_valid_name(&name) {
                 return Err(invalid(format!(
-                    "`{name}` is not an attribute name; use up to {SQS_ATTRIBUTE_NAME_LEN_MAX} letters, \
-                     digits, `-` and `_`, with single dots between them"
+                    "`{name}` is not an attribute name; use up to {SQS_ATTRIBUTE_NAME_LEN_MAX} \
+                     letters, digits, `-` and `_`, with single dots between them"
                 )));
             }
             let value = TypedValue::parse(Params::of(&name, value)?).map_err(|error| {

@@ -135,7 +135,8 @@ impl SendRules {
         }
         if let Some(found) = forbidden_char(&body) {
             return Err(ErrorCode::InvalidMessageContents.because(format!(
-                "the body has the character U+{:04X}, which SQS does not allow; encode binary data as base64",
+                "the body has the character U+{:04X}, which SQS does not allow; encode binary data \
+                 as base64",
                 u32::from(found)
             )));
         }
@@ -201,7 +202,8 @@ impl SendRules {
                 .collect(),
             None => {
                 return Err(invalid(
-                    "the message needs a `MessageDeduplicationId`, or the queue `ContentBasedDeduplication`",
+                    "the message needs a `MessageDeduplicationId`, or the queue \
+                     `ContentBasedDeduplication`",
                 ));
             }
         };

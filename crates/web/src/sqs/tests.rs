@@ -54,13 +54,19 @@ proptest! {
     fn a_name_survives_its_url_and_its_arn(name in "[a-zA-Z0-9_-]{1,75}(\\.fifo)?") {
         let topic = topic_of_name("shop", &name).unwrap();
         prop_assert_eq!(topic.topic(), &name);
-        prop_assert_eq!(&topic_of_url("shop", &format!("https://host:1/123/{name}")).unwrap(), &topic);
+        prop_assert_eq!(
+            &topic_of_url("shop", &format!("https://host:1/123/{name}")).unwrap(), &topic
+        );
         prop_assert_eq!(&topic_of_arn("shop", &arn("eu-west-1", &topic)).unwrap(), &topic);
     }
 
     #[test]
-    fn an_address_names_one_whole_topic_of_the_namespace(text in "(arn:aws:sqs:r:1:)?(a|/|\\.|\\*|:|-part-1|.){0,5}") {
-        let parsed = [topic_of_name("shop", &text), topic_of_url("shop", &text), topic_of_arn("shop", &text)];
+    fn an_address_names_one_whole_topic_of_the_namespace(
+        text in "(arn:aws:sqs:r:1:)?(a|/|\\.|\\*|:|-part-1|.){0,5}"
+    ) {
+        let parsed = [
+            topic_of_name("shop", &text), topic_of_url("shop", &text), topic_of_arn("shop", &text)
+        ];
         for topic in parsed.into_iter().flatten() {
             let name = topic.as_str().strip_prefix("/shop/").unwrap();
             prop_assert!(!name.contains(['/', '*']) && topic.partition().is_none());
@@ -68,8 +74,12 @@ proptest! {
     }
 
     #[test]
-    fn the_access_key_is_found_whole_or_not_at_all(key in "[a-zA-Z0-9._-]{1,300}", cut in 0..400_usize) {
-        let header = format!("AWS4-HMAC-SHA256 Credential={key}/20260101/eu-west-1/sqs/aws4_request, Signature=0");
+    fn the_access_key_is_found_whole_or_not_at_all(
+        key in "[a-zA-Z0-9._-]{1,300}", cut in 0..400_usize
+    ) {
+        let header = format!(
+            "AWS4-HMAC-SHA256 Credential={key}/20260101/eu-west-1/sqs/aws4_request, Signature=0"
+        );
         let scope = CredentialScope::parse(&header).unwrap();
         prop_assert_eq!((scope.access_key, scope.region), (key.as_str(), "eu-west-1"));
         let truncated = CredentialScope::parse(&header[..cut.min(header.len())]);
@@ -78,16 +88,23 @@ proptest! {
 
     #[test]
     fn message_attributes_survive_storage_whatever_their_names(
-        given in btree_map("(x-sqs-type-|x-sqs-attr-|x-original-)?[ab]|x-danube-dedup-key", typed_value(), 0..6)
+        given in btree_map(
+            "(x-sqs-type-|x-sqs-attr-|x-original-)?[ab]|x-danube-dedup-key", typed_value(), 0..6
+        )
     ) {
         let stored = MessageAttributes::parse(params(json!(given))).unwrap().into_stored();
         prop_assert!(!stored.keys().any(|key| is_reserved(key) || key.starts_with("x-danube-")));
-        prop_assert_eq!(MessageAttributes::load(&stored, &["All".to_owned()]).into_json(), json!(given));
+        prop_assert_eq!(
+            MessageAttributes::load(&stored, &["All".to_owned()]).into_json(), json!(given)
+        );
     }
 
     #[test]
-    fn exactly_the_characters_outside_xml_are_forbidden(text in "(a|[\\x00-\\x20]|[\\x{fffc}-\\x{10001}]|.){0,4}") {
-        let is_forbidden = |c: &char| matches!(u32::from(*c), 0..=8 | 11 | 12 | 14..=31 | 0xfffe | 0xffff);
+    fn exactly_the_characters_outside_xml_are_forbidden(
+        text in "(a|[\\x00-\\x20]|[\\x{fffc}-\\x{10001}]|.){0,4}"
+    ) {
+        let is_forbidden =
+            |c: &char| matches!(u32::from(*c), 0..=8 | 11 | 12 | 14..=31 | 0xfffe | 0xffff);
         prop_assert_eq!(forbidden_char(&text), text.chars().find(is_forbidden));
     }
 
@@ -97,11 +114,19 @@ proptest! {
         field in "DelaySeconds|Message(Body|Attributes|SystemAttributes|GroupId|DeduplicationId)",
         value in any_json(),
     ) {
-        let mut entry = json!({ "MessageBody": "b", "MessageGroupId": "g", "MessageDeduplicationId": is_fifo.then_some("d") });
+        let mut entry = json!(
+            {
+                "MessageBody": "b",
+                "MessageGroupId": "g",
+                "MessageDeduplicationId": is_fifo.then_some("d")
+            }
+        );
         entry[field] = value;
         match SendRules::new(is_fifo, &TextMap::new(), WallMs(1)).parse(params(entry.clone())) {
             Ok(parsed) => {
-                prop_assert_eq!(std::str::from_utf8(&parsed.message.payload).ok(), entry["MessageBody"].as_str());
+                prop_assert_eq!(
+                    std::str::from_utf8(&parsed.message.payload).ok(), entry["MessageBody"].as_str()
+                );
                 prop_assert_eq!(parsed.message.routing_key.is_some(), is_fifo);
                 for (name, value) in &parsed.message.attributes {
                     prop_assert!(TaskOptions::default().apply_attribute(name, value).is_ok());
@@ -127,20 +152,30 @@ proptest! {
     ) {
         let topic = TopicName::parse("/shop/jobs")?;
         match AttributeChange::parse(&topic, default_policy(), &TextMap::from([(name, value)])) {
-            Ok(change) => prop_assert!(change.policy.check().is_ok() && change.policy.ack_timeout_ms <= 43_200_000),
+            Ok(change) => prop_assert!(
+                change.policy.check().is_ok() && change.policy.ack_timeout_ms <= 43_200_000
+            ),
             Err(error) => prop_assert_eq!(error.into_response().status().as_u16(), 400),
         }
     }
 
     #[test]
-    fn a_redrive_policy_counts_the_first_delivery(count in prop_oneof![-2..3_i64, 998..1_003_i64], as_text in any::<bool>()) {
+    fn a_redrive_policy_counts_the_first_delivery(
+        count in prop_oneof![-2..3_i64, 998..1_003_i64], as_text in any::<bool>()
+    ) {
         let value = if as_text { json!(count.to_string()) } else { json!(count) };
-        let policy = json!({ "deadLetterTargetArn": "arn:aws:sqs:r:1:dead", "maxReceiveCount": value });
+        let policy =
+            json!({ "deadLetterTargetArn": "arn:aws:sqs:r:1:dead", "maxReceiveCount": value });
         let given = TextMap::from([("RedrivePolicy".to_owned(), policy.to_string())]);
-        let parsed = AttributeChange::parse(&TopicName::parse("/shop/jobs")?, default_policy(), &given);
+        let parsed =
+            AttributeChange::parse(&TopicName::parse("/shop/jobs")?, default_policy(), &given);
         prop_assert_eq!(
-            parsed.map(|change| i64::from(change.policy.max_redelivery_count)).map_err(|error| error.code),
-            (1..=1_000).contains(&count).then_some(count - 1).ok_or(ErrorCode::InvalidParameterValue)
+            parsed.map(
+                |change| i64::from(change.policy.max_redelivery_count)
+            ).map_err(|error| error.code),
+            (1..=1_000).contains(&count).then_some(count - 1).ok_or(
+                ErrorCode::InvalidParameterValue
+            )
         );
     }
 

@@ -76,7 +76,12 @@ impl Pusher {
             if let Some(fault) = &fault {
                 let is_routine = matches!(fault.kind, FaultKind::Retry | FaultKind::NotFound);
                 if !is_routine && logged.as_ref() != Some(fault) {
-                    tracing::warn!(topic = %source.topic, subscription = %source.subscription, %fault, "webhook is suspended");
+                    tracing::warn!(
+                        topic = %source.topic,
+                        subscription = %source.subscription,
+                        %fault,
+                        "webhook is suspended"
+                    );
                 }
                 sleep(RETRY_DELAY).await;
             }
@@ -172,7 +177,11 @@ impl Pusher {
         };
         drop(permit);
         if let Err(fault) = self.settle(receipt, disposition).await {
-            tracing::debug!(topic = %source.topic, %fault, "cannot record a webhook's response; the message will be posted again");
+            tracing::debug!(
+                topic = %source.topic,
+                %fault,
+                "cannot record a webhook's response; the message will be posted again"
+            );
         }
     }
 

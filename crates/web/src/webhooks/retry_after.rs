@@ -23,13 +23,19 @@ mod tests {
         #[test]
         fn seconds_saturate(digits in "[0-9]{1,30}") {
             let exact = digits.parse::<u128>().unwrap() * 1_000;
-            prop_assert_eq!(delay_ms(&digits, WallMs(7)), Some(u64::try_from(exact).unwrap_or(u64::MAX)));
+            prop_assert_eq!(
+                delay_ms(&digits, WallMs(7)), Some(u64::try_from(exact).unwrap_or(u64::MAX))
+            );
         }
 
         #[test]
-        fn a_date_counts_from_now(seconds in 0..4_000_000_000_u64, now in 0..4_000_000_000_000_u64) {
+        fn a_date_counts_from_now(
+            seconds in 0..4_000_000_000_u64, now in 0..4_000_000_000_000_u64
+        ) {
             let date = httpdate::fmt_http_date(UNIX_EPOCH + Duration::from_secs(seconds));
-            prop_assert_eq!(delay_ms(&date, WallMs(now)), Some((seconds * 1_000).saturating_sub(now)));
+            prop_assert_eq!(
+                delay_ms(&date, WallMs(now)), Some((seconds * 1_000).saturating_sub(now))
+            );
         }
 
         #[test]

@@ -43,7 +43,10 @@ fn expected(delivery: &Delivery) -> StreamMessage {
 proptest! {
     #[test]
     fn a_delivery_decodes_to_the_whole_message(
-        message in any_message(), id in any::<u64>(), offset in any::<u64>(), small in any::<bool>(),
+        message in any_message(),
+        id in any::<u64>(),
+        offset in any::<u64>(),
+        small in any::<bool>(),
     ) {
         let delivery = delivery(id, &message, if small { 0 } else { offset });
         let mut bytes = Vec::new();

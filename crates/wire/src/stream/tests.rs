@@ -109,7 +109,9 @@ proptest! {
         let mut bytes = BytesMut::new();
         handwritten.write(&mut bytes);
         prop_assert_eq!(bytes.len(), handwritten.encoded_len());
-        prop_assert_eq!(&proto::ClientFrame::decode(&bytes[..]).expect("prost decodes the frame"), &generated);
+        prop_assert_eq!(
+            &proto::ClientFrame::decode(&bytes[..]).expect("prost decodes the frame"), &generated
+        );
         let decoded = decode(generated.encode_to_vec()).expect("the prost encoding decodes");
         prop_assert_eq!(decoded.rest, handwritten.rest);
         for (read, written) in decoded.batches.iter().zip(&generated.batches) {

@@ -90,7 +90,8 @@ fn any_bytes_give_a_row_that_does_not_depend_on_its_neighbours() {
         let table = table(&[&version]);
         let byte = prop_oneof![0..7_u8, (1..12_u8).prop_map(|field| field * 8 + 2), any::<u8>()];
         proptest!(|(payloads in vec(vec(byte, 0..7), 1..8))| {
-            let alone: Vec<_> = payloads.iter().flat_map(|of| rows(&table, &version, &[of])).collect();
+            let alone: Vec<_> =
+                payloads.iter().flat_map(|of| rows(&table, &version, &[of])).collect();
             prop_assert_eq!(rows(&table, &version, &payloads), alone);
         });
     }

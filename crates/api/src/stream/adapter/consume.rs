@@ -82,7 +82,9 @@ async fn run(
 ) -> Result<(), ConsumeEnd> {
     let mut first = tokio::select! {
         first = requests.message() => first.map_err(ConsumeEnd::Status)?.unwrap_or_default(),
-        ended = session.replies.next() => return Err(ConsumeEnd::of_session(ended.and_then(Result::err))),
+        ended = session.replies.next() => return Err(
+            ConsumeEnd::of_session(ended.and_then(Result::err))
+        ),
     };
     let subscribe = first.subscribe.take();
     let subscribe = subscribe.ok_or_else(|| {

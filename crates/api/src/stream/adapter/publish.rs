@@ -155,7 +155,8 @@ impl PublishRouter {
         let mut routes = self.routes.lock();
         if routes.len() >= MEMBERS_MAX {
             return Err(Status::resource_exhausted(format!(
-                "one stream can forward {MEMBERS_MAX} producers to other brokers; open another stream"
+                "one stream can forward {MEMBERS_MAX} producers to other brokers; open another \
+                 stream"
             )));
         }
         routes.insert(producer, Arc::clone(url));

@@ -363,7 +363,7 @@ async fn a_tenant_cannot_change_a_subject_that_another_namespace_depends_on() {
         fixture.register("ann", subject, "message M {}").await.expect("not shared yet");
     }
     let shared = "topics: [{name: /b/t, intent: task_queue, schema: {subject: a/topic}}]\n\
-                  templates: [{pattern: '/b/x/**', intent: task_queue, schema: {subject: a/template}}]";
+        templates: [{pattern: '/b/x/**', intent: task_queue, schema: {subject: a/template}}]";
     let applied = fixture.apply("root", "shared", shared).await.expect("allowed");
     assert!(!applied.refused, "{applied:?}");
     let importing = "import \"a/import.proto\"; message N { M m = 1; }";

@@ -247,7 +247,8 @@ fn unavailable_brokers_get_no_topics_and_local_only_topics_do_not_fail_over() {
             .expect("the owner is unreachable");
         assert_eq!(
             why,
-            "broker 7 has been unreachable or out of service for 12 s, and its disk has the only copy"
+            "broker 7 has been unreachable or out of service for 12 s, and its disk has the only \
+             copy"
         );
     }
     apply_from(&mut catalog, 7, register("b"));

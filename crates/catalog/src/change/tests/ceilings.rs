@@ -169,7 +169,9 @@ proptest! {
         let mut tenant = Tenant::new((ceiling_source == 0).then_some(5));
         let set = TopicOverrides { limits: rate(Some(0)), ..TopicOverrides::default() };
         tenant.set(Cluster, create("/default/unlimited"));
-        tenant.set(Cluster, ConfigureTopic { topic: topic("/default/unlimited"), set, clear: vec![] });
+        tenant.set(
+            Cluster, ConfigureTopic { topic: topic("/default/unlimited"), set, clear: vec![] }
+        );
         let setups = [
             vec![],
             vec![policy(Some(5))],

@@ -166,7 +166,8 @@ fn a_dead_broker_that_responds_is_not_called_unreachable_and_no_loss_is_advised(
     assert_eq!(problem.kind, crate::ProblemKind::NotServing);
     assert_eq!(
         problem.finding.description,
-        "Broker 8 responds, but has been out of service for 12 s. Its disk has the only copy of 1 topic."
+        "Broker 8 responds, but has been out of service for 12 s. Its disk has the only copy of 1 \
+         topic."
     );
     assert!(!format!("{found:?}").contains("--accept-loss"), "{found:?}");
 }

@@ -294,7 +294,8 @@ fn check_invariants(catalog: &Catalog) {
 proptest! {
     #[test]
     fn the_invariants_hold_after_every_command(
-        changes in prop::collection::vec(any_change(), 1..60), snapshot_at in any::<prop::sample::Index>(),
+        changes in prop::collection::vec(any_change(), 1..60),
+        snapshot_at in any::<prop::sample::Index>(),
     ) {
         let snapshot_at = snapshot_at.index(changes.len());
         let commands: Vec<Command> = changes
@@ -336,7 +337,9 @@ proptest! {
     }
 
     #[test]
-    fn reading_a_damaged_snapshot_never_panics(at in any::<prop::sample::Index>(), byte in any::<u8>()) {
+    fn reading_a_damaged_snapshot_never_panics(
+        at in any::<prop::sample::Index>(), byte in any::<u8>()
+    ) {
         let mut bytes = after(samples_for_snapshot()).encode();
         let at = at.index(bytes.len());
         bytes[at] = byte;

@@ -5,7 +5,8 @@ use crate::change::ConfigureWriteBuffer;
 use danube_core::intent::Persistence;
 
 const BUFFERED: &str = "topics: [{name: ledger, intent: audit_log, storage_mode: cloud_tiered}]
-write_buffer: {enabled: true, endpoints: ['redis://:hunter2@b:1'], profile: dev, wait_timeout_ms: 70}
+write_buffer: {enabled: true, endpoints: ['redis://:hunter2@b:1'], profile: dev, wait_timeout_ms: \
+70}
 shared_fs: {root: /mnt/logs}
 ";
 

@@ -31,10 +31,20 @@ pub(super) fn buttons(shared: &ConsoleState, task: &Task, here: &str) -> Markup 
         @else if task.is_retried { (chip(StatusLevel::Info, "retried as a new task")) }
         @else if task.state == "dead_lettered" { (retry()) }
         @else if let Some(subscription) = &task.subscription {
-            @if task.state == "blocked" { (retry()) a.action href=(topic_path(task.topic(), &["subscriptions", subscription])) { "Resolve" } }
-            @if is_unfinished { (form::link(expect_op(("tasks", "park")), &selector(task), here, "Park …")) }
+            @if task.state == "blocked" {
+                (retry()) a.action href=(topic_path(
+                    task.topic(), &["subscriptions", subscription]
+                )) { "Resolve" }
+            }
+            @if is_unfinished {
+                (form::link(expect_op(("tasks", "park")), &selector(task), here, "Park …"))
+            }
         }
-        @if is_unfinished { (button(shared, expect_op(("tasks", "cancel")), &[("root", &task.id)], here, "Cancel …")) }
+        @if is_unfinished {
+            (button(
+                shared, expect_op(("tasks", "cancel")), &[("root", &task.id)], here, "Cancel …"
+            ))
+        }
     }
 }
 
@@ -44,8 +54,15 @@ pub(super) fn answer_form(shared: &ConsoleState, task: &Task, here: &str) -> Mar
         form.search method="post" action=(form::path(expect_op(("tasks", "resume")))) {
             (form::csrf_field(shared))
             input type="hidden" name="then" value=(here);
-            @for (name, value) in selector(task) { input type="hidden" name={ "arg." (name) } value=(value); }
-            div { label { "Another answer" br; input type="text" name="arg.answer" size="40" autocomplete="off"; } }
+            @for (name, value) in selector(task) {
+                input type="hidden" name={ "arg." (name) } value=(value);
+            }
+            div {
+                label {
+                    "Another answer" br; input type="text" name="arg.answer" size="40"
+                    autocomplete="off";
+                }
+            }
             button.action type="submit" disabled[shared.access != Access::On] { "Resume" }
         }
         p.hint { "Approve answers " code { "yes" } ", and Reject answers " code { "no" } "." }

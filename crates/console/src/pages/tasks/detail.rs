@@ -27,7 +27,12 @@ pub(super) async fn show(shared: &ConsoleState, id: &str) -> Result<ConsolePage,
         @for task in &data.tasks { (summary(shared, task)) (outcome(task)) }
         div.columns {
             div { @for task in &data.tasks {
-                h2 { "Timeline" @if data.tasks.len() > 1 { " in " (task.subscription.as_deref().unwrap_or_default()) } }
+                h2 {
+                    "Timeline"
+                    @if data.tasks.len() > 1 {
+                        " in " (task.subscription.as_deref().unwrap_or_default())
+                    }
+                }
                 (timeline::render(task))
             } }
             div { (payload) }
@@ -57,8 +62,8 @@ fn explain_id(problem: ConsoleError) -> ConsoleError {
         return problem;
     }
     problem.with_remedy(
-        "a task ID is a queue and an offset, such as `emails@17`, or `emails-part-0@17` if the queue \
-         has partitions",
+        "a task ID is a queue and an offset, such as `emails@17`, or `emails-part-0@17` if the \
+         queue has partitions",
     )
 }
 
@@ -85,7 +90,10 @@ async fn payload(shared: &ConsoleState, task: &Task) -> Result<Markup, ConsoleEr
             html! { (PayloadView::of(&data).render_full()) (messages::metadata(&data)) }
         }
         Err(problem) if problem.status == StatusCode::NOT_FOUND => html! {
-            p.quiet { "The payload is no longer stored. A queue's setting " code { "keep_finished" } " keeps the payloads of finished tasks." }
+            p.quiet {
+                "The payload is no longer stored. A queue's setting " code { "keep_finished" }
+                " keeps the payloads of finished tasks."
+            }
         },
         Err(problem) => return Err(problem),
     };
@@ -122,15 +130,23 @@ fn summary(shared: &ConsoleState, task: &Task) -> Markup {
     };
     html! {
         div.why {
-            p.because { (state_chip(&task.state)) @if let Some(detail) = short_detail(task) { " " (detail) } }
+            p.because {
+                (state_chip(&task.state)) @if let Some(detail) = short_detail(task) { " " (detail) }
+            }
             dl.facts {
-                @if let Some(name) = &task.subscription { div { dt { "Subscription" } dd { (links::subscription(task.topic(), name)) } } }
+                @if let Some(name) = &task.subscription {
+                    div { dt { "Subscription" } dd { (links::subscription(task.topic(), name)) } }
+                }
                 @if let Some(worker) = &task.worker { div { dt { "Worker" } dd { (worker) } } }
                 @if task.attempts > 0 { div { dt { "Attempts" } dd { (task.attempts) } } }
                 @if let Some(status) = &task.status { div { dt { "Progress" } dd { (status) } } }
                 @if let Some(at) = task.until { div { dt { (until) } dd { (time(at)) } } }
-                @if let Some(priority) = &task.priority { div { dt { "Priority" } dd { (priority) } } }
-                @if let Some(parent) = &task.parent { div { dt { "Parent" } dd { a href=(task_path(parent)) { (parent) } } } }
+                @if let Some(priority) = &task.priority {
+                    div { dt { "Priority" } dd { (priority) } }
+                }
+                @if let Some(parent) = &task.parent {
+                    div { dt { "Parent" } dd { a href=(task_path(parent)) { (parent) } } }
+                }
             }
             div.actions {
                 (actions::buttons(shared, task, &here))
@@ -143,7 +159,9 @@ fn summary(shared: &ConsoleState, task: &Task) -> Markup {
 
 fn outcome(task: &Task) -> Markup {
     html! {
-        @if let Some(refusal) = task.result.as_ref().filter(|result| result_error_type(&result.content_type).is_some()) {
+        @if let Some(refusal) = task.result.as_ref().filter(
+            |result| result_error_type(&result.content_type).is_some()
+        ) {
             h2 { "Result" }
             p.notice.warn { "The task has no result:  " (refusal.payload) }
         } @else if let Some(result) = &task.result {
@@ -151,12 +169,17 @@ fn outcome(task: &Task) -> Markup {
             (PayloadView::decode(&json!(result.payload), &result.encoding).render_full())
             p.quiet {
                 (bytes(result.bytes)) " " (result.content_type)
-                @if result.is_truncated { ". This is its beginning; " code { "danube ctl tasks result " (task.id) } " prints all of it." }
+                @if result.is_truncated {
+                    ". This is its beginning; " code { "danube ctl tasks result " (task.id) }
+                    " prints all of it."
+                }
             }
         } @else if let Some(error) = &task.error {
             h2 { @if has_ended(&task.state) { "Error" } @else { "Last error" } }
             p { strong { (error.summary()) } }
-            @if error.is_permanent { p.quiet { "The error is permanent, so the task was not retried." } }
+            @if error.is_permanent {
+                p.quiet { "The error is permanent, so the task was not retried." }
+            }
             @if let Some(traceback) = &error.traceback { pre.payload tabindex="0" { (traceback) } }
         } @else if task.is_expired {
             h2 { "Result" }

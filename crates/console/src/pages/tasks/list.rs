@@ -60,13 +60,22 @@ pub(super) async fn by_state(
     let single_queue = topic.as_deref().filter(|topic| !topic.contains('*'));
     let fields = single_queue.map(|topic| ("topic", topic));
     let body = html! {
-        div.actions { (form::link(expect_op(("tasks", "submit")), fields.as_slice(), &path, "Submit a task")) }
+        div.actions {
+            (form::link(expect_op(("tasks", "submit")), fields.as_slice(), &path, "Submit a task"))
+        }
     };
     let live = html! {
         (live_tab_counts(&tabs))
         (table(shared, &data, &with_limit(limit)))
-        @if data.tasks.len() >= ROWS_MAX { p.quiet { "Only " (number(ROWS_MAX as u64)) " tasks are shown. Search by queue or task ID to find others." } }
-        @else if data.tasks.len() >= limit { div.actions { a.action href=(with_limit(limit * 4)) { "Show more" } } }
+        @if data.tasks.len() >= ROWS_MAX {
+            p.quiet {
+                "Only " (number(ROWS_MAX as u64))
+                " tasks are shown. Search by queue or task ID to find others."
+            }
+        }
+        @else if data.tasks.len() >= limit {
+            div.actions { a.action href=(with_limit(limit * 4)) { "Show more" } }
+        }
     };
     Ok(ConsolePage { tabs, live: Some(live), body, commands: vec![command], ..page })
 }
@@ -77,11 +86,14 @@ fn search_form(state: Option<&str>, queue: Option<&str>) -> Markup {
             @if let Some(state) = state { input type="hidden" name="state" value=(state); }
             div {
                 label for="queue" { "Queue" }
-                input #queue type="search" name="queue" value=[queue] placeholder="emails or /shop/**" autocapitalize="none" spellcheck="false";
+                input #queue type="search" name="queue"
+                value=[queue] placeholder="emails or /shop/**" autocapitalize="none"
+                spellcheck="false";
             }
             div {
                 label for="task-id" { "Task ID or tree" }
-                input #task-id type="search" name="id" placeholder="emails@17" autocapitalize="none" spellcheck="false";
+                input #task-id type="search" name="id" placeholder="emails@17" autocapitalize="none"
+                spellcheck="false";
             }
             button.action type="submit" { "Search" }
         }
@@ -96,7 +108,9 @@ async fn similar_queues(shared: &ConsoleState, state: Option<&str>, text: &str) 
     rows.retain(|row| row.delivery == "Reliable" && row.topic != shared.qualify(text));
     let links = html! {
         p { "Queues whose name contains " q { (text.trim_matches('*')) } ":" }
-        ul { @for row in &rows { li { a href=(list_path(state, Some(&row.topic))) { (row.topic) } } } }
+        ul {
+            @for row in &rows { li { a href=(list_path(state, Some(&row.topic))) { (row.topic) } } }
+        }
     };
     (!rows.is_empty()).then_some(links)
 }
@@ -108,9 +122,22 @@ pub(super) async fn tree(shared: &ConsoleState, root: &str) -> Result<ConsolePag
     let live = html! {
         (state_counts(&data))
         (table(shared, &data, &here))
-        @if data.tasks.is_empty() { p { "A task ID is a queue and an offset, such as " code { "emails@17" } ". Other text is the name of a tree." } }
+        @if data.tasks.is_empty() {
+            p {
+                "A task ID is a queue and an offset, such as " code { "emails@17" }
+                ". Other text is the name of a tree."
+            }
+        }
         @if data.states.keys().any(|state| !has_ended(state)) {
-            div.actions { (button(shared, expect_op(("tasks", "cancel")), &[("root", root)], &here, "Cancel this tree …")) }
+            div.actions {
+                (button(
+                    shared,
+                    expect_op(("tasks", "cancel")),
+                    &[("root", root)],
+                    &here,
+                    "Cancel this tree …"
+                ))
+            }
         }
     };
     Ok(ConsolePage {
@@ -127,7 +154,11 @@ pub(super) async fn tree(shared: &ConsoleState, root: &str) -> Result<ConsolePag
 fn state_counts(tasks: &Tasks) -> Markup {
     let counts = STATES.iter().filter_map(|state| Some((*state, *tasks.states.get(*state)?)));
     html! {
-        p { @for (state, count) in counts { (chip(level(state), &format!("{} {}", number(count), label(state)))) " " } }
+        p {
+            @for (state, count) in counts {
+                (chip(level(state), &format!("{} {}", number(count), label(state)))) " "
+            }
+        }
     }
 }
 
@@ -136,7 +167,9 @@ fn table(shared: &ConsoleState, tasks: &Tasks, here: &str) -> Markup {
         @if tasks.tasks.is_empty() { p.notice { "No matching tasks." } }
         @else {
             table.cards.tasks {
-                (table_header("Tasks", &["Task", "State", "Worker", "Since (UTC)", "Progress", "Actions"]))
+                (table_header(
+                    "Tasks", &["Task", "State", "Worker", "Since (UTC)", "Progress", "Actions"]
+                ))
                 tbody { @for task in &tasks.tasks { (row(shared, task, here)) } }
             }
         }
@@ -156,15 +189,21 @@ fn row(shared: &ConsoleState, task: &Task, here: &str) -> Markup {
             td.chips data-label="State" {
                 (state_chip(&task.state))
                 @if let Some(detail) = short_detail(task) { span.under { (detail) } }
-                @if let (Some(until), None) = (task.until, &task.worker) { span.under { "until " (table_time(until)) } }
+                @if let (Some(until), None) = (task.until, &task.worker) {
+                    span.under { "until " (table_time(until)) }
+                }
             }
             td.none[task.worker.is_none()] data-label="Worker" {
                 (task.worker.as_deref().unwrap_or("—"))
                 @if task.attempts > 1 { span.under { "attempt " (task.attempts) } }
             }
-            td.word.none[task.since.is_none()] data-label="Since" { (task.since.map_or(html! { "—" }, table_time)) }
+            td.word.none[task.since.is_none()] data-label="Since" {
+                (task.since.map_or(html! { "—" }, table_time))
+            }
             td.none[task.reported.is_none()] data-label="Progress" {
-                @if let Some(at) = task.reported { (task.status.as_deref().unwrap_or("checkpoint")) span.under { (table_time(at)) } }
+                @if let Some(at) = task.reported {
+                    (task.status.as_deref().unwrap_or("checkpoint")) span.under { (table_time(at)) }
+                }
                 @else { "—" }
             }
             td.doing data-label="Actions" {

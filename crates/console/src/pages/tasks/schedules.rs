@@ -19,24 +19,43 @@ pub(in crate::pages) async fn show(shared: &ConsoleState) -> Result<ConsolePage,
         shared.admin.read(("tasks", "schedules"), json!({})).await?;
     let counts = counts::read(shared, None).await;
     let body = html! {
-        @if data.schedules.is_empty() { p.notice { "No schedules. A schedule submits a task at a fixed interval or by a cron expression." } }
+        @if data.schedules.is_empty() {
+            p.notice {
+                "No schedules. A schedule submits a task at a fixed interval or by a cron \
+                 expression."
+            }
+        }
         @else {
             table.cards {
-                (table_header("Schedules", &["Schedule", "Queue", "When", "Next run (UTC)", "Actions"]))
+                (table_header(
+                    "Schedules", &["Schedule", "Queue", "When", "Next run (UTC)", "Actions"]
+                ))
                 tbody { @for schedule in &data.schedules {
-                    @let fields = [("topic", schedule.topic.as_str()), ("name", schedule.name.as_str())];
+                    @let fields = [
+                        ("topic", schedule.topic.as_str()), ("name", schedule.name.as_str())
+                    ];
                     tr {
                         th scope="row" { (schedule.name) }
-                        td data-label="Queue" { a href=(list_path(None, Some(&schedule.topic))) { (schedule.topic) } }
+                        td data-label="Queue" {
+                            a href=(list_path(None, Some(&schedule.topic))) { (schedule.topic) }
+                        }
                         td data-label="When" { code { (schedule.when) } }
-                        td data-label="Next run" { @if schedule.next > 0 { (table_time(schedule.next)) } @else { "never" } }
-                        td.doing data-label="Actions" { (form::link(expect_op(("tasks", "unschedule")), &fields, SCHEDULES, "Remove …")) }
+                        td data-label="Next run" {
+                            @if schedule.next > 0 { (table_time(schedule.next)) } @else { "never" }
+                        }
+                        td.doing data-label="Actions" {
+                            (form::link(
+                                expect_op(("tasks", "unschedule")), &fields, SCHEDULES, "Remove …"
+                            ))
+                        }
                     }
                 } }
             }
         }
         @for gap in &data.gaps { p.quiet { (sentence(gap)) } }
-        div.actions { (form::link(expect_op(("tasks", "schedule")), &[], SCHEDULES, "Add a schedule")) }
+        div.actions {
+            (form::link(expect_op(("tasks", "schedule")), &[], SCHEDULES, "Add a schedule"))
+        }
     };
     Ok(ConsolePage {
         title: "Tasks".to_owned(),

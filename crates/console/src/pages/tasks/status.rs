@@ -12,9 +12,9 @@ const ERROR_LEN_MAX: usize = 200;
 /// where it is shown.
 pub(super) fn short_detail(task: &Task) -> Option<Markup> {
     let detail = task.detail.as_ref()?;
-    Some(
-        html! { @if task.state == "parked" { (detail) } @else { (excerpt(detail, ERROR_LEN_MAX)) } },
-    )
+    Some(html! {
+        @if task.state == "parked" { (detail) } @else { (excerpt(detail, ERROR_LEN_MAX)) }
+    })
 }
 
 pub(super) fn state_chip(state: &str) -> Markup {

@@ -16,7 +16,9 @@ pub(super) fn render(task: &Task) -> Markup {
     events.extend(task.history.iter().map(|ended| attempt(task, ended)));
     let state = html! {
         strong { (capitalize(&label(&task.state))) }
-        @if let ("running", Some(worker)) = (task.state.as_str(), &task.worker) { " attempt " (task.attempts) " on " (worker) }
+        @if let ("running", Some(worker)) = (task.state.as_str(), &task.worker) {
+            " attempt " (task.attempts) " on " (worker)
+        }
     };
     // For a waiting task, `since` is its publish time even if it has run before.
     events.push(Event { at: task.since.filter(|_| task.state != "waiting"), description: state });
@@ -38,12 +40,19 @@ pub(super) fn render(task: &Task) -> Markup {
 fn attempt(task: &Task, attempt: &TaskAttempt) -> Event {
     let last_traceback = task.error.as_ref().and_then(|error| error.traceback.as_ref());
     let description = html! {
-        strong { "Attempt " (attempt.number) @if attempt.error.is_some() { " failed" } @else { " succeeded" } }
-        @if let (Some(started), Some(ended)) = (attempt.started, attempt.ended) { " after " (duration(ended.saturating_sub(started))) }
+        strong {
+            "Attempt " (attempt.number)
+            @if attempt.error.is_some() { " failed" } @else { " succeeded" }
+        }
+        @if let (Some(started), Some(ended)) = (attempt.started, attempt.ended) {
+            " after " (duration(ended.saturating_sub(started)))
+        }
         @if let Some(worker) = &attempt.worker { " on " (worker) }
         @if let Some(error) = &attempt.error {
             p.error { (error.summary()) }
-            @if let Some(traceback) = error.traceback.as_ref().filter(|own| Some(*own) != last_traceback) {
+            @if let Some(traceback) = error.traceback.as_ref().filter(
+                |own| Some(*own) != last_traceback
+            ) {
                 details id={ "attempt-" (attempt.number) "-" (attempt.ended.unwrap_or_default()) } {
                     summary { "Traceback" }
                     pre.payload tabindex="0" { (traceback) }

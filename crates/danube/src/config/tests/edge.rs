@@ -9,7 +9,8 @@ replicator: {batch_size: 100, batch_timeout_ms: 1000}
 mqtt:
   ingestion: {batch_size: 100, batch_timeout_ms: 500}
   topic_mappings:
-    - {mqtt_pattern: a/+, danube_topic: /e/a, schema_subject: s, extract_attributes: {id: $1, a.b: 7}}
+    - {mqtt_pattern: a/+, danube_topic: /e/a, schema_subject: s, extract_attributes: {id: $1, a.b: \
+    7}}
     - {mqtt_pattern: '#', danube_topic: /e/rest, validation_policy: none}
 ";
 

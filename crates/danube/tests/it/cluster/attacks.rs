@@ -127,7 +127,10 @@ impl Cluster {
     fn with_consumer() -> (Cluster, String) {
         let mut cluster = Cluster::start_with_security(true);
         cluster.ok(&format!("topics create {JOBS} --intent task_queue"));
-        cluster.ok("security bindings create b --principal-type service_account --principal-name ann --roles consumer --scope cluster");
+        cluster.ok(
+            "security bindings create b --principal-type service_account --principal-name ann \
+             --roles consumer --scope cluster",
+        );
         for at in 0..3 {
             cluster.ctl_target = at;
             cluster.until("the role binding is replicated", |cluster| {
@@ -155,7 +158,8 @@ async fn attack_14_the_peer_port_accepts_only_broker_certificates() {
         let key = file("key", &key);
         let ca = file("ca", &authority.pem);
         format!(
-            "--raft-addr {raft} --auth-mode tls --tls-cert {certificate} --tls-key {key} --ca-cert {ca} --jwt-secret {SECRET} --super-admins ann"
+            "--raft-addr {raft} --auth-mode tls --tls-cert {certificate} --tls-key {key} --ca-cert \
+             {ca} --jwt-secret {SECRET} --super-admins ann"
         )
     };
     let start = format!(
@@ -293,7 +297,8 @@ fn attack_19_a_broker_with_a_wrong_or_missing_secret_cannot_join_and_logs_why() 
         [("other", "auto-tls", Some(SECRET)), ("own", "auto-tls", None), ("open", "none", None)]
     {
         let line = format!(
-            "start --broker-addr 127.0.0.1:0 --http-addr 127.0.0.1:0 --raft-addr {} --seed-nodes {raft} --auth-mode {mode} --data-dir",
+            "start --broker-addr 127.0.0.1:0 --http-addr 127.0.0.1:0 --raft-addr {} --seed-nodes \
+             {raft} --auth-mode {mode} --data-dir",
             raft_address()
         );
         let mut joiner = command();

@@ -83,7 +83,8 @@ impl Faults {
         cluster.add_learner(|flags| Node::start_under(&wrapper, flags))
     }
 
-    /// Creates the control file of broker `at`, and returns the command that must start that broker.
+    /// Creates the control file of broker `at`, and returns the command that must start that
+    /// broker.
     fn wrapper(&self, at: usize) -> Vec<String> {
         let file = self.0.path().join(at.to_string());
         std::fs::write(&file, [0; CONTROL_BYTES]).expect("written");

@@ -44,8 +44,8 @@ async fn dead_lettering_and_replay_work_across_brokers() {
     cluster.ctl_target = cluster.owner(JOBS);
     assert_ne!(cluster.owner(failed), cluster.ctl_target);
     cluster.ok(&format!(
-        "topics set-failure-policy {JOBS} -s workers --max-redelivery-count 0 --poison-policy dead_letter \
-         --dead-letter-topic {failed}"
+        "topics set-failure-policy {JOBS} -s workers --max-redelivery-count 0 --poison-policy \
+         dead_letter --dead-letter-topic {failed}"
     ));
     let consumer =
         cluster.client(0).consumer(JOBS, "workers").subscribe().await.expect("subscribes");

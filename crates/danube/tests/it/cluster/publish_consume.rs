@@ -55,7 +55,10 @@ fn a_forwarded_publish_returns_its_task_id() {
 async fn a_broker_forwards_streams_with_the_permissions_of_the_client() {
     let mut cluster = Cluster::start_with_security(true);
     cluster.ctl_target = 0;
-    cluster.ok("security bindings create b --principal-type service_account --principal-name ann --roles consumer --scope cluster");
+    cluster.ok(
+        "security bindings create b --principal-type service_account --principal-name ann --roles \
+         consumer --scope cluster",
+    );
     let topics: Vec<String> = (0..3).map(|index| format!("/default/events{index}")).collect();
     for topic in &topics {
         cluster.ok(&format!("topics create {topic} --intent event_stream"));

@@ -332,8 +332,8 @@ fn the_last_replica_is_used_only_once_an_operator_accepts_a_loss() {
     cluster.until_status_says("Only 1 of the 3 brokers");
 }
 
-/// Accepts the loss of a message that only the owner and one follower had, and has `bring_back` start
-/// that follower again.
+/// Accepts the loss of a message that only the owner and one follower had, and has `bring_back`
+/// start that follower again.
 fn the_last_copy_is_set_aside(bring_back: impl Fn(&mut Cluster, usize)) {
     const MESSAGE: &str = "only-on-the-owner-and-one-follower";
     let (mut cluster, owner) = Cluster::replicated("audit_log");

@@ -72,13 +72,23 @@ fn resources() {
     shell.page(
         "topics",
         &[
-            ("danube ctl topics create clicks --namespace shop --dispatch-strategy non_reliable", "/shop/clicks"),
+            (
+                "danube ctl topics create clicks --namespace shop --dispatch-strategy non_reliable",
+                "/shop/clicks",
+            ),
             ("danube ctl topics create /shop/carts --partitions 3", "/shop/carts-part-2"),
             ("danube ctl topics create /shop/mails --intent agent_task_queue", "/shop/mails-dlq"),
-            ("danube ctl topics create /shop/emea/returns.v2 --intent event_stream", "/shop/emea/returns.v2"),
+            (
+                "danube ctl topics create /shop/emea/returns.v2 --intent event_stream",
+                "/shop/emea/returns.v2",
+            ),
             ("danube ctl topics list --namespace shop", "/shop/carts"),
             ("danube ctl topics list --namespace shop --output json", "\"/shop/clicks\""),
-            ("danube ctl topics list --broker $(danube ctl brokers list -o json | tr -dc '0-9a-z\\n:_' | sed -n 's/broker_id://p')", "/shop/mails"),
+            (
+                "danube ctl topics list --broker $(danube ctl brokers list -o json | tr -dc \
+                 '0-9a-z\\n:_' | sed -n 's/broker_id://p')",
+                "/shop/mails",
+            ),
             ("danube ctl topics describe /shop/mails", "Intent: task_queue (delivery=reliable"),
             ("danube ctl topics describe mails --namespace shop --output json", "\"task_queue\""),
             ("danube ctl topics unload /shop/mails", ""),
@@ -94,37 +104,56 @@ fn resources() {
             (
                 "danube ctl topics set-failure-policy /shop/orders --subscription billing \
                  --max-redelivery-count 8 --ack-timeout-ms 45000 --base-redelivery-delay-ms 1000 \
-                 --max-redelivery-delay-ms 60000 --backoff-strategy exponential --poison-policy block",
+                 --max-redelivery-delay-ms 60000 --backoff-strategy exponential --poison-policy \
+                 block",
                 "",
             ),
             ("danube ctl topics get-failure-policy /shop/orders -s billing", "45000"),
-            ("danube ctl topics get-failure-policy /shop/orders -s billing --output json", "\"exponential\""),
+            (
+                "danube ctl topics get-failure-policy /shop/orders -s billing --output json",
+                "\"exponential\"",
+            ),
             ("danube ctl topics unsubscribe /shop/orders -s billing", ""),
         ],
     );
     shell.page(
         "schema registry",
         &[
-            ("echo '{\"type\": \"object\", \"properties\": {\"id\": {\"type\": \"integer\"}}}' > order.json", ""),
+            (
+                "echo '{\"type\": \"object\", \"properties\": {\"id\": {\"type\": \"integer\"}}}' \
+                 > order.json",
+                "",
+            ),
             (
                 "danube ctl schemas register orders --file order.json --schema-type json_schema \
                  --description 'What was bought' --tags shop --tags money --output json",
                 "\"version\": 1",
             ),
             ("danube ctl schemas register names --schema-type string", "Version: 1"),
-            ("danube ctl schemas register points --schema-type avro --schema '\"long\"'", "Version: 1"),
+            (
+                "danube ctl schemas register points --schema-type avro --schema '\"long\"'",
+                "Version: 1",
+            ),
             ("danube ctl schemas get --subject orders", "What was bought"),
             ("danube ctl schemas get --id 1 --version 1 --output json", "\"definition\""),
             ("danube ctl schemas versions orders --output json", "\"fingerprint\""),
-            ("danube ctl schemas check orders --file order.json --schema-type json_schema --mode backward", "compatible"),
+            (
+                "danube ctl schemas check orders --file order.json --schema-type json_schema \
+                 --mode backward",
+                "compatible",
+            ),
             ("danube ctl schemas set-compatibility orders --mode full", "full"),
             ("danube ctl schemas get-compatibility orders", "full"),
             (
-                "danube ctl topics configure-schema /shop/orders --subject orders --validation-policy warn \
+                "danube ctl topics configure-schema /shop/orders --subject orders \
+                 --validation-policy warn --enable-payload-validation",
+                "",
+            ),
+            (
+                "danube ctl topics set-validation-policy /shop/orders --policy enforce \
                  --enable-payload-validation",
                 "",
             ),
-            ("danube ctl topics set-validation-policy /shop/orders --policy enforce --enable-payload-validation", ""),
             ("danube ctl topics get-schema-config /shop/orders --output json", "\"enforce\""),
             ("danube ctl topics create /shop/paid --schema-subject orders", "/shop/paid"),
             ("danube ctl schemas delete names --version 1 --confirm", "names"),
@@ -153,39 +182,71 @@ fn messages() {
     shell.page(
         "produce",
         &[
-            ("danube ctl produce -s $DANUBE_SERVICE_ADDR -n maker -t /default/jobs -m first", "offset=0"),
             (
-                "danube ctl produce --service-addr $DANUBE_SERVICE_ADDR --producer-name maker --topic /default/jobs \
-                 --message again --count 2 --interval 10 --attributes 'source=app-1,kind=test' --key k1",
+                "danube ctl produce -s $DANUBE_SERVICE_ADDR -n maker -t /default/jobs -m first",
+                "offset=0",
+            ),
+            (
+                "danube ctl produce --service-addr $DANUBE_SERVICE_ADDR --producer-name maker \
+                 --topic /default/jobs --message again --count 2 --interval 10 --attributes \
+                 'source=app-1,kind=test' --key k1",
                 "offset=2",
             ),
-            ("printf body > file && danube ctl produce -t /default/jobs -f file -c 1 -i 10 -a a:1 -k k2", "offset=3"),
+            (
+                "printf body > file && danube ctl produce -t /default/jobs -f file -c 1 -i 10 -a \
+                 a:1 -k k2",
+                "offset=3",
+            ),
             ("danube ctl produce -t /default/jobs --file file", "offset=4"),
             ("danube ctl produce -t /default/wide -p 2 -r -m x", "/default/wide-part-0"),
             ("danube ctl produce -t /default/reliable --reliable -m x", "offset=0"),
             ("danube ctl topics describe /default/reliable", "Delivery: Reliable"),
             ("danube ctl schemas register ids --schema-type avro --schema '\"long\"'", ""),
             ("danube ctl produce -t /default/ids --schema-subject ids -m 7", "sent"),
-            ("danube ctl produce -t /default/ids --schema-subject ids --schema-version 1 -m 7", "sent"),
-            ("danube ctl produce -t /default/ids --schema-subject ids --schema-min-version 1 -m 7", "sent"),
+            (
+                "danube ctl produce -t /default/ids --schema-subject ids --schema-version 1 -m 7",
+                "sent",
+            ),
+            (
+                "danube ctl produce -t /default/ids --schema-subject ids --schema-min-version 1 -m \
+                 7",
+                "sent",
+            ),
             ("echo '\"string\"' > text.avsc", ""),
-            ("danube ctl produce -t /default/texts --schema-file text.avsc --schema-type avro -m '\"a\"'", "sent"),
+            (
+                "danube ctl produce -t /default/texts --schema-file text.avsc --schema-type avro \
+                 -m '\"a\"'",
+                "sent",
+            ),
             ("danube ctl schemas versions default-texts", "1"),
         ],
     );
     shell.page(
         "consume",
         &[
-            ("danube ctl consume -s $DANUBE_SERVICE_ADDR -t /default/jobs -n c --subscription one -l 1", "payload=first"),
             (
-                "danube ctl consume --topic /default/jobs --consumer-name c --subscription one --limit 2 --output jsonl",
+                "danube ctl consume -s $DANUBE_SERVICE_ADDR -t /default/jobs -n c --subscription \
+                 one -l 1",
+                "payload=first",
+            ),
+            (
+                "danube ctl consume --topic /default/jobs --consumer-name c --subscription one \
+                 --limit 2 --output jsonl",
                 "\"payload\":\"again\"",
             ),
-            ("danube ctl consume -t /default/jobs -m two --subscription-type exclusive -l 1 -o text", "payload=first"),
-            ("danube ctl consume -t /default/jobs --subscription three --subscription-type fail-over -l 1", "payload=first"),
             (
-                "danube ctl consume -t /default/jobs --subscription four --subscription-type key-shared \
-                 --key-filter 'k*' -l 1 -o jsonl",
+                "danube ctl consume -t /default/jobs -m two --subscription-type exclusive -l 1 -o \
+                 text",
+                "payload=first",
+            ),
+            (
+                "danube ctl consume -t /default/jobs --subscription three --subscription-type \
+                 fail-over -l 1",
+                "payload=first",
+            ),
+            (
+                "danube ctl consume -t /default/jobs --subscription four --subscription-type \
+                 key-shared --key-filter 'k*' -l 1 -o jsonl",
                 "\"routing_key\":\"k1\"",
             ),
             ("danube ctl consume -t /default/jobs -l 1", "payload=first"),
@@ -196,11 +257,14 @@ fn messages() {
         &[
             ("danube ctl topics peek /default/jobs --start-offset 3 --count 1", "body"),
             ("danube ctl topics seek /default/jobs --subscription one --to-offset 4", "4"),
-            ("danube ctl topics seek /default/jobs -s one --to-timestamp-ns 1700000000000000000", "0"),
+            (
+                "danube ctl topics seek /default/jobs -s one --to-timestamp-ns 1700000000000000000",
+                "0",
+            ),
             ("danube ctl consume -t /default/jobs --subscription one -l 1", "payload=first"),
             (
-                "danube ctl topics set-failure-policy /default/jobs -s two --max-redelivery-count 0 \
-                 && danube consume -t /default/jobs -m two --nack 'no paper' --count 2",
+                "danube ctl topics set-failure-policy /default/jobs -s two --max-redelivery-count \
+                 0 && danube consume -t /default/jobs -m two --nack 'no paper' --count 2",
                 "payload=again",
             ),
         ],
@@ -216,11 +280,14 @@ fn messages() {
         &[
             ("danube ctl topics peek /default/jobs-dlq", "no paper"),
             (
-                "danube ctl topics replay-dlq /default/jobs --subscription two --dlq-topic /default/jobs-dlq \
-                 --max-messages 1 --start-offset 1",
+                "danube ctl topics replay-dlq /default/jobs --subscription two --dlq-topic \
+                 /default/jobs-dlq --max-messages 1 --start-offset 1",
                 "replayed 1 dead letters",
             ),
-            ("danube ctl topics replay-dlq /default/jobs --subscription two", "replayed 1 dead letters"),
+            (
+                "danube ctl topics replay-dlq /default/jobs --subscription two",
+                "replayed 1 dead letters",
+            ),
             ("danube ctl topics replay-dlq /default/jobs-dlq", "replayed 0 dead letters"),
         ],
     );
@@ -265,7 +332,10 @@ fn invalid_commands_fail_and_change_nothing() {
         ],
     );
     let state = || {
-        let dump = shell.run("danube ctl export; danube ctl metadata list /; danube ctl topics describe /default/jobs -o json");
+        let dump = shell.run(
+            "danube ctl export; danube ctl metadata list /; danube ctl topics describe \
+             /default/jobs -o json",
+        );
         assert_eq!(dump.code, 0, "{}", dump.stderr);
         dump.stdout
     };
@@ -280,7 +350,8 @@ fn invalid_commands_fail_and_change_nothing() {
         ("danube ctl produce -t /default/new -m x --token-file none", 2, "`none`"),
         ("DANUBE_TOKEN=abc danube produce -m x -s http://broker.example:1", 2, "in the clear"),
         (
-            "DANUBE_ADMIN_TOKEN=abc danube ctl topics delete jobs --endpoint http://broker.example:1",
+            "DANUBE_ADMIN_TOKEN=abc danube ctl topics delete jobs --endpoint \
+             http://broker.example:1",
             2,
             "in the clear",
         ),

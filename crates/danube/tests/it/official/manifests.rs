@@ -38,7 +38,8 @@ const ACCEPTED: &[(&str, &[&str], &str)] = &[
         "Delivery: NonReliable",
     ),
     (
-        "schemas: [{subject: leaf, type: string}]\ntopics: [{name: /plants/c, schema_subject: leaf}]",
+        "schemas: [{subject: leaf, type: string}]\n\
+         topics: [{name: /plants/c, schema_subject: leaf}]",
         &["topics", "get-schema-config", "/plants/c"],
         "leaf",
     ),
@@ -139,7 +140,8 @@ fn a_manifest_can_declare_a_store_and_topics_that_use_it() {
     let dir = tempfile::tempdir().expect("a directory");
     let root = dir.path().display();
     let manifest = format!(
-        "shared_fs: {{root: {root}}}\ntopics: [{{name: kept, intent: task_queue, storage_mode: cloud_tiered}}]"
+        "shared_fs: {{root: {root}}}\n\
+         topics: [{{name: kept, intent: task_queue, storage_mode: cloud_tiered}}]"
     );
     let nowhere = manifest.replace(&root.to_string(), "/there/is/none");
     let refused = ctl(&node, &["apply", "-f", "-"], &nowhere);

@@ -54,7 +54,14 @@ fn tools() -> Vec<(&'static str, Value)> {
         ("get_subscription_failure_policy", work.clone()),
         (
             "register_schema",
-            json!({"subject": "drops", "schema_type": "json_schema", "schema_definition": schema, "description": "water"}),
+            json!(
+                {
+                    "subject": "drops",
+                    "schema_type": "json_schema",
+                    "schema_definition": schema,
+                    "description": "water"
+                }
+            ),
         ),
         ("list_subjects", json!({})),
         ("get_schema", json!({"subject": "drops"})),
@@ -68,7 +75,14 @@ fn tools() -> Vec<(&'static str, Value)> {
         ("set_schema_compatibility_mode", json!({"subject": "drops", "mode": "full"})),
         (
             "configure_topic_schema",
-            json!({"topic": "/garden/water", "schema_subject": "drops", "validation_policy": "warn", "enable_payload_validation": true}),
+            json!(
+                {
+                    "topic": "/garden/water",
+                    "schema_subject": "drops",
+                    "validation_policy": "warn",
+                    "enable_payload_validation": true
+                }
+            ),
         ),
         (
             "set_topic_validation_policy",

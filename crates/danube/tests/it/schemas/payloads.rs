@@ -128,10 +128,14 @@ fn apply_warns_of_enforce_without_payload_validation() {
     let dir = tempfile::tempdir().expect("a directory");
     let file = dir.path().join("manifest.yaml");
     for (payload_validation, warnings) in [(false, 2), (true, 0)] {
-        let schema = json!({"subject": "s", "validation": "enforce", "payload_validation": payload_validation});
+        let schema = json!(
+            {"subject": "s", "validation": "enforce", "payload_validation": payload_validation}
+        );
         let manifest = json!({
-            "topics": [{"name": "/default/new", "intent": "event_stream", "schema": schema}],
-            "templates": [{"pattern": "/default/jobs/*", "intent": "event_stream", "schema": schema}]});
+        "topics": [{"name": "/default/new", "intent": "event_stream", "schema": schema}],
+        "templates": [
+            {"pattern": "/default/jobs/*", "intent": "event_stream", "schema": schema}
+        ]});
         std::fs::write(&file, manifest.to_string()).expect("written");
         let run = succeeds(ctl(&node, &["apply", "-f", file.to_str().expect("text")]));
         assert_eq!(run.stdout.matches("without payload validation").count(), warnings, "{run:?}");

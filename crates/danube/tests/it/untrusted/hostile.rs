@@ -79,7 +79,11 @@ fn schema_with(text: &str) -> String {
 
 /// Returns manifests with `text` in each kind of field. They are JSON, which is valid YAML.
 fn manifests_with(text: &str) -> Vec<String> {
-    let topic = |key: &str, value: Value| json!({"topics": [{"name": "/default/declared", "intent": "task_queue", key: value}]});
+    let topic = |key: &str, value: Value| {
+        json!(
+            {"topics": [{"name": "/default/declared", "intent": "task_queue", key: value}]}
+        )
+    };
     let schema = |subject: &str, description: &str| {
         let definition = schema_with("a");
         json!({"schemas": [{

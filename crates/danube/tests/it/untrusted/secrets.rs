@@ -70,7 +70,11 @@ fn plantings(op: &Op, argument: &str, mocks: &Mocks, round: usize) -> Vec<Value>
                 .iter()
                 .map(|(name, value)| format!("{name}={}", value.as_str().expect("text")));
             let pairs: Vec<String> = pairs.collect();
-            let call = |to: String, more: &[String]| json!({"to": to, "store_options": ([&pairs, more].concat()), "every": 3_600});
+            let call = |to: String, more: &[String]| {
+                json!(
+                    {"to": to, "store_options": ([&pairs, more].concat()), "every": 3_600}
+                )
+            };
             let url = format!("s3://{BUCKET}/backups");
             vec![
                 call("s3://refused".to_owned(), &[]),
@@ -101,7 +105,9 @@ fn plantings(op: &Op, argument: &str, mocks: &Mocks, round: usize) -> Vec<Value>
         }
         (name, "push_url" | "push_secret") => {
             let call = |url: &str, secret: &str| {
-                let mut call = json!({"topic": HOOKED, "subscription": "s", "push_url": url, "push_secret": secret});
+                let mut call = json!(
+                    {"topic": HOOKED, "subscription": "s", "push_url": url, "push_secret": secret}
+                );
                 if name == "topics_create_subscription" {
                     call["if_not_exists"] = true.into();
                 }

@@ -15,8 +15,8 @@ use danube_wire::proto::danube_admin::Empty;
 use tonic::{Code, Status};
 
 /// Message shown when the audit log is empty.
-const EMPTY_LOG: &str = "the audit log is empty; a broker records every change when authentication is on: `danube \
-     start --auth-mode auto-tls`";
+const EMPTY_LOG: &str = "the audit log is empty; a broker records every change when authentication \
+    is on: `danube start --auth-mode auto-tls`";
 
 /// Returns the name of the topic that holds a broker's audit log. Defaults to the connected broker.
 async fn audit_log_topic(session: &Session, broker: Option<u64>) -> Result<String, OpError> {

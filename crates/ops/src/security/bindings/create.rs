@@ -31,7 +31,8 @@ impl Operation for Create {
         path: ("security bindings", "create"),
         access: access::of("/danube_admin.SecurityAdmin/CreateBinding"),
         effect: Effect::Write,
-        example: "shop-writes --principal-type service_account --principal-name shop --roles producer --scope topic --resource /shop/**",
+        example: "shop-writes --principal-type service_account --principal-name shop --roles \
+            producer --scope topic --resource /shop/**",
     };
 
     async fn run(self, session: &Session) -> Result<Binding, OpError> {

@@ -83,7 +83,11 @@ fn generated_pattern() -> impl Strategy<Value = String> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 400, failure_persistence: None, ..ProptestConfig::default() })]
+    #![
+        proptest_config(
+            ProptestConfig { cases: 400, failure_persistence: None, ..ProptestConfig::default() }
+        )
+    ]
 
     #[test]
     fn the_matcher_agrees_with_fancy_regex(
@@ -105,12 +109,34 @@ proptest! {
     /// Checks that every pattern accepted by earlier releases, which translated with
     /// `jsonschema-regex`, still compiles.
     #[test]
-    fn a_pattern_that_was_accepted_stays_accepted(parts in prop::collection::vec(prop::sample::select(vec![
-        "a", "z", "[", "[", "]", "]", "^", "-", "&", "(", ")", "*", "+", "?", "{2}", "}", "|", ".", " ", "#",
+    fn a_pattern_that_was_accepted_stays_accepted(
+        parts in prop::collection::vec(prop::sample::select(vec![
+        "a",
+        "z",
+        "[",
+        "[",
+        "]",
+        "]",
+        "^",
+        "-",
+        "&",
+        "(",
+        ")",
+        "*",
+        "+",
+        "?",
+        "{2}",
+        "}",
+        "|",
+        ".",
+        " ",
+        "#",
         r"\d", r"\W", r"\.", r"\-", r"\]", r"\b", r"\x41", r"\pL", "[:alpha:]", "(?i)",
     ]), 1..7)) {
         let pattern = parts.concat();
-        if jsonschema_regex::to_rust_regex(&pattern).is_ok_and(|rust| regex::Regex::new(&rust).is_ok()) {
+        if jsonschema_regex::to_rust_regex(&pattern).is_ok_and(
+            |rust| regex::Regex::new(&rust).is_ok()
+        ) {
             let compiled = PatternCache::new(DefinitionOrigin::Stored).get(&pattern, "");
             prop_assert!(compiled.is_ok(), "{}: {:?}", pattern, compiled.err());
         }

@@ -138,7 +138,8 @@ impl FanoutSubscription {
         if self.consumers.get(&consumer).is_none_or(|attached| attached.opened) {
             if let Some(replaced) = self.consumers.remove(&consumer) {
                 replaced.queue.end(StreamEndReason::Replaced(Fault::retry(format!(
-                    "subscription `{}`: the consumer opened another stream, which replaces this one",
+                    "subscription `{}`: the consumer opened another stream, which replaces this \
+                     one",
                     self.name
                 ))));
             }

@@ -127,8 +127,8 @@ impl PendingDeadLetter {
         match target_handle.identity().delivery {
             Delivery::Reliable => Ok(target_handle),
             Delivery::NonReliable => Err(Fault::precondition(format!(
-                "dead-letter topic `{target}` is NonReliable and stores no messages; set another with \
-                 set-failure-policy"
+                "dead-letter topic `{target}` is NonReliable and stores no messages; set another \
+                 with set-failure-policy"
             ))),
         }
     }
@@ -169,7 +169,12 @@ impl PendingDeadLetter {
         let write = topic.writes.token();
         let topic = Arc::clone(topic);
         target_handle.write_copies(copies, Some((log.clone(), end)), sync, move |stored| {
-            tracing::debug!(topic = %topic.name, offset = %self.offset, stored = stored.is_ok(), "dead-letter copy");
+            tracing::debug!(
+                topic = %topic.name,
+                offset = %self.offset,
+                stored = stored.is_ok(),
+                "dead-letter copy"
+            );
             complete(stored);
             drop(write);
         });
@@ -234,7 +239,8 @@ pub fn check_target(name: &TopicName) -> Result<(), Fault> {
     }
     if is_audit_topic(name) {
         return Err(Fault::precondition(format!(
-            "`{name}` is an audit log and does not accept dead letters or replays; choose another topic"
+            "`{name}` is an audit log and does not accept dead letters or replays; choose another \
+             topic"
         )));
     }
     Ok(())

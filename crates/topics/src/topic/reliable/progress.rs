@@ -97,15 +97,18 @@ impl ProgressJournal {
 
     /// Handles a failed journal write by scheduling a rewrite of all progress.
     pub(super) fn on_write_failed(&mut self, now: Tick, topic: &TopicIdentity) {
-        tracing::error!(topic = %topic.name, "cannot write subscription progress to the journal; acks are refused until it is \
-             rewritten");
+        tracing::error!(topic = %topic.name, "cannot write subscription progress to the journal; \
+            acks are refused until it is rewritten");
         self.journaled = ProgressJournalState::RestateAt(now.after_ms(RESTATE_DELAY_MS));
     }
 
     /// Resumes normal journaling after a successful rewrite of all progress.
     pub(super) fn on_restated(&mut self, topic: &TopicIdentity) {
         if let ProgressJournalState::Restating = self.journaled {
-            tracing::info!(topic = %topic.name, "subscription progress was rewritten to the journal; acks are accepted again");
+            tracing::info!(
+                topic = %topic.name,
+                "subscription progress was rewritten to the journal; acks are accepted again"
+            );
             self.journaled = ProgressJournalState::InSync;
             topic.is_progress_unwritten.store(false, Ordering::Release);
         }

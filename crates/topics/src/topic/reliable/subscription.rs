@@ -223,7 +223,11 @@ impl ReliableSubscription {
         self.engine.step_all(turn.now, events, on_result, &mut effects);
         self.metrics.settled(acked, extended);
         if settlement.history_bytes().is_some() {
-            let is_own = |effect: &EngineEffect| matches!(effect, EngineEffect::History(entry) if entry.offset == settlement.first);
+            let is_own = |effect: &EngineEffect| {
+                matches!(
+                    effect, EngineEffect::History(entry) if entry.offset == settlement.first
+                )
+            };
             let own = effects.iter().position(is_own).map(|at| effects.remove(at));
             if let Some(EngineEffect::History(entry)) = own {
                 self.add_to_history(turn, *entry, Some(&settlement.disposition), Clock::wall());
@@ -244,7 +248,13 @@ impl ReliableSubscription {
                 self.step(turn, EngineEvent::DeadLettered { offset });
             }
             Err(fault) => {
-                tracing::warn!(topic = %turn.topic.name, subscription = %self.name, %offset, reason = %fault, "dead-letter copy failed; retrying");
+                tracing::warn!(
+                    topic = %turn.topic.name,
+                    subscription = %self.name,
+                    %offset,
+                    reason = %fault,
+                    "dead-letter copy failed; retrying"
+                );
                 self.step(turn, EngineEvent::DeadLetterFailed { offset, reason: fault.message });
             }
         }

@@ -32,7 +32,9 @@ impl JsonSchema for Base64 {
     }
 
     fn json_schema(_: &mut SchemaGenerator) -> Schema {
-        json_schema!({"type": "string", "format": "byte", "description": "Standard base64 with padding."})
+        json_schema!(
+            {"type": "string", "format": "byte", "description": "Standard base64 with padding."}
+        )
     }
 }
 
@@ -69,6 +71,10 @@ impl Payload {
 
 /// Makes a JSON schema require exactly one of `text` and `base64`, as [`Payload::into_bytes`] does.
 pub(crate) fn require_one_payload(schema: &mut Schema) {
-    let with = |name: &str| serde_json::json!({"required": [name], "properties": {name: {"type": "string"}}});
+    let with = |name: &str| {
+        serde_json::json!(
+            {"required": [name], "properties": {name: {"type": "string"}}}
+        )
+    };
     schema.insert("oneOf".to_owned(), vec![with("text"), with("base64")].into());
 }

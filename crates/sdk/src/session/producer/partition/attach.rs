@@ -126,7 +126,9 @@ impl PartitionProducer {
                 }
                 return;
             };
-            tracing::warn!(error = %why, ?backoff, "{} is disconnected; reconnecting", self.description);
+            tracing::warn!(
+                error = %why, ?backoff, "{} is disconnected; reconnecting", self.description
+            );
             if self.is_done() {
                 return;
             }

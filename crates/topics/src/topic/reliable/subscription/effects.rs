@@ -80,7 +80,14 @@ impl ReliableSubscription {
         let queue = self.streams.get_mut(&consumer);
         let is_pull = consumer == ConsumerId::PULL;
         let Some(body) = self.bodies.get(offset).filter(|_| is_pull || queue.is_some()) else {
-            tracing::error!(topic = %turn.topic.name, subscription = %self.name, %offset, %consumer, "a delivery has no message or no stream, which is a defect of the broker; please report it. Unload the topic to have the message delivered");
+            tracing::error!(
+                topic = %turn.topic.name,
+                subscription = %self.name,
+                %offset,
+                %consumer,
+                "a delivery has no message or no stream, which is a defect of the broker; please \
+                 report it. Unload the topic to have the message delivered"
+            );
             return;
         };
         self.traced.begin(&turn.topic.name, &self.name, (offset, attempt), body);
@@ -137,14 +144,17 @@ impl ReliableSubscription {
         let subscription = &self.name;
         match note {
             DeliveryNotice::Unmatched(_) => {
-                tracing::debug!(%topic, %subscription, "skipped a message that matches no consumer's key filter");
+                tracing::debug!(
+                    %topic, %subscription, "skipped a message that matches no consumer's key filter"
+                );
             }
             DeliveryNotice::Nack(offset) => self.traced.end(offset, "nack"),
             DeliveryNotice::AckTimeout(offset) => self.traced.end(offset, "ack_timeout"),
             DeliveryNotice::ConsumerGone(offset) => self.traced.end(offset, "consumer_gone"),
             DeliveryNotice::Gap { first, end } => {
-                tracing::warn!(%topic, %subscription, %first, %end, "unacknowledged messages are missing from the log because of retention or a \
-                     power loss; delivery continues after them");
+                tracing::warn!(%topic, %subscription, %first, %end, "unacknowledged messages are \
+                    missing from the log because of retention or a power loss; delivery continues \
+                    after them");
             }
             _ => {}
         }

@@ -75,7 +75,12 @@ impl ReliableSubscription {
         let batch = match result {
             Ok(batch) => batch,
             Err(error) => {
-                tracing::warn!(topic = %turn.topic.name, subscription = %self.name, %error, "cannot read the log");
+                tracing::warn!(
+                    topic = %turn.topic.name,
+                    subscription = %self.name,
+                    %error,
+                    "cannot read the log"
+                );
                 return None;
             }
         };
@@ -109,7 +114,12 @@ impl ReliableSubscription {
                 }
                 // The checksum was valid, so the record has an unknown format version.
                 Err(error) => {
-                    tracing::error!(topic = %turn.topic.name, %offset, %error, "cannot read a record of the log; delivery stops before it");
+                    tracing::error!(
+                        topic = %turn.topic.name,
+                        %offset,
+                        %error,
+                        "cannot read a record of the log; delivery stops before it"
+                    );
                     return None;
                 }
             }

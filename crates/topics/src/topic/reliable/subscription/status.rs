@@ -25,7 +25,13 @@ impl ReliableSubscription {
         }
         let stats = self.engine.stats(turn.now);
         self.metrics.stalled();
-        tracing::error!(topic = %turn.topic.name, subscription = %self.name, ?stats, for_ms = alarm.for_ms, "{alarm}");
+        tracing::error!(
+            topic = %turn.topic.name,
+            subscription = %self.name,
+            ?stats,
+            for_ms = alarm.for_ms,
+            "{alarm}"
+        );
     }
 
     /// Updates the subscription's gauges and returns its statistics.

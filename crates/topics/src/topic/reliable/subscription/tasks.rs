@@ -121,7 +121,7 @@ pub(super) fn with_saved(
     if record.body().len() <= MESSAGE_LEN_MAX as usize {
         return record;
     }
-    tracing::warn!(topic = %topic.name, %offset, "the message is too large for clients with its checkpoint and answer; delivering it \
-         without them");
+    tracing::warn!(topic = %topic.name, %offset, "the message is too large for clients with its \
+        checkpoint and answer; delivering it without them");
     body.clone()
 }
