@@ -58,9 +58,13 @@ const TOKEN_TIMEOUT: Duration = Duration::from_secs(30);
 /// Unauthenticated connections from one network may hold a listener's slots divided by this number.
 const UNAUTHENTICATED_DIVISOR: usize = 8;
 
-/// The connection slots of the client, admin and HTTP listeners, in that order.
+/// The connection slots of each listener.
 #[derive(Debug)]
-pub struct Connections(pub [Arc<ConnectionSlots>; 3]);
+pub struct Connections {
+    pub clients: Arc<ConnectionSlots>,
+    pub admins: Arc<ConnectionSlots>,
+    pub http: Arc<ConnectionSlots>,
+}
 
 /// The connection limit and the open connections of one listener.
 #[derive(Debug)]
@@ -127,17 +131,21 @@ impl Connections {
                 peers: Arc::default(),
             })
         };
-        Connections([slots(0), slots(1), slots(2)])
+        Connections { clients: slots(0), admins: slots(1), http: slots(2) }
+    }
+
+    fn listeners(&self) -> [&ConnectionSlots; 3] {
+        [&self.clients, &self.admins, &self.http]
     }
 
     /// Returns the open connections of the client, admin and HTTP listeners.
     pub fn peers(&self) -> Vec<Peer> {
-        self.0.iter().flat_map(|slots| slots.peers.all()).collect()
+        self.listeners().into_iter().flat_map(|slots| slots.peers.all()).collect()
     }
 
     /// Returns the numbers of open and of refused connections for each listener.
     pub fn counts(&self) -> [(u64, u64); 3] {
-        self.0.each_ref().map(|slots| {
+        self.listeners().map(|slots| {
             let open = slots.max - slots.free.available_permits();
             (open as u64, slots.refused.load(Relaxed))
         })
@@ -146,7 +154,7 @@ impl Connections {
     /// Returns the failed handshakes of all listeners, counted by reason in the order of
     /// [`HANDSHAKE_FAILURE_LABELS`].
     pub fn failures(&self) -> [u64; HANDSHAKE_FAILURE_LABELS.len()] {
-        let counts = self.0.each_ref().map(|slots| slots.failures.counts());
+        let counts = self.listeners().map(|slots| slots.failures.counts());
         std::array::from_fn(|index| counts.iter().map(|count| count[index]).sum())
     }
 }
@@ -493,7 +501,7 @@ mod tests {
 
     #[test]
     fn unauthenticated_limit_is_per_network() {
-        let Connections([slots, _, http]) = Connections::new(false, true);
+        let Connections { clients: slots, http, .. } = Connections::new(false, true);
         let [one, other] = ["10.0.0.1", "10.0.0.2"].map(|text| text.parse().expect("an address"));
         let mut unauthenticated: Vec<_> =
             std::iter::from_fn(|| slots.admit_unauthenticated(one)).collect();
@@ -502,7 +510,7 @@ mod tests {
         unauthenticated.pop();
         assert!(slots.admit_unauthenticated(one).is_some(), "one slot was released");
         assert!(slots.requires_token && !http.requires_token);
-        let Connections([open, ..]) = Connections::new(false, false);
+        let open = Connections::new(false, false).clients;
         assert_eq!(open.unauthenticated_max, open.max);
     }
 
@@ -517,7 +525,7 @@ mod tests {
 
     #[tokio::test]
     async fn only_unauthenticated_connections_time_out() {
-        let Connections([slots, ..]) = Connections::new(false, true);
+        let slots = Connections::new(false, true).clients;
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let at = listener.local_addr().expect("the listener is bound");
         let mut limited = LimitedListener::new(listener, &slots, None);

@@ -124,11 +124,7 @@ impl BrokerStatus {
         now: WallMs,
         since: WallMs,
     ) -> Vec<SeriesHistory> {
-        self.metrics.query_history(
-            (self.broker_stats(), self.clock.elapsed(), now),
-            selectors,
-            since,
-        )
+        self.metrics.query_history(self.broker_stats(), self.clock.elapsed(), now, selectors, since)
     }
 
     /// Describes a recent failure of the log's disk. It may be the first sign of a dying disk, and

@@ -4,7 +4,6 @@
 
 use crate::options::BrokerOptions;
 use crate::parts::Parts;
-use danube_broker_access::connections::Connections;
 use danube_core::secret::redact_url;
 use danube_core::{Fault, TopicName};
 use danube_edge::{EdgeOptions, EdgeStatus, Forwarder};
@@ -77,14 +76,13 @@ fn edge_backend(options: &BrokerOptions, parts: &Parts) -> danube_edge::Backend 
 }
 
 fn mqtt_backend(parts: &Parts, forwarder: Option<Arc<Forwarder>>) -> danube_mqtt::Backend {
-    let Connections([client_slots, ..]) = &*parts.connections;
     danube_mqtt::Backend {
         queues: parts.queues.clone(),
         catalog: parts.catalog.clone(),
         topics: parts.topics.clone(),
         access: parts.access.clone(),
         metrics: parts.dispatcher.metrics.clone(),
-        client_slots: client_slots.clone(),
+        client_slots: parts.connections.clients.clone(),
         admission: forwarder.map(|forwarder| Arc::new(ForwarderAdmission(forwarder)) as _),
     }
 }

@@ -421,7 +421,6 @@ impl Parts {
     }
 
     pub(crate) fn web_backend(&self, options: WebOptions) -> Arc<Backend> {
-        let Connections([client_slots, ..]) = &*self.connections;
         let tasks =
             TaskService { dispatcher: self.dispatcher.clone(), deps: self.task_deps.clone() };
         Arc::new(Backend {
@@ -435,7 +434,7 @@ impl Parts {
             access: self.access.clone(),
             node: self.catalog.node(),
             options,
-            client_slots: client_slots.clone(),
+            client_slots: self.connections.clients.clone(),
             body_memory: BodyMemory::default(),
             stopping: self.stopping.clone(),
         })

@@ -55,7 +55,8 @@ impl Servers<'_> {
         pages: axum::Router,
     ) {
         let parts = self.parts;
-        let Connections([for_clients, for_admins, for_http]) = &*parts.connections;
+        let Connections { clients: for_clients, admins: for_admins, http: for_http } =
+            &*parts.connections;
         let task_server = || tasks::server(parts.dispatcher.clone(), &parts.task_deps);
         let registry = SchemaRegistryServer::new(parts.registry());
         let rpc = parts.rpc();

@@ -285,7 +285,8 @@ impl Topic {
         name: &SubscriptionName,
         kind: SubscriptionType,
         start: Offset,
-        (at, level): (WallMs, u32),
+        at: WallMs,
+        level: u32,
     ) -> Result<(), Fault> {
         let subscription = Subscription {
             id: self.take_subscription_id()?,

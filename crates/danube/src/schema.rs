@@ -221,9 +221,9 @@ impl Decoder {
         schema: Option<(u64, Option<u32>)>,
         payload: &[u8],
     ) -> Option<Decoded> {
-        let key = schema?;
+        let key @ (schema_id, version) = schema?;
         if !self.codecs.contains_key(&key) {
-            let codec = self.fetch(key).await;
+            let codec = self.fetch(schema_id, version).await;
             if self.codecs.len() >= CACHED_SCHEMAS_MAX {
                 self.codecs.clear();
             }
@@ -232,7 +232,7 @@ impl Decoder {
         self.codecs.get(&key)?.as_ref()?.decode(payload)
     }
 
-    async fn fetch(&mut self, (schema_id, version): (u64, Option<u32>)) -> Option<Codec> {
+    async fn fetch(&mut self, schema_id: u64, version: Option<u32>) -> Option<Codec> {
         match self.client.schema(schema_id, version).await {
             Ok(schema) => {
                 Some(Codec { schema, form: self.form, validates: false }).filter(Codec::encodes)

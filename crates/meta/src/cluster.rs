@@ -115,9 +115,11 @@ impl RaftCluster {
     /// Creates the cluster state. `peers` is `None` in standalone mode.
     pub(crate) fn new(
         node: u64,
-        (address, seeds): (String, Vec<String>),
+        address: String,
+        seeds: Vec<String>,
         peers: Option<Arc<dyn PeerTransport>>,
-        (file, identity): (Arc<CatalogFile>, ClusterIdentity),
+        file: Arc<CatalogFile>,
+        identity: ClusterIdentity,
         published: Arc<PublishedState>,
     ) -> Arc<RaftCluster> {
         Arc::new(RaftCluster {
@@ -215,7 +217,8 @@ impl RaftCluster {
     /// address.
     pub(crate) async fn call_peer<T: FromReply>(
         &self,
-        (to, address): (Option<u64>, &str),
+        to: Option<u64>,
+        address: &str,
         rpc: PeerRpc,
     ) -> Result<RpcResult<T>, PeerTransportError> {
         let Some(peers) = &self.peers else {
@@ -497,7 +500,7 @@ impl RaftCluster {
                 // broker's proposals.
                 let deposed = metrics.wait_until(|current| current.current_leader != Some(leader));
                 let response = tokio::select! {
-                    response = self.call_peer((Some(leader), &address), rpc) => response,
+                    response = self.call_peer(Some(leader), &address, rpc) => response,
                     _ = deposed => {
                         Err(
                             PeerTransportError {

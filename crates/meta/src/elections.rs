@@ -62,7 +62,7 @@ pub(crate) async fn elect_early_on_leader_exit(cluster: Arc<RaftCluster>, raft: 
             continue;
         };
         let is_refusing = async || {
-            let response = cluster.call_peer::<NodeInfo>((None, &at.addr), PeerRpc::Identify);
+            let response = cluster.call_peer::<NodeInfo>(None, &at.addr, PeerRpc::Identify);
             let response = timeout(IDENTIFY_TIMEOUT, response).await;
             response.is_ok_and(|response| response.is_err_and(|error| error.is_refused))
         };

@@ -74,7 +74,7 @@ impl Meta {
         std::thread::Builder::new()
             .name("danube-meta".to_owned())
             .spawn(move || {
-                node::run((&options, cluster), &thread_published, ready, (queue, task_rx), alive_tx)
+                node::run(&options, cluster, &thread_published, ready, queue, task_rx, alive_tx)
             })
             .map_err(|error| not_started(format!("failed to spawn the Raft thread: {error}")))?;
         // The thread exits without reporting only if it panics, which redb may do on a corrupted

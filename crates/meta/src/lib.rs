@@ -61,8 +61,7 @@ pub const CONSENSUS_LOG_TARGET: &str = "openraft";
 pub const FILE_NAME: &str = file::FILE;
 /// Log filter that keeps only the openraft warnings useful to an operator. It drops the errors that
 /// openraft logs many times a second about an unreachable broker; this crate logs that once.
-pub const CONSENSUS_LOG_QUIET:
-    &str = "openraft=warn,\
+pub const CONSENSUS_LOG_QUIET: &str = "openraft=warn,\
     openraft::replication=off,\
     openraft::network=off,\
     openraft::raft::responder=off,\

@@ -88,7 +88,7 @@ impl RaftPeerClient {
         if let Err(rejection) = self.cluster.check_disk() {
             return Ok(Err(rejection));
         }
-        self.cluster.call_peer((Some(self.to), &self.address), rpc).await
+        self.cluster.call_peer(Some(self.to), &self.address, rpc).await
     }
 
     async fn call<T: FromReply>(&self, rpc: PeerRpc) -> Result<T, String> {

@@ -68,13 +68,15 @@ pub(crate) type ClusterTask = Box<dyn FnOnce(Arc<RaftCluster>) -> BoxedFuture<()
 /// Runs the Raft node until it is closed or all handles are dropped. Must be called on a dedicated
 /// thread. Drops `alive` after closing all files.
 pub(crate) fn run(
-    (options, cluster): (&MetaOptions, Option<ClusterOptions>),
+    options: &MetaOptions,
+    cluster: Option<ClusterOptions>,
     published: &Arc<PublishedState>,
     mut ready: oneshot::Sender<Result<NodeInfo, MetaError>>,
-    (requests, tasks): (mpsc::Receiver<NodeRequest>, mpsc::Receiver<ClusterTask>),
+    requests: mpsc::Receiver<NodeRequest>,
+    tasks: mpsc::Receiver<ClusterTask>,
     alive: watch::Sender<()>,
 ) {
-    let (runtime, cluster) = match start((options, cluster), published, &mut ready) {
+    let (runtime, cluster) = match start(options, cluster, published, &mut ready) {
         Ok(Some(started)) => started,
         Ok(None) => return,
         Err(error) => {
@@ -97,7 +99,8 @@ type Started = (tokio::runtime::Runtime, Arc<RaftCluster>);
 /// Opens the catalog file and starts Raft. Returns `None` if the caller stopped waiting for
 /// startup.
 fn start(
-    (options, options_cluster): (&MetaOptions, Option<ClusterOptions>),
+    options: &MetaOptions,
+    options_cluster: Option<ClusterOptions>,
     published: &Arc<PublishedState>,
     ready: &mut oneshot::Sender<Result<NodeInfo, MetaError>>,
 ) -> Result<Option<Started>, MetaError> {
@@ -126,18 +129,17 @@ fn start(
         .map_err(read)?
         .map_err(|fault| MetaError::Unreadable { dir: options.dir.clone(), fault })?;
     let log = RaftLogStore::new(Arc::clone(&file), Arc::clone(published));
-    let (advertised, peers) = match &options_cluster {
-        None => Default::default(),
-        Some(cluster_options) => (
-            (cluster_options.address.clone(), cluster_options.seeds.clone()),
-            Some(Arc::clone(&cluster_options.peers)),
-        ),
-    };
+    let joined = options_cluster.as_ref();
+    let address = joined.map(|cluster| cluster.address.clone()).unwrap_or_default();
+    let seeds = joined.map(|cluster| cluster.seeds.clone()).unwrap_or_default();
+    let peers = joined.map(|cluster| Arc::clone(&cluster.peers));
     let cluster = RaftCluster::new(
         node,
-        advertised,
+        address,
+        seeds,
         peers,
-        (Arc::clone(&file), identity),
+        Arc::clone(&file),
+        identity,
         Arc::clone(published),
     );
     if let Some(cluster_options) = &options_cluster {
@@ -273,7 +275,7 @@ async fn start_clustered(
         let new = ClusterIdentity { cluster: Some(new_cluster), ..ClusterIdentity::default() };
         cluster.join(new).map_err(|fault| fault.message)?;
     } else {
-        create_or_join(cluster, &raft, (new_cluster, waits_to_be_added), &reporter).await?;
+        create_or_join(cluster, &raft, new_cluster, waits_to_be_added, &reporter).await?;
     }
     addresses::update_own_address(cluster, &raft, &reporter).await;
     while let Err(why) = cluster.catch_up().await {
@@ -307,7 +309,8 @@ async fn start_clustered(
 async fn create_or_join(
     cluster: &Arc<RaftCluster>,
     raft: &Raft,
-    (new_cluster, waits_to_be_added): (String, bool),
+    new_cluster: String,
+    waits_to_be_added: bool,
     reporter: &WaitReporter,
 ) -> Result<(), String> {
     let mut metrics = raft.metrics();
@@ -342,7 +345,7 @@ async fn create_or_join(
             for seed in &cluster.seeds {
                 let response = timeout(
                     IDENTIFY_TIMEOUT,
-                    cluster.call_peer::<NodeInfo>((None, seed), PeerRpc::Identify),
+                    cluster.call_peer::<NodeInfo>(None, seed, PeerRpc::Identify),
                 );
                 let response = response.await.ok();
                 if let Some(Err(error)) = &response
@@ -363,7 +366,7 @@ async fn create_or_join(
                         address: cluster.address.clone(),
                     };
                     let rpc = PeerRpc::ChangeMembership(add_self);
-                    let request = cluster.call_peer::<()>((None, &address), rpc);
+                    let request = cluster.call_peer::<()>(None, &address, rpc);
                     // A leader that cannot commit the change does not answer.
                     match timeout(JOIN_INTERVAL, request).await {
                         Ok(Ok(Ok(()))) => join_requested = true,

@@ -52,7 +52,7 @@ pub(crate) async fn recover(
     let latest = if survivors.is_empty() { None } else { last_membership(file).map_err(failed)? };
     let mut forced = None;
     if let Some((last, members)) = latest
-        && let Some(voters) = voters((cluster.node, &cluster.address), &members, &survivors)?
+        && let Some(voters) = voters(cluster.node, &cluster.address, &members, &survivors)?
     {
         check_excluded_are_down(cluster, &members, &voters).await?;
         let name = format!("{:?} {voters:?}", before.cluster);
@@ -79,7 +79,8 @@ pub(crate) async fn recover(
 /// Resolves the `survivors` addresses to the new voter set. Returns `None` if they already form a
 /// quorum.
 fn voters(
-    (me, address): (u64, &str),
+    me: u64,
+    address: &str,
     members: &Members,
     survivors: &BTreeSet<String>,
 ) -> Result<Option<BTreeSet<u64>>, String> {
@@ -118,7 +119,7 @@ async fn check_excluded_are_down(
     survivors: &BTreeSet<u64>,
 ) -> Result<(), String> {
     for (node, at) in members.nodes().filter(|(node, _)| !survivors.contains(node)) {
-        let ping = cluster.call_peer::<NodeInfo>((Some(*node), &at.addr), PeerRpc::Identify);
+        let ping = cluster.call_peer::<NodeInfo>(Some(*node), &at.addr, PeerRpc::Identify);
         if let Ok(Ok(Ok(_))) = tokio::time::timeout(PING_TIMEOUT, ping).await {
             return Err(format!(
                 "the recovery file omits broker {node}, but it responds at {}; add it to the \
@@ -143,7 +144,8 @@ mod tests {
             raft_proto::members(vec![[1, 2, 3].into()], nodes.collect::<BTreeMap<u64, _>>());
         let voters_for = |survivors: &[&str]| {
             voters(
-                (1, "a"),
+                1,
+                "a",
                 &members,
                 &survivors.iter().map(|address| (*address).to_owned()).collect(),
             )

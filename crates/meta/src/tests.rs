@@ -67,9 +67,11 @@ async fn start_raft(dir: &Path) -> (Raft, Arc<PublishedState>) {
     let log = RaftLogStore::new(Arc::clone(&file), Arc::clone(&published));
     let standalone = RaftCluster::new(
         1,
-        Default::default(),
+        String::new(),
+        Vec::new(),
         None,
-        (file, Default::default()),
+        file,
+        Default::default(),
         Arc::clone(&published),
     );
     (

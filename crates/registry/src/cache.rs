@@ -43,7 +43,8 @@ impl SchemaCache {
     pub(crate) fn get(
         &self,
         catalog: &Catalog,
-        (name, subject): (&str, &Subject),
+        name: &str,
+        subject: &Subject,
         version: u32,
     ) -> Result<Arc<Schema>, Fault> {
         let key = (subject.id, version);

@@ -34,7 +34,8 @@ pub enum Conversion {
 /// `NotFound` if there is no such schema, and `Exhausted` if the queue of schema work is full.
 pub async fn convert(
     schemas: &Schemas,
-    (id, version): (u64, u32),
+    id: u64,
+    version: u32,
     conversion: Conversion,
     inputs: Vec<Vec<u8>>,
 ) -> Result<Vec<Result<Vec<u8>, Fault>>, Fault> {
@@ -45,7 +46,7 @@ pub async fn convert(
             let (name, subject) = view.subject_by_id(SchemaId(id)).ok_or_else(|| {
                 Fault::not_found(format!("schema id `{id}` not found in this registry"))
             })?;
-            let schema = compiled.get(&view, (name.as_str(), subject), version)?;
+            let schema = compiled.get(&view, name.as_str(), subject, version)?;
             let mut outputs = Vec::new();
             let mut len = 0;
             let deadline = clock.elapsed() + TIME_SLICE;

@@ -67,7 +67,7 @@ fn text(
     {
         return None;
     }
-    let schema = compiled.get(view, (name.as_str(), subject), version).ok()?;
+    let schema = compiled.get(view, name.as_str(), subject, version).ok()?;
     let text = schema.decode(&message.payload, &LIMITS).ok()?.to_string();
     (text.len() <= TEXT_LEN_MAX).then_some((kind, text))
 }

@@ -91,7 +91,7 @@ pub(crate) fn check_definition(
         .versions
         .iter()
         .map(|version| {
-            let schema = compiled.get(catalog, (name.as_str(), record), *version)?;
+            let schema = compiled.get(catalog, name.as_str(), record, *version)?;
             Ok((*version, schema))
         })
         .collect();

@@ -29,7 +29,7 @@ pub struct NewMessage {
 }
 
 /// Converts a task attribute from a typed form, such as the rate `10/min`, to its stored form.
-fn stored_attribute((name, mut value): (String, String)) -> (String, String) {
+fn stored_attribute(name: String, mut value: String) -> (String, String) {
     if name.starts_with(attribute::PREFIX) {
         value = attribute_value(&name, &value, Some(WallMs(now_ms())));
     }
@@ -53,7 +53,7 @@ impl NewMessage {
     /// ```
     #[must_use]
     pub fn attribute(mut self, name: impl Into<String>, value: impl Into<String>) -> NewMessage {
-        self.attributes.push(stored_attribute((name.into(), value.into())));
+        self.attributes.push(stored_attribute(name.into(), value.into()));
         self
     }
 
@@ -67,7 +67,8 @@ impl NewMessage {
     /// ```
     #[must_use]
     pub fn attributes(mut self, pairs: impl IntoIterator<Item = (String, String)>) -> NewMessage {
-        self.attributes.extend(pairs.into_iter().map(stored_attribute));
+        self.attributes
+            .extend(pairs.into_iter().map(|(name, value)| stored_attribute(name, value)));
         self
     }
 

@@ -57,7 +57,8 @@ impl Traces {
 
     fn span(
         tracer: &BoxedTracer,
-        (verb, kind): (&'static str, SpanKind),
+        verb: &'static str,
+        kind: SpanKind,
         topic: &TopicName,
         parent: &SampledTraceContext,
         start: SystemTime,
@@ -87,7 +88,7 @@ impl Traces {
         let Some(tracer) = &self.0 else { return };
         let end = Clock::system();
         let start = end.checked_sub(took).unwrap_or(end);
-        let mut span = Traces::span(tracer, ("publish", SpanKind::Server), topic, parent, start);
+        let mut span = Traces::span(tracer, "publish", SpanKind::Server, topic, parent, start);
         match result {
             Ok(offset) => span.set_attribute(offset_of(offset)),
             Err(kind) => span.set_status(Status::error(format!("{kind:?}"))),
@@ -120,13 +121,14 @@ impl DeliverySpans {
         &mut self,
         topic: &TopicName,
         subscription: &SubscriptionName,
-        (offset, attempt): (Offset, u32),
+        offset: Offset,
+        attempt: u32,
         record: &Record,
     ) {
         let Some(tracer) = &self.traces.0 else { return };
         let Some(parent) = SampledTraceContext::of(record) else { return };
-        let verb = ("deliver", SpanKind::Producer);
-        let mut span = Traces::span(tracer, verb, topic, &parent, Clock::system());
+        let kind = SpanKind::Producer;
+        let mut span = Traces::span(tracer, "deliver", kind, topic, &parent, Clock::system());
         span.set_attribute(KeyValue::new(
             "messaging.destination.subscription.name",
             subscription.to_string(),

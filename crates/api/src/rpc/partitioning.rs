@@ -34,8 +34,10 @@ pub(super) fn attach(
 pub(super) fn route(
     view: &Catalog,
     topic: &TopicName,
-    (producer, name): (ProducerId, &ProducerName),
-    (key, round_robin): (Option<&str>, u64),
+    producer: ProducerId,
+    name: &ProducerName,
+    key: Option<&str>,
+    round_robin: u64,
 ) -> (TopicName, ProducerId) {
     let unchanged = (topic.clone(), producer);
     let Some(partition) = view.partition_for(topic, key, round_robin) else { return unchanged };
@@ -90,11 +92,11 @@ mod tests {
         assert!(
             attach(&view, &base, true).expect_err("exclusive").message.contains("3 partitions")
         );
-        let route = |key, turn| route(&view, &base, (id(0).1, &name), (key, turn));
+        let route = |key, turn| route(&view, &base, id(0).1, &name, key, turn);
         assert_eq!([0, 1, 2, 3].map(|turn| route(None, turn)), [0, 1, 2, 0].map(id));
         assert_eq!([7, 8].map(|turn| route(Some("a"), turn)), [1, 1].map(id), "as clients do");
-        let stale_producer = (ProducerId(9), &name);
-        assert_eq!(super::route(&view, &base, stale_producer, (None, 1)), (id(0).0, ProducerId(9)));
+        let stale = ProducerId(9);
+        assert_eq!(super::route(&view, &base, stale, &name, None, 1), (id(0).0, stale));
     }
 
     #[test]
@@ -103,7 +105,7 @@ mod tests {
         let name = ProducerName::parse("p").expect("well formed");
         for requested in ["/default/t", "/default/new"].map(topic) {
             assert_eq!(attach(&view, &requested, true), Ok(requested.clone()));
-            let routed = route(&view, &requested, (ProducerId(5), &name), (Some("a"), 1));
+            let routed = route(&view, &requested, ProducerId(5), &name, Some("a"), 1);
             assert_eq!(routed, (requested, ProducerId(5)));
         }
     }

@@ -31,9 +31,9 @@ pub(super) async fn call(
     let topic = TopicName::parse(&id.topic_name)?;
     let name = super::producer_name(&request.producer_name)?;
     let request_id = request.request_id;
-    let routing = (request.routing_key.as_deref(), request_id);
+    let key = request.routing_key.as_deref();
     let (topic, producer) =
-        partitioning::route(&deps.catalog.view(), &topic, (producer, &name), routing);
+        partitioning::route(&deps.catalog.view(), &topic, producer, &name, key, request_id);
     let handle = deps.topics.get(&topic).await.map_err(retry_if_not_found)?;
     let parent = parent(deps, &request);
     let arrived = deps.clock.elapsed();

@@ -106,7 +106,8 @@ pub(super) struct JoinedTopic {
 pub(super) async fn join(
     deps: &Arc<SessionDeps>,
     auth: &StreamAuthorization,
-    (topic, pattern): (&str, Option<TopicPattern>),
+    topic: &str,
+    pattern: Option<TopicPattern>,
     options: &Result<ConsumerOptions, Fault>,
     start: Option<Position>,
 ) -> Result<JoinedTopic, Fault> {

@@ -459,7 +459,7 @@ impl OutboxState {
                 continue;
             };
             let TakenDeliveries { messages, bytes: size, polled, has_more } =
-                take_deliveries((reader, &queue.waker), share, FRAME_BYTES_MAX - bytes);
+                take_deliveries(reader, &queue.waker, share, FRAME_BYTES_MAX - bytes);
             let count = messages.len() as u64;
             len += count;
             bytes += size;
@@ -538,7 +538,8 @@ struct TakenDeliveries {
 }
 
 fn take_deliveries(
-    (reader, waker): (&mut QueueReader, &Waker),
+    reader: &mut QueueReader,
+    waker: &Waker,
     share: SendQuota,
     frame_bytes_left: u64,
 ) -> TakenDeliveries {
@@ -642,7 +643,9 @@ impl PendingPublish {
     pub(super) fn register(
         outbox: &Arc<Outbox>,
         pending: &Arc<AtomicU32>,
-        (producer, first_sequence, count): (u32, u64, u32),
+        producer: u32,
+        first_sequence: u64,
+        count: u32,
     ) -> PendingPublish {
         pending.fetch_add(1, Ordering::AcqRel);
         outbox.state.lock().pending += 1;
@@ -754,7 +757,7 @@ mod tests {
     fn dropped_batch_is_refused() {
         let outbox = Arc::new(Outbox::default());
         let pending = Arc::default();
-        drop(PendingPublish::register(&outbox, &pending, (3, 7, 2)));
+        drop(PendingPublish::register(&outbox, &pending, 3, 7, 2));
         let refusals = take_responses(&outbox).refusals;
         let response = (refusals[0].producer, refusals[0].first_sequence, refusals[0].count);
         assert_eq!((response, refusals[0].refusal()), ((3, 7, 2), proto::Refusal::Moved));
@@ -765,7 +768,7 @@ mod tests {
     fn producer_closes_after_its_pending_batches() {
         let outbox = Arc::new(Outbox::default());
         let pending = Arc::default();
-        let publish = PendingPublish::register(&outbox, &pending, (3, 7, 2));
+        let publish = PendingPublish::register(&outbox, &pending, 3, 7, 2);
         outbox.close_producer(3, Arc::clone(&pending));
         outbox.close_producer(4, Arc::default());
         let closed = |frame: proto::BrokerFrame| -> Vec<u32> {

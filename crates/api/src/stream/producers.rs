@@ -189,8 +189,13 @@ impl Producers {
         // Read the clock after the wait, because the topic's rate limiter uses this time.
         let arrived = self.deps.clock.elapsed();
         let Ok(permit) = permit else { return };
-        let batch_id = (number, first_sequence, count);
-        let pending_publish = PendingPublish::register(&self.outbox, &producer.pending, batch_id);
+        let pending_publish = PendingPublish::register(
+            &self.outbox,
+            &producer.pending,
+            number,
+            first_sequence,
+            count,
+        );
         let topic = TopicHandle::clone(&producer.topic);
         let traced = (!traced.is_empty()).then(|| {
             let deps = Arc::clone(&self.deps);
@@ -267,10 +272,14 @@ fn parent(bytes: &Bytes, checked: &ValidatedMessage) -> Option<SampledTraceConte
 }
 
 impl MessageRun {
-    /// Starts a run at `first_sequence`. `left` is the number of messages and bytes to allocate
+    /// Starts a run at `first_sequence`. `count` and `bytes` are the messages and bytes to allocate
     /// for.
-    fn new(producer: &SessionProducer, first_sequence: u64, left: (usize, usize)) -> MessageRun {
-        let (count, bytes) = left;
+    fn new(
+        producer: &SessionProducer,
+        first_sequence: u64,
+        count: usize,
+        bytes: usize,
+    ) -> MessageRun {
         let bytes = bytes + count * producer.framing.record_len_max(0);
         let after = producer.rejected.predecessor(first_sequence);
         let origin = BatchOrigin { after, first_sequence, ..producer.origin };
@@ -329,7 +338,8 @@ fn encode_batch(
                     runs.push(MessageRun::new(
                         producer,
                         sequence,
-                        (count, bytes.len() - range.start),
+                        count,
+                        bytes.len() - range.start,
                     ));
                 }
                 let run = runs.last_mut().expect("a run was pushed if the list was empty");

@@ -249,7 +249,7 @@ impl SessionReader {
         let auth = Arc::clone(&self.auth);
         // Not subject to the task limit: the number of queues in the session bounds these tasks.
         self.background.spawn(async move {
-            let joined = consumers::join(&deps, &auth, (&topic, pattern), &options, None).await;
+            let joined = consumers::join(&deps, &auth, &topic, pattern, &options, None).await;
             BackgroundResult::Reattached { queue, joined: joined.map_err(Refused::from) }
         });
     }
@@ -309,8 +309,8 @@ impl SessionReader {
             }
             return;
         }
-        let client = (&self.deps, &self.auth);
-        let joining = join_task(client, options, (consumer, topic, None), None, None);
+        let join = Join { consumer, topic, pattern: None, initial_match_of: None, start: None };
+        let joining = join_task(&self.deps, &self.auth, options, join);
         self.spawn_background(joining).await;
     }
 
@@ -336,9 +336,9 @@ impl SessionReader {
             // Read a topic that is newer than the pattern from its start, so that no message is
             // missed.
             let start = initial_match_of.is_none().then_some(Position::Earliest);
-            let found = (consumer, topic.to_string(), initial_match_of);
-            let client = (&self.deps, &self.auth);
-            let joining = join_task(client, options, found, Some(pattern), start);
+            let topic = topic.to_string();
+            let join = Join { consumer, topic, pattern: Some(pattern), initial_match_of, start };
+            let joining = join_task(&self.deps, &self.auth, options, join);
             self.background.spawn(joining);
         }
         for (consumer, pattern) in self.patterns.complete() {
@@ -347,18 +347,28 @@ impl SessionReader {
     }
 }
 
-fn join_task(
-    (deps, auth): (&Arc<SessionDeps>, &Arc<StreamAuthorization>),
-    options: &Arc<Result<ConsumerOptions, Fault>>,
-    (consumer, topic, initial_match_of): (u32, String, Option<TopicPattern>),
+/// A consumer that is to join a topic.
+struct Join {
+    consumer: u32,
+    topic: String,
+    /// The pattern that has selected the topic, if one has.
     pattern: Option<TopicPattern>,
+    /// That pattern again, if the topic existed when the consumer began to follow it.
+    initial_match_of: Option<TopicPattern>,
     start: Option<Position>,
+}
+
+fn join_task(
+    deps: &Arc<SessionDeps>,
+    auth: &Arc<StreamAuthorization>,
+    options: &Arc<Result<ConsumerOptions, Fault>>,
+    Join { consumer, topic, pattern, initial_match_of, start }: Join,
 ) -> impl Future<Output = BackgroundResult> + Send + 'static {
     let deps = Arc::clone(deps);
     let auth = Arc::clone(auth);
     let options = Arc::clone(options);
     async move {
-        let joined = consumers::join(&deps, &auth, (&topic, pattern), &options, start).await;
+        let joined = consumers::join(&deps, &auth, &topic, pattern, &options, start).await;
         BackgroundResult::Joined {
             consumer,
             topic,

@@ -16,7 +16,8 @@ pub(super) async fn park(
     let disposition = topic::park(&request.reason, request.timeout_ms, request.default_answer);
     apply_disposition(
         deps,
-        (&request.task, &request.subscription),
+        &request.task,
+        &request.subscription,
         disposition,
         "is finished, or has no subscription yet",
     )
@@ -28,7 +29,7 @@ pub(super) async fn resume(
     request: proto::ResumeTaskRequest,
 ) -> Result<proto::Changed, Fault> {
     let disposition = ClientDisposition::Resume(request.answer.into());
-    apply_disposition(deps, (&request.task, &request.subscription), disposition, "is not parked")
+    apply_disposition(deps, &request.task, &request.subscription, disposition, "is not parked")
         .await
 }
 
@@ -37,13 +38,14 @@ pub(super) async fn unblock(
     request: proto::UnblockTaskRequest,
 ) -> Result<proto::Changed, Fault> {
     let disposition = ClientDisposition::Unblock;
-    apply_disposition(deps, (&request.task, &request.subscription), disposition, "is not blocked")
+    apply_disposition(deps, &request.task, &request.subscription, disposition, "is not blocked")
         .await
 }
 
 async fn apply_disposition(
     deps: &TaskDeps,
-    (task, subscription): (&str, &str),
+    task: &str,
+    subscription: &str,
     disposition: ClientDisposition,
     why_not: &str,
 ) -> Result<proto::Changed, Fault> {

@@ -76,8 +76,7 @@ impl AttachConsumer {
         let is_recorded =
             topic.knows_consumer(&self.subscription, self.kind, &self.consumer, &self.key_filters);
         let attachment = if !topic.subscriptions.contains_key(&self.subscription) {
-            let stamp_and_level = (stamp.at, level);
-            topic.subscribe(&name, &self.subscription, self.kind, self.start, stamp_and_level)?;
+            topic.subscribe(&name, &self.subscription, self.kind, self.start, stamp.at, level)?;
             Attachment::SubscriptionCreated
         } else if is_recorded {
             Attachment::Unchanged

@@ -71,7 +71,7 @@ impl CreateSubscription {
                 continue;
             }
             let start = self.starts.get(&name).copied().unwrap_or(Offset(0));
-            topic.subscribe(&name, &self.subscription, self.kind, start, (stamp.at, level))?;
+            topic.subscribe(&name, &self.subscription, self.kind, start, stamp.at, level)?;
             topics.push(TopicRef { id: topic.id, name });
         }
         Ok(Outcome::SubscriptionCreated { topics })

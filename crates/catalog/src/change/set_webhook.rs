@@ -122,7 +122,7 @@ pub(super) fn inherit(catalog: &mut Catalog, added: &TopicName, stamp: Stamp) ->
     for (name, source) in subscriptions.iter().filter(|(_, record)| record.webhook.is_some()) {
         let topic = catalog.topic_mut(added).filter(|topic| topic.delivery == Delivery::Reliable);
         let Some(topic) = topic else { break };
-        topic.subscribe(added, name, source.kind, Offset(0), (stamp.at, level))?;
+        topic.subscribe(added, name, source.kind, Offset(0), stamp.at, level)?;
         let copy = topic.subscriptions.get_mut(name).expect("it was just created");
         copy.webhook.clone_from(&source.webhook);
         copy.failure_policy.clone_from(&source.failure_policy);

@@ -103,11 +103,12 @@ impl UpdateQueue {
             }
             UpdateQueue::Subscribe { subscription, start, .. } => {
                 let mut topics = Vec::new();
-                let when = (stamp.at, catalog.level);
+                let level = catalog.level;
                 if let Some(queue) = catalog.topic_mut(&name)
                     && !queue.subscriptions.contains_key(subscription)
                 {
-                    queue.subscribe(&name, subscription, SubscriptionType::Shared, *start, when)?;
+                    let kind = SubscriptionType::Shared;
+                    queue.subscribe(&name, subscription, kind, *start, stamp.at, level)?;
                     topics.push(TopicRef { name, id });
                 }
                 return Ok(Outcome::SubscriptionCreated { topics });

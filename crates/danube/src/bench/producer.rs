@@ -6,10 +6,10 @@ use super::load::{Load, Subject};
 use super::report::{Latencies, Progress};
 use super::source::PayloadSource;
 use super::unary_producer::UnaryProducer;
-use crate::channel;
-use crate::failure::Failure;
 use crate::message::SchemaTag;
-use crate::wire::{self, Wire};
+use danube_commands::channel;
+use danube_commands::failure::Failure;
+use danube_commands::wire::{self, Wire};
 use danube_sdk::{Client, NewMessage, Producer, Receipt, Receipts, SchemaChoice};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
@@ -49,7 +49,7 @@ pub async fn open_producers_with_schema(
         producers.push(match subject.wire {
             Wire::Native => {
                 let client = client(subject, topic).await?;
-                BenchProducer::open_with_schema(&client, subject, topic, (load, index), schema)
+                BenchProducer::open_with_schema(&client, subject, topic, load, index, schema)
                     .await?
             }
             Wire::Compatible => {
@@ -57,7 +57,7 @@ pub async fn open_producers_with_schema(
                 let url = subject.broker.address();
                 let reliable = subject.is_reliable();
                 let mut producer =
-                    UnaryProducer::attach(url, channel, topic, reliable, (load, index)).await?;
+                    UnaryProducer::attach(url, channel, topic, reliable, load, index).await?;
                 schema.into_iter().for_each(|schema| producer.tag(schema));
                 BenchProducer::Compatible(Box::new(producer))
             }
@@ -80,16 +80,18 @@ impl BenchProducer {
         client: &Client,
         subject: &Subject,
         topic: &str,
-        load: (&Load, u32),
+        load: &Load,
+        index: u32,
     ) -> Result<BenchProducer, Failure> {
-        BenchProducer::open_with_schema(client, subject, topic, load, None).await
+        BenchProducer::open_with_schema(client, subject, topic, load, index, None).await
     }
 
     async fn open_with_schema(
         client: &Client,
         subject: &Subject,
         topic: &str,
-        (load, index): (&Load, u32),
+        load: &Load,
+        index: u32,
         schema: Option<&SchemaTag>,
     ) -> Result<BenchProducer, Failure> {
         let mut builder = client.producer(topic).name(format!("bench-{index}"));
@@ -119,7 +121,7 @@ impl BenchProducer {
     ) -> Result<u64, Failure> {
         match self {
             BenchProducer::Native(producer, batch) => {
-                stream((producer, *batch), in_flight, source, latencies, progress).await
+                stream(producer, *batch, in_flight, source, latencies, progress).await
             }
             BenchProducer::Compatible(producer) => {
                 call(producer, in_flight, source, latencies, progress).await
@@ -152,7 +154,8 @@ impl PendingPublish {
 
 /// Publishes over the native protocol, singly or in batches of `batch` messages.
 async fn stream(
-    (producer, batch): (&Producer, Option<u32>),
+    producer: &Producer,
+    batch: Option<u32>,
     in_flight: usize,
     source: &mut PayloadSource,
     latencies: &mut Latencies,

@@ -66,7 +66,7 @@ pub async fn run(arguments: Arguments) -> Result<(), Failure> {
     if topics == 1 {
         return measure(&subject, &load, count, workers).await?.print(load.output);
     }
-    measure_many(&subject, &load, count, workers, (topics, consumers_by_pattern))
+    measure_many(&subject, &load, count, workers, topics, consumers_by_pattern)
         .await?
         .print(load.output)
 }
@@ -77,7 +77,8 @@ async fn measure_many(
     load: &Load,
     count: u64,
     workers: u32,
-    (topics, by_pattern): (u32, bool),
+    topics: u32,
+    by_pattern: bool,
 ) -> Result<Report, Failure> {
     if subject.wire == Wire::Compatible {
         return Err(Failure::usage("--topics needs --wire native"));
@@ -88,7 +89,7 @@ async fn measure_many(
     let names = topics::make(subject, &base, topics).await?;
     let mut producers = Vec::new();
     for index in 0..load.connections {
-        producers.push(topics::open(subject, load, (&names, index)).await?);
+        producers.push(topics::open(subject, load, &names, index).await?);
     }
     let pattern = format!("/default/{base}/*");
     let mut prepared = Vec::new();

@@ -6,8 +6,8 @@ use super::load::{Load, RunLength, RunLimit, Subject, unique_name};
 use super::process::UsageMeter;
 use super::producer::client;
 use super::report::{Latencies, Report};
-use crate::failure::Failure;
-use crate::wire::{self, Wire};
+use danube_commands::failure::Failure;
+use danube_commands::wire::{self, Wire};
 use danube_sdk::{Client, Error, Outcome, Task};
 use futures::future::try_join_all;
 use std::time::Instant;
@@ -41,7 +41,7 @@ async fn measure(Arguments { subject, extent, load }: Arguments) -> Result<Repor
     let subject = if subject.is_reliable() { subject } else { subject.with_intent("realtime") };
     let topic = subject.create_topic().await?;
     let replies = subject.with_intent("realtime").create_topic().await?;
-    let topics @ (topic, _) = (topic.as_str(), replies.as_str());
+    let topic = topic.as_str();
     let failed = |error| wire::failure(&format!("no reply on topic `{topic}`"), &error);
 
     let echo = |task: Task| async move { Ok(Outcome::Reply(task.payload().clone())) };
@@ -51,12 +51,15 @@ async fn measure(Arguments { subject, extent, load }: Arguments) -> Result<Repor
     for index in 0..load.connections {
         callers.extend(vec![client(&subject, topic).await?; load.in_flight_of(index)]);
     }
-    call(&callers, topics, &load, &RunLimit::of_count(load.warm_up)).await.map_err(failed)?;
+    call(&callers, topic, replies.as_str(), &load, &RunLimit::of_count(load.warm_up))
+        .await
+        .map_err(failed)?;
 
     let meter = UsageMeter::start(subject.process())?;
     let started = Instant::now();
-    let latencies =
-        call(&callers, topics, &load, &RunLimit::starting_now(extent)).await.map_err(failed)?;
+    let latencies = call(&callers, topic, replies.as_str(), &load, &RunLimit::starting_now(extent))
+        .await
+        .map_err(failed)?;
     let elapsed = started.elapsed();
     let usage = meter.and_then(UsageMeter::end);
     worker.close(STALL_TIMEOUT).await;
@@ -75,7 +78,8 @@ async fn measure(Arguments { subject, extent, load }: Arguments) -> Result<Repor
 /// Sends sequential requests from each client concurrently, and returns their latencies.
 async fn call(
     callers: &[Client],
-    (topic, replies): (&str, &str),
+    topic: &str,
+    replies: &str,
     load: &Load,
     limit: &RunLimit,
 ) -> Result<Latencies, Error> {

@@ -79,7 +79,7 @@ pub async fn measure(
     let progress = Progress::new("creating topics");
     let started = Instant::now();
     let names = make(subject, &unique_name("bench"), topics).await?;
-    let producers = open(subject, load, (&names, 0)).await?;
+    let producers = open(subject, load, &names, 0).await?;
     let setup = started.elapsed();
     progress.finish();
     let one_round = RunLimit::of_count(u64::from(topics).min(load.warm_up));
@@ -111,7 +111,8 @@ pub async fn measure(
 pub async fn open(
     subject: &Subject,
     load: &Load,
-    (names, index): (&[String], u32),
+    names: &[String],
+    index: u32,
 ) -> Result<Vec<Arc<BenchProducer>>, Failure> {
     let (client, shared) = match subject.wire {
         Wire::Native => (Some(client(subject, "/default/bench").await?), None),
@@ -122,19 +123,13 @@ pub async fn open(
         let shared = shared.clone();
         async move {
             if let Some(client) = client {
-                return BenchProducer::open(client, subject, name, (load, index))
-                    .await
-                    .map(Arc::new);
+                return BenchProducer::open(client, subject, name, load, index).await.map(Arc::new);
             }
             let url = subject.broker.address();
             let reliable = subject.is_reliable();
             let shared = shared.expect("the compatible API has a channel");
             let producer = super::unary_producer::UnaryProducer::attach(
-                url,
-                shared,
-                name,
-                reliable,
-                (load, index),
+                url, shared, name, reliable, load, index,
             )
             .await;
             producer.map(|producer| Arc::new(BenchProducer::Compatible(Box::new(producer))))

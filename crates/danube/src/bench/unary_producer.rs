@@ -42,7 +42,8 @@ impl UnaryProducer {
         channel: Channel,
         topic: &str,
         reliable: bool,
-        (load, index): (&Load, u32),
+        load: &Load,
+        index: u32,
     ) -> Result<UnaryProducer, Failure> {
         let strategy = if reliable {
             proto::DispatchStrategy::Reliable

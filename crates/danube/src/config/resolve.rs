@@ -64,9 +64,9 @@ pub fn resolve(figment: &Figment) -> Result<Settings, Failure> {
     let config_files = Some(layer.files());
     let broker_addr = check.address("broker_addr", &defaulted(layer.broker_addr))?;
     let mode = check.mode(layer.mode.as_deref())?;
-    let membership = (layer.raft_addr, layer.seed_nodes, layer.join == Some(true));
+    let joins = layer.join == Some(true);
     let cluster = (mode == "cluster")
-        .then(|| check.cluster(broker_addr, membership, layer.zone))
+        .then(|| check.cluster(broker_addr, layer.raft_addr, layer.seed_nodes, joins, layer.zone))
         .transpose()?;
     let mut edge = (mode == "edge").then(|| edge::resolve(&check, layer.edge)).transpose()?;
     let mqtt = mqtt::resolve(&check, layer.mqtt, edge.as_mut())?;
@@ -257,7 +257,9 @@ impl ConfigValidator<'_> {
     fn cluster(
         &self,
         broker: SocketAddr,
-        (raft, seeds, join): (Option<String>, Option<Vec<String>>, bool),
+        raft: Option<String>,
+        seeds: Option<Vec<String>>,
+        join: bool,
         zone: Option<String>,
     ) -> Result<ClusterOptions, Failure> {
         let raft_addr = match raft {

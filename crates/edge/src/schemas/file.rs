@@ -52,7 +52,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn schema((schema_id, subject, text): (u64, String, Vec<u8>)) -> GetSchemaResponse {
+    fn schema(schema_id: u64, subject: String, text: Vec<u8>) -> GetSchemaResponse {
         GetSchemaResponse {
             schema_id,
             subject,
@@ -65,7 +65,7 @@ mod tests {
 
     #[test]
     fn the_file_matches_the_golden_file() {
-        let bytes = encode(&[schema((7, "readings".into(), b"\"long\"".to_vec()))]);
+        let bytes = encode(&[schema(7, "readings".into(), b"\"long\"".to_vec())]);
         let hex: Vec<String> = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
         expect_test::expect_file!["../../../../docs/formats/golden/edge-schemas.hex"]
             .assert_eq(&(hex.concat() + "\n"));
@@ -75,7 +75,9 @@ mod tests {
         #[test]
         fn the_file_round_trips_and_damage_is_noticed(
             schemas in prop::collection::vec(
-                any::<(u64, String, Vec<u8>)>().prop_map(schema), 0..4
+                any::<(u64, String, Vec<u8>)>()
+                    .prop_map(|(id, subject, text)| schema(id, subject, text)),
+                0..4,
             ),
             at in any::<prop::sample::Index>(),
         ) {

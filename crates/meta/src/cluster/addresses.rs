@@ -51,7 +51,7 @@ impl MovedMembers {
 
 /// Returns the identity of the broker at `address`, if one responds in time.
 pub(crate) async fn identify(cluster: &RaftCluster, address: &str) -> Option<NodeInfo> {
-    let response = cluster.call_peer((None, address), PeerRpc::Identify);
+    let response = cluster.call_peer(None, address, PeerRpc::Identify);
     timeout(IDENTIFY_TIMEOUT, response).await.ok()?.ok()?.ok()
 }
 
@@ -126,7 +126,7 @@ pub(crate) async fn update_own_address(
         // The leader cannot reach this broker to make itself known, so ask every member.
         for (node, at) in members.nodes().filter(|(node, _)| **node != cluster.node) {
             let rpc = PeerRpc::ChangeMembership(add_self.clone());
-            let request = cluster.call_peer::<()>((Some(*node), &at.addr), rpc);
+            let request = cluster.call_peer::<()>(Some(*node), &at.addr, rpc);
             if let Ok(Ok(Ok(()))) = timeout(JOIN_INTERVAL, request).await {
                 return;
             }
@@ -154,7 +154,7 @@ pub(crate) async fn repeat_join_request(cluster: &RaftCluster, raft: &Raft) {
         for address in addresses.into_iter().filter(|address| **address != cluster.address) {
             let rpc = PeerRpc::ChangeMembership(add_self.clone());
             // Only the leader accepts it.
-            let _ = timeout(JOIN_INTERVAL, cluster.call_peer::<()>((None, address), rpc)).await;
+            let _ = timeout(JOIN_INTERVAL, cluster.call_peer::<()>(None, address, rpc)).await;
         }
     }
 }

@@ -83,7 +83,7 @@ impl RaftCluster {
     /// `Precondition` if no broker responds there.
     pub(crate) async fn node_id_at(&self, address: &str) -> Result<NodeId, Fault> {
         let response =
-            timeout(ALIVE_WINDOW, self.call_peer::<NodeInfo>((None, address), PeerRpc::Identify))
+            timeout(ALIVE_WINDOW, self.call_peer::<NodeInfo>(None, address, PeerRpc::Identify))
                 .await;
         let why = match response {
             Ok(Ok(Ok(info))) => return Ok(NodeId(info.node)),
@@ -152,9 +152,9 @@ impl RaftCluster {
         }
         let mut members = self.members();
         for member in members.iter_mut().filter(|member| member.node.0 != self.node) {
-            let at = (Some(member.node.0), &*member.address);
-            let response =
-                timeout(PING_TIMEOUT, self.call_peer::<NodeInfo>(at, PeerRpc::Identify)).await;
+            let ping =
+                self.call_peer::<NodeInfo>(Some(member.node.0), &member.address, PeerRpc::Identify);
+            let response = timeout(PING_TIMEOUT, ping).await;
             let is_reachable = matches!(response, Ok(Ok(Ok(_))));
             member.silent_ms = if is_reachable { 0 } else { u64::MAX };
         }
@@ -165,8 +165,7 @@ impl RaftCluster {
     pub(crate) async fn is_member_for_leader(&self) -> Option<bool> {
         let members = Arc::clone(&self.metrics().ok()?.borrow_watched().membership_config);
         for (node, at) in members.nodes().filter(|(node, _)| **node != self.node) {
-            let asked =
-                self.call_peer::<Vec<RaftMember>>((Some(*node), &at.addr), PeerRpc::Members);
+            let asked = self.call_peer::<Vec<RaftMember>>(Some(*node), &at.addr, PeerRpc::Members);
             if let Ok(Ok(Ok(listed))) = timeout(ALIVE_WINDOW, asked).await {
                 return Some(listed.iter().any(|member| member.node.0 == self.node));
             }

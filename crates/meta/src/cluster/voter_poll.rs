@@ -58,7 +58,7 @@ pub(crate) async fn poll(cluster: &Arc<RaftCluster>, members: &Members) -> Poll 
 }
 
 async fn poll_one(cluster: &RaftCluster, node: u64, address: String) -> PolledBroker {
-    let call = cluster.call_peer((Some(node), &address), PeerRpc::Vote(status_request()));
+    let call = cluster.call_peer(Some(node), &address, PeerRpc::Vote(status_request()));
     let status = match timeout(IDENTIFY_TIMEOUT, call).await {
         Ok(Ok(response)) => response.map_err(|rejection| Some(into_fault(rejection).message)),
         Ok(Err(error)) => Err((!error.is_refused).then_some(error.why)),

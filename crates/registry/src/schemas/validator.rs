@@ -266,7 +266,7 @@ impl SubjectValidator {
         let (name, subject) = view.subject_by_id(self.id).ok_or_else(|| {
             Fault::not_found(format!("schema subject `{}` was deleted meanwhile", self.name))
         })?;
-        compiled.get(&view, (name.as_str(), subject), version)
+        compiled.get(&view, name.as_str(), subject, version)
     }
 }
 

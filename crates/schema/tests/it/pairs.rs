@@ -31,7 +31,8 @@ impl Mismatches {
     fn expect(
         &mut self,
         name: &str,
-        (mode, levels): (Compatibility, CompatibilityLevels),
+        mode: Compatibility,
+        levels: CompatibilityLevels,
         old: &Schema,
         new: &Schema,
         expected: Option<bool>,
@@ -68,7 +69,7 @@ fn avro_pairs() {
             (Compatibility::Full, both),
             (Compatibility::None, Some(true)),
         ] {
-            mismatches.expect(&pair.name, (mode, LENIENT), &old, &new, expected);
+            mismatches.expect(&pair.name, mode, LENIENT, &old, &new, expected);
         }
     }
     mismatches.assert_empty();
@@ -86,12 +87,13 @@ fn json_pairs() {
             (Compatibility::Backward, STRICT, pair.strict_backward),
             (Compatibility::Forward, STRICT, pair.strict_forward),
         ] {
-            mismatches.expect(&pair.name, (mode, levels), &old, &new, expected);
+            mismatches.expect(&pair.name, mode, levels, &old, &new, expected);
         }
         for levels in [LENIENT, STRICT] {
             mismatches.expect(
                 &pair.name,
-                (Compatibility::Full, levels),
+                Compatibility::Full,
+                levels,
                 &old,
                 &json(&pair.old),
                 Some(true),
@@ -113,7 +115,7 @@ fn protobuf_pairs() {
             (Compatibility::Full, LENIENT, pair.wire),
             (Compatibility::Full, JSON_NAMES, pair.json),
         ] {
-            mismatches.expect(&pair.name, (mode, levels), &old, &new, expected);
+            mismatches.expect(&pair.name, mode, levels, &old, &new, expected);
         }
     }
     mismatches.assert_empty();

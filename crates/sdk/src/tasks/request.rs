@@ -45,8 +45,8 @@ impl Client {
     /// ```no_run
     /// # async fn example(client: danube_sdk::Client) -> Result<(), danube_sdk::Error> {
     /// let limit = std::time::Duration::from_secs(10);
-    /// let reply =
-    ///     client.request_reply("/default/weather", "/default/replies", "Linz", None, limit).await?;
+    /// let replies = "/default/replies";
+    /// let reply = client.request_reply("/default/weather", replies, "Linz", None, limit).await?;
     /// println!("{:?}", reply.payload());
     /// # Ok(())
     /// # }

@@ -292,10 +292,10 @@ async fn a_pattern_rejoins_moved_topics_but_not_deleted_ones() {
         wait_for("the consumer", subscribing).await.expect("no panic").expect("subscribed");
 
     stream
-        .detach_consumer_from("/default/deleted", (number, 1), proto::Refusal::NotFound, "gone")
+        .detach_consumer_from("/default/deleted", number, 1, proto::Refusal::NotFound, "gone")
         .await;
     stream
-        .detach_consumer_from("/default/moved", (number, 2), proto::Refusal::Moved, "unloaded")
+        .detach_consumer_from("/default/moved", number, 2, proto::Refusal::Moved, "unloaded")
         .await;
     let joined = stream.next(|received| &mut received.rest.joins).await.topics;
     assert_eq!(

@@ -66,7 +66,7 @@ async fn a_refused_base_name_leads_to_its_partitions() {
     let (client, mut stream, _first) = connected(&mut server).await;
     let opening = tokio::spawn(client.producer(TOPIC).open());
     let base = stream.next_open_request().await;
-    stream.refuse(base.producer, (0, 0), Refusal::Precondition, "it is partitioned").await;
+    stream.refuse(base.producer, 0, 0, Refusal::Precondition, "it is partitioned").await;
     let mut topics = [stream.open(0).await.topic, stream.open(0).await.topic];
     topics.sort();
     let producer = wait_for("the producer", opening).await.expect("no panic").expect("opened");
@@ -86,7 +86,7 @@ async fn a_refusing_or_silent_broker_does_not_block_the_topics_of_others() {
         let opening = tokio::spawn(client.producer(TOPIC).open());
         let tried = stream.next_open_request().await;
         if !is_silent {
-            stream.refuse(tried.producer, (0, 0), Refusal::Retry, "it has another owner").await;
+            stream.refuse(tried.producer, 0, 0, Refusal::Retry, "it has another owner").await;
         }
         let mut at_owner = owner.session().await;
         assert_ne!(at_owner.open(0).await.producer_name, tried.producer_name);

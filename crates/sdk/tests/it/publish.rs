@@ -125,8 +125,8 @@ async fn enqueue_all_reports_the_first_refusal() {
     stream.ack(&batch, 0).await;
     let receipts = producer.enqueue_all(["a", "b"].map(NewMessage::new)).await.expect("enqueued");
     let batch = stream.batch().await;
-    stream.refuse(batch.producer, (3, 1), proto::Refusal::Invalid, "it is no order").await;
-    stream.ack_part(batch.producer, (2, 1), 1).await;
+    stream.refuse(batch.producer, 3, 1, proto::Refusal::Invalid, "it is no order").await;
+    stream.ack_part(batch.producer, 2, 1, 1).await;
     let refused = wait_for("the ids", receipts).await.expect_err("one is not stored");
     assert!(refused.to_string().contains("it is no order"), "{refused}");
 }
@@ -286,7 +286,7 @@ async fn a_refused_open_returns_the_brokers_reason() {
         let opening = tokio::spawn(async move { client.producer("/default/t").open().await });
         let mut stream = server.session().await;
         let open = stream.next_open_request().await;
-        stream.refuse(open.producer, (0, 0), refusal, "no such thing").await;
+        stream.refuse(open.producer, 0, 0, refusal, "no such thing").await;
         let refused =
             wait_for("the refusal", opening).await.expect("no panic").expect_err("refused");
         match refused {

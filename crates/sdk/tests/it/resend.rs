@@ -82,9 +82,9 @@ async fn retryable_refusals_are_resent_in_order() {
         let batches = [stream.batch().await, stream.batch().await, stream.batch().await];
         let number = batches[0].producer;
         stream.ack(&batches[0], 0).await;
-        stream.refuse(number, (3, 2), refusal, "no room now").await;
+        stream.refuse(number, 3, 2, refusal, "no room now").await;
         // The batch in flight behind the refused one is refused too, which the producer ignores.
-        stream.refuse(number, (5, 2), Refusal::OutOfOrder, "3 is missing").await;
+        stream.refuse(number, 5, 2, Refusal::OutOfOrder, "3 is missing").await;
         // The producer resends a single batch and waits for its response.
         let resent = stream.batch().await;
         assert_eq!((resent.first_sequence, payloads(&resent)), (3, payloads(&batches[1])));
@@ -104,7 +104,7 @@ async fn an_invalid_message_does_not_fail_its_batch() {
     let (producer, mut stream) = attached(&mut server).await;
     let mut receipts = publish(&producer, 0..4).await;
     let batch = stream.batch().await;
-    stream.refuse(batch.producer, (2, 1), Refusal::Invalid, "it is no order").await;
+    stream.refuse(batch.producer, 2, 1, Refusal::Invalid, "it is no order").await;
     let error = receipts.remove(1).await.expect_err("refused");
     assert!(
         matches!(
@@ -113,7 +113,7 @@ async fn an_invalid_message_does_not_fail_its_batch() {
         ),
         "{error}"
     );
-    stream.ack_part(batch.producer, (1, 1), 7).await;
+    stream.ack_part(batch.producer, 1, 1, 7).await;
     assert_eq!(receipts.remove(0).await.expect("stored").offset(), 7);
     let batch = stream.batch().await;
     assert_eq!(batch.first_sequence, 3, "the invalid message consumed a sequence number");
@@ -123,7 +123,7 @@ async fn an_invalid_message_does_not_fail_its_batch() {
     let _receipts = publish(&producer, 4..6).await;
     let flushing = tokio::spawn(async move { (producer.flush().await, producer) });
     let batch = stream.batch().await;
-    stream.refuse(batch.producer, (5, 2), Refusal::Invalid, "no order either").await;
+    stream.refuse(batch.producer, 5, 2, Refusal::Invalid, "no order either").await;
     let (flushed, _producer) = wait_for("the flush", flushing).await.expect("no panic");
     assert!(flushed.is_err());
 }
@@ -134,7 +134,7 @@ async fn a_fenced_producer_fails_permanently() {
     let (producer, mut stream) = attached(&mut server).await;
     let receipts = publish(&producer, 0..4).await;
     let batch = stream.batch().await;
-    stream.refuse(batch.producer, (1, 2), Refusal::Fenced, "opened by another stream").await;
+    stream.refuse(batch.producer, 1, 2, Refusal::Fenced, "opened by another stream").await;
     for receipt in receipts {
         let fenced = wait_for("a receipt", receipt).await.expect_err("fenced");
         assert!(matches!(fenced, Error::Fenced { .. }), "{fenced}");
@@ -155,7 +155,7 @@ async fn a_topic_that_moved_is_followed() {
     let batch = stream.batch().await;
     let moved_topics = server.topology.moved_topics.clone();
     moved_topics.lock().expect("no panic").insert("/default/t".into(), other.url.clone());
-    stream.refuse(batch.producer, (1, 2), Refusal::Moved, "it is at another broker").await;
+    stream.refuse(batch.producer, 1, 2, Refusal::Moved, "it is at another broker").await;
 
     let mut stream = other.session().await;
     stream.open(0).await;
@@ -174,7 +174,7 @@ async fn a_sequence_gap_reopens_the_producer() {
     let (producer, mut stream) = attached(&mut server).await;
     let receipts = publish(&producer, 0..2).await;
     let batch = stream.batch().await;
-    stream.refuse(batch.producer, (1, 2), Refusal::OutOfOrder, "numbers are missing").await;
+    stream.refuse(batch.producer, 1, 2, Refusal::OutOfOrder, "numbers are missing").await;
     // The producer reopens to learn the last stored sequence number.
     let mut stream = server.session().await;
     stream.open(6).await;
@@ -199,7 +199,7 @@ async fn a_deleted_topic_fails_pending_messages() {
     drop(stream);
     let mut stream = server.session().await;
     let open = stream.next_open_request().await;
-    stream.refuse(open.producer, (0, 0), Refusal::NotFound, "the topic was deleted").await;
+    stream.refuse(open.producer, 0, 0, Refusal::NotFound, "the topic was deleted").await;
     for receipt in receipts {
         let error = wait_for("a receipt", receipt).await.expect_err("fails");
         assert!(matches!(error, Error::Refused { kind: FaultKind::NotFound, .. }), "{error}");

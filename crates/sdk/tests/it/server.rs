@@ -369,14 +369,15 @@ impl MockSession {
     pub async fn ack(&self, batch: &Batch, first_offset: u64) {
         let first_sequence = batch.first_sequence;
         let count = batch.messages.count();
-        self.ack_part(batch.producer, (first_sequence, count), first_offset).await;
+        self.ack_part(batch.producer, first_sequence, count, first_offset).await;
     }
 
     /// Acknowledges `count` messages from `first_sequence` on.
     pub async fn ack_part(
         &self,
         producer: u32,
-        (first_sequence, count): (u64, u32),
+        first_sequence: u64,
+        count: u32,
         first_offset: u64,
     ) {
         let ack = proto::PublishAck { producer, first_sequence, first_offset, count };
@@ -387,7 +388,8 @@ impl MockSession {
     pub async fn refuse(
         &self,
         producer: u32,
-        (first_sequence, count): (u64, u32),
+        first_sequence: u64,
+        count: u32,
         refusal: proto::Refusal,
         reason: &str,
     ) {
@@ -473,13 +475,14 @@ impl MockSession {
         why: proto::Refusal,
         reason: &str,
     ) {
-        self.detach_consumer_from("/default/t", (consumer, queue), why, reason).await;
+        self.detach_consumer_from("/default/t", consumer, queue, why, reason).await;
     }
 
     pub async fn detach_consumer_from(
         &self,
         topic: &str,
-        (consumer, queue): (u32, u32),
+        consumer: u32,
+        queue: u32,
         why: proto::Refusal,
         reason: &str,
     ) {

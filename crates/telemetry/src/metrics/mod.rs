@@ -208,7 +208,9 @@ impl Metrics {
     /// `selectors`. An empty list selects all metrics for which history is kept.
     pub fn query_history(
         &self,
-        (stats, now, wall): (BrokerWideStats, Duration, WallMs),
+        stats: BrokerWideStats,
+        now: Duration,
+        wall: WallMs,
         selectors: &[Selector],
         since: WallMs,
     ) -> Vec<SeriesHistory> {

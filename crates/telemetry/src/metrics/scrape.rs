@@ -84,11 +84,11 @@ impl Scrape {
             }
             Source::TopicHistogram(index) => {
                 let layout = TOPIC_BUCKETS[*index as usize];
-                histograms(metric, &mut encoder, &self.topics, (*index as usize, layout))
+                histograms(metric, &mut encoder, &self.topics, *index as usize, layout)
             }
             Source::SubscriptionHistogram(index) => {
                 let layout = SUBSCRIPTION_BUCKETS[*index as usize];
-                histograms(metric, &mut encoder, &self.subscriptions, (*index as usize, layout))
+                histograms(metric, &mut encoder, &self.subscriptions, *index as usize, layout)
             }
         }
     }
@@ -164,7 +164,8 @@ fn histograms(
     metric: &Metric,
     encoder: &mut MetricEncoder<'_>,
     rows: &[ScrapeRow],
-    (index, layout): (usize, &HistogramBuckets),
+    index: usize,
+    layout: &HistogramBuckets,
 ) -> fmt::Result {
     rows.iter().try_for_each(|row| {
         let counted = row.counted.histograms.get(index).map_or(&[][..], Vec::as_slice);

@@ -104,7 +104,7 @@ async fn convert_payloads(call: Call, conversion: Conversion) -> Result<Response
     }
     let found = fetch(&call, Which::SchemaId(schema_id), schema_version).await?;
     let outputs =
-        convert(&call.backend.schemas, (schema_id, found.version), conversion, inputs).await?;
+        convert(&call.backend.schemas, schema_id, found.version, conversion, inputs).await?;
     let results = outputs.into_iter().map(|output| match output {
         Ok(bytes) => ConvertResult::Converted(Payload::of(bytes)),
         Err(fault) => ConvertResult::Refused { error: fault.into() },

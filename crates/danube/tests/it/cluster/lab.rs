@@ -76,7 +76,8 @@ fn run((mut cluster, faults): (Cluster, Faults), has_shared_storage: bool) {
                 &cluster,
                 &faults,
                 victim,
-                (fault, random.below(1 << 32)),
+                fault,
+                random.below(1 << 32),
                 await_progress,
             ),
         };
@@ -139,7 +140,8 @@ fn inject_system_fault(
     cluster: &Cluster,
     faults: &Faults,
     victim: usize,
-    (fault, seed): (u64, u64),
+    fault: u64,
+    seed: u64,
     await_progress: impl Fn(&Cluster, usize),
 ) -> &'static str {
     let others = &[1, 2].map(|step| (victim + step) % 3);

@@ -97,7 +97,7 @@ fn purge_is_atomic_when_the_broker_is_killed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn dead_letters_can_be_purged_and_only_an_empty_dlq_is_deleted_with_its_source()  {
+async fn dead_letters_can_be_purged_and_only_an_empty_dlq_is_deleted_with_its_source() {
     let node = block_in_place(Node::start);
     let create = ["create", TOPIC, "--intent", "task_queue"];
     block_in_place(|| {

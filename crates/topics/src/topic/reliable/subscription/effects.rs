@@ -37,7 +37,7 @@ impl ReliableSubscription {
             EngineEffect::Fetch { from, max } => self.fetch(turn, from, max),
             EngineEffect::Refetch { from, max } => self.refetch(turn, from, max),
             EngineEffect::Deliver { consumer, offset, attempt, ticket } => {
-                self.deliver(turn, consumer, (offset, attempt), ticket);
+                self.deliver(turn, consumer, offset, attempt, ticket);
                 if attempt == 1 {
                     let now = *wall.get_or_insert_with(Clock::wall);
                     self.metrics.delivery_latency(self.publish_time(offset), now, 1);
@@ -74,7 +74,8 @@ impl ReliableSubscription {
         &mut self,
         turn: &Turn<'_>,
         consumer: ConsumerId,
-        (offset, attempt): (Offset, u32),
+        offset: Offset,
+        attempt: u32,
         ticket: u64,
     ) {
         let queue = self.streams.get_mut(&consumer);
@@ -90,7 +91,7 @@ impl ReliableSubscription {
             );
             return;
         };
-        self.traced.begin(&turn.topic.name, &self.name, (offset, attempt), body);
+        self.traced.begin(&turn.topic.name, &self.name, offset, attempt, body);
         let saved = self.engine.progress().tasks().saved.get(&offset);
         let record = saved.map_or_else(
             || body.clone(),
