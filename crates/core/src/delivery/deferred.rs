@@ -101,7 +101,7 @@ impl DeferredMessages {
 
     /// Removes and returns the offset of a deferred message whose delivery time has come. If there
     /// is none, returns `Err` with the time at which to check again, if any.
-    fn pop(&mut self, now: Tick, (read_at, wall): (Tick, WallMs)) -> Result<Offset, Option<Tick>> {
+    fn pop(&mut self, now: Tick, read_at: Tick, wall: WallMs) -> Result<Offset, Option<Tick>> {
         let first = self.by_time.peek().map(|first| first.0);
         if let Some((_, offset)) = first.filter(|(at, _)| *at <= wall) {
             self.by_time.pop();
@@ -138,7 +138,8 @@ impl DeliveryEngine {
             && self.lookahead_capacity() > 0
             && self.deferred.recalled.len() < RECALLED_MAX
         {
-            match self.deferred.pop(now, self.clock) {
+            let (read_at, wall) = self.clock;
+            match self.deferred.pop(now, read_at, wall) {
                 Ok(offset) if self.is_deferred(offset) && self.deferred.recalled.insert(offset) => {
                     self.bodies.request(offset)
                 }

@@ -194,7 +194,8 @@ impl DeliveryEngine {
         let granted = |offset: &Offset| {
             let lease = self.lease(*offset).filter(|lease| !lease.is_extended())?;
             let id = self.slots.find(*offset)?;
-            matches!(self.slots.get(id).state(), SlotState::InFlight { stream, .. } if stream == number)
+            let state = self.slots.get(id).state();
+            matches!(state, SlotState::InFlight { stream, .. } if stream == number)
                 .then_some((lease.since, id))
         };
         let mut buffered: Vec<_> = unrenewed.filter_map(granted).collect();

@@ -75,12 +75,17 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_receipt_parses_whole_and_not_truncated(ids: [u32; 4], offset: u64, consumer: Option<u64>) {
+        fn a_receipt_parses_whole_and_not_truncated(
+            ids: [u32; 4],
+            offset: u64,
+            consumer: Option<u64>,
+        ) {
             let [topic, subscription, attempt, epoch] = ids;
             let topic = TopicId(topic);
             let subscription = SubscriptionId(subscription);
             let consumer = consumer.map_or(ConsumerId::PULL, ConsumerId);
-            let receipt = LeaseReceipt { topic, subscription, consumer, offset: Offset(offset), attempt, epoch };
+            let offset = Offset(offset);
+            let receipt = LeaseReceipt { topic, subscription, consumer, offset, attempt, epoch };
             let text = receipt.to_string();
             prop_assert_eq!(text.parse(), Ok(receipt));
             for len in 0..text.len() {

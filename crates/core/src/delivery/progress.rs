@@ -349,7 +349,9 @@ mod tests {
 
     proptest! {
         #[test]
-        fn agrees_with_a_set_of_offsets(steps in prop::collection::vec((0_u64..60, 0_u64..8), 0..40)) {
+        fn agrees_with_a_set_of_offsets(
+            steps in prop::collection::vec((0_u64..60, 0_u64..8), 0..40),
+        ) {
             let mut progress = Progress::at(Offset(5));
             let mut model: BTreeSet<u64> = (0..5).collect();
             for (first, count) in steps {

@@ -125,7 +125,8 @@ mod tests {
             ring.insert(ConsumerId(new));
             let with = ring.owner(&key, |_| true);
             prop_assert!(with == before || with == Some(ConsumerId(new)));
-            prop_assert_eq!(ring.owner(&key, |c| c.0 != new), before, "excluding a consumer equals removing it");
+            let without = ring.owner(&key, |c| c.0 != new);
+            prop_assert_eq!(without, before, "excluding a consumer equals removing it");
             ring.remove(ConsumerId(new));
             prop_assert_eq!(ring.owner(&key, |_| true), before);
         }

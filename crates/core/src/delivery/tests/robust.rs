@@ -81,7 +81,11 @@ fn offsets() -> impl Strategy<Value = Offset> {
 }
 
 fn consumers() -> impl Strategy<Value = ConsumerId> {
-    prop_oneof![3 => (0_u64..4).prop_map(ConsumerId), 2 => any::<u64>().prop_map(ConsumerId), 1 => Just(ConsumerId::PULL)]
+    prop_oneof![
+        3 => (0_u64..4).prop_map(ConsumerId),
+        2 => any::<u64>().prop_map(ConsumerId),
+        1 => Just(ConsumerId::PULL),
+    ]
 }
 
 fn tasks() -> impl Strategy<Value = Box<TaskOptions>> {
@@ -205,7 +209,8 @@ proptest! {
         start in offsets(),
         steps in prop::collection::vec((events(), 0_u64..5_000), 0..90),
     ) {
-        let setup = format!("{kind} 1,1000,100,1000,{poison} window=3 lookahead=5 delayed=2 bytes=250");
+        let setup =
+            format!("{kind} 1,1000,100,1000,{poison} window=3 lookahead=5 delayed=2 bytes=250");
         let mut subscription = DeliveryEngine::new(config(&setup), Progress::at(start), Offset(0));
         let mut now = Tick(0);
         let mut effects = Vec::new();
@@ -213,7 +218,9 @@ proptest! {
             now = now.after_ms(pause_ms);
             subscription.set_clock(now, WallMs(now.0));
             subscription.step(now, event, &mut effects);
-            let _ = (subscription.wait_reason(now), subscription.stats(now), subscription.stall(now));
+            let _ = subscription.wait_reason(now);
+            let _ = subscription.stats(now);
+            let _ = subscription.stall(now);
             let _ = subscription.next_deadline();
             prop_assert!(subscription.window_used() as usize <= subscription.slots.len());
         }
