@@ -19,7 +19,7 @@ fn main() -> ExitCode {
     let mut restarts = 0;
     let mut refetched = 0;
     for seed in first..first.saturating_add(histories) {
-        match danube_sim::run(seed, operations, None) {
+        match danube_sim::engine::run(seed, operations, None) {
             Ok(report) => {
                 steps += report.steps;
                 deliveries += report.deliveries;

@@ -102,8 +102,11 @@ pub(super) async fn restore_cluster(world: &Rc<World>) {
     let catalog = loop {
         let (claimant, first) =
             Claimant::restore(&name, previous.as_ref().map(StoredClaim::as_claim));
-        let start = (claimant.accepting_loss(accepts_loss), first);
-        match client.run_claimant(start, previous.clone(), None, &Catalog::default()).await {
+        let claimant = claimant.accepting_loss(accepts_loss);
+        match client
+            .run_claimant(claimant, first, previous.clone(), None, &Catalog::default())
+            .await
+        {
             Ok(Ok(Some(catalog))) => break catalog,
             // There is nothing to restore.
             Ok(Ok(None)) => return world.finish(),

@@ -91,8 +91,8 @@ pub(super) struct Restored {
 }
 
 impl RemoteLog {
-    pub fn create(&mut self, name: (u64, u64), object: Object) -> CreateOutcome {
-        match self.objects.entry(name) {
+    pub fn create(&mut self, generation: u64, number: u64, object: Object) -> CreateOutcome {
+        match self.objects.entry((generation, number)) {
             Entry::Occupied(_) => CreateOutcome::Exists,
             Entry::Vacant(free) => {
                 free.insert(object);
@@ -107,8 +107,8 @@ impl RemoteLog {
             self.marker.filter(|found| found.generation > marker.generation).or(Some(marker));
     }
 
-    pub fn identify(&self, name: (u64, u64)) -> Option<ObjectContent> {
-        self.objects.get(&name).map(|object| match object.body {
+    pub fn identify(&self, generation: u64, number: u64) -> Option<ObjectContent> {
+        self.objects.get(&(generation, number)).map(|object| match object.body {
             Body::Fence => ObjectContent::Fence,
             _ => ObjectContent::Batch(WriteId(object.id.into())),
         })

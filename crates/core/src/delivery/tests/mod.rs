@@ -1,5 +1,5 @@
-//! Tests of the whole delivery engine: scripted scenarios with expected traces, and random
-//! histories checked against a model.
+//! Tests of the whole delivery engine: scripted scenarios with expected traces, and arbitrary
+//! input. Random histories are checked against a model in `danube-sim`.
 
 mod ahead;
 mod cases;
@@ -9,7 +9,6 @@ mod failures;
 mod leases;
 mod modes;
 mod pulls;
-mod random;
 mod robust;
 mod script;
 mod survival;

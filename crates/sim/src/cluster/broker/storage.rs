@@ -90,8 +90,16 @@ impl StoreClient {
         written.ok_or(StoreError)
     }
 
-    pub async fn create(&self, node: NodeId, name: (u64, u64), object: &Object) -> CreateOutcome {
-        let created = self.write(node, name.0, |log| log.create(name, object.clone())).await;
+    pub async fn create(
+        &self,
+        node: NodeId,
+        generation: u64,
+        number: u64,
+        object: &Object,
+    ) -> CreateOutcome {
+        let created = self
+            .write(node, generation, |log| log.create(generation, number, object.clone()))
+            .await;
         if created.is_err() && self.world.is_flaky() && !self.is_down() {
             let world = self.world.clone();
             let object = object.clone();
@@ -99,15 +107,22 @@ impl StoreClient {
             self.world.spawn(async move {
                 world.sleep(world.below(LATE_MS)).await;
                 let mut stores = world.stores.borrow_mut();
-                stores[store].generation(node, name.0).map(|log| log.create(name, object));
+                stores[store]
+                    .generation(node, generation)
+                    .map(|log| log.create(generation, number, object));
             });
         }
         created.unwrap_or(CreateOutcome::Unknown)
     }
 
-    pub async fn identify(&self, node: NodeId, name: (u64, u64)) -> Option<ObjectContent> {
+    pub async fn identify(
+        &self,
+        node: NodeId,
+        generation: u64,
+        number: u64,
+    ) -> Option<ObjectContent> {
         loop {
-            if let Ok(found) = self.read(node, |log| log.identify(name)).await {
+            if let Ok(found) = self.read(node, |log| log.identify(generation, number)).await {
                 return found;
             }
         }
@@ -116,7 +131,7 @@ impl StoreClient {
     pub async fn fence_generation(&self, node: NodeId, generation: u64) -> Result<(), StoreError> {
         let (committed, next) = self.read(node, |log| log.find_end(generation)).await?;
         if next - 1 > committed
-            && self.identify(node, (generation, next - 1)).await == Some(ObjectContent::Fence)
+            && self.identify(node, generation, next - 1).await == Some(ObjectContent::Fence)
         {
             return Ok(());
         }
@@ -126,10 +141,10 @@ impl StoreClient {
         while let Some(next) = request {
             request = match next {
                 ObjectRequest::Create(number) => {
-                    fencer.on_create(self.create(node, (generation, number), &fence).await)
+                    fencer.on_create(self.create(node, generation, number, &fence).await)
                 }
                 ObjectRequest::Read(number) => {
-                    fencer.on_read(self.identify(node, (generation, number)).await)
+                    fencer.on_read(self.identify(node, generation, number).await)
                 }
             };
         }
@@ -156,7 +171,8 @@ impl StoreClient {
     /// Carries out a claimant's effects. Returns the latest stored catalog if it fenced the logs.
     pub async fn run_claimant(
         &self,
-        (mut claimant, mut effect): (Claimant, Effect),
+        mut claimant: Claimant,
+        mut effect: Effect,
         mut claim: Option<StoredClaim>,
         own: Option<NodeId>,
         view: &Catalog,

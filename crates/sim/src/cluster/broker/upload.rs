@@ -209,11 +209,10 @@ impl Broker {
     ) -> Result<(), FailureKind> {
         let Some(claimant) = claimant else { return Ok(()) };
         let recoveries = claim::recoveries(claimant.name());
-        let start = (claimant, claim::Effect::Read);
         let view = self.view();
         self.store
             .open()
-            .run_claimant(start, None, Some(self.node), &view)
+            .run_claimant(claimant, claim::Effect::Read, None, Some(self.node), &view)
             .await?
             .map_err(refused)?;
         let record = |store: &mut Store| {
@@ -299,7 +298,7 @@ impl Broker {
                 let now = world.now();
                 if uploaded_view.as_ref().is_none_or(|last| self.affects_own_topics(last, &view)) {
                     let body = Body::Catalog(StoredCatalog { at: now, catalog: view.clone() });
-                    self.send(&generation, body, (sent_end, None));
+                    self.send(&generation, body, sent_end, None);
                     uploaded_view = Some(view);
                 }
                 if has_capacity() {
@@ -332,7 +331,7 @@ impl Broker {
             }
         } else {
             let body = Body::Chunk { frames, end: *sent_end as u64, start: self.incarnation() };
-            self.send(generation, body, (*sent_end, Some(now)));
+            self.send(generation, body, *sent_end, Some(now));
         }
     }
 
@@ -340,11 +339,12 @@ impl Broker {
         self: &Rc<Self>,
         generation: &Rc<Generation>,
         body: Body,
-        covers: (usize, Option<u64>),
+        end: usize,
+        covers: Option<u64>,
     ) {
         let mut tracker = generation.tracker.borrow_mut();
         let object = Object { id: self.world.new_id(), committed_before: tracker.stored(), body };
-        generation.in_flight.borrow_mut().insert(tracker.next(), covers);
+        generation.in_flight.borrow_mut().insert(tracker.next(), (end, covers));
         let first = tracker.start_upload(WriteId(object.id.into()));
         self.spawn(self.clone().upload_object(generation.clone(), object, first));
     }
@@ -359,12 +359,12 @@ impl Broker {
         while let Some(next) = request.filter(|_| !is_abandoned.get()) {
             request = match next {
                 ObjectRequest::Create(number) => {
-                    let outcome = self.store.create(self.node, (*within, number), &object).await;
+                    let outcome = self.store.create(self.node, *within, number, &object).await;
                     tracker.borrow_mut().on_create(number, outcome)
                 }
                 ObjectRequest::Read(number) => {
                     let was_failing = self.store.is_failing.get();
-                    let found = self.store.identify(self.node, (*within, number)).await;
+                    let found = self.store.identify(self.node, *within, number).await;
                     // A successful read says nothing about writes.
                     self.store.is_failing.set(was_failing && found.is_none());
                     tracker.borrow_mut().on_read(number, found)

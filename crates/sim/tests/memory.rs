@@ -3,13 +3,15 @@
 //! The counter covers the whole process, but concurrent tests allocate little compared with a
 //! million messages.
 
-use super::HEAP;
 use danube_core::delivery::{
     DeliveryEngine, EngineConfig, EngineEffect, EngineEvent, FetchedMessage, Progress,
 };
 use danube_core::task::TaskOptions;
 use danube_core::{ConsumerId, FailurePolicy, Offset, SubscriptionType, Tick, WallMs};
 use std::sync::Arc;
+
+#[global_allocator]
+static HEAP: peak_alloc::PeakAlloc = peak_alloc::PeakAlloc;
 
 const MILLION: u64 = 1_000_000;
 

@@ -1,38 +1,62 @@
 //! Tests of each task queue feature in isolation, at its documented scale.
 
-use super::{Driver, Held, LEASE_MS};
 use danube_core::delivery::{
     DEDUP_KEYS_MAX, EngineEvent, EventOutcome, ParkOptions, TaskHeartbeat,
 };
 use danube_core::{ConsumerId, Offset, SubscriptionType};
+use danube_sim::engine::{Driver, LEASE_MS, RETRY_MS, Receipt, task_config};
 use std::collections::BTreeSet;
 
 fn queue(settings: &str) -> Driver {
-    Driver::new(SubscriptionType::Shared, settings)
+    Driver::scripted(task_config(SubscriptionType::Shared, settings))
 }
 
-impl Driver {
-    fn next(&mut self) -> Held {
-        self.delivered.pop_front().expect("a delivery")
+/// What the consumers of these tests do.
+trait Consumers {
+    fn next(&mut self) -> Receipt;
+    /// Acknowledges up to `max` deliveries and returns their offsets.
+    fn work(&mut self, max: usize) -> Vec<u64>;
+    /// Acknowledges up to `max` deliveries and returns their keys, concatenated.
+    fn keys(&mut self, max: usize) -> String;
+    fn key(&self, offset: u64) -> &str;
+    fn why(&self) -> String;
+    fn join_prefetching(&mut self, consumer: u64);
+}
+
+impl Consumers for Driver {
+    fn next(&mut self) -> Receipt {
+        self.env.received.pop_front().expect("a delivery")
     }
 
-    /// Acknowledges up to `max` deliveries and returns their offsets.
     fn work(&mut self, max: usize) -> Vec<u64> {
         let one = || {
-            self.delivered
+            self.env
+                .received
                 .pop_front()
                 .inspect(|held| assert_eq!(self.ack(*held), EventOutcome::Applied))
         };
-        std::iter::from_fn(one).take(max).map(|(offset, _)| offset.0).collect()
+        std::iter::from_fn(one).take(max).map(|held| held.offset.0).collect()
     }
 
-    /// Acknowledges up to `max` deliveries and returns their keys, concatenated.
     fn keys(&mut self, max: usize) -> String {
-        self.work(max).into_iter().map(|offset| &*self.log[offset as usize].0).collect()
+        self.work(max).into_iter().map(|offset| self.key(offset)).collect()
     }
 
     fn why(&self) -> String {
-        self.engine.wait_reason(self.now()).to_string()
+        self.engine.wait_reason(self.env.now()).to_string()
+    }
+
+    fn key(&self, offset: u64) -> &str {
+        &self.env.log[offset as usize].as_ref().expect("a task").key
+    }
+
+    fn join_prefetching(&mut self, consumer: u64) {
+        let consumer = ConsumerId(consumer);
+        self.send([
+            EngineEvent::UsesLeases,
+            EngineEvent::Opened { consumer, capacity: 32 },
+            EngineEvent::ReadsAhead { consumer },
+        ]);
     }
 }
 
@@ -52,7 +76,7 @@ fn a_twenty_minute_task_runs_once_across_three_broker_restarts() {
         }
         assert_eq!(queue.extend(held, LEASE_MS), EventOutcome::Extended { for_ms: LEASE_MS });
     }
-    assert_eq!((queue.ack(held), queue.delivered.len()), (EventOutcome::Applied, 0));
+    assert_eq!((queue.ack(held), queue.env.received.len()), (EventOutcome::Applied, 0));
 }
 
 #[test]
@@ -77,7 +101,7 @@ fn a_delivery_lost_in_transit_is_repeated_at_once_with_the_same_attempt_number()
     queue.extend(held, LEASE_MS);
     queue.send([EngineEvent::LeasesReclaimed { consumer: ConsumerId(1) }]);
     let again = queue.next();
-    assert_eq!((again.0, again.1.number, queue.delivered.len()), (lost.0, 1, 0));
+    assert_eq!((again.offset, again.attempt.number, queue.env.received.len()), (lost.offset, 1, 0));
     assert_eq!(
         [lost, again, held].map(|lease| queue.ack(lease)),
         [EventOutcome::Stale, EventOutcome::Applied, EventOutcome::Applied]
@@ -95,7 +119,7 @@ fn a_plain_consumer_keeps_extended_leases_across_a_restart() {
         let report = Box::new(TaskHeartbeat { by_ms, ..TaskHeartbeat::default() });
         queue.send([EngineEvent::Reported { offset: Offset(offset), attempt: None, report }]);
     }
-    queue.delivered.clear();
+    queue.env.received.clear();
     queue.restart(99_999);
     queue.send(open());
     assert_eq!(queue.work(9), [0]);
@@ -137,7 +161,7 @@ fn none_of_ten_thousand_keys_waits_more_than_two_rounds() {
     (1..KEYS).for_each(|key| queue.publish(&key.to_string(), "", 4));
     queue.join(1, 1);
     let round: BTreeSet<_> =
-        queue.work(KEYS).into_iter().map(|offset| queue.log[offset as usize].0.clone()).collect();
+        queue.work(KEYS).into_iter().map(|offset| queue.key(offset).to_owned()).collect();
     assert_eq!(round.len(), KEYS);
     queue.publish("late", "", 1);
     assert!(queue.keys(2 * KEYS + 1).contains("late"));
@@ -205,8 +229,8 @@ fn a_delay_follows_a_clock_that_is_set_back() {
     queue.join(1, 1);
     queue.publish("k", "in=5000", 1);
     assert_eq!(queue.why(), "nothing is due: offset 0 is next, in 5.0 s");
-    queue.wall -= 60_000;
-    queue.started -= 60_000;
+    queue.env.wall -= 60_000;
+    queue.env.started -= 60_000;
     queue.wait(64_999);
     assert!(queue.work(1).is_empty());
     queue.wait(1);
@@ -225,10 +249,10 @@ fn each_dedup_keep_mode_holds_across_a_restart() {
         queue.restart(0);
         queue.join(1, 9);
         queue.publish("k", &job, 1);
-        assert!(queue.delivered.is_empty(), "{keep}");
+        assert!(queue.env.received.is_empty(), "{keep}");
         queue.ack(running);
         assert_eq!(queue.work(9), runs, "{keep}");
-        assert_eq!(queue.journal.cursor(), Offset(4));
+        assert_eq!(queue.env.progress.cursor(), Offset(4));
     }
 }
 
@@ -245,7 +269,7 @@ fn the_dedup_window_expires_and_does_not_apply_to_cancelled_tasks() {
     queue.publish("k", "dedup-key=c root-msg-id=r in=5000", 1);
     queue.cancel("r");
     queue.publish("k", "dedup-key=c", 1);
-    assert_eq!((queue.work(9), queue.journal.tasks().keys.len()), (vec![4], 1));
+    assert_eq!((queue.work(9), queue.env.progress.tasks().keys.len()), (vec![4], 1));
     assert_eq!(queue.engine.next_deadline(), None);
 }
 
@@ -254,7 +278,7 @@ fn the_number_of_dedup_keys_is_bounded() {
     let mut queue = queue("");
     (0..DEDUP_KEYS_MAX + 9).for_each(|job| queue.publish("k", &format!("dedup-key={job}"), 1));
     queue.join(1, 1);
-    assert_eq!(queue.journal.tasks().keys.len(), DEDUP_KEYS_MAX);
+    assert_eq!(queue.env.progress.tasks().keys.len(), DEDUP_KEYS_MAX);
 }
 
 #[test]
@@ -262,7 +286,7 @@ fn a_parked_task_resumes_with_the_default_on_timeout_and_rejects_a_late_answer()
     let mut queue = queue("");
     queue.join(1, 1);
     queue.publish("k", "", 2);
-    let (offset, attempt) = queue.next();
+    let Receipt { offset, attempt } = queue.next();
     let park = Box::new(ParkOptions {
         timeout_ms: Some(3_600_000),
         default: (*b"no").into(),
@@ -276,19 +300,8 @@ fn a_parked_task_resumes_with_the_default_on_timeout_and_rejects_a_late_answer()
         EventOutcome::Stale
     );
     queue.join(1, 1);
-    assert_eq!(queue.next().1.number, 1);
-    assert_eq!(queue.journal.tasks().saved[&offset].answer.as_deref(), Some(&b"no"[..]));
-}
-
-impl Driver {
-    fn join_prefetching(&mut self, consumer: u64) {
-        let consumer = ConsumerId(consumer);
-        self.send([
-            EngineEvent::UsesLeases,
-            EngineEvent::Opened { consumer, capacity: 32 },
-            EngineEvent::ReadsAhead { consumer },
-        ]);
-    }
+    assert_eq!(queue.next().attempt.number, 1);
+    assert_eq!(queue.env.progress.tasks().saved[&offset].answer.as_deref(), Some(&b"no"[..]));
 }
 
 #[test]
@@ -296,7 +309,7 @@ fn a_prefetching_client_keeps_its_deliveries_across_a_restart() {
     let mut queue = queue("");
     queue.join_prefetching(1);
     queue.publish("k", "", 5);
-    assert_eq!(queue.delivered.drain(..).count(), 5);
+    assert_eq!(queue.env.received.drain(..).count(), 5);
     for offset in (0..5).map(Offset) {
         if offset.0 < 2 {
             queue.restart(LEASE_MS);
@@ -309,7 +322,7 @@ fn a_prefetching_client_keeps_its_deliveries_across_a_restart() {
             EventOutcome::Applied
         );
     }
-    assert_eq!(queue.delivered, []);
+    assert_eq!(queue.env.received, []);
 }
 
 #[test]
@@ -317,11 +330,12 @@ fn deliveries_that_never_reached_a_prefetching_client_are_repeated_after_one_tim
     let mut queue = queue("");
     queue.join_prefetching(1);
     queue.publish("k", "", 3);
-    queue.delivered.clear();
+    queue.env.received.clear();
     queue.restart(0);
     queue.join_prefetching(1);
-    queue.wait(LEASE_MS + super::RETRY_MS);
-    let again: Vec<_> = queue.delivered.iter().map(|(offset, by)| (offset.0, by.number)).collect();
+    queue.wait(LEASE_MS + RETRY_MS);
+    let again: Vec<_> =
+        queue.env.received.iter().map(|held| (held.offset.0, held.attempt.number)).collect();
     assert_eq!(again, [(1, 1), (2, 1), (0, 2)]);
 }
 

@@ -1,0 +1,90 @@
+//! What the engine reports about itself is true.
+
+use super::{Observation, State, Verdict};
+use crate::engine::environment::Stream;
+use crate::engine::ledger::Stage;
+use danube_core::SubscriptionType;
+use danube_core::delivery::{DeliveryStats, WaitReason};
+
+/// The counts agree with the ledger. Without tasks, the engine also tracks exactly the messages
+/// whose bodies are cached or evicted, and no more than its limits allow.
+pub fn statistics(state: &State<'_>, observation: Observation<'_>) -> Verdict {
+    let Observation::Stepped { .. } = observation else { return Ok(()) };
+    let State { engine, env, ledger } = state;
+    let stats = engine.stats(env.now());
+    let queued = ledger.out.values().filter(|out| out.stage < Stage::Started).count();
+    let expected = DeliveryStats {
+        backlog: ledger.unfinished.len() as u64,
+        queued: queued as u64,
+        in_flight: (ledger.out.len() - queued) as u64,
+        ..stats
+    };
+    ensure!(stats == expected, "{stats:?} instead of {expected:?}");
+    if !ledger.has_tasks {
+        let fetched = (env.bodies.len() + ledger.evicted.len()) as u64;
+        let tracked = window_used(state, &stats) + stats.ready;
+        ensure!(tracked == fetched, "{stats:?} with {:?} and {:?}", env.bodies, ledger.evicted);
+        let max = engine.config().lookahead_max + engine.config().delayed_max;
+        ensure!(fetched <= max.into(), "{fetched} messages are tracked, of at most {max}");
+    }
+    Ok(())
+}
+
+/// Returns the number of messages that the engine has read and that are not ready for delivery.
+fn window_used(State { env, ledger, .. }: &State<'_>, stats: &DeliveryStats) -> u64 {
+    // `stats.blocked` includes the messages that have not been read since a restart.
+    let blocked = env.progress.failures().filter(|(offset, attempts)| {
+        attempts.blocked && (env.bodies.contains(offset) || ledger.evicted.contains(offset))
+    });
+    let waiting = stats.waiting_redelivery + stats.dead_lettering + blocked.count() as u64;
+    stats.queued + stats.in_flight + waiting
+}
+
+/// The engine never gives a stall as its reason to wait. Without tasks, the reason is also true.
+pub fn wait_reason(state: &State<'_>, observation: Observation<'_>) -> Verdict {
+    let Observation::Stepped { .. } = observation else { return Ok(()) };
+    let State { engine, env, ledger } = state;
+    let stats = || engine.stats(env.now());
+    let has_timer = engine.next_deadline().is_some();
+    let reason = engine.wait_reason(env.now());
+    let is_true = match &reason {
+        WaitReason::Stalled | WaitReason::Overdue { .. } => false,
+        WaitReason::Drained => ledger.unfinished.is_empty(),
+        WaitReason::NoConsumer => ledger.clients.is_empty(),
+        _ if ledger.has_tasks => true,
+        WaitReason::KeyLimited { .. }
+        | WaitReason::NotDue { .. }
+        | WaitReason::DeferredFull
+        | WaitReason::Parked { .. } => false,
+        WaitReason::ConsumersFull => match ledger.config.kind {
+            SubscriptionType::Shared => !env.streams.values().any(Stream::has_capacity),
+            SubscriptionType::KeyShared => !env.streams.values().all(Stream::has_capacity),
+            _ => {
+                let active = engine.members().active().and_then(|id| env.streams.get(&id));
+                !active.is_some_and(Stream::has_capacity)
+            }
+        },
+        WaitReason::WindowFull { max } => window_used(state, &stats()) >= u64::from(*max),
+        WaitReason::DelayedFull { max } => stats().waiting_redelivery > u64::from(*max),
+        WaitReason::Fetching => env.is_reading(),
+        WaitReason::ReadFailing { .. } | WaitReason::RateLimited { .. } => has_timer,
+        WaitReason::AwaitingAck { offset, .. } | WaitReason::AwaitingDrain { offset, .. } => {
+            ledger.out.contains_key(offset)
+        }
+        WaitReason::Blocked { offset, .. } | WaitReason::KeyBlocked { offset, .. } => {
+            env.progress.attempts(*offset).is_some_and(|attempts| attempts.blocked)
+        }
+        WaitReason::DeadLettering { offset } => {
+            env.dead_letters.contains(offset) || ledger.evicted.contains(offset)
+        }
+        WaitReason::AwaitingRetry { .. } | WaitReason::DeadLetterFailing { .. } => {
+            has_timer || !env.dead_letters.is_empty()
+        }
+        WaitReason::NoConsumerForKey { .. } => {
+            ledger.config.kind == SubscriptionType::KeyShared
+                && engine.members().len() > env.streams.len()
+        }
+    };
+    ensure!(is_true, "{reason:?} with {:?}", stats());
+    Ok(())
+}

@@ -1,0 +1,97 @@
+//! The engine waits only for external causes, and finishes every message once faults have stopped.
+
+use super::{Observation, State, Verdict};
+use crate::engine::environment::Stream;
+use danube_core::delivery::{OVERDUE_MS, OverdueOperation, WaitReason};
+use danube_core::{ConsumerId, Offset, SubscriptionType};
+use std::collections::BTreeSet;
+
+/// The engine reports no stall but a read that really is overdue, and handles every expired timer.
+pub fn never_stalls(state: &State<'_>, observation: Observation<'_>) -> Verdict {
+    let Observation::Stepped { is_timer, .. } = observation else { return Ok(()) };
+    let State { engine, env, .. } = state;
+    let stall = engine.stall(env.now());
+    let is_explained = match stall {
+        None => true,
+        Some(WaitReason::Overdue { operation: OverdueOperation::Read { .. }, .. }) => {
+            let mut reads = env.fetch.iter().chain(&env.refetches);
+            reads.any(|read| read.requested_at + OVERDUE_MS < env.wall)
+        }
+        Some(_) => false,
+    };
+    ensure!(is_explained, "the engine stalled: {stall:?}");
+    if is_timer {
+        let is_handled = engine.next_deadline().is_none_or(|at| at > env.now());
+        ensure!(is_handled, "an expired timer remains");
+    }
+    Ok(())
+}
+
+/// No worker or pull goes without a task while one is ready, and in the end nothing is left.
+pub fn makes_progress(state: &State<'_>, observation: Observation<'_>) -> Verdict {
+    let State { engine, env, ledger } = state;
+    match observation {
+        Observation::Settled => {
+            let mut workers = ledger.clients.keys().filter(|id| **id != ConsumerId::PULL);
+            if let Some(idle) = workers.find(|worker| ledger.wants_task(**worker)) {
+                let ready = ledger.ready().next();
+                ensure!(ready.is_none(), "{idle} is idle while {ready:?} is ready");
+            }
+        }
+        Observation::PulledNothing { is_reading } => {
+            ensure!(!is_reading, "a pull keeps reading the log");
+            let ready = ledger.ready().next();
+            ensure!(ready.is_none(), "a pull gets nothing while {ready:?} is ready");
+        }
+        Observation::Recovered => {
+            let reason = engine.wait_reason(env.now());
+            let is_drained = reason == WaitReason::Drained && ledger.out.is_empty();
+            let left = &ledger.unfinished;
+            ensure!(is_drained && left.is_empty(), "{left:?} are not finished: {reason}");
+        }
+        _ => {}
+    }
+    Ok(())
+}
+
+/// Messages that wait for a delayed retry do not block others, as long as there are at most
+/// `delayed_max` of them. In KeyShared they block their own key, and where a window of one enforces
+/// order they block everything. For tasks, [`makes_progress`] covers this.
+pub fn delays_do_not_block(state: &State<'_>, observation: Observation<'_>) -> Verdict {
+    let Observation::Stepped { .. } = observation else { return Ok(()) };
+    let State { engine, env, ledger } = state;
+    let can_deliver = !env.streams.is_empty()
+        && env.streams.values().all(Stream::has_capacity)
+        && !env.is_reading()
+        && env.unreadable_until <= env.wall;
+    if ledger.has_tasks || !can_deliver || !ledger.out.is_empty() || engine.config().keeps_order() {
+        return Ok(());
+    }
+    let is_delayed = |offset: &&Offset| {
+        env.progress.attempts(**offset).is_some_and(|attempts| attempts.delay_ms > 0)
+    };
+    let delayed = ledger.unfinished.iter().filter(is_delayed).count();
+    let stats = engine.stats(env.now());
+    let has_poison = stats.blocked + stats.dead_lettering > 0;
+    if has_poison || delayed == 0 || delayed > ledger.config.delayed_max as usize {
+        return Ok(());
+    }
+    let blocked = if ledger.config.kind == SubscriptionType::KeyShared {
+        // Messages blocked behind their key can fill the look-ahead buffer, and the consumer that
+        // owns a key may be disconnected.
+        let others = ledger.unfinished.len() - delayed;
+        let lacks_consumer =
+            matches!(engine.wait_reason(env.now()), WaitReason::NoConsumerForKey { .. });
+        if lacks_consumer || others * 2 > engine.config().lookahead_max as usize {
+            return Ok(());
+        }
+        let mut keys = BTreeSet::new();
+        let is_first_of_key =
+            |offset: &&Offset| ledger.message(**offset).key().is_some_and(|key| keys.insert(key));
+        ledger.unfinished.iter().filter(is_first_of_key).find(|offset| !is_delayed(offset))
+    } else {
+        ledger.unfinished.iter().find(|offset| !is_delayed(offset))
+    };
+    ensure!(blocked.is_none(), "{blocked:?} is blocked by {delayed} delayed messages");
+    Ok(())
+}

@@ -1,0 +1,80 @@
+//! The guarantees of a task queue.
+
+use super::{Observation, State, Verdict};
+use crate::engine::environment::Receipt;
+use crate::engine::ledger::{Message, Phase};
+use danube_core::ConsumerId;
+use danube_core::delivery::EngineEffect::{Deliver, Record, Revoke};
+use danube_core::delivery::ProgressStep;
+
+/// A cancelled task is not delivered, and the worker that runs it is notified.
+pub fn cancellation(State { ledger, .. }: &State<'_>, observation: Observation<'_>) -> Verdict {
+    match observation {
+        Observation::Effect(Deliver { offset, .. }) => {
+            let is_cancelled = ledger.message(*offset).phase == Phase::Cancelled;
+            ensure!(!is_cancelled, "offset {offset} was cancelled");
+        }
+        Observation::Stepped { effects, .. } => {
+            for &Receipt { offset, attempt } in &ledger.step.must_revoke {
+                let is_revoked = effects.contains(&Revoke { offset, attempt });
+                ensure!(is_revoked, "{attempt:?} of offset {offset} is not revoked");
+            }
+        }
+        _ => {}
+    }
+    Ok(())
+}
+
+/// No key, deduplication key, worker or pull has more running tasks than it may.
+pub fn limits(State { ledger, .. }: &State<'_>, observation: Observation<'_>) -> Verdict {
+    let Observation::Effect(Deliver { consumer, offset, .. }) = observation else { return Ok(()) };
+    let message = ledger.message(*offset);
+    ensure!(ledger.is_below_key_limit(message), "the key of offset {offset} is at its limit");
+    ensure!(!ledger.has_tasks || ledger.wants_task(*consumer), "{consumer} is at its limit");
+    let job = |message: &Message| message.task().and_then(|task| task.dedup_key);
+    let is_running = job(message).is_some() && ledger.running().any(|run| job(run) == job(message));
+    ensure!(!is_running, "a task with the deduplication key of offset {offset} is running");
+    Ok(())
+}
+
+/// No task is delivered while one with a higher priority is ready.
+pub fn priorities(State { ledger, .. }: &State<'_>, observation: Observation<'_>) -> Verdict {
+    if let Observation::Effect(Deliver { offset, .. }) = observation
+        && let Some(task) = ledger.message(*offset).task().filter(|_| ledger.has_tasks)
+    {
+        let higher = ledger.ready().find(|other| other.priority < task.priority);
+        ensure!(higher.is_none(), "offset {offset} overtakes {higher:?}");
+    }
+    Ok(())
+}
+
+/// No two leases have the same ID, and a pulled lease ends at its deadline, neither earlier nor
+/// later.
+pub fn leases(State { ledger, env, engine }: &State<'_>, observation: Observation<'_>) -> Verdict {
+    match observation {
+        Observation::Effect(&Deliver { consumer, offset, attempt, .. }) => {
+            let receipt = Receipt { offset, attempt: env.attempt_id(consumer, offset, attempt) };
+            ensure!(!ledger.leases.contains(&receipt), "{receipt:?} is granted again");
+        }
+        Observation::Stepped { .. } => {
+            let pulled = ledger.out.iter().filter(|(_, out)| out.by.consumer == ConsumerId::PULL);
+            let expected: Vec<_> = pulled.map(|(offset, _)| offset).collect();
+            let leases = engine.progress().tasks().leases.iter();
+            let pulled = leases.filter(|(_, lease)| lease.consumer == ConsumerId::PULL);
+            let found: Vec<_> = pulled.map(|(offset, _)| offset).collect();
+            ensure!(found == expected, "pulls hold {found:?} instead of {expected:?}");
+        }
+        _ => {}
+    }
+    Ok(())
+}
+
+/// Without tasks, the engine journals no task record and revokes nothing.
+pub fn absent_from_streams(state: &State<'_>, observation: Observation<'_>) -> Verdict {
+    if let Observation::Effect(effect @ (Revoke { .. } | Record(ProgressStep::Task(_)))) =
+        observation
+    {
+        ensure!(state.ledger.has_tasks, "{effect:?}");
+    }
+    Ok(())
+}

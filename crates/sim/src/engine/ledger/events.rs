@@ -1,0 +1,160 @@
+//! Applies the engine's inputs to the ledger, and derives what the engine must do about them.
+
+use super::{Client, Expectations, Ledger, Message, Phase, Stage};
+use crate::engine::environment::{Environment, Receipt};
+use danube_core::delivery::{AttemptId, EngineEvent, Progress};
+use danube_core::{ConsumerId, Offset};
+
+impl Ledger {
+    /// Applies the events of a step, before the engine processes them.
+    pub fn begin_step(&mut self, env: &Environment, events: &[EngineEvent]) {
+        self.step = Expectations::default();
+        self.set_time(env.wall);
+        for event in events {
+            if !self.is_stale(event) {
+                self.apply_event(env, event);
+            }
+        }
+        if let Some(EngineEvent::Acked { offset, .. }) = events.last() {
+            self.step.last_ack = Some(*offset);
+        }
+        self.start_next_buffered();
+    }
+
+    /// Returns whether `event` names an attempt that is not in flight.
+    fn is_stale(&mut self, event: &EngineEvent) -> bool {
+        if let EngineEvent::Acked { offset, attempt: Some(attempt) }
+        | EngineEvent::Nacked { offset, attempt: Some(attempt), .. }
+        | EngineEvent::Extended { offset, attempt: Some(attempt), .. }
+        | EngineEvent::Parked { offset, attempt: Some(attempt), .. } = event
+        {
+            self.step.is_current = Some(self.holder(*offset) == Some(*attempt));
+        }
+        self.step.is_current == Some(false)
+    }
+
+    pub fn holder(&self, offset: Offset) -> Option<AttemptId> {
+        self.out.get(&offset).map(|delivery| delivery.by)
+    }
+
+    fn apply_event(&mut self, env: &Environment, event: &EngineEvent) {
+        match *event {
+            EngineEvent::Tail { .. } => self.append(env),
+            EngineEvent::Fetched { next, .. } => {
+                self.step.fetched_end = next;
+                self.step.revisits_failures = true;
+            }
+            EngineEvent::Refetched { from, next, .. } => {
+                self.evicted.retain(|offset| !(from..next).contains(offset));
+            }
+            EngineEvent::Opened { consumer, .. } => self.open(consumer),
+            EngineEvent::ReadsAhead { consumer } => self.client(consumer).prefetches = true,
+            EngineEvent::WorkerOpened { consumer, concurrency } => {
+                self.client(consumer).concurrency = Some(concurrency);
+            }
+            EngineEvent::Pulled(demand) => {
+                self.clients.insert(ConsumerId::PULL, Client::default());
+                self.step.pull = demand;
+            }
+            EngineEvent::Drained { consumer, count } => self.drain(consumer, count),
+            EngineEvent::Closed { consumer, clean } => self.close(consumer, clean),
+            EngineEvent::Detached { consumer } => self.close(consumer, false),
+            EngineEvent::Acked { offset, .. } => self.ack(offset),
+            EngineEvent::Nacked { offset, delay_ms, .. } if self.out.contains_key(&offset) => {
+                self.start_through(offset);
+                self.fail(offset, self.retry_delay_ms(offset, delay_ms));
+            }
+            EngineEvent::Extended { offset, by_ms, .. } if self.out.contains_key(&offset) => {
+                if by_ms == 0 && self.out[&offset].stage < Stage::Started {
+                    self.step.released_early = Some(offset);
+                }
+                self.start_through(offset);
+                self.extend(offset, by_ms);
+            }
+            EngineEvent::Parked { offset, ref park, .. } if self.is_live(offset) => {
+                let until = park.timeout_ms.map_or(u64::MAX, |ms| self.now + ms);
+                self.release(offset);
+                let message = self.message_mut(offset);
+                message.phase = Phase::Parked { until };
+                message.retry_at = 0;
+                message.is_read = false;
+            }
+            EngineEvent::Resumed { offset, .. } if self.is_live(offset) => {
+                self.message_mut(offset).phase = Phase::Pending;
+            }
+            EngineEvent::Cancelled { ref root, .. } => self.cancel(root),
+            EngineEvent::DeadLettered { offset } => {
+                self.step.may_finish.insert(offset);
+            }
+            EngineEvent::DeadLetterFailed { .. } => self.step.revisits_failures = true,
+            EngineEvent::PolicyChanged(ref policy) => {
+                self.config.policy = policy.clone();
+                self.step.revisits_failures = true;
+                // The poison policy replaces the retry delay.
+                let messages = self.messages.iter_mut();
+                for message in messages.filter(|message| policy.is_exhausted(message.attempts)) {
+                    message.retry_at = 0;
+                }
+            }
+            EngineEvent::WindowChanged(window_max) => self.config.window_max = window_max,
+            EngineEvent::Seek { to } => {
+                self.acked.clear();
+                self.reload(&Progress::at(to));
+            }
+            EngineEvent::Deadline => self.expire(),
+            _ => {}
+        }
+    }
+
+    fn client(&mut self, consumer: ConsumerId) -> &mut Client {
+        self.clients.get_mut(&consumer).expect("the stream is open")
+    }
+
+    /// Returns whether a message exists, and has neither ended nor been cancelled.
+    fn is_live(&self, offset: Offset) -> bool {
+        self.unfinished.contains(&offset)
+            && !matches!(self.message(offset).phase, Phase::Ended | Phase::Cancelled)
+    }
+
+    fn append(&mut self, env: &Environment) {
+        for record in &env.log[self.messages.len()..] {
+            let offset = Offset(self.messages.len() as u64);
+            let mut message = Message { record: record.clone(), ..Message::default() };
+            if let Some(task) = message.task() {
+                let is_cancelled =
+                    task.root.as_ref().is_some_and(|root| self.cancelled.contains(root));
+                // Messages published while no consumer is connected are read before any delivery.
+                message.is_read = self.clients.is_empty() && task.deliver_at.is_none();
+                message.phase = if is_cancelled { Phase::Cancelled } else { Phase::Pending };
+            }
+            self.messages.push(message);
+            // A seek can put the cursor beyond the end of the log.
+            if offset >= env.progress.cursor() {
+                self.unfinished.insert(offset);
+            }
+        }
+    }
+
+    fn ack(&mut self, offset: Offset) {
+        let may_be_held = |message: &Message| message.was_dispatched || message.may_predate_crash;
+        if !self.is_live(offset) || !may_be_held(self.message(offset)) {
+            return;
+        }
+        self.start_buffered_before(offset);
+        self.out.remove(&offset);
+        self.message_mut(offset).phase = Phase::Ended;
+        self.step.may_finish.insert(offset);
+        self.step.must_finish.push(offset);
+    }
+
+    fn cancel(&mut self, root: &str) {
+        self.cancelled.insert(root.into());
+        for (message, offset) in self.messages.iter_mut().zip((0..).map(Offset)) {
+            if message.task().is_some_and(|task| task.root.as_deref() == Some(root)) {
+                message.phase = Phase::Cancelled;
+                let held = self.out.remove(&offset);
+                self.step.must_revoke.extend(held.map(|held| Receipt { offset, attempt: held.by }));
+            }
+        }
+    }
+}

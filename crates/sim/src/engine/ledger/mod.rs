@@ -1,0 +1,238 @@
+//! A naive reference model of a subscription, kept in plain lists and sets that every query scans.
+//!
+//! It computes attempts, deadlines and failures itself, from the engine's inputs. From the engine's
+//! effects it learns only what the engine may choose: deliveries, and which messages it skips.
+//! All times are wall-clock milliseconds.
+
+mod deliveries;
+mod events;
+mod scheduling;
+
+use super::environment::{Environment, Receipt, Record};
+use danube_core::delivery::records::{EndReason, TaskStep};
+use danube_core::delivery::{
+    AttemptId, DeliveryNotice, EngineConfig, EngineEffect, EventOutcome, Progress, ProgressStep,
+    PullDemand,
+};
+use danube_core::{ConsumerId, Offset};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+
+/// The expected state of a subscription.
+#[derive(Debug, Clone)]
+pub(super) struct Ledger {
+    pub config: EngineConfig,
+    /// Whether this is a task queue, in which every delivery is a journaled lease.
+    pub has_tasks: bool,
+    pub now: u64,
+    /// One entry for each offset of the log.
+    pub messages: Vec<Message>,
+    /// Offsets that the journal does not record as finished.
+    pub unfinished: BTreeSet<Offset>,
+    /// Unfinished messages whose body the engine has evicted. Not kept for tasks.
+    pub evicted: BTreeSet<Offset>,
+    /// The deliveries that have not ended.
+    pub out: BTreeMap<Offset, Delivery>,
+    /// The consumers with an open stream. Pulls count as one.
+    pub clients: BTreeMap<ConsumerId, Client>,
+    /// Offsets acknowledged since the last seek, each with the journal's length after the ack.
+    pub acked: BTreeMap<Offset, usize>,
+    /// The highest offset delivered for the first time since the last seek or restart.
+    pub newest: Option<Offset>,
+    /// Every lease granted so far.
+    pub leases: Vec<Receipt>,
+    pub step: Expectations,
+    /// The roots of the cancelled task trees.
+    cancelled: BTreeSet<Arc<str>>,
+}
+
+#[derive(Debug, Clone, Default)]
+pub(super) struct Message {
+    /// `None` for a gap in the log.
+    pub record: Option<Record>,
+    pub phase: Phase,
+    /// Number of deliveries that count as attempts.
+    pub attempts: u32,
+    /// The time before which a failed message is not redelivered.
+    pub retry_at: u64,
+    /// Whether it was delivered since the last seek or restart, or has journaled attempts.
+    pub was_dispatched: bool,
+    /// Whether it may have been in flight at the last crash, so that an ack must be accepted.
+    pub may_predate_crash: bool,
+    /// Whether the engine must have read it by now, so that it competes for delivery.
+    is_read: bool,
+    /// Whether an attempt has failed. The retry delay may then start over after a restart.
+    has_failed: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(super) enum Phase {
+    /// Waiting for delivery, or out with a consumer.
+    #[default]
+    Pending,
+    Parked {
+        until: u64,
+    },
+    Cancelled,
+    Ended,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Delivery {
+    pub by: AttemptId,
+    ticket: u64,
+    pub stage: Stage,
+    /// When the attempt started, and when it times out. Both are unset before it starts.
+    since: u64,
+    pub until: u64,
+    /// The deadline of the last extension, which a worker gets back when it reconnects.
+    promised: u64,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Stage {
+    /// In the broker's send queue.
+    Queued,
+    /// In a client's prefetch buffer, where the application cannot have seen it.
+    Buffered,
+    /// With the application. From here on, the delivery counts as an attempt.
+    Started,
+    /// Leased to a worker whose stream has ended.
+    Disconnected,
+}
+
+#[derive(Debug, Clone, Default)]
+pub(super) struct Client {
+    prefetches: bool,
+    /// How many tasks it may hold at once, if it is a worker.
+    concurrency: Option<u32>,
+    /// The tickets in its send queue, including those of deliveries that have ended.
+    queue: VecDeque<u64>,
+}
+
+/// What the events of the current step require of the engine, or allow it.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Expectations {
+    pub may_finish: BTreeSet<Offset>,
+    pub must_finish: Vec<Offset>,
+    pub must_fail: Vec<Offset>,
+    pub must_revoke: Vec<Receipt>,
+    /// Whether the events make the engine apply the poison policy to earlier failures.
+    pub revisits_failures: bool,
+    /// Whether the attempt that a request names is in flight. `None` if it names none.
+    pub is_current: Option<bool>,
+    /// A delivery that was released before it had started, which starts it for a moment.
+    pub released_early: Option<Offset>,
+    /// The offset of the last event, if that is an ack.
+    last_ack: Option<Offset>,
+    /// What a pull still asks for.
+    pull: PullDemand,
+    /// The end of the fetch that has completed.
+    fetched_end: Offset,
+}
+
+impl Ledger {
+    pub fn new(config: EngineConfig, has_tasks: bool) -> Ledger {
+        Ledger {
+            config,
+            has_tasks,
+            now: 0,
+            messages: Vec::new(),
+            unfinished: BTreeSet::new(),
+            evicted: BTreeSet::new(),
+            out: BTreeMap::new(),
+            clients: BTreeMap::new(),
+            acked: BTreeMap::new(),
+            newest: None,
+            leases: Vec::new(),
+            step: Expectations::default(),
+            cancelled: BTreeSet::new(),
+        }
+    }
+
+    pub fn message(&self, offset: Offset) -> &Message {
+        &self.messages[offset.0 as usize]
+    }
+
+    fn message_mut(&mut self, offset: Offset) -> &mut Message {
+        &mut self.messages[offset.0 as usize]
+    }
+
+    /// Applies an effect of the engine, before the environment performs it.
+    pub fn apply_effect(&mut self, env: &Environment, effect: &EngineEffect) {
+        match *effect {
+            EngineEffect::Deliver { consumer, offset, attempt, ticket } => {
+                self.deliver(offset, env.attempt_id(consumer, offset, attempt), ticket);
+            }
+            EngineEffect::Record(ProgressStep::Finished { first, end }) => {
+                for offset in (first.0..end.0).map(Offset) {
+                    self.unfinished.remove(&offset);
+                    self.evicted.remove(&offset);
+                }
+            }
+            EngineEffect::Evict { offset } if !self.has_tasks => {
+                self.evicted.insert(offset);
+            }
+            EngineEffect::Record(ProgressStep::Task(ref step)) => {
+                if let TaskStep::Ended(offset, EndReason::Duplicate) = **step {
+                    self.message_mut(offset).phase = Phase::Ended;
+                    self.step.may_finish.insert(offset);
+                }
+            }
+            EngineEffect::Note(
+                DeliveryNotice::Dropped(offset) | DeliveryNotice::Unmatched(offset),
+            ) => {
+                self.step.may_finish.insert(offset);
+            }
+            EngineEffect::Note(DeliveryNotice::Gap { first, end }) => {
+                for offset in (first.0..end.min(self.step.fetched_end).0).map(Offset) {
+                    if self.message(offset).record.is_none() {
+                        self.step.may_finish.insert(offset);
+                    }
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Notes an ack that the engine has reported as applied.
+    pub fn end_step(&mut self, env: &Environment, outcome: EventOutcome) {
+        if let Some(offset) = self.step.last_ack.filter(|_| outcome == EventOutcome::Applied) {
+            self.acked.insert(offset, env.journal.len());
+        }
+    }
+
+    /// Applies a crash, after which `env` has the journal that survived.
+    pub fn restart(&mut self, env: &Environment, lookahead_max: u32) {
+        self.set_time(env.wall);
+        self.clients.clear();
+        self.acked.retain(|_, journal_len| *journal_len <= env.journal.len());
+        if self.has_tasks {
+            // A task queue forgets nothing, so the journal is not consulted.
+            return self.disconnect_leases();
+        }
+        self.reload(&env.progress);
+        // Up to one look-ahead of messages may have been in flight.
+        let delayed = env.progress.failures().filter(|(_, attempts)| attempts.delay_ms > 0).count();
+        for offset in self.unfinished.iter().take(lookahead_max as usize + delayed) {
+            self.messages[offset.0 as usize].may_predate_crash = true;
+        }
+    }
+
+    /// Forgets all but `progress`.
+    fn reload(&mut self, progress: &Progress) {
+        self.out.clear();
+        self.evicted.clear();
+        self.newest = None;
+        self.unfinished.clear();
+        for (message, offset) in self.messages.iter_mut().zip((0..).map(Offset)) {
+            let attempts = progress.attempts(offset).map_or(0, |attempts| attempts.count);
+            let record = message.record.take();
+            *message =
+                Message { record, attempts, was_dispatched: attempts > 0, ..Message::default() };
+            if !progress.is_finished(offset) {
+                self.unfinished.insert(offset);
+            }
+        }
+    }
+}

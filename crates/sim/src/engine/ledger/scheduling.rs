@@ -1,0 +1,88 @@
+//! Which tasks may be delivered, which the engine must consider, and who may receive them.
+
+use super::{Ledger, Message, Phase};
+use crate::engine::environment::Environment;
+use danube_core::task::TaskOptions;
+use danube_core::{ConsumerId, SubscriptionType};
+
+impl Message {
+    pub fn key(&self) -> Option<&str> {
+        self.record.as_ref().map(|record| &*record.key)
+    }
+
+    pub fn task(&self) -> Option<&TaskOptions> {
+        self.record.as_ref().map(|record| &record.task)
+    }
+
+    pub fn is_due(&self, now: u64) -> bool {
+        let deliver_at = self.task().and_then(|task| task.deliver_at);
+        self.phase == Phase::Pending
+            && self.retry_at <= now
+            && deliver_at.is_none_or(|at| at.0 <= now)
+    }
+}
+
+impl Ledger {
+    /// Sets the time, and resumes the parked tasks that have timed out.
+    pub(super) fn set_time(&mut self, now: u64) {
+        if std::mem::replace(&mut self.now, now) == now {
+            return;
+        }
+        for message in &mut self.messages {
+            if matches!(message.phase, Phase::Parked { until } if until <= now) {
+                message.phase = Phase::Pending;
+            }
+        }
+    }
+
+    /// Notes that the engine has had the chance to read every task that is due. Call it only when
+    /// no log read is pending.
+    pub fn assume_read(&mut self, env: &Environment) {
+        self.set_time(env.wall);
+        let are_retries_over = env.now().0 >= self.config.policy.base_redelivery_delay_ms;
+        for offset in &self.unfinished {
+            let message = &mut self.messages[offset.0 as usize];
+            if message.is_due(self.now) && !self.clients.is_empty() {
+                message.is_read |= !message.has_failed || are_retries_over;
+            }
+        }
+    }
+
+    /// Returns the messages that are out with a consumer.
+    pub fn running(&self) -> impl Iterator<Item = &Message> {
+        self.out.keys().map(|offset| self.message(*offset))
+    }
+
+    pub fn is_below_key_limit(&self, message: &Message) -> bool {
+        let limit = match self.config.kind {
+            SubscriptionType::KeyShared => Some(1),
+            SubscriptionType::Shared => self.config.queue.per_key.concurrency,
+            _ => None,
+        };
+        let running = self.running().filter(|other| other.key() == message.key());
+        limit.is_none_or(|limit| running.count() < limit as usize)
+    }
+
+    /// Returns whether a worker, or the pull of this step, may receive another task.
+    pub fn wants_task(&self, consumer: ConsumerId) -> bool {
+        if consumer == ConsumerId::PULL {
+            return self.step.pull.messages > 0;
+        }
+        let held = self.out.values().filter(|out| out.by.consumer == consumer).count();
+        let concurrency = self.clients.get(&consumer).and_then(|client| client.concurrency);
+        concurrency.is_some_and(|max| held < max as usize)
+    }
+
+    /// Returns the tasks that the engine must consider deliverable.
+    pub fn ready(&self) -> impl Iterator<Item = &TaskOptions> {
+        let is_shared = self.config.kind == SubscriptionType::Shared;
+        let unfinished = self.unfinished.iter().take_while(move |_| is_shared);
+        let waiting = unfinished.filter(|offset| !self.out.contains_key(offset));
+        waiting
+            .map(|offset| self.message(*offset))
+            .filter(|message| message.is_read && message.is_due(self.now))
+            .filter(|message| self.is_below_key_limit(message))
+            .filter_map(Message::task)
+            .filter(|task| task.dedup_key.is_none())
+    }
+}

@@ -1,0 +1,209 @@
+//! Injected bugs, which prove that the invariants detect defects in the engine.
+//!
+//! A mutant alters the engine's inputs, its outputs or what it recovers, and never the ledger.
+
+use super::environment::{Environment, replay};
+use crate::rng::Rng;
+use danube_core::Offset;
+use danube_core::delivery::records::{Lease, TaskStep};
+use danube_core::delivery::{EngineConfig, EngineEffect, EngineEvent, ProgressStep};
+use danube_core::task::Priority;
+
+/// A simulated bug in the delivery engine.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Mutant {
+    /// Some acks are reported as applied but never reach the engine.
+    LosesAcks,
+    /// Some deliveries are made twice.
+    RepeatsDeliveries,
+    /// Two deliveries of one step are emitted in the wrong order.
+    SwapsDeliveries,
+    /// Some `Finished` records also cover the following offset.
+    FinishesMore,
+    /// Some journal records are not written.
+    LosesRecords,
+    /// Some attempt numbers are one too high.
+    CountsTwice,
+    /// Changes of the window size are ignored.
+    IgnoresWindow,
+    /// Acks are accepted even if they name a stale delivery attempt.
+    AcceptsStaleAcks,
+    /// Some fetches are never made.
+    ForgetsFetches,
+    /// Timer events never reach the engine.
+    ForgetsTimers,
+    /// Cached message bodies are never released.
+    KeepsBodies,
+    /// Prefetched messages are treated as if the application had seen them.
+    IgnoresPrefetch,
+    /// Delayed messages count towards the window.
+    DelaysFillTheWindow,
+    /// Nacks, extensions and parks are accepted even if they name a stale attempt.
+    AcceptsStaleRequests,
+    /// A released delivery counts as a failed attempt.
+    CountsReleases,
+    /// A restart loses the leases.
+    ForgetsLeases,
+    /// A restart loses the deadlines of leases.
+    ForgetsDeadlines,
+    /// A restart loses which messages are finished.
+    ForgetsAcks,
+    /// A restart loses which task trees are cancelled.
+    ForgetsTombstones,
+    /// A restart loses the queue's concurrency limit.
+    ForgetsLimits,
+    /// A restart loses the priorities of tasks.
+    ForgetsPriorities,
+    /// A restart loses the delivery times of tasks.
+    ForgetsDeliveryTimes,
+}
+
+impl Mutant {
+    /// Every mutant.
+    pub const ALL: [Mutant; 22] = [
+        Mutant::LosesAcks,
+        Mutant::RepeatsDeliveries,
+        Mutant::SwapsDeliveries,
+        Mutant::FinishesMore,
+        Mutant::LosesRecords,
+        Mutant::CountsTwice,
+        Mutant::IgnoresWindow,
+        Mutant::AcceptsStaleAcks,
+        Mutant::ForgetsFetches,
+        Mutant::ForgetsTimers,
+        Mutant::KeepsBodies,
+        Mutant::IgnoresPrefetch,
+        Mutant::DelaysFillTheWindow,
+        Mutant::AcceptsStaleRequests,
+        Mutant::CountsReleases,
+        Mutant::ForgetsLeases,
+        Mutant::ForgetsDeadlines,
+        Mutant::ForgetsAcks,
+        Mutant::ForgetsTombstones,
+        Mutant::ForgetsLimits,
+        Mutant::ForgetsPriorities,
+        Mutant::ForgetsDeliveryTimes,
+    ];
+
+    /// Returns the name of the invariant that must detect this bug.
+    pub fn invariant(self) -> &'static str {
+        match self {
+            Mutant::LosesAcks | Mutant::ForgetsAcks => "finished messages stay finished",
+            Mutant::RepeatsDeliveries | Mutant::ForgetsLeases => "one holder per message",
+            Mutant::SwapsDeliveries => "per-key order",
+            Mutant::FinishesMore => "no message is lost",
+            Mutant::LosesRecords => "the cursor never skips",
+            Mutant::CountsTwice | Mutant::CountsReleases => "attempts rise by one",
+            Mutant::IgnoresWindow => "the window is never exceeded",
+            Mutant::AcceptsStaleAcks | Mutant::AcceptsStaleRequests => {
+                "stale requests are rejected"
+            }
+            Mutant::ForgetsFetches | Mutant::ForgetsTimers => "liveness",
+            Mutant::KeepsBodies => "bodies are cached while needed",
+            Mutant::IgnoresPrefetch => "only started attempts fail",
+            Mutant::DelaysFillTheWindow => "delayed messages do not block others",
+            Mutant::ForgetsDeadlines => "leases are unique and end on time",
+            Mutant::ForgetsTombstones => "nothing starts after a cancel",
+            Mutant::ForgetsLimits => "concurrency limits hold",
+            Mutant::ForgetsPriorities => "higher priority first",
+            Mutant::ForgetsDeliveryTimes => "nothing is delivered early",
+        }
+    }
+
+    /// Returns the event to pass to the engine instead of `event`, or `None` to drop it.
+    pub(super) fn event(self, mut event: EngineEvent, rng: &mut Rng) -> Option<EngineEvent> {
+        match (self, &mut event) {
+            (Mutant::LosesAcks, EngineEvent::Acked { .. }) if rng.one_in(4) => None,
+            (Mutant::IgnoresWindow, EngineEvent::WindowChanged(_)) => None,
+            (Mutant::IgnoresPrefetch, EngineEvent::ReadsAhead { .. }) => None,
+            (Mutant::ForgetsTimers, EngineEvent::Deadline) => None,
+            (Mutant::AcceptsStaleAcks, EngineEvent::Acked { attempt, .. })
+            | (
+                Mutant::AcceptsStaleRequests,
+                EngineEvent::Nacked { attempt, .. }
+                | EngineEvent::Extended { attempt, .. }
+                | EngineEvent::Parked { attempt, .. },
+            ) => {
+                *attempt = None;
+                Some(event)
+            }
+            (Mutant::CountsReleases, &mut EngineEvent::Extended { offset, attempt, by_ms: 0 }) => {
+                Some(EngineEvent::Nacked { offset, attempt, delay_ms: None, reason: None })
+            }
+            _ => Some(event),
+        }
+    }
+
+    /// Alters the effects that the engine emitted in one step.
+    pub(super) fn effects(self, effects: &mut Vec<EngineEffect>, rng: &mut Rng) {
+        match self {
+            Mutant::RepeatsDeliveries => {
+                let again =
+                    effects.iter().rfind(|e| matches!(e, EngineEffect::Deliver { .. })).cloned();
+                if rng.one_in(8) {
+                    effects.extend(again);
+                }
+            }
+            Mutant::SwapsDeliveries => swap(effects),
+            Mutant::FinishesMore => {
+                for effect in effects {
+                    if let EngineEffect::Record(ProgressStep::Finished { end, .. }) = effect
+                        && rng.one_in(8)
+                    {
+                        *end = Offset(end.0 + 1);
+                    }
+                }
+            }
+            Mutant::LosesRecords => {
+                effects.retain(|e| !matches!(e, EngineEffect::Record(_)) || !rng.one_in(8));
+            }
+            Mutant::CountsTwice => {
+                for effect in effects {
+                    if let EngineEffect::Deliver { attempt, .. } = effect
+                        && rng.one_in(8)
+                    {
+                        *attempt += 1;
+                    }
+                }
+            }
+            Mutant::ForgetsFetches => {
+                effects.retain(|e| !matches!(e, EngineEffect::Fetch { .. }) || !rng.one_in(4));
+            }
+            Mutant::KeepsBodies => effects.retain(|e| !matches!(e, EngineEffect::Release { .. })),
+            _ => {}
+        }
+    }
+
+    /// Alters the state from which the engine restarts.
+    pub(super) fn restart(self, env: &mut Environment, config: &mut EngineConfig) {
+        let tasks = env.log.iter_mut().flatten().map(|record| &mut record.task);
+        match self {
+            Mutant::ForgetsLeases => {
+                env.journal.retain(|step| !matches!(step, ProgressStep::Task(_)));
+            }
+            Mutant::ForgetsDeadlines => {
+                for (offset, lease) in env.progress.tasks().leases.clone() {
+                    let expired = Lease { until: lease.since, ..lease };
+                    env.journal.push(TaskStep::Leased(offset, expired).into());
+                }
+            }
+            Mutant::ForgetsAcks => {
+                env.journal.retain(|step| !matches!(step, ProgressStep::Finished { .. }));
+            }
+            Mutant::ForgetsTombstones => env.cancelled.clear(),
+            Mutant::ForgetsLimits => config.queue = Default::default(),
+            Mutant::ForgetsPriorities => tasks.for_each(|task| task.priority = Priority::Normal),
+            Mutant::ForgetsDeliveryTimes => tasks.for_each(|task| task.deliver_at = None),
+            _ => {}
+        }
+        env.progress = replay(&env.journal);
+    }
+}
+
+fn swap(effects: &mut [EngineEffect]) {
+    let mut indexes =
+        (0..effects.len()).filter(|n| matches!(effects[*n], EngineEffect::Deliver { .. }));
+    if let (Some(first), Some(second)) = (indexes.next(), indexes.next()) {
+        effects.swap(first, second);
+    }
+}

@@ -1,0 +1,111 @@
+//! What a broker does for a task queue: tasks with attributes, workers, pulls and cancellation.
+
+use super::driver::Driver;
+use super::environment::{Receipt, Record};
+use super::invariants::Observation;
+use danube_core::delivery::{EngineConfig, EngineEvent, EventOutcome, PullDemand};
+use danube_core::task::{QueuePolicy, TaskOptions, attribute};
+use danube_core::{Backoff, ConsumerId, FailurePolicy, PoisonPolicy, SubscriptionType, WallMs};
+
+/// The ack timeout in [`task_config`].
+pub const LEASE_MS: u64 = 30_000;
+/// The redelivery delay in [`task_config`].
+pub const RETRY_MS: u64 = 1_000;
+/// Number of log reads after which a pull that is still unanswered is a violation.
+const PULL_READS_MAX: u32 = 1_000;
+
+/// Returns the configuration of a task queue. `settings` lists its policy as `name=value` pairs.
+pub fn task_config(kind: SubscriptionType, settings: &str) -> EngineConfig {
+    let mut queue = QueuePolicy::default();
+    pairs(settings).for_each(|(name, value)| queue.set(name, value).expect("a setting"));
+    let policy = FailurePolicy {
+        max_redelivery_count: 3,
+        ack_timeout_ms: LEASE_MS,
+        base_redelivery_delay_ms: RETRY_MS,
+        backoff_strategy: Backoff::Fixed,
+        poison_policy: PoisonPolicy::Drop,
+        ..FailurePolicy::default()
+    };
+    EngineConfig {
+        queue: queue.into(),
+        records_end_reasons: true,
+        // Only a few bodies fit, so most messages have to be refetched.
+        body_bytes_max: 2_000,
+        ..EngineConfig::new(kind, policy, 1_000)
+    }
+}
+
+impl Driver {
+    /// Publishes `times` identical tasks. `attributes` lists `name=value` pairs without the
+    /// attribute prefix; `in=N` delays delivery by N milliseconds.
+    pub fn publish(&mut self, key: &str, attributes: &str, times: usize) {
+        let mut task = TaskOptions { published: WallMs(self.env.wall), ..TaskOptions::default() };
+        for (name, value) in pairs(attributes) {
+            let applied = if name == "in" {
+                let at = self.env.wall + value.parse::<u64>().expect("milliseconds");
+                task.apply_attribute(attribute::DELIVER_AT, &at.to_string())
+            } else {
+                task.apply_attribute(&format!("{}{name}", attribute::PREFIX), value)
+            };
+            applied.expect("an attribute");
+        }
+        if task.reorders && !std::mem::replace(&mut self.reorders, true) {
+            self.send([EngineEvent::Reorders]);
+        }
+        self.append(std::iter::repeat_n(Some(Record { key: key.into(), task }), times));
+    }
+
+    /// Connects a worker, which replaces any earlier stream with its ID.
+    pub fn join(&mut self, worker: u64, concurrency: u32) {
+        let consumer = ConsumerId(worker);
+        self.send([
+            EngineEvent::Opened { consumer, capacity: 1_024 },
+            EngineEvent::WorkerOpened { consumer, concurrency },
+        ]);
+    }
+
+    pub fn extend(&mut self, receipt: Receipt, by_ms: u64) -> EventOutcome {
+        let attempt = Some(receipt.attempt);
+        self.send([EngineEvent::Extended { offset: receipt.offset, attempt, by_ms }])
+    }
+
+    /// Cancels the task tree with this root.
+    pub fn cancel(&mut self, root: &str) {
+        self.env.cancelled.insert(root.into());
+        self.send([EngineEvent::Cancelled { root: root.into(), offset: None }]);
+    }
+
+    /// Pulls as the broker does: again after each log read, until there are messages.
+    pub(super) fn pull(&mut self, messages: u32, lease_ms: u64) {
+        let demand = PullDemand { messages, bytes: u32::MAX, lease_ms };
+        for _ in 0..PULL_READS_MAX {
+            let before = self.env.received.len();
+            self.step(vec![EngineEvent::Pulled(demand)]);
+            let has_leased = self.env.received.len() > before;
+            let is_reading = self.engine.is_reading();
+            self.send([]);
+            if has_leased || self.is_disk_slow {
+                return;
+            }
+            if !is_reading {
+                return self.check(Observation::PulledNothing { is_reading });
+            }
+        }
+        self.check(Observation::PulledNothing { is_reading: true });
+    }
+
+    /// Restarts from a replica that lacks the leases of the old owner's last pull.
+    pub(super) fn fail_over(&mut self, outage_ms: u64) {
+        let replicated = self.env.journal.len();
+        let mut ledger = self.ledger.clone();
+        self.pull(2, LEASE_MS);
+        // Later requests use the lost leases too, which must stay stale.
+        ledger.leases = std::mem::take(&mut self.ledger.leases);
+        self.ledger = ledger;
+        self.restart_losing(self.env.journal.len() - replicated, outage_ms);
+    }
+}
+
+fn pairs(text: &str) -> impl Iterator<Item = (&str, &str)> {
+    text.split_whitespace().map(|pair| pair.split_once('=').expect("name=value"))
+}

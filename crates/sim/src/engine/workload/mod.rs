@@ -1,0 +1,59 @@
+//! Generates a history. The seed selects plain consumers or a task queue, the subscription's
+//! configuration, and each operation.
+//!
+//! The final recovery phase removes only external obstacles, so it cannot hide an engine stall.
+
+mod streams;
+mod tasks;
+
+use super::invariants::Observation;
+use super::{Driver, Mutant, Report};
+use crate::Failure;
+use crate::rng::Rng;
+use streams::StreamWorkload;
+use tasks::TaskWorkload;
+
+/// One seed in this many plays a task queue, whose operations take several times as many steps.
+const TASKS_ONE_IN: u64 = 6;
+
+/// An operation of the workload `W`, after its relative frequency.
+type Weighted<W> = (u64, fn(&mut W));
+
+trait Workload {
+    fn driver(&mut self) -> &mut Driver;
+
+    /// Performs one random operation.
+    fn operate(&mut self);
+
+    /// Stops injecting faults, and drains the backlog with one well-behaved consumer.
+    fn recover(&mut self);
+}
+
+pub(super) fn play(seed: u64, operations: u32, mutant: Option<Mutant>) -> Result<Report, Failure> {
+    let mut workload: Box<dyn Workload> = if seed.is_multiple_of(TASKS_ONE_IN) {
+        Box::new(TaskWorkload::new(seed, mutant))
+    } else {
+        Box::new(StreamWorkload::new(seed, mutant))
+    };
+    for _ in 0..operations {
+        workload.operate();
+        if let Some(failure) = workload.driver().failure.take() {
+            return Err(failure);
+        }
+    }
+    workload.recover();
+    let driver = workload.driver();
+    driver.check(Observation::Recovered);
+    driver.failure.take().map_or(Ok(driver.env.report), Err)
+}
+
+fn choose<W>(rng: &mut Rng, operations: &[Weighted<W>]) -> fn(&mut W) {
+    let mut point = rng.below(operations.iter().map(|(weight, _)| weight).sum());
+    for (weight, operation) in operations {
+        if point < *weight {
+            return *operation;
+        }
+        point -= weight;
+    }
+    unreachable!("the point is below the sum of the weights")
+}

@@ -1,0 +1,178 @@
+//! Histories of a task queue, with workers that freeze, crash or use another worker's lease, a slow
+//! disk, pulls, and restarts and failovers between any two operations.
+
+use super::{Weighted, Workload, choose};
+use crate::engine::driver::Mode;
+use crate::engine::{Driver, LEASE_MS, Mutant, Receipt, task_config};
+use crate::rng::Rng;
+use danube_core::delivery::{EngineEvent, ParkOptions};
+use danube_core::{ConsumerId, Offset, SubscriptionType};
+
+const WORKERS: u64 = 3;
+/// A pulled lease that outlasts an outage and the grace period of workers.
+const LONG_LEASE_MS: u64 = 100_000;
+/// Number of unfinished tasks at which publishing pauses.
+const BACKLOG_MAX: usize = 100;
+const ATTRIBUTES: [&str; 10] = [
+    "priority=urgent",
+    "priority=bulk",
+    "in=500",
+    "in=20000",
+    "root-msg-id=r",
+    "root-msg-id=s",
+    "dedup-key=d",
+    "dedup-key=d dedup-keep=latest",
+    "dedup-key=d dedup-keep=once_more",
+    "compute-cost-units=5",
+];
+
+const OPERATIONS: &[Weighted<TaskWorkload>] = &[
+    (8, TaskWorkload::publish),
+    (5, |w| w.driver.join(1 + w.rng.below(WORKERS), 1 + w.rng.below(3) as u32)),
+    (2, TaskWorkload::leave),
+    (16, TaskWorkload::answer),
+    (1, TaskWorkload::park),
+    (3, TaskWorkload::resume),
+    (1, TaskWorkload::cancel),
+    (5, |w| w.driver.wait(*w.rng.pick(&[1, 600, 6_000, 14_999, 15_000, 31_000]))),
+    (2, |w| w.driver.restart(*w.rng.pick(&[0, 60_000]))),
+    (2, TaskWorkload::change_disk_speed),
+    (7, TaskWorkload::pull),
+    (1, TaskWorkload::stop_pulling),
+    (1, |w| w.driver.fail_over(*w.rng.pick(&[0, 5_000, 60_000]))),
+];
+
+pub(super) struct TaskWorkload {
+    driver: Driver,
+    rng: Rng,
+    /// Cancelled roots stay cancelled, so a long history moves on to new ones.
+    cancellations: u32,
+}
+
+impl TaskWorkload {
+    pub fn new(seed: u64, mutant: Option<Mutant>) -> TaskWorkload {
+        let mut rng = Rng::new(seed);
+        let config = match rng.below(8) {
+            0..2 => task_config(SubscriptionType::Shared, ""),
+            2 => task_config(SubscriptionType::Shared, "concurrency_per_key=1"),
+            3 => task_config(SubscriptionType::Shared, "concurrency_per_key=2"),
+            4..6 => task_config(SubscriptionType::KeyShared, ""),
+            _ => task_config(SubscriptionType::Failover, ""),
+        };
+        let driver = Driver::new(Mode::Tasks, config, seed, mutant);
+        TaskWorkload { driver, rng, cancellations: 0 }
+    }
+
+    /// Returns the suffix of the current root IDs.
+    fn generation(&self) -> u32 {
+        self.cancellations / 3
+    }
+
+    fn publish(&mut self) {
+        if self.driver.ledger.unfinished.len() >= BACKLOG_MAX {
+            return;
+        }
+        let mut attributes = String::new();
+        for _ in 0..self.rng.below(3) {
+            let attribute = self.rng.pick(&ATTRIBUTES);
+            attributes += attribute;
+            if attribute.starts_with("root") {
+                attributes += &self.generation().to_string();
+            }
+            attributes.push(' ');
+        }
+        let key = self.rng.pick(&["a", "b", "c"]);
+        self.driver.publish(key, &attributes, 1 + self.rng.below(3) as usize);
+    }
+
+    fn cancel(&mut self) {
+        let root = format!("{}{}", self.rng.pick(&["r", "s"]), self.generation());
+        self.cancellations += 1;
+        self.driver.cancel(&root);
+    }
+
+    fn leave(&mut self) {
+        let consumer = ConsumerId(1 + self.rng.below(WORKERS));
+        self.driver.send([EngineEvent::Closed { consumer, clean: self.rng.one_in(2) }]);
+    }
+
+    /// Sends a request for a recent delivery, even if it is stale, and at times as another worker.
+    fn answer(&mut self) {
+        let recent = self.driver.env.received.iter().nth_back(self.rng.below(6) as usize);
+        let Some(&Receipt { offset, mut attempt }) = recent else { return };
+        if self.rng.one_in(10) {
+            attempt.consumer.0 ^= 16;
+        }
+        let attempt = Some(attempt);
+        let event = match self.rng.below(7) {
+            0..2 => EngineEvent::Acked { offset, attempt },
+            2 => EngineEvent::Nacked { offset, attempt, delay_ms: None, reason: None },
+            3 => EngineEvent::Extended { offset, attempt, by_ms: LEASE_MS },
+            4 => EngineEvent::Extended { offset, attempt, by_ms: 0 },
+            _ => {
+                let timeout_ms = self.rng.one_in(2).then_some(5_000);
+                let park = Box::new(ParkOptions { timeout_ms, ..ParkOptions::default() });
+                EngineEvent::Parked { offset, attempt, park }
+            }
+        };
+        self.driver.send([event]);
+    }
+
+    /// Returns an offset near the cursor, in whatever state its task is.
+    fn near_cursor(&mut self) -> Offset {
+        Offset(self.driver.env.progress.cursor().0.saturating_sub(2) + self.rng.below(12))
+    }
+
+    fn park(&mut self) {
+        let offset = self.near_cursor();
+        self.driver.send([EngineEvent::Parked { offset, attempt: None, park: Box::default() }]);
+    }
+
+    fn resume(&mut self) {
+        let offset = self.near_cursor();
+        self.driver.send([EngineEvent::Resumed { offset, answer: [].into() }]);
+    }
+
+    fn change_disk_speed(&mut self) {
+        self.driver.is_disk_slow = self.rng.below(10) < 3;
+        self.driver.send([]);
+    }
+
+    fn pull(&mut self) {
+        let lease_ms = *self.rng.pick(&[600, LEASE_MS, LONG_LEASE_MS]);
+        self.driver.pull(1 + self.rng.below(4) as u32, lease_ms);
+    }
+
+    fn stop_pulling(&mut self) {
+        self.driver.send([EngineEvent::Detached { consumer: ConsumerId::PULL }]);
+    }
+}
+
+impl Workload for TaskWorkload {
+    fn driver(&mut self) -> &mut Driver {
+        &mut self.driver
+    }
+
+    fn operate(&mut self) {
+        choose(&mut self.rng, OPERATIONS)(self);
+    }
+
+    fn recover(&mut self) {
+        for consumer in (1..=WORKERS).map(ConsumerId) {
+            self.driver.send([EngineEvent::Closed { consumer, clean: true }]);
+        }
+        for offset in self.driver.ledger.unfinished.clone() {
+            self.driver.send([EngineEvent::Resumed { offset, answer: [].into() }]);
+        }
+        self.driver.is_disk_slow = false;
+        self.stop_pulling();
+        let driver = &mut self.driver;
+        driver.wait(2 * LONG_LEASE_MS);
+        driver.env.received.clear();
+        driver.join(1, 1);
+        for _ in 0..driver.env.log.len() {
+            let Some(receipt) = driver.env.received.pop_front() else { break };
+            driver.ack(receipt);
+        }
+    }
+}

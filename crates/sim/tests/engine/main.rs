@@ -1,0 +1,9 @@
+//! Tests of the delivery engine: random histories, the invariants against injected bugs, and
+//! scripted scenarios at scale.
+//!
+//! A failing history prints its seed, which `examples/subscriptions.rs` can replay.
+
+mod delays;
+mod mutants;
+mod seeds;
+mod tasks;
