@@ -86,9 +86,12 @@ pub fn delays_do_not_block(state: &State<'_>, observation: Observation<'_>) -> V
             return Ok(());
         }
         let mut keys = BTreeSet::new();
-        let is_first_of_key =
-            |offset: &&Offset| ledger.message(**offset).key().is_some_and(|key| keys.insert(key));
-        ledger.unfinished.iter().filter(is_first_of_key).find(|offset| !is_delayed(offset))
+        // The wait reason describes only the first message, so later keys are checked here.
+        let is_next_of_served_key = |offset: &&Offset| {
+            let key = ledger.message(**offset).key();
+            key.is_some_and(|key| keys.insert(key) && !ledger.awaits_consumer(key))
+        };
+        ledger.unfinished.iter().filter(is_next_of_served_key).find(|offset| !is_delayed(offset))
     } else {
         ledger.unfinished.iter().find(|offset| !is_delayed(offset))
     };

@@ -159,6 +159,7 @@ impl Ledger {
     pub(super) fn open(&mut self, consumer: ConsumerId) {
         self.close(consumer, false);
         self.clients.insert(consumer, Client::default());
+        self.filters.entry(consumer).or_default();
         for out in self.out.values_mut().filter(|out| out.by.consumer == consumer) {
             out.stage = Stage::Started;
             out.until = out.until.max(out.promised);

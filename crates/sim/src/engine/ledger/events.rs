@@ -58,7 +58,13 @@ impl Ledger {
             }
             EngineEvent::Drained { consumer, count } => self.drain(consumer, count),
             EngineEvent::Closed { consumer, clean } => self.close(consumer, clean),
-            EngineEvent::Detached { consumer } => self.close(consumer, false),
+            EngineEvent::Attached { consumer, ref key_filters } => {
+                self.filters.insert(consumer, key_filters.clone());
+            }
+            EngineEvent::Detached { consumer } => {
+                self.close(consumer, false);
+                self.filters.remove(&consumer);
+            }
             EngineEvent::Acked { offset, .. } => self.ack(offset),
             EngineEvent::Nacked { offset, delay_ms, .. } if self.out.contains_key(&offset) => {
                 self.start_through(offset);

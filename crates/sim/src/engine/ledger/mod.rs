@@ -44,6 +44,8 @@ pub(super) struct Ledger {
     pub step: Expectations,
     /// The roots of the cancelled task trees.
     cancelled: BTreeSet<Arc<str>>,
+    /// The key filters of each attached consumer, with or without a stream.
+    filters: BTreeMap<ConsumerId, Vec<String>>,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -147,6 +149,7 @@ impl Ledger {
             leases: Vec::new(),
             step: Expectations::default(),
             cancelled: BTreeSet::new(),
+            filters: BTreeMap::new(),
         }
     }
 
@@ -206,6 +209,7 @@ impl Ledger {
     pub fn restart(&mut self, env: &Environment, lookahead_max: u32) {
         self.set_time(env.wall);
         self.clients.clear();
+        self.filters.clear();
         self.acked.retain(|_, journal_len| *journal_len <= env.journal.len());
         if self.has_tasks {
             // A task queue forgets nothing, so the journal is not consulted.

@@ -63,6 +63,18 @@ impl Ledger {
         limit.is_none_or(|limit| running.count() < limit as usize)
     }
 
+    /// Returns whether some consumers accept `key`, but none of them has a stream.
+    pub fn awaits_consumer(&self, key: &str) -> bool {
+        // The keys and filters of the workload all have two characters.
+        let matches = |filter: &String| {
+            filter.chars().zip(key.chars()).all(|(want, got)| want == got || "*?".contains(want))
+        };
+        let accepting =
+            self.filters.iter().filter(|(_, all)| all.is_empty() || all.iter().any(matches));
+        let accepting: Vec<_> = accepting.map(|(consumer, _)| consumer).collect();
+        !accepting.is_empty() && !accepting.iter().any(|id| self.clients.contains_key(id))
+    }
+
     /// Returns whether a worker, or the pull of this step, may receive another task.
     pub fn wants_task(&self, consumer: ConsumerId) -> bool {
         if consumer == ConsumerId::PULL {
