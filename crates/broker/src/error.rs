@@ -28,13 +28,11 @@ pub enum StartError {
         error: std::io::Error,
     },
     /// The data directory cannot be created or written.
-    #[
-        error(
-            "cannot use the data directory {}: {error}; choose one that this user can write with \
-             --data-dir",
-            path.display()
-        )
-    ]
+    #[error(
+        "cannot use the data directory {}: {error}; choose one that this user can write with \
+         --data-dir",
+        path.display()
+    )]
     DataDir {
         /// Path of the data directory.
         path: PathBuf,
@@ -42,13 +40,11 @@ pub enum StartError {
         error: std::io::Error,
     },
     /// The log directory cannot be created.
-    #[
-        error(
-            "cannot use the log directory {}: {error}; choose one that this user can write with \
-             --wal-dir (under systemd, add it to ReadWritePaths)",
-            path.display()
-        )
-    ]
+    #[error(
+        "cannot use the log directory {}: {error}; choose one that this user can write with \
+         --wal-dir (under systemd, add it to ReadWritePaths)",
+        path.display()
+    )]
     LogDir {
         /// Path of the log directory.
         path: PathBuf,

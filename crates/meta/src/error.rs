@@ -7,12 +7,10 @@ use std::path::PathBuf;
 #[derive(Debug, thiserror::Error)]
 pub enum MetaError {
     /// The catalog directory or a file in it cannot be created, read or written.
-    #[
-        error(
-            "cannot {doing} `{}`: {why}; check that the path is correct and writable",
-            path.display()
-        )
-    ]
+    #[error(
+        "cannot {doing} `{}`: {why}; check that the path is correct and writable",
+        path.display()
+    )]
     Io {
         /// The failed operation as a verb, such as "read".
         doing: &'static str,

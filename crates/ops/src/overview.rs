@@ -39,14 +39,12 @@ pub struct Overview {
     #[arg(long, value_name = "N")]
     skip: Option<u32>,
     /// Maximum number of topics to show [default: 20]
-    #[
-        arg(
-            short = 'n',
-            long,
-            value_name = "N",
-            value_parser = clap::value_parser!(u32).range(0..=500)
-        )
-    ]
+    #[arg(
+        short = 'n',
+        long,
+        value_name = "N",
+        value_parser = clap::value_parser!(u32).range(0..=500)
+    )]
     limit: Option<u32>,
 }
 

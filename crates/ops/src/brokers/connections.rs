@@ -20,14 +20,12 @@ pub struct Connections {
     #[arg(long, value_name = "TOPIC")]
     topic: Option<String>,
     /// Maximum number of connections to show
-    #[
-        arg(
-            long,
-            value_name = "COUNT",
-            default_value_t = LIMIT_DEFAULT,
-            value_parser = clap::value_parser!(u32).range(1..=1_000)
-        )
-    ]
+    #[arg(
+        long,
+        value_name = "COUNT",
+        default_value_t = LIMIT_DEFAULT,
+        value_parser = clap::value_parser!(u32).range(1..=1_000)
+    )]
     limit: u32,
 }
 

@@ -37,14 +37,12 @@ pub struct Logs {
     #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
     since: Option<String>,
     /// Maximum number of lines; the most recent are shown
-    #[
-        arg(
-            long,
-            value_name = "COUNT",
-            default_value_t = LIMIT_DEFAULT,
-            value_parser = clap::value_parser!(u32).range(1..)
-        )
-    ]
+    #[arg(
+        long,
+        value_name = "COUNT",
+        default_value_t = LIMIT_DEFAULT,
+        value_parser = clap::value_parser!(u32).range(1..)
+    )]
     limit: u32,
     /// ID of the broker that you expect to reach; the command fails if another broker responds
     #[arg(long, value_name = "ID")]

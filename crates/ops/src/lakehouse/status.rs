@@ -14,14 +14,12 @@ use serde::Serialize;
 #[derive(Debug, clap::Args)]
 pub struct Status {
     /// Maximum number of exports to show
-    #[
-        arg(
-            long,
-            value_name = "COUNT",
-            default_value_t = 100,
-            value_parser = clap::value_parser!(u32).range(1..=1_000)
-        )
-    ]
+    #[arg(
+        long,
+        value_name = "COUNT",
+        default_value_t = 100,
+        value_parser = clap::value_parser!(u32).range(1..=1_000)
+    )]
     limit: u32,
 }
 

@@ -18,14 +18,12 @@ pub struct List {
     #[arg(long, value_name = "STATE", value_parser = choices::task_state())]
     state: Option<String>,
     /// Maximum number of tasks to show
-    #[
-        arg(
-            long,
-            value_name = "N",
-            default_value_t = 50,
-            value_parser = clap::value_parser!(u32).range(1..=1000)
-        )
-    ]
+    #[arg(
+        long,
+        value_name = "N",
+        default_value_t = 50,
+        value_parser = clap::value_parser!(u32).range(1..=1000)
+    )]
     limit: u32,
 }
 

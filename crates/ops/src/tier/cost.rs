@@ -16,14 +16,12 @@ const DAY_MS: f64 = 86_400_000.0;
 #[derive(Debug, clap::Args)]
 pub struct Cost {
     /// Maximum number of topics to show, most expensive first
-    #[
-        arg(
-            long,
-            value_name = "N",
-            default_value_t = 20,
-            value_parser = clap::value_parser!(u32).range(1..=10_000)
-        )
-    ]
+    #[arg(
+        long,
+        value_name = "N",
+        default_value_t = 20,
+        value_parser = clap::value_parser!(u32).range(1..=10_000)
+    )]
     limit: u32,
 }
 

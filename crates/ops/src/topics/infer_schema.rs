@@ -19,14 +19,12 @@ pub struct InferSchema {
     #[command(flatten)]
     topic: TopicArg,
     /// Number of messages to sample
-    #[
-        arg(
-            long,
-            value_name = "COUNT",
-            default_value_t = SAMPLE_SIZE_DEFAULT,
-            value_parser = clap::value_parser!(u32).range(1..=500)
-        )
-    ]
+    #[arg(
+        long,
+        value_name = "COUNT",
+        default_value_t = SAMPLE_SIZE_DEFAULT,
+        value_parser = clap::value_parser!(u32).range(1..=500)
+    )]
     sample_size: u32,
 }
 

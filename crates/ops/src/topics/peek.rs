@@ -44,15 +44,13 @@ pub struct Peek {
     #[arg(short, long, value_name = "NAME", conflicts_with_all = ["from", "start_offset"])]
     subscription: Option<String>,
     /// Maximum number of messages, over all partitions
-    #[
-        arg(
-            short = 'n',
-            long,
-            value_name = "COUNT",
-            default_value_t = COUNT_DEFAULT,
-            value_parser = clap::value_parser!(u32).range(1..=1_000)
-        )
-    ]
+    #[arg(
+        short = 'n',
+        long,
+        value_name = "COUNT",
+        default_value_t = COUNT_DEFAULT,
+        value_parser = clap::value_parser!(u32).range(1..=1_000)
+    )]
     count: u32,
     /// How to show Avro values as JSON [default: natural]
     #[arg(long, value_name = "FORM", value_parser = choices::avro_json())]

@@ -52,14 +52,12 @@ pub struct ReplayDlq {
     #[arg(long, value_name = "KEY=VALUE")]
     filter: Vec<KeyValueArg>,
     /// Maximum number of messages to replay
-    #[
-        arg(
-            long,
-            visible_alias = "max-messages",
-            value_name = "N",
-            value_parser = clap::value_parser!(u64).range(1..)
-        )
-    ]
+    #[arg(
+        long,
+        visible_alias = "max-messages",
+        value_name = "N",
+        value_parser = clap::value_parser!(u64).range(1..)
+    )]
     limit: Option<u64>,
     /// Maximum number of messages to replay per second
     #[arg(

@@ -18,13 +18,11 @@ pub struct SetDispatchConfig {
     #[command(flatten)]
     subscription: SubscriptionArg,
     /// Maximum number of unacknowledged messages, from 1 to 10000
-    #[
-        arg(
-            long,
-            value_name = "N",
-            value_parser = clap::value_parser!(u32).range(1..=i64::from(UNACKED_MESSAGES_MAX))
-        )
-    ]
+    #[arg(
+        long,
+        value_name = "N",
+        value_parser = clap::value_parser!(u32).range(1..=i64::from(UNACKED_MESSAGES_MAX))
+    )]
     max_unacked_messages: u32,
 }
 

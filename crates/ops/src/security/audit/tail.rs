@@ -18,15 +18,13 @@ const COUNT_DEFAULT: u32 = 20;
 #[derive(Debug, clap::Args)]
 pub struct Tail {
     /// Number of entries to show
-    #[
-        arg(
-            short = 'n',
-            long,
-            value_name = "COUNT",
-            default_value_t = COUNT_DEFAULT,
-            value_parser = clap::value_parser!(u32).range(1..=500)
-        )
-    ]
+    #[arg(
+        short = 'n',
+        long,
+        value_name = "COUNT",
+        default_value_t = COUNT_DEFAULT,
+        value_parser = clap::value_parser!(u32).range(1..=500)
+    )]
     count: u32,
     /// Read this broker's audit log; in a cluster each broker has its own [default: the connected
     /// broker]

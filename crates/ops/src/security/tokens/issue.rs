@@ -19,14 +19,12 @@ pub struct Issue {
     #[arg(long, value_name = "NAME")]
     subject: String,
     /// Whether the principal is a person or a program
-    #[
-        arg(
-            long,
-            value_name = "TYPE",
-            default_value = "service_account",
-            value_parser = choices::principal_type()
-        )
-    ]
+    #[arg(
+        long,
+        value_name = "TYPE",
+        default_value = "service_account",
+        value_parser = choices::principal_type()
+    )]
     r#type: String,
     /// Lifetime of the token, such as 30m, 24h, 30d or 4w
     #[arg(long, value_name = "TIME", default_value = "24h")]
