@@ -17,6 +17,7 @@ use crate::source::Source;
 use danube_broker_telemetry::Clock;
 use danube_broker_telemetry::metrics::EdgeGauges;
 use danube_core::{Delivery, Fault, FaultKind, Offset, TopicId, TopicName};
+use futures::future::BoxFuture;
 use futures::future::join_all;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -65,53 +66,60 @@ impl Forwarder {
     ///
     /// # Errors
     /// Fails if [`EdgeOptions::check`] rejects the options.
-    pub async fn start(options: EdgeOptions, backend: Backend) -> Result<Arc<Forwarder>, Fault> {
-        options.check()?;
-        let admission = Arc::new(Admission::new(&options));
-        backend.topics.set_publish_limit(admission.clone());
-        let forwarder = Arc::new(Forwarder {
-            admission,
-            link: Arc::new(Link::new(&options)),
-            schemas: Arc::new(SchemaCache::load(&options, &backend.data_dir)),
-            sources: Mutex::default(),
-            progress_error: LastError::default(),
-            backend: Arc::new(backend),
-            options,
-        });
-        forwarder.find_sources().await;
-        forwarder.measure();
-        forwarder.record_progress(false).await;
-        Ok(forwarder)
+    pub fn start(
+        options: EdgeOptions,
+        backend: Backend,
+    ) -> BoxFuture<'static, Result<Arc<Forwarder>, Fault>> {
+        Box::pin(async move {
+            options.check()?;
+            let admission = Arc::new(Admission::new(&options));
+            backend.topics.set_publish_limit(admission.clone());
+            let forwarder = Arc::new(Forwarder {
+                admission,
+                link: Arc::new(Link::new(&options)),
+                schemas: Arc::new(SchemaCache::load(&options, &backend.data_dir)),
+                sources: Mutex::default(),
+                progress_error: LastError::default(),
+                backend: Arc::new(backend),
+                options,
+            });
+            forwarder.find_sources().await;
+            forwarder.measure();
+            forwarder.record_progress(false).await;
+            Ok(forwarder)
+        })
     }
 
     /// Forwards messages until the future is dropped.
-    pub async fn run(self: Arc<Forwarder>) {
-        let measuring = async {
-            loop {
-                let _ = timeout(TICK, self.admission.half_full.notified()).await;
-                self.measure();
-            }
-        };
-        let recording = async {
-            let mut backoff = Backoff::default();
-            for tick in (0..TICKS_PER_SEEK).cycle() {
-                let mut seeks = tick == 0;
-                while !self.record_progress(seeks).await {
-                    // One failing topic must not hold back the subscriptions of the others.
-                    seeks = true;
-                    sleep(backoff.pause(random())).await;
+    pub fn run(self: Arc<Forwarder>) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let measuring = async {
+                loop {
+                    let _ = timeout(TICK, self.admission.half_full.notified()).await;
+                    self.measure();
                 }
-                backoff.reset();
-                sleep(TICK).await;
+            };
+            let recording = async {
+                let mut backoff = Backoff::default();
+                for tick in (0..TICKS_PER_SEEK).cycle() {
+                    let mut seeks = tick == 0;
+                    while !self.record_progress(seeks).await {
+                        // One failing topic must not hold back the subscriptions of the others.
+                        seeks = true;
+                        sleep(backoff.pause(random())).await;
+                    }
+                    backoff.reset();
+                    sleep(TICK).await;
+                }
+            };
+            tokio::select! {
+                () = self.link.run() => {}
+                () = self.schemas.run(&self.link) => {}
+                () = self.run_senders() => {}
+                () = measuring => {}
+                () = recording => {}
             }
-        };
-        tokio::select! {
-            () = self.link.run() => {}
-            () = self.schemas.run(&self.link) => {}
-            () = self.run_senders() => {}
-            () = measuring => {}
-            () = recording => {}
-        }
+        })
     }
 
     /// Checks that `topic` has capacity for more messages, without reserving any. A publish to a

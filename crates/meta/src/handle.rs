@@ -9,6 +9,7 @@ use crate::published::{MetaStats, PublishedState};
 use danube_catalog::Catalog;
 use danube_catalog::change::{Change, Command, Outcome};
 use danube_core::{Fault, NodeId, TopicId, WallMs};
+use futures::future::BoxFuture;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -58,35 +59,40 @@ impl Meta {
         Meta::start(options, Some(cluster)).await
     }
 
-    async fn start(
+    fn start(
         options: MetaOptions,
         cluster: Option<ClusterOptions>,
-    ) -> Result<Meta, MetaError> {
-        let timeout = if cluster.is_some() { PROPOSE_TIMEOUT_CLUSTER } else { PROPOSE_TIMEOUT };
-        let (requests, queue) = mpsc::channel(PROPOSALS_MAX);
-        let (tasks, task_rx) = mpsc::channel(TASKS_MAX);
-        let (ready, opened) = oneshot::channel();
-        let (alive_tx, alive) = watch::channel(());
-        let published = Arc::new(PublishedState::new());
-        let dir = options.dir.clone();
-        let not_started = |why: String| MetaError::NotStarted { dir: dir.clone(), why };
-        let thread_published = Arc::clone(&published);
-        std::thread::Builder::new()
-            .name("danube-meta".to_owned())
-            .spawn(move || {
-                node::run(&options, cluster, &thread_published, ready, queue, task_rx, alive_tx)
-            })
-            .map_err(|error| not_started(format!("failed to spawn the Raft thread: {error}")))?;
-        // The thread exits without reporting only if it panics, which redb may do on a corrupted
-        // file.
-        let info = opened.await.unwrap_or_else(|_| {
-            Err(not_started(
-                "the Raft thread panicked; the catalog file may be damaged, see the log".to_owned(),
-            ))
-        })?;
-        let node = NodeId(info.node);
-        let cluster_name = info.cluster.map(Arc::from);
-        Ok(Meta { requests, tasks, timeout, published, node, cluster_name, alive })
+    ) -> BoxFuture<'static, Result<Meta, MetaError>> {
+        Box::pin(async move {
+            let timeout = if cluster.is_some() { PROPOSE_TIMEOUT_CLUSTER } else { PROPOSE_TIMEOUT };
+            let (requests, queue) = mpsc::channel(PROPOSALS_MAX);
+            let (tasks, task_rx) = mpsc::channel(TASKS_MAX);
+            let (ready, opened) = oneshot::channel();
+            let (alive_tx, alive) = watch::channel(());
+            let published = Arc::new(PublishedState::new());
+            let dir = options.dir.clone();
+            let not_started = |why: String| MetaError::NotStarted { dir: dir.clone(), why };
+            let thread_published = Arc::clone(&published);
+            std::thread::Builder::new()
+                .name("danube-meta".to_owned())
+                .spawn(move || {
+                    node::run(&options, cluster, &thread_published, ready, queue, task_rx, alive_tx)
+                })
+                .map_err(|error| {
+                    not_started(format!("failed to spawn the Raft thread: {error}"))
+                })?;
+            // The thread exits without reporting only if it panics, which redb may do on a corrupted
+            // file.
+            let info = opened.await.unwrap_or_else(|_| {
+                Err(not_started(
+                    "the Raft thread panicked; the catalog file may be damaged, see the log"
+                        .to_owned(),
+                ))
+            })?;
+            let node = NodeId(info.node);
+            let cluster_name = info.cluster.map(Arc::from);
+            Ok(Meta { requests, tasks, timeout, published, node, cluster_name, alive })
+        })
     }
 
     /// Commits `change` through Raft and applies it, with `at` as its timestamp. On success the

@@ -7,6 +7,7 @@ use danube_broker_access::connections::LimitedListener;
 use danube_broker_telemetry::metrics::MqttResult;
 use danube_core::Fault;
 use futures::StreamExt;
+use futures::future::BoxFuture;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
@@ -46,26 +47,28 @@ impl MqttServer {
     /// # Errors
     /// `Invalid` if [`MqttOptions::check`] rejects the options, or `Precondition` if a mapped topic
     /// is NonReliable.
-    pub async fn start(
+    pub fn start(
         listener: TcpListener,
         options: &MqttOptions,
         backend: Backend,
-    ) -> Result<MqttServer, Fault> {
-        options.check()?;
-        let address = listener.local_addr().map_err(|error| {
-            Fault::internal(format!("the MQTT listener has no address: {error}"))
-        })?;
-        let tls = backend.access.security().tls.as_ref().map(|tls| {
-            let mut config = Arc::unwrap_or_clone(tls.config());
-            // Disable ALPN, because devices offer `mqtt`, a vendor's protocol name or nothing.
-            config.alpn_protocols.clear();
-            Arc::new(config)
-        });
-        let listener = LimitedListener::new(listener, &backend.client_slots, tls);
-        let shared = Arc::new(Shared::new(options, backend)?);
-        shared.ingest.store.prepare_topics().await?;
-        shared.tasks.spawn(accept(listener.with_small_buffers(), Arc::clone(&shared)));
-        Ok(MqttServer { address, _stop: shared.stopping.clone().drop_guard(), shared })
+    ) -> BoxFuture<'_, Result<MqttServer, Fault>> {
+        Box::pin(async move {
+            options.check()?;
+            let address = listener.local_addr().map_err(|error| {
+                Fault::internal(format!("the MQTT listener has no address: {error}"))
+            })?;
+            let tls = backend.access.security().tls.as_ref().map(|tls| {
+                let mut config = Arc::unwrap_or_clone(tls.config());
+                // Disable ALPN, because devices offer `mqtt`, a vendor's protocol name or nothing.
+                config.alpn_protocols.clear();
+                Arc::new(config)
+            });
+            let listener = LimitedListener::new(listener, &backend.client_slots, tls);
+            let shared = Arc::new(Shared::new(options, backend)?);
+            shared.ingest.store.prepare_topics().await?;
+            shared.tasks.spawn(accept(listener.with_small_buffers(), Arc::clone(&shared)));
+            Ok(MqttServer { address, _stop: shared.stopping.clone().drop_guard(), shared })
+        })
     }
 
     pub fn status(&self) -> MqttStatus {

@@ -17,6 +17,7 @@ use crate::remote_store::RemoteStore;
 use crate::survey::remote_log_end;
 use danube_core::Incarnation;
 use danube_core::upload::{LogFencer, ObjectContent, ObjectRequest, WriteId};
+use futures::future::BoxFuture;
 use object_store::path::Path;
 use object_store::{Error, ObjectStoreExt};
 use serde::{Deserialize, Serialize};
@@ -177,43 +178,45 @@ pub(crate) async fn newest_generation(store: &RemoteStore) -> Result<Option<u64>
 
 /// Fences a log generation by creating a fence object at its first free number. Anything that its
 /// owner uploads afterwards is ignored. The number of a lost object does not count as free.
-pub(crate) async fn fence_generation(
+pub(crate) fn fence_generation(
     store: &RemoteStore,
     generation: u64,
-) -> Result<GenerationEnd, Error> {
-    let newest = newest_checkpoint(store)
-        .await?
-        .filter(|(checkpoint_generation, ..)| *checkpoint_generation == generation);
-    let from = newest.map_or(1, |(.., checkpoint)| checkpoint.from);
-    // Start at the checkpoint, because garbage collection may have deleted earlier objects.
-    let end = committed::find_end(store, generation, from).await?;
-    let last = end.next.saturating_sub(1);
-    if last > end.committed
-        && identify_object(store, &log_object_path(generation, last)).await
-            == Some(ObjectContent::Fence)
-    {
-        return Ok(end);
-    }
-    let fence = encode_object(ObjectKind::Fence, WriteId(0), &[]);
-    let (mut fencer, mut request) = LogFencer::after(last);
-    loop {
-        let next = match request {
-            ObjectRequest::Create(number) => fencer.on_create(
-                create(store, &log_object_path(generation, number), fence.clone().into()).await,
-            ),
-            ObjectRequest::Read(number) => {
-                let found = identify_object(store, &log_object_path(generation, number)).await;
-                if found.is_none() {
-                    tokio::time::sleep(RETRY_DELAY).await;
-                }
-                fencer.on_read(found)
-            }
-        };
-        match next {
-            Some(next) => request = next,
-            None => return Ok(end),
+) -> BoxFuture<'_, Result<GenerationEnd, Error>> {
+    Box::pin(async move {
+        let newest = newest_checkpoint(store)
+            .await?
+            .filter(|(checkpoint_generation, ..)| *checkpoint_generation == generation);
+        let from = newest.map_or(1, |(.., checkpoint)| checkpoint.from);
+        // Start at the checkpoint, because garbage collection may have deleted earlier objects.
+        let end = committed::find_end(store, generation, from).await?;
+        let last = end.next.saturating_sub(1);
+        if last > end.committed
+            && identify_object(store, &log_object_path(generation, last)).await
+                == Some(ObjectContent::Fence)
+        {
+            return Ok(end);
         }
-    }
+        let fence = encode_object(ObjectKind::Fence, WriteId(0), &[]);
+        let (mut fencer, mut request) = LogFencer::after(last);
+        loop {
+            let next = match request {
+                ObjectRequest::Create(number) => fencer.on_create(
+                    create(store, &log_object_path(generation, number), fence.clone().into()).await,
+                ),
+                ObjectRequest::Read(number) => {
+                    let found = identify_object(store, &log_object_path(generation, number)).await;
+                    if found.is_none() {
+                        tokio::time::sleep(RETRY_DELAY).await;
+                    }
+                    fencer.on_read(found)
+                }
+            };
+            match next {
+                Some(next) => request = next,
+                None => return Ok(end),
+            }
+        }
+    })
 }
 
 /// Fences the newest generation of the log in `store`, if there is a log.

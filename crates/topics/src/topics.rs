@@ -314,16 +314,28 @@ impl Topics {
         if let Some(handle) = self.table.serving(id) {
             return Ok(handle);
         }
-        self.branch(id).await?;
-        let found = timeout(CALL_TIMEOUT, self.table.get(id, || self.build_actor(id))).await;
-        let found = found.map_err(|_| {
-            Fault::retry(format!(
-                "topic `{name}` is being unloaded, and the log has not confirmed its last \
-                 writes for {} s; try again",
-                CALL_TIMEOUT.as_secs()
-            ))
-        })?;
-        found.map_err(|why| self.unavailable(name, why))
+        self.start_actor(id, name).await
+    }
+
+    /// Starts the topic's actor, or waits for a start or an unload that is under way. The future is
+    /// boxed, so that the actor is compiled here and not in each crate that asks for a topic.
+    fn start_actor<'a>(
+        &'a self,
+        id: TopicId,
+        name: &'a TopicName,
+    ) -> BoxFuture<'a, Result<TopicHandle, Fault>> {
+        Box::pin(async move {
+            self.branch(id).await?;
+            let found = timeout(CALL_TIMEOUT, self.table.get(id, || self.build_actor(id))).await;
+            let found = found.map_err(|_| {
+                Fault::retry(format!(
+                    "topic `{name}` is being unloaded, and the log has not confirmed its last \
+                     writes for {} s; try again",
+                    CALL_TIMEOUT.as_secs()
+                ))
+            })?;
+            found.map_err(|why| self.unavailable(name, why))
+        })
     }
 
     fn unavailable(&self, name: &TopicName, why: Unavailable<Fault>) -> Fault {
@@ -378,42 +390,44 @@ impl Topics {
 
     /// Initializes a branch's log with the messages that it shares with its source topic. Does
     /// nothing for other topics, or if already done.
-    pub async fn branch(&self, id: TopicId) -> Result<(), Fault> {
-        let view = self.deps.catalog.view();
-        let Some((name, topic)) =
-            view.topic_by_id(id).filter(|(_, record)| self.is_uninitialized_branch(record))
-        else {
-            return Ok(());
-        };
-        let Some(catalog::Branch { source, id: from, end }) = topic.branch_of.clone() else {
-            return Ok(());
-        };
-        if view.topic_by_id(from).is_none() {
-            tracing::warn!(
-                topic = %name,
-                %source,
-                "the source topic was deleted during branching; the branch gets only the messages \
-                 still in its log"
-            );
-        }
-        let log = self.deps.store.topic(id, topic.epoch);
-        log.set_persistence(self.deps.catalog.settings(&view, name, topic).persistence.value);
-        let deps = Arc::clone(&self.deps);
-        let (tx, rx) = oneshot::channel();
-        // Branching blocks on disk I/O.
-        let branch = move || {
-            let from = deps.store.topic(from, Epoch(0));
-            deps.store.branch(&from, &log, end, move |outcome| drop(tx.send(outcome)));
-        };
-        let branched = async {
-            let _ = tokio::task::spawn_blocking(branch).await;
-            rx.await
-        };
-        let timed_out =
-            |_| Fault::retry(format!("topic `{name}` is still being branched; try again"));
-        let branched = timeout(CALL_TIMEOUT, branched).await.map_err(timed_out)?;
-        branched.map_err(|_| Fault::retry("the log is closing; try again"))??;
-        Ok(())
+    pub fn branch(&self, id: TopicId) -> BoxFuture<'_, Result<(), Fault>> {
+        Box::pin(async move {
+            let view = self.deps.catalog.view();
+            let Some((name, topic)) =
+                view.topic_by_id(id).filter(|(_, record)| self.is_uninitialized_branch(record))
+            else {
+                return Ok(());
+            };
+            let Some(catalog::Branch { source, id: from, end }) = topic.branch_of.clone() else {
+                return Ok(());
+            };
+            if view.topic_by_id(from).is_none() {
+                tracing::warn!(
+                    topic = %name,
+                    %source,
+                    "the source topic was deleted during branching; the branch gets only the messages \
+                     still in its log"
+                );
+            }
+            let log = self.deps.store.topic(id, topic.epoch);
+            log.set_persistence(self.deps.catalog.settings(&view, name, topic).persistence.value);
+            let deps = Arc::clone(&self.deps);
+            let (tx, rx) = oneshot::channel();
+            // Branching blocks on disk I/O.
+            let branch = move || {
+                let from = deps.store.topic(from, Epoch(0));
+                deps.store.branch(&from, &log, end, move |outcome| drop(tx.send(outcome)));
+            };
+            let branched = async {
+                let _ = tokio::task::spawn_blocking(branch).await;
+                rx.await
+            };
+            let timed_out =
+                |_| Fault::retry(format!("topic `{name}` is still being branched; try again"));
+            let branched = timeout(CALL_TIMEOUT, branched).await.map_err(timed_out)?;
+            branched.map_err(|_| Fault::retry("the log is closing; try again"))??;
+            Ok(())
+        })
     }
 
     /// Returns the named topic, creating it if it does not exist and a template matches its name.
@@ -503,26 +517,28 @@ impl Topics {
 
     /// Starts the schedulers and loads the topics that have a backlog or dead letters, so that
     /// their metrics exist before any client connects.
-    pub async fn load_backlogged(self: &Arc<Topics>) {
-        let catalog = self.deps.catalog.view();
-        let node = self.deps.catalog.node();
-        for (index, (name, topic)) in catalog.topics().enumerate() {
-            if topic.owner == node {
-                schedules::sync_scheduler(self, topic);
-            }
-            if topic.delivery == Delivery::Reliable
-                && topic.owner == node
-                && (self.is_uninitialized_branch(topic) || self.has_backlog(name, topic))
-            {
-                // Ignore errors: a deleted topic or a stopping broker needs no metrics.
-                if let Ok(Some(handle)) = self.get_by_id(topic.id).await {
-                    handle.log_grew();
+    pub fn load_backlogged(self: &Arc<Topics>) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let catalog = self.deps.catalog.view();
+            let node = self.deps.catalog.node();
+            for (index, (name, topic)) in catalog.topics().enumerate() {
+                if topic.owner == node {
+                    schedules::sync_scheduler(self, topic);
+                }
+                if topic.delivery == Delivery::Reliable
+                    && topic.owner == node
+                    && (self.is_uninitialized_branch(topic) || self.has_backlog(name, topic))
+                {
+                    // Ignore errors: a deleted topic or a stopping broker needs no metrics.
+                    if let Ok(Some(handle)) = self.get_by_id(topic.id).await {
+                        handle.log_grew();
+                    }
+                }
+                if index % STARTUP_YIELD_INTERVAL == 0 {
+                    tokio::task::yield_now().await;
                 }
             }
-            if index % STARTUP_YIELD_INTERVAL == 0 {
-                tokio::task::yield_now().await;
-            }
-        }
+        })
     }
 
     /// Returns the topic's handle if it is loaded now.

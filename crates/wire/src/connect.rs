@@ -12,6 +12,7 @@ use rustls::CertificateError;
 use std::error::Error;
 use std::fmt;
 use std::io;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tonic::metadata::{Ascii, MetadataValue};
@@ -125,6 +126,15 @@ impl Default for Connector {
     }
 }
 
+/// A connection that is being opened.
+type Dialing = Pin<Box<dyn Future<Output = Result<transport::Channel, transport::Error>> + Send>>;
+
+/// Connects to `endpoint`. The future is boxed, so that the HTTP/2 client is compiled here and not
+/// in each crate that connects.
+fn dial(endpoint: Endpoint) -> Dialing {
+    Box::pin(async move { endpoint.connect().await })
+}
+
 impl Connector {
     /// Connects to `url`. An address without a scheme uses TLS if any credentials are set.
     ///
@@ -143,7 +153,7 @@ impl Connector {
     /// # Errors
     /// See [`ConnectError`].
     pub async fn connect_plain(&self, url: &str) -> Result<transport::Channel, ConnectError> {
-        self.endpoint(url)?.connect().await.map_err(|error| Cause::of(&error).into_error(url))
+        dial(self.endpoint(url)?).await.map_err(|error| Cause::of(&error).into_error(url))
     }
 
     /// Validates `url` and the credentials without connecting.

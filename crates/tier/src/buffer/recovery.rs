@@ -11,6 +11,7 @@ use super::{ValkeyBuffer, WriteBufferError};
 use crate::remote_store::RemoteStore;
 use bytes::Bytes;
 use danube_store::{LogRebuilder, RebuildError};
+use futures::future::BoxFuture;
 use futures::future::join_all;
 
 /// The result of connecting to every endpoint.
@@ -127,24 +128,26 @@ impl ValkeyBuffer {
 
     /// Fences a generation and plans its recovery. Returns `None` if the object store, which has
     /// the log up to `uploaded_end`, is known to have every acknowledged frame.
-    async fn fence_generation(
-        &self,
-        store: &RemoteStore,
-        keys: &ValkeyKeys,
+    fn fence_generation<'a>(
+        &'a self,
+        store: &'a RemoteStore,
+        keys: &'a ValkeyKeys,
         uploaded_end: u64,
-    ) -> Result<Option<FencedGeneration>, WriteBufferError> {
-        let mut connections = self.connect_all(keys).await;
-        let fenced = self.fence_primaries(&mut connections.servers, keys).await;
-        fence_sessions(store, keys.generation).await?;
-        // Read the record after fencing, so that no later session can begin unnoticed.
-        let session = newest_session(store, keys.generation).await?;
-        if session.is_some_and(|session| session.is_covered_by(uploaded_end)) {
-            return Ok(None);
-        }
-        fenced?;
-        let (servers, survey) = connections.survey(keys).await?;
-        let plan = survey.plan(self, session, uploaded_end)?;
-        Ok(Some(FencedGeneration { servers, survey, plan }))
+    ) -> BoxFuture<'a, Result<Option<FencedGeneration>, WriteBufferError>> {
+        Box::pin(async move {
+            let mut connections = self.connect_all(keys).await;
+            let fenced = self.fence_primaries(&mut connections.servers, keys).await;
+            fence_sessions(store, keys.generation).await?;
+            // Read the record after fencing, so that no later session can begin unnoticed.
+            let session = newest_session(store, keys.generation).await?;
+            if session.is_some_and(|session| session.is_covered_by(uploaded_end)) {
+                return Ok(None);
+            }
+            fenced?;
+            let (servers, survey) = connections.survey(keys).await?;
+            let plan = survey.plan(self, session, uploaded_end)?;
+            Ok(Some(FencedGeneration { servers, survey, plan }))
+        })
     }
 
     /// Returns the log sequence number after the last frame that any reachable server holds for

@@ -13,6 +13,7 @@ use danube_broker_access::push::PushPolicy;
 use danube_broker_node::CatalogClient;
 use danube_broker_topics::Topics;
 use danube_core::{SubscriptionId, TopicId};
+use futures::future::BoxFuture;
 use pusher::Pusher;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -20,40 +21,46 @@ use tokio_util::task::AbortOnDropHandle;
 
 /// Keeps one task running for each webhook of each partition that this broker owns. Dropping the
 /// future stops them all.
-pub async fn run(catalog: CatalogClient, topics: Arc<Topics>, policy: Arc<PushPolicy>) {
-    let pusher = Arc::new(Pusher::new(catalog.clone(), topics, policy));
-    let mut running: HashMap<TopicId, HashMap<SubscriptionId, AbortOnDropHandle<()>>> =
-        HashMap::new();
-    // Watch topic creations too: they do not notify the revision channel, and a partition that a
-    // producer creates inherits webhooks.
-    let mut revisions = catalog.watch();
-    let mut created = catalog.meta().watch_topics();
-    let mut view = catalog.view();
-    let mut affected: BTreeSet<TopicId> = view.topics().map(|(_, topic)| topic.id).collect();
-    loop {
-        for id in affected {
-            let mut before = running.remove(&id).unwrap_or_default();
-            let owned = view.topic_by_id(id).filter(|(_, topic)| topic.owner == catalog.node());
-            let Some((name, topic)) = owned else { continue };
-            for (subscription, record) in
-                topic.subscriptions.iter().filter(|(_, record)| record.webhook.is_some())
-            {
-                let task = before.remove(&record.id).unwrap_or_else(|| {
-                    AbortOnDropHandle::new(tokio::spawn(
-                        pusher.clone().run(name.clone(), subscription.clone()),
-                    ))
-                });
-                running.entry(id).or_default().insert(record.id, task);
+pub fn run(
+    catalog: CatalogClient,
+    topics: Arc<Topics>,
+    policy: Arc<PushPolicy>,
+) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let pusher = Arc::new(Pusher::new(catalog.clone(), topics, policy));
+        let mut running: HashMap<TopicId, HashMap<SubscriptionId, AbortOnDropHandle<()>>> =
+            HashMap::new();
+        // Watch topic creations too: they do not notify the revision channel, and a partition that a
+        // producer creates inherits webhooks.
+        let mut revisions = catalog.watch();
+        let mut created = catalog.meta().watch_topics();
+        let mut view = catalog.view();
+        let mut affected: BTreeSet<TopicId> = view.topics().map(|(_, topic)| topic.id).collect();
+        loop {
+            for id in affected {
+                let mut before = running.remove(&id).unwrap_or_default();
+                let owned = view.topic_by_id(id).filter(|(_, topic)| topic.owner == catalog.node());
+                let Some((name, topic)) = owned else { continue };
+                for (subscription, record) in
+                    topic.subscriptions.iter().filter(|(_, record)| record.webhook.is_some())
+                {
+                    let task = before.remove(&record.id).unwrap_or_else(|| {
+                        AbortOnDropHandle::new(tokio::spawn(
+                            pusher.clone().run(name.clone(), subscription.clone()),
+                        ))
+                    });
+                    running.entry(id).or_default().insert(record.id, task);
+                }
             }
+            let changed = tokio::select! {
+                changed = revisions.changed() => changed,
+                changed = created.changed() => changed,
+            };
+            if changed.is_err() {
+                return;
+            }
+            let before = std::mem::replace(&mut view, catalog.view());
+            affected = view.affected_since(&before);
         }
-        let changed = tokio::select! {
-            changed = revisions.changed() => changed,
-            changed = created.changed() => changed,
-        };
-        if changed.is_err() {
-            return;
-        }
-        let before = std::mem::replace(&mut view, catalog.view());
-        affected = view.affected_since(&before);
-    }
+    })
 }

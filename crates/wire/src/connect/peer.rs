@@ -22,7 +22,7 @@ impl Connector {
     /// # Errors
     /// See [`PeerConnectError`].
     pub async fn connect_to_peer(&self, url: &str) -> Result<Channel, PeerConnectError> {
-        self.connect_to_peer_by(url, |endpoint| async move { endpoint.connect().await }).await
+        self.connect_to_peer_by(url, super::dial).await
     }
 
     /// Like [`connect_to_peer`](Self::connect_to_peer), but `connect` opens the connection.
