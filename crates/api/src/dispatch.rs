@@ -5,10 +5,8 @@
 
 mod grpc;
 
-pub(crate) use grpc::{
-    adapter, decode_message, decode_response, grpc_method, scatter_gather, typed, unary,
-    unary_with_caller,
-};
+pub use grpc::decode_message;
+pub(crate) use grpc::decode_response;
 
 use bytes::Bytes;
 use danube_broker_access::AccessControl;
@@ -27,10 +25,10 @@ use tonic::Response;
 pub type CallFuture<'a, T> = BoxFuture<'a, Result<T, CallError>>;
 
 /// Decodes the response of the broker to which a call was forwarded.
-pub(crate) type DecodeReply<T> = fn(Response<Bytes>) -> Result<T, Fault>;
+pub type DecodeReply<T> = fn(Response<Bytes>) -> Result<T, Fault>;
 
 /// An RPC, with its row of the access table.
-pub(crate) struct Method {
+pub struct Method {
     service: &'static str,
     name: &'static str,
     access: Access,
@@ -38,7 +36,7 @@ pub(crate) struct Method {
 
 impl Method {
     /// A constant for a method that the access table lacks does not compile.
-    pub(crate) const fn of(service: &'static str, name: &'static str) -> Method {
+    pub const fn of(service: &'static str, name: &'static str) -> Method {
         Method { service, name, access: access::of_method(service, name) }
     }
 }
@@ -54,7 +52,7 @@ pub struct Dispatcher {
 impl Dispatcher {
     /// Handles a call on the broker that owns its topic, where `handler` runs once it is
     /// authorized.
-    pub(crate) async fn routed<R, T, F>(
+    pub async fn routed<R, T, F>(
         &self,
         method: &'static Method,
         context: &CallContext,
@@ -75,7 +73,7 @@ impl Dispatcher {
     }
 
     /// Authorizes a call, and runs `handler` on this broker.
-    pub(crate) async fn local<R, T, F>(
+    pub async fn local<R, T, F>(
         &self,
         method: &'static Method,
         context: &CallContext,
@@ -96,7 +94,7 @@ impl Dispatcher {
     /// Handles a call that covers all topics. `widen` adjusts the request, each broker responds for
     /// the topics that it owns, and `merge` combines the responses, the local one first. The local
     /// handler also reports on the topics of the brokers that do not respond.
-    pub(crate) async fn gathered<R, T, F>(
+    pub async fn gathered<R, T, F>(
         &self,
         method: &'static Method,
         context: &CallContext,

@@ -6,13 +6,12 @@
 // The print macros panic if stdout or stderr cannot be written.
 #![cfg_attr(not(test), warn(clippy::print_stdout, clippy::print_stderr))]
 
-pub mod admin;
 mod discovery;
-mod dispatch;
+pub mod dispatch;
 pub mod http;
 mod lazy_service;
 pub mod queues;
-mod replication_report;
+pub mod replication_report;
 mod retry_policy;
 pub mod rpc;
 pub mod schemas;
@@ -21,7 +20,6 @@ mod status;
 pub mod stream;
 pub mod tasks;
 
-pub use admin::ConfigFiles;
 pub use danube_broker_cluster::gateway::CallError;
 pub use dispatch::{CallFuture, Dispatcher};
 pub use services::Services;

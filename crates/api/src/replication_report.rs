@@ -8,7 +8,7 @@ use danube_wire::peer::{CopyReport, ReplicationReport};
 use danube_wire::proto::control::{ClusterReplication, LogCopy, ReplicaHost, ReplicatedLog};
 
 /// Describes replication in the whole cluster, for a caller who may manage it.
-pub(crate) fn cluster(view: &Catalog, reports: &ReplicationReports) -> ClusterReplication {
+pub fn cluster(view: &Catalog, reports: &ReplicationReports) -> ClusterReplication {
     let brokers = || view.brokers().map(|(node, _)| node).filter(|_| view.replicates());
     let host = |node: NodeId| {
         reports.get(&node).map(|report| ReplicaHost {
@@ -31,7 +31,7 @@ pub(crate) fn cluster(view: &Catalog, reports: &ReplicationReports) -> ClusterRe
 
 /// Describes the log of `owner`. Causes can name paths, and sizes include other tenants' topics, so
 /// both are left out unless `may_see_details`.
-pub(crate) fn log(
+pub fn log(
     view: &Catalog,
     owner: NodeId,
     report: Option<&ReplicationReport>,
@@ -62,11 +62,7 @@ pub(crate) fn log(
     }
 }
 
-pub(crate) fn redundancy(
-    view: &Catalog,
-    owner: NodeId,
-    report: Option<&ReplicationReport>,
-) -> Redundancy {
+pub fn redundancy(view: &Catalog, owner: NodeId, report: Option<&ReplicationReport>) -> Redundancy {
     let observed = report.map(|report| {
         let in_sync = report.copies.iter().filter(|copy| copy.is_in_sync);
         ObservedLog {

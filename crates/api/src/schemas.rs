@@ -4,7 +4,8 @@ mod native;
 
 pub use native::NativeSchemas;
 
-use crate::dispatch::{Dispatcher, adapter, typed, unary, unary_with_caller};
+use crate::dispatch::Dispatcher;
+use crate::{adapter, typed, unary, unary_with_caller};
 use danube_broker_registry::Schemas;
 use danube_broker_registry::{check, compatibility, delete, get, register, topic_config};
 use danube_wire::proto::danube_schema as proto;

@@ -67,7 +67,7 @@ impl BrokerStatus {
 
     /// Brings the health problems up to date for a probe or a scrape. If that takes longer than
     /// they can wait, a later request sees the result.
-    pub(crate) async fn refresh_health(&self) {
+    pub async fn refresh_health(&self) {
         self.health.refresh(PROBE_WAIT).await;
     }
 
@@ -118,7 +118,7 @@ impl BrokerStatus {
 
     /// Returns the current value of each metric series that `selectors` match, with its samples
     /// since `since`.
-    pub(crate) fn history(
+    pub fn history(
         &self,
         selectors: &[Selector],
         now: WallMs,
@@ -129,13 +129,13 @@ impl BrokerStatus {
 
     /// Describes a recent failure of the log's disk. It may be the first sign of a dying disk, and
     /// is usually over before any probe sees it.
-    pub(crate) fn recent_io_failure(&self) -> Option<String> {
+    pub fn recent_io_failure(&self) -> Option<String> {
         let age = self.store.since_io_failure().filter(|age| *age < IO_FAILURE_REPORTED_FOR)?;
         Some(format!("A write or sync of this broker's log failed {} s ago.", age.as_secs()))
     }
 
     /// Returns why the broker is not ready, or `None` if it is.
-    pub(crate) fn why_not_ready(&self) -> Option<String> {
+    pub fn why_not_ready(&self) -> Option<String> {
         if self.stopping.is_cancelled() {
             return Some("stopping".to_owned());
         }

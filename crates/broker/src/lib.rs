@@ -31,7 +31,7 @@ mod tests;
 pub use broker::Broker;
 pub use danube_broker_access::push::PushHost;
 pub use danube_broker_access::{BrowserGuard, Quota, SecurityOptions};
-pub use danube_broker_api::ConfigFiles;
+pub use danube_broker_admin::ConfigFiles;
 pub use danube_broker_cluster::{ClusterOptions, Recovery};
 pub use danube_broker_node::{Addresses, StorageOptions};
 pub use danube_broker_telemetry::logs::{LogLine, Logs};

@@ -4,7 +4,7 @@
 //! environment and flags. The options are fixed at startup, so all topics see the same settings.
 
 use danube_broker_access::{BrowserGuard, SecurityOptions};
-use danube_broker_api::ConfigFiles;
+use danube_broker_admin::ConfigFiles;
 use danube_broker_cluster::ClusterOptions;
 use danube_broker_node::StorageOptions;
 use danube_broker_telemetry::logs::Logs;

@@ -8,7 +8,7 @@ use danube_broker_access::AccessControl;
 use danube_broker_access::audit::Audit;
 use danube_broker_access::connections::Connections;
 use danube_broker_access::push::PushPolicy;
-use danube_broker_api::admin::{Admin, AdminDeps, AdminState};
+use danube_broker_admin::{Admin, AdminDeps, AdminState};
 use danube_broker_api::queues::{AttachedConsumers, QueueDeps, QueueService};
 use danube_broker_api::rpc::{Rpc, RpcDeps};
 use danube_broker_api::schemas::{NativeSchemas, Registry};

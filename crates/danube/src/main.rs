@@ -1,4 +1,5 @@
-//! The `danube` binary: broker, command-line clients, admin tool and benchmarks.
+//! The `danube` binary, and the commands that move messages: `produce`, `consume` and `bench`.
+//! The others are in `danube-commands`.
 //!
 //! Results go to stdout and everything else to stderr. A failed write to either never causes a
 //! panic.
@@ -6,49 +7,27 @@
 // The print macros panic when their stream cannot be written.
 #![warn(clippy::print_stdout, clippy::print_stderr)]
 
-// Declared first so that the other modules can use its macro.
-#[macro_use]
-mod stderr;
-
 mod bench;
-mod channel;
 mod compat;
-mod complete;
-mod config;
 mod consume;
 mod ctl;
-mod demo;
-mod doctor;
-mod failure;
-mod health;
-mod lakehouse;
-mod log_buffer;
-mod log_format;
-mod manual;
-mod mcp;
-mod memory;
 mod message;
-mod migrate;
-mod notify;
-mod output;
 mod produce;
 mod schema;
-mod secrets;
-mod security;
-mod signals;
-mod start;
-mod tier;
-mod traces;
-mod usage;
+#[cfg(test)]
+mod unlisted;
 mod version;
-mod wire;
-mod yaml;
 
 use clap::{CommandFactory, Parser, Subcommand};
-use failure::Failure;
+use danube_commands::failure::Failure;
+use danube_commands::{complete, demo, doctor, health, manual, mcp, memory, start, tier, usage};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::num::NonZero;
 use std::process::ExitCode;
+
+/// mimalloc is fast for many short-lived messages that are freed on other threads.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// A message broker: durable queues and streams, ready with one command
 #[derive(Debug, Parser)]
@@ -98,10 +77,10 @@ fn also_endpoint(address: clap::Arg) -> clap::Arg {
 }
 
 fn main() -> ExitCode {
-    complete::run_if_requested();
+    complete::run_if_requested(Cli::command);
     memory::disable_huge_pages();
     raise_open_file_limit();
-    let words = ctl::normalize_upstream_args(std::env::args_os());
+    let words = danube_commands::ctl::normalize_upstream_args(std::env::args_os());
     let cli = Cli::try_parse_from(&words)
         .unwrap_or_else(|error| usage::clean(error, &Cli::command(), &words).exit());
     match run_in_runtime(cli.command) {
@@ -144,18 +123,18 @@ fn raise_open_file_limit() {
 
 async fn run(command: Command) -> Result<(), Failure> {
     match command {
-        Command::Start(arguments) => start::run(*arguments).await,
+        Command::Start(arguments) => danube_commands::run_start(*arguments).await,
         Command::Produce(arguments) => produce::run(arguments).await,
         Command::Consume(arguments) => consume::run(arguments).await,
         Command::Ctl(arguments) => ctl::run(arguments).await,
-        Command::Demo(arguments) => demo::run(arguments).await,
+        Command::Demo(arguments) => danube_commands::run_demo(arguments).await,
         Command::Doctor(arguments) => doctor::run(&arguments),
-        Command::Tier(arguments) => tier::run(arguments).await,
+        Command::Tier(arguments) => danube_commands::run_tier(arguments).await,
         Command::Bench(arguments) => bench::run(arguments).await,
-        Command::Mcp(arguments) => mcp::run(arguments).await,
+        Command::Mcp(arguments) => danube_commands::run_mcp(arguments).await,
         Command::Completions(arguments) => manual::completions(&arguments),
         Command::Man(arguments) => manual::pages(&arguments, Cli::command()),
-        Command::Health(arguments) => health::run(arguments).await,
+        Command::Health(arguments) => danube_commands::run_health(arguments).await,
         Command::Version(arguments) => version::run(&arguments),
     }
 }

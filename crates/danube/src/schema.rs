@@ -2,11 +2,12 @@
 //!
 //! A payload that fails to decode is shown raw, never dropped.
 
-use crate::channel::{self, Target, call};
-use crate::failure::Failure;
-use crate::wire;
 use bytes::Bytes;
 use clap::builder::TypedValueParser;
+use danube_commands::channel::{self, Target, call};
+use danube_commands::eprint_line;
+use danube_commands::failure::Failure;
+use danube_commands::wire;
 use danube_core::{SubjectName, TopicName};
 use danube_ops::flags;
 use danube_schema::{AvroJson, SchemaType};

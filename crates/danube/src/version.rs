@@ -1,8 +1,8 @@
 //! `danube version`: prints the version and, with `--json`, build details and storage format
 //! versions. Unknown values are `null`.
 
-use crate::failure::Failure;
-use crate::output;
+use danube_commands::failure::Failure;
+use danube_commands::output;
 use serde_json::{Value, json};
 
 /// Print the version

@@ -9,7 +9,7 @@ use axum::http::{HeaderMap, HeaderValue};
 use danube_broker_access::AccessControl;
 use danube_broker_access::connections::ConnectionSlots;
 use danube_broker_access::guard::{CallContext, is_authenticated};
-use danube_broker_api::admin::Admin;
+use danube_broker_admin::Admin;
 use danube_broker_api::queues::{Operation, QueueService};
 use danube_broker_api::schemas::{NativeSchemas, Registry};
 use danube_broker_api::tasks::TaskService;

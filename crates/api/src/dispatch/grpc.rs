@@ -7,7 +7,7 @@ use danube_wire::unary::Message;
 use tonic::Response;
 
 /// Decodes another broker's response, and drops its headers.
-pub(crate) fn decode_message<T: Message + Default>(response: Response<Bytes>) -> Result<T, Fault> {
+pub fn decode_message<T: Message + Default>(response: Response<Bytes>) -> Result<T, Fault> {
     decode_response(response).map(Response::into_inner)
 }
 
@@ -25,6 +25,7 @@ pub(crate) fn decode_response<T: Message + Default>(
 ///
 /// The body is a separate function without lifetime bounds, because the compiler repeats its costly
 /// `Send` check for each distinct set of bounds.
+#[macro_export]
 macro_rules! grpc_method {
     (
         $method:ident, $request:ty => $reply:ty,
@@ -49,25 +50,25 @@ macro_rules! grpc_method {
         }
     };
 }
-pub(crate) use grpc_method;
 
 /// Defines a method whose handler takes the service's dependencies, or their field `$part`, and the
 /// request. The call is routed to the broker that owns its topic, and is authorized there.
+#[macro_export]
 macro_rules! unary {
     ($service:literal, $method:ident, $part:ident: $call:path, $request:ty => $reply:ty) => {
-        crate::dispatch::unary!(@define $service, $method, $request => $reply,
+        $crate::unary!(@define $service, $method, $request => $reply,
             |this| |_, request| $call(&this.deps.$part, request));
     };
     ($service:literal, $method:ident, $call:path, $request:ty => $reply:ty) => {
-        crate::dispatch::unary!(@define $service, $method, $request => $reply,
+        $crate::unary!(@define $service, $method, $request => $reply,
             |this| |_, request| $call(&this.deps, request));
     };
     (
         @define $service:literal, $method:ident, $request:ty => $reply:ty,
         |$this:ident| $handler:expr
     ) => {
-        crate::dispatch::grpc_method!($method, $request => $reply, |$this, context, request| {
-            use crate::dispatch::{Method, decode_message};
+        $crate::grpc_method!($method, $request => $reply, |$this, context, request| {
+            use $crate::dispatch::{Method, decode_message};
             const METHOD: Method = Method::of($service, stringify!($method));
             let reply =
                 $this.dispatcher.routed(&METHOD, &context, request, decode_message, $handler);
@@ -75,30 +76,30 @@ macro_rules! unary {
         });
     };
 }
-pub(crate) use unary;
 
 /// Like [`unary`], but the handler also takes the caller, to audit or to filter the response.
+#[macro_export]
 macro_rules! unary_with_caller {
     ($service:literal, $method:ident, $part:ident: $call:path, $request:ty => $reply:ty) => {
-        crate::dispatch::unary!(@define $service, $method, $request => $reply,
+        $crate::unary!(@define $service, $method, $request => $reply,
             |this| |caller, request| $call(&this.deps.$part, caller, request));
     };
     ($service:literal, $method:ident, $call:path, $request:ty => $reply:ty) => {
-        crate::dispatch::unary!(@define $service, $method, $request => $reply,
+        $crate::unary!(@define $service, $method, $request => $reply,
             |this| |caller, request| $call(&this.deps, caller, request));
     };
 }
-pub(crate) use unary_with_caller;
 
 /// Like [`unary_with_caller`], for an RPC that is [gathered](super::Dispatcher::gathered) from all
 /// brokers. A request that `$is_local` accepts is handled by this broker alone.
+#[macro_export]
 macro_rules! scatter_gather {
     (
         $service:literal, $method:ident, $call:path, $request:ty => $reply:ty,
         $widen:expr, $merge:expr $(, unless $is_local:path)?
     ) => {
-        crate::dispatch::grpc_method!($method, $request => $reply, |this, context, request| {
-            use crate::dispatch::Method;
+        $crate::grpc_method!($method, $request => $reply, |this, context, request| {
+            use $crate::dispatch::Method;
             const METHOD: Method = Method::of($service, stringify!($method));
             let handler = |caller, request| $call(&this.deps, caller, request);
             let reply = if false $(|| $is_local(&request))? {
@@ -110,10 +111,10 @@ macro_rules! scatter_gather {
         });
     };
 }
-pub(crate) use scatter_gather;
 
 /// Defines an inherent method that other protocols call without gRPC. It is routed, authorized and
 /// counted as the RPC of the same name, which [`adapter`] then defines.
+#[macro_export]
 macro_rules! typed {
     (
         $service:literal, $method:ident, $request:ty => $reply:ty,
@@ -124,8 +125,8 @@ macro_rules! typed {
             &'a self,
             context: &'a danube_broker_access::guard::CallContext,
             request: $request,
-        ) -> crate::CallFuture<'a, $reply> {
-            use crate::dispatch::{Method, decode_message};
+        ) -> $crate::CallFuture<'a, $reply> {
+            use $crate::dispatch::{Method, decode_message};
             const METHOD: Method = Method::of($service, stringify!($method));
             let $deps = &self.deps;
             let handler = move |$caller, $message| $call;
@@ -133,14 +134,13 @@ macro_rules! typed {
         }
     };
 }
-pub(crate) use typed;
 
 /// Defines a trait method that calls the inherent method of the same name.
+#[macro_export]
 macro_rules! adapter {
     ($method:ident, $request:ty => $reply:ty) => {
-        crate::dispatch::grpc_method!($method, $request => $reply, |this, context, request| {
+        $crate::grpc_method!($method, $request => $reply, |this, context, request| {
             Ok(tonic::Response::new(this.$method(&context, request).await?))
         });
     };
 }
-pub(crate) use adapter;

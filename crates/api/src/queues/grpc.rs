@@ -1,7 +1,7 @@
 //! Serves the [`QueueService`] as the gRPC service `danube.queue.v1.Queues`.
 
 use super::{Operation, QueueService, export, wire};
-use crate::dispatch::{adapter, grpc_method, unary, unary_with_caller};
+use crate::{adapter, grpc_method, unary, unary_with_caller};
 use danube_wire::proto::queue as proto;
 use danube_wire::proto::queue::queues_server::Queues;
 use danube_wire::status::to_status;

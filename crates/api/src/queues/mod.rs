@@ -32,7 +32,8 @@ pub use types::{
     Settled, Settlement, Stored,
 };
 
-use crate::dispatch::{CallFuture, Dispatcher, Method, typed};
+use crate::dispatch::{CallFuture, Dispatcher, Method};
+use crate::typed;
 use danube_broker_access::guard::CallContext;
 use danube_core::Fault;
 use danube_wire::proto::queue as proto;

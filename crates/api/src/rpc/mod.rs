@@ -20,7 +20,8 @@ mod subscribe;
 mod topic_lookup;
 mod topic_partitions;
 
-use crate::dispatch::{Dispatcher, Method, decode_response, grpc_method, unary, unary_with_caller};
+use crate::dispatch::{Dispatcher, Method, decode_response};
+use crate::{grpc_method, unary, unary_with_caller};
 use danube_broker_access::guard::{CallContext, Caller};
 use danube_broker_cluster::gateway::CallError;
 use danube_broker_cluster::gateway::relay::{RoutedMessages, is_served_elsewhere, relay};

@@ -1,6 +1,7 @@
 //! The service `danube.stream.v1.Schemas`, from which native clients fetch schemas.
 
-use crate::dispatch::{Dispatcher, adapter, typed};
+use crate::dispatch::Dispatcher;
+use crate::{adapter, typed};
 use danube_broker_registry::native::get;
 use danube_wire::proto::stream as proto;
 use danube_wire::proto::stream::schemas_server::Schemas;

@@ -12,7 +12,8 @@ mod results;
 mod row;
 mod schedule;
 
-use crate::dispatch::{CallFuture, Dispatcher, Method, adapter, typed, unary};
+use crate::dispatch::{CallFuture, Dispatcher, Method};
+use crate::{adapter, typed, unary};
 use danube_broker_access::guard::CallContext;
 use danube_wire::proto::task as proto;
 use danube_wire::proto::task::tasks_server::{Tasks, TasksServer};

@@ -1,7 +1,8 @@
 //! Tracks and deletes the topics and schema subjects that a benchmark created. Only names that the
 //! run generated are deleted, and a failed deletion is only a warning.
 
-use crate::channel::call;
+use danube_commands::channel::call;
+use danube_commands::eprint_line;
 use danube_core::TopicName;
 use danube_ops::{OpError, Session};
 use danube_wire::proto::danube_admin::TopicRequest;

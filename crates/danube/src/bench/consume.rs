@@ -7,7 +7,7 @@ use super::load::{Load, RunLimit, Subject, unique_name};
 use super::process::UsageMeter;
 use super::producer::open_producers;
 use super::report::{Latencies, Progress, Report};
-use crate::failure::Failure;
+use danube_commands::failure::Failure;
 use std::sync::Arc;
 use std::time::Instant;
 

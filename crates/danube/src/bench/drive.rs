@@ -7,7 +7,7 @@ use super::load::{Load, RunLimit};
 use super::producer::BenchProducer;
 use super::report::{Latencies, Progress};
 use super::source::PayloadSource;
-use crate::failure::Failure;
+use danube_commands::failure::Failure;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::task::JoinSet;

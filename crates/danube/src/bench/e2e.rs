@@ -12,7 +12,7 @@ use super::process::UsageMeter;
 use super::producer::{BenchProducer, open_producers};
 use super::report::{Latencies, Progress, Report};
 use super::source::{DeliveryTracker, PayloadSource, STAMP_LEN, stamp};
-use crate::failure::Failure;
+use danube_commands::failure::Failure;
 use danube_ops::flags::{self, Unit};
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -10,7 +10,7 @@ use super::process::UsageMeter;
 use super::producer::open_producers;
 use super::report::{Latencies, Progress, Report};
 use super::source::PayloadSource;
-use crate::failure::Failure;
+use danube_commands::failure::Failure;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};

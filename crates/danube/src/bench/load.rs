@@ -2,11 +2,11 @@
 
 use super::cleanup::CreatedResources;
 use super::process;
-use crate::channel::{self, Broker};
-use crate::failure::Failure;
 use crate::message::unix_ms;
-use crate::output::Format;
-use crate::wire::Wire;
+use danube_commands::channel::{self, Broker};
+use danube_commands::failure::Failure;
+use danube_commands::output::Format;
+use danube_commands::wire::Wire;
 use danube_core::{Intent, TopicName};
 use danube_ops::Session;
 use danube_ops::args::topic_name;

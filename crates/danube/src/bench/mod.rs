@@ -27,8 +27,8 @@ mod suite;
 mod topics;
 mod unary_producer;
 
-use crate::failure::Failure;
-use crate::signals::Signals;
+use danube_commands::failure::Failure;
+use danube_commands::signals::Signals;
 use load::Subject;
 
 /// Run benchmarks

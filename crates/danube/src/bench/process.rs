@@ -1,6 +1,6 @@
 //! CPU time and memory of another process, from `/proc`.
 
-use crate::failure::Failure;
+use danube_commands::failure::Failure;
 use serde_json::{Value, json};
 use std::net::{IpAddr, Ipv4Addr};
 

@@ -7,8 +7,8 @@ use super::process::UsageMeter;
 use super::producer::open_producers;
 use super::report::{Progress, Report};
 use super::{schema, topics};
-use crate::failure::Failure;
-use crate::output;
+use danube_commands::failure::Failure;
+use danube_commands::output;
 use serde_json::json;
 use std::sync::Arc;
 

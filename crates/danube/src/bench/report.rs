@@ -1,8 +1,8 @@
 //! Benchmark reports, latency histograms and the progress display.
 
 use super::process::Usage;
-use crate::failure::Failure;
-use crate::output::{self, Format};
+use danube_commands::failure::Failure;
+use danube_commands::output::{self, Format};
 use hdrhistogram::Histogram;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use serde_json::{Value, json};

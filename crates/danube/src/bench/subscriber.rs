@@ -1,7 +1,7 @@
 //! A benchmark consumer on the compatible API, using the generated gRPC client.
 
-use crate::channel::{self, Target, call};
-use crate::failure::Failure;
+use danube_commands::channel::{self, Target, call};
+use danube_commands::failure::Failure;
 use danube_wire::proto::danube as proto;
 use proto::consumer_service_client::ConsumerServiceClient;
 use std::time::{Duration, Instant};

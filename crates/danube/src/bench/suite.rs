@@ -6,9 +6,10 @@
 use super::load::{Load, RunLength, Subject};
 use super::report::Report;
 use super::{consume, e2e, echo, fanout, publish, queue, topics};
-use crate::failure::Failure;
-use crate::output::{self, Format};
-use crate::wire::Wire;
+use danube_commands::eprint_line;
+use danube_commands::failure::Failure;
+use danube_commands::output::{self, Format};
+use danube_commands::wire::Wire;
 use danube_ops::flags;
 use serde_json::{Value, json};
 use std::fmt::Write;

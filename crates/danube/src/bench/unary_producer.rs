@@ -1,10 +1,10 @@
 //! A benchmark producer on the compatible API, with one unary RPC per message.
 
 use super::load::Load;
-use crate::channel::{self, call};
-use crate::failure::Failure;
 use crate::message::{SchemaTag, unix_ms};
 use bytes::Bytes;
+use danube_commands::channel::{self, call};
+use danube_commands::failure::Failure;
 use danube_wire::connect::Channel;
 use danube_wire::proto::danube as proto;
 use proto::producer_service_client::ProducerServiceClient;

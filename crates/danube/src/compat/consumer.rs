@@ -5,8 +5,8 @@
 
 use super::route::{Cluster, Route};
 use super::{GROWTH_CHECK_INTERVAL, RETRIES_MAX, backoff, with_retries};
-use crate::channel::{self, call};
-use crate::failure::Failure;
+use danube_commands::channel::{self, call};
+use danube_commands::failure::Failure;
 use danube_wire::proto::danube as proto;
 use proto::consumer_service_client::ConsumerServiceClient;
 use std::collections::BTreeSet;

@@ -15,7 +15,7 @@ pub use consumer::{Consumer, ConsumerSpec, Received, SubscriptionType};
 pub use producer::{Producer, ProducerSpec};
 pub use route::Cluster;
 
-use crate::channel;
+use danube_commands::channel;
 use std::future::Future;
 use std::time::Duration;
 use tonic::Status;

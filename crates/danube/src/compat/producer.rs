@@ -2,9 +2,9 @@
 
 use super::route::{Cluster, Route};
 use super::{GROWTH_CHECK_INTERVAL, RETRIES_MAX, backoff, with_retries};
-use crate::channel::{self, call};
-use crate::failure::Failure;
 use crate::message::{Message, SchemaTag, unix_ms};
+use danube_commands::channel::{self, call};
+use danube_commands::failure::Failure;
 use danube_core::ids::partition_of;
 use danube_wire::proto::danube as proto;
 use proto::producer_service_client::ProducerServiceClient;

@@ -2,8 +2,8 @@
 //!
 //! A failed lookup falls back to the service address, whose broker may create the topic.
 
-use crate::channel::{self, Target};
-use crate::failure::Failure;
+use danube_commands::channel::{self, Target};
+use danube_commands::failure::Failure;
 use danube_wire::connect::{Channel, Credentials};
 use danube_wire::proto::danube as proto;
 use proto::discovery_client::DiscoveryClient;

@@ -8,14 +8,15 @@ mod print;
 mod reader;
 mod source;
 
-use crate::channel::{Broker, unique_client_name};
 use crate::compat::SubscriptionType;
-use crate::failure::Failure;
-use crate::output::{self, Format};
 use crate::produce::plural;
 use crate::schema::{AvroArguments, Decoder};
-use crate::signals::Signals;
-use crate::wire::Wire;
+use danube_commands::channel::{Broker, unique_client_name};
+use danube_commands::eprint_line;
+use danube_commands::failure::Failure;
+use danube_commands::output::{self, Format};
+use danube_commands::signals::Signals;
+use danube_commands::wire::Wire;
 use danube_core::{Position, SubscriptionName};
 use danube_ops::args::{topic_name, topic_pattern};
 use danube_ops::flags;
@@ -96,15 +97,13 @@ pub struct Arguments {
     no_ack: bool,
     /// Nack each message with this reason; it is redelivered according to the subscription's
     /// failure policy
-    #[
-        arg(
-            long,
-            value_name = "REASON",
-            num_args = 0..=1,
-            default_missing_value = REASON_DEFAULT,
-            conflicts_with = "no_ack"
-        )
-    ]
+    #[arg(
+        long,
+        value_name = "REASON",
+        num_args = 0..=1,
+        default_missing_value = REASON_DEFAULT,
+        conflicts_with = "no_ack"
+    )]
     nack: Option<String>,
     /// Print raw payloads instead of decoding Avro and Protobuf
     #[arg(long)]

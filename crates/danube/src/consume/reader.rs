@@ -4,9 +4,9 @@
 //! broker or a separate admin port, the partition is polled instead. Its messages are returned once
 //! and in order.
 
-use crate::channel::{self, Target, call};
 use crate::compat::GROWTH_CHECK_INTERVAL;
-use crate::failure::Failure;
+use danube_commands::channel::{self, Target, call};
+use danube_commands::failure::Failure;
 use danube_core::{Offset, Position};
 use danube_wire::proto::control::control_client::ControlClient;
 use danube_wire::proto::control::{DescribeTopicRequest, PeekMessagesRequest, PeekedMessage};

@@ -7,10 +7,11 @@
 use super::Arguments;
 use super::print::PrintableMessage;
 use super::reader::LogReader;
-use crate::channel::Target;
 use crate::compat::{self, Cluster, ConsumerSpec, SubscriptionType};
-use crate::failure::Failure;
-use crate::wire::{self, Wire};
+use danube_commands::channel::Target;
+use danube_commands::eprint_line;
+use danube_commands::failure::Failure;
+use danube_commands::wire::{self, Wire};
 use danube_core::{Offset, Position, SubscriptionName, TopicPattern, WallMs};
 use danube_sdk::Ack;
 use danube_wire::proto::control::PeekedMessage;

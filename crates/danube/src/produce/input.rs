@@ -3,9 +3,10 @@
 //! A text or file is fully encoded before anything is sent. Stdin is streamed with bounded memory.
 
 use super::documents;
-use crate::failure::Failure;
 use crate::schema::Codec;
 use bytes::Bytes;
+use danube_commands::eprint_line;
+use danube_commands::failure::Failure;
 use std::collections::VecDeque;
 use std::io::{BufRead, BufReader, IsTerminal, Read};
 use std::path::PathBuf;

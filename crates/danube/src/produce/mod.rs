@@ -7,12 +7,13 @@ mod documents;
 mod input;
 mod publisher;
 
-use crate::channel::{Broker, unique_client_name};
-use crate::failure::{Exit, Failure};
 use crate::message::{Message, SchemaTag};
-use crate::output::{self, Format};
 use crate::schema::SchemaArguments;
-use crate::wire::Wire;
+use danube_commands::channel::{Broker, unique_client_name};
+use danube_commands::eprint_line;
+use danube_commands::failure::{Exit, Failure};
+use danube_commands::output::{self, Format};
+use danube_commands::wire::Wire;
 use danube_ops::args::topic_name;
 use danube_ops::attributes;
 use danube_ops::flags::{self, Unit};
@@ -54,15 +55,13 @@ pub struct Arguments {
     #[command(flatten)]
     schema: SchemaArguments,
     /// Attribute, such as `source=app-1`; repeatable. A comma starts another
-    #[
-        arg(
-            short,
-            long,
-            alias = "attribute",
-            value_name = "KEY=VALUE,…",
-            value_parser = parse_attributes
-        )
-    ]
+    #[arg(
+        short,
+        long,
+        alias = "attribute",
+        value_name = "KEY=VALUE,…",
+        value_parser = parse_attributes
+    )]
     attributes: Vec<BTreeMap<String, String>>,
     /// The routing key: messages with the same key go to one partition, in order
     #[arg(short, long, value_name = "KEY")]
@@ -71,15 +70,13 @@ pub struct Arguments {
     #[arg(short, long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=10_000))]
     partitions: Option<u32>,
     /// How many times to publish the text or file [default: once]
-    #[
-        arg(
-            short,
-            long,
-            value_name = "N",
-            requires = "content",
-            value_parser = clap::value_parser!(u64).range(1..)
-        )
-    ]
+    #[arg(
+        short,
+        long,
+        value_name = "N",
+        requires = "content",
+        value_parser = clap::value_parser!(u64).range(1..)
+    )]
     count: Option<u64>,
     /// Pause between two messages, in milliseconds [default: 500; none for standard input]
     #[arg(

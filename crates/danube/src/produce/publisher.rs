@@ -1,11 +1,12 @@
 //! A producer for either client protocol that reports acknowledgements in send order.
 
 use super::Arguments;
-use crate::channel::Target;
 use crate::compat::{self, Cluster, ProducerSpec};
-use crate::failure::Failure;
 use crate::message::{Message, SchemaTag};
-use crate::wire::{self, Wire};
+use danube_commands::channel::Target;
+use danube_commands::eprint_line;
+use danube_commands::failure::Failure;
+use danube_commands::wire::{self, Wire};
 use danube_core::TopicName;
 use danube_sdk::{NewMessage, Receipt, SchemaChoice};
 use futures::FutureExt;

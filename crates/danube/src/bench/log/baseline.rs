@@ -1,7 +1,7 @@
 //! Raw disk baselines that the log is compared with.
 
 use super::io;
-use crate::failure::Failure;
+use danube_commands::failure::Failure;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};

@@ -3,9 +3,9 @@
 
 use super::report::{Row, Target};
 use super::{Scale, Scratch, announce, close, open};
-use crate::failure::Failure;
-use crate::output;
 use bytes::Bytes;
+use danube_commands::failure::Failure;
+use danube_commands::output;
 use danube_core::delivery::progress::{ProgressRecord, ProgressStep};
 use danube_core::{Epoch, Offset, SubscriptionId, TopicId, WalSyncMode};
 use serde_json::{Value, json};

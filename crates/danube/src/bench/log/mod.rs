@@ -10,9 +10,10 @@ mod segments;
 mod stream;
 mod sync;
 
-use crate::failure::Failure;
-use crate::output::Format;
 use clap::ValueEnum;
+use danube_commands::eprint_line;
+use danube_commands::failure::Failure;
+use danube_commands::output::Format;
 use danube_core::Incarnation;
 use danube_ops::flags;
 use danube_store::{Store, StoreOptions};

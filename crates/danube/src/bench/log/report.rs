@@ -1,7 +1,7 @@
 //! The report of `danube bench log`, as a table or JSON.
 
-use crate::failure::Failure;
-use crate::output::{self, Format};
+use danube_commands::failure::Failure;
+use danube_commands::output::{self, Format};
 use danube_ops::view::Table;
 use serde_json::{Value, json};
 

@@ -2,8 +2,8 @@
 
 use super::report::{Row, Target};
 use super::{Scale, Scratch, announce, close};
-use crate::failure::Failure;
 use bytes::Bytes;
+use danube_commands::failure::Failure;
 use danube_core::{Epoch, Incarnation, TopicId, WalSyncMode};
 use danube_store::{Store, StoreOptions, TopicLog};
 use std::path::Path;

@@ -2,8 +2,8 @@
 
 use super::report::{Row, Target};
 use super::{Scale, Scratch, announce, baseline, close, median, open};
-use crate::failure::Failure;
 use bytes::Bytes;
+use danube_commands::failure::Failure;
 use danube_core::{Epoch, Offset, TopicId, WalSyncMode};
 use danube_store::{ReadBatch, ReadLimit, Store, TopicLog};
 use std::path::Path;

@@ -3,8 +3,8 @@
 use super::baseline::BareSync;
 use super::report::{Row, Target};
 use super::{Scale, Scratch, announce, close, median, open};
-use crate::failure::Failure;
 use bytes::Bytes;
+use danube_commands::failure::Failure;
 use danube_core::{Epoch, TopicId, WalSyncMode};
 use danube_store::{Store, TopicLog};
 use std::sync::Arc;

@@ -1,0 +1,93 @@
+//! Admin RPCs that configure local WAL retention and export the broker's startup configuration.
+//! Settings omitted from a request keep their values.
+
+use crate::deps::AdminDeps;
+use danube_broker_access::guard::Caller;
+use danube_catalog::Wal;
+use danube_catalog::change::ConfigureWal;
+use danube_core::Fault;
+use danube_wire::proto::danube_admin as proto;
+use serde_json::json;
+use std::sync::Arc;
+
+pub(super) async fn wal(
+    deps: &Arc<AdminDeps>,
+    caller: Caller,
+    request: proto::ConfigureWalRetentionRequest,
+) -> Result<proto::ConfigureWalRetentionResponse, Fault> {
+    let view = deps.catalog.view();
+    let current = view.wal();
+    let next =
+        |given: Option<u64>, current: Option<u64>| given.or(current).filter(|value| *value > 0);
+    let retained =
+        |given, current: Option<u64>| next(given, current.filter(|_| !request.clear_retention));
+    let set = Wal {
+        retention_time_minutes: retained(
+            request.retention_time_minutes,
+            current.retention_time_minutes,
+        ),
+        retention_size_mb: retained(request.retention_size_mb, current.retention_size_mb),
+        check_interval_minutes: retained(
+            request.check_interval_minutes,
+            current.check_interval_minutes,
+        ),
+        rotate_max_bytes: next(request.rotate_max_bytes, current.rotate_max_bytes),
+        rotate_max_hours: next(request.rotate_max_hours, current.rotate_max_hours),
+        flush_interval_ms: next(request.flush_interval_ms, current.flush_interval_ms),
+        flush_max_batch_bytes: next(request.flush_max_batch_bytes, current.flush_max_batch_bytes),
+    };
+    if set != current {
+        deps.access.commit_and_wait_as(ConfigureWal { set }, &caller).await?;
+    }
+    let mut summary = json!(set);
+    if !view.has_remote_logs() && set.retention_time_minutes.or(set.retention_size_mb).is_some() {
+        summary["note"] = json!(
+            "local retention removes only data that is in remote storage, and none is configured; \
+             set message retention per topic: danube ctl topics configure TOPIC --retention-time \
+             7d"
+        );
+    }
+    if request.cache_capacity.is_some() {
+        summary["cache_capacity"] =
+            json!("ignored: all topics share one cache, sized by storage.cache_bytes");
+    }
+    Ok(proto::ConfigureWalRetentionResponse { success: true, message: summary.to_string() })
+}
+
+pub(super) async fn export(
+    deps: &AdminDeps,
+    request: proto::ExportClusterConfigRequest,
+) -> Result<proto::ExportClusterConfigResponse, Fault> {
+    let own = deps.catalog.node().0;
+    if let Some(other) = request.broker_id.filter(|requested| *requested != own) {
+        return Err(Fault::precondition(format!(
+            "this is broker {own}, and only broker {other} can report its own configuration; \
+             connect to it with --endpoint; danube ctl brokers list shows the addresses"
+        )));
+    }
+    let Some(files) = &deps.config_files else {
+        return Err(Fault::precondition(
+            "this broker is embedded in a program and has no configuration file",
+        ));
+    };
+    let (format, content) = match request.format.to_ascii_lowercase().as_str() {
+        "" | "yaml" | "yml" => ("yaml", &files.yaml),
+        "json" => ("json", &files.json),
+        other => {
+            let other = other.escape_debug();
+            return Err(Fault::invalid(format!("unknown format `{other}`; expected yaml or json")));
+        }
+    };
+    Ok(proto::ExportClusterConfigResponse {
+        success: true,
+        format: format.to_owned(),
+        content: content.clone(),
+    })
+}
+
+/// A broker's configuration, rendered as configuration files with secrets removed.
+#[derive(Debug, Clone)]
+pub struct ConfigFiles {
+    pub yaml: String,
+    pub json: String,
+}

@@ -1,0 +1,58 @@
+//! Deletes a topic with all its partitions, subscriptions and messages. Its dead-letter topic is
+//! deleted too only if empty, because it may hold the only copy of a message.
+
+use crate::deps::AdminDeps;
+use danube_broker_access::guard::Caller;
+use danube_catalog::Catalog;
+use danube_catalog::change::DeleteTopic;
+use danube_core::{Fault, TopicName};
+use danube_wire::proto::danube_admin as proto;
+use std::sync::Arc;
+
+/// Dead-letter topics that are remembered after they were deleted along with their topic.
+const REMEMBERED_MAX: usize = 100_000;
+
+pub(super) async fn call(
+    deps: &Arc<AdminDeps>,
+    caller: Caller,
+    request: proto::TopicRequest,
+) -> Result<proto::TopicResponse, Fault> {
+    let name = TopicName::parse(&request.name)?;
+    if was_deleted_with_source(deps, &name) {
+        return Ok(proto::TopicResponse { success: true });
+    }
+    let dlq = dedicated_dead_letter_topic(&deps.catalog.view(), &name);
+    let change = DeleteTopic { name: name.clone() };
+    // After the commit the topic cannot be loaded again, and its owner unloads it.
+    deps.access.commit_and_wait_as(change, &caller).await?;
+    tracing::info!(topic = %name, "topic deleted");
+    if let Some(dlq) = dlq
+        && deps.topics.remove_if_empty(&dlq, caller.attribution("")).await?
+    {
+        tracing::info!(topic = %dlq, "deleted the empty dead-letter topic");
+        let mut deleted = deps.state.deleted_with_source.lock();
+        if deleted.len() == REMEMBERED_MAX {
+            deleted.pop_front();
+        }
+        deleted.push_back(dlq);
+    }
+    Ok(proto::TopicResponse { success: true })
+}
+
+/// Returns true, once, for a dead-letter topic that was deleted along with its source topic. The
+/// first release kept such topics, so scripts written for it delete both in turn.
+fn was_deleted_with_source(deps: &AdminDeps, name: &TopicName) -> bool {
+    if !name.is_dead_letter() || !deps.catalog.view().partitions(name).is_empty() {
+        return false;
+    }
+    let mut deleted = deps.state.deleted_with_source.lock();
+    let at = deleted.iter().rposition(|entry| entry == name);
+    at.and_then(|at| deleted.remove(at)).is_some()
+}
+
+/// Returns the topic's dedicated dead-letter topic, or `None` if it has none or uses a custom one.
+fn dedicated_dead_letter_topic(view: &Catalog, name: &TopicName) -> Option<TopicName> {
+    let partitions = view.partitions(name);
+    let first = view.topic(partitions.first()?)?;
+    first.dead_letter_topic(name).filter(|dlq| name.dead_letter().is_ok_and(|own| own == *dlq))
+}

@@ -1,0 +1,310 @@
+//! Finds the problems that need an operator's attention in topics: damage, blocked messages,
+//! backlogs without consumers, parked tasks and pending dead letters.
+//!
+//! To bound the cost, only a limited number of topics whose gauges suggest a problem are queried.
+
+use super::PartitionSnapshot;
+use crate::deps::AdminDeps;
+use danube_broker_topics::topic::{SubscriptionDescription, TopicGaugeSnapshot};
+use danube_catalog::ProblemKind;
+use danube_core::Intent;
+use danube_core::delivery::FailingMessage;
+use danube_wire::proto::control::Attention;
+use futures::future::join_all;
+use std::cmp::Reverse;
+use std::sync::Arc;
+
+/// Maximum number of attention items in a response.
+const ATTENTION_ITEMS_MAX: usize = 50;
+/// Number of failed delivery attempts from which a message is reported.
+const ATTEMPTS_MIN: u32 = 3;
+
+/// Adds the problems of `parts` to `items`. Returns the most urgent items and the total count
+/// before truncation.
+pub(super) async fn collect(
+    deps: &Arc<AdminDeps>,
+    parts: &[PartitionSnapshot<'_>],
+    mut items: Vec<Attention>,
+) -> (Vec<Attention>, u64) {
+    let mut suspects: Vec<&PartitionSnapshot<'_>> = Vec::new();
+    for part in parts {
+        if let Some(damage) = part.log.as_ref().and_then(danube_store::TopicLog::damage) {
+            items.push(attention_item(
+                "damaged",
+                part,
+                &damage.to_string(),
+                part.gauges.sums.backlog,
+            ));
+        }
+        match part.pending_dead_letters() {
+            0 => {}
+            count => {
+                items.push(attention_item("dead_letters", part, &dead_letters_text(count), count))
+            }
+        }
+        items.extend(parked_tasks(part));
+        if problem_score(&part.gauges) > 0 {
+            suspects.push(part);
+        }
+    }
+    suspects.sort_by_key(|part| Reverse((problem_score(&part.gauges), part.gauges.sums.backlog)));
+    let rest = suspects.split_off(suspects.len().min(ATTENTION_ITEMS_MAX));
+    let certain = rest.iter().filter(|part| problem_score(&part.gauges) > 1).count();
+    for found in join_all(suspects.into_iter().map(|part| inspect_subscriptions(deps, part))).await
+    {
+        items.extend(found);
+    }
+    let total = (items.len() + certain) as u64;
+    keep_most_urgent(&mut items);
+    (items, total)
+}
+
+/// Sorts the items by urgency, health problems first, and drops those that exceed a response.
+pub(super) fn keep_most_urgent(items: &mut Vec<Attention>) {
+    items.sort_by_cached_key(|item| {
+        let health = ProblemKind::from_code(&item.code).filter(|_| item.topic.is_empty());
+        let object = (item.broker_id.clone(), item.topic.clone());
+        (
+            !item.topic.is_empty(),
+            health.is_none(),
+            health,
+            rank(&item.code),
+            Reverse(item.backlog),
+            object,
+        )
+    });
+    items.truncate(ATTENTION_ITEMS_MAX);
+}
+
+/// Returns an item if tasks of the partition wait for an answer. It leaves out their questions,
+/// which need `ReadPayload`.
+fn parked_tasks(part: &PartitionSnapshot<'_>) -> Option<Attention> {
+    let log = part.log.as_ref().filter(|_| part.gauges.sums.backlog > 0)?;
+    let per_subscription = part
+        .topic
+        .subscriptions
+        .values()
+        .map(|subscription| log.parked_count(subscription.id) as u64);
+    let count: u64 = per_subscription.sum();
+    let why = match count {
+        0 => return None,
+        1 => "1 parked task is waiting for an answer".to_owned(),
+        _ => format!("{count} parked tasks are waiting for an answer"),
+    };
+    let next = Some(format!("danube ctl tasks list --topic {} --state parked", part.base));
+    Some(Attention { next, ..attention_item("awaiting_answer", part, &why, count) })
+}
+
+/// Checks whether tasks wait only because every worker is running some. That is the normal state of
+/// a task queue. A worker that hangs shows as expired leases instead.
+fn are_workers_busy(subscription: &SubscriptionDescription) -> bool {
+    let mut connected = subscription.consumers.iter().filter(|consumer| consumer.connected);
+    subscription.why_code == "consumers_full" && connected.all(|consumer| consumer.in_flight > 0)
+}
+
+fn dead_letters_text(count: u64) -> String {
+    match count {
+        1 => "1 dead letter has not been replayed or discarded".to_owned(),
+        _ => format!("{count} dead letters have not been replayed or discarded"),
+    }
+}
+
+/// Scores how strongly a topic's gauges indicate a problem: 0 is none, 1 is possible, and higher is
+/// certain.
+fn problem_score(gauges: &TopicGaugeSnapshot) -> u8 {
+    let sums = &gauges.sums;
+    match () {
+        () if sums.blocked > 0 => 4,
+        () if sums.unattended > 0 => 3,
+        () if sums.dead_lettering > 0 || sums.waiting > 0 => 1,
+        () if sums.backlog > 0 && gauges.finished_rate == 0 => 1,
+        () => 0,
+    }
+}
+
+/// Returns the sort rank of a reason code, lowest first, or `None` if it needs no attention.
+fn rank(code: &str) -> Option<u8> {
+    Some(match code {
+        "damaged" => 0,
+        "stalled" | "read_failing" => 1,
+        "dead_letter_failing" => 2,
+        "key_blocked" | "blocked" => 3,
+        "failing" => 4,
+        "no_consumer" | "no_consumer_for_key" => 5,
+        "awaiting_drain" | "consumers_full" | "window_full" | "delayed_full" | "deferred_full" => 6,
+        "awaiting_answer" => 7,
+        "dead_letters" => 8,
+        _ => return None,
+    })
+}
+
+fn attention_item(code: &str, part: &PartitionSnapshot<'_>, why: &str, backlog: u64) -> Attention {
+    Attention {
+        code: code.to_owned(),
+        topic: part.name.to_string(),
+        why: why.to_owned(),
+        backlog,
+        ..Attention::default()
+    }
+}
+
+/// Returns attention items for a partition's subscriptions, from its actor or, if it is not loaded,
+/// from the log.
+async fn inspect_subscriptions(
+    deps: &Arc<AdminDeps>,
+    part: &PartitionSnapshot<'_>,
+) -> Vec<Attention> {
+    let subscription_item = |name: &str, (code, why): (&'static str, String), backlog| Attention {
+        subscription: Some(name.to_owned()),
+        ..attention_item(code, part, &why, backlog)
+    };
+    if !part.is_loaded {
+        let items = part.topic.subscriptions.iter().filter_map(|(name, subscription)| {
+            let progress = part.log.as_ref()?.subscription(subscription.id, subscription.start);
+            let blocked = progress.failures().find(|(_, attempts)| attempts.blocked);
+            let why = match (progress.backlog(part.bounds.next), blocked) {
+                (0, _) => return None,
+                (_, Some((offset, attempts))) => {
+                    let count = attempts.count;
+                    let reason = &attempts.reason;
+                    (
+                        "blocked",
+                        format!("offset {offset} blocks delivery after {count} attempts: {reason}"),
+                    )
+                }
+                (_, None) => {
+                    ("no_consumer", "no consumer has connected since the broker started".into())
+                }
+            };
+            Some(subscription_item(name.as_str(), why, progress.backlog(part.bounds.next)))
+        });
+        return items.collect();
+    }
+    // The topic may be unloading. Skip it; the next overview reports its new state.
+    let Ok(handle) = deps.topics.get(part.name).await else { return Vec::new() };
+    let Ok(described) = handle.describe().await else { return Vec::new() };
+    let intent = part.topic.settings.as_ref().map(|settings| settings.intent);
+    let items = described.subscriptions.into_iter().filter_map(|mut subscription| {
+        if intent == Some(Intent::TaskQueue) && are_workers_busy(&subscription) {
+            subscription.why_code = "awaiting_ack";
+        }
+        let why = reason(&subscription)?;
+        Some(subscription_item(subscription.name.as_str(), why, subscription.backlog))
+    });
+    items.collect()
+}
+
+/// Returns a reason code and an explanation if the subscription needs attention.
+fn reason(subscription: &SubscriptionDescription) -> Option<(&'static str, String)> {
+    if rank(subscription.why_code).is_some() && subscription.why_code != "no_consumer" {
+        return Some((subscription.why_code, subscription.why.clone()));
+    }
+    let describe_failure = |failing: &FailingMessage| {
+        let key = failing.key.as_ref().map(|key| format!(" with key `{}`", key.escape_debug()));
+        format!(
+            "offset {}{} failed {} times: {}",
+            failing.offset,
+            key.unwrap_or_default(),
+            failing.attempts,
+            failing.reason
+        )
+    };
+    match subscription.failing.first() {
+        Some(first) if first.blocked => {
+            Some(("blocked", format!("{}; it blocks delivery", describe_failure(first))))
+        }
+        _ if subscription.why_code == "no_consumer" => {
+            Some(("no_consumer", subscription.why.clone()))
+        }
+        _ => {
+            let repeated =
+                subscription.failing.iter().find(|failing| failing.attempts >= ATTEMPTS_MIN);
+            repeated.map(|failing| ("failing", describe_failure(failing)))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use danube_core::{Offset, SubscriptionName, SubscriptionType};
+
+    fn description(why_code: &'static str, failing: &[(u32, bool)]) -> SubscriptionDescription {
+        let failing =
+            failing.iter().zip(0..).map(|(&(attempts, blocked), offset)| FailingMessage {
+                offset: Offset(offset),
+                key: Some("k\n".into()),
+                attempts,
+                reason: "no number".into(),
+                blocked,
+                for_ms: None,
+                in_ms: None,
+            });
+        SubscriptionDescription {
+            name: SubscriptionName::parse("s").expect("well formed"),
+            kind: SubscriptionType::KeyShared,
+            cursor: Offset(0),
+            backlog: 1,
+            in_flight: 0,
+            waiting_redelivery: 0,
+            blocked: 0,
+            consumers: Vec::new(),
+            window_max: 1,
+            unmatched: 0,
+            dropped: 0,
+            why: "reason from the subscription".into(),
+            why_code,
+            failing: failing.collect(),
+        }
+    }
+
+    #[test]
+    fn subscription_without_consumers_scores_even_if_another_has_consumers() {
+        let mut gauges = TopicGaugeSnapshot { finished_rate: 9, ..TopicGaugeSnapshot::default() };
+        gauges.sums.backlog = 5;
+        gauges.sums.consumers = 1;
+        assert_eq!(problem_score(&gauges), 0, "consumers are making progress");
+        gauges.sums.unattended = 1;
+        assert_eq!(problem_score(&gauges), 3);
+    }
+
+    #[test]
+    fn transient_states_need_no_attention() {
+        for code in ["drained", "awaiting_ack", "awaiting_retry", "rate_limited", "fetching", ""] {
+            assert_eq!(reason(&description(code, &[])), None, "{code}");
+            assert_eq!(
+                reason(&description(code, &[(2, false)])),
+                None,
+                "{code}: a retry may still succeed"
+            );
+        }
+        let repeated = reason(&description("awaiting_retry", &[(1, false), (3, false)]));
+        let expected = "offset 1 with key `k\\n` failed 3 times: no number".to_owned();
+        assert_eq!(repeated, Some(("failing", expected)));
+    }
+
+    #[test]
+    fn blocked_message_is_reported_without_consumers() {
+        assert_eq!(
+            reason(&description("no_consumer", &[])).map(|(code, _)| code),
+            Some("no_consumer")
+        );
+        let blocked = reason(&description("no_consumer", &[(4, true)]));
+        let (code, why) = blocked.expect("the subscription needs attention");
+        assert_eq!(code, "blocked");
+        assert!(why.contains("failed 4 times") && why.ends_with("it blocks delivery"), "{why}");
+        let own = reason(&description("key_blocked", &[(4, true)]));
+        assert_eq!(
+            own,
+            Some(("key_blocked", "reason from the subscription".to_owned())),
+            "the subscription's own reason takes precedence"
+        );
+    }
+
+    #[test]
+    fn reason_codes_are_ranked_by_urgency() {
+        let codes =
+            ["damaged", "dead_letter_failing", "key_blocked", "no_consumer", "dead_letters"];
+        assert!(codes.is_sorted_by_key(|code| rank(code)));
+    }
+}

@@ -1,0 +1,38 @@
+//! Removes a topic's messages, either all or up to a position. Subscriptions and connected
+//! consumers continue after the purged range.
+//!
+//! The position is resolved in every partition before any partition is purged.
+
+use crate::deps::AdminDeps;
+use danube_core::{Fault, Offset, Position, TopicName};
+use danube_wire::proto::control;
+use std::sync::Arc;
+
+pub(super) async fn call(
+    deps: &Arc<AdminDeps>,
+    request: control::PurgeTopicRequest,
+) -> Result<control::PurgeTopicResponse, Fault> {
+    let name = TopicName::parse(&request.name)?;
+    let position = request.position.as_deref().map(Position::parse).transpose()?;
+    let position = position.unwrap_or(Position::Latest);
+    let mut partitions = Vec::new();
+    for (partition, offsets) in deps.partitions.locate(&name, position).await? {
+        let start = Offset(offsets.start);
+        let to = Offset(offsets.located.min(offsets.next)).max(start);
+        let mut purged = control::PurgedPartition {
+            topic: partition.to_string(),
+            old_start: start.0,
+            new_start: to.0,
+            error: None,
+        };
+        // If nothing is left to remove, an earlier purge may still have to become durable.
+        if !request.dry_run && to > Offset(0) {
+            match deps.partitions.purge(&partition, to).await {
+                Ok(()) => tracing::info!(topic = %partition, %start, %to, "topic purged"),
+                Err(fault) => purged.error = Some(fault.message),
+            }
+        }
+        partitions.push(purged);
+    }
+    Ok(control::PurgeTopicResponse { partitions })
+}

@@ -1,0 +1,266 @@
+//! `danube ctl`: selects a broker, runs an admin operation, and prints its result.
+//!
+//! Subcommands come from [`danube_ops::OPS`], except the offline commands `context` and
+//! `security tokens create` and `validate`. The binary adds `produce` and `consume`.
+
+mod confirm;
+mod context;
+mod tokens;
+mod watch;
+
+use crate::channel::{Broker, DEFAULT_ADDRESS, HEADING, Target};
+use crate::failure::Failure;
+use crate::output::{self, Format};
+use crate::security::{AdminSecurity, Security};
+use clap::parser::ValueSource;
+use clap::{ArgMatches, Args, Command, FromArgMatches};
+use context::{Context, Contexts};
+use danube_ops::flags::{self, Unit};
+use danube_ops::{Reply, Session};
+use std::ffi::OsString;
+use std::path::PathBuf;
+
+/// Flags shared by all `ctl` subcommands.
+#[derive(Debug, Args)]
+struct Common {
+    /// The broker's address [default: the context's address, else 127.0.0.1:6650]
+    #[arg(
+        help_heading = HEADING,
+        long,
+        value_name = "URL",
+        env = "DANUBE_ADMIN_ENDPOINT",
+        global = true
+    )]
+    endpoint: Option<String>,
+    /// The cluster to connect to, by its name in the context file
+    #[arg(help_heading = HEADING, long, value_name = "NAME", env = "DANUBE_CONTEXT", global = true)]
+    context: Option<String>,
+    /// How to print the result
+    #[arg(
+        help_heading = "Output",
+        short,
+        long,
+        value_parser = flags::variant::<Format>(),
+        value_name = "FORMAT",
+        default_value = "text",
+        global = true
+    )]
+    output: Format,
+    /// Poll every SECONDS and print the result whenever it changes
+    #[arg(
+        help_heading = "Output",
+        long,
+        value_name = "SECONDS",
+        num_args = 0..=1,
+        require_equals = true,
+        default_missing_value = "2",
+        value_parser = flags::quantity(Unit::Seconds, clap::value_parser!(u64).range(1..=3_600)),
+        global = true
+    )]
+    watch: Option<u64>,
+    /// File to write the result to instead of stdout
+    #[arg(long, hide = true, global = true, conflicts_with = "watch")]
+    output_file: Option<PathBuf>,
+    #[command(flatten)]
+    security: AdminSecurity,
+}
+
+/// Rewrites `cluster export-config --output FILE`, which the upstream CLI accepts, to
+/// `--output-file`. Everywhere else `--output` names a format.
+pub fn normalize_upstream_args(words: impl Iterator<Item = OsString>) -> Vec<OsString> {
+    let mut words: Vec<OsString> = words.collect();
+    let verb = words.windows(2).position(|pair| pair[0] == "cluster" && pair[1] == "export-config");
+    let is_file = |value: &str| <Format as clap::ValueEnum>::from_str(value, false).is_err();
+    for at in verb.unwrap_or(words.len())..words.len() {
+        let word = words[at].to_string_lossy().into_owned();
+        match (word.strip_prefix("--output="), words.get(at + 1)) {
+            (Some(file), _) if is_file(file) => words[at] = format!("--output-file={file}").into(),
+            (None, Some(next)) if word == "--output" && is_file(&next.to_string_lossy()) => {
+                words[at] = "--output-file".into();
+            }
+            _ => {}
+        }
+    }
+    words
+}
+
+/// Connection settings given on the command line rather than by environment variables.
+#[derive(Debug)]
+struct ExplicitFlags {
+    endpoint: bool,
+    security: Security,
+}
+
+/// A parsed `ctl` subcommand with its flags.
+#[derive(Debug)]
+pub struct Arguments {
+    common: Common,
+    explicit_flags: ExplicitFlags,
+    action: CtlAction,
+}
+
+#[derive(Debug)]
+enum CtlAction {
+    /// An admin operation, kept unparsed because `--watch` parses it again for each run.
+    Operation(ArgMatches),
+    /// A `context` subcommand.
+    Context(context::Arguments),
+    /// An offline `security tokens` subcommand.
+    Tokens(tokens::Tokens),
+}
+
+impl FromArgMatches for Arguments {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Arguments, clap::Error> {
+        let common = Common::from_arg_matches(matches)?;
+        let action = match matches.subcommand() {
+            _ if let Some(tokens) = tokens::parse_subcommand(matches) => CtlAction::Tokens(tokens?),
+            Some(("context", sub_matches)) => {
+                CtlAction::Context(context::Arguments::from_arg_matches(sub_matches)?)
+            }
+            _ => {
+                // Report invalid arguments at parse time.
+                danube_ops::find(matches)?;
+                CtlAction::Operation(matches.clone())
+            }
+        };
+        let explicit_flags = common.explicit_flags(matches);
+        Ok(Arguments { common, explicit_flags, action })
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        *self = Arguments::from_arg_matches(matches)?;
+        Ok(())
+    }
+}
+
+impl Args for Arguments {
+    fn augment_args(command: Command) -> Command {
+        let context = context::Arguments::augment_args(Command::new("context"))
+            .about("Manage named cluster connections");
+        tokens::augment(danube_ops::commands(Common::augment_args(command))).subcommand(context)
+    }
+
+    fn augment_args_for_update(command: Command) -> Command {
+        Arguments::augment_args(command)
+    }
+}
+
+impl Common {
+    fn explicit_flags(&self, matches: &ArgMatches) -> ExplicitFlags {
+        let endpoint = matches.value_source("endpoint") == Some(ValueSource::CommandLine);
+        ExplicitFlags { endpoint, security: self.security.0.clone().command_line_only(matches) }
+    }
+
+    /// Selects the broker by precedence: `--endpoint`, a named context, the environment, the
+    /// current context.
+    fn broker(self, explicit_flags: ExplicitFlags) -> Result<Broker, Failure> {
+        let AdminSecurity(security) = self.security;
+        match (self.endpoint, self.context) {
+            (Some(endpoint), _) if explicit_flags.endpoint => {
+                Ok(Broker { service_addr: Some(endpoint), security })
+            }
+            (_, Some(name)) => {
+                let context = Contexts::read()?.named(&name)?.broker();
+                let security = explicit_flags.security.or(context.security).or(security);
+                Ok(Broker { security, ..context })
+            }
+            (endpoint, None) => broker(endpoint, security),
+        }
+    }
+}
+
+/// The flags of `ctl` that apply to `ctl produce` and `ctl consume`.
+#[derive(Debug)]
+pub struct ClientFlags {
+    common: Common,
+    explicit_flags: ExplicitFlags,
+}
+
+impl ClientFlags {
+    /// Reads the flags from the matches of `ctl`.
+    pub fn parse(matches: &ArgMatches) -> Result<ClientFlags, clap::Error> {
+        let common = Common::from_arg_matches(matches)?;
+        let explicit_flags = common.explicit_flags(matches);
+        Ok(ClientFlags { common, explicit_flags })
+    }
+
+    /// Sets `broker` to the one that these flags select, unless it has an address already.
+    pub fn apply_to(self, broker: &mut Broker) -> Result<(), Failure> {
+        if self.common.watch.is_some() {
+            return Err(watch::refused());
+        }
+        if broker.service_addr.is_none() {
+            *broker = self.common.broker(self.explicit_flags)?;
+        }
+        Ok(())
+    }
+}
+
+/// Returns the broker that a `danube ctl` command line selects.
+pub fn target_of(matches: &ArgMatches) -> Result<Target, Failure> {
+    let common = Common::from_arg_matches(matches);
+    let common = common.map_err(|error| Failure::usage(error.to_string()))?;
+    let explicit_flags = common.explicit_flags(matches);
+    common.broker(explicit_flags)?.target()
+}
+
+/// Returns the broker at `endpoint`, or else the current context's. `security` overrides the
+/// context's credentials.
+pub fn broker(endpoint: Option<String>, security: Security) -> Result<Broker, Failure> {
+    let current = if endpoint.is_none() { Contexts::read()?.current()? } else { None };
+    Ok(match current.map(Context::broker) {
+        Some(context) => Broker { security: security.or(context.security), ..context },
+        None => Broker { service_addr: endpoint, security },
+    })
+}
+
+/// Opens a session labelled with the OS user name, which brokers record in their change history.
+fn user_session(target: &Target) -> Session {
+    let user = ["USER", "LOGNAME"].iter().find_map(|name| std::env::var(name).ok());
+    target.session().acting_as(&user.unwrap_or_default())
+}
+
+/// Runs one `ctl` subcommand and prints its result. Partial success, a refusal and a dry run with
+/// pending changes each have their own exit code.
+pub(crate) async fn run(arguments: Arguments) -> Result<(), Failure> {
+    if arguments.common.watch.is_some() && !matches!(arguments.action, CtlAction::Operation(_)) {
+        return Err(watch::refused());
+    }
+    let Arguments { common, explicit_flags, action } = arguments;
+    let format = common.output;
+    let watch = common.watch;
+    let file = common.output_file.clone();
+    let matches = match action {
+        CtlAction::Context(context) => {
+            return context::run(context, explicit_flags.security, format);
+        }
+        CtlAction::Tokens(tokens) => return tokens::run(tokens, &common.security.0, format),
+        CtlAction::Operation(matches) => matches,
+    };
+    let call = danube_ops::find(&matches).map_err(|error| Failure::usage(error.to_string()))?;
+    let session = user_session(&common.broker(explicit_flags)?.target()?);
+    if let Some(seconds) = watch {
+        return watch::run(&matches, &session, format, seconds).await;
+    }
+    call.warning().as_deref().map_or(Ok(()), confirm::prompt)?;
+    let reply = call.run(&session).await;
+    if let Some(address) = session.fallback_in_use() {
+        eprint_line!("note: {DEFAULT_ADDRESS} does not serve administration; used {address}");
+    }
+    let Reply { data, text, notes, partial, refused, pending, .. } = reply?;
+    match file {
+        Some(file) => std::fs::write(&file, text + "\n").map_err(|error| {
+            Failure::usage(format!("cannot write `{}`: {error}", file.display()))
+        })?,
+        None => output::print(format, &data, &text)?,
+    }
+    for note in notes {
+        eprint_line!("note: {note}");
+    }
+    match (refused, partial) {
+        (Some(why), _) => Err(Failure::refused(why)),
+        (None, Some(message)) => Err(Failure::partial(message)),
+        (None, None) if pending => Err(Failure::pending()),
+        (None, None) => Ok(()),
+    }
+}
