@@ -1,8 +1,13 @@
-//! Captures the commit, compiler, target and build date that `danube version --json` reports.
+//! Captures the commit, compiler, target and build date that `danube version --json` reports, and
+//! chooses the linker's options.
 //!
 //! The date comes only from `SOURCE_DATE_EPOCH`, so that builds are reproducible.
 
+use std::path::PathBuf;
 use std::process::Command;
+
+/// Makes the linker merge functions with the same machine code. GNU ld has no such option.
+const FOLD_IDENTICAL_CODE: &str = "-Wl,--icf=all";
 
 fn main() {
     println!("cargo:rerun-if-changed=build.rs");
@@ -22,6 +27,26 @@ fn main() {
     if !is_release && variable("TARGET").is_some_and(|target| target.ends_with("-linux-gnu")) {
         println!("cargo:rustc-link-arg-bins=-no-pie");
     }
+    if is_release && linker_accepts(FOLD_IDENTICAL_CODE).unwrap_or(false) {
+        println!("cargo:rustc-link-arg-bins={FOLD_IDENTICAL_CODE}");
+    }
+}
+
+/// Returns whether an empty program links with `argument`, with this build's linker and flags.
+fn linker_accepts(argument: &str) -> Option<bool> {
+    let directory = PathBuf::from(std::env::var_os("OUT_DIR")?);
+    let source = directory.join("empty.rs");
+    std::fs::write(&source, "fn main() {}").ok()?;
+    let mut rustc = Command::new(std::env::var_os("RUSTC")?);
+    rustc.arg(source).arg("--out-dir").arg(directory);
+    rustc.arg("--target").arg(std::env::var_os("TARGET")?);
+    if let Ok(linker) = std::env::var("RUSTC_LINKER") {
+        rustc.arg(format!("-Clinker={linker}"));
+    }
+    let flags = std::env::var("CARGO_ENCODED_RUSTFLAGS").unwrap_or_default();
+    rustc.args(flags.split('\x1f').filter(|flag| !flag.is_empty()));
+    rustc.arg(format!("-Clink-arg={argument}"));
+    Some(rustc.output().ok()?.status.success())
 }
 
 fn set_build_env(name: &str, value: Option<String>) {

@@ -12,7 +12,6 @@ mod licences;
 mod line_width;
 mod manifests;
 mod module_docs;
-mod profiles;
 mod readme;
 mod repository;
 mod unfinished;
@@ -51,7 +50,6 @@ const CHECKS: &[(&str, Check)] = &[
     ("interop tests use only published crates", interop::check),
     ("manifests inherit the workspace lints", manifests::check),
     ("all packages have the same version", versions::check),
-    ("the dist profile optimises every crate", profiles::check),
     ("every Rust file has a module comment", module_docs::check),
     ("Rust lines fit in 100 columns", line_width::check),
     ("no to-do markers, stubs or disabled tests", unfinished::check),

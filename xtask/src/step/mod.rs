@@ -18,7 +18,6 @@ mod typescript;
 use crate::runner::Phase::{Build, Check, Test};
 use crate::runner::Resource::{CleanClone, DebugBuild};
 use crate::runner::{Step, Suite};
-use newcomer::Optimisation;
 use released::Packages;
 
 const BINARY: &[&str] = &["binary"];
@@ -118,22 +117,16 @@ pub const VERIFY: Suite = Suite {
         Step::new(Test, "observability", "alerts and dashboard on Prometheus", interop::prometheus)
             .setup(interop::setup_prometheus)
             .needs(BOTH_BINARIES),
-        Step::new(Build, "release", "unoptimised release build in a clean clone", |workspace| {
-            newcomer::build_release(workspace, Optimisation::Off)
-        })
-        .in_background(),
-        Step::new(Test, "newcomer", "the README's tour in a clean clone", |workspace| {
-            newcomer::run(workspace, Optimisation::Off)
-        })
-        .needs(&["release"])
-        .uses(CleanClone),
-        Step::new(Test, "package", "the archive and the Debian package", |workspace| {
-            package::run(workspace, Optimisation::Off)
-        })
-        .setup(package::setup)
-        .in_background()
-        .needs(&["release", "lakehouse-binary"])
-        .uses(CleanClone),
+        Step::new(Build, "release", "release build in a clean clone", newcomer::build_release)
+            .in_background(),
+        Step::new(Test, "newcomer", "the README's tour in a clean clone", newcomer::run)
+            .needs(&["release"])
+            .uses(CleanClone),
+        Step::new(Test, "package", "the archive and the Debian package", package::run)
+            .setup(package::setup)
+            .in_background()
+            .needs(&["release", "lakehouse-binary"])
+            .uses(CleanClone),
     ],
 };
 
@@ -183,7 +176,7 @@ pub const SOAK: Suite = Suite {
             soak::cluster_simulation,
         ),
         Step::new(Test, "fuzz", "each fuzz target for a minute", fuzz::long),
-        Step::new(Test, "release", "tour and package with the optimised build", soak::release)
+        Step::new(Test, "release", "the packages with an optimised exporter", soak::release)
             .setup(package::setup),
     ],
 };

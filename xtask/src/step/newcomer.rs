@@ -1,7 +1,7 @@
 //! Steps `release` and `newcomer`: build a clean clone of HEAD and run the README's tour in it.
 //!
 //! The commands run exactly as written. Environment variables move the broker to free ports, in
-//! case a developer's own broker has the default ones, and turn optimisation off in `verify`.
+//! case a developer's own broker has the default ones.
 
 use super::docs::{port_replacements, replace_ports};
 use crate::terminal::{PageRunner, free_addresses};
@@ -11,56 +11,28 @@ use anyhow::{Result, bail};
 use std::path::PathBuf;
 use xshell::{Shell, cmd};
 
-/// How the release profile is compiled in the clean clone.
-#[derive(Debug, Clone, Copy)]
-pub enum Optimisation {
-    /// For `verify`. Optimising would be a third of its time, and does not change what it checks.
-    Off,
-    /// For `soak`: the profile as users build it.
-    On,
-}
-
-impl Optimisation {
-    /// Returns the environment variables that make `cargo --release` build this way.
-    fn variables(self) -> Vec<(&'static str, String)> {
-        match self {
-            Optimisation::Off => vec![
-                ("CARGO_PROFILE_RELEASE_OPT_LEVEL", "0".to_owned()),
-                ("CARGO_PROFILE_RELEASE_LTO", "off".to_owned()),
-                // Unwinding code is a fifth of this build, and nothing in the tour may panic.
-                ("CARGO_PROFILE_RELEASE_PANIC", "abort".to_owned()),
-            ],
-            Optimisation::On => Vec::new(),
-        }
-    }
-}
-
 /// Builds the release binary in the clean clone, so that the tour does not compile during tests.
-pub fn build_release(workspace: &Workspace, optimisation: Optimisation) -> Result<()> {
+pub fn build_release(workspace: &Workspace) -> Result<()> {
     let shell = workspace.shell()?;
     if !cmd!(shell, "git status --porcelain").quiet().read()?.is_empty() {
         eprintln!("warning: the release build uses HEAD and ignores your uncommitted changes");
     }
     let clone = CleanClone::update(workspace)?;
     shell.change_dir(&clone.root);
-    cmd!(shell, "cargo build --release --locked")
-        .env("CARGO_TARGET_DIR", &clone.target)
-        .envs(optimisation.variables())
-        .run()?;
+    cmd!(shell, "cargo build --release --locked").env("CARGO_TARGET_DIR", &clone.target).run()?;
     Ok(())
 }
 
 /// Runs the README's tour with the binary that [`build_release`] has built.
-pub fn run(workspace: &Workspace, optimisation: Optimisation) -> Result<()> {
+pub fn run(workspace: &Workspace) -> Result<()> {
     let clone = CleanClone::update(workspace)?;
     let blocks = tour::parse_readme(&workspace.shell()?.read_file(clone.root.join("README.md"))?)?;
     if blocks.is_empty() {
         bail!("README.md has no code blocks marked `tour`");
     }
-    let mut environment = free_addresses()?;
+    let environment = free_addresses()?;
     let ports = port_replacements(&environment);
     let blocks: Vec<_> = blocks.into_iter().map(|block| replace_ports(block, &ports)).collect();
-    environment.extend(optimisation.variables());
     PageRunner::new("README.md", &clone.root, &clone.target, environment).run(&blocks)
 }
 

@@ -7,7 +7,7 @@
 use super::dist::programs::{self, Programs, StrippedPrograms};
 use super::dist::{Compression, archive, checksums, debian};
 use super::lakehouse;
-use super::newcomer::{CleanClone, Optimisation};
+use super::newcomer::CleanClone;
 use crate::checks::versions;
 use crate::runner::skip;
 use crate::workspace::Workspace;
@@ -15,42 +15,44 @@ use anyhow::{Context, Result, bail};
 use std::path::Path;
 use xshell::{Shell, cmd};
 
-/// Returns the size limit of the stripped `--release` binary, in megabytes. Find out what grew
-/// before raising it.
-fn binary_mb_max(optimisation: Optimisation) -> u64 {
-    match optimisation {
-        Optimisation::Off => 122,
-        Optimisation::On => 90,
-    }
-}
+/// The size limit of the stripped broker, in megabytes. Find out what grew before raising it.
+const BROKER_MB_MAX: u64 = 90;
+/// The size limit of the stripped exporter, in megabytes. Its debug build must fit too.
+const EXPORTER_MB_MAX: u64 = 122;
 
 pub fn setup(workspace: &Workspace) -> Result<()> {
     debian::install_cargo_deb(workspace)
 }
 
-pub fn run(workspace: &Workspace, optimisation: Optimisation) -> Result<()> {
+/// Tests the packages with the exporter's debug build, which `verify` has already.
+pub fn run(workspace: &Workspace) -> Result<()> {
     let clone = CleanClone::update(workspace)?;
     let broker = clone.target.join("release/danube");
-    let exporter = match optimisation {
-        // Another unoptimised build of the exporter would only repeat the debug build.
-        Optimisation::Off => lakehouse::debug_binary(workspace),
-        Optimisation::On => {
-            programs::build_exporter(&Workspace { root: clone.root.clone(), target: clone.target })?
-        }
-    };
-    // The packaged files come from the clone, and the tools from the main target directory.
-    let sources = Workspace { root: clone.root, target: workspace.target.clone() };
-    test_packages(&sources, &Programs { broker, exporter }, binary_mb_max(optimisation))
+    let exporter = lakehouse::debug_binary(workspace);
+    test_packages(&sources(workspace, clone), &Programs { broker, exporter })
 }
 
-fn test_packages(workspace: &Workspace, programs: &Programs, mb_max: u64) -> Result<()> {
+/// Tests the packages with an optimised build of the exporter.
+pub fn run_with_optimised_exporter(workspace: &Workspace) -> Result<()> {
+    let clone = CleanClone::update(workspace)?;
+    let broker = clone.target.join("release/danube");
+    let in_clone = Workspace { root: clone.root.clone(), target: clone.target.clone() };
+    let exporter = programs::build_exporter(&in_clone)?;
+    test_packages(&sources(workspace, clone), &Programs { broker, exporter })
+}
+
+/// The packaged files come from the clone, and the tools from the main target directory.
+fn sources(workspace: &Workspace, clone: CleanClone) -> Workspace {
+    Workspace { root: clone.root, target: workspace.target.clone() }
+}
+
+fn test_packages(workspace: &Workspace, programs: &Programs) -> Result<()> {
     let shell = workspace.shell()?;
     let version = versions::agreed(workspace)?;
     programs.check(&shell, &version)?;
     let stripped = StrippedPrograms::new(workspace, programs)?;
-    for program in stripped.programs.paths() {
-        check_size(program, mb_max)?;
-    }
+    check_size(&stripped.programs.broker, BROKER_MB_MAX)?;
+    check_size(&stripped.programs.exporter, EXPORTER_MB_MAX)?;
     let output = shell.create_dir(stripped.target.join("packages"))?;
     let archive = archive::build(workspace, &stripped, &version, Compression::Fast, &output)?;
     checksums::write(&output)?;

@@ -1,7 +1,6 @@
-//! The steps of `cargo xtask soak`: long randomised tests, and the optimised release build.
+//! The steps of `cargo xtask soak`: long randomised tests, and the optimised exporter.
 
-use super::newcomer::{self, Optimisation};
-use super::{build, interop, package};
+use super::{build, interop, newcomer, package};
 use crate::runner::{SEED_VARIABLES, seed};
 use crate::workspace::Workspace;
 use anyhow::Result;
@@ -82,11 +81,10 @@ pub fn properties(workspace: &Workspace) -> Result<()> {
     build::matching_tests(&shell, "untrusted::")
 }
 
-/// Repeats the steps `release`, `newcomer` and `package` of `verify` with optimisation.
+/// Repeats the step `package` of `verify` with the exporter optimised too.
 pub fn release(workspace: &Workspace) -> Result<()> {
-    newcomer::build_release(workspace, Optimisation::On)?;
-    newcomer::run(workspace, Optimisation::On)?;
-    package::run(workspace, Optimisation::On)
+    newcomer::build_release(workspace)?;
+    package::run_with_optimised_exporter(workspace)
 }
 
 pub fn power_loss(workspace: &Workspace) -> Result<()> {
