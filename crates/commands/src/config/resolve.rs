@@ -85,16 +85,25 @@ pub fn resolve(figment: &Figment) -> Result<Settings, Failure> {
     });
     // An admin address equal to the broker address needs no separate listener.
     let admin_addr = admin_addr.filter(|admin| *admin != broker_addr || admin.port() == 0);
-    check.distinct_addresses(("http_addr", http_addr), ("broker_addr", broker_addr))?;
+    check.distinct_addresses(
+        Listener { key: "http_addr", address: http_addr },
+        Listener { key: "broker_addr", address: broker_addr },
+    )?;
     if let Some(admin_addr) = admin_addr {
-        check.distinct_addresses(("http_addr", http_addr), ("admin_addr", admin_addr))?;
+        check.distinct_addresses(
+            Listener { key: "http_addr", address: http_addr },
+            Listener { key: "admin_addr", address: admin_addr },
+        )?;
     }
     if let Some(mqtt) = &mqtt {
         let admin = admin_addr.map(|address| ("admin_addr", address));
         let raft = cluster.as_ref().map(|cluster| ("raft_addr", cluster.raft_addr));
         let required = [("broker_addr", broker_addr), ("http_addr", http_addr)];
-        for other in required.into_iter().chain(admin).chain(raft) {
-            check.distinct_addresses(("mqtt.listener", mqtt.listener), other)?;
+        for (key, address) in required.into_iter().chain(admin).chain(raft) {
+            check.distinct_addresses(
+                Listener { key: "mqtt.listener", address: mqtt.listener },
+                Listener { key, address },
+            )?;
         }
     }
     let advertised_addr =
@@ -190,6 +199,12 @@ pub fn defaulted<T>(value: Option<T>) -> T {
     value.expect("this key has a default")
 }
 
+/// A listener's address, and the configuration key that sets it.
+struct Listener<'a> {
+    key: &'a str,
+    address: SocketAddr,
+}
+
 /// Validates configuration values and builds errors that name each value's source.
 pub struct ConfigValidator<'a> {
     figment: &'a Figment,
@@ -266,7 +281,10 @@ impl ConfigValidator<'_> {
             Some(address) => self.address("raft_addr", &address)?,
             None => SocketAddr::new(broker.ip(), RAFT_PORT),
         };
-        self.distinct_addresses(("raft_addr", raft_addr), ("broker_addr", broker))?;
+        self.distinct_addresses(
+            Listener { key: "raft_addr", address: raft_addr },
+            Listener { key: "broker_addr", address: broker },
+        )?;
         let seeds = seeds.unwrap_or_default();
         let seeds =
             seeds.iter().map(|seed| self.host_and_port("seed_nodes", seed, "broker-1:7650"));
@@ -361,14 +379,14 @@ impl ConfigValidator<'_> {
 
     fn distinct_addresses(
         &self,
-        one: (&str, SocketAddr),
-        other: (&str, SocketAddr),
+        listener: Listener<'_>,
+        other: Listener<'_>,
     ) -> Result<(), Failure> {
-        if one.1 != other.1 || one.1.port() == 0 {
+        if listener.address != other.address || listener.address.port() == 0 {
             return Ok(());
         }
         Err(self
-            .refuse(one.0, one.1, &format!("is also the {}", other.0))
+            .refuse(listener.key, listener.address, &format!("is also the {}", other.key))
             .help("use a different port for each listener"))
     }
 

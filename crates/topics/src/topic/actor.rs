@@ -437,7 +437,7 @@ impl TopicActor {
         admitted.map_err(|refusal| self.refusal_fault(&subscription, refusal))?;
         let mut opened = self.dispatch.open(now, consumer, &subscription, &filters, wire)?;
         let TopicShared { deps, topic, .. } = &*self.shared;
-        if let Some(ownership) = OwnershipCheck::of(deps, (topic.id, topic.epoch)) {
+        if let Some(ownership) = OwnershipCheck::of(deps, topic.id, topic.epoch) {
             let view = deps.catalog.view();
             let subscription_record = view
                 .topic_by_id(topic.id)

@@ -15,7 +15,8 @@ use tokio::sync::futures::OwnedNotified;
 pub(crate) struct OwnershipCheck {
     lease: Arc<dyn BrokerLease>,
     catalog: CatalogClient,
-    topic: (TopicId, Epoch),
+    topic: TopicId,
+    epoch: Epoch,
     /// The view in which the topic was last looked up.
     view: Weak<Catalog>,
     /// The topic's persistence in that view, or `None` if the topic is not in its epoch there.
@@ -26,12 +27,13 @@ pub(crate) struct OwnershipCheck {
 impl OwnershipCheck {
     /// Creates the ownership check for a topic. Returns `None` on a standalone broker, which needs
     /// no check.
-    pub(crate) fn of(deps: &TopicDeps, topic: (TopicId, Epoch)) -> Option<OwnershipCheck> {
+    pub(crate) fn of(deps: &TopicDeps, topic: TopicId, epoch: Epoch) -> Option<OwnershipCheck> {
         let lease = Arc::clone(deps.lease.as_ref()?);
         Some(OwnershipCheck {
             lease,
             catalog: deps.catalog.clone(),
             topic,
+            epoch,
             view: Weak::new(),
             persistence: None,
             renewed: None,
@@ -50,8 +52,8 @@ impl OwnershipCheck {
         let has_lease = self.lease.is_held();
         let view = self.catalog.view();
         if self.view.as_ptr() != Arc::as_ptr(&view) {
-            let (id, epoch) = self.topic;
-            let current = view.topic_by_id(id).filter(|(_, topic)| topic.epoch == epoch);
+            let current =
+                view.topic_by_id(self.topic).filter(|(_, topic)| topic.epoch == self.epoch);
             self.persistence = current.map(|(_, topic)| topic.persistence());
             self.view = Arc::downgrade(&view);
         }

@@ -93,7 +93,7 @@ impl TopicHandle {
         mut batch: PulledBatch,
     ) -> Result<Vec<PulledMessage>, Fault> {
         if let Some(mut check) =
-            OwnershipCheck::of(&self.0.deps, (self.0.topic.id, self.0.topic.epoch))
+            OwnershipCheck::of(&self.0.deps, self.0.topic.id, self.0.topic.epoch)
         {
             poll_fn(|cx| {
                 if check.is_confirmed(cx) {
