@@ -9,25 +9,28 @@ use danube_broker_topics::Topics;
 use danube_core::{Fault, TopicName};
 use std::sync::Arc;
 
-/// The services of one broker. A publish is authorized, and forwarded to its topic's owner.
+/// The broker services through which the MQTT listener stores messages. They authorize each
+/// publish, and forward it to the broker that owns the topic.
 pub struct Backend {
     pub queues: QueueService,
-    /// Used to create the mapped topics and their namespaces, and to set their sync mode to
-    /// `fsync_batch`.
+    /// The client of the catalog (the cluster's metadata). It creates the topics that MQTT messages
+    /// are mapped to and their namespaces, and sets the topics' sync mode to `fsync_batch`.
     pub catalog: CatalogClient,
-    /// Used to store dead letters directly, so that a device needs no permission on the dead-letter
-    /// topic.
+    /// Direct access to the broker's topics. Dead letters are stored through it, so that a device
+    /// needs no permission on the dead-letter topic.
     pub topics: Arc<Topics>,
     pub access: Arc<AccessControl>,
     pub metrics: Arc<Metrics>,
     /// The broker's limit on client connections, which MQTT connections count against.
     pub client_slots: Arc<ConnectionSlots>,
-    /// The checks of an edge broker. If `None`, the broker is not an edge, and the schema subjects
-    /// of mappings refer to its own registry.
+    /// The admission checks of an edge broker, which stores messages locally and forwards them to a
+    /// cluster. `None` on other brokers, where the schema subjects of topic mappings refer to the
+    /// broker's own schema registry.
     pub admission: Option<Arc<dyn EdgeAdmission>>,
 }
 
-/// The checks with which an edge broker admits messages. The methods must not block.
+/// The capacity and schema checks that an edge broker applies to MQTT messages before it stores
+/// them for forwarding to a cluster. The methods must not block.
 pub trait EdgeAdmission: Send + Sync {
     /// Checks that `topic` has capacity for more messages. Called before each batch is stored in a
     /// topic or a dead-letter topic.

@@ -11,15 +11,15 @@ use std::sync::Arc;
 
 /// Maximum number of messages in a batch, which is the limit of the RPC `Queues/Publish`.
 const BATCH_MAX: usize = 1_000;
-/// A batch takes no further message once it has this many bytes.
+/// Size limit of a batch, in bytes of estimated memory. No message is added once it is reached.
 const BATCH_BYTES_MAX: usize = 1 << 20;
 
-/// Batches the messages that are published with one token. Its queues are bounded, because each
-/// message holds a memory permit.
+/// Batches the messages of all connections that use the same authentication token. The queues are
+/// bounded, because each message holds a reservation from a memory budget.
 pub(crate) struct Batcher {
     credentials: Credentials,
-    /// The queued messages, by topic index. A topic has an entry exactly while a task writes its
-    /// batches.
+    /// The queued messages, by topic index. A topic has an entry exactly while a background task is
+    /// writing that topic's batches.
     queues: Mutex<Vec<(usize, VecDeque<Queued>)>>,
 }
 

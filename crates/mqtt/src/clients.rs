@@ -18,9 +18,10 @@ use tokio::sync::oneshot;
 /// One principal therefore cannot end or resume the sessions of another.
 pub(crate) type ClientKey = (Box<str>, Arc<str>);
 
-/// The reason for which a task must release its session.
+/// The reason why a connection's task must give up its MQTT session.
 enum Interrupt {
-    /// A new connection has the same client id. It waits until `handover` is used or dropped.
+    /// A new connection has the same client id. The new connection waits until the old task sends
+    /// the session's state through `handover`, or drops that sender.
     Takeover { resumes: bool, handover: oneshot::Sender<PacketIds> },
     /// The listener is stopping, or the session was evicted because too many are offline.
     End,
@@ -63,8 +64,8 @@ impl Clients {
     }
 
     /// Registers a connection, and waits for the client's previous connection to end. If the
-    /// session is resumed, also returns its unreleased QoS 2 packet ids. A client can replace its
-    /// own connection even at the connection limit.
+    /// session is resumed, also returns the ids of its QoS 2 publishes that still await PUBREL. A
+    /// client can replace its own connection even at the connection limit.
     pub(crate) async fn connect(
         self: &Arc<Clients>,
         key: ClientKey,
@@ -94,13 +95,14 @@ impl Clients {
         Ok((registration, previous.await.ok()))
     }
 
-    /// Interrupts every session, and refuses new ones.
+    /// Signals every session's task to end, and refuses new sessions.
     pub(crate) fn stop(&self) {
         self.change(|table| *table = Table { is_stopped: true, ..Table::default() });
     }
 }
 
-/// A task's ownership of a client id. Dropping it removes the session from the registry.
+/// A guard with which a connection's task owns an MQTT client id. Dropping the guard removes the
+/// session from the registry.
 pub(crate) struct Registration {
     clients: Arc<Clients>,
     key: ClientKey,
@@ -110,8 +112,8 @@ pub(crate) struct Registration {
 }
 
 impl Registration {
-    /// Polls for an interrupt of the session, and returns the reason code for the DISCONNECT
-    /// packet.
+    /// Polls for a signal that the session must end, such as a takeover or a shutdown. Returns the
+    /// reason code for the DISCONNECT packet.
     pub(crate) fn poll_interrupt(&mut self, context: &mut Context<'_>) -> Poll<Reason> {
         if self.interrupt.is_none() {
             let received = ready!(Pin::new(&mut self.receiver).poll(context));
@@ -141,8 +143,8 @@ impl Registration {
         });
     }
 
-    /// Evicts the session that has been offline the longest, if keeping this one would exceed the
-    /// limit.
+    /// Makes room to keep this session after its disconnect: if there are more offline sessions
+    /// than the connection limit, evicts the one that has been offline the longest.
     pub(crate) fn keep(&self) {
         self.clients.change(|table| {
             if table.offline.len() > self.clients.connections_max

@@ -17,13 +17,14 @@ use mqtt5_protocol::{
     ConnectFlags, FixedHeader, Packet, Properties, PropertyId as Id, PropertyValue as Value, QoS,
 };
 
-/// How much longer than `max_payload_size` a packet may be, for its topic and properties.
+/// Number of bytes by which a packet may exceed `max_payload_size`, to allow for its topic name and
+/// properties.
 pub(crate) const HEADERS_LEN_MAX: usize = 64 << 10;
 /// Maximum number of user properties of a message.
 const USER_PROPERTIES_MAX: usize = 1_000;
-/// Maximum length of a client id, which is stored with every message.
+/// Maximum length of a client id, in bytes. The id is stored with every message.
 const CLIENT_ID_LEN_MAX: usize = 1_024;
-/// Maximum number of filters in a SUBSCRIBE or UNSUBSCRIBE, which bounds the reply.
+/// Maximum number of topic filters in a SUBSCRIBE or UNSUBSCRIBE, which bounds the reply's size.
 const FILTERS_MAX: usize = 1_000;
 
 const PROTOCOL_NAME: &[u8] = b"\0\x04MQTT";

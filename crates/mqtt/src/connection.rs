@@ -1,5 +1,6 @@
-//! The task of one connection. It handles CONNECT and drives the session. After the disconnect, it
-//! publishes the will and keeps the session until that expires.
+//! The async task of one MQTT connection. It handles CONNECT and drives the session state machine.
+//! After the disconnect, it publishes the client's will and keeps the session until the session
+//! expires.
 
 use crate::backend::Backend;
 use crate::clients::{Clients, Registration};
@@ -29,15 +30,16 @@ use tokio_util::task::TaskTracker;
 use tonic::transport::server::Connected;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Maximum length of a CONNECT packet, which is enough for the longest will payload.
+/// Maximum length of a CONNECT packet, in bytes. It is enough for the longest will payload.
 const CONNECT_LEN_MAX: usize = 96 << 10;
-/// Memory budget for partly received large packets, over all connections. CONNECT packets have a
-/// separate budget of the same size, so that unauthenticated peers cannot stall connected clients.
+/// Memory budget, in bytes, for partly received large packets, over all connections. CONNECT
+/// packets have a separate budget of the same size, so that unauthenticated peers cannot stall
+/// connected clients.
 const RECEIVING_BYTES_MAX: usize = 32 << 20;
-/// Memory budget for the will messages of all sessions.
+/// Memory budget, in bytes, for the will messages of all sessions.
 const WILL_BYTES_MAX: usize = 64 << 20;
 
-/// What the connections of a listener share.
+/// The state and memory budgets that all connections of one MQTT listener share.
 pub(crate) struct Shared {
     pub(crate) ingest: Ingest,
     pub(crate) clients: Arc<Clients>,
@@ -266,7 +268,8 @@ impl Client {
         Poll::Ready(())
     }
 
-    /// Closes the connection, and keeps the session until it expires or is interrupted.
+    /// Closes the connection and publishes the client's will if it is due. Keeps the session until
+    /// it expires, is taken over or evicted, or the listener stops.
     async fn end(self, mut framed: Framed, shared: &Shared) {
         let Client { session, publisher, mut registration, revoked, will_memory } = self;
         let Ended { reason, unreleased, will, expiry_s } = session.end();
@@ -300,8 +303,8 @@ async fn is_resumed_by(registration: &mut Registration, deadline: Instant) -> bo
     registration.is_resumed()
 }
 
-/// Polls for a deadline that every received packet postpones. To avoid resetting `timer` for each
-/// packet, it is moved to a later deadline only after it has fired.
+/// Polls for the connection's timeout at `deadline`, which every received packet postpones. To
+/// avoid a reset for each packet, `timer` is moved to a later deadline only after it has fired.
 fn poll_deadline(
     context: &mut Context<'_>,
     mut timer: Pin<&mut Sleep>,

@@ -1,4 +1,4 @@
-//! Authenticates a connection by its password, which is a token.
+//! Authenticates an MQTT connection. The password in its CONNECT packet is a bearer token.
 
 use crate::packet::Reason;
 use danube_broker_access::AccessControl;

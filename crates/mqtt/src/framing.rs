@@ -105,8 +105,9 @@ impl Framed {
         Poll::Ready(result.is_ok() && !buffer.filled().is_empty())
     }
 
-    /// Returns when the connection times out: the earlier of the keep-alive deadline and that of a
-    /// large packet being received. There is no timeout while it waits for the memory budget.
+    /// Returns when the connection times out: the earlier of the keep-alive deadline and the
+    /// deadline for receiving a large packet. A connection that waits for the memory budget has no
+    /// timeout.
     pub(crate) fn deadline(&self, keep_alive: Option<Instant>) -> Option<Instant> {
         match self.reservation {
             Reservation::None => keep_alive,

@@ -15,7 +15,8 @@ fn next_packet<'a>(input: &mut &'a [u8]) -> Option<&'a [u8]> {
     input.split_off(..len)
 }
 
-/// Treats `input` as all that a client sends. Returns the number of packets that were accepted.
+/// Runs the MQTT codec and session on `input`, the whole byte stream of one client connection.
+/// Returns the number of packets that were accepted.
 ///
 /// # Panics
 /// If a limit is exceeded, the session does not finish, or the replies are not whole packets.

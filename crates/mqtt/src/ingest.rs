@@ -1,4 +1,5 @@
-//! Maps and authorizes a connection's publishes, and queues them within a memory budget.
+//! Maps each MQTT publish to a broker topic, authorizes it, and queues it for storage within a
+//! memory budget.
 
 use crate::batcher::Batcher;
 use crate::credentials::Credentials;
@@ -17,7 +18,8 @@ use std::sync::{Arc, Weak};
 use std::task::Context;
 use tokio::sync::Semaphore;
 
-/// Maximum memory of the messages that have been received and not yet stored, over all connections.
+/// Maximum memory, in bytes, of the messages that have been received and not yet stored, over all
+/// connections.
 const QUEUED_BYTES_MAX: usize = 32 << 20;
 /// Minimum share of [`QUEUED_BYTES_MAX`] for one topic, which is enough for the largest message.
 /// Each topic has its own equal share, so that a stalled topic does not block the others.
@@ -25,12 +27,13 @@ const SHARE_MIN: usize = 4 << 20;
 
 pub(crate) struct Ingest {
     pub(crate) store: Arc<Store>,
-    /// The memory budget of each mapped topic, by topic index.
+    /// The memory budget for the queued messages of each destination topic, by topic index.
     memory: Vec<Arc<Semaphore>>,
     batchers: Mutex<HashMap<Credentials, Weak<Batcher>>>,
 }
 
-/// The state with which one client publishes: its authorization, its batcher and its mailbox.
+/// The state with which one client publishes: its authorization, the batcher that queues its
+/// messages, and the mailbox that receives their outcomes.
 pub(crate) struct Publisher {
     pub(crate) mailbox: Arc<Mailbox>,
     batcher: Arc<Batcher>,
@@ -41,8 +44,8 @@ pub(crate) struct Publisher {
 }
 
 impl Publisher {
-    /// Returns a publisher for the client's will. It drops `rights`, so that the closed connection
-    /// no longer counts against its principal's quota.
+    /// Returns the publisher for the will of a disconnected client. It has no authorization state
+    /// (`rights`), so that the closed connection no longer counts against its principal's quota.
     pub(crate) fn after_disconnect(self) -> Publisher {
         let mailbox = Mailbox::new(Arc::clone(&self.mailbox.client_id));
         Publisher { mailbox, rights: None, ..self }
@@ -74,8 +77,8 @@ impl Ingest {
         Publisher { mailbox: Mailbox::new(client_id), batcher, rights, allowed: Vec::new() }
     }
 
-    /// Finds the route for an MQTT topic, and checks that the client may publish there. Fails with
-    /// `Unmapped` or `Denied`. The broker authorizes each batch again.
+    /// Finds the broker topic that an MQTT topic maps to, and checks that the client may publish
+    /// there. Fails with `Unmapped` or `Denied`. The broker authorizes each batch again.
     pub(crate) fn route(&self, publisher: &mut Publisher, topic: &str) -> Result<Route, Outcome> {
         let (route, name) = self.store.route(topic).ok_or(Outcome::Unmapped)?;
         if let Some(rights) = &publisher.rights
@@ -91,8 +94,8 @@ impl Ingest {
         Ok(route)
     }
 
-    /// Checks a publish's route, permission, size and schema, without waiting. Returns the route
-    /// and, on an edge, the schema violation if there is one.
+    /// Checks a publish's topic mapping, permission, size and schema, without waiting. Returns its
+    /// destination and, on an edge broker, the schema violation if there is one.
     fn admit(
         &self,
         publisher: &mut Publisher,
@@ -109,16 +112,17 @@ impl Ingest {
             .check_len(route, publish, &publisher.mailbox.client_id)
             .map_err(refuse(Outcome::TooLarge))?;
         let mismatch = self.store.check_payload(route, &publish.payload).err();
-        // An invalid message is not published through the broker, so charge its quota here.
+        // A message that violates its schema skips the broker's publish path, so charge it to the
+        // client's publish quota here.
         if let (Some(_), Some(rights)) = (&mismatch, &publisher.rights) {
             rights.publish(&self.store.backend.access, 1).map_err(refuse(Outcome::Failed))?;
         }
         Ok((route, mismatch))
     }
 
-    /// Waits for the memory budget and queues a publish. Returns `None` if it was queued, in which
-    /// case its outcome arrives in the mailbox, and otherwise the outcome of the refusal. While it
-    /// waits, it calls `meanwhile` at each wake-up.
+    /// Waits for the memory budget and queues a publish for storage. Returns the outcome if the
+    /// publish is refused at once. Otherwise returns `None`, and the outcome arrives later in the
+    /// connection's mailbox. Calls `meanwhile` at each wake-up during the wait.
     pub(crate) async fn submit(
         &self,
         publisher: &mut Publisher,
@@ -151,7 +155,7 @@ impl Ingest {
         None
     }
 
-    /// Publishes a will, and waits for the outcome.
+    /// Publishes a client's will message, and waits until it has been stored or refused.
     pub(crate) async fn publish_will(&self, mut publisher: Publisher, publish: Publish) {
         let submission = Submission { ticket: 0, publish, is_refusable: false };
         if self.submit(&mut publisher, submission, |_, _| {}).await.is_none() {

@@ -15,10 +15,11 @@ use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio_util::sync::DropGuard;
 
-/// How long a stop waits for the messages that have been received to be stored and acknowledged.
+/// How long shutdown waits for the messages already received to be stored and acknowledged.
 const STOP_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// A running listener. It holds the broker's services until it is dropped, which also stops it.
+/// A running MQTT listener. It holds the broker's services until it is dropped, which also stops
+/// the listener.
 pub struct MqttServer {
     address: SocketAddr,
     shared: Arc<Shared>,
@@ -31,22 +32,22 @@ pub struct MqttStatus {
     pub address: SocketAddr,
     pub connections: u64,
     pub stored: u64,
-    /// Messages that were dropped because no mapping matched.
+    /// Number of messages that were dropped because their MQTT topic matched no topic mapping.
     pub unmapped: u64,
-    /// Messages that were invalid, were not authorized or could not be stored.
+    /// Number of messages that were invalid, were not authorized or could not be stored.
     pub refused: u64,
     /// Why a message was last refused.
     pub last_error: Option<String>,
 }
 
 impl MqttServer {
-    /// Starts serving MQTT on `listener`, with TLS if the broker has it. A standalone broker
-    /// creates the mapped topics first. A cluster may have no quorum yet, so there each topic is
-    /// created for its first message.
+    /// Starts serving MQTT on `listener`, with TLS if the broker has it. A standalone broker first
+    /// creates the topics that MQTT messages are mapped to. A cluster may have no quorum yet, so
+    /// there each topic is created for its first message.
     ///
     /// # Errors
     /// `Invalid` if [`MqttOptions::check`] rejects the options, or `Precondition` if a mapped topic
-    /// is NonReliable.
+    /// is `NonReliable`, which means that it stores no messages.
     pub fn start(
         listener: TcpListener,
         options: &MqttOptions,
@@ -85,8 +86,8 @@ impl MqttServer {
         }
     }
 
-    /// Stops reading, answers what has been received and disconnects the devices. Call it before
-    /// the broker stops serving publishes.
+    /// Stops the listener: stops reading, acknowledges the messages already received and
+    /// disconnects the devices. Call this before the broker stops serving publishes.
     pub async fn stop(&self) {
         self.shared.stopping.cancel();
         self.shared.tasks.close();

@@ -5,8 +5,8 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
-/// The queue of publish outcomes for one connection. It holds at most one for each unanswered
-/// publish, and no memory while it is empty.
+/// The queue of publish outcomes for one connection. It holds at most one outcome for each
+/// unacknowledged publish, and allocates no memory while it is empty.
 pub(crate) struct Mailbox {
     pub(crate) client_id: Arc<str>,
     state: Mutex<State>,
@@ -16,7 +16,8 @@ pub(crate) struct Mailbox {
 struct State {
     outcomes: Vec<(Ticket, Outcome)>,
     waker: Option<Waker>,
-    /// The earliest publish whose outcome ends the connection.
+    /// The sequence number of the earliest publish that has failed in a way that closes the
+    /// connection.
     failed_at: Option<Ticket>,
 }
 
@@ -39,8 +40,9 @@ impl Mailbox {
         }
     }
 
-    /// Returns whether a publish before `ticket` has failed. The client will resend that one, so
-    /// storing this one now would reorder them.
+    /// Returns whether a publish with a sequence number below `ticket` has failed on this
+    /// connection. The client will resend the failed message, so storing a later one now would
+    /// reorder them.
     pub(crate) fn has_failed_before(&self, ticket: Ticket) -> bool {
         self.state.lock().failed_at.is_some_and(|failed| failed < ticket)
     }

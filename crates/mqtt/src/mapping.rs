@@ -1,4 +1,4 @@
-//! Which topic an MQTT message goes to, and the attributes that it gets.
+//! Maps each MQTT message to a broker topic, and derives the attributes that it is stored with.
 
 use crate::packet::Publish;
 use base64::Engine;
@@ -9,10 +9,11 @@ use danube_wire::proto::stream::Message;
 use danube_wire::record::header;
 use std::collections::BTreeMap;
 
-/// One entry of `mqtt.topic_mappings`.
+/// A rule that maps an MQTT topic filter to a broker topic: one entry of the setting
+/// `mqtt.topic_mappings`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TopicMapping {
-    /// The levels of the topic filter.
+    /// The MQTT topic filter, split into levels at each `/`.
     levels: Vec<String>,
     topic: TopicName,
     attributes: Vec<(String, AttributeValue)>,
@@ -22,7 +23,7 @@ pub struct TopicMapping {
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum AttributeValue {
     Constant(String),
-    /// The value is the level of the message's MQTT topic at this index.
+    /// The attribute's value is taken from the message's MQTT topic: the level at this index.
     Level(usize),
 }
 
@@ -58,11 +59,12 @@ impl TopicMapping {
         Ok(TopicMapping { levels, topic, attributes: Vec::new(), schema: None })
     }
 
-    /// Adds an entry of `extract_attributes`. `$N` is the level that the Nth `+` matches, and a
-    /// value that does not begin with `$` is a constant.
+    /// Adds an attribute to set on each mapped message (an entry of `extract_attributes`). The
+    /// value `$N` stands for the MQTT topic level that the filter's Nth `+` matches. A value that
+    /// does not begin with `$` is a constant.
     ///
     /// # Errors
-    /// `Invalid` if the name is reserved or the pattern has no such `+`.
+    /// `Invalid` if the name is reserved or the filter has no such `+`.
     pub fn with_attribute(mut self, name: &str, value: &str) -> Result<TopicMapping, Fault> {
         if matches!(name, "" | "edge.node_id")
             || name.starts_with("mqtt.")
@@ -86,7 +88,7 @@ impl TopicMapping {
         Ok(self)
     }
 
-    /// Sets `schema_subject` and `validation_policy`.
+    /// Sets the schema subject and the validation policy for the messages that match this mapping.
     #[must_use]
     pub fn with_schema(self, subject: SubjectName, policy: ValidationPolicy) -> TopicMapping {
         TopicMapping { schema: Some((subject, policy)), ..self }
@@ -122,7 +124,8 @@ impl TopicMapping {
         given.next().is_none()
     }
 
-    /// Returns a cheap upper bound on the stored length of a publish, without its client id.
+    /// Returns a cheap upper bound on the stored size of a publish, in bytes, without its client
+    /// id.
     pub(crate) fn len_bound(&self, publish: &Publish) -> usize {
         const FRAMING: usize = 16;
         let extracted = self.attributes.iter().map(|(name, value)| match value {

@@ -5,8 +5,8 @@ use danube_core::{Fault, NamespaceName, TopicName};
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
 
-/// The highest allowed `max_payload_size`. It leaves space for attributes within the broker's limit
-/// on a message.
+/// The highest allowed `max_payload_size`, in bytes. It leaves space for attributes within the
+/// broker's message size limit.
 const PAYLOAD_LEN_MAX: usize = 3 << 20;
 
 /// The `mqtt.*` keys of the configuration.
@@ -14,12 +14,13 @@ const PAYLOAD_LEN_MAX: usize = 3 << 20;
 pub struct MqttOptions {
     /// The address that the broker binds for [`MqttServer::start`](crate::MqttServer::start).
     pub listener: SocketAddr,
-    /// The edge's name, or `None` if the broker is not an edge.
+    /// The name of this edge broker, which is also the namespace of the topics that it forwards to
+    /// a cluster. `None` if the broker is not an edge.
     pub edge_name: Option<NamespaceName>,
     pub max_payload_size: usize,
     pub max_connections: usize,
-    /// The first mapping that matches a message applies. If the list is empty, all messages go to
-    /// the topic `ingest`.
+    /// The mappings from MQTT topic filters to broker topics. The first that matches a message
+    /// applies. If the list is empty, all messages go to the topic `ingest`.
     pub topic_mappings: Vec<TopicMapping>,
 }
 
@@ -36,10 +37,11 @@ impl Default for MqttOptions {
 }
 
 impl MqttOptions {
-    /// Checks the limits, and that an edge maps only to topics that it forwards.
+    /// Validates the MQTT settings: the payload and connection limits, and the topic mappings. An
+    /// edge broker may map only to the topics that it forwards to its cluster.
     ///
     /// # Errors
-    /// `Invalid`, naming the key.
+    /// `Invalid`, naming the configuration key.
     pub fn check(&self) -> Result<(), Fault> {
         if !(1..=PAYLOAD_LEN_MAX).contains(&self.max_payload_size) {
             return Err(Fault::invalid(format!(
@@ -61,8 +63,8 @@ impl MqttOptions {
         }
     }
 
-    /// Checks that all mappings to one topic have the same schema settings. On a broker that is not
-    /// an edge, the topic itself validates messages, and a topic has only one subject.
+    /// Checks that all mappings to one topic have the same schema settings. Except on an edge
+    /// broker, the topic itself validates messages, and a topic has only one schema subject.
     fn check_schemas(&self) -> Result<(), Fault> {
         let mut schemas = BTreeMap::new();
         for mapping in &self.topic_mappings {
@@ -77,15 +79,16 @@ impl MqttOptions {
         Ok(())
     }
 
-    /// Returns the edge's name, or `default`.
+    /// Returns the edge broker's name, or `default` if this broker is not an edge.
     pub(crate) fn node_id(&self) -> &str {
         self.edge_name.as_ref().map_or("default", NamespaceName::as_str)
     }
 
-    /// Returns the configured mappings, or else the default one.
+    /// Returns the configured topic mappings. If there are none, returns one that maps every MQTT
+    /// topic to the topic `ingest`.
     ///
     /// # Errors
-    /// `Invalid` if the edge's namespace cannot have topics.
+    /// `Invalid` if the edge broker's namespace cannot have topics.
     pub fn mappings(&self) -> Result<Vec<TopicMapping>, Fault> {
         if !self.topic_mappings.is_empty() {
             return Ok(self.topic_mappings.clone());

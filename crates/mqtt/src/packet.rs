@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 
-/// Maximum number of unanswered publishes of one connection. MQTT 5 clients get it in CONNACK as
-/// the Receive Maximum.
+/// Maximum number of publishes of one connection that may await their acknowledgement. MQTT 5
+/// clients get this limit in CONNACK as the Receive Maximum.
 pub(crate) const UNANSWERED_MAX: u16 = 256;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -12,7 +12,7 @@ pub(crate) enum Version {
     V5 = 5,
 }
 
-/// The reason codes of version 5 that the listener uses.
+/// The MQTT 5 reason codes that the listener uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Reason {
     Success = 0x00,
@@ -37,7 +37,7 @@ pub(crate) enum Reason {
     InvalidPayload = 0x99,
 }
 
-/// The first packet of a connection.
+/// A decoded CONNECT packet, which is the first packet of an MQTT connection.
 pub(crate) struct Connect {
     pub(crate) version: Version,
     /// The client id, or empty if the listener must assign one.
@@ -46,7 +46,7 @@ pub(crate) struct Connect {
     pub(crate) clean_start: bool,
     /// The keep-alive interval in seconds. 0 disables the timeout.
     pub(crate) keep_alive_s: u16,
-    /// How long the session outlives the connection.
+    /// How long the session outlives the connection, in seconds.
     pub(crate) expiry_s: u32,
     pub(crate) will: Option<Box<Will>>,
 }
@@ -57,7 +57,7 @@ pub(crate) struct Will {
     pub(crate) delay_s: u32,
 }
 
-/// An application message.
+/// An MQTT application message, from a PUBLISH packet or a client's will.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Publish {
     pub(crate) topic: String,

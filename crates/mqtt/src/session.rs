@@ -14,7 +14,7 @@ use danube_core::Tick;
 pub(crate) use packet_ids::PacketIds;
 use std::collections::VecDeque;
 
-/// Identifies a publish within its connection. Later ones have higher tickets.
+/// The sequence number of a publish within its connection. Later publishes have higher numbers.
 pub(crate) type Ticket = u64;
 
 /// The result of handling a publish.
@@ -22,9 +22,9 @@ pub(crate) type Ticket = u64;
 pub(crate) enum Outcome {
     Stored,
     Unmapped,
-    /// Refused by the schema, and dropped.
+    /// The message failed schema validation, and was dropped.
     Invalid,
-    /// Refused by the schema, and stored in the dead-letter topic.
+    /// The message failed schema validation, and was stored in the dead-letter topic.
     DeadLettered,
     Denied,
     TooLarge,
@@ -47,9 +47,9 @@ impl Outcome {
         matches!(self, Outcome::Stored | Outcome::DeadLettered | Outcome::Unmapped)
     }
 
-    /// Returns whether this outcome closes the connection, which is the only way to make a client
-    /// resend a publish. An invalid or denied publish keeps it open if the ack can carry the
-    /// refusal.
+    /// Returns whether this outcome of a publish closes the connection, which is the only way to
+    /// make an MQTT client resend. After an invalid or denied publish, the connection stays open if
+    /// the ack can carry an error code.
     pub(crate) fn ends_connection(self, is_refusable: bool) -> bool {
         match self {
             Outcome::Invalid | Outcome::Denied => !is_refusable,
@@ -58,12 +58,12 @@ impl Outcome {
     }
 }
 
-/// A publish to store.
+/// A received publish that the session passes to its caller for storage.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Submission {
     pub(crate) ticket: Ticket,
     pub(crate) publish: Publish,
-    /// Whether the ack can carry a refusal, which needs MQTT 5 and QoS 1 or 2.
+    /// Whether the publish's ack can carry an error code, which needs MQTT 5 and QoS 1 or 2.
     pub(crate) is_refusable: bool,
 }
 
@@ -85,7 +85,8 @@ enum Unanswered {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Phase {
     Open,
-    /// No more packets are read. The reason is `None` if the client has ended the connection.
+    /// The connection is closing: no more packets are read, but pending acks are still sent. The
+    /// reason code is `None` if the client has ended the connection.
     Draining(Option<Reason>),
     /// A publish has failed without an ack. No later ack is sent, and the connection closes.
     Silent(Reason),
@@ -112,7 +113,7 @@ pub(crate) struct Session {
     /// arrived.
     unreleased: PacketIds,
     unanswered: VecDeque<Unanswered>,
-    /// The ticket of the first entry in `unanswered`.
+    /// The sequence number of the oldest packet in the `unanswered` queue.
     first: Ticket,
 }
 
@@ -143,7 +144,7 @@ impl Session {
         !self.is_open() && self.unanswered.is_empty()
     }
 
-    /// Records that bytes have arrived.
+    /// Records that bytes have arrived from the client, which postpones the keep-alive deadline.
     pub(crate) fn on_input(&mut self, now: Tick) {
         self.last_input_at = now;
     }
@@ -154,7 +155,8 @@ impl Session {
             .then(|| self.last_input_at.after_ms(u64::from(self.keep_alive_s) * 1_500))
     }
 
-    /// Stops reading packets. If it is called more than once, the first reason is kept.
+    /// Begins to close the session, which then reads no more packets. After repeated calls, the
+    /// first close reason is kept.
     pub(crate) fn close(&mut self, reason: Option<Reason>) {
         if self.is_open() {
             self.phase = Phase::Draining(reason);
@@ -206,7 +208,8 @@ impl Session {
         self.version == Version::V5 && qos != Qos::Zero
     }
 
-    /// Records the outcome of a submission. Outcomes may come in any order.
+    /// Records the storage outcome of the publish with sequence number `ticket`. Outcomes may come
+    /// in any order.
     pub(crate) fn complete(&mut self, ticket: Ticket, outcome: Outcome) {
         let index = ticket.wrapping_sub(self.first) as usize;
         let Some(&Unanswered::Publish(qos, None)) = self.unanswered.get(index) else { return };
@@ -226,7 +229,8 @@ impl Session {
         }
     }
 
-    /// Returns the next ack that is due.
+    /// Returns the next ack to send, in the order in which the packets arrived. Returns `None` if
+    /// no packet is unanswered, or the oldest one still awaits its outcome.
     pub(crate) fn next_reply(&mut self) -> Option<Reply> {
         loop {
             let reply = match *self.unanswered.front()? {

@@ -26,13 +26,14 @@ use std::time::Duration;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 
-/// Maximum number of attempts to publish a batch while the topic's owner has not yet applied a
-/// catalog change.
+/// Maximum number of attempts to publish a batch while the broker that owns the topic has not yet
+/// applied a metadata change, such as the topic's creation.
 const ATTEMPTS_MAX: u32 = 5;
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Where a message goes, as indexes into the lists of a [`Store`].
+/// The topic mapping that matched a message, and the destination topic, as indexes into the lists
+/// of a [`Store`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Route {
     mapping: usize,
@@ -44,7 +45,7 @@ pub(crate) struct Queued {
     pub(crate) submission: Submission,
     pub(crate) route: Route,
     pub(crate) mailbox: Arc<Mailbox>,
-    /// The schema violation that the edge's validation found, if any.
+    /// The schema violation that an edge broker found in this message's payload, if any.
     pub(crate) mismatch: Option<Fault>,
     pub(crate) memory: OwnedSemaphorePermit,
 }
@@ -154,8 +155,8 @@ impl Store {
     }
 
     /// Checks a publish against its topic's size limits, before the connection reads the next
-    /// packet. Otherwise the messages after an oversized one would be stored again at each
-    /// reconnect.
+    /// packet. With a later check, the messages that follow an oversized one would be stored, and
+    /// then duplicated each time the client reconnects and resends them.
     pub(crate) fn check_len(
         &self,
         route: Route,
@@ -233,7 +234,7 @@ impl Store {
     }
 
     /// Reports the outcomes of messages that were refused individually. An invalid message is
-    /// dead-lettered if its ack cannot carry the refusal.
+    /// dead-lettered if the client cannot be sent an error code (MQTT 3.1.1, QoS 0 or a will).
     async fn refuse(&self, topic: &MappedTopic, refused: Vec<(Queued, Fault)>) {
         let mut kept = Vec::new();
         let mut dead_letters = Vec::new();
@@ -291,8 +292,8 @@ impl Store {
 
     fn fail(&self, queued: Queued, fault: &Fault) {
         self.report(fault);
-        // Only `Denied` drops the message. After an expired token, the client may resend it with a
-        // new one.
+        // Only a permission error (`Denied`) drops the message. After other errors, such as an
+        // expired token, the client may reconnect and resend it.
         let outcome =
             if fault.kind == FaultKind::Denied { Outcome::Denied } else { Outcome::Failed };
         self.finish(queued, outcome);
@@ -318,7 +319,8 @@ impl Store {
         });
     }
 
-    /// Records why a message was refused, since MQTT tells the device no more than a code.
+    /// Logs why a message was refused, and saves the reason for the listener's status, because MQTT
+    /// gives the device no more than a reason code.
     pub(crate) fn report(&self, fault: &Fault) {
         *self.last_error.lock() = Some(fault.message.clone());
         self.warn("cannot accept an MQTT message", fault);

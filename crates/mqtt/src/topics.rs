@@ -1,5 +1,5 @@
-//! Creates and configures a mapped topic: it must exist, fsync before each ack, and have the
-//! mapping's schema subject.
+//! Creates and configures a broker topic that MQTT messages are mapped to. The topic must exist,
+//! fsync before each ack, and have the schema subject that the mapping specifies.
 
 use danube_broker_node::CatalogClient;
 use danube_catalog::TopicOverrides;
@@ -22,8 +22,9 @@ pub(crate) struct MappedTopic {
     /// The schema subject and policy to set on the topic, once the subject is in this broker's
     /// registry.
     schema: Option<(SubjectName, ValidationPolicy)>,
-    /// Whether the topic has had this mapping's schema settings. Different settings are overwritten
-    /// only once, so that two brokers with different mappings do not keep undoing each other.
+    /// Whether the MQTT mapping's schema settings have been applied to the topic. Later changes to
+    /// them are not overwritten, so that two brokers with different mappings do not keep undoing
+    /// each other's settings.
     has_set_schema: AtomicBool,
     /// The lowest `max_message_size` among the topic's partitions, as of the last batch.
     len_max: AtomicU32,
@@ -47,10 +48,11 @@ impl MappedTopic {
         }
     }
 
-    /// Makes the catalog changes that the topic needs, usually none. Fails with `Precondition` if
-    /// the topic is NonReliable.
+    /// Creates the topic and sets its sync mode and schema, where that is still needed. Fails with
+    /// `Precondition` if the topic is `NonReliable`, which means that it stores no messages.
     pub(crate) async fn prepare(&self) -> Result<(), Fault> {
-        /// At most one change each for the namespace, the topic, its sync mode and its schema.
+        /// Maximum number of catalog changes to prepare a topic: one each for the namespace, the
+        /// topic, its sync mode and its schema.
         const CHANGES: usize = 4;
         if self.catalog_lock.available_permits() > 0 && self.next_change()?.is_none() {
             return Ok(());
@@ -131,7 +133,8 @@ impl MappedTopic {
         Ok(None)
     }
 
-    /// Returns whether a message of this length is too short to exceed any limit.
+    /// Returns whether a message of `len` bytes is certain to be within the topic's limits on
+    /// message size and routing key length, so that the exact check can be skipped.
     pub(crate) fn surely_fits(&self, len: usize) -> bool {
         len <= ROUTING_KEY_LEN_MAX.min(self.len_max.load(Relaxed) as usize)
     }
@@ -146,7 +149,8 @@ impl MappedTopic {
         view.subject(subject).map(|_| subject.to_owned())
     }
 
-    /// Returns the partition of `key`, and its `max_message_size`.
+    /// Returns the partition that the routing key `key` hashes to, and that partition's
+    /// `max_message_size`.
     pub(crate) fn partition(&self, key: &str) -> (TopicName, u32) {
         let view = self.catalog.view();
         let partitions = view.partitions(&self.name);
@@ -155,7 +159,7 @@ impl MappedTopic {
         (name.clone(), settings.map_or(MESSAGE_LEN_MAX, |of| of.limit(Limit::MaxMessageSize).value))
     }
 
-    /// Returns the id of `<topic>-dlq`, which it creates if necessary.
+    /// Returns the id of the dead-letter topic `<topic>-dlq`, and creates that topic if necessary.
     pub(crate) async fn dead_letters(&self) -> Result<TopicId, Fault> {
         let name = self.name.dead_letter()?;
         let find = || self.catalog.view().topic(&name).map(|topic| topic.id);

@@ -1,4 +1,5 @@
-//! The broker as this crate sees it: its services, and the credentials for calling them.
+//! The broker services that the HTTP and SQS APIs call, and helpers that read a request's
+//! credentials and body.
 
 use crate::body::{BodyMemory, RequestBody};
 use crate::options::WebOptions;
@@ -21,25 +22,26 @@ use std::sync::Arc;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-/// The services of one broker. Each call is authorized, audited, and forwarded to its topic's
-/// owner.
+/// The broker services behind the HTTP and SQS APIs. Each call is authorized, audited, and
+/// forwarded to the broker that owns the topic.
 pub struct Backend {
     pub queues: QueueService,
     pub tasks: TaskService,
     pub admin: Admin,
     pub registry: Registry,
     pub native_schemas: NativeSchemas,
-    /// Encodes and decodes payloads without authorization. Use it only with a schema that the
-    /// caller has just fetched through `native_schemas`.
+    /// The schema service that encodes and decodes payloads, without authorization. Use it only
+    /// with a schema that the caller has just fetched through `native_schemas`, which checks the
+    /// permission.
     pub schemas: Arc<Schemas>,
     pub catalog: CatalogReader,
     pub access: Arc<AccessControl>,
     pub node: NodeId,
     pub options: WebOptions,
     pub body_memory: BodyMemory,
-    /// The connection limit of the gRPC clients, which the callers of these APIs share.
+    /// The broker's limit on client connections, which gRPC, HTTP API and SQS clients share.
     pub client_slots: Arc<ConnectionSlots>,
-    /// Cancelled when shutdown begins.
+    /// A token that is cancelled when the broker begins to shut down.
     pub stopping: CancellationToken,
 }
 
@@ -49,8 +51,8 @@ impl Backend {
         is_authenticated(&self.access, credentials)
     }
 
-    /// Returns a request that was `parsed`. Only a caller that may make such calls learns why it is
-    /// malformed.
+    /// Returns the request if `parsed` is `Ok`. Otherwise returns the parse error, but only to a
+    /// caller that is authorized for `operation`; other callers get an authorization error.
     pub(crate) async fn well_formed<T>(
         &self,
         operation: Operation,
@@ -63,7 +65,8 @@ impl Backend {
         }
     }
 
-    /// Runs a call that waits, and fails with `Retry` if the broker stops first.
+    /// Runs a long-polling call, and fails with the retryable error `Retry` if the broker begins to
+    /// shut down first.
     pub(crate) async fn unless_stopping<T>(
         &self,
         call: impl Future<Output = Result<T, Fault>>,
@@ -73,14 +76,14 @@ impl Backend {
     }
 
     /// Reads a request body. Keep the result alive for as long as the data parsed from it, because
-    /// it holds the memory reservation.
+    /// the result holds the memory reservation.
     ///
-    /// An authenticated connection is moved to the clients' connection limit, so that long polls
-    /// cannot use up the few connection slots for health probes and the console.
+    /// An authenticated connection is counted against the client connection limit from now on, so
+    /// that long polls cannot use up the few connection slots for health probes and the console.
     ///
     /// # Errors
-    /// `Invalid` if it is too large, incomplete or late; `Exhausted` without memory or a connection
-    /// slot.
+    /// `Invalid` if the body is too large, incomplete or late; `Exhausted` if no memory or
+    /// connection slot is free.
     pub(crate) async fn read_body(
         &self,
         credentials: &CallContext,
@@ -94,7 +97,8 @@ impl Backend {
         counted.map(|()| body)
     }
 
-    /// Moves an authenticated caller's connection to the clients' connection limit.
+    /// Counts an authenticated caller's connection against the broker's client connection limit
+    /// instead of the HTTP listener's own limit. Fails with `Exhausted` if no slot is free.
     pub(crate) fn count_as_client(&self, credentials: &CallContext) -> Result<(), Fault> {
         if credentials.peer.as_ref().is_none_or(|peer| self.client_slots.adopt(peer)) {
             return Ok(());
@@ -103,8 +107,8 @@ impl Backend {
     }
 }
 
-/// Read access to this broker's copy of the catalog, without authorization. Reveal its contents
-/// only to a caller that an RPC has authorized.
+/// Read access to this broker's replica of the catalog (the cluster's metadata), without
+/// authorization. Reveal its contents only to a caller that an RPC has authorized.
 #[derive(Clone)]
 pub struct CatalogReader(CatalogClient);
 
@@ -117,24 +121,27 @@ impl CatalogReader {
         self.0.view()
     }
 
-    /// Returns a channel that reports each new revision.
+    /// Returns a channel that reports each new revision number of the catalog.
     pub fn watch(&self) -> watch::Receiver<u64> {
         self.0.watch()
     }
 
-    /// Waits briefly for the changes that were made through other brokers.
+    /// Waits briefly until this broker's catalog replica has the changes that were made through
+    /// other brokers.
     pub async fn catch_up(&self) {
         self.0.catch_up().await;
     }
 
-    /// Waits briefly for a topic that another broker may have just created.
+    /// If the topic is missing from this broker's catalog replica, waits briefly for the replica to
+    /// catch up, because another broker may have just created the topic.
     pub async fn catch_up_if_missing(&self, name: &TopicName) {
         self.0.catch_up_if_missing(name).await;
     }
 }
 
-/// Takes the `Authorization` header, the trace context and the connection of `request`. Other
-/// headers are left out, so that a caller cannot set those that brokers use between themselves.
+/// Builds an RPC's call context from the `Authorization` header, the trace context and the
+/// connection of `request`. Other headers are left out, so that a caller cannot set those that
+/// brokers use between themselves.
 pub(crate) fn credentials_of(request: &Parts) -> CallContext {
     let mut headers = HeaderMap::new();
     for (name, value) in &request.headers {
@@ -145,7 +152,8 @@ pub(crate) fn credentials_of(request: &Parts) -> CallContext {
     CallContext::new(headers, request.extensions.get().cloned())
 }
 
-/// Replaces the `Authorization` header with a token that the request carried elsewhere.
+/// Replaces the `Authorization` header with a bearer token that the request carried elsewhere, such
+/// as in a query parameter or an AWS header.
 ///
 /// # Errors
 /// `Unauthenticated` if the token has control characters.

@@ -1,4 +1,5 @@
-//! Reads request bodies within limits on their size, their time and their total memory.
+//! Reads HTTP request bodies, within limits on each body's size and transfer time, and on the
+//! memory of all bodies together.
 
 use axum::body::{Body, HttpBody as _};
 use bytes::Bytes;
@@ -12,7 +13,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// Maximum size of one request body, in bytes.
 const HTTP_BODY_LEN_MAX: usize = 16 << 20;
-/// Maximum total size of the bodies of authenticated requests in progress.
+/// Maximum total size, in bytes, of the bodies of authenticated requests in progress.
 const HTTP_BODIES_LEN_MAX: usize = 128 << 20;
 /// Maximum number of values in a JSON body. A small value takes much more memory once it is parsed.
 const JSON_VALUES_MAX: usize = 200_000;
@@ -34,7 +35,8 @@ impl Default for BodyMemory {
     }
 }
 
-/// A complete body, which counts against the [`BodyMemory`] until it is dropped.
+/// A fully read request body. Its size counts against the [`BodyMemory`] budget until it is
+/// dropped.
 pub(crate) struct RequestBody {
     pub(crate) bytes: Bytes,
     _memory: OwnedSemaphorePermit,

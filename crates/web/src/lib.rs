@@ -1,7 +1,7 @@
-//! Queues without gRPC: the HTTP API, the Amazon SQS API and webhooks.
+//! The broker's HTTP interfaces to its queues: the HTTP API, the Amazon SQS API and webhooks.
 //!
-//! Invariant: these only translate to the RPCs of a [`Backend`]. Delivery decisions, authorization,
-//! quotas, auditing and forwarding all happen behind those RPCs.
+//! Invariant: these interfaces only translate to the RPCs of a [`Backend`]. Delivery decisions,
+//! authorization, quotas, auditing and forwarding all happen behind those RPCs.
 
 // The print macros panic if stdout or stderr cannot be written.
 #![cfg_attr(not(test), warn(clippy::print_stdout, clippy::print_stderr))]

@@ -3,16 +3,17 @@
 use axum::http::uri::Authority;
 use std::net::SocketAddr;
 
-/// The configuration keys below `http` and `sqs`.
+/// The settings in the `http` and `sqs` sections of the broker's configuration.
 #[derive(Debug, Clone)]
 pub struct WebOptions {
     /// Whether the HTTP and SQS APIs are served.
     pub api: ApiMode,
-    /// The origins whose web pages may call those APIs, as [`parse_origin`] returns them.
+    /// The origins whose web pages may call the HTTP and SQS APIs (CORS), normalised by
+    /// [`parse_origin`].
     pub allowed_origins: Vec<String>,
     /// The hosts that webhooks may call, each `HOST` or `HOST:PORT`.
     pub push_hosts: Vec<String>,
-    /// The namespace of SQS queues.
+    /// The broker namespace that holds the topics behind SQS queues.
     pub sqs_namespace: String,
 }
 
@@ -30,8 +31,8 @@ impl Default for WebOptions {
 /// When the HTTP and SQS APIs are served.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ApiMode {
-    /// Serve them only on a loopback address, or if the broker requires tokens. A port that was
-    /// opened for metrics must not give access to messages.
+    /// Serve the HTTP and SQS APIs only on a loopback address, or if the broker requires tokens. A
+    /// port that was opened for metrics must not give access to messages.
     Auto,
     On,
     Off,
@@ -47,7 +48,8 @@ impl ApiMode {
     }
 }
 
-/// Returns an origin as a browser sends it: in lower case, without a default port or a final slash.
+/// Normalises a web origin to the form that a browser sends: in lower case, without a default port
+/// or a final slash.
 ///
 /// # Errors
 /// Fails if `text` is not an origin, with a message that describes the expected form.

@@ -39,7 +39,8 @@ impl WebServer {
         WebServer { backend, guard, is_on, watchers: api::Watchers::default() }
     }
 
-    /// Serves the APIs, and passes every other request to `others`.
+    /// Returns a router that serves the HTTP and SQS APIs, and passes every other request to the
+    /// router `others`.
     pub fn in_front_of(self, others: Router) -> Router {
         let server = Arc::new(self);
         others.layer(from_fn(move |request: Request, next: Next| {
@@ -69,8 +70,9 @@ impl WebServer {
             Protocol::Http => api::handle(&self.backend, &self.watchers, request).await,
             Protocol::Sqs => Box::pin(sqs::handle(&self.backend, request)).await,
         };
-        // Close the connection unless it counts as a client's. Otherwise a refused client that
-        // keeps retrying would hold one of the connection slots for health probes.
+        // Close an HTTP/1 connection that does not count against the client connection limit.
+        // Otherwise a refused client that keeps retrying would hold one of the few connection slots
+        // that health probes need.
         if !is_preflight && http1_peer.is_some_and(|peer| !self.backend.client_slots.holds(&peer)) {
             response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
         }
@@ -80,8 +82,8 @@ impl WebServer {
         response
     }
 
-    /// Checks the request's host and origin, and that the APIs are on. Returns the origin, if there
-    /// is one.
+    /// Checks the request's `Host` and `Origin` headers, and that the HTTP and SQS APIs are
+    /// enabled. Returns the origin, if there is one.
     fn admit(&self, request: &Request) -> Result<Option<HeaderValue>, Fault> {
         let denied = |reason: &str| Fault::new(FaultKind::Denied, reason.trim_end());
         self.guard.check_host(request).map_err(denied)?;

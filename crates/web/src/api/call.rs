@@ -1,4 +1,5 @@
-//! A request that has been matched to its route.
+//! Defines what a route's handler receives for an HTTP API request, and limits the number of
+//! long-running requests.
 
 use super::url::Query;
 use crate::backend::Backend;
@@ -9,14 +10,15 @@ use danube_core::Fault;
 use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// Maximum number of event streams and waits for results at one broker.
+/// Maximum number of concurrent server-sent event streams and long polls for task results,
+/// together, at one broker.
 const WATCHERS_MAX: usize = 10_000;
 
 pub(super) struct Call {
     pub backend: Arc<Backend>,
     pub watchers: Watchers,
     pub credentials: CallContext,
-    /// The topic, pattern or task id in the path. It is not validated.
+    /// The topic name, topic pattern or task id from the request's URL path, not yet validated.
     pub name: String,
     pub query: Query,
     pub headers: HeaderMap,

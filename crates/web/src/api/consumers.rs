@@ -1,4 +1,5 @@
-//! `:attach` and `:receive`: a named consumer of any subscription type.
+//! Handles the HTTP routes `:attach` and `:receive`, with which a named consumer joins a
+//! subscription of any type and polls for its messages.
 
 use super::call::Call;
 use super::json::messages::{LeasedMessage, Message, TopicKind};

@@ -1,7 +1,7 @@
-//! `:events`: one partition as server-sent events.
+//! Handles the HTTP route `:events`, which streams one partition's messages as server-sent events.
 //!
-//! The next read starts only when the client has consumed the previous page, and each is
-//! authorized again.
+//! The next page of messages is read only when the client has consumed the previous one, and each
+//! read is authorized again.
 //!
 //! Invariant: a client that resumes with `Last-Event-ID` sees no gap and no repeat.
 
@@ -19,9 +19,10 @@ use futures::{StreamExt as _, stream};
 use std::convert::Infallible;
 use tokio::sync::OwnedSemaphorePermit;
 
-/// The interval of comments on an idle stream, which keep proxies from closing it.
+/// The interval, in milliseconds, between keep-alive comments on an idle server-sent event stream.
+/// They keep proxies from closing the stream.
 const KEEPALIVE_MS: u64 = 15_000;
-/// Tells clients to reconnect after one second.
+/// The server-sent events field that tells a client to wait one second before it reconnects.
 const RECONNECT: &str = "retry: 1000\n\n";
 
 pub(super) async fn follow(mut call: Call) -> Result<Response, Fault> {
@@ -68,8 +69,8 @@ pub(super) fn start(from: Option<&str>, last_id: Option<&str>) -> Result<Positio
 
 async fn open(call: Call, from: Position) -> Result<Body, Fault> {
     let first = read(&call, from, 0).await?;
-    // A token in the URL was first verified by that read, so only now can the connection count as a
-    // client's.
+    // Count the connection against the client connection limit only now, because a token in the URL
+    // is not verified until the read above.
     call.backend.count_as_client(&call.credentials)?;
     if let Position::Offset(offset) = from
         && first.messages.is_empty()

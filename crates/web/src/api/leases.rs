@@ -1,4 +1,5 @@
-//! `:pull` and `/v1/settle`.
+//! Handles the HTTP routes `:pull`, which leases messages, and `/v1/settle`, which ends or extends
+//! those leases.
 
 use super::call::Call;
 use super::json::messages::{LeasedMessage, Message, PullRequest, PullResponse};
@@ -17,8 +18,9 @@ use danube_core::name::ConsumerName;
 use danube_core::{Delivery, Fault, FaultKind, SubscriptionName, TopicName};
 use danube_wire::proto::stream::{TaskError, TaskResult};
 
-/// Handles `:pull`. The call must run in this future, which the server drops when the caller
-/// disconnects. In a spawned task, it would lease messages to a caller that has left.
+/// Handles the HTTP route `:pull`. The pull RPC must run in this future, which the server drops
+/// when the caller disconnects. In a spawned task, the RPC would lease messages to a caller that
+/// has left.
 pub(super) async fn pull(call: Call) -> Result<Response, Fault> {
     let body: PullRequest = call.body.json()?;
     drop(call.body);
@@ -97,7 +99,8 @@ pub(super) async fn settle(call: Call) -> Result<Response, Fault> {
     Ok(json_response(&response))
 }
 
-/// Returns each receipt of a request and its action, with the extensions first.
+/// Flattens a `/v1/settle` request into pairs of a lease receipt and its action, with the lease
+/// extensions first.
 pub(super) fn settlements(request: SettleRequest) -> Result<Vec<(String, Action)>, Fault> {
     let mut all = Vec::new();
     let mut add = |receipt, action| all.push((receipt, action));

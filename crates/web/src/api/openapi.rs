@@ -44,7 +44,8 @@ pub(super) fn document() -> String {
             "schemas": generator.take_definitions(true),
         },
     });
-    // The order would otherwise depend on the features of `serde_json`.
+    // Sort the JSON keys, because their order would otherwise depend on the Cargo features of
+    // `serde_json`.
     document.sort_all_objects();
     format!("{document:#}\n")
 }

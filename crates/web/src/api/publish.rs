@@ -1,4 +1,5 @@
-//! `:publish` and `:batch`.
+//! Handles the HTTP routes `:publish` and `:batch`, which publish one message or several to a
+//! topic.
 
 use super::call::Call;
 use super::json::messages::{
@@ -38,7 +39,7 @@ pub(super) async fn batch(call: Call) -> Result<Response, Fault> {
     Ok(json_response(&BatchResponse { results: results.collect() }))
 }
 
-/// What the headers or the body of a request say about a publish.
+/// The messages and publish options parsed from an HTTP request's headers or body.
 pub(super) struct Draft {
     pub messages: Vec<Message>,
     schema_subject: Option<String>,
@@ -76,7 +77,7 @@ fn is_message_option(header: &str) -> bool {
     header.starts_with("danube-") || header == "idempotency-key"
 }
 
-/// Returns whether a header becomes the attribute of the same name.
+/// Returns whether an HTTP request header is copied to the message attribute of the same name.
 fn is_copied(header: &str) -> bool {
     header.starts_with("ce-") || matches!(header, "content-type" | "content-encoding")
 }
@@ -89,7 +90,8 @@ fn is_mislabelled_form(content_type: &str, payload: &[u8]) -> bool {
         && !(payload.contains(&b'=') && payload.iter().all(is_encoded))
 }
 
-/// Reads the headers and the body of a `:publish`.
+/// Parses a `:publish` request: the body is the message's payload, and the headers give its key,
+/// its attributes and the publish options.
 pub(super) fn from_headers(
     headers: &HeaderMap,
     payload: Bytes,
@@ -148,7 +150,7 @@ fn attribute_name(header: &str) -> Result<&str, Fault> {
     })
 }
 
-/// Reads the JSON body of a `:batch`.
+/// Converts the JSON body of a `:batch` request to messages and publish options.
 pub(super) fn from_batch(batch: BatchRequest, headers: &HeaderMap) -> Result<Draft, Fault> {
     if let Some(name) = headers.keys().find(|name| is_message_option(name.as_str())) {
         return Err(Fault::invalid(format!(

@@ -15,13 +15,13 @@ pub(super) fn response(content_type: &'static str, body: Body) -> Response {
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
-    // Payloads are served from the console's origin, and must never be taken for a page or a
-    // script.
+    // Forbid MIME sniffing: message payloads are served from the same origin as the web console, so
+    // a browser must never treat one as a page or a script.
     headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     response
 }
 
-/// Serializes `value` as one line, with its line break.
+/// Serializes `value` as one line of JSON, followed by a line break.
 pub(super) fn json_line(value: &impl Serialize) -> String {
     serde_json::to_string(value).expect("all map keys are strings") + "\n"
 }

@@ -1,4 +1,4 @@
-//! The table of routes.
+//! The table of the HTTP API's routes, with each route's parameters, body types and handler.
 
 use super::call::Call;
 use super::json::{messages, settle, tasks as task_json};
@@ -35,7 +35,7 @@ impl Route {
     }
 }
 
-/// The type of a body.
+/// The content type of a route's request or response body.
 pub(super) enum Content {
     None,
     Bytes,

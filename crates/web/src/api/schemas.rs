@@ -1,5 +1,6 @@
-//! `:schema`, `/v1/encode` and `/v1/decode`. Encoding and decoding need the same permission as
-//! fetching the schema.
+//! Handles the HTTP routes that look up a topic's schema (`:schema`) and convert payloads with a
+//! schema (`/v1/encode`, `/v1/decode`). Converting needs the same permission as fetching the
+//! schema.
 
 use super::call::Call;
 use super::json::error::Error;
@@ -14,7 +15,7 @@ use danube_wire::proto::stream::{GetSchemaRequest, GetSchemaResponse};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// Maximum number of payloads of one request.
+/// Maximum number of payloads in one `/v1/encode` or `/v1/decode` request.
 const PAYLOADS_MAX: usize = 1_000;
 
 #[derive(Serialize, JsonSchema)]
@@ -120,7 +121,8 @@ async fn fetch(
     let request = GetSchemaRequest { which: Some(which), version };
     let get = || call.backend.native_schemas.get_schema(&call.credentials, request.clone());
     match get().await.map_err(Fault::from) {
-        // The version may have just been registered through another broker.
+        // The schema version may have just been registered through another broker, so let the local
+        // catalog replica catch up and try once more.
         Err(fault) if fault.kind == FaultKind::NotFound => {
             call.backend.catalog.catch_up().await;
             Ok(get().await?)

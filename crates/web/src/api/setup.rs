@@ -1,4 +1,5 @@
-//! `:create`, `:subscribe` and `:probe`: what a client does before it publishes or pulls.
+//! Handles the HTTP routes that a client calls before it publishes or pulls: `:create` creates a
+//! task queue, `:subscribe` creates a subscription, and `:probe` checks for consumers.
 
 use super::call::Call;
 use super::response::json_response;

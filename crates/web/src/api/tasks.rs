@@ -14,8 +14,8 @@ use tokio::time::Instant;
 pub(super) const WAIT_MS: RangeInclusive<u64> = 0..=60_000;
 pub(super) const LIMIT: RangeInclusive<u64> = 1..=1_000;
 
-/// Returns a task when it has ended or `wait_ms` has elapsed. It repeats the RPC, because one call
-/// waits for only a few seconds.
+/// Handles a request for one task: responds with the task's state when it has ended or `wait_ms`
+/// has elapsed. Repeats the `GetResults` RPC, because one call waits for only a few seconds.
 pub(super) async fn get(call: Call) -> Result<Response, Fault> {
     let id: TaskId = call.name.parse()?;
     let deadline = Instant::now() + Duration::from_millis(call.query.number("wait_ms", WAIT_MS)?);

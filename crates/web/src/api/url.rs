@@ -6,18 +6,19 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
-/// The part of a path that selects a route.
+/// The part of a URL path that selects an HTTP API route.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Target<'a> {
-    /// `/v1/topics/NAMESPACE/TOPIC:VERB`, with the verb.
+    /// A topic route, with a path of the form `/v1/topics/NAMESPACE/TOPIC:VERB`. Holds the verb.
     Topic(&'a str),
-    /// `/v1/tasks/NAMESPACE/TOPIC@OFFSET`.
+    /// The route for a single task, with a path of the form `/v1/tasks/NAMESPACE/TOPIC@OFFSET`.
     Task,
     Fixed(&'a str),
 }
 
 impl Target<'_> {
-    /// Splits a decoded path into its target and the topic or task that it names.
+    /// Splits a percent-decoded URL path into the part that selects the route, and the topic name
+    /// or task id, which is empty if the path has none.
     pub(super) fn parse(path: &str) -> (Target<'_>, &str) {
         if let Some((name, verb)) =
             name_after(path, "/v1/topics").and_then(|rest| rest.rsplit_once(':'))
@@ -68,12 +69,14 @@ impl Query {
         self.0.get(name).map(String::as_str)
     }
 
-    /// Returns a parameter, or the empty string that stands for its absence in an RPC.
+    /// Returns a query parameter's value. If it is absent, returns the empty string, which means
+    /// "unset" in an RPC.
     pub(super) fn text(&self, name: &str) -> String {
         self.get(name).unwrap_or_default().to_owned()
     }
 
-    /// Returns a parameter, or the 0 that stands for its absence in an RPC.
+    /// Parses a query parameter as a number within `range`. If it is absent, returns 0, which means
+    /// "unset" in an RPC.
     pub(super) fn number(&self, name: &str, range: RangeInclusive<u64>) -> Result<u64, Fault> {
         self.get(name).map_or(Ok(0), |text| parse_number(name, text, range))
     }

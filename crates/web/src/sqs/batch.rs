@@ -1,4 +1,5 @@
-//! The entries of a batch request, each of which succeeds or fails by itself.
+//! Parses the entries of an SQS batch request, and builds its response. Each entry succeeds or
+//! fails independently.
 
 use super::address::{SQS_NAME_LEN_MAX, is_identifier};
 use super::error::{ErrorCode, SqsError};
@@ -6,10 +7,12 @@ use super::params::Params;
 use serde::Serialize;
 use serde_json::Value;
 
-/// Maximum number of messages that one request sends, receives or settles.
+/// Maximum number of messages that one SQS request sends, receives, deletes or changes the
+/// visibility of.
 pub(super) const SQS_BATCH_LEN_MAX: usize = 10;
 
-/// The response to one entry, which is a JSON object, or its error.
+/// The result of one entry of an SQS batch: a response that serializes as a JSON object, or an
+/// error.
 pub(super) type Outcome<T> = Result<T, SqsError>;
 
 #[derive(Serialize)]
@@ -27,7 +30,8 @@ struct SuccessfulEntry<T> {
     fields: T,
 }
 
-/// Returns the ids and the parameters of the entries.
+/// Validates the `Entries` list of an SQS batch request, and returns each entry's id and
+/// parameters.
 pub(super) fn entries(params: &mut Params) -> Result<(Vec<String>, Vec<Params>), SqsError> {
     let items = params.list("Entries")?;
     if items.is_empty() {

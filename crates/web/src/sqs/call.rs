@@ -1,4 +1,4 @@
-//! One request's caller, and its access to the queues in the catalog.
+//! Authenticates and authorizes the caller of an SQS request, and looks up queues on its behalf.
 //!
 //! Invariant: a queue is looked up only after the caller is authorized for it, so that no error
 //! reveals another tenant's queue.
@@ -26,7 +26,7 @@ pub(super) struct Call<'a> {
     pub backend: &'a Backend,
     pub credentials: CallContext,
     pub namespace: &'a str,
-    /// The region that the client has signed for. It only appears in ARNs.
+    /// The AWS region from the request's signature. It is used only to build ARNs.
     pub region: &'a str,
     head: &'a Parts,
 }
@@ -52,7 +52,8 @@ impl<'a> Call<'a> {
         header(self.head, name)
     }
 
-    /// Returns a queue's URL at the address that the client has used.
+    /// Builds a queue's URL from the scheme and host through which the client has reached the
+    /// broker.
     pub(super) fn url(&self, topic: &TopicName) -> String {
         let is_plaintext = self.head.extensions.get().is_some_and(Peer::is_unexpected_plaintext);
         let is_tls = (self.backend.access.security().tokens.is_some() && !is_plaintext)
@@ -62,7 +63,8 @@ impl<'a> Call<'a> {
         format!("{}://{host}/{ACCOUNT}/{}", if is_tls { "https" } else { "http" }, topic.topic())
     }
 
-    /// Applies an RPC's access rule without making the call. A denial is audited.
+    /// Checks that the caller may make an RPC on `topic`, by that RPC's access rule, without making
+    /// the call. A denial is written to the audit log.
     pub(super) async fn authorize(
         &self,
         rule: &'static Access,
@@ -85,8 +87,8 @@ impl<'a> Call<'a> {
         Ok(Caller::of(&self.credentials, admitted.claims))
     }
 
-    /// Returns the queue that `QueueUrl` names. Its settings may lag a change made through another
-    /// broker.
+    /// Authorizes the caller, and returns the queue that the parameter `QueueUrl` names. The
+    /// queue's settings may lag a change made through another broker.
     pub(super) async fn queue(
         &self,
         rule: &'static Access,
@@ -100,8 +102,9 @@ impl<'a> Call<'a> {
         }
     }
 
-    /// Like [`queue`](Self::queue), but first waits for the catalog changes that completed before
-    /// this request.
+    /// Authorizes the caller, and returns the queue that the parameter `QueueUrl` names. Unlike
+    /// [`queue`](Self::queue), first waits for the catalog changes that completed before this
+    /// request.
     pub(super) async fn latest_queue(
         &self,
         rule: &'static Access,
@@ -122,7 +125,8 @@ impl<'a> Call<'a> {
     }
 }
 
-/// Converts the fault of a call on a queue that may have been deleted since it was looked up.
+/// Converts a broker error to an SQS error. `NotFound` becomes `QueueDoesNotExist`, because the
+/// queue may have been deleted since it was looked up.
 pub(super) fn queue_error(topic: &TopicName, fault: Fault) -> SqsError {
     if fault.kind == FaultKind::NotFound { no_queue(topic) } else { fault.into() }
 }

@@ -1,4 +1,4 @@
-//! The errors of SQS, and the HTTP form of all responses.
+//! Defines the SQS errors, and encodes both errors and successful results as HTTP responses.
 
 use axum::body::Body;
 use axum::http::header::CONTENT_TYPE;
@@ -41,7 +41,8 @@ impl ErrorCode {
         SqsError { code: self, message: text::message(message.as_ref()) }
     }
 
-    /// Returns the code of SQS's older query protocol, which the SDKs show to applications.
+    /// Returns this error's code in SQS's older query protocol, which is the code that the AWS SDKs
+    /// show to applications.
     fn query_code(self) -> String {
         match self {
             Self::QueueDoesNotExist => "AWS.SimpleQueueService.NonExistentQueue".to_owned(),

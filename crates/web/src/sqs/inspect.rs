@@ -1,5 +1,5 @@
-//! The actions that find and describe queues. They need `Lookup`, which producers and consumers
-//! have.
+//! The SQS actions that find and describe queues. They need the `Lookup` permission, which
+//! producers and consumers have.
 
 use super::address::{is_queue_name, topic_of_url};
 use super::call::{Call, LOOKUP, no_queue};
@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// Maximum number of queues in one response.
+/// Maximum number of queues in one page of an SQS queue listing.
 const LISTED_QUEUES_MAX: u64 = 1_000;
 const COUNTS: [&str; 3] = [
     "ApproximateNumberOfMessages",
@@ -108,8 +108,8 @@ pub(super) async fn dead_letter_sources(
     Ok(response)
 }
 
-/// Returns the URLs of queues that the caller may see, and a response with the token of the next
-/// page.
+/// Lists one page of the queues that the caller may see. Returns their URLs, and a JSON response
+/// that has `NextToken` if more queues follow.
 async fn page(
     call: &Call<'_>,
     mut params: Params,

@@ -29,10 +29,12 @@ pub(super) struct LabelChange {
 }
 
 impl LabelChange {
-    /// Replaces an attribute of the `current` labels. An empty value removes it.
+    /// Records the label changes that set the queue attribute `name` to `value`, given the topic's
+    /// `current` labels. A long value is split over several labels, and an empty value removes the
+    /// attribute.
     pub(super) fn set_attribute(&mut self, current: &TextMap, name: &str, mut value: &str) {
-        // Go one part beyond the label limit, so that `check` refuses an oversized value instead of
-        // it being truncated.
+        // Allow one label more than a topic may have, so that `check` refuses an oversized value,
+        // which would otherwise be truncated.
         for key in (0..=LABELS_MAX).map(|index| key(name, index)) {
             let (part, rest) = value.split_at(value.floor_char_boundary(TOPIC_LABEL_LEN_MAX));
             value = rest;
@@ -60,8 +62,8 @@ impl LabelChange {
         Ok(LabelChange { set: tags, remove: Vec::new() })
     }
 
-    /// Checks that the changed labels stay within a topic's limit. Call it first, so that an action
-    /// of several catalog changes does not fail halfway.
+    /// Checks that the topic stays within its maximum number of labels after this change. Call this
+    /// before any catalog change, so that an SQS action that makes several does not fail halfway.
     pub(super) fn check(&self, current: &TextMap) -> Result<(), SqsError> {
         let kept =
             current.keys().filter(|key| !self.set.contains_key(*key) && !self.remove.contains(key));

@@ -1,4 +1,4 @@
-//! The actions that create, change and delete queues.
+//! The SQS actions that create, change and delete queues.
 
 use super::address::{is_fifo, topic_of_name};
 use super::call::{Call, LOOKUP};
@@ -22,8 +22,8 @@ const CONFIGURE: &Access = &of_method("Control", "configure_topic");
 const PURGE: &Access = &of_method("Control", "purge_topic");
 const DELETE: &Access = &of_method("TopicAdmin", "delete_topic");
 
-/// Handles `CreateQueue`. If the queue exists, it needs only the `Lookup` permission, because many
-/// applications call it at each start.
+/// Handles `CreateQueue`. If the queue exists, the caller needs only the `Lookup` permission,
+/// because many applications call `CreateQueue` at each start.
 pub(super) async fn create(call: &Call<'_>, mut params: Params) -> Result<Value, SqsError> {
     let topic = topic_of_name(call.namespace, &params.required("QueueName")?)?;
     let given = params.text_map("Attributes")?;
@@ -130,7 +130,8 @@ pub(super) async fn set_attributes(call: &Call<'_>, mut params: Params) -> Resul
         set_policy(call, &queue.topic, &change.policy).await?;
     }
     configure(call, &queue.topic, labels, TextMap::new()).await?;
-    // The client's next send through this broker must see the change.
+    // Wait until this broker's catalog replica has the new attributes, so that they apply to the
+    // client's next send through this broker.
     call.backend.catalog.catch_up().await;
     Ok(json!({}))
 }

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
 const SQS_ATTRIBUTES_MAX: usize = 10;
-/// Maximum length of an attribute's name and of its type.
+/// Maximum length, in bytes, of an SQS message attribute's name and of its data type.
 const SQS_ATTRIBUTE_NAME_LEN_MAX: usize = 256;
 const TYPE_PREFIX: &str = "x-sqs-type-";
 /// The prefix under which an application's attribute is stored if the broker reserves its name.
@@ -116,8 +116,8 @@ impl MessageAttributes {
         Ok(parsed)
     }
 
-    /// Returns the `selected` attributes of a stored message, without those that SQS cannot
-    /// express.
+    /// Converts a stored message's attributes to SQS message attributes. Keeps those that match the
+    /// name patterns in `selected` and that SQS can express.
     pub(super) fn load(stored: &TextMap, selected: &[String]) -> MessageAttributes {
         let mut loaded = MessageAttributes::default();
         for (key, text) in stored {
@@ -150,7 +150,7 @@ impl MessageAttributes {
         stored
     }
 
-    /// Returns the bytes that count towards the size of the message.
+    /// Returns the number of bytes that these attributes count towards the SQS message size limit.
     pub(super) fn size(&self) -> usize {
         self.0
             .iter()
@@ -158,7 +158,8 @@ impl MessageAttributes {
             .sum()
     }
 
-    /// Returns the checksum that SDKs verify, or `None` without attributes.
+    /// Returns the MD5 digest of the message attributes, which the AWS SDKs verify, or `None` if
+    /// there are no attributes.
     pub(super) fn md5(&self) -> Option<String> {
         fn append(encoded: &mut Vec<u8>, bytes: &[u8]) {
             encoded.extend_from_slice(&(bytes.len() as u32).to_be_bytes());

@@ -34,7 +34,7 @@ pub(crate) async fn handle(backend: &Backend, request: Request) -> Response {
     dispatch(backend, request).await.unwrap_or_else(SqsError::into_response)
 }
 
-/// Returns `fault` in the form that SQS clients parse.
+/// Converts a broker error to an HTTP error response in the format that SQS clients parse.
 pub(crate) fn refusal(fault: Fault) -> Response {
     SqsError::from(fault).into_response()
 }

@@ -1,12 +1,12 @@
-//! Takes typed parameters from a JSON object. As in SQS, unknown ones are ignored and `null` is
-//! absent.
+//! Extracts typed parameters from the JSON body of an SQS request. As in SQS, unknown parameters
+//! are ignored and `null` counts as absent.
 
 use super::error::{SqsError, invalid, missing};
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
-/// Maximum length of a list of attribute names or tag keys.
+/// Maximum number of items in an SQS request's list of attribute names or tag keys.
 const LISTED_NAMES_MAX: usize = 256;
 
 pub(super) type TextMap = BTreeMap<String, String>;
@@ -30,7 +30,8 @@ impl Params {
     }
 
     fn take(&mut self, name: &str) -> Option<Value> {
-        // An object has a few fields, and comparing their names is cheaper than hashing one.
+        // Search linearly: a request object has few fields, and comparing their names is cheaper
+        // than hashing one.
         let (_, value) = self.0.iter_mut().find(|(key, _)| key.as_str() == name)?;
         Some(value.take()).filter(|value| !value.is_null())
     }
@@ -39,13 +40,13 @@ impl Params {
         self.take(name).map(|value| text_of(name, value)).transpose()
     }
 
-    /// Takes a string that must be present and not empty.
+    /// Extracts a required string parameter. Fails if it is missing or empty.
     pub(super) fn required(&mut self, name: &str) -> Result<String, SqsError> {
         self.text(name)?.filter(|text| !text.is_empty()).ok_or_else(|| missing(name))
     }
 
-    /// Takes a whole number. The JavaScript SDK sends it as a string if the application gave it
-    /// one.
+    /// Extracts an integer parameter that must be within `range`. A numeric string is accepted too,
+    /// because the AWS JavaScript SDK passes on a string that the application gave it.
     pub(super) fn number(
         &mut self,
         name: &str,

@@ -1,4 +1,5 @@
-//! A queue as one revision of the catalog describes it, and the ids of its messages.
+//! Reads an SQS queue's settings from a snapshot of the catalog (the cluster's metadata), and
+//! derives the SQS ids of its messages.
 
 use super::address::is_queue_name;
 use super::params::TextMap;
@@ -14,8 +15,8 @@ pub(super) static SUBSCRIPTION: LazyLock<SubscriptionName> =
 pub(super) struct Queue {
     pub view: Arc<Catalog>,
     pub topic: TopicName,
-    /// The topic itself or, if it is partitioned, its first partition. The queue's settings are
-    /// read from it.
+    /// The topic from which the queue's settings are read: the queue's topic or, if that is
+    /// partitioned, its first partition.
     first: TopicName,
     created_ms: u64,
 }
@@ -49,7 +50,8 @@ impl Queue {
         self.record().failure_policy(&SUBSCRIPTION).expect("it was found in this revision")
     }
 
-    /// Returns the topic that gets the dead letters, if an ARN can name it.
+    /// Returns the queue's dead-letter topic, if it has one in the same namespace. An SQS ARN
+    /// cannot name a topic in another namespace.
     pub(super) fn redrive_target(&self) -> Option<&TopicName> {
         let policy = self.policy();
         policy.dead_letter_topic.as_ref().filter(|target| {

@@ -1,7 +1,8 @@
-//! Validates and reports queue attributes.
+//! Validates and reports SQS queue attributes.
 //!
-//! `VisibilityTimeout` and `RedrivePolicy` are the subscription's failure policy, and `FifoQueue`
-//! follows from the name. The others are [labels](super::labels).
+//! `VisibilityTimeout` and `RedrivePolicy` are stored in the failure policy of the queue's
+//! subscription, and `FifoQueue` follows from the queue's name. The other attributes are stored as
+//! the topic's [labels](super::labels).
 
 use super::address::{arn, is_fifo, topic_of_arn};
 use super::error::{ErrorCode, SqsError, invalid};
@@ -12,14 +13,15 @@ use crate::body::parse_json;
 use danube_core::{Backoff, FailurePolicy, PoisonPolicy, TopicName};
 use serde_json::{Map, Value, json};
 
-/// Maximum size of a message's body and attributes, and of all messages of a batch.
+/// Maximum size, in bytes, of an SQS message's body and attributes, and of all messages of a batch
+/// together.
 pub(super) const SQS_MESSAGE_LEN_MAX: u64 = 1 << 20;
 pub(super) const VISIBILITY_SECONDS_MAX: u64 = 43_200;
 pub(super) const WAIT_SECONDS_MAX: u64 = 20;
 /// Maximum `DelaySeconds`, which is the largest integer in the SQS protocol.
 pub(super) const DELAY_SECONDS_MAX: u64 = (1 << 31) - 1;
-/// The lease that represents a visibility timeout of 0, because a lease or an ack timeout cannot be
-/// 0.
+/// The lease duration, in milliseconds, that stands for an SQS visibility timeout of 0, because the
+/// broker's leases and ack timeouts cannot be 0.
 pub(super) const SHORTEST_LEASE_MS: u64 = 1;
 pub(super) const LAST_MODIFIED: &str = "LastModifiedTimestamp";
 
@@ -61,7 +63,8 @@ impl Kind {
     }
 }
 
-/// An attribute that is kept in labels.
+/// The definition of an SQS queue attribute whose value is stored in the labels of the queue's
+/// topic.
 pub(super) struct StoredAttribute {
     name: &'static str,
     kind: Kind,
@@ -155,7 +158,7 @@ pub(super) fn default_policy() -> FailurePolicy {
     }
 }
 
-/// The validated attributes of a request.
+/// The validated queue attributes of a `CreateQueue` or `SetQueueAttributes` request.
 #[derive(Debug)]
 pub(super) struct AttributeChange {
     pub policy: FailurePolicy,
@@ -163,7 +166,8 @@ pub(super) struct AttributeChange {
 }
 
 impl AttributeChange {
-    /// Applies `given` to a queue whose failure policy is `policy`.
+    /// Validates the queue attributes in `given`. Returns the failure policy `policy` updated with
+    /// them, and the remaining attributes, which are to be stored as topic labels.
     pub(super) fn parse(
         topic: &TopicName,
         mut policy: FailurePolicy,

@@ -1,4 +1,4 @@
-//! `ReceiveMessage`, as a pull.
+//! Implements SQS `ReceiveMessage` by leasing messages with the broker's pull RPC.
 
 use super::address::{ACCOUNT, arn, is_fifo};
 use super::batch::SQS_BATCH_LEN_MAX;
@@ -85,7 +85,8 @@ pub(super) async fn messages(
     Ok(response)
 }
 
-/// Makes messages with a visibility timeout of 0 visible before the client's next request.
+/// Nacks the messages that were received with a visibility timeout of 0, so that they are visible
+/// again before the client's next request.
 async fn end_shortest_leases(call: &Call<'_>, pulled: &[Lease]) {
     let settlements: Vec<_> = pulled
         .iter()
@@ -93,7 +94,7 @@ async fn end_shortest_leases(call: &Call<'_>, pulled: &[Lease]) {
         .map(|leased| Settlement { receipt: leased.receipt, action: visibility(0) })
         .collect();
     if !settlements.is_empty() {
-        // After an error the leases expire by themselves.
+        // Ignore a failure to nack the messages, because their leases expire anyway.
         let _ = call.backend.queues.settle(&call.credentials, Settle(settlements)).await;
     }
 }
@@ -131,8 +132,8 @@ impl MessageRenderer<'_> {
         }
     }
 
-    /// Returns the id that a dead letter had in its source queue, unless that has been deleted
-    /// since.
+    /// Returns the SQS message id that a dead letter had in its source queue, unless that queue has
+    /// since been deleted.
     fn original_id(&self, message: &Message) -> Option<String> {
         let partition = source_partition(message)?;
         let view = &self.queue.view;

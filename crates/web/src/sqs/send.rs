@@ -1,4 +1,4 @@
-//! `SendMessage` and `SendMessageBatch`, as a publish.
+//! Implements SQS `SendMessage` and `SendMessageBatch` with the broker's publish RPC.
 
 use super::address::is_fifo;
 use super::batch::{self, BatchResponse, Outcome};
@@ -19,7 +19,7 @@ use ring::digest::{SHA256, digest};
 use serde::Serialize;
 
 const PUBLISH: &Access = &of_method("Queues", "publish");
-/// Maximum length of a group id and of a deduplication id.
+/// Maximum length, in bytes, of an SQS `MessageGroupId` or `MessageDeduplicationId`.
 const SQS_ID_LEN_MAX: usize = 128;
 
 #[derive(Serialize, Default)]
@@ -106,7 +106,7 @@ pub(super) struct SendRules {
 pub(super) struct ParsedMessage {
     pub message: Message,
     size: u64,
-    /// The response's fields that are known before the publish.
+    /// The fields of the send response that are known before the publish: the MD5 digests.
     checksums: SentMessage,
 }
 
@@ -207,7 +207,8 @@ impl SendRules {
                 ));
             }
         };
-        // A space is a safe separator, because neither id can contain one.
+        // A space is a safe separator in the deduplication key, because neither the group id nor
+        // the deduplication id can contain one.
         let key = if self.dedups_per_group { format!("{group} {dedup_id}") } else { dedup_id };
         message.attributes.insert(DEDUP_KEY.to_owned(), key);
         message.routing_key = Some(group);

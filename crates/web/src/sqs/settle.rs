@@ -1,4 +1,5 @@
-//! `DeleteMessage`, `ChangeMessageVisibility` and their batches, as settlements.
+//! Implements SQS `DeleteMessage`, `ChangeMessageVisibility` and their batch forms as acks, nacks
+//! and lease extensions.
 
 use super::batch::{self, BatchResponse, Outcome};
 use super::call::Call;
@@ -37,7 +38,8 @@ pub(super) async fn batch(
     Ok(batch::response(ids, settle(call, &queue, entries, operation).await?))
 }
 
-/// Applies `operation` to the receipt of each entry, and returns one outcome for each.
+/// Deletes, or changes the visibility of, the message that each entry's receipt handle names.
+/// Returns one outcome for each entry.
 async fn settle(
     call: &Call<'_>,
     queue: &Queue,
@@ -84,8 +86,8 @@ fn parse(queue: &Queue, mut entry: Params, operation: Operation) -> Result<Settl
     Ok(Settlement { receipt, action })
 }
 
-/// Returns the settlement action that makes a message visible again after `seconds`. For 0 it is a
-/// nack, so that the delivery still counts as an attempt.
+/// Returns the action that makes a received message visible again after `seconds`: a lease
+/// extension or, for 0, a nack, so that the delivery still counts as an attempt.
 pub(super) fn visibility(seconds: u64) -> Action {
     match seconds {
         0 => Action::Nack(Nack {

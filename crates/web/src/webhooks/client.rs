@@ -12,7 +12,8 @@ use std::time::Duration;
 use tokio::sync::OnceCell;
 use tokio::time::timeout;
 
-/// How long a response's body is read and discarded, so that its connection can be reused.
+/// Maximum time to spend reading and discarding the body of a webhook's response, so that the
+/// connection can be reused.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(50);
 /// How long an idle connection is kept for reuse. It is short because many servers close idle
 /// connections after a few seconds, which could fail a request.

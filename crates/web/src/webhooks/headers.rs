@@ -8,7 +8,8 @@ use reqwest::header::{CONTENT_LENGTH, CONTENT_TYPE, HeaderMap, HeaderName, Heade
 use ring::hmac;
 use serde::de::IgnoredAny;
 
-/// Maximum size of the headers for a message's key and attributes. Many servers refuse 8 KiB.
+/// Maximum total size, in bytes, of the webhook headers that carry a message's key and attributes.
+/// Many servers refuse 8 KiB of headers.
 const METADATA_BYTES_MAX: usize = 4 << 10;
 /// Maximum number of headers for a message's key and attributes. Many servers refuse more than 100.
 const METADATA_HEADERS_MAX: usize = 64;
@@ -47,7 +48,8 @@ pub(super) fn metadata(record: &Record, attempt: u32) -> HeaderMap {
     headers
 }
 
-/// Adds the headers that Standard Webhooks specifies.
+/// Signs a webhook request: adds the id, timestamp and HMAC-SHA256 signature headers of the
+/// Standard Webhooks specification.
 pub(super) fn sign(headers: &mut HeaderMap, key: &[u8], id: &str, now: WallMs, body: &[u8]) {
     let timestamp = (now.0 / 1_000).to_string();
     let mut mac = hmac::Context::with_key(&hmac::Key::new(hmac::HMAC_SHA256, key));
@@ -58,8 +60,8 @@ pub(super) fn sign(headers: &mut HeaderMap, key: &[u8], id: &str, now: WallMs, b
     insert(headers, "webhook-signature", &format!("v1,{}", STANDARD.encode(mac.sign())));
 }
 
-/// Returns whether an attribute is sent under its own name. The others get a prefix, so that a
-/// producer cannot set headers such as `Host` or `Authorization`.
+/// Returns whether a message attribute is sent as an HTTP header of the same name. Other attributes
+/// get a prefix, so that a producer cannot set headers such as `Host` or `Authorization`.
 fn is_standard(name: &str) -> bool {
     name.eq_ignore_ascii_case("content-type")
         || name.starts_with("ce-")

@@ -1,8 +1,9 @@
-//! Webhooks: the owner of a partition pulls the messages of a subscription and posts them to its
-//! URL.
+//! Webhook delivery: the broker that owns a partition pulls a subscription's messages and posts
+//! them to the subscription's URL.
 //!
 //! The response becomes an ack or a nack. Retries and dead letters are left to the subscription's
-//! failure policy. A request that a stop or a move interrupts is repeated when its lease expires.
+//! failure policy. If a shutdown or a partition's move to another broker interrupts a request, the
+//! message is posted again when its lease expires.
 
 mod client;
 mod headers;
@@ -30,8 +31,8 @@ pub fn run(
         let pusher = Arc::new(Pusher::new(catalog.clone(), topics, policy));
         let mut running: HashMap<TopicId, HashMap<SubscriptionId, AbortOnDropHandle<()>>> =
             HashMap::new();
-        // Watch topic creations too: they do not notify the revision channel, and a partition that a
-        // producer creates inherits webhooks.
+        // Watch topic creations too: they do not notify the catalog's revision channel, and a
+        // partition that a producer creates inherits the topic's webhooks.
         let mut revisions = catalog.watch();
         let mut created = catalog.meta().watch_topics();
         let mut view = catalog.view();

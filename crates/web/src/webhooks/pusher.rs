@@ -1,7 +1,8 @@
-//! Pulls, posts and settles the messages of one subscription on one partition.
+//! Delivers the messages of one subscription on one partition to its webhook: pulls each message,
+//! posts it, and acks or nacks it.
 //!
-//! Invariant: a message is leased only when its request can start, and the webhook is read from the
-//! catalog and authorized again for each request.
+//! Invariant: a message is leased only when its HTTP request can start, and the webhook is read
+//! from the catalog and authorized again for each request.
 
 use super::client::{Failure, WebhookClient};
 use super::headers;
@@ -19,12 +20,13 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-/// Maximum number of concurrent requests for one subscription of one partition.
+/// Maximum number of concurrent webhook requests for one subscription of one partition.
 const PARTITION_REQUESTS_MAX: usize = 16;
-/// Maximum number of concurrent requests of one broker. Half are reserved for subscriptions that
-/// have no request in progress, so that a few slow endpoints do not hold up the others.
+/// Maximum number of concurrent webhook requests of one broker. Half are reserved for subscriptions
+/// that have no request in progress, so that a few slow endpoints do not hold up the others.
 const BROKER_REQUESTS_MAX: usize = 512;
-/// Delay after a failed pull, and between the checks of a suspended webhook.
+/// Delay before webhook delivery tries again, after it has failed to pull messages or has found the
+/// webhook suspended.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The handles and limits that all webhooks of a broker share.
@@ -37,7 +39,7 @@ pub(super) struct Pusher {
     further_requests: Arc<Semaphore>,
 }
 
-/// The subscription and partition whose messages are posted.
+/// The subscription and partition whose messages are posted to a webhook.
 #[derive(Clone)]
 struct Source {
     topic: TopicName,
@@ -66,7 +68,8 @@ impl Pusher {
         }
     }
 
-    /// Posts messages until the future is dropped, which also ends the requests in progress.
+    /// Posts a subscription's messages to its webhook until the future is dropped, which also
+    /// aborts the requests in progress.
     pub(super) async fn run(self: Arc<Self>, topic: TopicName, subscription: SubscriptionName) {
         let source = Source { topic, subscription };
         let mut requests = JoinSet::new();
@@ -95,7 +98,8 @@ impl Pusher {
         requests: &mut JoinSet<()>,
     ) -> Result<(), Fault> {
         let Source { topic, subscription } = source;
-        // Fail early if the webhook is suspended, so that it does not keep its topic loaded.
+        // Fail early if the webhook is removed or no longer allowed, so that the wait below does
+        // not keep its topic loaded in memory.
         self.destination(source)?;
         self.topics.until_ready(topic, subscription, true).await?;
         self.client.get().await?;
@@ -105,7 +109,8 @@ impl Pusher {
         let mut messages =
             self.topics.pull(topic, subscription, None, demand(permits.len()), false).await?;
         if messages.is_empty() {
-            // A rate limit holds the message back, or another consumer has taken it.
+            // A message was ready, but the pull returned none: a rate limit holds it back, or
+            // another consumer has taken it. Wait for one message.
             permits.truncate(1);
             let next = self.topics.pull(topic, subscription, None, demand(1), true);
             messages = timeout(CALL_TIMEOUT, next).await.unwrap_or(Ok(Vec::new()))?;
@@ -116,8 +121,8 @@ impl Pusher {
         Ok(())
     }
 
-    /// Waits until at least one more request may start, and returns one permit for each request
-    /// that may start now.
+    /// Waits until the concurrency limits allow another webhook request, and returns one permit for
+    /// each request that may start now.
     async fn reserve(
         &self,
         concurrency: usize,
@@ -152,7 +157,8 @@ impl Pusher {
             .ok_or_else(removed)?;
         let webhook = record.webhook.as_deref().ok_or_else(removed)?;
         let concurrency = match record.kind {
-            // Concurrent requests could arrive out of order.
+            // Send one webhook request at a time, because concurrent ones could arrive out of
+            // order.
             SubscriptionType::Exclusive | SubscriptionType::Failover => 1,
             SubscriptionType::Shared | SubscriptionType::KeyShared => PARTITION_REQUESTS_MAX,
         };
@@ -201,7 +207,8 @@ impl Pusher {
             Clock::wall(),
             &record.payload(),
         );
-        // The request ends before the lease does, so that the nack can record the reason.
+        // Time the request out before the message's lease expires, so that the nack can still
+        // record the reason for the failure.
         let limit = Duration::from_millis(lease_ms - lease_ms / 10);
         match self.client.post(endpoint.url, headers, record.payload(), limit).await {
             Ok(()) => ClientDisposition::Ack,

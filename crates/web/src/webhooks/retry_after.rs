@@ -3,7 +3,8 @@
 use danube_core::WallMs;
 use std::time::UNIX_EPOCH;
 
-/// Returns the requested delay, or `None` if the value is malformed.
+/// Returns the delay, in milliseconds, that a `Retry-After` header requests, or `None` if the value
+/// is malformed.
 pub(super) fn delay_ms(value: &str, now: WallMs) -> Option<u64> {
     let value = value.trim();
     if !value.is_empty() && value.bytes().all(|byte| byte.is_ascii_digit()) {

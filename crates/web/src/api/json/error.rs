@@ -1,4 +1,4 @@
-//! The body and the HTTP status of an error.
+//! Defines the JSON body and the HTTP status code of the HTTP API's error responses.
 
 use axum::http::StatusCode;
 use danube_core::{Fault, FaultKind};

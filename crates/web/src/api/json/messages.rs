@@ -1,4 +1,5 @@
-//! The bodies of publish, batch, pull and events.
+//! The JSON request and response bodies of the HTTP routes `:publish`, `:batch`, `:pull` and
+//! `:events`.
 
 use super::error::Error;
 use super::payload::{Base64, Payload, require_one_payload};
@@ -96,7 +97,8 @@ pub(crate) enum TopicKind {
 }
 
 impl TopicKind {
-    /// Returns the value of a `danube.stream.v1.Delivery` field.
+    /// Converts an optional topic kind to its number in the protobuf enum
+    /// `danube.stream.v1.Delivery`.
     pub(crate) fn number(kind: Option<TopicKind>) -> i32 {
         i32::from(match kind {
             None => stream::Delivery::Unspecified,
@@ -133,7 +135,8 @@ pub(crate) struct LeasedMessage {
 }
 
 impl LeasedMessage {
-    /// Moves the checkpoint and the answer out of the attributes of `message`.
+    /// Builds the JSON form of a leased message. A task's saved checkpoint, and the answer that it
+    /// was resumed with, move from the message's attributes to fields of their own.
     pub(crate) fn new(
         mut message: Message,
         receipt: String,

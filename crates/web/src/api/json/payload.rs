@@ -1,4 +1,4 @@
-//! Bytes in JSON: `text` if they are UTF-8, and otherwise `base64`.
+//! Represents a payload in JSON: as the field `text` if it is UTF-8, and otherwise as `base64`.
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use danube_core::Fault;
@@ -19,7 +19,7 @@ impl Serialize for Base64 {
 impl<'de> Deserialize<'de> for Base64 {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Base64, D::Error> {
         let text = String::deserialize(deserializer)?;
-        // The `base64` command and MIME encoders wrap their output.
+        // Accept line breaks, because the `base64` command and MIME encoders wrap their output.
         let unwrapped = |_| BASE64_STANDARD.decode(text.replace(['\r', '\n'], ""));
         let decoded = BASE64_STANDARD.decode(&text).or_else(unwrapped);
         decoded.map(Base64).map_err(|_| D::Error::custom("expected standard base64 with padding"))

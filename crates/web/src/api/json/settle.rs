@@ -1,4 +1,5 @@
-//! The bodies of `/v1/settle`.
+//! The JSON bodies of the HTTP route `/v1/settle`, which acks, nacks, extends or parks (suspends)
+//! leased messages.
 
 use super::payload::{Base64, require_one_payload};
 use schemars::JsonSchema;
@@ -26,7 +27,8 @@ pub(crate) enum Ack {
     WithResult(AckWithResult),
 }
 
-// The derived implementation would hide the reason for which an object is invalid.
+// `Deserialize` is implemented by hand, because the derived implementation for an untagged enum
+// would hide why an object is invalid.
 impl<'de> Deserialize<'de> for Ack {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Ack, D::Error> {
         deserializer.deserialize_any(AckVisitor)

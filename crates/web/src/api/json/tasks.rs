@@ -1,4 +1,5 @@
-//! The bodies of the task routes, with the field names of `task.proto`.
+//! The JSON bodies of the HTTP routes for tasks and schedules. The field names are those of
+//! `task.proto`.
 
 use super::payload::{Base64, Payload};
 use danube_wire::proto::{stream, task as proto};
