@@ -12,12 +12,15 @@ pub(crate) struct Admission {
     namespace: NamespaceName,
     bytes_max: u64,
     when_full: WhenFull,
-    /// The backlog's size at the last measurement, plus the bytes admitted since.
+    /// The size in bytes of the unforwarded backlog at the last measurement, plus the bytes of the
+    /// publishes accepted since.
     bytes: AtomicU64,
-    /// Whether the producer epochs begun at startup are on disk. Publishes are refused until then.
+    /// Whether the producer names (epochs) chosen at startup for forwarding new messages have been
+    /// saved to disk. Publishes to forwarded topics are refused until then.
     is_open: AtomicBool,
-    /// Notified when `bytes` reaches half of the limit. That triggers an early measurement, so that
-    /// messages which have already been forwarded do not cause a refusal.
+    /// Notified when the estimated backlog reaches half of its size limit. That triggers an early
+    /// measurement, so that messages which have already been forwarded do not cause a publish to be
+    /// refused.
     pub(crate) half_full: Notify,
 }
 

@@ -7,7 +7,8 @@ use danube_store::Store;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// Handles to the services of the local, standalone broker. Calls through them are not authorized.
+/// Handles to the services of the local, standalone broker. Calls through these handles bypass
+/// authorization checks.
 pub struct Backend {
     pub catalog: CatalogClient,
     pub topics: Arc<Topics>,

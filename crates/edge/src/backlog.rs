@@ -1,4 +1,5 @@
-//! The size of a topic's backlog, and the choice of the messages that `drop_oldest` discards.
+//! Describes a topic's backlog of unforwarded messages, and chooses the messages that the
+//! `drop_oldest` policy discards when the backlog is full.
 
 use danube_core::WallMs;
 use danube_store::StoredSpan;
@@ -9,15 +10,16 @@ use std::collections::BTreeMap;
 pub(crate) struct Backlog {
     pub(crate) messages: u64,
     pub(crate) bytes: u64,
-    /// When the oldest message was stored. If `is_sealed`, the true time may be earlier than this.
+    /// When the backlog's oldest message was stored. If that message is in a sealed segment
+    /// (`is_sealed`), the true time may be earlier.
     pub(crate) since: Option<WallMs>,
-    /// Whether the oldest message is in a sealed segment.
+    /// Whether the backlog's oldest message is in a sealed log segment.
     pub(crate) is_sealed: bool,
 }
 
 /// Returns, by topic index, the offset below which messages must be dropped to bring the backlog
-/// within `bytes_max`. `spans` are the backlogs of all topics. An extra tenth of `bytes_max` is
-/// freed, because each drop starts a new producer epoch.
+/// within `bytes_max`. `spans` are the unforwarded log ranges of all topics. An extra tenth of
+/// `bytes_max` is freed, because each drop forces a switch to a new producer name.
 pub(crate) fn plan_drop(
     mut spans: Vec<(usize, StoredSpan)>,
     bytes_max: u64,

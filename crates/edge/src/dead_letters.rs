@@ -1,7 +1,8 @@
 //! Copies the messages that the cluster refuses to the local dead-letter topic.
 //!
-//! Each copy is written with a [receipt](danube_core::receipts), so a message that is refused again
-//! after a crash is not copied twice.
+//! Each copy is written atomically with a deduplication record (a
+//! [receipt](danube_core::receipts)), so a message that is refused again after a crash is not
+//! copied twice.
 
 use crate::source::{SUBSCRIPTION, Source};
 use bytes::Bytes;
@@ -79,7 +80,8 @@ fn copy(
     let record = Record::parse(stored)
         .map_err(|error| Fault::internal(format!("cannot read offset {offset}: {error}")))?;
     let mut message = record.to_message(&source.name, "", offset, None);
-    // A replayed message keeps the origin of its first failure.
+    // A message that was replayed from a dead-letter topic keeps the original topic, offset and
+    // producer id of its first failure.
     for (name, value) in [
         (header::ORIGINAL_TOPIC, source.name.to_string()),
         (header::ORIGINAL_TOPIC_OFFSET, offset.to_string()),

@@ -13,11 +13,11 @@ mod tests;
 
 use std::collections::BTreeSet;
 
-/// Number of finished epochs that are kept, to send them again if the cluster loses the end of its
-/// log.
+/// Maximum number of fully forwarded producer epochs (log ranges) that are remembered, to send them
+/// again if the cluster loses the end of its log.
 const FINISHED_EPOCHS_MAX: usize = 16;
-/// Maximum number of consecutive dead-lettered offsets that are skipped on resuming. A longer gap
-/// starts a new epoch.
+/// Maximum number of consecutive dead-lettered messages for which placeholders (skip markers) are
+/// sent when forwarding resumes. A longer gap starts a new producer epoch instead.
 const SKIPPED_MAX: u64 = 256;
 
 /// A range of the local log that is forwarded under one producer name, and its progress. Invariant:
@@ -32,7 +32,8 @@ pub(crate) struct ProducerEpoch {
     pub(crate) settled: u64,
     /// The id of the destination topic in the cluster, once it is known.
     target: Option<u32>,
-    /// The offset after the last message ever sent. `None` if the epoch was loaded from disk.
+    /// The offset after the last message ever sent under this producer name. `None` (unknown) if
+    /// the producer epoch was loaded from disk.
     sent: Option<u64>,
 }
 
@@ -42,36 +43,41 @@ impl ProducerEpoch {
     }
 }
 
-/// What the cluster reported when an epoch's producer was opened.
+/// What the cluster reported when the edge opened a producer, which determines where sending
+/// resumes.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Opened {
     pub(crate) last_sequence: u64,
     pub(crate) target: u32,
-    /// Whether the cluster's topic has seen so many edge producers that it evicts their state.
+    /// Whether the cluster's topic has seen so many edge producers that it evicts their
+    /// deduplication state.
     pub(crate) evicts: bool,
-    /// Whether the cluster has confirmed, on the same session, that all earlier epochs are
-    /// finished.
+    /// Whether the cluster has confirmed, on the same session, that all earlier producer epochs
+    /// (log ranges) have nothing left to send.
     pub(crate) follows_finished: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Resume {
-    /// Open the previous epoch first, because the cluster may have lost its last messages too.
+    /// Open a producer for the previous producer epoch (log range) first, because the cluster may
+    /// have lost the last messages of that range too.
     Back,
-    /// Open the epoch at this index. All earlier epochs are finished.
+    /// Open a producer for the producer epoch (log range) at this index. All earlier epochs have
+    /// nothing left to send.
     Forward(usize),
-    /// Send from this offset.
+    /// Resume sending through the open producer, from this local offset.
     Send(u64),
 }
 
-/// The producer epochs of one topic in offset order. There is at least one, and the last is
-/// open-ended.
+/// The producer epochs of one topic, in offset order: the ranges of its log that are each forwarded
+/// under one producer name. There is at least one, and the last is open-ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ProducerEpochs(Vec<ProducerEpoch>);
 
 impl ProducerEpochs {
-    /// Ends the `stored` epochs at the end of the log, and starts a new epoch there. A copy of this
-    /// data directory may already have sent different messages at the later offsets.
+    /// Ends the `stored` producer epochs at the end of the log, and starts a new epoch, with a new
+    /// producer name, there. Under the old name, a clone of this data directory may already have
+    /// sent different messages at the later offsets.
     fn start(mut stored: Vec<ProducerEpoch>, log: std::ops::Range<u64>, id: u64) -> ProducerEpochs {
         let first = if stored.is_empty() { log.start } else { log.end };
         stored.retain(|epoch| epoch.first < first);
@@ -97,21 +103,23 @@ impl ProducerEpochs {
         self.0.windows(2).take_while(|pair| pair[0].settled == pair[1].first).count()
     }
 
-    /// Returns the offset at which the backlog starts.
+    /// Returns the offset of the first message that still has to be forwarded.
     pub(crate) fn cursor(&self) -> u64 {
         self.0[self.first_unfinished()].settled
     }
 
-    /// Returns the offsets just before the backlog that were dead-lettered or dropped after the
-    /// last message that the cluster confirmed. Sending skip markers for them after a restart
-    /// avoids a new epoch, which an earlier snapshot of this disk would not know of.
+    /// Returns the offsets that were dead-lettered or dropped between the last message that the
+    /// cluster confirmed and the first one still to be forwarded. After a restart, placeholders
+    /// (skip markers) are sent for them to keep the sequence numbers consecutive. That avoids a new
+    /// producer epoch, which an earlier snapshot of this disk would not know of.
     pub(crate) fn skipped(&self) -> BTreeSet<u64> {
         let epoch = self.0[self.first_unfinished()];
         (epoch.stored..epoch.settled).rev().take(SKIPPED_MAX as usize).collect()
     }
 
-    /// Decides how to continue after the producer of the epoch at `index` was opened. `dead` holds
-    /// the dead-lettered offsets, and `id` is used if a new epoch must be started.
+    /// Decides where forwarding resumes, from what the cluster reported on opening the producer for
+    /// the producer epoch at `index`. `dead` holds the dead-lettered offsets, and `id` is used if a
+    /// new epoch must be started.
     pub(crate) fn resume(
         &mut self,
         index: usize,
@@ -145,8 +153,8 @@ impl ProducerEpochs {
         if gap.end < end && can_skip { Resume::Send(next) } else { self.end_early(index, id) }
     }
 
-    /// Ends the epoch at `index` at its settled offset, and moves any remaining messages to a new
-    /// epoch with the given `id`.
+    /// Ends the producer epoch at `index` after its last forwarded, dead-lettered or dropped
+    /// message, and moves any remaining messages to a new epoch with the given `id`.
     fn end_early(&mut self, index: usize, id: u64) -> Resume {
         let ProducerEpoch { first, settled, .. } = self.0[index];
         if settled == first {
@@ -165,8 +173,8 @@ impl ProducerEpochs {
         epoch.sent = epoch.sent.map(|sent| sent.max(end));
     }
 
-    /// Records that the cluster has confirmed the messages below offset `stored`. The dead-lettered
-    /// offsets that directly follow become settled too.
+    /// Records that the cluster has confirmed the messages below offset `stored`. Forwarding
+    /// progress also advances past any dead-lettered offsets that directly follow.
     pub(crate) fn confirm(&mut self, index: usize, stored: u64, dead: &BTreeSet<u64>) {
         let end = self.end(index);
         let epoch = &mut self.0[index];
@@ -177,15 +185,15 @@ impl ProducerEpochs {
         }
     }
 
-    /// Marks the messages below offset `to` as settled, so that they are not sent.
+    /// Advances forwarding progress to offset `to`, so that the messages below it are not sent.
     pub(crate) fn drop_below(&mut self, to: u64) {
         for index in 0..self.0.len() {
             self.0[index].settled = self.0[index].settled.max(to.min(self.end(index)));
         }
     }
 
-    /// Removes old finished epochs before the one at index `current`, and returns that epoch's new
-    /// index.
+    /// Forgets old, fully forwarded producer epochs before the one at index `current`, and returns
+    /// that epoch's new index.
     pub(crate) fn prune(&mut self, current: usize) -> usize {
         let rest = self.0.split_off(current);
         self.0.retain(|epoch| epoch.stored > epoch.first);

@@ -1,4 +1,5 @@
-//! Runs a sender for each forwarded topic, enforces the backlog's limit and records progress.
+//! Runs a sender task for each topic that the edge forwards to the cluster, enforces the size limit
+//! on the backlog of unforwarded messages, and saves the forwarding progress.
 //!
 //! These three jobs run in separate loops, so that sending continues while the local log cannot be
 //! written.
@@ -28,7 +29,8 @@ use tokio_util::task::AbortOnDropHandle;
 
 /// Interval at which the backlog is measured and each topic's forwarding progress is saved.
 const TICK: Duration = Duration::from_millis(100);
-/// Number of ticks between updates of the `edge` subscriptions' cursors, which may cost an fsync.
+/// Number of progress-saving ticks between cursor updates of each topic's `edge` subscription,
+/// which protects unforwarded messages from retention. An update may cost an fsync.
 const TICKS_PER_SEEK: u64 = 5;
 
 /// The status of forwarding. The message counters start at zero when the broker starts.
@@ -41,7 +43,8 @@ pub struct EdgeStatus {
     pub backlog_bytes: u64,
     /// The age of the oldest message in the backlog, or 0 if the backlog is empty.
     pub oldest_ms: u64,
-    /// Why the link, a topic or a schema is failing. `None` once all have recovered.
+    /// The current error of the connection to the cluster, of a forwarded topic or of the schema
+    /// cache. `None` once all have recovered.
     pub last_error: Option<String>,
     pub forwarded: u64,
     pub dropped: u64,
@@ -60,9 +63,9 @@ pub struct Forwarder {
 }
 
 impl Forwarder {
-    /// Creates the forwarder and starts a new producer epoch in each topic. Await it before the
-    /// broker accepts any message, and then spawn [`run`](Self::run). It needs neither the cluster
-    /// nor free disk space.
+    /// Creates the forwarder and starts a new producer epoch in each topic, so that new messages
+    /// are sent under a new producer name. Await this call before the broker accepts any message,
+    /// and then spawn [`run`](Self::run). The call needs neither the cluster nor free disk space.
     ///
     /// # Errors
     /// Fails if [`EdgeOptions::check`] rejects the options.
@@ -155,7 +158,8 @@ impl Forwarder {
         self.schemas.check(subject, payload)
     }
 
-    /// Returns the current status. Its backlog covers every publish that was acknowledged so far.
+    /// Returns the status of forwarding. The reported backlog is measured now, so it accounts for
+    /// every publish that the edge has acknowledged so far.
     pub fn status(&self) -> EdgeStatus {
         let sources = self.sources();
         let mut status = EdgeStatus::default();
@@ -183,8 +187,8 @@ impl Forwarder {
         self.sources.lock().values().cloned().collect()
     }
 
-    /// Adds a source for each new forwarded topic in the catalog, and removes those of deleted
-    /// topics. Returns false if a topic is not ready yet, and the call must be repeated.
+    /// Starts tracking each new forwarded topic in the catalog, and stops tracking deleted topics.
+    /// Returns false if a topic is not ready yet, and the call must be repeated.
     async fn find_sources(&self) -> bool {
         let view = self.backend.catalog.view();
         let mut is_complete = true;
@@ -201,8 +205,8 @@ impl Forwarder {
             if is_known || topic.delivery != Delivery::Reliable || !self.admission.forwards(name) {
                 continue;
             }
-            // A branch must receive its inherited messages before anything else is written to its
-            // log.
+            // A topic that was branched (copied) from another must receive the original's messages
+            // before anything else is written to its log.
             if self.backend.topics.branch(topic.id).await.is_err() {
                 is_complete = false;
                 continue;
@@ -214,7 +218,8 @@ impl Forwarder {
 
     async fn run_senders(&self) {
         let catalog = &self.backend.catalog;
-        // Creating a topic does not notify the revision channel, so watch both channels.
+        // Creating a topic does not notify the catalog's revision channel, so also watch the
+        // channel for new topics.
         let mut revisions = catalog.watch();
         let mut created = catalog.meta().watch_topics();
         let mut senders = BTreeMap::new();
@@ -240,7 +245,8 @@ impl Forwarder {
         AbortOnDropHandle::new(tokio::spawn(sender.run()))
     }
 
-    /// Measures the backlog, updates admission control and the metrics, and applies `drop_oldest`.
+    /// Measures the backlog of unforwarded messages, and updates admission control and the metrics.
+    /// Under the `drop_oldest` policy, drops the oldest messages if the backlog is over its limit.
     fn measure(&self) {
         let sources = self.sources();
         for source in sources.iter().filter(|source| source.log.damage().is_none()) {
@@ -265,11 +271,12 @@ impl Forwarder {
         }
     }
 
-    /// Saves each topic's producer epochs and, if `seeks` is set, advances its `edge` subscription.
-    /// Returns whether that succeeded for every topic.
+    /// Saves each topic's forwarding progress and, if `seeks` is set, advances the subscription
+    /// that protects its backlog from retention. Returns whether that succeeded for every topic.
     async fn record_progress(&self, seeks: bool) -> bool {
         let mut sources = self.sources();
-        // A damaged topic takes no writes at all, and its sender reports that.
+        // Skip topics with a damaged log: they accept no writes, and their sender tasks report the
+        // error.
         sources.retain(|source| source.log.damage().is_none());
         let saves: Vec<_> = sources.iter().map(|source| source.save()).collect();
         let mut results = join_all(saves).await;

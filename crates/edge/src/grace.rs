@@ -2,14 +2,16 @@
 //! them. The cluster may acknowledge a message before replicating it, and after a failover the edge
 //! must then send it again.
 
-/// Number of consecutive healthy checks, half a second apart, after which a confirmation is
-/// trusted. That is longer than the cluster's replication lag plus the time to detect a dead link.
+/// Number of consecutive healthy link checks, half a second apart, before retention may delete
+/// messages that the cluster has acknowledged. That period is longer than the cluster's replication
+/// lag plus the time to detect a dead link.
 const HEALTHY_CHECKS: u32 = 40;
 
 #[derive(Debug, Default)]
 pub(crate) struct Grace {
     released: u64,
-    /// The offset to release next, once `checks` has reached [`HEALTHY_CHECKS`].
+    /// The offset below which retention may delete messages once `checks` has reached
+    /// [`HEALTHY_CHECKS`].
     candidate: u64,
     checks: u32,
 }
@@ -31,7 +33,7 @@ impl Grace {
         self.released
     }
 
-    /// Ends the grace period for the messages below offset `to`.
+    /// Lets retention delete the messages below offset `to`, without waiting for the grace period.
     pub(crate) fn release(&mut self, to: u64) {
         self.released = self.released.max(to);
     }

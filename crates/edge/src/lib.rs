@@ -8,7 +8,7 @@
 //!             epochs
 //! ```
 //!
-//! `epochs`, `window`, `backlog`, `backoff`, `grace` and `link::pacer` are pure.
+//! The modules `epochs`, `window`, `backlog`, `backoff`, `grace` and `link::pacer` do no I/O.
 //!
 //! Invariants:
 //! - E1: an acknowledged message reaches the cluster, or is counted as dropped or dead-lettered.

@@ -27,7 +27,7 @@ use tokio_util::sync::CancellationToken;
 
 /// Maximum number of brokers that one attempt to open a producer contacts.
 const HOPS_MAX: usize = 3;
-/// A session that lasts at least this long resets the reconnect backoff.
+/// Minimum time that a session with the cluster must last for the reconnect backoff to be reset.
 const STABLE_AFTER: Duration = Duration::from_secs(1);
 
 /// Where a producer was last opened: the session, and the topic or partition.
@@ -70,7 +70,8 @@ impl Link {
         }
     }
 
-    /// Keeps the bootstrap session open. Dropping the future ends all sessions.
+    /// Keeps the bootstrap session with the cluster open, reconnecting whenever it ends. Dropping
+    /// the future ends the sessions with all brokers.
     pub(crate) async fn run(&self) {
         let _stop = self.stopped.clone().drop_guard();
         let mut backoff = Backoff::default();
@@ -115,7 +116,7 @@ impl Link {
             if let Some(session) = current.filter(|session| session.is_open()) {
                 return session;
             }
-            // Cannot fail: `self` owns the sender.
+            // `changed` cannot fail, because `self` owns the watch channel's sender.
             let _ = sessions.changed().await;
         }
     }
@@ -176,7 +177,8 @@ impl Link {
         session
     }
 
-    /// Waits, in order of arrival, until the session's window and the rate limit allow a batch.
+    /// Waits until the session's flow-control window and the rate limit allow a batch to be sent.
+    /// Callers are served in order of arrival.
     pub(crate) async fn send_permit(&self, session: &Session) -> SendPermit {
         let guard = Arc::clone(&session.send_lock).lock_owned().await;
         let window = session.wait_for_window().await;

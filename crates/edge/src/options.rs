@@ -24,22 +24,23 @@ pub enum WhenFull {
     DropOldest,
 }
 
-/// The settings of an edge.
+/// The settings of an edge broker, which stores messages locally and forwards them to a cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EdgeOptions {
     /// The edge's name, and the namespace that it forwards.
     pub name: NamespaceName,
     pub cluster_url: String,
     pub token: Option<Secret>,
-    /// A file with the token. The edge reconnects when its content changes. Ignored if `token` is
-    /// set.
+    /// A file with the token that authenticates the edge to the cluster. The edge reconnects when
+    /// the file's content changes. Ignored if `token` is set.
     pub token_file: Option<PathBuf>,
     /// A file with the CA certificates for the cluster. It is read again for each connection.
     pub ca_file: Option<PathBuf>,
     /// Maximum size of the backlog in stored bytes, summed over all forwarded topics.
     pub max_bytes: u64,
     pub when_full: WhenFull,
-    /// Limits the encoded messages sent to the cluster. 0 means no limit.
+    /// Maximum rate, in bytes of encoded messages per second, at which the edge sends to the
+    /// cluster. 0 means no limit.
     pub max_bytes_per_second: u64,
     /// The cluster's schema subject for each topic that has one.
     pub subjects: BTreeMap<TopicName, String>,

@@ -1,7 +1,7 @@
 //! The cluster's schemas, cached on disk so that payloads can be validated while disconnected.
 //!
-//! New messages must match the latest version. Earlier versions are kept to tag the backlog that
-//! was accepted under them.
+//! New messages must match the latest schema version. Earlier versions are kept so that messages
+//! accepted under one of them can still be forwarded with that version's number.
 
 mod file;
 
@@ -28,17 +28,17 @@ use tokio::sync::Notify;
 use tokio::task::spawn_blocking;
 use tonic::Code;
 
-/// Number of cached versions of one subject.
+/// Maximum number of cached schema versions for one subject.
 const VERSIONS_MAX: usize = 8;
 
 struct Version {
     source: GetSchemaResponse,
-    /// `None` if this release cannot parse the definition. Only the cluster validates payloads
-    /// then.
+    /// The parsed schema, or `None` if this release cannot parse the definition. In that case the
+    /// edge skips validation, and only the cluster validates payloads.
     schema: Option<Schema>,
 }
 
-/// The versions of one subject, latest first.
+/// The cached schema versions of one subject, latest first.
 type Versions = Vec<Arc<Version>>;
 
 impl Version {
@@ -72,7 +72,8 @@ impl Version {
 /// Chooses the schema id and version with which a message is forwarded.
 pub(crate) struct Tagger {
     latest: Option<(u64, u32)>,
-    /// The cached versions to choose from, latest first. With fewer than two, `latest` is used.
+    /// The cached schema versions that a payload is matched against, latest first. With fewer than
+    /// two, every message is tagged with `latest`.
     versions: Arc<Versions>,
 }
 
@@ -97,7 +98,7 @@ pub(crate) struct SchemaCache {
 }
 
 impl SchemaCache {
-    /// Reads the cache in `data_dir`. An unreadable one counts as empty.
+    /// Loads the schema cache from `data_dir`. An unreadable cache file is treated as empty.
     pub(crate) fn load(options: &EdgeOptions, data_dir: &Path) -> SchemaCache {
         let dir = data_dir.join("edge");
         let stored = file::read(&dir).unwrap_or_else(|error| {
@@ -123,14 +124,16 @@ impl SchemaCache {
         versions.load().first().map_or(Ok(()), |latest| latest.check(payload))
     }
 
-    /// Returns the tagger for a producer that was opened with the schema `latest`.
+    /// Returns the [`Tagger`] that chooses each message's schema version, for a producer that was
+    /// opened with the schema id and version `latest`.
     pub(crate) fn tagger(&self, subject: Option<&str>, latest: Option<(u64, u32)>) -> Tagger {
         let cached = subject.and_then(|subject| self.subjects.get(subject)).map(ArcSwap::load_full);
         let current = cached.filter(|all| all.iter().any(|version| Some(version.tag()) == latest));
         Tagger { latest, versions: current.unwrap_or_default() }
     }
 
-    /// Fetches `subject` now if its cached version is not `latest`.
+    /// Fetches the schema of `subject` from the cluster now, unless the newest cached schema id and
+    /// version equal `latest`.
     pub(crate) async fn catch_up(
         &self,
         session: &Session,
@@ -145,7 +148,8 @@ impl SchemaCache {
         Ok(())
     }
 
-    /// Fetches and saves the schemas on each new session, and at the refresh interval.
+    /// Fetches the schemas from the cluster and saves them to disk, after each reconnect and at the
+    /// refresh interval.
     pub(crate) async fn run(&self, link: &Link) {
         let mut backoff = Backoff::default();
         loop {

@@ -1,6 +1,7 @@
-//! The task that forwards one topic. It opens the producer of the current epoch, works out where to
-//! resume, and sends until it reaches the epoch's end, a gap or an invalid message. After any
-//! failure it opens the producer again.
+//! The task that forwards one topic from the edge broker to the cluster. It opens a producer for
+//! the current producer epoch (a range of the log sent under one producer name), works out where to
+//! resume, and sends until it reaches the epoch's end, a gap in the log or an invalid message.
+//! After any failure it opens the producer again.
 
 mod transfer;
 
@@ -22,7 +23,8 @@ pub(crate) struct Sender {
     link: Arc<Link>,
     schemas: Arc<SchemaCache>,
     subject: Option<String>,
-    /// The dead-lettered offsets for which skip markers may still have to be sent to the cluster.
+    /// The offsets of dead-lettered messages that the cluster may still expect. A skip marker is
+    /// sent in place of each, to use up its sequence number.
     dead: BTreeSet<u64>,
     backoff: Backoff,
 }
@@ -49,13 +51,15 @@ impl Sender {
     async fn forward(&mut self) -> Result<std::convert::Infallible, Fault> {
         let mut index = self.source.epochs.lock().first_unfinished();
         let mut route = None;
-        // The session on which the cluster confirmed that the epochs before `index` are finished.
+        // The session on which the cluster confirmed that the producer epochs before `index` have
+        // nothing left to send.
         let mut verified_on: Option<Arc<Session>> = None;
         let mut refused = BTreeMap::new();
         let mut refused_schema = None;
         loop {
             let mut producer = self.open(index, &mut route).await?;
-            // A refusal is final only if the messages were tagged with the topic's current schema.
+            // Dead-letter the messages that the cluster refused only if they were tagged with the
+            // topic's current schema version. Otherwise send them again.
             if !refused.is_empty() && refused_schema == producer.schema() {
                 let stored = dead_letters::store(&self.source, &refused, &mut self.dead).await;
                 stored

@@ -1,5 +1,5 @@
-//! One local topic that is forwarded: its log, its producer epochs, and the subscription that keeps
-//! retention from deleting its backlog.
+//! The state of one local topic that is forwarded to the cluster: its log, its forwarding progress
+//! (producer epochs), and the subscription that keeps retention from deleting unforwarded messages.
 
 use crate::backend::Backend;
 use crate::backlog::Backlog;
@@ -33,21 +33,23 @@ pub(crate) struct Source {
     pub(crate) backend: Arc<Backend>,
     pub(crate) name: TopicName,
     pub(crate) log: TopicLog,
-    /// The topic's producer epochs. Only the topic's sender adds and removes epochs.
+    /// The topic's producer epochs: the ranges of its log that are each forwarded under one
+    /// producer name. Only the topic's sender task adds and removes epochs.
     pub(crate) epochs: Mutex<ProducerEpochs>,
     pub(crate) error: LastError,
-    /// Serializes saves. Held from computing the epochs' changes until those are written.
+    /// Serializes saves of the forwarding progress. Held from computing the changes to the producer
+    /// epochs until those changes are written.
     saving: tokio::sync::Mutex<()>,
     grace: Mutex<Grace>,
     /// The last measurement of the backlog, with the range of offsets that it was computed for.
     measured: Mutex<(Range<u64>, Backlog)>,
-    /// The offset and publish time of the backlog's oldest message, when it was last read from
-    /// disk.
+    /// The offset and publish time of the oldest unforwarded message, as last read from disk.
     oldest: Mutex<Option<(Offset, WallMs)>>,
 }
 
 impl Source {
-    /// Loads the topic's producer epochs, and begins a new one in memory.
+    /// Loads the topic's forwarding progress from its log, and begins a new producer epoch (a new
+    /// producer name for later messages) in memory.
     pub(crate) fn new(backend: &Arc<Backend>, name: &TopicName, topic: &Topic) -> Source {
         let log = backend.store.topic(topic.id, topic.epoch);
         let bounds = log.bounds();
@@ -72,7 +74,8 @@ impl Source {
         Offset(self.epochs.lock().cursor())
     }
 
-    /// Returns the producer epoch at `index` once it is on disk.
+    /// Returns the producer epoch at `index`, after saving the topic's epochs to disk if that is
+    /// needed before its messages can be sent.
     pub(crate) async fn durable_epoch(&self, index: usize) -> Result<ProducerEpoch, Fault> {
         let epochs = self.epochs.lock().clone();
         if !self
@@ -84,7 +87,8 @@ impl Source {
         Ok(epochs.get(index))
     }
 
-    /// Writes the changed epochs to the log, with an fsync if sending depends on them.
+    /// Writes the changed producer epochs (the forwarding progress) to the topic's log. Fsyncs them
+    /// if an epoch cannot be sent until they are durable.
     pub(crate) async fn save(&self) -> Result<(), Fault> {
         let _saving = self.saving.lock().await;
         let epochs = self.epochs.lock().clone();
@@ -98,15 +102,15 @@ impl Source {
         let (_, topic) = view.topic_by_id(self.log.id()).ok_or_else(deleted)?;
         let sync = if needs_sync { WalSyncMode::FsyncBatch } else { WalSyncMode::OsCacheFlush };
         let (reply, written) = oneshot::channel();
-        // A write needs the topic's current epoch.
+        // Get a new log handle, because a write must carry the topic's current ownership epoch.
         let log = self.backend.store.topic(topic.id, topic.epoch);
         log.record(changes, sync, move |result| drop(reply.send(result)));
         let written = written.await.map_err(|_| Fault::retry("the log is closing"))?;
         written.map_err(|error| Fault::new(error.kind(), error.to_string()))
     }
 
-    /// Moves the `edge` subscription towards the start of the backlog, or creates it if it is
-    /// missing.
+    /// Moves the cursor of the `edge` subscription, which holds back retention, towards the first
+    /// unforwarded message. Creates the subscription if it is missing.
     pub(crate) async fn update_subscription(&self, is_connected: bool) -> Result<(), Fault> {
         let view = self.backend.catalog.view();
         let mut cursor = self.cursor();
@@ -132,7 +136,8 @@ impl Source {
             cursor = cursor.min(current.max(released));
         }
         if self.log.count_in(current.min(cursor)..current.max(cursor)) > 0 {
-            // Retention must not delete what a restart would still count as backlog.
+            // Save the progress before moving the cursor, or retention could delete messages that
+            // would still count as unforwarded after a restart.
             self.save().await?;
             let handle = self.backend.topics.get_by_id(topic.id).await?.ok_or_else(deleted)?;
             handle.seek(subscription, cursor).await?;

@@ -1,14 +1,14 @@
 //! The send window of one producer: the batches that the cluster has neither acknowledged nor
 //! refused yet.
 //!
-//! The window starts at one batch and grows with each answered one, because the cluster discards
-//! everything that follows a refusal.
+//! The window starts at one batch and grows by one with each answered batch. It starts small
+//! because the cluster discards everything that follows a refused message.
 
 use std::collections::VecDeque;
 use std::ops::Range;
 
-/// Maximum number of batches in flight. This and `BYTES_MAX` are half of what a broker allows a
-/// producer.
+/// Maximum number of unacknowledged batches for one producer. This limit and `BYTES_MAX` are half
+/// of what a broker allows a producer.
 pub(crate) const BATCHES_MAX: usize = 32;
 const BYTES_MAX: usize = 8 << 20;
 
@@ -17,8 +17,9 @@ struct SentBatch {
     offsets: Range<u64>,
     bytes: usize,
     unanswered: u64,
-    /// Whether the batch has skip markers. The cluster splits a batch at each marker and counts
-    /// every part against its own window, so no further batch is sent until this one is answered.
+    /// Whether the batch has skip markers, which stand in for dead-lettered messages. The cluster
+    /// splits the batch at each marker and counts every part against its limit on batches in
+    /// flight, so no further batch is sent until this one is answered.
     has_skips: bool,
 }
 

@@ -16,14 +16,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use tokio::sync::Semaphore;
 
-/// Size limit of one blob.
+/// Maximum size, in bytes, of one blob: an immutable part of a large object, stored as one file.
 pub(crate) const BLOB_BYTES_MAX: usize = 8 << 20;
 const BLOCK_BYTES: usize = 64 << 10;
 const CHECKSUM_BYTES: usize = 4;
 /// Maximum number of threads that one replica's blob I/O may block.
 const THREADS_MAX: usize = 8;
 
-/// Distinguishes the temporary files of concurrent writes.
+/// A counter that gives each concurrent blob write a unique temporary file name.
 static WRITES: AtomicU64 = AtomicU64::new(0);
 
 pub(crate) struct Blobs {
@@ -43,7 +43,8 @@ fn parse_name(path: &Path) -> Option<Blob> {
     })
 }
 
-/// Returns a checksum that also detects a block from another blob or position.
+/// Returns the checksum of one block of a blob file. It is seeded with the blob's checksum and the
+/// block's number, so that it also detects a block from another blob or position.
 fn block_checksum(blob: &Blob, number: usize, block: &[u8]) -> [u8; CHECKSUM_BYTES] {
     crc32c::crc32c_append(blob.checksum.wrapping_add(number as u32), block).to_le_bytes()
 }
@@ -130,7 +131,8 @@ impl Blobs {
         .await
     }
 
-    /// Stores a blob as a hard link to one with the same content in another replica.
+    /// Stores a blob as a hard link to the file of `source`, a blob with the same content in
+    /// another replica on this broker.
     pub(crate) async fn link(
         self: &Arc<Self>,
         blob: Blob,

@@ -1,4 +1,5 @@
-//! Reads and writes the objects of one group, from any broker.
+//! A client that reads and writes the objects of one broker's replicated log, through that log's
+//! Raft group. It works from any broker.
 //!
 //! A request is retried until a leader responds. As with a cloud object store, a retried create can
 //! therefore fail because its own first attempt has stored the object.
@@ -33,12 +34,14 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
 
-/// Timeout for finding a group's leader, and for a broker that answers no status request.
+/// Timeout for finding a Raft group's leader. Also how long a broker may leave status requests
+/// unanswered before an RPC to it fails.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
-/// Timeout for an unresponsive broker that the cluster has declared dead.
+/// How long an RPC waits for an unresponsive broker that the cluster has declared dead.
 const DEAD_BROKER_TIMEOUT: Duration = Duration::from_secs(1);
 const RETRY_DELAY: Duration = Duration::from_millis(20);
-/// Interval between the status requests to a broker that has not responded to a call yet.
+/// Interval between the status requests that check whether a broker is alive while an RPC to it is
+/// pending.
 const STATUS_INTERVAL: Duration = Duration::from_millis(500);
 /// Maximum number of blobs in flight to one broker. A broker that falls behind fetches the
 /// remaining blobs itself later.
@@ -47,7 +50,8 @@ const BLOBS_IN_FLIGHT_MAX: usize = 4;
 pub(crate) struct GroupClient {
     pub groups: Arc<Groups>,
     pub owner: NodeId,
-    /// If set, requests fail once the group is in another epoch, which may lack earlier writes.
+    /// The incarnation (epoch) of the Raft group that this client is tied to, if any. Requests fail
+    /// once the group has been re-formed in another epoch, which may lack earlier writes.
     epoch: Option<u64>,
     leader: Mutex<Option<NodeId>>,
     blob_permits: Mutex<BTreeMap<NodeId, Arc<Semaphore>>>,
@@ -78,8 +82,8 @@ async fn until_silent(groups: &Groups, link: &GroupLink, member: NodeId) -> Faul
     loop {
         sleep(STATUS_INTERVAL).await;
         let limit = if is_dead(groups, member) { DEAD_BROKER_TIMEOUT } else { REQUEST_TIMEOUT };
-        // Wait at least one interval, because the time may have elapsed while this process was
-        // paused.
+        // Give the status request at least one interval to complete, because the timeout may have
+        // elapsed while this process was paused.
         let left = limit.saturating_sub(answered_at.elapsed()).max(STATUS_INTERVAL);
         match within(left, groups.call(link, member, Rpc::Status(Empty {}))).await {
             Ok(_) => answered_at = Instant::now(),
@@ -224,8 +228,8 @@ impl GroupClient {
         Err(describe("no reachable replica has an intact copy", causes))
     }
 
-    /// Returns whether `blob` is permanently lost: every member either reports that it lacks the
-    /// blob, or is dead and its replica has been abandoned.
+    /// Returns whether `blob` is permanently lost: every member of the Raft group either reports
+    /// that it lacks the blob, or is dead and an operator has accepted the loss of its replica.
     pub(crate) async fn is_lost(&self, blob: Blob) -> bool {
         let Ok((link, set)) = self.group() else { return false };
         for member in set.members {
@@ -243,7 +247,8 @@ impl GroupClient {
         true
     }
 
-    /// Stores `data` on a majority, as a blob that one object can then refer to.
+    /// Stores `data` on a majority of the replicas, as a blob (an immutable object part) that one
+    /// object can then refer to.
     pub(crate) async fn write_blob(&self, data: Bytes) -> Result<Blob, Fault> {
         let content = data.clone();
         let checksum = blocking(move || Ok(crc32c::crc32c(&content))).await.map_err(retry)?;
@@ -251,7 +256,8 @@ impl GroupClient {
         self.store_blob(blob, StoreBlob { data, ..StoreBlob::default() }).await
     }
 
-    /// Copies a blob of another group, by hard links if a majority has it.
+    /// Copies a blob from another replicated log into this one. Uses hard links if a majority of
+    /// this log's replicas have the source file on their broker, and otherwise transfers the data.
     pub(crate) async fn copy_blob(&self, from: &GroupClient, source: Blob) -> Result<Blob, Fault> {
         let link =
             StoreBlob { source: Some(source), source_owner: from.owner.0, ..StoreBlob::default() };
@@ -261,8 +267,8 @@ impl GroupClient {
         }
     }
 
-    /// Cancels the reservations of blobs that no object will refer to. Errors are ignored, because
-    /// reservations also expire.
+    /// Cancels the ids reserved for the blobs of an abandoned upload, so that the replicas can
+    /// delete those blobs. Errors are ignored, because reservations also expire.
     pub(crate) async fn release(&self, blobs: impl Iterator<Item = &Blob>) {
         let release = DeleteObjects {
             names: Vec::new(),
@@ -272,7 +278,7 @@ impl GroupClient {
     }
 
     /// Reserves an id for a blob with the length and checksum of `content`, and stores the blob on
-    /// a majority by sending them `request`.
+    /// a majority of the replicas by sending them `request`.
     async fn store_blob(&self, content: Blob, request: StoreBlob) -> Result<Blob, Fault> {
         let (link, _) = self.group()?;
         let reserved = self.propose(Command::Reserve(Empty {}), Bytes::new()).await?;

@@ -1,4 +1,4 @@
-//! What replication needs from its broker.
+//! The services and settings that a broker must supply to run replicas of brokers' logs.
 
 use danube_catalog::Catalog;
 use danube_catalog::change::UpdateReplication;
@@ -19,7 +19,8 @@ pub trait Cluster: Send + Sync + 'static {
     fn view(&self) -> Arc<Catalog>;
     /// Returns a channel that is notified whenever [`view`](Self::view) changes.
     fn watch(&self) -> watch::Receiver<u64>;
-    /// Commits a change to the catalog. On success, the view includes it.
+    /// Commits a change to the cluster's metadata catalog. On success, [`view`](Self::view) already
+    /// includes the change.
     fn commit(&self, change: UpdateReplication) -> BoxFuture<'_, Result<(), Fault>>;
     /// Delivers a request to the broker that it names. The call has no deadline, but must fail
     /// if its connection stops working.
@@ -35,7 +36,7 @@ pub struct ReplicaOptions {
     pub disk: Arc<dyn Disk>,
     /// The directory that has a subdirectory for each replica.
     pub dir: PathBuf,
-    /// Size at which a replica starts a new Raft log file.
+    /// File size, in bytes, at which a replica starts a new Raft log file.
     pub file_bytes: u64,
     /// The time, during startup, at which this broker began to wait for the other brokers.
     pub started: Instant,

@@ -22,10 +22,10 @@ use tokio::sync::watch;
 /// Counts of what the replicas on one broker have done since it started.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct ReplicaCounters {
-    /// Bytes whose checksums the scrub has verified.
+    /// Bytes of replica files whose checksums the background scrub has verified.
     pub scrubbed_bytes: u64,
-    /// Damaged blobs that were fetched again, and damaged Raft logs that were discarded to be
-    /// rebuilt.
+    /// Number of repairs: damaged blob files that were fetched again from another replica, plus
+    /// damaged Raft logs that were discarded to be rebuilt.
     pub repairs: u64,
 }
 
@@ -41,12 +41,14 @@ pub struct ReplicaUsage {
 pub(crate) struct Groups {
     pub options: ReplicaOptions,
     pub runtime: Handle,
-    /// Each replica, or why it is not running, by the owner of its log.
+    /// This broker's replicas, keyed by the broker whose log each one copies. An `Err` says why
+    /// that replica is not running.
     pub replicas: RwLock<BTreeMap<NodeId, Result<Arc<Replica>, String>>>,
     /// The health of the group that replicates this broker's own log, as of the last poll.
     pub health: RwLock<Option<GroupHealth>>,
     pub counters: Mutex<ReplicaCounters>,
-    /// The directories of diverged replicas, which the `set_aside` module keeps for the operator.
+    /// The directories of diverged replicas, which may hold writes that the rest of their Raft
+    /// group has lost. They are kept until an operator deletes them.
     pub set_aside: watch::Sender<Vec<PathBuf>>,
     pub space: Space,
 }

@@ -1,4 +1,4 @@
-//! Runs the replicas that the catalog places on this broker.
+//! Runs the log replicas that the cluster's metadata catalog assigns to this broker.
 
 use crate::client::GroupClient;
 use crate::environment::ReplicaOptions;
@@ -24,8 +24,9 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-/// Maximum number of objects that are copied between groups at once. It bounds the memory for blobs
-/// that cannot be hard-linked and must be read.
+/// Maximum number of objects that are copied at once from another broker's replicated log to this
+/// broker's. It bounds the memory for object parts (blobs) that cannot be hard-linked and must be
+/// read.
 const COPIES_MAX: usize = 8;
 
 /// This broker's replicas, and its access to the replicated log of any broker. Cheap to clone.
@@ -67,8 +68,9 @@ impl Replicas {
         ReplicaResponse { reply: Some(reply.unwrap_or_else(|fault| Reply::Error(fault.message))) }
     }
 
-    /// Returns the object store for the log of `owner`. Its requests fail once the group has left
-    /// `epoch`, because a later epoch may lack earlier writes.
+    /// Returns the object store that holds the replicated log of the broker `owner`. Its requests
+    /// fail once the log's Raft group has been re-formed in an epoch other than `epoch`, because
+    /// the new group may lack earlier writes.
     pub fn store(&self, owner: NodeId, epoch: u64) -> Arc<dyn ObjectStore> {
         Arc::new(self.client(owner, Some(epoch)))
     }
@@ -77,11 +79,11 @@ impl Replicas {
         ReplicatedStore(Arc::new(GroupClient::new(Arc::clone(&self.groups), owner, epoch)))
     }
 
-    /// Copies an object from the log of `owner` to this broker's log. Brokers that are in both
-    /// groups make hard links.
+    /// Copies an object from the replicated log of the broker `owner` to this broker's log. Brokers
+    /// that have a replica of both logs make hard links instead of copying the data.
     ///
     /// # Errors
-    /// Fails if the object does not exist, or either group has no majority.
+    /// Fails if the object does not exist, or the Raft group of either log has no majority.
     pub async fn copy_from(
         &self,
         owner: NodeId,
@@ -94,7 +96,8 @@ impl Replicas {
             .await
     }
 
-    /// Returns the state of the copies of this broker's log, or `None` if it is not replicated.
+    /// Returns the health of the replicas of this broker's log, or `None` if the log is not
+    /// replicated.
     pub fn health(&self) -> Option<GroupHealth> {
         let options = &self.groups.options;
         let starting = || GroupHealth::unknown(options.node, "its replica is starting");
@@ -146,7 +149,8 @@ async fn follow_catalog(groups: Arc<Groups>, stopping: CancellationToken) {
     let disk = Arc::clone(&options.disk);
     let dir = options.dir.clone();
     let mut revisions = options.cluster.watch();
-    // A directory that is no longer needed gets a supervisor too, which deletes it.
+    // Start a supervisor task for every replica directory on disk, even one that is no longer
+    // needed: the task deletes such a directory.
     let found = blocking(move || disk.list(&dir)).await.unwrap_or_default();
     let mut wanted: Vec<_> = found
         .iter()

@@ -1,4 +1,5 @@
-//! The replicated state: the name, size and location of every object. No I/O happens here.
+//! The state that Raft replicates: an index of the name, size and location of every stored object.
+//! No I/O happens here.
 
 use crate::types::{Entry, LogId, Membership, Proposal};
 use bytes::Bytes;
@@ -9,29 +10,36 @@ use openraft::{EntryPayload, LogIdOptionExt};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
-/// Objects up to this size are stored inline in the index. That includes the uploader's fence and
-/// claim objects, which are never deleted and would otherwise keep the Raft log from being purged.
+/// Maximum size, in bytes, of an object whose content is stored in the object index instead of the
+/// Raft log. That covers the small fencing and ownership markers that `danube-tier` uploads, which
+/// are never deleted and would otherwise keep the Raft log from being purged.
 const INLINE_BYTES_MAX: usize = 256;
-/// How long a blob's reservation lasts if no object refers to the blob, in microseconds.
+/// How long, in microseconds, the id reserved for an uploaded blob (a part of a large object) stays
+/// valid if no object refers to the blob.
 const RESERVATION_US: u64 = 3_600_000_000;
 /// Maximum number of objects in one response to a listing.
 const PAGE_OBJECTS: usize = 10_000;
 
-/// The objects of one broker's log, as of the Raft entry `applied`.
+/// The index of the objects that make up one broker's replicated log, as of the Raft entry
+/// `applied`.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct ObjectIndex {
     pub applied: Option<LogId>,
     pub membership: Membership,
     objects: BTreeMap<String, StoredObject>,
-    /// The time at which each blob of an unfinished upload was reserved, by blob index.
+    /// The blobs of unfinished uploads: when each was reserved, in microseconds since the Unix
+    /// epoch, keyed by the index of the Raft entry that reserved it.
     reserved: BTreeMap<u64, u64>,
-    /// The time of the last command. It strictly increases, whatever the proposers' clocks do.
+    /// The timestamp of the last applied command, in microseconds since the Unix epoch. It strictly
+    /// increases, whatever the proposers' clocks do.
     clock_us: u64,
-    /// The Raft entries that hold the content of an object. Derived from `objects`.
+    /// The indexes of the Raft entries that hold the content of an existing object. Derived from
+    /// `objects`.
     live_entries: BTreeSet<u64>,
-    /// The total size of the objects in `live_entries`.
+    /// The total size, in bytes, of the objects whose content is in the Raft log.
     live_entry_bytes: u64,
-    /// The blobs of all objects, by blob index. Derived from `objects`.
+    /// The blobs (parts of large objects) that existing objects refer to, keyed by the index of the
+    /// Raft entry that reserved each. Derived from `objects`.
     blobs: BTreeMap<u64, Blob>,
 }
 
@@ -145,18 +153,19 @@ impl ObjectIndex {
         self.live_entries.first().copied().unwrap_or(self.applied.next_index())
     }
 
-    /// Returns the total size of the objects whose content is in the Raft log.
+    /// Returns the total size, in bytes, of the objects whose content is in the Raft log.
     pub(crate) fn live_entry_bytes(&self) -> u64 {
         self.live_entry_bytes
     }
 
-    /// Returns the name and the blobs of each object that has any.
+    /// Returns the name and the blobs (separately stored parts) of each object that is stored as
+    /// blobs.
     pub(crate) fn blobs_by_name(&self) -> Vec<(String, Vec<Blob>)> {
         let objects = self.objects.iter().filter(|(_, object)| !object.blobs.is_empty());
         objects.map(|(name, object)| (name.clone(), object.blobs.clone())).collect()
     }
 
-    /// Returns the blobs that the objects consist of.
+    /// Returns the blobs (separately stored parts of large objects) that existing objects refer to.
     pub(crate) fn blobs(&self) -> impl Iterator<Item = &Blob> {
         self.blobs.values()
     }
@@ -169,8 +178,8 @@ impl ObjectIndex {
             .map(|(name, _)| name.clone())
     }
 
-    /// Returns whether no object refers to `blob` or ever will. Call it only after an entry of the
-    /// current `epoch` has been applied.
+    /// Returns whether `blob` can be deleted, because no object refers to it or ever will. Call
+    /// this only after applying a Raft entry from the group's current incarnation, `epoch`.
     pub(crate) fn is_garbage(&self, blob: &Blob, epoch: u64) -> bool {
         let may_be_pending =
             blob.index >= self.applied.next_index() || self.reserved.contains_key(&blob.index);

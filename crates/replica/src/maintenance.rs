@@ -26,7 +26,8 @@ const WRITE_RETRY_DELAY: Duration = Duration::from_secs(10);
 /// Interval at which a replica that is low on disk space lists its leader's objects, to find those
 /// that were deleted.
 const LISTING_INTERVAL: Duration = Duration::from_secs(5);
-/// A Raft log file is this many times smaller than the largest journal file that the disk allows.
+/// Divisor that gives the size limit of a Raft log file from the size limit of the broker's own log
+/// (journal) files, which depends on the disk's capacity.
 const FILES_PER_JOURNAL_FILE: u64 = 4;
 
 /// Periodically measures the free space on the disk of this broker's replicas. Never returns.
@@ -99,9 +100,9 @@ async fn fetch_missing(groups: &Arc<Groups>, replica: &Replica) -> Infallible {
     }
 }
 
-/// Deletes the object that `blob` belongs to, if the blob was lost along with a majority of an
-/// earlier epoch's replicas. The owner's scrub then uploads the object again, and a failover treats
-/// it as missing instead of waiting for it.
+/// Deletes the object that `blob` belongs to, if the blob was lost when the Raft group lost its
+/// majority and was re-formed. The background scrub of the broker that owns the log then uploads
+/// the object again, and a failover treats the object as missing instead of waiting for it.
 async fn delete_if_lost(client: &GroupClient, replica: &Replica, blob: Blob) {
     if !replica.is_leader() || blob.epoch == replica.link.epoch || !client.is_lost(blob).await {
         return;
@@ -129,7 +130,8 @@ async fn free_space(groups: &Groups, replica: &Replica) -> io::Result<Infallible
             replica.raft.trigger().snapshot().await.map_err(io::Error::other)?;
         }
         // Delete no blobs until an entry of the current leader has been applied. Before that,
-        // unapplied entries may still refer to blobs of an earlier epoch.
+        // unapplied entries may still refer to blobs from an earlier incarnation (epoch) of the
+        // Raft group.
         let applied_by = replica.index.read().applied.map(|applied| applied.leader_id);
         if applied_by != Some(replica.storage.vote().leader_id) {
             continue;
@@ -185,7 +187,8 @@ async fn scrub(groups: &Groups, replica: &Replica) -> io::Result<Infallible> {
             continue;
         }
         for blob in replica.blobs.list() {
-            // A failed read marks the blob as missing.
+            // Ignore the result: a failed read marks the blob as missing, so that it is fetched
+            // again from another replica.
             let _ = replica.blobs.read(blob, 0..blob.len as usize).await;
             throttle(blob.len as usize).await;
         }

@@ -34,14 +34,15 @@ const UNREACHABLE_BACKOFF: Duration = Duration::from_millis(100);
 /// with entries follows and replaces it.
 const COMMIT_NOTICE_DELAY: Duration = Duration::from_millis(50);
 
-/// The error with which a replica rejects an RPC that it does not know. It must not change.
+/// The error text with which a replica rejects an RPC that it does not know. It must not change,
+/// because other brokers compare it to detect an older release.
 pub(crate) const UNKNOWN_RPC: &str = "unknown request to a replica";
 
 /// The traffic class of a request. Each class uses its own connection, so that on a slow link small
 /// requests do not queue behind large ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Traffic {
-    /// Polls, votes and heartbeats.
+    /// Small control requests: status polls, Raft votes, leadership transfers and heartbeats.
     Control,
     /// Entries and snapshots of the Raft log.
     Log,
@@ -62,7 +63,8 @@ impl Traffic {
     }
 }
 
-/// Calls the replicas of one group in one epoch.
+/// Sends RPCs to the replicas of one broker's log, addressed to one incarnation (`epoch`) of that
+/// log's Raft group.
 #[derive(Clone)]
 pub(crate) struct GroupLink {
     pub cluster: Arc<dyn Cluster>,
@@ -147,9 +149,9 @@ impl Peer {
     }
 }
 
-/// Merges empty appends, which only advance the commit index, into the next append with entries,
-/// which they would otherwise delay. The first request of a stream is a heartbeat or a probe, and
-/// is never held back.
+/// Holds back each empty `AppendEntries` request, which only advances the commit index, so that the
+/// next request with entries can replace it instead of waiting behind it. The first request of a
+/// stream is a heartbeat or a probe, and is never held back.
 fn merge_commit_notices(
     requests: impl Stream<Item = AppendEntriesRequest<Types>> + Send + Unpin + 'static,
 ) -> BoxStream<'static, AppendEntriesRequest<Types>> {
@@ -239,8 +241,8 @@ impl RaftNetworkV2<Types> for Peer {
         _: RPCOption,
     ) -> RpcResult<VoteResponse<Types>> {
         match self.call(Rpc::PreVote(raft_proto::encode_request_vote(&request))).await {
-            // Release 829d86ec has no pre-vote RPC. Count the pre-vote as granted, and let the real
-            // election decide.
+            // The peer runs a release without the pre-vote RPC (829d86ec). Count the pre-vote as
+            // granted, and let the real election decide.
             Err(fault) if fault.message == UNKNOWN_RPC => {
                 Ok(VoteResponse::new(request.vote, None, true))
             }

@@ -1,4 +1,4 @@
-//! The object store interface of one group.
+//! Implements the `ObjectStore` trait on top of the Raft group that replicates one broker's log.
 //!
 //! An object that was created with `PutMode::Create` can be deleted, but not overwritten.
 
@@ -37,7 +37,7 @@ fn failed(fault: Fault) -> Error {
 }
 
 fn metadata(name: &str, object: &StoredObject) -> ObjectMeta {
-    // The limit keeps a corrupt time within the range of the date type.
+    // Cap the modification time, so that a corrupt value stays within the range of the date type.
     let modified = SystemTime::UNIX_EPOCH + Duration::from_micros(object.modified_us.min(1 << 60));
     ObjectMeta {
         location: path(name),
@@ -117,7 +117,8 @@ impl ReplicatedStore {
         stream::iter(parts).buffered(1).boxed()
     }
 
-    /// Copies an object from the group `source`, which may be this one.
+    /// Copies an object into this replicated store from the store `source`, which may be the same
+    /// one.
     pub(crate) async fn copy_from(
         &self,
         source: &ReplicatedStore,

@@ -35,7 +35,7 @@ const LEADER_LEASE_MS: u64 = 3_000;
 /// The capacity of openraft's queues.
 const QUEUE_LEN: u64 = 4_096;
 const NO_MAJORITY: &str = "it cannot reach a majority of the replicas";
-/// Maximum number of entries that wait for their commit.
+/// Maximum number of uncommitted Raft entries on a leader. Beyond it, new proposals are refused.
 const UNCOMMITTED_ENTRIES_MAX: u64 = 1_024;
 /// How long after its broker's start a replica reports that it may be outdated, unless it catches
 /// up with a leader first. Its files may have been restored from an older copy, so elections wait
@@ -49,17 +49,20 @@ pub(crate) struct Replica {
     pub index: Arc<RwLock<ObjectIndex>>,
     pub blobs: Arc<Blobs>,
     pub polled: Mutex<Polled>,
-    /// Cancelled when a leader's log lacks entries that this replica has committed.
+    /// Signals that this replica has diverged. The token is cancelled when a leader's log lacks
+    /// entries that this replica has committed.
     pub diverged: CancellationToken,
     snapshots: SnapshotReceiver,
     broker_started: Instant,
 }
 
-/// What the supervisor has learned from polling the other replicas.
+/// What this replica's supervisor task has learned from polling the status of the Raft group's
+/// other replicas.
 #[derive(Debug, Default)]
 pub(crate) struct Polled {
-    /// Whether this replica has adopted the group's highest vote, which it may have lost with its
-    /// files. It refuses Raft RPCs until then.
+    /// Whether this replica has adopted the highest Raft vote (term and candidate) in its group
+    /// since it started. Its own stored vote may have been lost with its files, so it refuses Raft
+    /// RPCs until then.
     pub has_adopted_vote: bool,
     pub has_skipped_terms: bool,
     pub has_caught_up: bool,
@@ -104,7 +107,8 @@ impl Replica {
         let log = RaftLog { storage: Arc::clone(&storage) };
         let raft = Raft::new(storage.id(), config, network, log, machine);
         let raft = raft.await.map_err(io::Error::other)?;
-        // The metrics lack the membership until openraft's task has run.
+        // Wait for openraft's task to run once, because until then its metrics lack the group's
+        // membership.
         raft.is_initialized().await.map_err(io::Error::other)?;
         Ok(Replica {
             link,
@@ -266,8 +270,8 @@ impl Replica {
     async fn append(&self, request: AppendEntries) -> Result<Reply, Fault> {
         let request = raft_proto::decode_append::<Types>(request).map_err(retry)?;
         self.check_sender(request.vote)?;
-        // Read the commit before the vote, and both from storage instead of the lagging metrics, so
-        // that the vote is at least as recent as the commit.
+        // Read the last committed entry before the vote, and both from storage instead of
+        // openraft's lagging metrics, so that the vote is at least as recent as that entry.
         let committed = self.storage.committed();
         let vote = self.storage.vote();
         self.check_log(append_contradicts(&request, vote, committed))?;
@@ -299,8 +303,8 @@ impl Replica {
         if confirmed { Ok(()) } else { Err(Fault::retry(NO_MAJORITY)) }
     }
 
-    /// Completes once this leader has lost its lease. It serves as the timeout of requests, which
-    /// thus wait for as long as a majority answers heartbeats, however slow the link is.
+    /// Completes once this leader has lost its lease. Reads and writes use this as their timeout,
+    /// so they wait for as long as a majority answers heartbeats, however slow the link is.
     async fn until_lease_expires(&self) {
         sleep(Duration::from_millis(LEADER_LEASE_MS)).await;
         while self.has_lease() {
@@ -343,7 +347,8 @@ impl Replica {
         let Some(entry) = object.entry.filter(|_| request.with_data) else {
             return Ok(Some(object));
         };
-        // The files can still have entries that a received snapshot has replaced.
+        // Ignore an entry that the snapshot covers: the log files can still have stale entries that
+        // a snapshot from the leader has replaced.
         let stored = self.storage.read(entry..entry + 1, 0).await.map_err(retry)?.pop();
         match stored.filter(|_| entry >= self.storage.snapshot_end()).map(|entry| entry.payload) {
             Some(EntryPayload::Normal(Proposal { data, .. })) => {

@@ -1,8 +1,9 @@
 //! Keeps and reports the replicas that may have the only copy of acknowledged writes.
 //!
-//! There are two causes. A voter is put back to an older copy of its files, and helps to elect a
-//! leader while the other replica that has the entries is away. Or an operator accepts the loss of
-//! a replica that later returns. Only an operator deletes such a replica.
+//! Such a replica has diverged from its Raft group, for one of two reasons. Another voter was
+//! restored from an older copy of its files, and helped to elect a leader while this replica was
+//! unreachable. Or an operator accepted the loss of this replica, and it later returned. Only an
+//! operator deletes a diverged replica.
 
 use crate::group::Groups;
 use crate::storage::blocking;
@@ -13,7 +14,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Separates the owner's id from the replica's id in the directory name of a diverged replica.
+/// The text between the log owner's broker id and the replica's id, in the directory name of a
+/// replica that has diverged from its Raft group.
 const INFIX: &str = ".diverged-";
 /// Interval between checks whether the operator has deleted the diverged replicas.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);

@@ -27,15 +27,16 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 pub struct LogSpace {
     /// The state of the disk with this broker's data directory, or `None` if it cannot be measured.
     pub own: Option<DiskState>,
-    /// The remaining capacity of each follower that has reported recently.
+    /// The remaining disk capacity of each other broker that has a replica of this broker's log and
+    /// has reported recently.
     pub followers: BTreeMap<NodeId, Room>,
-    /// The number of the log's replicas.
+    /// The number of replicas of this broker's log.
     pub members: usize,
 }
 
 impl LogSpace {
-    /// Returns the capacity for further writes that both this broker and a majority of the log's
-    /// replicas have.
+    /// Returns the disk capacity left for writes to this broker's log: the smaller of what this
+    /// broker has and what a majority of the log's replicas have.
     pub fn room(&self) -> Room {
         let majority = Room::of_majority(self.members, self.followers.values().copied());
         self.own.map_or(majority, |own| own.room.min(majority))
@@ -48,7 +49,8 @@ pub(crate) struct Space {
     volume: Arc<Volume>,
     started: Instant,
     state: Mutex<Option<DiskState>>,
-    /// The last report of each other broker, and its time.
+    /// The remaining disk capacity that each other broker last reported, and when the report
+    /// arrived.
     reports: Mutex<BTreeMap<NodeId, (Room, Instant)>>,
 }
 
@@ -77,8 +79,8 @@ impl Space {
         *self.state.lock() = state.unwrap_or_default();
     }
 
-    /// Deletes the reserve file and lifts the write limits. Called when the cluster does not
-    /// replicate logs.
+    /// Deletes the file that reserves emergency disk space, and lifts the free-space limits on
+    /// replica writes. Called when the cluster does not replicate logs.
     pub(crate) async fn forget(&self) {
         if self.state.lock().take().is_some() {
             let volume = Arc::clone(&self.volume);
@@ -111,7 +113,8 @@ impl Space {
         self.reports.lock().insert(broker, (room, Instant::now()));
     }
 
-    /// Returns the space of this broker's log, whose replicas are on `members`.
+    /// Returns the free disk space for this broker's log, on this broker and on the `members` that
+    /// hold its replicas.
     pub(crate) fn of_log(&self, members: &BTreeSet<NodeId>) -> LogSpace {
         let mut reports = self.reports.lock();
         reports.retain(|_, (_, at)| at.elapsed() < REPORT_TIMEOUT);

@@ -1,4 +1,4 @@
-//! openraft's state machine traits, on the object index.
+//! Implements openraft's state machine traits for the index of a replica's stored objects.
 //!
 //! The content of small objects is stored only in the Raft log, never in a snapshot. A snapshot
 //! therefore ends before the oldest entry that holds the content of a live object. Any object in

@@ -1,6 +1,5 @@
-//! The life of one replica: opening or founding it, rebuilding it after damage, and deleting it
-//! once
-//! this broker has left the group.
+//! Manages the lifecycle of one replica: opens it or bootstraps a new Raft group from it, rebuilds
+//! it after damage, and deletes it once this broker has left the group.
 //!
 //! Invariant: a replica is deleted only if its group is known to have all its committed entries.
 
@@ -37,9 +36,9 @@ const READ_ATTEMPTS: u32 = 30;
 /// so.
 const MARK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// What followed once a broker had left a group.
+/// The outcome of waiting to delete a replica, after its broker has left the Raft group.
 enum Departure {
-    /// The group no longer depends on its replica.
+    /// The Raft group no longer depends on this broker's replica, which can be deleted.
     Replaced,
     Rejoined,
 }
@@ -107,8 +106,10 @@ impl Supervisor {
         blocking(move || dir.read_state()).await.ok()
     }
 
-    /// Waits until the group has a majority without this replica, or has left its epoch. A broker
-    /// that an operator has removed leaves the catalog's list before its copy is replaced.
+    /// Waits until this replica is safe to delete: its Raft group has a majority without it, or has
+    /// been re-formed in a new epoch or removed. Also returns if this broker rejoins the group. The
+    /// wait is needed because a broker that an operator removes leaves the catalog's member list
+    /// before its replica is replaced.
     async fn until_replaced(&self) -> Departure {
         let options = &self.groups.options;
         let epoch = self.stored_state().await.map(|state| state.epoch);
@@ -151,7 +152,8 @@ impl Supervisor {
         self.groups.replicas.write().insert(self.owner, Err(why));
     }
 
-    /// Runs the replica until it fails, the group's epoch changes or this broker leaves the group.
+    /// Runs the replica until it fails, its Raft group is re-formed in a new epoch, or this broker
+    /// leaves the group.
     async fn run_once(&self, discards_unreadable: bool) -> io::Result<()> {
         let replica = Arc::new(self.open(discards_unreadable).await?);
         self.groups.replicas.write().insert(self.owner, Ok(Arc::clone(&replica)));
@@ -252,12 +254,14 @@ impl Supervisor {
         .await
     }
 
-    /// Appends the entry that makes this replica the only member of a new epoch.
+    /// Bootstraps a new incarnation (`epoch`) of the Raft group, by appending a membership entry
+    /// that makes this replica its only member.
     async fn become_sole_voter(&self, storage: &Arc<Storage>, epoch: u64) -> io::Result<()> {
         let vote = Vote::new(storage.vote().leader_id.term + 1, storage.id());
         let nodes = BTreeMap::from([(storage.id(), BasicNode::new(self.groups.options.node))]);
         let members = members(vec![BTreeSet::from([storage.id()])], nodes);
-        // The epoch is stored last, so that a crash repeats the whole step.
+        // Store the group's new epoch number last, so that after a crash the whole bootstrap is
+        // repeated.
         storage.save_state(storage.epoch(), vote).await?;
         let log_id = storage
             .last()

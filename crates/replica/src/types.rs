@@ -13,7 +13,8 @@ use prost::Message;
 use std::fmt;
 
 openraft::declare_raft_types!(
-    /// The response to a command is false if the state machine rejected it.
+    /// openraft's type configuration for a replica group. The response to a command (`R`) is false
+    /// if the state machine rejected the command.
     pub(crate) Types: D = Proposal, R = bool, NodeId = u64, Node = BasicNode,
 );
 
@@ -22,11 +23,12 @@ impl GroupTypes for Types {}
 pub(crate) use raft_proto::{LogId, Membership, Snapshot, SnapshotMeta, Vote};
 pub(crate) type Entry = raft_proto::Entry<Proposal>;
 
-/// Size limit of an object that is stored in one Raft entry.
+/// Maximum size, in bytes, of an object whose content is stored in one Raft entry. Larger objects
+/// are stored in separate blob files.
 pub(crate) const ENTRY_BYTES_MAX: usize = 1 << 20;
 
-/// A command, and the content of the object that it stores. It is always encoded as protobuf; the
-/// serde implementations only satisfy openraft's trait bounds.
+/// The payload of a Raft entry: an object store command and, for a put, the object's content. It is
+/// always encoded as protobuf; the serde implementations only satisfy openraft's trait bounds.
 #[derive(Debug, Clone, Default, PartialEq, serde::Serialize, serde::Deserialize)]
 pub(crate) struct Proposal {
     #[serde(skip)]
@@ -55,7 +57,7 @@ impl EntryData for Proposal {
     }
 }
 
-/// Returns the approximate size of an entry in bytes.
+/// Returns the approximate size of a Raft entry in bytes.
 pub(crate) fn entry_bytes(entry: &Entry) -> usize {
     size_of::<Entry>()
         + match &entry.payload {

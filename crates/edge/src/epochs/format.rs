@@ -1,5 +1,6 @@
-//! Stores producer epochs as deduplication entries of a reserved subscription in their topic's log.
-//! See `docs/formats/edge.md`.
+//! Stores a topic's forwarding progress (its producer epochs) in the topic's own log. Each epoch is
+//! encoded as a deduplication entry of a subscription id that is reserved for this purpose. See
+//! `docs/formats/edge.md`.
 
 use super::{ProducerEpoch, ProducerEpochs};
 use danube_core::delivery::ProgressRecord;
@@ -37,15 +38,16 @@ impl ProducerEpoch {
 }
 
 impl ProducerEpochs {
-    /// Decodes the `stored` epochs of a log that has the offsets `log`, and starts a new epoch with
-    /// the given `id`.
+    /// Decodes a topic's `stored` producer epochs, and starts a new epoch with the given `id`.
+    /// `log` is the range of offsets that the topic's log holds.
     pub(crate) fn load(stored: &StoredEntries, log: Range<u64>, id: u64) -> ProducerEpochs {
         ProducerEpochs::start(stored.iter().map(ProducerEpoch::decode).collect(), log, id)
     }
 
-    /// Returns whether the epoch at `index` may be sent: `stored` must contain it, and must record
-    /// every message that earlier epochs have dropped or dead-lettered. Otherwise a crash could
-    /// cause those messages to be sent after this epoch's.
+    /// Returns whether the messages of the producer epoch at `index` may be sent. The saved state,
+    /// `stored`, must contain that epoch, and must record every message that earlier epochs have
+    /// dropped or dead-lettered. Otherwise a crash could cause those messages to be sent out of
+    /// order, after this epoch's.
     pub(crate) fn is_durable(&self, index: usize, stored: &StoredEntries) -> bool {
         let is_saved = |epoch: &ProducerEpoch| {
             stored.get(&epoch.key()).is_some_and(|entry| entry.until.0 == epoch.settled)
@@ -54,14 +56,15 @@ impl ProducerEpochs {
             && self.0[..index].iter().all(|epoch| epoch.stored == epoch.settled || is_saved(epoch))
     }
 
-    /// Returns whether the [`changes`](Self::changes) must be fsynced, because an epoch cannot be
-    /// sent until they are durable.
+    /// Returns whether the unsaved [`changes`](Self::changes) to the producer epochs must be
+    /// fsynced, because an epoch's messages cannot be sent until those changes are durable.
     pub(crate) fn needs_sync(&self, stored: &StoredEntries) -> bool {
         !self.0.iter().all(|epoch| epoch.is_in(stored))
             || !self.is_durable(self.0.len() - 1, stored)
     }
 
-    /// Returns the records that turn `stored` into these epochs. Write them atomically.
+    /// Returns the log records that bring the saved producer epochs, `stored`, up to date with
+    /// those in memory. The caller must write the records atomically.
     pub(crate) fn changes(&self, stored: &StoredEntries) -> Vec<ProgressRecord> {
         let current: StoredEntries = self.0.iter().map(ProducerEpoch::encode).collect();
         let removed = stored.keys().filter(|key| !current.contains_key(key));

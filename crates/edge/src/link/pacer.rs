@@ -11,9 +11,10 @@ use std::collections::VecDeque;
 const WINDOW_BYTES_MIN: u64 = 8 << 10;
 const WINDOW_BYTES_MAX: u64 = 4 << 20;
 const BATCH_BYTES_MAX: u64 = 256 << 10;
-/// The time in which the link should carry one window.
+/// Target time, in milliseconds, for the link to carry one full flow-control window. The window is
+/// sized from this and the measured throughput.
 const WINDOW_MS: u64 = 3_000;
-/// The speed of the slowest supported link.
+/// Throughput, in bytes per second, of the slowest supported link between an edge and its cluster.
 const BYTES_PER_SECOND_MIN: u64 = 1_000;
 const PING_AFTER_SECONDS: u64 = 5;
 const SILENT_SECONDS_MAX: u64 = 7;
@@ -46,13 +47,14 @@ struct SentFrame {
 pub(super) struct Pacer {
     frames: VecDeque<SentFrame>,
     in_flight: u64,
-    /// The bytes that the link is known to carry in [`WINDOW_MS`].
+    /// The number of bytes that the link has been measured to carry in [`WINDOW_MS`] milliseconds.
     capacity: u64,
     silent_seconds: u64,
 }
 
 impl Pacer {
-    /// Returns the window's size in bytes, or `None` if the window is full.
+    /// Returns the flow-control window's size in bytes, or `None` if the bytes in flight already
+    /// fill the window.
     pub(super) fn available_window(&self) -> Option<u64> {
         let window = self.capacity.clamp(WINDOW_BYTES_MIN, WINDOW_BYTES_MAX);
         (self.in_flight < window).then_some(window)
@@ -75,8 +77,8 @@ impl Pacer {
         self.in_flight -= frame.bytes;
         self.silent_seconds = 0;
         let took_ms = now.0.saturating_sub(frame.at.0);
-        // A fast confirmation may be due to a traffic shaper's burst allowance, so the estimate is
-        // capped at four times the bytes that were in flight.
+        // A fast confirmation may be due to a traffic shaper's burst allowance, so the estimate of
+        // the link's capacity is capped at four times the bytes that were in flight.
         let carried = frame.in_flight * WINDOW_MS / took_ms.max(WINDOW_MS / 4);
         self.capacity = if took_ms <= WINDOW_MS {
             self.capacity.max(carried)

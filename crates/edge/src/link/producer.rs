@@ -1,4 +1,5 @@
-//! A producer on a session. Its caller supplies the sequence numbers, and does all retrying.
+//! A minimal producer that publishes to the cluster over one broker session. Its caller supplies
+//! the sequence numbers, and does all retrying.
 
 use super::session::{Answer, Session};
 use crate::window::BATCHES_MAX;
@@ -12,7 +13,8 @@ pub(crate) const BATCH_MESSAGES_MAX: usize = 1_024;
 
 pub(super) enum Opening {
     Opened(Producer),
-    /// This broker does not serve the topic. Holds the owner of its first partition, if it has one.
+    /// The contacted broker does not serve the topic. Holds the broker that owns the topic's first
+    /// partition, if one was named.
     Elsewhere(Option<PartitionOwner>),
 }
 
@@ -29,7 +31,7 @@ impl Producer {
     /// request could arrive late and fence the producer opened after it. The broker bounds its own
     /// work, and the session detects a dead link.
     pub(super) async fn open(session: &Arc<Session>, open: OpenProducer) -> Result<Opening, Fault> {
-        // Each message in flight has at most one answer.
+        // The channel cannot overflow: each message in flight gets at most one ack or refusal.
         let (sender, answers) = mpsc::channel(BATCHES_MAX * BATCH_MESSAGES_MAX);
         let id = session.add_producer(sender);
         let opened = ProducerOpened::default();
@@ -51,7 +53,8 @@ impl Producer {
         }
     }
 
-    /// Returns the id and latest version of the topic's schema at the time of opening.
+    /// Returns the id and latest version of the topic's schema, as of when this producer was
+    /// opened.
     pub(crate) fn schema(&self) -> Option<(u64, u32)> {
         self.opened.schema_id.zip(self.opened.schema_version)
     }

@@ -1,4 +1,5 @@
-//! One native session with one broker, on a connection of its own. It never reconnects.
+//! A session with one broker of the cluster: a bidirectional gRPC stream of Danube's native
+//! protocol, on a connection of its own. A session never reconnects.
 
 use super::body::in_small_frames;
 use super::pacer::{Liveness, Pacer};
@@ -25,8 +26,9 @@ use tonic::metadata::MetadataValue;
 use tonic::{Request, Streaming};
 use tower::util::MapRequest;
 
-/// The id of a producer that is never opened. Every frame includes a request to close it, which the
-/// broker confirms at once, so that the request serves as a ping.
+/// A producer id that is reserved for pings, and never opened. Every outgoing frame includes a
+/// request to close this producer. The broker confirms that at once, which shows that it has read
+/// the frame.
 const PING: u32 = 0;
 /// Capacity of the queue of outgoing frames. The flow-control window keeps the number of batches
 /// well below it.
@@ -36,7 +38,8 @@ const FRAME_OVERHEAD_BYTES: usize = 128;
 /// The header that tells a proxy which broker a call is for.
 const BROKER_HEADER: &str = "x-danube-broker-url";
 
-/// Wraps `message` in a request with the header that makes the cluster authorize it as an edge's.
+/// Wraps `message` in a gRPC request, with the header that makes the cluster authorize it as coming
+/// from an edge broker.
 pub(crate) fn edge_request<T>(message: T) -> Request<T> {
     let mut request = Request::new(message);
     request.metadata_mut().insert(EDGE_HEADER, MetadataValue::from_static("1"));
@@ -67,7 +70,7 @@ struct State {
 pub(crate) struct Session {
     pub(crate) channel: Channel,
     pub(super) broker_url: String,
-    /// The URLs of the cluster's brokers. Empty for a standalone broker.
+    /// The URLs of the cluster's brokers. Empty if the remote broker is standalone.
     pub(super) brokers: Vec<String>,
     /// A fair lock at which the topics that want to send a batch queue up.
     pub(super) send_lock: Arc<tokio::sync::Mutex<()>>,
@@ -171,7 +174,8 @@ impl Session {
         }
     }
 
-    /// Returns a new producer id, whose answers go to `answers`.
+    /// Registers a producer on this session and returns its id. The broker's responses to that
+    /// producer are sent to `answers`.
     pub(super) fn add_producer(&self, answers: mpsc::Sender<Answer>) -> u32 {
         let mut state = self.state.lock();
         let id = state.last_producer.saturating_add(1);

@@ -1,4 +1,5 @@
-//! The file of the schema cache. See `docs/formats/edge.md`.
+//! Reads and writes the file in which the edge caches the cluster's schemas. See
+//! `docs/formats/edge.md`.
 
 use danube_broker_node::data_dir::create_private;
 use danube_wire::proto::stream::GetSchemaResponse;
@@ -8,7 +9,7 @@ use std::io::{self, ErrorKind, Write};
 use std::path::Path;
 
 const NAME: &str = "schemas";
-/// The file's header. Its last byte is the format version.
+/// The header of the schema cache file. Its last byte is the format version.
 const MAGIC: &[u8] = b"DANUBESC\x01";
 
 pub(super) fn read(dir: &Path) -> io::Result<Vec<GetSchemaResponse>> {
@@ -18,7 +19,7 @@ pub(super) fn read(dir: &Path) -> io::Result<Vec<GetSchemaResponse>> {
     }
 }
 
-/// Replaces the file atomically.
+/// Replaces the schema cache file atomically.
 pub(super) fn write(dir: &Path, schemas: &[GetSchemaResponse]) -> io::Result<()> {
     create_private(dir)?;
     let temporary = dir.join(NAME).with_extension("new");

@@ -1,5 +1,5 @@
-//! Sends the messages of one producer epoch through one open producer, and handles the cluster's
-//! answers.
+//! Sends one producer epoch (a range of the local log that shares a producer name) to the cluster
+//! through one open producer, and handles the cluster's acks and refusals.
 
 use super::Sender;
 use crate::link::{Answer, BATCH_MESSAGES_MAX, Producer, SendPermit};
@@ -31,9 +31,10 @@ pub(super) struct Transfer<'a> {
     offsets: Range<u64>,
     window: Window,
     synced_end: u64,
-    /// The reason for each offset that the cluster has refused as invalid.
+    /// The messages that the cluster has refused as invalid: the reason for each, by local offset.
     refused: BTreeMap<u64, String>,
-    /// The end of the gap in the log that has stopped the transfer.
+    /// If sending has stopped at a range of offsets that the local log no longer has, the offset
+    /// after that range.
     gap_end: Option<Offset>,
     has_acks: bool,
 }
@@ -61,8 +62,8 @@ impl<'a> Transfer<'a> {
         }
     }
 
-    /// Sends messages until the epoch's end, a gap in the log or an invalid message. Returns the
-    /// offsets that the cluster refused as invalid, with the reasons.
+    /// Sends messages until the end of the producer epoch's offset range, a gap in the log or an
+    /// invalid message. Returns the offsets that the cluster refused as invalid, with the reasons.
     pub(super) async fn run(mut self) -> Result<BTreeMap<u64, String>, Fault> {
         if self.sender.source.cursor() >= self.sender.source.log.end() {
             self.sender.mark_healthy();
@@ -88,15 +89,16 @@ impl<'a> Transfer<'a> {
         is_dropped || next >= self.offsets.end || self.gap_end.is_some() || !self.refused.is_empty()
     }
 
-    /// Handles answers until a batch can be sent. Returns `None` if the transfer must end.
+    /// Handles the cluster's acks and refusals until the next batch may be sent. Returns `None` if
+    /// sending through this producer must stop.
     async fn next_permit(&mut self) -> Result<Option<SendPermit>, Fault> {
         let source = Arc::clone(&self.sender.source);
         let link = Arc::clone(&self.sender.link);
         let session = Arc::clone(&self.producer.session);
         let next = self.window.next();
         let synced_end = self.synced_end;
-        // Pinned outside the loop, so that handling an answer does not lose this topic's position
-        // in the session's send queue.
+        // Pin this future outside the loop, so that handling an ack or a refusal does not lose this
+        // topic's position in the queue of topics waiting to send.
         let mut ready = pin!(async move {
             let end =
                 if next < synced_end { synced_end } else { source.synced_end_after(next).await? };
@@ -187,7 +189,8 @@ impl<'a> Transfer<'a> {
         Ok(())
     }
 
-    /// Records an ack or a refusal in the window, and returns the local offsets that it covers.
+    /// Records an ack or a refusal from the cluster in the send window, and returns the local
+    /// offsets that it covers.
     fn mark_answered(&mut self, first_sequence: u64, count: u32) -> Result<Range<u64>, Fault> {
         let first = self.offsets.start.saturating_add(first_sequence.wrapping_sub(1));
         let offsets = first..first.saturating_add(count.into());

@@ -1,5 +1,5 @@
-//! A disk wrapper that deletes the reserve file when the disk is full, and then retries the
-//! operation.
+//! A disk wrapper that handles a full disk by deleting the preallocated reserve file to free space,
+//! and then retrying the operation.
 
 use super::Volume;
 use danube_store::disk::{Disk, DiskFile, is_full};
@@ -89,7 +89,7 @@ impl DiskFile for ReservedFile {
     }
 
     fn write_at(&self, at: u64, slices: &mut [IoSlice<'_>]) -> io::Result<()> {
-        // A write advances its slices, so each attempt gets its own.
+        // Copy the `IoSlice`s for each attempt, because a write advances them in place.
         using_reserve(&self.volume, || self.file.write_at(at, &mut slices.to_vec()))
     }
 

@@ -1,4 +1,4 @@
-//! Measures a file system, and keeps a reserve file on it.
+//! Measures the free space of a file system, and keeps a preallocated reserve file on it.
 //!
 //! The reserve holds the space that a broker needs to drain its topics after another program has
 //! filled the disk. It has no content, and is created again at each start.
@@ -13,12 +13,13 @@ use std::time::Duration;
 
 const RESERVE_FILE: &str = "space.reserve";
 
-/// The file system of one directory. All methods block on the disk.
+/// Measures the file system that holds one directory, and manages the file that reserves emergency
+/// space on it. All methods block on the disk.
 pub struct Volume {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
-    /// Derives the disk's state from measurements. Its lock also serializes changes to the reserve
-    /// file.
+    /// Decides from free-space measurements whether the disk is low on space, and how much to
+    /// reserve. Its lock also serializes changes to the reserve file.
     watermark: Mutex<Watermark>,
 }
 
@@ -33,7 +34,8 @@ impl Volume {
         let _ = disk.remove(&dir.join(RESERVE_FILE));
     }
 
-    /// Frees the reserve until the next measurement.
+    /// Deletes the file that reserves emergency disk space, so that writes can use that space. The
+    /// next free-space measurement creates the file again.
     pub fn release(&self) {
         let _changing = self.watermark.lock();
         Volume::delete_reserve(&*self.disk, &self.dir);
@@ -54,7 +56,8 @@ impl Volume {
             Err(error) if is_full(&error) => {
                 Some(watermark.on_usage(DiskUsage { available: held, ..usage }, now))
             }
-            // Without preallocation there is no reserve, and the watermark still applies.
+            // Ignore other errors. If the file system cannot preallocate, no space is reserved, but
+            // the low-space threshold still limits writes.
             Ok(()) | Err(_) => Some(state),
         }
     }

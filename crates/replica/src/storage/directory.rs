@@ -8,7 +8,7 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// The version of a replica's files.
+/// The on-disk format version of a replica's files.
 const FORMAT_VERSION: u32 = 1;
 
 /// The directory of one replica.
@@ -61,8 +61,9 @@ impl ReplicaDir {
         Ok(paths.iter().any(|path| path.extension().is_some_and(|extension| extension == "log")))
     }
 
-    /// Creates an empty replica with a new id and no epoch. The previous Raft files are set aside,
-    /// since they may be the last copy. Blobs stay, because each has its own checksums.
+    /// Resets the directory to an empty replica with a new id, which has not joined a Raft group
+    /// yet (epoch 0). The previous Raft log is moved to `discarded`, since it may be the last copy.
+    /// Blob files stay, because each has its own checksums.
     pub(crate) fn reset(&self, replica: u64) -> io::Result<()> {
         let disk = &*self.disk;
         disk.make_dir(&self.raft())?;
@@ -86,8 +87,8 @@ impl ReplicaDir {
         self.write_state(&ReplicaState { version: FORMAT_VERSION, replica, epoch: 0, vote: None })
     }
 
-    /// Moves the Raft files to the replica directory `path`, and links the blobs there. It can be
-    /// repeated after a failure.
+    /// Moves the Raft files to the replica directory `path`, and hard-links the blob files there.
+    /// The call can be repeated after a failure.
     pub(crate) fn move_to(&self, path: PathBuf) -> io::Result<()> {
         let disk = &*self.disk;
         let target = ReplicaDir { disk: Arc::clone(&self.disk), path };

@@ -1,8 +1,8 @@
 //! The append-only files of a Raft log. All methods except the accessors block on the disk, and the
 //! caller runs at most one of those that write at a time.
 //!
-//! A torn write and a corrupt entry look the same. The file `synced` tells them apart: it is
-//! updated after each fsync, so an unreadable entry below the index in it is damage.
+//! A torn write and a corrupt entry look the same. The marker file `synced` tells them apart: after
+//! each fsync it records the log's end index, so an unreadable entry below that index is corrupt.
 
 use super::marker::{Marker, MarkerFile};
 use super::record::{self, damaged, unless_missing};
@@ -27,7 +27,8 @@ pub(super) struct LogFiles {
     dir: PathBuf,
     file_bytes: AtomicU64,
     marker: MarkerFile,
-    /// The last entry that is known to be committed, and the last one that the marker names.
+    /// The last Raft entry that is known to be committed, and the last one recorded as committed in
+    /// the file `synced`.
     committed: Mutex<Committed>,
     /// The log's files, oldest first. This lock is never held during I/O.
     files: Mutex<VecDeque<LogFile>>,
@@ -42,9 +43,9 @@ struct LogFile {
     /// Index of the file's first entry.
     first: u64,
     handle: Arc<dyn DiskFile>,
-    /// The byte offset after each entry.
+    /// For each Raft entry in the log file, the byte offset at which it ends.
     ends: Vec<u64>,
-    /// Length of the file, including trailing zeros.
+    /// Length of the log file in bytes, including the zero padding after its last entry.
     len: u64,
 }
 
@@ -60,7 +61,8 @@ impl LogFile {
     }
 }
 
-/// Iterates over the consecutive intact entries from index `first`, with the offset after each.
+/// Parses the consecutive intact Raft entries in `bytes`, the first of which must have index
+/// `first`. Yields each with the byte offset at which it ends.
 fn parse(bytes: &[u8], first: u64) -> impl Iterator<Item = (Entry, u64)> {
     let mut at = 0;
     (first..u64::MAX).map_while(move |index| {
@@ -153,7 +155,8 @@ impl LogFiles {
         self.committed.lock().known
     }
 
-    /// Records a committed entry in memory. The next append, or `mark_committed`, stores it.
+    /// Records in memory that a Raft entry is committed. The next append, or `mark_committed`,
+    /// writes its id to disk.
     pub(super) fn set_committed(&self, entry: Option<LogId>) {
         let mut committed = self.committed.lock();
         committed.known = committed.known.max(entry);
@@ -182,7 +185,8 @@ impl LogFiles {
         self.file_bytes.store(bytes, Relaxed);
     }
 
-    /// Writes and fsyncs the entries that follow the last one.
+    /// Appends `entries` to the Raft log and fsyncs them. They must directly follow the log's last
+    /// entry.
     pub(super) fn append(&self, entries: &[Entry]) -> io::Result<()> {
         let Some(first) = entries.first().map(|entry| entry.log_id.index) else { return Ok(()) };
         let last = self
@@ -253,7 +257,8 @@ impl LogFiles {
     pub(super) fn truncate(&self, from: u64) -> io::Result<()> {
         self.mark_synced(from)?;
         self.marker.sync()?;
-        // One file at a time from the end, so that a power loss leaves no gap.
+        // Delete the log files one at a time, newest first, so that a power loss leaves no gap in
+        // the log.
         let pop = || self.files.lock().pop_back_if(|file| file.first >= from);
         while let Some(file) = pop() {
             self.disk.remove(&self.path(file.first))?;

@@ -14,9 +14,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 const BODY_BYTES: usize = 56;
-/// The tag and the length of the field `padding`.
+/// Bytes taken by the protobuf tag and length prefix of the field `padding`, which pads the record
+/// in the file `synced` to a fixed size.
 const PADDING_PREFIX_BYTES: usize = 2;
-/// The longest body that release 829d86ec wrote.
+/// Maximum size, in bytes, of the record body in a `synced` file written by release 829d86ec, which
+/// did not pad the record.
 const UNPADDED_BODY_BYTES_MAX: usize = 11;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -39,15 +41,17 @@ impl Marker {
         if let Some((SyncedMarker { end, committed, .. }, _)) = record::decode(bytes) {
             return Some(Marker { end, committed: committed.map(decode_log_id) });
         }
-        // Release 829d86ec did not pad the marker, so a power loss just after it grew can truncate
-        // it. Treat that as an empty marker, not as damage.
+        // Release 829d86ec did not pad this file's record, so a power loss just after the record
+        // grew can leave it truncated. Treat that as an empty marker (nothing fsynced or
+        // committed), not as corruption.
         let declared = record::declared_len(bytes)?;
         let is_cut_short = bytes.len() < record::HEADER_BYTES + declared;
         (declared <= UNPADDED_BODY_BYTES_MAX && is_cut_short).then(Marker::default)
     }
 }
 
-/// The open marker file. Every function blocks on the disk.
+/// An open handle to the file `synced`, which records how much of the Raft log is durable and
+/// committed. Every function blocks on the disk.
 pub(super) struct MarkerFile(Arc<dyn DiskFile>);
 
 fn path(dir: &Path) -> PathBuf {
@@ -59,13 +63,15 @@ impl MarkerFile {
         record::replace_file(disk, &path(dir), &marker.encode())
     }
 
-    /// Reads the marker by its name, so that a deleted file is noticed.
+    /// Reads the file `synced`. Opens it by path instead of using an open handle, so that a deleted
+    /// file is noticed.
     pub(super) fn read(disk: &dyn Disk, dir: &Path) -> io::Result<Marker> {
         let file = unless_missing(disk.open(&path(dir)))?.ok_or_else(|| damaged(&path(dir)))?;
         Marker::decode(&record::read_all(&*file)?).ok_or_else(|| damaged(&path(dir)))
     }
 
-    /// Opens the file that contains `marker`, and pads it if an earlier release wrote it.
+    /// Opens the file `synced`, whose current content is `marker`. If an earlier release wrote it
+    /// without padding, first rewrites it at the fixed length.
     pub(super) fn open(disk: &dyn Disk, dir: &Path, marker: Marker) -> io::Result<MarkerFile> {
         if disk.open(&path(dir))?.len()? < (record::HEADER_BYTES + BODY_BYTES) as u64 {
             MarkerFile::create(disk, dir, marker)?;

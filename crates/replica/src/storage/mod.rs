@@ -1,6 +1,7 @@
 //! A replica's durable Raft state: its identity, vote, log and snapshot.
 //!
-//! The first error ends all writes, and the supervisor then opens the replica again.
+//! After the first storage error, all writes fail, and the replica's supervisor task then reopens
+//! the replica.
 
 mod directory;
 mod log;
@@ -26,9 +27,10 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// Size of the fsynced entries that stay in memory, for replication and for applying them.
+/// Maximum size, in bytes, of the fsynced Raft entries that stay cached in memory, for replication
+/// and for applying them.
 const CACHE_BYTES: usize = 8 << 20;
-/// How long a write may take before the replica counts as unavailable.
+/// How long a disk write may take before the replica counts as unavailable.
 const STALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Runs disk I/O on the blocking pool.
@@ -63,27 +65,29 @@ pub(crate) struct Storage {
     files: LogFiles,
     state: Mutex<ReplicaState>,
     tail: Mutex<Tail>,
-    /// Held for the whole of each write, even if its caller is cancelled.
+    /// Serializes disk writes. Held for the whole of each write, even if the write's caller is
+    /// cancelled.
     writing: Arc<tokio::sync::Mutex<()>>,
     writing_since: Mutex<Option<Instant>>,
     last_write: Mutex<Duration>,
-    /// Held exclusively while entries are removed, so that a reader does not mistake a removed
-    /// entry for damage.
+    /// A lock that is held exclusively while Raft entries are truncated or purged, so that a reader
+    /// does not mistake a removed entry for corruption.
     removing: RwLock<()>,
-    /// The last entry that the stored snapshot includes. Its watchers are also woken when `failure`
-    /// is set.
+    /// The id of the last Raft entry that the stored snapshot includes. Watchers of this channel
+    /// are also woken when the storage fails.
     snapshot: watch::Sender<Option<LogId>>,
     failure: OnceLock<io::Error>,
 }
 
-/// The bounds and the last entries of the log.
+/// The in-memory state of the Raft log: its bounds, and a cache of its newest entries.
 #[derive(Default)]
 struct Tail {
     purged: Option<LogId>,
     last: Option<LogId>,
-    /// The entries below this index are fsynced.
+    /// The Raft entries below this index have been fsynced.
     synced_end: u64,
-    /// Consecutive entries up to `last`, including all that are not fsynced.
+    /// A cache of the newest Raft entries, consecutive up to `last`. It includes all that are not
+    /// fsynced yet.
     cached: VecDeque<Entry>,
     cached_bytes: usize,
 }
@@ -168,7 +172,7 @@ impl Storage {
         self.files.bytes()
     }
 
-    /// Sets the size at which the log starts a new file.
+    /// Sets the file size, in bytes, at which the Raft log starts a new file.
     pub(crate) fn set_file_bytes(&self, bytes: u64) {
         self.files.set_file_bytes(bytes);
     }
@@ -188,12 +192,13 @@ impl Storage {
         self.writing_since.lock().is_some_and(|since| since.elapsed() >= STALL_TIMEOUT)
     }
 
-    /// Returns how long the last write took.
+    /// Returns how long the last write to this replica's Raft files took.
     pub(crate) fn last_write(&self) -> Duration {
         *self.last_write.lock()
     }
 
-    /// Returns the last entry that is known to be committed, also from before a restart.
+    /// Returns the id of the last Raft entry that is known to be committed, including commits
+    /// recorded before a restart.
     pub(crate) fn committed(&self) -> Option<LogId> {
         self.files.committed().max(*self.snapshot.borrow())
     }
@@ -202,8 +207,8 @@ impl Storage {
         self.files.set_committed(entry);
     }
 
-    /// Writes the last committed entry's id to the marker file, unless it is there already or
-    /// another write is in progress.
+    /// Writes the last committed Raft entry's id to the file `synced`, so that it is known after a
+    /// restart. Does nothing if the id is there already or another write is in progress.
     pub(crate) async fn mark_committed(self: &Arc<Self>) -> io::Result<()> {
         let Ok(writing) = Arc::clone(&self.writing).try_lock_owned() else { return Ok(()) };
         if self.files.is_commit_marked() {
@@ -221,7 +226,7 @@ impl Storage {
         self.snapshot.send_modify(|_| {});
     }
 
-    /// Ends all writes, and waits for the one in progress.
+    /// Closes the storage: makes all further writes fail, and waits for the write in progress.
     pub(crate) async fn close(&self) {
         self.fail(&io::Error::other("the replica is closed"));
         drop(self.writing.lock().await);
@@ -386,7 +391,8 @@ impl Storage {
         self.write(|| *self.snapshot.borrow() >= last, save).await
     }
 
-    /// Verifies the snapshot, state and marker files, but not the log entries.
+    /// Verifies the checksums of the replica's metadata files (`snapshot`, `state` and `synced`),
+    /// but not those of the Raft log entries.
     pub(crate) async fn verify_metadata(self: &Arc<Self>) -> io::Result<()> {
         self.read_snapshot().await?;
         self.write(

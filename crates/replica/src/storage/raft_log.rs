@@ -1,4 +1,4 @@
-//! openraft's log storage traits.
+//! Implements openraft's log storage traits on a replica's Raft log files.
 
 use super::Storage;
 use crate::types::{ENTRY_BYTES_MAX, Entry, LogId, Types, Vote};
@@ -90,7 +90,8 @@ impl RaftLogStorage<Types> for RaftLog {
         self.storage.save_state(self.storage.epoch(), *vote).await
     }
 
-    /// Returns before the fsync, so that a leader replicates the entries while it stores them.
+    /// Appends Raft entries and returns before their fsync, so that a leader replicates the entries
+    /// while it stores them. `callback` is notified of the fsync's result.
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<Types>) -> io::Result<()>
     where
         I: IntoIterator<Item = Entry> + Send,

@@ -1,4 +1,5 @@
-//! Checksummed records, and files that consist of one. See `docs/formats/replica.md`.
+//! Encodes and decodes checksummed protobuf records, and reads and writes files that consist of a
+//! single record. See `docs/formats/replica.md`.
 //!
 //! Errors of kind `InvalidData` mean that stored data is damaged.
 
@@ -76,7 +77,8 @@ pub(crate) fn read_all(file: &dyn DiskFile) -> io::Result<Vec<u8>> {
     })
 }
 
-/// Reads a file of one record. A missing file is damage.
+/// Reads and decodes a file that holds one checksummed record. A missing file is reported as
+/// corruption.
 pub(crate) fn read_file<M: Message + Default>(disk: &dyn Disk, path: &Path) -> io::Result<M> {
     let file = unless_missing(disk.open(path))?.ok_or_else(|| damaged(path))?;
     decode(&read_all(&*file)?).map(|(message, _)| message).ok_or_else(|| damaged(path))
@@ -87,7 +89,8 @@ pub(crate) fn replace_file(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> io::Re
     write_through(disk, &path.with_extension("new"), path, &mut [IoSlice::new(bytes)])
 }
 
-/// Like [`replace_file`], with a temporary file that the caller names.
+/// Replaces the file at `path` atomically and durably, by writing `content` to `temporary` and
+/// renaming that file.
 pub(crate) fn write_through(
     disk: &dyn Disk,
     temporary: &Path,

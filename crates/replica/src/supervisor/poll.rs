@@ -1,5 +1,5 @@
-//! Polls the other replicas of a group, and carries out what `danube_protocol::replica_group`
-//! decides from their reports.
+//! Polls the status of a Raft group's replicas, and carries out the elections, leadership transfers
+//! and membership changes that `danube_protocol::replica_group` decides on from the replies.
 
 use super::Supervisor;
 use crate::network::{unexpected_reply, within};
@@ -25,15 +25,16 @@ use std::io;
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
-/// Interval between polls after a change. It doubles up to [`POLL_INTERVAL_MAX`].
+/// Initial interval between status polls of a Raft group's replicas, used after each change to the
+/// group. The interval then doubles up to [`POLL_INTERVAL_MAX`].
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(10);
 const POLL_INTERVAL_MAX: Duration = Duration::from_millis(500);
 const POLL_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a poll waits for a broker that has been declared dead.
+/// Timeout of a replica status request to a broker that the cluster has declared dead.
 const DEAD_BROKER_TIMEOUT: Duration = Duration::from_millis(200);
 const ACTION_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long a candidate waits for its first election, excluding disk writes. Each consecutive
-/// election waits this much longer, up to [`ELECTION_WAIT_MAX`].
+/// How long a Raft candidate waits to win its first election, excluding the time for disk writes.
+/// Each consecutive election waits this much longer, up to [`ELECTION_WAIT_MAX`].
 const ELECTION_WAIT: Duration = Duration::from_millis(50);
 const ELECTION_WAIT_MAX: Duration = Duration::from_secs(1);
 /// Number of sequential disk writes that an election needs to store its votes, with a margin.
@@ -75,7 +76,8 @@ fn report(status: ReplicaStatus) -> Report {
     }
 }
 
-/// Returns how long the writes of an election take if all disks are as slow as this replica's.
+/// Estimates how long the disk writes of a Raft election take, assuming that all disks are as slow
+/// as this replica's.
 fn election_time(replica: &Replica) -> Duration {
     WRITES_PER_ELECTION * replica.storage.last_write().min(WRITE_TIME_MAX)
 }
@@ -86,14 +88,16 @@ async fn wait_to_lead(replica: &Replica, limit: Duration) {
 }
 
 impl Supervisor {
-    /// Polls the group and carries out the resulting actions, until the replica fails.
+    /// Polls the status of the Raft group's replicas, and starts elections or changes the leader or
+    /// membership as needed, until this replica fails.
     pub(super) async fn poll(&self, replica: &Replica) -> io::Result<Infallible> {
         let options = &self.groups.options;
         let owner = self.owner;
         let mut interval = POLL_INTERVAL_MIN;
         let mut elections = 0;
         let mut may_have_discarded = true;
-        // The first committed position that a poll has shown since this replica started.
+        // The group's committed log position, as first seen by a status poll since this replica
+        // started. The replica counts as caught up once it has reached that position.
         let mut committed = None;
         let mut next_transfer = Instant::now();
         let mut health = HealthTracker::default();
@@ -191,8 +195,9 @@ impl Supervisor {
         join_all(requests).await.into_iter().collect()
     }
 
-    /// Updates the replica from a poll's results. That includes adopting the highest vote in the
-    /// group, which this replica may have lost or missed.
+    /// Updates this replica from the status that the group's members reported. That includes
+    /// adopting the highest Raft vote (term and candidate) in the group, which this replica may
+    /// have lost or missed.
     async fn learn(
         &self,
         replica: &Replica,
@@ -233,12 +238,14 @@ impl Supervisor {
     async fn act(&self, replica: &Replica, action: Action, elections: u32) -> Result<(), Fault> {
         let change = match action {
             Action::Campaign => {
-                // With a pre-vote, so that a member that is cut off from the leader cannot depose
-                // it.
+                // Start the election with a pre-vote, so that a member that is cut off from the
+                // leader cannot depose the leader.
                 let before = replica.vote();
                 replica.raft.trigger().elect(true).await.map_err(retry)?;
                 wait_to_lead(replica, ELECTION_WAIT_MAX.min(ELECTION_WAIT * elections)).await;
-                // The metrics lag while a vote is being stored. A refused pre-vote stores none.
+                // Read the vote from the Raft state, because openraft's metrics lag while a vote is
+                // being stored. If the vote is unchanged, the pre-vote was refused, and there are
+                // no disk writes to wait for.
                 let vote = replica.raft.with_raft_state(|state| *state.vote_ref());
                 if vote.await.map_err(retry)? != before {
                     wait_to_lead(replica, election_time(replica)).await;
