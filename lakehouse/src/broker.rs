@@ -20,14 +20,15 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub struct Broker {
     addresses: Vec<(String, OnceCell<Channel>)>,
-    /// The index of the address in use.
+    /// The index in `addresses` of the broker that currently receives the calls.
     current: AtomicUsize,
     subscription: String,
     connector: Connector,
 }
 
 impl Broker {
-    /// Checks the files of the credentials. The token is read again for every call.
+    /// Creates a client without connecting, and checks that the CA file and the token file are
+    /// readable. The token file is read again for every call.
     pub fn new(config: &config::Broker) -> std::result::Result<Broker, String> {
         let mut credentials = Credentials::default();
         if let Some(path) = &config.ca_file {
@@ -64,7 +65,8 @@ impl Broker {
         self.export(ExportRequest { from, max, ..self.request(of) }).await
     }
 
-    /// Moves the subscription, and returns its new position.
+    /// Moves the exporter's subscription on a partition to `offset`, or to the nearest stored
+    /// offset. Returns the new position, or `None` if the partition was deleted.
     pub async fn hold(&self, of: &Partition, offset: u64) -> Result<Option<u64>> {
         let request = ExportRequest { hold: Some(offset), ..self.request(of) };
         Ok(self.export(request).await?.map(|response| response.cursor))
@@ -86,8 +88,8 @@ impl Broker {
         self.call(|to| async { queues(to).export(request).await }).await
     }
 
-    /// Returns `None` for `NOT_FOUND`. If the broker does not answer, later calls go to the next
-    /// one.
+    /// Sends an RPC to the current broker, and maps `NOT_FOUND` to `None`. If that broker does not
+    /// answer, later calls go to the next configured address.
     async fn call<T, F>(&self, send: impl FnOnce(Channel) -> F) -> Result<Option<T>>
     where
         F: Future<Output = std::result::Result<Response<T>, Status>>,
@@ -98,7 +100,7 @@ impl Broker {
             Ok(channel) => match tokio::time::timeout(CALL_TIMEOUT, send(channel.clone())).await {
                 Ok(Ok(response)) => return Ok(Some(response.into_inner())),
                 Ok(Err(status)) if status.code() == Code::NotFound => return Ok(None),
-                // Only a failure of the transport has a source.
+                // Only transport errors have a `source`, so the broker itself sent this status.
                 Ok(Err(status)) if status.source().is_none() => return Err(status.into()),
                 Ok(Err(status)) => status.into(),
                 Err(_) => Error::Unavailable(format!("broker: no answer within {CALL_TIMEOUT:?}")),

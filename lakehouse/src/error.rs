@@ -5,20 +5,23 @@ use iceberg::ErrorKind;
 use std::error::Error as _;
 use tonic::Code;
 
-/// Replacing a shorter secret would garble the words of a message, and thereby reveal it.
+/// Minimum length, in bytes, of a secret that is redacted from error messages. A shorter one could
+/// match parts of ordinary words, and masking those would reveal it.
 const SECRET_LEN_MIN: usize = 8;
 
 pub type Result<T> = std::result::Result<T, Error>;
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// Retried without end.
+    /// A transient failure, such as an outage. The export retries indefinitely.
     #[error("{0}")]
     Unavailable(String),
-    /// Needs an operator. It is retried too, except with `--once`.
+    /// A failure that an operator must fix, such as a missing permission. The export retries it
+    /// too, except with `--once`.
     #[error("{0}")]
     Refused(String),
-    /// The buffered rows no longer continue the table. The export resumes at the table's offsets.
+    /// Another writer has changed the table, so the buffered rows cannot be committed. The export
+    /// drops them and resumes at the offsets stored in the table.
     #[error("another writer has changed the table")]
     Overtaken,
 }
@@ -63,7 +66,8 @@ impl From<iceberg::Error> for Error {
     }
 }
 
-/// Carries an error through the library, which does not retry it.
+/// Wraps an exporter error so that it can pass through the `iceberg` crate, which does not retry
+/// it.
 impl From<Error> for iceberg::Error {
     fn from(error: Error) -> iceberg::Error {
         iceberg::Error::new(ErrorKind::Unexpected, "export failed").with_source(error)

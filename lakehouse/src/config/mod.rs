@@ -23,7 +23,8 @@ const DEFAULT_FLUSH: Flush = Flush { size: 200 << 20, interval: Duration::from_s
 
 pub struct Config {
     pub broker: Broker,
-    /// `catalog.properties` without `s3.*`.
+    /// Properties for the Iceberg catalog client: the configured `catalog.properties` without the
+    /// `s3.*` keys.
     pub catalog: BTreeMap<String, String>,
     pub storage: Settings,
     pub tables: Vec<TableConfig>,
@@ -38,7 +39,7 @@ pub struct Config {
 #[derive(Debug, Clone)]
 pub struct TableConfig {
     pub ident: TableIdent,
-    /// Full names and patterns.
+    /// The topics to export to this table, as full names or wildcard patterns.
     pub topics: Vec<String>,
     pub flush: Flush,
 }
@@ -63,7 +64,7 @@ impl Config {
     }
 
     fn parse(bytes: &[u8]) -> Result<Config, String> {
-        // Reading also decodes UTF-16 with a byte order mark.
+        // `from_reader` also decodes UTF-16 input that has a byte order mark.
         let file: file::File = serde_saphyr::from_reader(bytes).map_err(|error| {
             error.without_snippet().render_with_formatter(&serde_saphyr::UserMessageFormatter)
         })?;
@@ -103,7 +104,8 @@ impl Config {
     }
 }
 
-/// Opens neither file, because a supervising broker may not have written them yet.
+/// Validates the broker addresses and the subscription name. Does not open the token file or the CA
+/// file, because a broker that supervises this process may not have written them yet.
 fn check_broker(broker: &Broker) -> Result<(), String> {
     for address in broker.addresses() {
         let mut connector = Connector::default();
@@ -137,7 +139,7 @@ fn secrets<'a>(entries: impl Iterator<Item = (&'a String, &'a String)>) -> Vec<S
     let words = ["secret", "token", "credential", "password", "authorization", "key"];
     entries
         .filter(|(key, _)| words.iter().any(|word| key.to_lowercase().contains(word)))
-        // `ID:SECRET` and `Bearer TOKEN`.
+        // Keep only the secret part of values such as `ID:SECRET` and `Bearer TOKEN`.
         .map(|(_, value)| value.split_once([':', ' ']).map_or(&**value, |(_, rest)| rest).into())
         .collect()
 }

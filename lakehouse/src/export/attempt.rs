@@ -1,4 +1,5 @@
-//! Exports to one table, from loading its offsets until the first failure of catalog or store.
+//! One attempt to export to a table. It starts at the offsets stored in the table, and runs until
+//! the export ends or the Iceberg catalog or the object store fails.
 //!
 //! Invariant: the buffer holds exactly the messages between the table's offsets and the reader's.
 
@@ -18,17 +19,18 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 /// The number of files at which rows are committed, whatever their size.
 const FILES_MAX: usize = 1_000;
-/// Above this number, each commit logs a warning.
+/// Number of manifests in a table above which each commit logs a warning.
 const MANIFESTS_MAX: usize = 1_000;
-/// How long overdue rows are read again before they are committed.
+/// Time allowed for reading again the rows that a failed attempt dropped, before an overdue commit
+/// goes ahead.
 const REREAD_TIME: Duration = Duration::from_secs(10);
 
-/// What an attempt leaves to the next.
+/// State that a failed export attempt passes to the next attempt for the same table.
 #[derive(Default)]
 pub struct Carried {
     orphans: Orphans,
-    /// When the rows that it dropped were due, so that repeated failures cannot defer them for
-    /// ever.
+    /// The commit deadline of the rows that the failed attempt dropped. It is kept so that repeated
+    /// failures cannot postpone their commit for ever.
     due: Option<Instant>,
 }
 
@@ -38,7 +40,8 @@ pub struct Attempt<'a> {
     to: Destination,
     reader: Reader,
     versions: Versions,
-    /// For each version, the table schema that has its columns.
+    /// For each message schema version, the id of the table schema that is known to have its
+    /// columns.
     covered: BTreeMap<Id, i32>,
     buffer: Buffer,
     due: Option<Instant>,
@@ -61,7 +64,8 @@ impl<'a> Attempt<'a> {
         }
     }
 
-    /// Succeeds after the last commit, at a stop or at the end of `--once`.
+    /// Reads `partitions` and commits their rows. Returns `Ok` after the final commit, on shutdown
+    /// or when `--once` has read everything.
     pub async fn run(mut self, partitions: Vec<Partition>) -> Result<()> {
         if self.to.progress.is_rolled_back() {
             tracing::warn!("the table was rolled back; exporting the removed rows again");
@@ -152,7 +156,8 @@ impl<'a> Attempt<'a> {
                 return Ok(());
             }
         };
-        // If the log has lost only buffered rows, the table can continue without them.
+        // The log has lost messages. If those were only buffered and never committed, failing this
+        // attempt drops them, and the export can continue from the table's offsets.
         if continuity != Continuity::Intact && self.buffer.marks.contains_key(&key) {
             let topic = self.reader.topic(key);
             return Err(Error::Unavailable(format!(
@@ -165,7 +170,7 @@ impl<'a> Attempt<'a> {
         }
         let fetched = self.versions.fetch(&self.context.shared.broker, &response).await;
         let Ok(ids) = fetched.map_err(|error| self.on_failure(key, error)) else { return Ok(()) };
-        // A message that names another subject must not shape the table.
+        // Add columns only for the topic's own schema subject, even if a message names another.
         for id in ids.into_iter().filter(|id| id.0 == response.schema_id) {
             if self.covered.get(&id) != Some(&self.to.schema().schema_id())
                 && let Some(version) = self.versions.get(id)
@@ -187,7 +192,8 @@ impl<'a> Attempt<'a> {
         Ok(())
     }
 
-    /// Fails unless the partition's log continues the table.
+    /// Fails unless the partition's log is consistent with the rows already exported to the table,
+    /// so that the export can safely continue.
     async fn confirm(&mut self, key: Key, continuity: Continuity) -> Result<()> {
         let continues = match continuity {
             Continuity::Intact => true,
@@ -214,7 +220,8 @@ impl<'a> Attempt<'a> {
         if self.buffer.rows == 0 {
             return Ok(());
         }
-        // Saves the upload if another exporter was first, and renews an expired token.
+        // Reloading the table first avoids the upload if another exporter has already committed
+        // these offsets, and renews an expired catalog token.
         self.reload().await?;
         self.buffer.files.close_all().await?;
         let Buffer { files, marks, rows, error_rows, .. } = std::mem::take(&mut self.buffer);
@@ -232,7 +239,8 @@ impl<'a> Attempt<'a> {
         Ok(())
     }
 
-    /// Acts on the offsets of a freshly loaded table.
+    /// Follows up on a freshly loaded table: updates the lag metric, moves the subscriptions to the
+    /// committed offsets, and deletes the data files of failed commits.
     async fn settle(&mut self) {
         let context = self.context;
         context.shared.ledger.lock().0[context.index].progress = Some(self.to.progress.clone());

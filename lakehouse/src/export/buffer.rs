@@ -13,11 +13,11 @@ const BATCH_SIZE_MAX: usize = 8 << 20;
 #[derive(Default)]
 pub struct Buffer {
     pub files: Files,
-    /// The last message of each partition.
+    /// The offset and hash of the last buffered message of each topic partition.
     pub marks: BTreeMap<Key, Mark>,
     pub rows: u64,
     pub error_rows: u64,
-    /// An empty batch, and the id of its schema.
+    /// An empty row batch that is kept for reuse, and the id of the table schema it was built for.
     batch: Option<(Batch, i32)>,
 }
 

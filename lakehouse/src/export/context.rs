@@ -1,4 +1,5 @@
-//! What one table's export keeps through failures: its settings, its partitions and its reporting.
+//! The state of one table's export that survives retries: its settings, the offset ranges of its
+//! topic partitions, its metrics and its rate-limited error log.
 
 use super::ledger::Ledger;
 use super::position::Position;
@@ -17,7 +18,8 @@ use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
 const PARTITIONS_MAX: usize = 1_000;
-/// A failover skips more offsets than this, which never had messages.
+/// A jump of at least this many offsets is attributed to a failover, which skips offsets that never
+/// had messages. Such a jump is not counted as removed messages.
 const JUMP_MIN: u64 = 1 << 31;
 /// A table logs at most this many different failures in each period, and each of them once.
 const LOGGED_MAX: usize = 10;
@@ -27,15 +29,16 @@ pub fn now_ms() -> u64 {
     SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64
 }
 
-/// What is known of one partition.
+/// What the export has observed of one topic partition's log.
 struct Seen {
-    /// The stored offsets: as last seen, or with `--once` as first seen.
+    /// The range of offsets that the broker stores, as last seen, or with `--once` as first seen.
     bounds: Range<u64>,
-    /// The earliest offset that was kept while this process ran.
+    /// The log's start offset when first seen, or 0 if the partition was created after this process
+    /// started.
     earliest: u64,
-    /// Removed offsets below this one have been reported.
+    /// Messages below this offset that were removed before their export have already been logged.
     reported: u64,
-    /// The position at which the log was found to be restored.
+    /// The read position at which the log was found to have been restored to an earlier state.
     rewound_at: Option<Position>,
 }
 
@@ -46,7 +49,8 @@ pub struct Shared {
     pub once: bool,
     pub stop: CancellationToken,
     pub ledger: Mutex<Ledger>,
-    /// For each table, tells it that its buffers may have to be written out.
+    /// One notifier per table, which wakes its export task when the shared memory budget is
+    /// exceeded and it may have to upload its open files.
     pub crowded: Vec<Notify>,
 }
 
@@ -67,7 +71,7 @@ impl Context {
         &self.shared.config.tables[self.index]
     }
 
-    /// The pause between two reads of an idle partition, and between two listings.
+    /// Returns the interval for polling an idle partition, and for listing the topics' partitions.
     pub fn poll_interval(&self) -> Duration {
         (self.table().flush.interval / 10).min(Duration::from_secs(2))
     }
@@ -114,7 +118,7 @@ impl Context {
         u64::MAX
     }
 
-    /// Logs and counts removed offsets, each only once.
+    /// Logs and counts the offsets that the broker removed before their export, each only once.
     pub fn report_removed(&self, key: Key, topic: &str, removed: Range<u64>) {
         let mut all = self.seen.lock();
         let Some(seen) = all.get_mut(&key) else { return };
@@ -136,7 +140,9 @@ impl Context {
         }
     }
 
-    /// Returns whether the log is, or has ever been, behind `position`.
+    /// Returns whether the partition's log is known to have been rewound behind the read
+    /// `position`: either now (`is_rewound`, which is recorded) or in an earlier call for the same
+    /// position.
     pub fn stays_rewound(&self, key: Key, position: Position, is_rewound: bool) -> bool {
         let mut all = self.seen.lock();
         let Some(seen) = all.get_mut(&key) else { return is_rewound };
@@ -148,8 +154,9 @@ impl Context {
         self.seen.lock().remove(&key);
     }
 
-    /// `read` gives the next offset of a partition that is being read. It is past any gap, unlike
-    /// the table's.
+    /// Sets the table's lag metric to the buffered rows plus the unread offsets. `read` gives the
+    /// read position of a partition that is being read. That is preferred to the committed offset,
+    /// because it is past any gap in the offsets.
     pub fn measure_lag(&self, buffered_rows: u64, read: impl Fn(Key) -> Option<u64>) {
         let ledger = self.shared.ledger.lock();
         let seen = self.seen.lock();
@@ -161,7 +168,8 @@ impl Context {
         self.metrics.lag.set((buffered_rows + unread.sum::<u64>()).cast_signed());
     }
 
-    /// Records the size of this table's buffers, and returns whether it must write them out.
+    /// Records the size of this table's buffers in bytes. Returns whether the table must upload its
+    /// open files because the memory budget of all tables is exceeded.
     pub fn account(&self, buffered: u64) -> bool {
         self.metrics.buffered_bytes.set(buffered.cast_signed());
         let mut ledger = self.shared.ledger.lock();

@@ -1,4 +1,5 @@
-//! Checks that a partition's log still continues what was exported from it.
+//! Checks that a partition's log is still consistent with the messages exported from it, which
+//! detects a broker that was restored to an earlier state.
 //!
 //! Invariant: the result follows from the log and the table alone, so a restart cannot change it.
 
@@ -10,17 +11,20 @@ use danube_wire::proto::queue::{ExportResponse, Stored};
 #[derive(Debug, PartialEq)]
 pub enum Continuity {
     Intact,
-    /// The log ends too early. Its next message will either skip the lost offsets or use them
-    /// again.
+    /// The log ends before the export's read position. Its next message will either skip the lost
+    /// offsets or use them again.
     Short,
     /// The log has used exported offsets for other messages.
     Rewound,
-    /// The last exported message is in a gap that follows this one. If the table has this one, the
-    /// log has only lost its tail, as in a failover. Otherwise it was rewound before the gap arose.
+    /// The last exported message is missing from the log, and this variant holds the last message
+    /// before the gap. If the table has a row for that message, the log has only lost its tail, as
+    /// in a failover. Otherwise the log was rewound before the gap arose.
     GapAfter(Box<Stored>),
 }
 
-/// Looks for `last` in a log. `read` returns the first message at or after an offset.
+/// Checks whether a log still contains `last`, the last exported message. If its offset is in a
+/// gap, searches for the message before the gap. `read` returns the first message at or after an
+/// offset.
 pub async fn check<F>(last: Mark, read: impl Fn(u64) -> F) -> Result<Continuity>
 where
     F: Future<Output = Result<Option<ExportResponse>>>,
@@ -47,7 +51,8 @@ where
     Ok(outcome)
 }
 
-/// Returns the log's start and the message. A read that has not advanced is no sign of a gap.
+/// Returns the log's start offset and the first message of a read at `from`. Fails if the read has
+/// not advanced, because that does not prove a gap in the offsets.
 fn first(from: u64, response: Option<ExportResponse>) -> Result<(u64, Option<Stored>)> {
     match response {
         Some(of) if of.next > from || of.start > from => {

@@ -6,7 +6,7 @@ use danube_wire::proto::queue::Partition;
 
 const BUFFERED_BYTES_MAX: u64 = 256 << 20;
 
-/// One entry for each table, in the order of the configuration.
+/// The buffer size and committed offsets of each table, in the order of the configuration.
 pub struct Ledger(pub Vec<Entry>);
 
 #[derive(Default)]
@@ -14,7 +14,7 @@ pub struct Entry {
     names: Vec<TopicName>,
     patterns: Vec<TopicPattern>,
     pub buffered: u64,
-    /// `None` until the table has been loaded.
+    /// The topic offsets committed to the table, or `None` until the table has been loaded.
     pub progress: Option<Progress>,
 }
 
@@ -38,14 +38,16 @@ impl Entry {
 }
 
 impl Ledger {
-    /// Returns the table that must write out its buffers, if all together are too large.
+    /// If the buffers of all tables together exceed the memory budget, returns the index of the
+    /// table with the largest, which must upload its open files.
     pub fn over_budget(&self) -> Option<usize> {
         let total: u64 = self.0.iter().map(|entry| entry.buffered).sum();
         let largest = (0..self.0.len()).max_by_key(|at| self.0[*at].buffered);
         largest.filter(|_| total > BUFFERED_BYTES_MAX)
     }
 
-    /// Returns the first offset that some table lacks, or `None` while that is unknown.
+    /// Returns the lowest next offset of `partition` among the tables that export it, or `None`
+    /// until all those tables have been loaded.
     pub fn floor(&self, partition: &Partition) -> Option<u64> {
         let name = TopicName::parse(&partition.topic).ok()?;
         let tables = self.0.iter().filter(|entry| entry.selects(&name));

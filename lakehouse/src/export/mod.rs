@@ -67,7 +67,8 @@ pub async fn run(
     failed
 }
 
-/// Returns whether the export ended as it was asked to.
+/// Exports to one table, retrying with backoff after failures. Returns `true` after a clean
+/// shutdown or, with `--once`, after all messages were exported.
 async fn export(context: Arc<Context>) -> bool {
     let Shared { config, once, stop, .. } = &*context.shared;
     tracing::info!(topics = context.table().topics.join(", "), "export started");
@@ -107,18 +108,19 @@ async fn export(context: Arc<Context>) -> bool {
     !once
 }
 
-/// Subscribes before it loads the table, so that retention is held while the catalog is away.
+/// Subscribes to the partitions to export, then opens their Iceberg table. Subscribing first makes
+/// the broker retain the messages while the Iceberg catalog is unavailable.
 async fn open(context: &Context, catalog: &Arc<Rest>) -> Result<(Vec<Partition>, Destination)> {
     let partitions = context.discover().await?;
     let subscribe = |partition: Partition| async move {
-        // The first read reports a failure.
+        // Errors are ignored here: the partition's first regular read reports them.
         if let Ok(Some(response)) = context.shared.broker.read(&partition, 0, 0).await {
             context.observe(Key::of(&partition), &response);
         }
     };
     let all = futures::stream::iter(partitions.clone());
     let all = all.for_each_concurrent(reader::CALLS_IN_FLIGHT_MAX, subscribe);
-    // The first read subscribes to the rest.
+    // After a timeout, each remaining partition is subscribed to by its first regular read.
     let _ = timeout(SUBSCRIBE_TIMEOUT, all).await;
     context.measure_lag(0, |_| None);
     Ok((partitions, Destination::open(catalog.clone(), &context.table().ident).await?))

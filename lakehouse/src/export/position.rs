@@ -1,4 +1,4 @@
-//! Where an export is in one partition, and what a read means for it. No I/O.
+//! Tracks an export's read position in one topic partition. No I/O.
 
 use crate::table::Mark;
 use danube_wire::proto::queue::ExportResponse;
@@ -13,8 +13,8 @@ pub struct Position {
 }
 
 impl Position {
-    /// Moves past a response, and drops its messages from `until` on. Returns the offsets
-    /// that were removed before they could be read.
+    /// Advances the read position past `response`, and drops the response's messages at or after
+    /// offset `until`. Returns the offsets that the broker removed before they could be read.
     pub fn advance(&mut self, response: &mut ExportResponse, until: u64) -> Range<u64> {
         let first = response.messages.first().map_or(response.next, |stored| stored.offset);
         let removed = self.next..first.min(response.start);

@@ -15,16 +15,18 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout};
 
-/// Of one table. A response has about 2 MiB at most.
+/// Maximum number of concurrent broker calls for one table. A response has about 2 MiB at most.
 pub const CALLS_IN_FLIGHT_MAX: usize = 8;
 const READ_MAX: u32 = 1_000;
 /// The average time between two reads of a table's idle partitions is at least this.
 const IDLE_READ_SPACING: Duration = Duration::from_millis(5);
 const HOLD_TIMEOUT: Duration = Duration::from_secs(5);
-/// No broker is restored within this time, so reads that follow each other closely need no check.
+/// A broker cannot be restored from a backup within this time, so a read that follows the previous
+/// one this closely need not check whether the log was rewound.
 const UNCHECKED_TIME: Duration = Duration::from_millis(500);
 
-/// `None` if the partition was deleted.
+/// The result of reading a partition: the response, and whether the log is still consistent with
+/// what was read earlier. `None` if the partition was deleted.
 pub type Read = Result<Option<(ExportResponse, Continuity)>>;
 
 struct Source {
@@ -36,7 +38,8 @@ struct Source {
     read_at: Instant,
     /// The subscription's position, if the last read succeeded.
     cursor: Option<u64>,
-    /// The last offset to which the subscription was moved, and the position that this gave.
+    /// The offset requested when the subscription was last moved, and the position at which the
+    /// broker actually put it.
     held: Option<(u64, u64)>,
 }
 
@@ -74,7 +77,8 @@ impl Reader {
         });
     }
 
-    /// Returns the next response. Its partition rests until `accept`, `retry` or `remove`.
+    /// Waits for the next read to complete. That partition is not read again until the caller
+    /// passes its key to `accept` or `retry`; `remove` drops it.
     pub async fn next(&mut self) -> (Key, Read) {
         loop {
             let due = self.start_reads();
@@ -86,7 +90,8 @@ impl Reader {
         }
     }
 
-    /// Moves past a response and starts the next read. Returns the partition's name.
+    /// Advances the partition's read position past `response`, and schedules its next read. Returns
+    /// the partition's name.
     pub fn accept(&mut self, key: Key, response: &mut ExportResponse) -> String {
         let idle_pause = IDLE_READ_SPACING * self.sources.len() as u32;
         let source = self.sources.get_mut(&key).expect("the partition was read");
@@ -123,7 +128,8 @@ impl Reader {
         let source = self.sources.get_mut(&key).expect("the partition was read");
         source.is_behind = false;
         source.cursor = None;
-        // A restored log may have messages where there was a gap.
+        // Resume right after the last message read, because a log restored from a backup may have
+        // messages where there was a gap in the offsets.
         source.position.next = source.position.last.map_or(source.position.next, Mark::next);
         self.due.insert((Instant::now() + self.context.poll_interval(), key));
     }
@@ -143,7 +149,8 @@ impl Reader {
         }
     }
 
-    /// Returns when the next read can start, unless that waits for a response.
+    /// Starts the reads that are due, up to the concurrency limit. Returns the time at which the
+    /// next is due, or `None` if the limit is reached or no read is scheduled.
     fn start_reads(&mut self) -> Option<Instant> {
         while self.reads.len() < CALLS_IN_FLIGHT_MAX {
             let (due, key) = *self.due.first()?;
@@ -169,7 +176,8 @@ impl Source {
             let response = broker.read(&partition, position.next, READ_MAX).await?;
             let Some(response) = response else { return Ok(None) };
             let is_short = response.end < position.next;
-            // Without a mark, nothing would show later that the offsets were used again.
+            // If the log ends before the read position and there is no hash of the last message,
+            // record a rewind now: a reuse of the offsets could not be detected later.
             if context.stays_rewound(key, position, is_short && position.last.is_none()) {
                 return Ok(Some((response, Continuity::Rewound)));
             }

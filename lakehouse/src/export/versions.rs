@@ -47,7 +47,8 @@ impl Versions {
         self.0.get(&id)?.as_ref().ok()
     }
 
-    /// `response` must be the one that was fetched last.
+    /// Returns how to decode the payload of `stored`, a message of `response`. `response` must be
+    /// the one most recently passed to `fetch`.
     pub fn typing(&self, response: &ExportResponse, stored: &Stored) -> Typing<'_> {
         match id_of(response, stored).map(|id| &self.0[&id]) {
             None => Typing::Untyped,
@@ -62,11 +63,13 @@ async fn fetch(broker: &Broker, of: &ExportResponse, id: Id) -> Result<Option<Ge
         return Ok(None);
     }
     match broker.schema(id.0, id.1).await {
-        // A foreign id is denied. The token is at fault only if the topic's own id is denied too.
+        // The broker may deny access to another subject's schema id, which then counts as unknown.
+        // The token is at fault only if the topic's own schema id is denied too.
         Err(Error::Refused(_)) if id.0 != of.schema_id => {
             broker.schema(of.schema_id, None).await.map(|_| None)
         }
-        // The broker that answers may be behind the topic's owner.
+        // The broker that answers may lag behind the topic's owner. Accept "not found" only from a
+        // broker that has the topic's latest schema version.
         Ok(None) => match broker.schema(of.schema_id, Some(of.schema_version)).await? {
             Some(_) => broker.schema(id.0, id.1).await,
             None => Err(Error::Unavailable("the broker lacks the latest schema version".into())),

@@ -1,4 +1,5 @@
-//! The shape of an Avro schema, and its values as `Schema::decode_typed` returns them.
+//! Maps an Avro schema to column types, and reads the Avro values that `Schema::decode_typed`
+//! returns.
 
 use super::scalars;
 use super::shape::{Expansion, Field, JSON, Scalar, Shape};
@@ -7,7 +8,7 @@ use danube_schema::{AvroKind, AvroSchema, LogicalType};
 use serde_json::Value as Json;
 use std::collections::BTreeSet;
 
-/// Iceberg's limit. Wider decimals are stored as strings.
+/// Iceberg's maximum decimal precision, in digits. Wider decimals are stored as strings.
 const PRECISION_MAX: u64 = 38;
 
 pub(super) fn shape(schema: &AvroSchema) -> Shape {
@@ -93,11 +94,12 @@ pub(super) fn has_ambiguous_union(schema: &AvroSchema) -> bool {
     false
 }
 
-/// Typed JSON: what plain JSON cannot hold is wrapped as `{"$TYPE": "TEXT"}`, and a key that begins
-/// with `$` has a second one.
+/// An Avro value in JSON form. A value that plain JSON cannot hold is wrapped as
+/// `{"$TYPE": "TEXT"}`, and an ordinary key that begins with `$` is escaped with a second `$`.
 pub(super) struct Datum<'a> {
     pub(super) json: &'a Json,
-    /// See [`has_ambiguous_union`].
+    /// Whether the schema has a union with two branches that look alike in JSON. See
+    /// [`has_ambiguous_union`].
     pub(super) is_ambiguous: bool,
 }
 
@@ -108,7 +110,8 @@ impl Datum<'_> {
         match of {
             Scalar::Boolean => json.as_bool().map(Cell::Boolean),
             Scalar::Long => long().map(Cell::Long),
-            // The schema inside a container file may have a narrower type.
+            // Accept integers too: the schema embedded in an Avro container file may have a
+            // narrower type than the registered one.
             Scalar::Double => match long() {
                 Some(long) => Some(scalars::long_as_double(long, is_lossy)),
                 None => json

@@ -14,13 +14,13 @@ use std::sync::Arc;
 
 /// Maximum number of characters in the `error` column.
 const ERROR_LEN_MAX: usize = 1000;
-/// Maximum number of schema versions whose plans are cached.
+/// Maximum number of schema versions whose field-to-column mappings (`Plan`) are cached.
 const PLANS_MAX: usize = 256;
 
 /// One message of one partition.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Message<'a> {
-    /// The partition's name.
+    /// The name of the topic partition that the message was read from.
     pub topic: &'a str,
     pub offset: u64,
     pub publish_time_ms: u64,
@@ -28,7 +28,7 @@ pub struct Message<'a> {
     pub routing_key: Option<&'a str>,
     pub schema_id: Option<u64>,
     pub schema_version: Option<u32>,
-    /// In any order.
+    /// The message's attributes as name-value pairs, in any order.
     pub attributes: &'a [(&'a str, &'a str)],
     pub payload: &'a [u8],
 }
@@ -36,7 +36,7 @@ pub struct Message<'a> {
 /// How a message's payload is decoded.
 #[derive(Clone, Copy)]
 pub enum Typing<'a> {
-    /// The topic has no subject.
+    /// The topic has no schema subject, so the payload is stored as raw bytes.
     Untyped,
     By(&'a Version),
     /// The schema is unknown or unreadable. The text becomes the row's `error`.
@@ -48,7 +48,7 @@ pub struct Batch {
     table: Schema,
     arrow: SchemaRef,
     columns: Vec<Column>,
-    /// The position of each of [`FIXED`] in `columns`.
+    /// The index in `columns` of each column that every table has, in the order of [`FIXED`].
     fixed: [usize; FIXED.len()],
     plans: Vec<(Arc<[Field]>, Plan)>,
     len: usize,
@@ -57,7 +57,8 @@ pub struct Batch {
 }
 
 impl Batch {
-    /// Fails if the table does not pass [`fixed::check`].
+    /// Creates an empty batch for a table schema. Fails if the schema does not pass
+    /// [`fixed::check`], for example because it lacks a metadata column.
     pub fn new(table: &Schema) -> Result<Batch, Conflict> {
         fixed::check(table)?;
         let arrow = iceberg::arrow::schema_to_arrow_schema(table)
@@ -115,7 +116,8 @@ impl Batch {
         is_whole.is_ok()
     }
 
-    /// Fills the typed columns, or none of them. Returns whether they hold the whole payload.
+    /// Decodes `payload` into the columns derived from its schema, and leaves them all null on
+    /// failure. Returns whether those columns hold the whole payload without loss.
     fn push_typed(&mut self, version: &Version, payload: &[u8]) -> Result<bool, Misfit> {
         let known = self.plans.iter().position(|(of, _)| Arc::ptr_eq(of, &version.fields));
         let at = known.unwrap_or_else(|| {

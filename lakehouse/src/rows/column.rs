@@ -27,11 +27,12 @@ enum Values {
     Longs(Vec<i64>),
     Doubles(Vec<f64>),
     Unscaled(Vec<i128>),
-    /// Where each value ends, and the values.
+    /// Strings or binary values: the end offset of each value, and their concatenated bytes.
     Bytes(Vec<usize>, Vec<u8>),
-    /// Where each list or map ends in the children.
+    /// Lists or maps: the end offset of each in the child columns.
     Repeated(Vec<usize>),
-    /// A struct, or a type that only other writers fill.
+    /// The column has no values of its own: it is a struct, or has a type that the exporter always
+    /// leaves null.
     None,
 }
 
@@ -98,7 +99,8 @@ impl Column {
         self.is_valid.append(true);
     }
 
-    /// Adds nulls or drops values until there are `len`, and drops contents that were not closed.
+    /// Pads the column with nulls or truncates it to `len` values. Also drops the child values of
+    /// an unfinished struct, list or map.
     pub(super) fn resize(&mut self, len: usize) {
         if len == self.len() && self.children.is_empty() {
             return;
@@ -132,7 +134,7 @@ impl Column {
         strings.windows(2).any(|pair| pair[0] == pair[1])
     }
 
-    /// Takes an array of `len` values.
+    /// Returns the column as an Arrow array of `len` values, and leaves the builder empty.
     pub(super) fn finish(&mut self, len: usize) -> Result<ArrayRef, ArrowError> {
         self.resize(len);
         let empty = Column::new(&self.of);

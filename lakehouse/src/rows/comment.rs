@@ -1,4 +1,5 @@
-//! What a column's `doc` records: its field if the names differ, and whether it holds JSON text.
+//! Reads and writes the `doc` string of an Iceberg column. It records the name of the message
+//! field, if that differs from the column's name, and whether the column holds JSON text.
 //!
 //! Iceberg stores no `doc` for the items of a list or the values of a map, so the nearest named
 //! column records it for them.
@@ -19,7 +20,7 @@ pub(super) fn new(field: &Field, column: &str) -> Option<String> {
     Some([if is_json { JSON } else { PLAIN }, FIELD, &field.name].concat())
 }
 
-/// Returns the name of a column's field, if it differs from the column's.
+/// Returns the name of the message field that a column holds, if it differs from the column's name.
 pub(super) fn field(column: &NestedField) -> Option<&str> {
     let (kind, name) = column.doc.as_deref()?.split_once(FIELD)?;
     [PLAIN, JSON].contains(&kind).then_some(name)

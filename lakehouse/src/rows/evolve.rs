@@ -12,7 +12,8 @@ use iceberg::transaction::AddColumn;
 pub struct NewColumn {
     /// The full name of the enclosing struct.
     pub parent: Option<String>,
-    /// Its field ids are assigned by the commit.
+    /// The column's definition. Its Iceberg field ids are placeholders until the commit assigns
+    /// them.
     pub field: NestedField,
 }
 

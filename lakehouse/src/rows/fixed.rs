@@ -1,4 +1,5 @@
-//! The columns that every table has.
+//! Defines and checks the fixed columns that every exported table has: message metadata, the raw
+//! payload and the decoding error.
 
 use super::scalars::TIMESTAMPS;
 use iceberg::spec::{NestedField, PrimitiveType, Schema, Type};
@@ -8,7 +9,8 @@ pub const PUBLISH_TIME: &str = "publish_time";
 /// The name of the partition field, which no column may have.
 pub const PARTITION_FIELD: &str = "publish_time_day";
 
-/// Name, type, and whether every row has a value.
+/// The columns that every exported table has, each as its name, its type and whether it is
+/// required.
 pub(super) const FIXED: [(&str, PrimitiveType, bool); 10] = [
     ("topic", PrimitiveType::String, true),
     ("offset", PrimitiveType::Long, true),
@@ -55,7 +57,8 @@ pub fn check(table: &Schema) -> Result<(), Conflict> {
     if conflicts.is_empty() { Ok(()) } else { Err(Conflict(conflicts)) }
 }
 
-/// Producers set the time, so it can be anything. After the year 9999 the column is null.
+/// Converts a publish time from milliseconds to microseconds. Returns `None` for a time after the
+/// year 9999, which is possible because producers set the time.
 pub(super) fn micros(publish_time_ms: u64) -> Option<i64> {
     i64::try_from(publish_time_ms).ok()?.checked_mul(1000).filter(|at| TIMESTAMPS.contains(at))
 }

@@ -1,6 +1,7 @@
-//! Derives a shape from a JSON Schema.
+//! Derives column types (a `Shape`) from a JSON Schema.
 //!
-//! The shape need not cover every valid payload: what it lacks is noticed when a row is written.
+//! The column types need not cover every valid payload: data that has no fitting column is detected
+//! when its row is written.
 
 use super::shape::{Expansion, Field, JSON, Scalar, Shape};
 use danube_schema::{SchemaDocuments, SchemaLocation};
@@ -23,7 +24,7 @@ pub(super) fn shape(documents: &SchemaDocuments) -> Shape {
     of_all(documents, vec![documents.root()], &mut Expansion::new())
 }
 
-/// Returns the shape of the values that match all of `schemas`.
+/// Returns the column type for the JSON values that match all of `schemas`.
 fn of_all(
     documents: &SchemaDocuments,
     schemas: Vec<SchemaLocation>,
@@ -33,7 +34,8 @@ fn of_all(
     let types = schemas.into_iter().fold(ANY, |types, schema| types & parts.add(schema));
     let has = |keyword, value: &str| parts.with(keyword).any(|(_, found)| found == value);
     let lacks = |keyword| parts.with(keyword).next().is_none();
-    // Leaves out `true` and `{}`, which allow anything, and the list form of `items`.
+    // Collects the subschemas under a keyword. Leaves out `true` and `{}`, which allow anything,
+    // and the list form of `items`.
     let below = |keyword| -> Vec<SchemaLocation> {
         let says_something = |of: &Value| of.as_object().is_some_and(|of| !of.is_empty());
         parts.with(keyword).filter(|(_, of)| says_something(of)).map(|(at, _)| at).collect()
@@ -91,7 +93,8 @@ impl Parts<'_> {
         let Some(schema) = self.documents.value(&at).filter(|_| self.left > 0) else { return ANY };
         self.left -= 1;
         let mut types = schema.get("type").map_or(ANY, named_types);
-        // The constants of a number may all be whole in this version, but not in the next.
+        // Infer the type from `const` or `enum` only if `type` is absent: the constants of a
+        // `number` may all be integers in this schema version, but not in the next.
         if types == ANY {
             types = match (schema.get("const"), schema["enum"].as_array()) {
                 (Some(value), _) => type_of(value),

@@ -2,12 +2,12 @@
 //!
 //! 1. Create the table with [`fixed_schema`], or [`check`] the one that exists.
 //! 2. Parse each registered schema version once, as a [`Version`].
-//! 3. Before its first message, commit its [`missing_columns`]. If there were any, finish the
-//!    current [`Batch`] and make a new one from the table's new schema.
+//! 3. Before the first message of a version, add its [`missing_columns`] to the table. If there
+//!    were any, finish the current [`Batch`] and make a new one from the table's new schema.
 //! 4. [`Batch::push`] each [`Message`], and [`Batch::finish`] every few megabytes.
 //!
-//! Invariant: every message becomes exactly one row, and a row drops its payload only if its typed
-//! columns hold all of the payload's data.
+//! Invariant: every message becomes exactly one row, and a row omits the raw payload only if the
+//! columns derived from the message's schema hold all of the payload's data.
 
 mod avro;
 mod batch;

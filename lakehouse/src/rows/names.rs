@@ -1,9 +1,8 @@
 //! Decides which column holds which field.
 //!
-//! A column has its field's name, with `_` for each dot, and with the prefix `value_` while that
-//! name is taken. Most engines ignore case, so a name is taken in every case. The `doc` of a column
-//! with a changed name records its field, so that a later field of that name does not get the
-//! column.
+//! A column is named after its field, with `_` for each dot. The prefix `value_` is added until the
+//! name is unique, ignoring case as most query engines do. A renamed column records its field's
+//! name in its `doc`, so that it is not given to a later field that has the column's name.
 
 use super::comment;
 use super::fixed::{FIXED, PARTITION_FIELD};
@@ -24,13 +23,14 @@ const METADATA: [&str; 7] = [
 ];
 
 pub(super) enum Place {
-    /// The position of the field's column.
+    /// The field already has a column, at this index.
     Column(usize),
-    /// The name for the column that the field still needs.
+    /// The field has no column yet, and needs a new one with this name.
     New(String),
 }
 
-/// Returns a different place for each of `fields`.
+/// Assigns each of `fields` its own column: one of the existing `columns`, or the name for a new
+/// one.
 pub(super) fn assign(columns: &[NestedFieldRef], fields: &[Field], is_top: bool) -> Vec<Place> {
     let reserved =
         FIXED.map(|(name, ..)| name).into_iter().chain(METADATA).chain([PARTITION_FIELD]);
@@ -51,7 +51,8 @@ pub(super) fn assign(columns: &[NestedFieldRef], fields: &[Field], is_top: bool)
         None => (!name.contains('.') && taken.insert(name.to_lowercase()))
             .then(|| Place::New(name.to_owned())),
     };
-    // The fields that can keep their names choose first.
+    // First assign the fields that already have a column or need no renaming, so that a renamed
+    // field cannot take their names.
     let unchanged: Vec<_> = fields
         .iter()
         .map(|field| by_doc.remove(&*field.name).map(Place::Column).or_else(|| claim(&field.name)))

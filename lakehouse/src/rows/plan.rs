@@ -1,4 +1,5 @@
-//! Matches a schema version's fields with a table's columns once, and writes values by that plan.
+//! Maps the fields of a message schema version to a table's columns once, as a `Plan`, and uses
+//! that mapping to write decoded payloads into the columns.
 
 use super::column::Column;
 use super::comment;
@@ -10,11 +11,13 @@ use super::version::Version;
 use iceberg::spec::{NestedField, PrimitiveType, Schema, StructType, Type};
 use std::collections::HashMap;
 
-/// Maximum size of one row's typed values. A short payload can stand for very many nulls.
+/// Maximum size, in bytes, of one row's decoded values. Even a short payload can expand to very
+/// many nulls.
 const ROW_SIZE_MAX: usize = 128 << 20;
 
-/// Fails if a column has another type than its field in `version`. A message with a value in such
-/// a field becomes an error row, unless the value is a string for a string column.
+/// Checks that each table column has the type of its field in the message schema `version`. A
+/// message with a value in a mismatched field becomes a row with the `error` column set, unless the
+/// value is a string for a string column.
 pub fn check_version(table: &Schema, version: &Version) -> Result<(), Conflict> {
     let mut conflicts = Vec::new();
     Targets::new(table.as_struct(), &version.fields, None, &mut conflicts);
@@ -33,13 +36,15 @@ impl Plan {
     }
 }
 
-/// For each field that has a column: the column's position, and how to fill it.
+/// Maps the name of each message field that has a column to that column's index and the conversion
+/// that fills it.
 struct Targets(HashMap<String, (usize, Step)>);
 
 enum Step {
     Scalar(Scalar),
     LongAsDouble,
-    /// A field of several types has a column of plain strings. Other values have this conflict.
+    /// The field allows several types, but its column holds plain strings. A value that is not a
+    /// string fails with this error message.
     OnlyString(String),
     Struct(Targets),
     List(Box<Step>),
@@ -95,7 +100,8 @@ impl Step {
             conflict(format!("column `{name}` is {of}, but the schema has {shape}"))
         };
         match (&*column.field_type, shape) {
-            // The column decides between JSON text and plain strings, so it never holds both.
+            // Whether a string column holds JSON text or plain strings depends on the column's
+            // `doc`, not on the message schema, so a column never holds both.
             (Type::Primitive(PrimitiveType::String), _) if is_json => Step::Scalar(Scalar::Json),
             (
                 of @ Type::Primitive(PrimitiveType::String),
@@ -104,7 +110,8 @@ impl Step {
             (Type::Primitive(of), Shape::Scalar(scalar)) if *of == scalar.column_type() => {
                 Step::Scalar(*scalar)
             }
-            // These two let older messages into a column that has since been widened.
+            // The next two arms let older messages into a column that has since been widened: from
+            // long to double, or to another decimal type.
             (Type::Primitive(PrimitiveType::Double), Shape::Scalar(Scalar::Long)) => {
                 Step::LongAsDouble
             }
@@ -131,7 +138,7 @@ impl Step {
 /// Writes one row. After a failure, the caller cuts the columns back to the previous row.
 #[derive(Default)]
 pub(super) struct Writer {
-    /// Whether the columns lack something that the value holds.
+    /// Whether some of the payload's data was dropped or approximated in the columns.
     pub(super) is_lossy: bool,
     pub(super) size: usize,
 }
@@ -170,7 +177,7 @@ impl Writer {
                 return Ok(());
             };
             let column = &mut columns[*at];
-            // Of two members with one name the last counts, as it does in validation.
+            // If a JSON object repeats a key, the last value wins, as it does in schema validation.
             self.is_lossy |= column.len() > row;
             column.resize(row);
             self.value(step, value, column).map_err(|misfit| misfit.within(name))
@@ -226,7 +233,7 @@ impl Writer {
                     pair[0].push(&Cell::text(key));
                     self.value(step, value, &mut pair[1]).map_err(|misfit| misfit.within(key))
                 })?;
-                // Some engines refuse to read a file with such a map.
+                // Some query engines refuse to read a file in which a map has duplicate keys.
                 if pair[0].has_duplicates_from(first) {
                     return Err(Misfit::new("has the same key twice"));
                 }

@@ -1,4 +1,4 @@
-//! The shape of a Protobuf message, and its values.
+//! Maps a Protobuf message type to column types, and reads the values of Protobuf payloads.
 
 use super::scalars;
 use super::shape::{Expansion, Field, JSON, Scalar, Shape};
@@ -67,7 +67,8 @@ fn wrapped_field(message: &MessageDescriptor) -> Option<FieldDescriptor> {
     (message.fields().len() == 1 && field.kind().as_message().is_none()).then_some(field)
 }
 
-/// Passes the payload's value to `write`. Returns whether all its fields are declared.
+/// Decodes a Protobuf payload and passes its value to `write`. Returns `false` if the payload has
+/// unknown fields or extensions, which get no columns.
 pub(super) fn decode(
     of: &MessageDescriptor,
     payload: &[u8],
@@ -95,7 +96,7 @@ fn has_message(value: &Reflected, test: fn(&DynamicMessage) -> bool) -> bool {
 
 struct Decoded<'a> {
     value: &'a Reflected,
-    /// See [`item_kind`].
+    /// The Protobuf type of `value`, or of its items or values if it is a list or a map.
     kind: &'a Kind,
 }
 
@@ -108,7 +109,8 @@ impl Decoded<'_> {
             (Scalar::Long, Reflected::U32(value)) => Cell::Long((*value).into()),
             (Scalar::Long, Reflected::I64(value)) => Cell::Long(*value),
             (Scalar::Long, Reflected::U64(value)) => Cell::Long((*value).try_into().ok()?),
-            // By way of text, so that 0.1 does not become 0.10000000149011612.
+            // Widen the `f32` through its text form, so that 0.1 does not become
+            // 0.10000000149011612.
             (Scalar::Double, Reflected::F32(value)) => {
                 Cell::Double(value.to_string().parse().ok()?)
             }
@@ -139,7 +141,7 @@ impl Decoded<'_> {
 }
 
 impl Value for Decoded<'_> {
-    /// A field that is not set is not visited.
+    /// Always `false`: Protobuf has no null, and `entries` skips the fields that are not set.
     fn is_null(&self) -> bool {
         false
     }
@@ -186,7 +188,8 @@ fn key_text(key: &MapKey) -> String {
 fn json(value: &Reflected, is_lossy: &mut bool) -> Option<Json> {
     Some(match value {
         Reflected::Message(message) if has_any(value) => {
-            // The JSON form of an `Any` unpacks it, to a depth that validation has not limited.
+            // Convert field by field, because the standard JSON mapping unpacks an `Any`, to a
+            // depth that payload validation has not limited.
             let fields = message
                 .fields()
                 .map(|(field, value)| Some((field.name().to_owned(), json(value, is_lossy)?)));

@@ -11,7 +11,8 @@ pub(super) const TIMESTAMPS: Range<i64> = -62_135_596_800_000_000..253_402_300_8
 pub(super) fn date(text: &str) -> Option<Cell<'static>> {
     let date: NaiveDate = text.parse().ok()?;
     let micros = date.and_time(NaiveTime::MIN).and_utc().timestamp_micros();
-    // The parser also takes `01-02-03`, which need not mean the year 1.
+    // Require the full `YYYY-MM-DD`: the parser also accepts `01-02-03`, which need not mean the
+    // year 1.
     let is_valid = text.len() == 10 && TIMESTAMPS.contains(&micros);
     is_valid.then_some(Cell::Days((micros / MICROS_PER_DAY) as i32))
 }
@@ -24,14 +25,15 @@ pub(super) fn timestamp(text: &str, is_lossy: &mut bool) -> Option<Cell<'static>
     instant(at.timestamp(), at.timestamp_subsec_nanos(), is_lossy)
 }
 
-/// During a leap second, `nanos` is a second or more.
+/// Converts a Unix time to a timestamp in microseconds. Sets `is_lossy` if that drops nanoseconds,
+/// or during a leap second, when `nanos` is a second or more.
 pub(super) fn instant(seconds: i64, nanos: u32, is_lossy: &mut bool) -> Option<Cell<'static>> {
     *is_lossy |= !nanos.is_multiple_of(1000) || nanos >= 1_000_000_000;
     let micros = seconds.checked_mul(1_000_000)?.checked_add((nanos / 1000).into())?;
     TIMESTAMPS.contains(&micros).then_some(Cell::Long(micros))
 }
 
-/// Also accepts `1.0` and `1e3`, which are integers in JSON Schema.
+/// Parses a 64-bit integer. Also accepts `1.0` and `1e3`, which are integers in JSON Schema.
 pub(super) fn long(text: &str) -> Option<Cell<'static>> {
     text.parse().ok().or_else(|| unscaled(text, 0)?.try_into().ok()).map(Cell::Long)
 }
@@ -41,7 +43,8 @@ pub(super) fn decimal(text: &str, precision: u32, scale: u32) -> Option<Cell<'st
     (unscaled.unsigned_abs() < 10_u128.checked_pow(precision)?).then_some(Cell::Unscaled(unscaled))
 }
 
-/// The conversion is lossy unless the double can be printed with the same digits.
+/// Parses a finite double. Sets `is_lossy` unless the double can be printed with the same digits as
+/// `text`.
 pub(super) fn double(text: &str, is_lossy: &mut bool) -> Option<Cell<'static>> {
     let number = text.parse().ok().filter(|number: &f64| number.is_finite())?;
     if text.len() > f64::DIGITS as usize || !number.is_normal() {

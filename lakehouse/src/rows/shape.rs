@@ -1,4 +1,5 @@
-//! The types of a schema, reduced to those that a table can have.
+//! Defines `Shape`, the common type model to which Avro, JSON and Protobuf schemas are reduced. It
+//! has only types that an Iceberg column can store.
 
 use iceberg::spec::PrimitiveType;
 use std::fmt;
@@ -15,7 +16,7 @@ pub(super) enum Shape {
     /// Never empty, because Parquet has no empty groups.
     Struct(Vec<Field>),
     List(Box<Shape>),
-    /// The keys are strings.
+    /// A map from string keys to values of the given type.
     Map(Box<Shape>),
 }
 
@@ -77,7 +78,8 @@ impl fmt::Display for Shape {
     }
 }
 
-/// Bounds the expansion of a schema whose types, identified by `K`, refer to each other.
+/// Limits the depth and the number of columns, and stops recursion, while a schema's nested types
+/// are expanded into columns. `K` identifies a type in the schema.
 pub(super) struct Expansion<K> {
     enclosing: Vec<K>,
     columns_left: usize,
@@ -88,7 +90,9 @@ impl<K: PartialEq> Expansion<K> {
         Expansion { enclosing: Vec::new(), columns_left: COLUMNS_MAX }
     }
 
-    /// Expands a type with this many direct `columns`, unless it is empty, recursive or too large.
+    /// Calls `expand` to derive the column type of the nested type `of`, which has `columns` direct
+    /// children. Returns the JSON text type instead if `of` is empty, recursive, too deep or too
+    /// large.
     pub(super) fn nest(
         &mut self,
         of: K,

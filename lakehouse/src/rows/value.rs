@@ -11,11 +11,13 @@ pub(super) type EachItem<'a> = &'a mut dyn FnMut(&dyn Value) -> Fit;
 
 pub(super) trait Value {
     fn is_null(&self) -> bool;
-    /// Returns whether, as the value of a union, it may not show which branch it is of.
+    /// Returns whether this value, if it belongs to a union, might not reveal which branch it came
+    /// from.
     fn is_ambiguous(&self) -> bool {
         false
     }
-    /// Converts to a cell of that type. Sets `is_lossy` if the cell is only an approximation.
+    /// Converts this value to an Arrow scalar of type `of`. Sets `is_lossy` if the result is only
+    /// an approximation.
     fn scalar(&self, of: Scalar, is_lossy: &mut bool) -> Fit<Cell<'_>>;
     /// Visits the fields of a struct or the entries of a map.
     fn entries(&self, each: EachEntry<'_>) -> Fit;
@@ -27,11 +29,11 @@ pub(super) trait Value {
 pub(super) enum Cell<'a> {
     Boolean(bool),
     Days(i32),
-    /// Also microseconds since 1970.
+    /// A 64-bit integer, or a timestamp in microseconds since 1970.
     Long(i64),
     Double(f64),
     Unscaled(i128),
-    /// Also UTF-8.
+    /// Binary data or a UTF-8 string.
     Bytes(Cow<'a, [u8]>),
 }
 
@@ -60,7 +62,7 @@ impl<'a> Cell<'a> {
     }
 }
 
-/// Why a payload cannot be typed.
+/// Why a payload cannot be decoded into the table's typed columns.
 #[derive(Debug)]
 pub(super) struct Misfit(Box<PayloadFault>);
 

@@ -13,7 +13,8 @@ const VALUE: &str = "value";
 pub struct Version {
     schema: Schema,
     pub(super) fields: Arc<[Field]>,
-    /// Whether the only field is the payload as a whole.
+    /// Whether the whole payload is stored in a single field, `value`, because the schema does not
+    /// describe a struct.
     pub(super) is_wrapped: bool,
     has_ambiguous_union: bool,
 }
@@ -33,7 +34,8 @@ impl Version {
         } else if let Some(types) = schema.avro_types() {
             Some(avro::shape(types))
         } else {
-            // A number schema states neither type nor byte order, so its payload stays as it is.
+            // Of the other schema types, only strings get a column. A `number` schema states
+            // neither numeric type nor byte order, so its payload is stored as raw bytes.
             (kind == SchemaType::String).then_some(Shape::Scalar(Scalar::String))
         };
         let (fields, is_wrapped) = match shape {
@@ -44,8 +46,8 @@ impl Version {
         Ok(Version { schema, fields: fields.into(), is_wrapped, has_ambiguous_union })
     }
 
-    /// Validates a payload and passes its value to `write`. Returns whether the value is all that
-    /// the payload holds.
+    /// Validates and decodes a payload, and passes the decoded value to `write`. Returns whether
+    /// that value contains all of the payload's data.
     pub(super) fn decode(
         &self,
         payload: &[u8],

@@ -28,12 +28,14 @@ use std::time::Duration;
 
 type Client = (Options, Arc<dyn ObjectStore>);
 
-/// The storage of one table, and its own factory. The library requires serde but never uses it.
+/// File storage for one Iceberg table, which also acts as its own `StorageFactory`. The `iceberg`
+/// crate requires the serde traits but never uses them.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Store {
     #[serde(skip)]
     settings: Arc<Settings>,
-    /// What the catalog last sent with the table.
+    /// The storage properties, such as vended credentials, that the Iceberg catalog last sent with
+    /// the table.
     #[serde(skip)]
     vended: Arc<Mutex<HashMap<String, String>>>,
     /// The last client, so that its connections outlive a reload of the table.

@@ -11,7 +11,8 @@ use object_store::{MultipartUpload, ObjectStore, ObjectStoreExt, PutPayload};
 use std::ops::Range;
 use std::sync::Arc;
 
-/// Some stores require that all parts but the last have the same size.
+/// Size, in bytes, of each part of a multipart upload. Some object stores require that all parts
+/// but the last have the same size.
 const PART_LEN: usize = 8 << 20;
 const PARTS_IN_FLIGHT_MAX: usize = 4;
 
@@ -29,7 +30,8 @@ impl FileRead for Object {
 
 /// Keeps a file in memory until it is closed, so that an abandoned one leaves nothing in the store.
 pub struct Upload {
-    /// Called at the end, because vended keys can expire while the file is open.
+    /// Returns the store client and path to upload to. It is called only on close, because
+    /// credentials vended by the catalog can expire while the file is open.
     object: Box<dyn Fn() -> Result<Object> + Send>,
     parts: Vec<Vec<Bytes>>,
     len: usize,
@@ -63,7 +65,8 @@ impl FileWrite for Upload {
         } else {
             let mut upload = store.put_multipart(path).await.map_err(failed)?;
             if let Err(error) = send(&mut *upload, parts).await {
-                // If the store is away, the parts are left to the bucket's lifecycle rule.
+                // If the abort fails too, the uploaded parts are left to the bucket's lifecycle
+                // rule.
                 let _ = upload.abort().await;
                 return Err(failed(error));
             }

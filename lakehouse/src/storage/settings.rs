@@ -1,7 +1,8 @@
 //! Merges the sources of S3 settings. In rising precedence: the environment, the catalog's answer,
 //! `storage.options`, and `s3.*` in `catalog.properties`.
 //!
-//! Invariant: no result makes the client ask a metadata service, unless that was allowed.
+//! Invariant: the merged settings never make the S3 client ask an instance or container metadata
+//! service for credentials, unless `storage.instance_credentials` allows it.
 
 use object_store::ClientConfigKey::AllowHttp;
 use object_store::aws::AmazonS3ConfigKey as Key;
@@ -103,7 +104,8 @@ fn check(options: &Options) -> Result<(), String> {
     Ok(())
 }
 
-/// A session token belongs to its access key, so it does not outlive it.
+/// Overrides the S3 options in `lower` with those in `upper`. Replacing the access key also drops
+/// the old session token, which is valid only with the old key.
 fn overlay(lower: &mut Options, upper: Options) {
     if upper.contains_key(&Key::AccessKeyId) {
         lower.remove(&Key::Token);

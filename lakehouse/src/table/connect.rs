@@ -12,7 +12,8 @@ use std::time::Duration;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The library never renews an OAuth token, but each new client gets its own.
+/// A factory for Iceberg catalog clients. A client never renews its OAuth token, so the exporter
+/// creates a new client to get a new token.
 #[async_trait]
 pub trait Connect: Send + Sync {
     async fn connect(&self) -> Result<Arc<dyn Catalog>>;

@@ -16,18 +16,21 @@ use parquet::basic::{Compression, ZstdLevel};
 use parquet::file::properties::{EnabledStatistics, WriterProperties};
 use std::collections::HashMap;
 
-/// Producers set the publish time, so the rows of one commit can be of any number of days.
+/// Maximum number of open Parquet files for one table. Each day needs its own file, and producers
+/// set the publish time, so the rows of one commit can span any number of days.
 const OPEN_FILES_MAX: usize = 32;
-/// The estimated memory of one column's dictionary and compressor in an open file.
+/// Estimated memory, in bytes, for one column's dictionary and compressor in an open Parquet file.
 const COLUMN_OVERHEAD: u64 = 128 << 10;
-/// Of all open files of a table. One file may exceed it.
+/// Maximum estimated memory, in bytes, for the dictionaries and compressors of a table's open
+/// Parquet files. A file may exceed this limit if it is the only open one.
 const OVERHEAD_MAX: u64 = 64 << 20;
-/// Longer bounds are left out of manifests.
+/// Maximum length, in bytes, of a column's lower or upper bound in an Iceberg manifest. Longer
+/// bounds are left out.
 const BOUND_LEN_MAX: usize = 256;
 
 #[derive(Default)]
 pub struct Files {
-    /// The most recently used is last.
+    /// The open Parquet writers with their table partitions. The most recently used is last.
     open: Vec<(PartitionKey, ParquetWriter)>,
     pub closed: Vec<DataFile>,
 }
@@ -62,8 +65,9 @@ impl Files {
         Ok(())
     }
 
-    /// Returns the number of bytes in memory. The overhead of the newest file is left out, because
-    /// closing that file would only open another.
+    /// Returns the estimated memory of the open Parquet files, in bytes. The dictionaries and
+    /// compressors of the most recently used file are left out, because closing that file would
+    /// only open another.
     pub fn buffered(&self) -> u64 {
         self.encoded() + self.overhead() - self.open.last().map_or(0, |(key, _)| overhead(key))
     }
@@ -111,7 +115,8 @@ async fn create(table: &Table, key: &PartitionKey) -> Result<ParquetWriter> {
     let properties = WriterProperties::builder()
         .set_compression(Compression::ZSTD(ZstdLevel::default()))
         .set_max_row_group_bytes(Some(32 << 20))
-        // The library skips a row group's truncated bound, which makes the file's bound wrong.
+        // Do not truncate statistics: the `iceberg` crate skips a row group's truncated min or max,
+        // which makes the file's column bounds wrong.
         .set_statistics_truncate_length(None)
         .set_column_statistics_enabled("payload".into(), EnabledStatistics::None)
         .set_column_dictionary_enabled("payload".into(), false)

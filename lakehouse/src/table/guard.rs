@@ -1,7 +1,9 @@
-//! A catalog that lets a transaction commit only on the offsets at which its rows began.
+//! Wraps an Iceberg catalog so that a transaction commits only if the table's stored topic offsets
+//! are still those at which the transaction's rows begin.
 //!
-//! `Transaction::commit` reloads the table and applies its actions to whatever it finds. The guard
-//! checks each reload, and the commit's requirement on the branch covers the time after it.
+//! `Transaction::commit` reloads the table and applies its actions to whatever it finds. The
+//! wrapper checks the offsets on each reload. A change after the reload fails the commit's own
+//! requirement that the branch has not moved.
 
 use super::progress::{Key, Progress, Properties, find_commit};
 use async_trait::async_trait;
@@ -34,8 +36,9 @@ impl Base {
         Base { table: table.uuid(), sequence, snapshot }
     }
 
-    /// Returns whether the request has not been applied and never can be. A conflict response is no
-    /// proof of that: a proxy may have sent the request twice.
+    /// Returns whether the commit request that was built on this table state has not been applied
+    /// and never can be. A conflict response is no proof of that: a proxy may have sent the request
+    /// twice.
     pub fn has_lost(&self, commit: &str, table: &TableMetadata) -> bool {
         let has_rival = table.snapshots().any(|of| of.sequence_number() == self.sequence + 1);
         table.uuid() == self.table
@@ -50,7 +53,8 @@ impl<'a> Guard<'a> {
         Guard { catalog, expected, keys, loaded: Mutex::default(), sent: Mutex::default() }
     }
 
-    /// Returns the base of each request that may have reached the catalog.
+    /// Returns the table state on which each commit request was built, for all requests that may
+    /// have reached the catalog.
     pub fn into_sent(self) -> Vec<Base> {
         self.sent.into_inner()
     }

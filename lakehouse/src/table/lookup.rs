@@ -10,7 +10,8 @@ use iceberg::expr::Reference;
 use iceberg::spec::Datum;
 use iceberg::table::Table;
 
-/// Compares the topic and the offset, and the publish time and the payload where a row has them.
+/// Returns whether `table` has a row for the message `stored`. The row must match in topic and
+/// offset, and in publish time and payload unless those columns are null.
 pub async fn has_row(table: &Table, topic: &str, stored: &Stored) -> Result<bool> {
     let message = stored.message.clone().unwrap_or_default();
     let offset = Reference::new("offset").equal_to(Datum::long(stored.offset.cast_signed()));

@@ -1,6 +1,7 @@
 //! One Iceberg table: its creation, new columns, appends and snapshot expiry.
 //!
-//! Invariant: rows and their offsets are committed together, and only on the offsets before them.
+//! Invariant: rows and their topic offsets are committed atomically, and only if the table's stored
+//! offsets are still those at which the rows begin.
 
 mod connect;
 mod files;
@@ -28,7 +29,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 const SNAPSHOTS_MIN: usize = 10;
-/// Bounds the metadata, in which each snapshot has one range for each partition that it advances.
+/// Maximum number of offset ranges in a table's snapshot summaries, above which the oldest
+/// snapshots expire early to keep the metadata small. Each snapshot records one range for each
+/// topic partition that it exported from.
 const RANGES_MAX: usize = 100_000;
 /// Marks a table to which an exporter has added columns.
 const MANAGED: &str = "danube.managed";
@@ -36,7 +39,8 @@ const MANAGED: &str = "danube.managed";
 pub struct Destination {
     connector: Arc<dyn Connect>,
     catalog: Arc<dyn Catalog>,
-    /// Always as loaded, because the response to a commit lacks the catalog's storage settings.
+    /// The table as last loaded from the catalog. It is never taken from the response to a commit,
+    /// which lacks the catalog's storage settings.
     pub table: Table,
     pub progress: Progress,
 }
@@ -60,7 +64,8 @@ impl Destination {
         self.table.metadata().current_schema()
     }
 
-    /// Loads the table again, and fails if the offset of one of `keys` has changed.
+    /// Reloads the table from the catalog. Fails with [`Error::Overtaken`] if another writer has
+    /// changed it incompatibly, such as the exported offset of a topic partition in `keys`.
     pub async fn reload(&mut self, keys: &[Key]) -> Result<()> {
         let ident = self.table.identifier();
         let table = match self.catalog.load_table(ident).await {
@@ -78,14 +83,15 @@ impl Destination {
         if spec(&table) != spec(&self.table) {
             return Err(Error::Overtaken);
         }
-        // The first use of the storage passes newly vended keys on to the open files.
+        // `FileIO` builds its storage on first use. Force that now, so that the open files get the
+        // credentials that the catalog has just vended.
         table.file_io().new_input(table.metadata().location())?;
         self.table = table;
         self.progress = progress;
         Ok(())
     }
 
-    /// Commits the columns that `version` needs.
+    /// Adds to the table, in one commit, the missing columns for the message schema `version`.
     pub async fn add_columns(&mut self, version: &Version, keys: &[Key]) -> Result<()> {
         if let Err(why) = rows::check_version(self.schema(), version) {
             if !self.table.metadata().properties().keys().any(|key| key.starts_with("danube.")) {
@@ -120,7 +126,9 @@ impl Destination {
         })
     }
 
-    /// Commits files that end at `marks`. After an error, the table must be opened again.
+    /// Appends `files` to the table and, in the same commit, advances the exported offsets past
+    /// `marks`, the last message of each topic partition. After an error, the table must be opened
+    /// again.
     pub async fn append(
         &mut self,
         files: Vec<DataFile>,
@@ -130,7 +138,8 @@ impl Destination {
         let commit = uuid::Uuid::now_v7().to_string();
         let (properties, summary) = self.progress.advance(&commit, marks);
         let change = Transaction::new(&self.table);
-        // The names are unique, and the check would read every manifest.
+        // Skip the check for duplicate files: the names are unique, and it would read every
+        // manifest.
         let append = change.fast_append().with_check_duplicate(false);
         let append = append.add_data_files(files.clone()).set_snapshot_properties(summary);
         let offsets = change.update_table_properties();
@@ -142,8 +151,8 @@ impl Destination {
             orphans.add_sent(commit, guard.into_sent(), &files);
             return Err(error.into());
         }
-        // Not taken from the response, which may hide another exporter's commit of other
-        // partitions.
+        // Update the offsets locally. Taking them from the commit response could hide that another
+        // exporter has committed other partitions in the meantime.
         self.progress.committed(marks);
         Ok(())
     }

@@ -7,7 +7,8 @@ use super::progress::find_commit;
 use iceberg::spec::{DataFile, TableMetadata};
 use std::collections::VecDeque;
 
-/// The files of older failures are left in the store.
+/// Maximum number of failed commits whose data files are tracked for deletion. The files of older
+/// failures are left in the object store.
 const FAILURES_MAX: usize = 64;
 
 #[derive(Default)]

@@ -1,4 +1,5 @@
-//! The offsets that a table holds, as `docs/formats/lakehouse.md` describes them. No I/O.
+//! Parses and builds the record of exported topic offsets in an Iceberg table's properties and
+//! snapshot summaries. `docs/formats/lakehouse.md` describes the format. No I/O.
 
 use crate::error::{Error, Result};
 use danube_wire::proto::queue::{Partition, Stored};
@@ -13,7 +14,8 @@ const COMMIT: &str = "danube.commit";
 
 pub type Properties = HashMap<String, String>;
 
-/// Identifies a partition among those of all clusters, and among topics that had the same name.
+/// Identifies a topic partition by its creation time in Unix milliseconds and its topic id. This
+/// tells apart the partitions of different clusters, and a recreated topic from its predecessor.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Key(pub u64, pub u32);
 
@@ -34,7 +36,8 @@ impl fmt::Display for Key {
     }
 }
 
-/// Recognizes a message, to detect a log that has used its offset again.
+/// A message's offset and content hash, used to detect that a log has reused the offset for another
+/// message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Mark {
     pub offset: u64,
@@ -61,7 +64,8 @@ pub struct Progress {
     table: uuid::Uuid,
     next: BTreeMap<Key, u64>,
     last: BTreeMap<Key, Mark>,
-    /// Overrides `next` after a rollback, which leaves the properties as they were.
+    /// The offsets at which to resume after the table was rolled back to an earlier snapshot. They
+    /// override `next`, because a rollback does not revert the table properties.
     rewound: BTreeMap<Key, u64>,
 }
 
@@ -87,12 +91,14 @@ impl Progress {
         Ok(progress)
     }
 
-    /// Returns 0 for a partition that has no rows yet.
+    /// Returns the next offset to export from a topic partition, or 0 if the table has none of its
+    /// rows.
     pub fn next(&self, key: Key) -> u64 {
         self.rewound.get(&key).or(self.next.get(&key)).copied().unwrap_or(0)
     }
 
-    /// Returns the mark of the message before `next`, unless `next` has been changed since.
+    /// Returns the offset and hash of the partition's last exported message. Returns `None` if
+    /// there is none, or if a rollback or an operator has since changed the next offset.
     pub fn last(&self, key: Key) -> Option<Mark> {
         self.last.get(&key).copied().filter(|of| Some(of.offset) == self.next(key).checked_sub(1))
     }
@@ -101,7 +107,8 @@ impl Progress {
         !self.rewound.is_empty()
     }
 
-    /// Checks that rows of `keys` which continue this progress also continue `found`.
+    /// Checks for a conflicting commit. Fails with [`Error::Overtaken`] if `found` has another
+    /// table UUID or rollback state, or different exported offsets for any partition in `keys`.
     pub fn check(&self, found: &Progress, keys: &[Key]) -> Result<()> {
         let is_same = (self.table, &self.rewound) == (found.table, &found.rewound)
             && keys.iter().all(|key| self.next(*key) == found.next(*key))
@@ -109,7 +116,8 @@ impl Progress {
         if is_same { Ok(()) } else { Err(Error::Overtaken) }
     }
 
-    /// Returns the table properties and the snapshot summary of a commit that ends at `marks`.
+    /// Returns the table properties and the snapshot summary that record a commit. `marks` has the
+    /// commit's last message from each topic partition.
     pub fn advance(&self, commit: &str, marks: &BTreeMap<Key, Mark>) -> (Properties, Properties) {
         let mut summary = Properties::from([(COMMIT.into(), commit.into())]);
         let mut properties = summary.clone();
@@ -124,7 +132,8 @@ impl Progress {
         (properties, summary)
     }
 
-    /// Applies the commit that [`advance`](Self::advance) has described.
+    /// Advances the in-memory offsets past `marks`, once the commit that was prepared with
+    /// [`advance`](Self::advance) has succeeded.
     pub fn committed(&mut self, marks: &BTreeMap<Key, Mark>) {
         self.next.append(&mut self.rewound);
         self.next.extend(marks.iter().map(|(key, mark)| (*key, mark.next())));
@@ -165,8 +174,10 @@ fn lineage<'a>(table: &'a TableMetadata, of: &'a SnapshotRef) -> Vec<&'a Snapsho
     all.take(table.snapshots().len()).collect()
 }
 
-/// Returns the offsets by which the current snapshot differs from that of the last export. Without
-/// a common ancestor nothing is certain, because expiry also cuts a lineage.
+/// Detects a table rollback by comparing the current snapshot with that of the last export, and
+/// returns the offsets at which the affected topic partitions must resume. Returns `None` if there
+/// was no rollback, or if the snapshots have no common ancestor, which snapshot expiry can also
+/// cause.
 fn rewound(table: &TableMetadata) -> Option<BTreeMap<Key, u64>> {
     let exported = lineage(table, find_commit(table, table.properties().get(COMMIT)?)?);
     let current = lineage(table, table.current_snapshot()?);
