@@ -103,7 +103,7 @@ impl History {
             0 => Bytes::from(number.to_le_bytes().repeat(9_000)),
             _ => Bytes::from(random.below(usize::MAX).to_le_bytes().repeat(1 + random.below(200))),
         };
-        if number % 8 == 0 {
+        if number.is_multiple_of(8) {
             let mut upload = store.put_multipart(&name(number)).await?;
             upload.put_part(content.slice(..100).into()).await?;
             upload.put_part(content.slice(100..).into()).await?;

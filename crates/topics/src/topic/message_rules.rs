@@ -4,6 +4,7 @@
 use super::TopicHandle;
 use bytes::Bytes;
 use danube_broker_registry::{TaggedPayload, ValidatorSnapshot};
+use danube_catalog::SYSTEM_NAMESPACE;
 use danube_catalog::settings::Limit;
 use danube_core::Fault;
 use danube_wire::limit::{check_encoded_fields, check_message_len, too_long};
@@ -42,8 +43,17 @@ impl TopicHandle {
             topic: self,
             len_max: self.limit(Limit::MaxMessageSize),
             schema: self.schema_validator().snapshot(),
-            is_publishable: self.0.deps.catalog.view().check_publishable(&self.identity().name),
+            is_publishable: self.check_publishable(),
         }
+    }
+
+    fn check_publishable(&self) -> Result<(), Fault> {
+        let name = &self.identity().name;
+        // Taking the catalog's view for every publish would make all threads share its lock.
+        if name.parts().next() != Some(SYSTEM_NAMESPACE) {
+            return Ok(());
+        }
+        self.0.deps.catalog.view().check_publishable(name)
     }
 }
 
