@@ -84,10 +84,3 @@ pub(super) async fn export(
         content: content.clone(),
     })
 }
-
-/// A broker's configuration, rendered as configuration files with secrets removed.
-#[derive(Debug, Clone)]
-pub struct ConfigFiles {
-    pub yaml: String,
-    pub json: String,
-}

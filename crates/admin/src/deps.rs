@@ -1,6 +1,5 @@
 //! The parts of the broker that the admin services use.
 
-use super::config::ConfigFiles;
 use danube_broker_access::AccessControl;
 use danube_broker_access::connections::Connections;
 use danube_broker_access::push::PushPolicy;
@@ -88,3 +87,10 @@ impl Default for AdminState {
 
 /// Maps a subscription to its first unacknowledged offset and that message's publish time.
 pub(crate) type PublishTimeCache = HashMap<(TopicId, SubscriptionId), (Offset, u64)>;
+
+/// A broker's configuration, rendered as configuration files with secrets removed.
+#[derive(Debug, Clone)]
+pub struct ConfigFiles {
+    pub yaml: String,
+    pub json: String,
+}

@@ -49,7 +49,6 @@ mod unload_topic;
 mod webhooks;
 mod write_buffer;
 
-pub use config::ConfigFiles;
 use danube_broker_api::{Dispatcher, adapter, scatter_gather, typed, unary, unary_with_caller};
 use danube_broker_registry as schema;
 use danube_catalog::SPREAD_LEVEL;
@@ -61,7 +60,7 @@ use danube_wire::proto::danube_admin::namespace_admin_server::NamespaceAdmin;
 use danube_wire::proto::danube_admin::security_admin_server::SecurityAdmin;
 use danube_wire::proto::danube_admin::topic_admin_server::TopicAdmin;
 use danube_wire::proto::{control, danube_admin as proto};
-pub use deps::{AdminDeps, AdminState};
+pub use deps::{AdminDeps, AdminState, ConfigFiles};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

@@ -27,9 +27,9 @@ use tokio_util::sync::CancellationToken;
 
 /// The Content Security Policy. Pages may load resources from, and submit forms to, only their own
 /// origin.
-const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; style-src 'self'; script-src 'self'; img-src 'self'; \
-                      connect-src 'self'; form-action 'self'; base-uri 'none'; \
-                      frame-ancestors 'none'";
+const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; style-src 'self'; script-src 'self'; \
+    img-src 'self'; connect-src 'self'; form-action 'self'; base-uri 'none'; \
+    frame-ancestors 'none'";
 
 /// Options for [`Console::new`].
 #[derive(Debug, Clone)]

@@ -81,8 +81,8 @@ impl Meta {
                 .map_err(|error| {
                     not_started(format!("failed to spawn the Raft thread: {error}"))
                 })?;
-            // The thread exits without reporting only if it panics, which redb may do on a corrupted
-            // file.
+            // The thread exits without reporting only if it panics, which redb may do on a
+            // corrupted file.
             let info = opened.await.unwrap_or_else(|_| {
                 Err(not_started(
                     "the Raft thread panicked; the catalog file may be damaged, see the log"

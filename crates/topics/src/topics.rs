@@ -405,8 +405,8 @@ impl Topics {
                 tracing::warn!(
                     topic = %name,
                     %source,
-                    "the source topic was deleted during branching; the branch gets only the messages \
-                     still in its log"
+                    "the source topic was deleted during branching; the branch gets only the \
+                     messages still in its log"
                 );
             }
             let log = self.deps.store.topic(id, topic.epoch);

@@ -182,7 +182,7 @@ impl<'a> Attempt<'a> {
         let topic = self.reader.accept(key, &mut response);
         // Let the next read leave before this thread is busy with encoding.
         tokio::task::yield_now().await;
-        self.buffer.push(&self.to,key, &topic, &response, &self.versions).await?;
+        self.buffer.push(&self.to, key, &topic, &response, &self.versions).await?;
         if self.due.is_none() && self.buffer.rows > 0 {
             let now = Instant::now();
             let regular = now + self.context.table().flush.interval;

@@ -25,7 +25,9 @@ impl Buffer {
     /// Adds one row for each message. After an error, the buffer must not be committed.
     pub async fn push(
         &mut self,
-        to: &Destination,key: Key, topic: &str,
+        to: &Destination,
+        key: Key,
+        topic: &str,
         response: &ExportResponse,
         versions: &Versions,
     ) -> Result<()> {
