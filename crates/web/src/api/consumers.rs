@@ -14,17 +14,19 @@ use serde::{Deserialize, Serialize};
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct AttachRequest {
-    /// A missing subscription is created.
+    /// The name of the subscription to attach to. It is created if it does not exist.
     #[schemars(length(min = 1, max = 255), extend("examples" = ["audit"]))]
     subscription: String,
-    /// The consumer's name. It replaces an attached consumer of that name.
+    /// The consumer's name. The new consumer replaces an attached consumer of the same name.
     #[schemars(length(min = 1, max = 255), extend("examples" = ["host-1"]))]
     consumer: String,
-    /// `shared` by default.
+    /// The type of the subscription; `shared` by default.
     r#type: Option<SubscriptionType>,
-    /// Where a new subscription starts: `earliest`, `latest`, `offset:17` or `time:2027-03-01T09:30:00Z`.
+    /// The position at which a new subscription starts: `earliest`, `latest`, an offset such as
+    /// `offset:17`, or a time such as `time:2027-03-01T09:30:00Z`.
     position: Option<String>,
-    /// Create a missing topic, if the caller has `Produce`.
+    /// The kind of topic to create if the topic does not exist. Creating it needs the `Produce`
+    /// permission.
     create_as: Option<TopicKind>,
 }
 
@@ -39,10 +41,12 @@ enum SubscriptionType {
 
 #[derive(Serialize, JsonSchema)]
 pub(super) struct AttachResponse {
-    /// Names the consumer in `:receive`. Absent for a pattern or a partitioned topic.
+    /// The id of the attached consumer, to send in `:receive` requests. Absent for a topic pattern
+    /// or a partitioned topic.
     #[serde(skip_serializing_if = "Option::is_none")]
     handle: Option<String>,
-    /// Without a handle: the topics and partitions to attach to, one by one.
+    /// If the response has no `handle`, the topics and partitions to attach to, each with its own
+    /// `:attach` request.
     topics: Vec<String>,
 }
 
@@ -50,21 +54,26 @@ pub(super) struct AttachResponse {
 #[serde(deny_unknown_fields)]
 pub(super) struct ReceiveRequest {
     handle: String,
-    /// The number of messages received with this handle so far, by which the broker detects a lost response.
+    /// The number of messages that the client has received with this `handle` so far. The broker
+    /// uses it to detect a lost response.
     received: Option<u64>,
-    /// The most messages to return; 1 by default. 0 only keeps the consumer attached.
+    /// The maximum number of messages to return; 1 by default. With 0, the request only keeps the
+    /// consumer attached.
     #[schemars(range(max = 1000))]
     max: Option<u32>,
-    /// How long to wait for the first message; 1,000 by default. A newer request ends the wait.
+    /// How long to wait for the first message, in milliseconds; 1,000 by default. A newer request
+    /// with the same `handle` ends the wait.
     #[schemars(range(max = 60000))]
     wait_ms: Option<u64>,
-    /// Detach the consumer instead, and release its messages without counting an attempt.
+    /// If true, the request receives nothing, detaches the consumer and releases its unsettled
+    /// messages without counting a delivery attempt.
     close: Option<bool>,
 }
 
 #[derive(Serialize, JsonSchema)]
 pub(super) struct ReceiveResponse {
-    /// On a topic that stores nothing, `receipt` is empty and `lease_ms` is 0.
+    /// The messages delivered to the consumer. If the topic does not store messages, each has an
+    /// empty `receipt` and a `lease_ms` of 0.
     messages: Vec<LeasedMessage>,
 }
 

@@ -23,9 +23,10 @@ pub(super) struct TopicSchema {
     schema_id: u64,
     schema_version: u32,
     subject: String,
-    /// `avro`, `json_schema`, `protobuf`, `string`, `number` or `bytes`.
+    /// The type of the schema: `avro`, `json_schema`, `protobuf`, `string`, `number` or `bytes`.
     r#type: String,
-    /// Whether the topic's validation policy is `enforce`. Absent if the request names a subject.
+    /// Whether the topic's schema validation policy is `enforce`. Absent if the request has the
+    /// `subject` query parameter.
     #[serde(skip_serializing_if = "Option::is_none")]
     is_enforced: Option<bool>,
 }
@@ -34,7 +35,7 @@ pub(super) struct TopicSchema {
 #[serde(deny_unknown_fields)]
 pub(super) struct ConvertRequest {
     schema_id: u64,
-    /// By default the latest.
+    /// The version of the schema to convert the payloads with; by default the latest.
     schema_version: Option<u32>,
     #[schemars(length(min = 1, max = 1000))]
     payloads: Vec<ConvertInput>,
@@ -50,9 +51,10 @@ struct ConvertInput {
 
 #[derive(Serialize, JsonSchema)]
 pub(super) struct ConvertResponse {
-    /// The type of the schema.
+    /// The type of the schema that was used for the conversion, such as `avro`.
     r#type: String,
-    /// In order, for at least the first payload. Send the remaining ones again.
+    /// The converted payload or an error for each payload, in request order. There is at least one
+    /// result. If there are fewer results than payloads, send the remaining payloads again.
     results: Vec<ConvertResult>,
 }
 

@@ -22,23 +22,27 @@ pub(super) struct Empty {}
 pub(super) struct SubscribeRequest {
     #[schemars(length(min = 1, max = 255), extend("examples" = ["workers"]))]
     subscription: String,
-    /// `shared` (the default), `key_shared`, `exclusive` or `failover`.
+    /// The type of the subscription: `shared` (the default), `key_shared`, `exclusive` or
+    /// `failover`.
     r#type: Option<String>,
-    /// `earliest`, `latest`, `offset:17` or `time:2027-03-01T09:30:00Z`.
+    /// The position at which the subscription starts: `earliest`, `latest`, an offset such as
+    /// `offset:17`, or a time such as `time:2027-03-01T09:30:00Z`.
     position: Option<String>,
 }
 
 #[derive(Serialize, JsonSchema)]
 pub(super) struct SubscribeResponse {
-    /// False if the subscription existed, and was left unchanged.
+    /// Whether the request created the subscription. An existing subscription is left unchanged.
     created: bool,
 }
 
 #[derive(Serialize, JsonSchema)]
 pub(super) struct ProbeResponse {
-    /// A client that pulls counts while it holds a lease, and for 30 s after its last pull unless it has left.
+    /// Whether the topic has a consumer. A client that uses `:pull` counts as one while it holds a
+    /// lease, and for 30 seconds after its last pull unless it has sent `leave`.
     has_consumers: bool,
-    /// With `offset`: whether that task has ended or has had a failed delivery.
+    /// Whether the task at the requested `offset` has finished or has had a failed delivery, in
+    /// every subscription. Absent if the request has no `offset`.
     #[serde(skip_serializing_if = "Option::is_none")]
     is_lost: Option<bool>,
 }

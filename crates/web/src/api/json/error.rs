@@ -12,12 +12,14 @@ pub(crate) struct ErrorResponse {
 
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct Error {
-    /// `invalid`, `unauthenticated`, `denied`, `not_found`, `already_exists`, `precondition`,
-    /// `exhausted`, `internal`, `unsupported` or `retry`. Try again after `exhausted` and `retry`.
+    /// The kind of error: `invalid`, `unauthenticated`, `denied`, `not_found`, `already_exists`,
+    /// `precondition`, `exhausted`, `internal`, `unsupported` or `retry`. Send the request again
+    /// after `exhausted` or `retry`.
     #[schemars(with = "String")]
     kind: FaultKind,
     message: String,
-    /// `non_reliable` if a pull was refused because its topic stores nothing.
+    /// A machine-readable cause of the error: `non_reliable` if a pull was refused because the
+    /// topic does not store messages.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
 }

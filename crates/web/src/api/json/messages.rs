@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct PublishResponse {
-    /// The id of the message and of its task, such as `/default/jobs@17`.
+    /// The id of the published message, which is also its task id, such as `/default/jobs@17`.
     pub id: String,
 }
 
@@ -20,18 +20,20 @@ pub(crate) struct PublishResponse {
 pub(crate) struct BatchRequest {
     #[schemars(length(min = 1, max = 1000))]
     pub messages: Vec<NewMessage>,
-    /// A unique name of at most 255 bytes. With it and `sequence`, an unchanged repeat of the request
-    /// stores nothing twice and returns the same ids.
+    /// A unique name for the producer, of at most 255 bytes. With `producer` and `sequence`, an
+    /// unchanged repeat of the request stores nothing twice and returns the same message ids.
     pub producer: Option<String>,
-    /// Below 2^53. The producer's next request adds at least the number of messages in this one.
+    /// The producer's sequence number for this request, from 1 to 2^53 - 1. The next request's
+    /// number must be higher by at least the number of messages in this one.
     pub sequence: Option<std::num::NonZeroU64>,
-    /// Refuse a topic that stores no messages.
+    /// If true, the request fails if the topic does not store messages (is `non_reliable`).
     pub must_store: Option<bool>,
-    /// Refuse a missing topic, instead of creating it.
+    /// If true, the request fails if the topic does not exist, instead of creating it.
     pub must_exist: Option<bool>,
-    /// Create a missing topic as this kind, and not as a task queue.
+    /// The kind of topic to create if the topic does not exist. By default it is created as a task
+    /// queue.
     pub create_as: Option<TopicKind>,
-    /// Tag the messages with the latest schema of this subject.
+    /// A schema registry subject. The messages are tagged with its latest schema.
     pub schema: Option<String>,
 }
 
@@ -41,17 +43,18 @@ pub(crate) struct BatchRequest {
 pub(crate) struct NewMessage {
     pub text: Option<String>,
     pub base64: Option<Base64>,
-    /// The routing key.
+    /// The message's routing key.
     pub key: Option<String>,
     pub attributes: Option<BTreeMap<String, String>>,
-    /// The schema that the payload is encoded with.
+    /// The registry id of the schema that the payload is encoded with.
     pub schema_id: Option<u64>,
     pub schema_version: Option<u32>,
 }
 
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct BatchResponse {
-    /// One for each message, in order.
+    /// One result for each message of the batch, in request order: its id, or the error with which
+    /// it was refused.
     pub results: Vec<BatchResult>,
 }
 
@@ -65,30 +68,36 @@ pub(crate) enum BatchResult {
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct PullRequest {
-    /// A missing subscription is created as a shared one.
+    /// The name of the subscription to pull from. If it does not exist, it is created as a shared
+    /// subscription.
     #[schemars(length(min = 1, max = 255), extend("examples" = ["workers"]))]
     pub subscription: String,
-    /// The most messages to lease; 1 by default. The response may have fewer although more are waiting.
+    /// The maximum number of messages to lease; 1 by default. The response may have fewer even if
+    /// more are waiting.
     #[schemars(range(min = 1, max = 1000))]
     pub max: Option<u32>,
-    /// How long to wait for the first message; 0 by default.
+    /// How long to wait for the first message, in milliseconds; 0 by default.
     #[schemars(range(max = 60000))]
     pub wait_ms: Option<u64>,
-    /// The duration of each lease; by default the subscription's ack timeout.
+    /// The duration of each message's lease, in milliseconds; by default the subscription's ack
+    /// timeout.
     pub lease_ms: Option<u64>,
-    /// The subscription's number of redeliveries, unless an operator has set a failure policy.
+    /// The maximum number of times that the subscription redelivers a failed message. Ignored if an
+    /// operator has set a failure policy.
     pub retries: Option<u32>,
-    /// The delay before the first redelivery. It doubles with each further one.
+    /// The delay before the first redelivery of a failed message, in milliseconds. It doubles with
+    /// each further redelivery.
     pub backoff_ms: Option<u64>,
-    /// The name that tasks show as their worker; `pull` by default.
+    /// The worker name to show in the state of the leased tasks; `pull` by default.
     pub worker: Option<String>,
-    /// Refuse a missing topic, instead of creating it.
+    /// If true, the request fails if the topic does not exist, instead of creating it.
     pub must_exist: Option<bool>,
-    /// Lease nothing: `worker` has stopped, and no longer counts in `:probe`. Not for patterns.
+    /// If true, the request leases nothing and reports that `worker` has stopped, so that `:probe`
+    /// no longer counts it as a consumer. Not allowed with a topic pattern.
     pub leave: Option<bool>,
 }
 
-/// Whether a topic stores its messages.
+/// The kind of a topic: a `reliable` topic stores its messages, and a `non_reliable` one does not.
 #[derive(Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum TopicKind {
@@ -111,7 +120,8 @@ impl TopicKind {
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct PullResponse {
     pub messages: Vec<LeasedMessage>,
-    /// For example, that an operator's failure policy overrides `retries`.
+    /// A warning about the pull request, for example that an operator's failure policy overrides
+    /// `retries`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub warning: Option<String>,
 }
@@ -120,16 +130,18 @@ pub(crate) struct PullResponse {
 pub(crate) struct LeasedMessage {
     #[serde(flatten)]
     pub message: Message,
-    /// Names this delivery in `/v1/settle`.
+    /// The opaque id of this delivery. Send it to `/v1/settle` to ack, nack or park the message, or
+    /// to extend its lease.
     pub receipt: String,
-    /// Counts deliveries, from 1.
+    /// The number of this delivery attempt, starting at 1.
     pub attempt: u32,
-    /// The duration that was granted.
+    /// The duration of the lease that the broker granted for this message, in milliseconds.
     pub lease_ms: u64,
-    /// The last checkpoint of an earlier delivery, in base64.
+    /// The last checkpoint (saved progress) that a worker stored during an earlier delivery of this
+    /// message, in base64.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub checkpoint: Option<String>,
-    /// The answer with which a parked task was resumed, in base64.
+    /// The data that was given when the task was resumed after being parked (suspended), in base64.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub answer: Option<String>,
 }
@@ -151,15 +163,15 @@ impl LeasedMessage {
 
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct Message {
-    /// `TOPIC@OFFSET`.
+    /// The message id, in the form `TOPIC@OFFSET`.
     id: String,
     #[serde(flatten)]
     payload: Payload,
-    /// The routing key.
+    /// The message's routing key.
     #[serde(skip_serializing_if = "Option::is_none")]
     key: Option<String>,
     attributes: BTreeMap<String, String>,
-    /// Unix milliseconds.
+    /// The time at which the message was published, in Unix milliseconds.
     publish_time: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     schema_id: Option<u64>,

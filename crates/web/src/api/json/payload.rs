@@ -40,10 +40,10 @@ impl JsonSchema for Base64 {
 
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct Payload {
-    /// The payload, if it is UTF-8.
+    /// The payload as text. Present only if the payload is valid UTF-8.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub text: Option<String>,
-    /// The payload, if it is not UTF-8.
+    /// The payload in base64. Present only if the payload is not valid UTF-8.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub base64: Option<Base64>,
 }

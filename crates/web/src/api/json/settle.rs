@@ -8,8 +8,9 @@ use serde::de::{self, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 use std::fmt;
 
-/// At most 10,000 receipts in all. Extensions apply first, so that one request can save a checkpoint
-/// and end the delivery.
+/// A request to ack, nack or park leased messages, or to extend their leases, with at most 10,000
+/// receipts in all. Extensions apply first, so that one request can save a checkpoint and end the
+/// delivery.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct SettleRequest {
@@ -19,7 +20,8 @@ pub(crate) struct SettleRequest {
     pub park: Option<Vec<Park>>,
 }
 
-/// Finishes a message: its receipt, or its receipt and its result.
+/// An acknowledgement, which finishes a leased message: either the delivery's receipt, or an object
+/// with the receipt and the task's result.
 #[derive(JsonSchema)]
 #[serde(untagged)]
 pub(crate) enum Ack {
@@ -70,12 +72,13 @@ pub(crate) struct NewResult {
     pub content_type: Option<String>,
 }
 
-/// Fails an attempt.
+/// A negative acknowledgement, which reports that a delivery attempt has failed.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, expecting = "an object with `receipt`")]
 pub(crate) struct Nack {
     pub receipt: String,
-    /// The minimum delay before the next attempt. The failure policy gives its default and its maximum.
+    /// The minimum delay before the message is redelivered, in milliseconds. The subscription's
+    /// failure policy sets the default and the maximum.
     pub delay_ms: Option<u64>,
     pub reason: Option<String>,
     pub error: Option<NewError>,
@@ -87,36 +90,41 @@ pub(crate) struct NewError {
     pub r#type: Option<String>,
     pub message: Option<String>,
     pub traceback: Option<String>,
-    /// Apply the poison policy without further attempts.
+    /// If true, the message is not retried. The subscription's poison policy applies at once: the
+    /// message is dead-lettered, blocked or dropped.
     pub permanent: Option<bool>,
 }
 
-/// Renews a lease, and can report progress.
+/// A lease extension, which renews the lease on a message and can report the worker's progress.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, expecting = "an object with `receipt`")]
 pub(crate) struct Extend {
     pub receipt: String,
-    /// From now; by default at least the ack timeout. 0 releases the message without counting the attempt.
+    /// The new duration of the lease, in milliseconds from now; by default at least the
+    /// subscription's ack timeout. 0 releases the message without counting the delivery attempt.
     pub lease_ms: Option<u64>,
     pub status: Option<String>,
-    /// At most 64 KiB, which the next delivery carries.
+    /// The worker's saved progress, in base64, of at most 64 KiB when decoded. The next delivery of
+    /// the message includes it.
     pub checkpoint: Option<Base64>,
 }
 
-/// Suspends a task until it is resumed.
+/// A request to park a leased task, which suspends the task until it is resumed.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, expecting = "an object with `receipt`")]
 pub(crate) struct Park {
     pub receipt: String,
     pub reason: Option<String>,
-    /// Resume with `default_answer` after this time; by default never.
+    /// The time, in milliseconds, after which the parked task resumes automatically with
+    /// `default_answer`. By default there is no timeout.
     pub timeout_ms: Option<u64>,
     pub default_answer: Option<Base64>,
 }
 
 #[derive(Default, Serialize, JsonSchema)]
 pub(crate) struct SettleResponse {
-    /// The receipts that changed nothing, because their delivery had ended.
+    /// The receipts for which the request changed nothing, because their delivery had already
+    /// ended.
     pub stale: Vec<String>,
     pub extended: Vec<Extended>,
 }
@@ -124,6 +132,6 @@ pub(crate) struct SettleResponse {
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct Extended {
     pub receipt: String,
-    /// The duration that was granted.
+    /// The duration of the extended lease that the broker granted, in milliseconds from now.
     pub lease_ms: u64,
 }

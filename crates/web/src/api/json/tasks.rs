@@ -11,40 +11,43 @@ use std::collections::{BTreeMap, HashMap};
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct Task {
     id: String,
-    /// Empty if the topic has no subscription.
+    /// The subscription that this task state belongs to. Empty if the topic has no subscription.
     subscription: String,
-    /// Unfinished: `running`, `parked`, `blocked`, `retrying`, `waiting`, `delayed`. Finished:
-    /// `dead_lettered`, `dropped`, `cancelled`, `duplicate`, `done`.
+    /// The task's state. An unfinished task is `running`, `parked`, `blocked`, `retrying`,
+    /// `waiting` or `delayed`. A finished task is `dead_lettered`, `dropped`, `cancelled`,
+    /// `duplicate` or `done`.
     state: String,
     /// What the task is waiting for, or why it ended.
     detail: String,
     worker: String,
-    /// When the task entered its state.
+    /// The time at which the task entered its current state, in Unix milliseconds; 0 if unset.
     since: u64,
-    /// The latest time at which it leaves that state.
+    /// The time at which the task's current state is due to end, such as its lease deadline, in
+    /// Unix milliseconds; 0 if unset.
     until: u64,
     attempts: u32,
-    /// The worker's last status report.
+    /// The status text that a worker last reported for the task.
     status: String,
-    /// The time of that report.
+    /// The time at which a worker last reported the task's status, in Unix milliseconds; 0 if
+    /// unset.
     reported: u64,
     checkpoint_bytes: u32,
     root: String,
     parent: String,
-    /// The fairness key, or else the routing key.
+    /// The task's fairness key, which groups tasks for fair scheduling, or else its routing key.
     key: String,
     priority: String,
     published: u64,
-    /// Whether the task's result or error is no longer kept.
+    /// Whether the task has finished and the broker no longer keeps its result or error.
     is_expired: bool,
-    /// Whether the task's dead letter was replayed.
+    /// Whether the task was dead-lettered and then replayed from the dead-letter queue.
     is_retried: bool,
-    /// The error of the last failed attempt, unless the task is done.
+    /// The error of the task's last failed attempt. Absent if the task's state is `done`.
     #[serde(skip_serializing_if = "Option::is_none")]
     error: Option<TaskError>,
     #[serde(skip_serializing_if = "Option::is_none")]
     result: Option<TaskResult>,
-    /// The last 32 attempts that have ended, oldest first.
+    /// The task's last 32 delivery attempts that have ended, oldest first.
     history: Vec<Attempt>,
 }
 
@@ -88,7 +91,8 @@ struct TaskResult {
 
 #[derive(Serialize, JsonSchema)]
 struct TaskError {
-    /// Empty if no worker reported one, as after a timeout.
+    /// The error type that the worker reported. Empty if no worker reported one, as after a
+    /// timeout.
     r#type: String,
     message: String,
     traceback: String,
@@ -120,13 +124,13 @@ impl From<proto::Attempt> for Attempt {
 
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct TaskList {
-    /// The matching tasks, running ones first.
+    /// The tasks that match the query, running ones first.
     pub tasks: Vec<Task>,
-    /// The number of examined tasks in each state.
+    /// The number of tasks in each state, among those that the broker examined for this listing.
     pub states: BTreeMap<String, u64>,
-    /// The partitions that contain any of these tasks.
+    /// The topic partitions that contain any of the listed tasks.
     pub topics: Vec<String>,
-    /// What could not be examined, and why.
+    /// Descriptions of what the broker could not examine for this task listing, and why.
     pub gaps: Vec<String>,
 }
 
@@ -135,43 +139,46 @@ pub(crate) struct TaskList {
 pub(crate) struct ResultsRequest {
     #[schemars(length(min = 1, max = 1000))]
     pub offsets: Vec<u64>,
-    /// By default the oldest subscription that has the task.
+    /// The subscription in which to look up the tasks; by default the oldest one that has the task.
     pub subscription: Option<String>,
-    /// If above 0, return only finished or blocked tasks, and wait this long, but at most 5 s, for one.
+    /// How long to wait for a requested task to be finished or blocked, in milliseconds, capped at
+    /// 5,000. If above 0, the response has only finished or blocked tasks.
     pub wait_ms: Option<u64>,
 }
 
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct ResultsResponse {
-    /// About 2 MiB of tasks at most. Request the missing offsets again.
+    /// The requested tasks, up to about 2 MiB in all. Request the offsets of any missing tasks
+    /// again.
     pub tasks: Vec<Task>,
-    /// The offsets at which nothing has been published.
+    /// The requested offsets at which no message has been published.
     pub unknown: Vec<u64>,
 }
 
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct CancelRequest {
-    /// The root id of a tree. If it is a task id, that task is cancelled too.
+    /// The root id that the tasks to cancel share. If it is a task id, that task is cancelled too.
     pub root: String,
     pub reason: Option<String>,
 }
 
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct CancelResponse {
-    /// The number of deliveries that were revoked.
+    /// The number of in-flight deliveries that the cancellation revoked from consumers.
     pub interrupted: u32,
 }
 
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct ResumeRequest {
-    /// The id of a parked task of this topic.
+    /// The id of the parked (suspended) task to resume. It must belong to the topic in the URL.
     #[schemars(extend("examples" = ["/default/jobs@0"]))]
     pub task: String,
-    /// By default all subscriptions.
+    /// The subscription in which to resume the task; by default all subscriptions.
     pub subscription: Option<String>,
-    /// At most 64 KiB, which the next delivery carries.
+    /// The data to resume the task with, in base64, of at most 64 KiB when decoded. The next
+    /// delivery of the task includes it.
     pub answer: Option<Base64>,
 }
 
@@ -185,19 +192,20 @@ pub(crate) struct ResumeResponse {
 #[serde(deny_unknown_fields)]
 pub(crate) struct ScheduleRequest {
     pub name: String,
-    /// If absent, the schedule is removed.
+    /// The schedule to store under `name`. If absent, the schedule of that name is removed.
     pub schedule: Option<Schedule>,
 }
 
-/// Has exactly one of `cron` and `every`.
+/// A schedule on which the broker publishes a message to the topic. It must have exactly one of
+/// `cron` and `every`.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, expecting = "an object with `cron` or `every`")]
 pub(crate) struct Schedule {
-    /// Five fields, or six with seconds first.
+    /// A cron expression for when to publish: five fields, or six with seconds first.
     pub cron: Option<String>,
-    /// A duration such as `5m`.
+    /// The interval between scheduled messages, as a duration such as `5m`.
     pub every: Option<String>,
-    /// The time zone of `cron`; UTC by default.
+    /// The time zone of the `cron` expression, such as `Europe/Vienna`; UTC by default.
     pub timezone: Option<String>,
     pub message: Option<String>,
     pub key: Option<String>,
@@ -206,7 +214,7 @@ pub(crate) struct Schedule {
 
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct ScheduleResponse {
-    /// When the schedule next fires, in Unix milliseconds.
+    /// The time at which the schedule next fires, in Unix milliseconds; 0 if it was removed.
     pub next: u64,
 }
 
@@ -218,8 +226,8 @@ pub(crate) struct ScheduleList {
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct ListedSchedule {
     pub name: String,
-    /// Describes when the schedule fires.
+    /// The schedule's cron expression or interval, as human-readable text.
     pub when: String,
-    /// When it next fires, in Unix milliseconds.
+    /// The time at which the schedule next fires, in Unix milliseconds; 0 if it is suspended.
     pub next: u64,
 }
