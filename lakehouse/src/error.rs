@@ -74,7 +74,8 @@ impl From<Error> for iceberg::Error {
     }
 }
 
-/// Returns one line of bounded length, without `secrets` and the credentials of URLs.
+/// Returns the error text `why` as one line of bounded length, with `secrets` and the credentials
+/// of URLs redacted. Secrets shorter than `SECRET_LEN_MIN` bytes are left in.
 pub fn printable(why: &str, secrets: &[String]) -> String {
     let secrets = secrets.iter().filter(|secret| secret.len() >= SECRET_LEN_MIN);
     let why = secrets.fold(why.to_owned(), |why, secret| why.replace(secret, "***"));

@@ -1,8 +1,8 @@
 //! A client that reads and writes the objects of one broker's replicated log, through that log's
 //! Raft group. It works from any broker.
 //!
-//! A request is retried until a leader responds. As with a cloud object store, a retried create can
-//! therefore fail because its own first attempt has stored the object.
+//! A request is retried until a leader responds or `REQUEST_TIMEOUT` has elapsed. As with a cloud
+//! object store, a retried create can fail because its own first attempt has stored the object.
 //!
 //! An RPC has no deadline for as long as its target broker answers status requests. Retrying it
 //! would only add to the queue of a slow link or disk.

@@ -1,4 +1,6 @@
-//! Writes the rows of one commit as Parquet files, one for each partition of the table.
+//! Writes the rows of one Iceberg commit as Parquet files. Each file holds rows of one table
+//! partition. A partition gets no file if it has no rows, and can get several, for example when its
+//! file is closed early to limit memory or the number of open files.
 
 use crate::error::{Error, Result};
 use arrow_array::RecordBatch;
