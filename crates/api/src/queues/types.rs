@@ -166,7 +166,7 @@ pub struct Lease {
     pub topic: TopicName,
     /// Has the message's offset, and the number of this attempt.
     pub receipt: LeaseReceipt,
-    /// The duration that was granted.
+    /// The duration of the lease that the broker granted, in milliseconds.
     pub lease_ms: u64,
     pub message: Message,
 }
