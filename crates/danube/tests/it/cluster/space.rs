@@ -127,18 +127,25 @@ impl Queue {
 }
 
 impl Cluster {
-    /// Waits until broker `at` reports that `disk`, which has been filled, is full. A broker can
-    /// free enough by itself to get back below the watermark, so the disk is then filled again.
+    /// Waits until broker `at` reports that `disk`, which has been filled, is full.
     fn until_full(&self, at: usize, disk: &SmallDisk) {
-        let report = format!("Broker {} has a full disk", self.ids[at]);
+        self.until_all_full(&[(at, disk)]);
+    }
+
+    /// Waits until one status reports each of these brokers' filled disks as full. A broker can
+    /// free enough by itself to get back below the watermark, so its disk is then filled again.
+    fn until_all_full(&self, disks: &[(usize, &SmallDisk)]) {
         let filled_at = Cell::new(Instant::now());
-        self.until(&report, |cluster| {
-            let is_full = cluster.ctl("cluster status").stdout.contains(&report);
-            if !is_full && filled_at.get().elapsed() > REFILL_AFTER {
-                disk.fill_at_once();
+        self.until("the brokers report full disks", |cluster| {
+            let status = cluster.ctl("cluster status").stdout;
+            let is_full =
+                |at: usize| status.contains(&format!("Broker {} has a full disk", self.ids[at]));
+            let not_full: Vec<_> = disks.iter().filter(|(at, _)| !is_full(*at)).collect();
+            if filled_at.get().elapsed() > REFILL_AFTER {
+                not_full.iter().for_each(|(_, disk)| disk.fill_at_once());
                 filled_at.set(Instant::now());
             }
-            is_full
+            not_full.is_empty()
         });
     }
 }
@@ -189,7 +196,7 @@ async fn disks_that_another_program_fills_still_purge_delete_and_fail_over() {
     cluster.until_healthy();
     disks.iter().for_each(SmallDisk::fill_at_once);
     cluster.ok("topics create /default/later --intent task_queue --partitions 4");
-    (0..3).for_each(|at| cluster.until_full(at, &disks[at]));
+    cluster.until_all_full(&Vec::from_iter(disks.iter().enumerate()));
     cluster.refused(&format!("topics publish {} -m refused", kept.topic), "is full");
 
     cluster.nodes[0].kill();
