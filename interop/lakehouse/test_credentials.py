@@ -4,7 +4,7 @@ import json
 
 from harness import LakeCase
 from proxy import Exchange, Proxy
-from servers import KEY, LAKEHOUSE, SECRET
+from servers import ENVIRONMENT, KEY, LAKEHOUSE, SECRET
 
 
 class Authenticated(Exchange):
@@ -48,7 +48,8 @@ class Credentials(LakeCase):
         properties = {name: value for name, value in self.warehouse.properties().items() if "access-key" not in name}
         exporter = self.exporter(catalog={"type": "rest", "properties": properties | self.addresses}, compaction={})
         self.issuer.secret = "expired-at-the-commit"
-        exporter.spawn(LAKEHOUSE, "--config", exporter.config, AWS_ACCESS_KEY_ID=KEY, AWS_SECRET_ACCESS_KEY="overridden")
+        keys = {"AWS_ACCESS_KEY_ID": KEY, "AWS_SECRET_ACCESS_KEY": "overridden"}
+        exporter.spawn([LAKEHOUSE, "--config", exporter.config], ENVIRONMENT | keys)
         exporter.wait_until(lambda: exporter.metric("buffered_bytes"))
         self.issuer.epoch, self.issuer.secret = 1, SECRET
         exporter.stop()
