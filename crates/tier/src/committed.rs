@@ -212,8 +212,16 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn recoveries_are_not_recorded_in_a_store_that_lacks_the_generation() {
+        let empty_mount_point: RemoteStore = Arc::new(InMemory::new());
+        assert!(record_recoveries(&empty_mount_point, 2, 1).await.is_err());
+        assert!(empty_mount_point.head(&"log/0000000002/recoveries".into()).await.is_err());
+    }
+
+    #[tokio::test]
     async fn recoveries_count_only_for_the_generation_that_has_a_checkpoint() {
         let store: RemoteStore = Arc::new(InMemory::new());
+        store.put(&log_object_path(2, 0), "claim".into()).await.unwrap();
         record_recoveries(&store, 2, 1).await.unwrap();
         for (generation, expected) in [(1, 0), (2, 1)] {
             mark(&store, generation).await;

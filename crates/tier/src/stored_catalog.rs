@@ -28,12 +28,15 @@ pub struct StoredCatalog {
 /// `generation`.
 ///
 /// # Errors
-/// Returns the object store's error.
+/// Returns the object store's error, which is `NotFound` if `store` lacks that generation.
 pub async fn record_recoveries(
     store: &RemoteStore,
     generation: u64,
     count: usize,
 ) -> Result<(), Error> {
+    // An empty mount point would accept the record, and a restore would then ignore this log's
+    // catalog as that of an earlier cluster.
+    store.head(&log_object_path(generation, 0)).await?;
     store.put(&recoveries_path(generation), count.to_string().into()).await.map(drop)
 }
 

@@ -5,7 +5,7 @@ use super::storage::StoreError;
 use crate::cluster::Bug;
 use crate::cluster::disk::Ownership;
 use crate::cluster::remote::{
-    Body, Checkpoint, Marker, Object, RemoteLog, Store, StoredCatalog, StoredClaim,
+    Body, Checkpoint, Marker, Object, RemoteLog, StoredCatalog, StoredClaim,
 };
 use danube_catalog::Catalog;
 use danube_core::upload::{ObjectRequest, UploadStop, UploadTracker, WriteId};
@@ -215,11 +215,9 @@ impl Broker {
             .run_claimant(claimant, claim::Effect::Read, None, Some(self.node), &view)
             .await?
             .map_err(refused)?;
-        let record = |store: &mut Store| {
-            store.logs.get_mut(&self.node).map(|log| log.recoveries.insert(generation, recoveries))
-        };
         if recoveries > 0 {
-            self.store.request(record).await?;
+            let record = |log: &mut RemoteLog| log.recoveries.insert(generation, recoveries);
+            self.store.write(self.node, generation, record).await?;
         }
         Ok(())
     }
