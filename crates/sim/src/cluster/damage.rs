@@ -61,7 +61,12 @@ pub(super) fn put_remote_log_back(world: &World, machine: &Machine, until: u64) 
     let kept = log.restore().frames.len();
     world.note("remote log put back", format_args!("{node} to {kept}, recorded {recorded_end}"));
     drop(stores);
-    ledger::roll_back(world, &before.frames[kept..], (kept as u64) < recorded_end);
+    // A successor's view of the catalog may lack what was recorded after its failover began.
+    let is_failing_over = current_catalog(world)
+        .topics()
+        .any(|(_, topic)| topic.owner == node && topic.failover.is_some());
+    let is_noticed = (kept as u64) < recorded_end && !is_failing_over;
+    ledger::roll_back(world, &before.frames[kept..], is_noticed);
     // If the disk went back in time too, nothing shows that the unrecorded frames ever existed.
     let unrecorded = before.frames.get(kept.max(recorded_end as usize)..).unwrap_or_default();
     let disk = machine.disk.borrow();
