@@ -1,6 +1,6 @@
 //! Searches for a path to an address whose current path has missed a probe.
 //!
-//! A few relays are tried at once, which mends a single cut link. If none of them works, the search
+//! A few relays are tried at once, which avoids one cut link. If none of them works, the search
 //! goes breadth first over all members, so it finds a path whenever brokers connect both ends.
 
 use super::dialer::{Dialer, Path};
