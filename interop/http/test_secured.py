@@ -127,6 +127,19 @@ class SecuredCluster(unittest.TestCase):
         self.assertEqual(Counter(self.audit_entries()) - between, between - before)
         self.assertLessEqual({"ok", "permission_denied", "unauthenticated"}, {entry[4] for entry in between - before})
 
+    def test_a_malformed_request_for_a_forbidden_topic_is_denied_and_audited(self) -> None:
+        token = self.gateway.grant("outsider", "Consume", resource="/default/other")
+        client, before = Grpc(self, self.gateway), Counter(self.audit_entries())
+        for route, method, body in [("pull", "Pull", {}), ("attach", "Attach", {"consumer": "c"})]:
+            with self.subTest(route=route), Api(self.gateway, token) as api:
+                denied = api.request("POST", f"/topics{self.topic}:{route}", json=body | {"subscription": ""})
+                self.assertEqual(denied.status_code, 403, denied.text)
+                self.assertEqual(client.call(f"{QUEUES}/{method}", {"topic": self.topic}, token)[0], 403)
+                own = api.request("POST", f"/topics/default/other:{route}", json=body | {"subscription": ""})
+                self.assertEqual(own.status_code, 400, own.text)
+        entries = Counter(self.audit_entries()) - before
+        self.assertEqual(sum(count for entry, count in entries.items() if entry[4] == "permission_denied"), 4)
+
     def test_the_schema_routes_are_authorized_like_their_rpcs(self) -> None:
         file = self.gateway.ca.with_name("count.avsc")
         file.write_text('"long"')

@@ -10,7 +10,9 @@ pub(crate) use grpc::decode_response;
 
 use bytes::Bytes;
 use danube_broker_access::AccessControl;
-use danube_broker_access::guard::{self, AuthRequest, CallContext, Caller, UnresponsiveBrokers};
+use danube_broker_access::guard::{
+    self, AuthRequest, AuthorizableRequest, CallContext, Caller, UnresponsiveBrokers,
+};
 use danube_broker_cluster::gateway::{self, CallError, Gateway, LocalCall, RoutedRequest};
 use danube_broker_telemetry::metrics::Metrics;
 use danube_catalog::access::{self, Access};
@@ -129,16 +131,17 @@ impl Dispatcher {
     }
 
     /// Returns the error for a request that could not be parsed: `fault`, unless the caller may not
-    /// call `method` at all.
+    /// call `method` on the resource of `request`.
     pub(crate) async fn refuse(
         &self,
         method: &'static Method,
         context: &CallContext,
-        fault: Fault,
+        request: &(dyn AuthorizableRequest + Sync),
+        fault: &Fault,
     ) -> Fault {
-        let request = AuthRequest::of(&self.access, context, &fault);
+        let request = AuthRequest::of(&self.access, context, request);
         let admitted = guard::admit(&self.access, &method.access, request).await;
-        let fault = admitted.err().unwrap_or(fault);
+        let fault = admitted.err().unwrap_or_else(|| fault.clone());
         self.count(method.service, method.name, Some(&fault));
         fault
     }

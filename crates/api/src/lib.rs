@@ -14,6 +14,7 @@ pub mod queues;
 pub mod replication_report;
 mod retry_policy;
 pub mod rpc;
+pub mod schedules;
 pub mod schemas;
 mod services;
 mod status;

@@ -172,11 +172,13 @@ impl Broker {
         servers.spawn(async move { topics.load_backlogged().await });
         let webhooks = danube_web::webhooks::run(
             parts.catalog.clone(),
-            parts.topics.clone(),
+            parts.queues.internal(),
             parts.push_policy.clone(),
         );
-        let stopping = parts.stopping.clone();
-        servers.spawn(async move { _ = stopping.run_until_cancelled(webhooks).await });
+        for task in [webhooks, danube_broker_api::schedules::run(parts.queues.clone())] {
+            let stopping = parts.stopping.clone();
+            servers.spawn(async move { _ = stopping.run_until_cancelled(task).await });
+        }
         let (channel, in_process) = in_process::pair();
         let pages = pages(InProcessAccess { addresses, stopping: parts.stopping.clone(), channel });
         Servers { options: &options, parts: &parts, addresses, tasks: &mut servers, stop: &stop }

@@ -147,7 +147,6 @@ impl Parts {
             storage: storage.clone(),
             availability: availability.clone(),
             schemas: schemas.clone(),
-            access: access.clone(),
             metrics: metrics.clone(),
             traces: traces.clone(),
             clock,
@@ -156,7 +155,6 @@ impl Parts {
             publish_memory: publish_memory.clone(),
             lease: lease.clone().map(|lease| lease as _),
             remote: catalog.in_cluster().then(|| peers.clone() as _),
-            stopping: stopping.clone(),
             auto_create_topics: options.auto_create_topics,
             default_intent: options.default_intent,
         });

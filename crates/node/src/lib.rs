@@ -12,6 +12,7 @@ mod options;
 mod rejoin;
 pub mod set_aside;
 pub mod storage;
+mod topic_changes;
 pub mod tuning;
 
 pub use addresses::Addresses;
@@ -19,6 +20,7 @@ pub use availability::{Availability, STALLED};
 pub use catalog::CatalogClient;
 pub use options::StorageOptions;
 pub use rejoin::mark_alive;
+pub use topic_changes::{AffectedTopics, TopicChanges};
 
 use std::time::Duration;
 

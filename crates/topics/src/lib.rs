@@ -20,7 +20,7 @@ mod topics;
 
 pub use topics::{
     DormantRegistration, IfMissing, LeaseIssuer, Suspended, Topics, TopicsConfig, key_filters,
-    owner_down, retry_if_not_found, schedules,
+    owner_down, retry_if_not_found,
 };
 
 /// A hash map with a fast non-cryptographic hasher, for lookups that happen once per message.

@@ -12,7 +12,6 @@ use crate::cluster_hooks::TopicMover;
 use crate::lost_tails;
 use crate::topic::retention;
 use crate::topics::Topics;
-use crate::topics::schedules;
 use danube_broker_node::CALL_TIMEOUT;
 use danube_catalog::{Catalog, Topic};
 use danube_core::ownership::DrainReason;
@@ -154,7 +153,6 @@ impl ReconcilePass<'_> {
             mover.finish_receiving(topic.id);
             topics.start_idle_timer(name, topic);
         }
-        schedules::sync_scheduler(topics, topic);
         if let Some(handle) = topics.if_served(topic.id).await {
             handle.apply_catalog(view, name, topic).await;
         } else if topic.delivery == Delivery::Reliable {

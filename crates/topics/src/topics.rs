@@ -14,7 +14,6 @@ mod history;
 mod idle;
 mod leases;
 mod pull;
-pub mod schedules;
 mod table;
 #[cfg(test)]
 pub(crate) mod tests;
@@ -22,10 +21,9 @@ pub(crate) mod tests;
 use crate::cluster_hooks::{BrokerLease, RemoteTopics};
 use crate::topic::{
     AttachedClients, CompletionTasks, ReadyQueue, TopicDeps, TopicHandle, TopicRouter,
-    VolatileOffsets,
+    VolatileOffsets, last_firings,
 };
 pub use attach::key_filters;
-use danube_broker_access::AccessControl;
 use danube_broker_node::CALL_TIMEOUT;
 use danube_broker_node::storage::RemoteStorage;
 use danube_broker_node::{Availability, CatalogClient};
@@ -38,9 +36,10 @@ use danube_catalog::change::CreateTopic;
 use danube_core::Incarnation;
 use danube_core::idle::IdleTopics;
 use danube_core::ownership::{DrainReason, LifecycleEvent, LifecycleState};
+use danube_core::task::KeyHash;
 use danube_core::{
     ConsumerId, Delivery, Epoch, Fault, FaultKind, Intent, NodeId, Offset, ProducerId, TopicId,
-    TopicName,
+    TopicName, WallMs,
 };
 use danube_store::Store;
 use danube_store::TopicBounds;
@@ -54,14 +53,12 @@ pub use handover::Suspended;
 pub use leases::LeaseIssuer;
 use parking_lot::Mutex;
 pub use pull::IfMissing;
-use schedules::Schedules;
-use std::collections::{HashMap, HashSet, VecDeque};
+use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::sync::{Arc, Weak};
 use table::{Handle, Table, Unavailable};
 use tokio::sync::Semaphore;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
-use tokio_util::sync::CancellationToken;
 
 /// Maximum number of producer and consumer ids remembered for a "close" response to their next
 /// health check.
@@ -85,14 +82,10 @@ pub struct Topics {
     /// Topics that may not be loaded, because the last part of their log is being sent to another
     /// broker.
     suspended: Mutex<HashSet<TopicId>>,
-    schedules: Schedules,
     /// What searches have learned about the history logs, by the id of each history topic.
     history_indexes: Mutex<HashMap<TopicId, history::EpochIndex>>,
-
-    access: Arc<AccessControl>,
     availability: Arc<Availability>,
     remote: Option<Arc<dyn RemoteTopics>>,
-    stopping: CancellationToken,
     auto_create_topics: bool,
     default_intent: Option<Intent>,
 }
@@ -104,8 +97,6 @@ pub struct TopicsConfig {
     pub storage: Arc<RemoteStorage>,
     pub availability: Arc<Availability>,
     pub schemas: Arc<Schemas>,
-    /// Authorizes schedules and applies the quotas of their creators.
-    pub access: Arc<AccessControl>,
     pub metrics: Arc<Metrics>,
     pub traces: Traces,
     pub clock: Clock,
@@ -118,8 +109,6 @@ pub struct TopicsConfig {
     pub lease: Option<Arc<dyn BrokerLease>>,
     /// `None` on a standalone broker.
     pub remote: Option<Arc<dyn RemoteTopics>>,
-    /// Cancelled when the broker begins to stop.
-    pub stopping: CancellationToken,
     /// Whether the first producer of an unknown topic creates it.
     pub auto_create_topics: bool,
     /// The intent of topics that are created without one.
@@ -209,12 +198,9 @@ impl Topics {
             dormant: Arc::default(),
             uninitialized_branches: Mutex::new((TopicId(0), Vec::new())),
             suspended: Mutex::default(),
-            schedules: Schedules::default(),
 
-            access: config.access,
             availability: config.availability,
             remote: config.remote,
-            stopping: config.stopping,
             history_indexes: Mutex::default(),
             auto_create_topics: config.auto_create_topics,
             default_intent: config.default_intent,
@@ -515,16 +501,18 @@ impl Topics {
         self.table.handle_event(id, LifecycleEvent::Assigned(Some(to))).await;
     }
 
-    /// Starts the schedulers and loads the topics that have a backlog or dead letters, so that
-    /// their metrics exist before any client connects.
-    pub fn load_backlogged(self: &Arc<Topics>) -> BoxFuture<'_, ()> {
+    /// Returns the scheduled time at which each schedule of `topic` last fired, without loading it.
+    pub fn last_firings(&self, topic: &catalog::Topic) -> BTreeMap<KeyHash, WallMs> {
+        last_firings(&self.deps.store.topic(topic.id, topic.epoch))
+    }
+
+    /// Loads the topics that have a backlog or dead letters, so that their metrics exist before any
+    /// client connects.
+    pub fn load_backlogged(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             let catalog = self.deps.catalog.view();
             let node = self.deps.catalog.node();
             for (index, (name, topic)) in catalog.topics().enumerate() {
-                if topic.owner == node {
-                    schedules::sync_scheduler(self, topic);
-                }
                 if topic.delivery == Delivery::Reliable
                     && topic.owner == node
                     && (self.is_uninitialized_branch(topic) || self.has_backlog(name, topic))

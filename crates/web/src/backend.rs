@@ -11,7 +11,7 @@ use danube_broker_access::AccessControl;
 use danube_broker_access::connections::ConnectionSlots;
 use danube_broker_access::guard::{CallContext, is_authenticated};
 use danube_broker_admin::Admin;
-use danube_broker_api::queues::{Operation, QueueService};
+use danube_broker_api::queues::{Malformed, Operation, QueueService};
 use danube_broker_api::schemas::{NativeSchemas, Registry};
 use danube_broker_api::tasks::TaskService;
 use danube_broker_node::CatalogClient;
@@ -52,16 +52,21 @@ impl Backend {
     }
 
     /// Returns the request if `parsed` is `Ok`. Otherwise returns the parse error, but only to a
-    /// caller that is authorized for `operation`; other callers get an authorization error.
+    /// caller that is authorized for `operation` on `target`; other callers get an authorization
+    /// error. See [`Malformed::target`].
     pub(crate) async fn well_formed<T>(
         &self,
         operation: Operation,
+        target: &str,
         credentials: &CallContext,
         parsed: Result<T, Fault>,
     ) -> Result<T, Fault> {
         match parsed {
             Ok(request) => Ok(request),
-            Err(fault) => Err(self.queues.refuse(operation, credentials, fault).await),
+            Err(fault) => {
+                let malformed = Malformed { operation, target: target.to_owned(), fault };
+                Err(self.queues.refuse(credentials, malformed).await)
+            }
         }
     }
 

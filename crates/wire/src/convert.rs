@@ -56,6 +56,16 @@ pub fn stream_subscription_type(number: i32) -> Result<SubscriptionType, Fault> 
     }
 }
 
+/// Converts a subscription type to a `danube.stream.v1.SubscriptionType`.
+pub fn to_stream_subscription_type(kind: SubscriptionType) -> stream::SubscriptionType {
+    match kind {
+        SubscriptionType::Shared => stream::SubscriptionType::Shared,
+        SubscriptionType::Exclusive => stream::SubscriptionType::Exclusive,
+        SubscriptionType::Failover => stream::SubscriptionType::Failover,
+        SubscriptionType::KeyShared => stream::SubscriptionType::KeyShared,
+    }
+}
+
 /// Converts a `danube.stream.v1.Position`. Returns `None` if it is unset.
 pub fn stream_position(position: Option<stream::Position>) -> Option<Position> {
     use stream::position::At;

@@ -281,13 +281,6 @@ impl AuthorizableRequest for TopicName {
     }
 }
 
-/// Stands for a request that could not be parsed. Only an authorized caller learns why.
-impl AuthorizableRequest for Fault {
-    fn resource(&self, _: &Catalog) -> Result<AuthResource, Fault> {
-        Err(self.clone())
-    }
-}
-
 impl AuthorizableRequest for danube::StreamMessage {
     fn resource(&self, _: &Catalog) -> Result<AuthResource, Fault> {
         message_topic(self.msg_id.as_ref())
@@ -331,13 +324,8 @@ resources! {
     });
     danube::ListSegmentDescriptorsRequest: |req, _| topic(&req.topic);
 
-    queue::AttachRequest: |req, _| {
-        if req.topic.contains('*') { Ok(AuthResource::Unknown) } else { topic(&req.topic) }
-    };
-    queue::ReceiveRequest: |req, _| topic(&req.topic);
     // The handler checks each further topic of a list.
     queue::FindReadyRequest: |req, _| topic(req.topics.first().map_or("", String::as_str));
-    queue::CountRequest: |req, _| topic(&req.topic);
     queue::ListPartitionsRequest: |_req, _| Ok(AuthResource::Unknown);
     queue::ExportRequest: |req, _| topic(req.partition.as_ref().map_or("", |of| &of.topic));
     task::ListTasksRequest: |_req, _| Ok(AuthResource::Unknown);

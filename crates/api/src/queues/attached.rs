@@ -4,12 +4,13 @@
 //! Invariant: a client sees its consumer's messages in order and without a gap. If a response may
 //! have been lost, the session ends, as it would with a broken stream.
 
+use super::{Attach, MessageId, Receive, Received};
 use crate::stream::{SessionDeps, open_local};
 use danube_broker_access::guard::Caller;
 use danube_broker_node::CALL_TIMEOUT;
 use danube_core::delivery::LeaseReceipt;
-use danube_core::{ConsumerId, Fault, SubscriptionId, SubscriptionName, TopicId, TopicName};
-use danube_wire::proto::queue::{Leased, MessageId, ReceiveRequest};
+use danube_core::{ConsumerId, Fault, SubscriptionId, TopicId, TopicName};
+use danube_wire::convert::{to_stream_position, to_stream_subscription_type};
 use danube_wire::proto::stream::{self as proto, Refusal};
 use danube_wire::status::from_status;
 use danube_wire::stream::{BrokerFrame, ClientFrame, Delivered, Deliveries};
@@ -40,9 +41,9 @@ pub struct AttachedConsumers {
 }
 
 struct Call {
-    request: ReceiveRequest,
+    request: Receive,
     deadline: Instant,
-    reply: oneshot::Sender<Result<Vec<Leased>, Fault>>,
+    reply: oneshot::Sender<Result<Vec<Received>, Fault>>,
 }
 
 fn detached() -> Fault {
@@ -60,8 +61,7 @@ impl AttachedConsumers {
         &self,
         caller: Caller,
         topic: TopicName,
-        subscription: SubscriptionName,
-        open: proto::OpenConsumer,
+        request: Attach,
     ) -> Result<String, Fault> {
         let slot = Arc::clone(&self.slots).try_acquire_owned().map_err(|_| {
             Fault::exhausted(format!(
@@ -70,6 +70,13 @@ impl AttachedConsumers {
         })?;
         let (frames, replies) = open_local(&self.deps, caller);
         let mut session = Session { frames, replies };
+        let open = proto::OpenConsumer {
+            subscription: request.subscription.to_string(),
+            consumer_name: request.consumer.to_string(),
+            r#type: to_stream_subscription_type(request.kind).into(),
+            start: request.start.map(to_stream_position),
+            ..Default::default()
+        };
         let id = session.join(&topic, open).await?;
         let view = self.deps.catalog.view();
         let entry = view.topic(&topic).ok_or_else(detached)?;
@@ -78,7 +85,7 @@ impl AttachedConsumers {
             id,
             topic: topic.clone(),
             topic_id: entry.id,
-            subscription: entry.subscriptions.get(&subscription).map(|record| record.id),
+            subscription: entry.subscriptions.get(&request.subscription).map(|record| record.id),
             ready: VecDeque::new(),
             granted: 0,
             returned: 0,
@@ -100,11 +107,11 @@ impl AttachedConsumers {
 
     pub(super) async fn receive(
         &self,
-        topic: TopicName,
-        request: ReceiveRequest,
+        request: Receive,
         deadline: Instant,
-    ) -> Result<Vec<Leased>, Fault> {
-        let mailbox = self.mailboxes.lock().get(&(topic, request.handle.clone())).cloned();
+    ) -> Result<Vec<Received>, Fault> {
+        let key = (request.topic.clone(), request.handle.clone());
+        let mailbox = self.mailboxes.lock().get(&key).cloned();
         let mailbox = mailbox.ok_or_else(|| {
             Fault::not_found("this topic has no consumer with this handle; attach it again")
         })?;
@@ -175,7 +182,7 @@ struct Consumer {
     /// `None` for a reply subscription, which the catalog does not have.
     subscription: Option<SubscriptionId>,
     /// The rest of at most one frame.
-    ready: VecDeque<Leased>,
+    ready: VecDeque<Received>,
     /// The total credit given to the session.
     granted: u64,
     /// The total number of messages in responses.
@@ -213,7 +220,7 @@ impl Consumer {
     }
 
     /// Waits for at least one message. Cancelling it loses none.
-    async fn take(&mut self, request: &ReceiveRequest) -> Result<Vec<Leased>, Fault> {
+    async fn take(&mut self, request: &Receive) -> Result<Vec<Received>, Fault> {
         if request.max == 0 {
             return std::future::pending().await;
         }
@@ -244,16 +251,14 @@ impl Consumer {
         let consumer = self.id;
         for Delivered { offset, attempt, record } in messages {
             let receipt = self.subscription.filter(|_| lease_ms > 0).map(|subscription| {
-                LeaseReceipt { topic, subscription, consumer, offset, attempt, epoch }.to_string()
+                LeaseReceipt { topic, subscription, consumer, offset, attempt, epoch }
             });
-            let id =
-                MessageId { topic: self.topic.to_string(), topic_id: topic.0, offset: offset.0 };
-            self.ready.push_back(Leased {
-                id: Some(id),
-                receipt: receipt.unwrap_or_default(),
+            self.ready.push_back(Received {
+                id: MessageId { topic: self.topic.clone(), topic_id: topic, offset },
+                receipt,
                 attempt,
                 lease_ms,
-                message: Some(record.to_native()),
+                message: record.to_native(),
             });
         }
     }

@@ -1,6 +1,6 @@
 //! Serves the [`QueueService`] as the gRPC service `danube.queue.v1.Queues`.
 
-use super::{Operation, QueueService, export, wire};
+use super::{Malformed, Operation, QueueService, export, wire};
 use crate::{adapter, grpc_method, unary, unary_with_caller};
 use danube_wire::proto::queue as proto;
 use danube_wire::proto::queue::queues_server::Queues;
@@ -9,18 +9,24 @@ use danube_wire::status::to_status;
 /// The service type that the RPC macros implement methods for.
 type This = QueueService;
 
-/// Defines a method that parses its request, calls the service and encodes the reply.
+/// Defines a method that parses its request, calls the service and encodes the reply. The last
+/// argument gives the [`Malformed::target`] of a request.
 macro_rules! converted {
     (
         $method:ident, $request:ty => $reply:ty,
-        $operation:expr, $parse:path, $encode:path
+        $operation:expr, $parse:path, $encode:path, |$unparsed:ident| $target:expr
     ) => {
         grpc_method!($method, $request => $reply, |this, context, request| {
+            let $unparsed = &request;
+            let target = $target;
             match $parse(request) {
                 Ok(request) => {
                     Ok(tonic::Response::new($encode(this.$method(&context, request).await?)))
                 }
-                Err(fault) => Err(to_status(&this.refuse($operation, &context, fault).await)),
+                Err(fault) => {
+                    let malformed = Malformed { operation: $operation, target, fault };
+                    Err(to_status(&this.refuse(&context, malformed).await))
+                }
             }
         });
     };
@@ -29,23 +35,39 @@ macro_rules! converted {
 impl Queues for QueueService {
     converted!(
         publish, proto::PublishRequest => proto::PublishResponse,
-        Operation::Publish, wire::parse_publish, wire::encode_published
+        Operation::Publish, wire::parse_publish, wire::encode_published,
+        |request| request.topic.clone()
     );
     converted!(
         pull, proto::PullRequest => proto::PullResponse,
-        Operation::Pull, wire::parse_pull, wire::encode_pulled
+        Operation::Pull, wire::parse_pull, wire::encode_pulled,
+        |request| request.topic.clone()
     );
     converted!(
         settle, proto::SettleRequest => proto::SettleResponse,
-        Operation::Settle, wire::parse_settle, wire::encode_settled
+        Operation::Settle, wire::parse_settle, wire::encode_settled,
+        |request| request.settlements.first().map(|first| first.receipt.clone()).unwrap_or_default()
     );
     converted!(
         read, proto::ReadRequest => proto::ReadResponse,
-        Operation::Read, wire::parse_read, wire::encode_page
+        Operation::Read, wire::parse_read, wire::encode_page,
+        |request| request.topic.clone()
     );
-    adapter!(attach, proto::AttachRequest => proto::AttachResponse);
-    adapter!(receive, proto::ReceiveRequest => proto::ReceiveResponse);
-    adapter!(count, proto::CountRequest => proto::CountResponse);
+    converted!(
+        attach, proto::AttachRequest => proto::AttachResponse,
+        Operation::Attach, wire::parse_attach, wire::encode_attached,
+        |request| request.topic.clone()
+    );
+    converted!(
+        receive, proto::ReceiveRequest => proto::ReceiveResponse,
+        Operation::Receive, wire::parse_receive, wire::encode_received,
+        |request| request.topic.clone()
+    );
+    converted!(
+        count, proto::CountRequest => proto::CountResponse,
+        Operation::Count, wire::parse_count, wire::encode_counts,
+        |request| request.topic.clone()
+    );
     adapter!(find_ready, proto::FindReadyRequest => proto::FindReadyResponse);
     unary_with_caller!(
         "Queues", list_partitions, export::list,

@@ -1,5 +1,5 @@
-//! The service for publishing, leasing, settling and reading without a stream. gRPC, HTTP, SQS and
-//! MQTT all call it, and the `grpc` module serves it as `danube.queue.v1`.
+//! The service for publishing, leasing, settling and reading without a stream. gRPC, HTTP, SQS,
+//! MQTT, webhooks and schedules all call it, and the `grpc` module serves it as `danube.queue.v1`.
 //!
 //! The broker that receives a call for several partitions splits it into one call for each. Those
 //! are routed and authorized like any other.
@@ -11,6 +11,8 @@ mod deps;
 mod export;
 mod find_ready;
 mod grpc;
+mod internal;
+mod malformed;
 mod publish;
 mod publish_many;
 mod pull;
@@ -26,16 +28,19 @@ mod wire;
 
 pub use attached::AttachedConsumers;
 pub use deps::{PullPositions, QueueDeps, RoundRobin, WaitingCalls};
+pub use internal::InternalCalls;
+pub use malformed::Malformed;
 pub use types::{
-    Ack, Action, Extend, Lease, Message, MessageId, MissingTopic, Nack, Page, Park,
-    ProducerSequence, Publish, Published, Pull, PullCreates, PullSource, Pulled, Read, Settle,
-    Settled, Settlement, Stored,
+    Ack, Action, Attach, Attached, Count, Extend, Lease, Message, MessageId, MissingTopic, Nack,
+    Page, Park, ProducerSequence, Publish, Published, Pull, PullCreates, PullSource, Pulled, Read,
+    Receive, Received, Settle, Settled, Settlement, Stored,
 };
 
 use crate::dispatch::{CallFuture, Dispatcher, Method};
 use crate::typed;
 use danube_broker_access::guard::CallContext;
 use danube_core::Fault;
+use danube_core::delivery::BacklogCounts;
 use danube_wire::proto::queue as proto;
 use futures::future::BoxFuture;
 use std::sync::Arc;
@@ -54,6 +59,9 @@ pub enum Operation {
     Pull,
     Settle,
     Read,
+    Attach,
+    Receive,
+    Count,
 }
 
 impl Operation {
@@ -63,6 +71,9 @@ impl Operation {
             Operation::Pull => &const { Method::of("Queues", "pull") },
             Operation::Settle => &const { Method::of("Queues", "settle") },
             Operation::Read => &const { Method::of("Queues", "read") },
+            Operation::Attach => &const { Method::of("Queues", "attach") },
+            Operation::Receive => &const { Method::of("Queues", "receive") },
+            Operation::Count => &const { Method::of("Queues", "count") },
         }
     }
 }
@@ -97,29 +108,52 @@ impl QueueService {
         Box::pin(read::call(self, context, request))
     }
 
-    /// Returns the error for a request that could not be parsed: `fault`, unless the caller may not
-    /// make such calls at all. The call is counted and audited like any other.
-    pub fn refuse<'a>(
+    /// Attaches a consumer of any subscription type, which then calls [`receive`](Self::receive).
+    pub fn attach<'a>(
         &'a self,
-        operation: Operation,
         context: &'a CallContext,
-        fault: Fault,
-    ) -> BoxFuture<'a, Fault> {
-        Box::pin(self.dispatcher.refuse(operation.method(), context, fault))
+        request: Attach,
+    ) -> CallFuture<'a, Attached> {
+        let method = Operation::Attach.method();
+        let handler = |caller, request| attach::at_owner(&self.deps, caller, request);
+        Box::pin(self.dispatcher.routed(method, context, request, wire::decode_attached, handler))
     }
 
-    typed!(
-        "Queues", attach, proto::AttachRequest => proto::AttachResponse,
-        |deps, caller, request| attach::call(deps, caller, request)
-    );
-    typed!(
-        "Queues", receive, proto::ReceiveRequest => proto::ReceiveResponse,
-        |deps, _, request| receive::call(deps, request)
-    );
-    typed!(
-        "Queues", count, proto::CountRequest => proto::CountResponse,
-        |deps, _, request| count::call(deps, request)
-    );
+    /// Returns the next messages of an attached consumer, and can wait for the first.
+    pub fn receive<'a>(
+        &'a self,
+        context: &'a CallContext,
+        request: Receive,
+    ) -> CallFuture<'a, Vec<Received>> {
+        let method = Operation::Receive.method();
+        let handler = |_, request| receive::at_owner(&self.deps, request);
+        Box::pin(self.dispatcher.routed(method, context, request, wire::decode_received, handler))
+    }
+
+    /// Counts the unfinished messages of a subscription on one partition.
+    pub fn count<'a>(
+        &'a self,
+        context: &'a CallContext,
+        request: Count,
+    ) -> CallFuture<'a, BacklogCounts> {
+        let method = Operation::Count.method();
+        let handler = |_, request| count::at_owner(&self.deps, request);
+        Box::pin(self.dispatcher.routed(method, context, request, wire::decode_counts, handler))
+    }
+
+    /// Returns the error for a request that could not be parsed: its fault, unless the caller may
+    /// not make the call. The call is counted and audited like any other.
+    pub fn refuse<'a>(
+        &'a self,
+        context: &'a CallContext,
+        request: Malformed,
+    ) -> BoxFuture<'a, Fault> {
+        Box::pin(async move {
+            let method = request.operation.method();
+            self.dispatcher.refuse(method, context, &request, &request.fault).await
+        })
+    }
+
     typed!(
         "Queues", find_ready, proto::FindReadyRequest => proto::FindReadyResponse,
         |deps, caller, request| find_ready::call(deps, caller, request)

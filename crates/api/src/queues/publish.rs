@@ -14,17 +14,22 @@ use danube_broker_access::guard::{CallContext, Caller};
 use danube_broker_registry::{self as schema, RequestedSchemaVersion};
 use danube_broker_telemetry::Clock;
 use danube_broker_telemetry::traces::SampledTraceContext;
-use danube_broker_topics::topic::{ANONYMOUS_NAME, Candidate, TopicHandle, parse_task};
+use danube_broker_topics::topic::{
+    ANONYMOUS_NAME, Candidate, ScheduleMark, TopicHandle, parse_task,
+};
 use danube_core::{Delivery, Fault, Offset, ProducerId, TopicName, WalSyncMode};
 use danube_wire::limit::{MESSAGE_LEN_MAX, check_message_len};
 use danube_wire::proto::danube::StreamMessage;
 use danube_wire::record;
 use danube_wire::trace_context::{TRACEPARENT, TRACESTATE};
+use std::collections::BTreeMap;
 
 /// Maximum number of messages of one publish.
 pub(super) const PUBLISHED_MAX: usize = 1_000;
 /// The longest trace header that is copied to messages. W3C Trace Context asks for this much.
 const TRACE_HEADER_LEN_MAX: usize = 512;
+/// The producer name under which the broker publishes scheduled messages.
+const SCHEDULES_PRODUCER: &str = "danube-schedules";
 
 pub(super) fn call<'a>(
     this: &'a QueueService,
@@ -115,7 +120,8 @@ async fn store(
 ) -> Result<Published, Fault> {
     let identity = topic.identity();
     let arrived = deps.clock.elapsed();
-    let (records, indexes) = encode(topic, messages);
+    let producer = ProducerId::derive(identity.id, "");
+    let (records, indexes) = encode(topic, messages, |message| record::encode(producer, message));
     let offsets: Vec<Result<Offset, Fault>> = match sequence {
         _ if records.is_empty() => Vec::new(),
         Some(sequence) if identity.delivery == Delivery::Reliable => {
@@ -155,19 +161,52 @@ async fn store(
     }
 }
 
+/// A scheduled message that its topic has refused.
+pub(crate) struct Refused {
+    pub attributes: BTreeMap<String, String>,
+    pub fault: Fault,
+}
+
+/// See [`InternalCalls::publish_scheduled`](super::InternalCalls::publish_scheduled).
+pub(super) async fn store_scheduled(
+    topic: &TopicHandle,
+    messages: Vec<Message>,
+    marks: &[ScheduleMark],
+) -> Result<Vec<Refused>, Fault> {
+    let now = Clock::wall().0;
+    let with_producer = |message| StreamMessage {
+        producer_name: SCHEDULES_PRODUCER.to_owned(),
+        ..to_stored(message, now)
+    };
+    let messages: Vec<_> = messages.into_iter().map(with_producer).collect();
+    let producer = ProducerId::derive(topic.identity().id, SCHEDULES_PRODUCER);
+    // The attributes that name the schedule are reserved, so a client's would be stripped.
+    let (records, indexes) =
+        encode(topic, &messages, |message| record::encode_trusted(producer, message));
+    topic.append_scheduled(records, marks).await?;
+    let mut refused = Vec::new();
+    for (message, index) in messages.into_iter().zip(indexes) {
+        if let Err(fault) = index {
+            topic.metrics().refused(fault.kind, 1);
+            refused.push(Refused { attributes: message.attributes, fault });
+        }
+    }
+    Ok(refused)
+}
+
 /// Returns the records of the messages that the topic admits, and for each message its index in
 /// those records or the reason of its refusal.
 fn encode(
     topic: &TopicHandle,
     messages: &[StreamMessage],
+    to_record: impl Fn(&StreamMessage) -> Bytes,
 ) -> (Vec<Bytes>, Vec<Result<usize, Fault>>) {
-    let producer = ProducerId::derive(topic.identity().id, "");
     let rules = topic.message_rules();
     let mut records = Vec::with_capacity(messages.len());
     let mut indexes = Vec::with_capacity(messages.len());
     for message in messages {
         indexes.push(rules.admit(Candidate::Decoded(message)).map(|()| {
-            records.push(record::encode(producer, message));
+            records.push(to_record(message));
             records.len() - 1
         }));
     }

@@ -64,7 +64,11 @@ pub(super) fn call<'a>(
     Box::pin(this.dispatcher.routed(method, context, request, wire::decode_pulled, handler))
 }
 
-async fn at_owner(deps: &QueueDeps, caller: Caller, request: Pull) -> Result<Pulled, Fault> {
+pub(super) async fn at_owner(
+    deps: &QueueDeps,
+    caller: Caller,
+    request: Pull,
+) -> Result<Pulled, Fault> {
     let PullLimits { demand, deadline } = PullLimits::of(deps, &request)?;
     let Pull { source, subscription, retry, worker, creates, .. } = request;
     let PullSource::Topic(name) = source else {

@@ -1,16 +1,12 @@
-//! `Queues/Receive`: the next messages of an attached consumer, at the owner of its topic.
+//! Returns the next messages of an attached consumer, at the owner of its topic.
 
 use super::deps::{QueueDeps, deadline};
 use super::pull::check_max;
-use danube_core::{Fault, TopicName};
-use danube_wire::proto::queue::{ReceiveRequest, ReceiveResponse};
+use super::{Receive, Received};
+use danube_core::Fault;
 
-pub(super) async fn call(
-    deps: &QueueDeps,
-    request: ReceiveRequest,
-) -> Result<ReceiveResponse, Fault> {
-    let topic = TopicName::parse(&request.topic)?;
+pub(super) async fn at_owner(deps: &QueueDeps, request: Receive) -> Result<Vec<Received>, Fault> {
     let deadline = deadline(request.wait_ms)?;
     check_max(request.max)?;
-    Ok(ReceiveResponse { messages: deps.attached.receive(topic, request, deadline).await? })
+    deps.attached.receive(request, deadline).await
 }

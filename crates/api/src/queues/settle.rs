@@ -143,7 +143,7 @@ fn check(action: &Action) -> Result<(), Fault> {
     }
 }
 
-async fn at_owner(
+pub(super) async fn at_owner(
     deps: &QueueDeps,
     caller: Caller,
     Settle(settlements): Settle,

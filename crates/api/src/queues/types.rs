@@ -6,7 +6,8 @@ use danube_catalog::change::RetryPolicy;
 use danube_core::delivery::LeaseReceipt;
 use danube_core::name::ConsumerName;
 use danube_core::{
-    Delivery, Fault, Offset, Position, SubscriptionName, TopicId, TopicName, TopicPattern,
+    Delivery, Fault, Offset, Position, SubscriptionName, SubscriptionType, TopicId, TopicName,
+    TopicPattern,
 };
 pub use danube_wire::proto::queue::settlement::Action;
 pub use danube_wire::proto::queue::{Ack, Extend, Nack, Park, Settled};
@@ -113,7 +114,7 @@ impl Pull {
     }
 }
 
-/// The topics from which a pull takes messages.
+/// The topics from which a pull or an attached consumer takes messages.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum PullSource {
     /// A topic or a partition.
@@ -210,19 +211,81 @@ pub struct Stored {
     pub message: Message,
 }
 
+/// Attaches a named consumer to a subscription, which is created if it is missing.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Attach {
+    pub source: PullSource,
+    pub subscription: SubscriptionName,
+    pub consumer: ConsumerName,
+    pub kind: SubscriptionType,
+    /// Where a new subscription starts. `None` takes the topic's default.
+    pub start: Option<Position>,
+    /// Creates a missing topic with this delivery mode, if the caller may publish to it.
+    pub create_as: Option<Delivery>,
+}
+
+/// The reply to an [`Attach`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Attached {
+    /// Identifies the new consumer in each [`Receive`].
+    Handle(String),
+    /// The source is a pattern or has partitions. The client must attach to each of these.
+    Topics(Vec<TopicName>),
+}
+
+/// Takes the next messages of an attached consumer.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Receive {
+    pub topic: TopicName,
+    pub handle: String,
+    /// The number of messages that the client has received so far, which reveals a lost response.
+    pub received: u64,
+    /// The most messages to return. With 0, the call only keeps the consumer attached.
+    pub max: u32,
+    /// How long to wait for the first message.
+    pub wait_ms: u64,
+    /// Takes nothing, and detaches the consumer.
+    pub close: bool,
+}
+
+/// A message for an attached consumer.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Received {
+    pub id: MessageId,
+    /// `None` if the message needs no ack.
+    pub receipt: Option<LeaseReceipt>,
+    pub attempt: u32,
+    /// The duration of the lease in milliseconds, or 0 without one.
+    pub lease_ms: u64,
+    pub message: Message,
+}
+
+/// Counts the unfinished messages of a subscription on one partition.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Count {
+    pub topic: TopicName,
+    pub subscription: SubscriptionName,
+}
+
 impl AuthorizableRequest for Publish {
     fn resource(&self, view: &Catalog) -> Result<AuthResource, Fault> {
         self.topic.resource(view)
     }
 }
 
-impl AuthorizableRequest for Pull {
+impl AuthorizableRequest for PullSource {
     /// The handler checks each topic of a pattern.
     fn resource(&self, view: &Catalog) -> Result<AuthResource, Fault> {
-        match &self.source {
+        match self {
             PullSource::Topic(name) => name.resource(view),
             PullSource::Pattern(_) => Ok(AuthResource::Unknown),
         }
+    }
+}
+
+impl AuthorizableRequest for Pull {
+    fn resource(&self, view: &Catalog) -> Result<AuthResource, Fault> {
+        self.source.resource(view)
     }
 }
 
@@ -235,6 +298,24 @@ impl AuthorizableRequest for Settle {
 }
 
 impl AuthorizableRequest for Read {
+    fn resource(&self, view: &Catalog) -> Result<AuthResource, Fault> {
+        self.topic.resource(view)
+    }
+}
+
+impl AuthorizableRequest for Attach {
+    fn resource(&self, view: &Catalog) -> Result<AuthResource, Fault> {
+        self.source.resource(view)
+    }
+}
+
+impl AuthorizableRequest for Receive {
+    fn resource(&self, view: &Catalog) -> Result<AuthResource, Fault> {
+        self.topic.resource(view)
+    }
+}
+
+impl AuthorizableRequest for Count {
     fn resource(&self, view: &Catalog) -> Result<AuthResource, Fault> {
         self.topic.resource(view)
     }

@@ -1,18 +1,21 @@
 //! Converts the service's requests and replies to and from the messages of `danube.queue.v1`, for
 //! gRPC clients and for calls that are forwarded to another broker.
 
-use super::attach::delivery_of;
 use super::types::{
-    Lease, MessageId, MissingTopic, Page, ProducerSequence, Publish, Published, Pull, PullCreates,
-    PullSource, Pulled, Read, Settle, Settled, Settlement, Stored,
+    Attach, Attached, Count, Lease, MessageId, MissingTopic, Page, ProducerSequence, Publish,
+    Published, Pull, PullCreates, PullSource, Pulled, Read, Receive, Received, Settle, Settled,
+    Settlement, Stored,
 };
 use crate::dispatch::decode_message;
 use crate::retry_policy;
 use bytes::Bytes;
 use danube_broker_cluster::gateway::RoutedRequest;
+use danube_core::delivery::BacklogCounts;
 use danube_core::name::ConsumerName;
 use danube_core::{Delivery, Fault, Offset, Position, SubscriptionName, TopicId, TopicName};
-use danube_wire::convert::{stream_position, to_stream_position};
+use danube_wire::convert::{
+    stream_position, stream_subscription_type, to_stream_position, to_stream_subscription_type,
+};
 use danube_wire::proto::{queue as proto, stream};
 use danube_wire::status::{code_of, kind_of};
 use danube_wire::unary::Outgoing;
@@ -23,8 +26,33 @@ fn unless_default<T: Default + PartialEq>(value: T) -> Option<T> {
     (value != T::default()).then_some(value)
 }
 
+fn parse_delivery(delivery: stream::Delivery) -> Option<Delivery> {
+    match delivery {
+        stream::Delivery::Unspecified => None,
+        stream::Delivery::Reliable => Some(Delivery::Reliable),
+        stream::Delivery::NonReliable => Some(Delivery::NonReliable),
+    }
+}
+
+fn encode_delivery(delivery: Option<Delivery>) -> stream::Delivery {
+    match delivery {
+        None => stream::Delivery::Unspecified,
+        Some(Delivery::Reliable) => stream::Delivery::Reliable,
+        Some(Delivery::NonReliable) => stream::Delivery::NonReliable,
+    }
+}
+
+fn parse_id(id: proto::MessageId) -> Result<MessageId, Fault> {
+    let topic = TopicName::parse(&id.topic)?;
+    Ok(MessageId { topic, topic_id: TopicId(id.topic_id), offset: Offset(id.offset) })
+}
+
+fn encode_id(MessageId { topic, topic_id, offset }: MessageId) -> proto::MessageId {
+    proto::MessageId { topic: topic.as_str().to_owned(), topic_id: topic_id.0, offset: offset.0 }
+}
+
 pub(super) fn parse_publish(request: proto::PublishRequest) -> Result<Publish, Fault> {
-    let if_missing = match delivery_of(request.create_as()) {
+    let if_missing = match parse_delivery(request.create_as()) {
         _ if request.must_exist => MissingTopic::Fail,
         Some(delivery) => MissingTopic::CreateAs(delivery),
         None => MissingTopic::CreateQueue,
@@ -43,9 +71,8 @@ pub(super) fn parse_publish(request: proto::PublishRequest) -> Result<Publish, F
 impl RoutedRequest for Publish {
     fn to_wire(&self) -> Box<dyn Outgoing> {
         let create_as = match self.if_missing {
-            MissingTopic::Fail | MissingTopic::CreateQueue => stream::Delivery::Unspecified,
-            MissingTopic::CreateAs(Delivery::Reliable) => stream::Delivery::Reliable,
-            MissingTopic::CreateAs(Delivery::NonReliable) => stream::Delivery::NonReliable,
+            MissingTopic::Fail | MissingTopic::CreateQueue => None,
+            MissingTopic::CreateAs(delivery) => Some(delivery),
         };
         let sequence = self.sequence.as_ref();
         Box::new(proto::PublishRequest {
@@ -56,7 +83,7 @@ impl RoutedRequest for Publish {
             must_store: self.must_store,
             producer: sequence.map(|sequence| sequence.producer.clone()).unwrap_or_default(),
             sequence: sequence.map_or(0, |sequence| sequence.first),
-            create_as: create_as.into(),
+            create_as: encode_delivery(create_as).into(),
             must_sync: self.must_sync,
         })
     }
@@ -68,11 +95,7 @@ impl RoutedRequest for Publish {
 
 pub(super) fn encode_published(results: Published) -> proto::PublishResponse {
     let encode = |result| match result {
-        Ok(MessageId { topic, topic_id, offset }) => {
-            let topic = topic.as_str().to_owned();
-            let id = proto::MessageId { topic, topic_id: topic_id.0, offset: offset.0 };
-            proto::Published { id: Some(id), ..proto::Published::default() }
-        }
+        Ok(id) => proto::Published { id: Some(encode_id(id)), ..proto::Published::default() },
         Err(Fault { kind, message }) => {
             proto::Published { id: None, code: code_of(kind) as i32, error: message }
         }
@@ -83,9 +106,7 @@ pub(super) fn encode_published(results: Published) -> proto::PublishResponse {
 pub(super) fn decode_published(response: Response<Bytes>) -> Result<Published, Fault> {
     let response: proto::PublishResponse = decode_message(response)?;
     let decode = |proto::Published { id, code, error }| {
-        let id = id.ok_or_else(|| Fault::new(kind_of(code.into()), error))?;
-        let topic = TopicName::parse(&id.topic)?;
-        Ok(MessageId { topic, topic_id: TopicId(id.topic_id), offset: Offset(id.offset) })
+        parse_id(id.ok_or_else(|| Fault::new(kind_of(code.into()), error))?)
     };
     Ok(response.results.into_iter().map(decode).collect())
 }
@@ -233,12 +254,119 @@ pub(super) fn decode_page(response: Response<Bytes>) -> Result<Page, Fault> {
     })
 }
 
+pub(super) fn parse_attach(request: proto::AttachRequest) -> Result<Attach, Fault> {
+    Ok(Attach {
+        subscription: SubscriptionName::parse(&request.subscription)?,
+        consumer: ConsumerName::parse(&request.consumer_name)?,
+        kind: stream_subscription_type(request.r#type)?,
+        source: PullSource::parse(&request.topic)?,
+        create_as: parse_delivery(request.create_as()),
+        start: stream_position(request.start),
+    })
+}
+
+impl RoutedRequest for Attach {
+    fn to_wire(&self) -> Box<dyn Outgoing> {
+        Box::new(proto::AttachRequest {
+            topic: self.source.to_string(),
+            subscription: self.subscription.to_string(),
+            consumer_name: self.consumer.to_string(),
+            r#type: to_stream_subscription_type(self.kind).into(),
+            start: self.start.map(to_stream_position),
+            create_as: encode_delivery(self.create_as).into(),
+        })
+    }
+}
+
+pub(super) fn encode_attached(attached: Attached) -> proto::AttachResponse {
+    match attached {
+        Attached::Handle(handle) => proto::AttachResponse { handle, topics: Vec::new() },
+        Attached::Topics(topics) => {
+            let topics = topics.iter().map(ToString::to_string).collect();
+            proto::AttachResponse { handle: String::new(), topics }
+        }
+    }
+}
+
+pub(super) fn decode_attached(response: Response<Bytes>) -> Result<Attached, Fault> {
+    let response: proto::AttachResponse = decode_message(response)?;
+    if !response.handle.is_empty() {
+        return Ok(Attached::Handle(response.handle));
+    }
+    let topics = response.topics.iter().map(|name| TopicName::parse(name));
+    topics.collect::<Result<_, Fault>>().map(Attached::Topics)
+}
+
+pub(super) fn parse_receive(request: proto::ReceiveRequest) -> Result<Receive, Fault> {
+    let proto::ReceiveRequest { topic, handle, received, max, wait_ms, close } = request;
+    Ok(Receive { topic: TopicName::parse(&topic)?, handle, received, max, wait_ms, close })
+}
+
+impl RoutedRequest for Receive {
+    fn to_wire(&self) -> Box<dyn Outgoing> {
+        let Receive { topic, handle, received, max, wait_ms, close } = self.clone();
+        let topic = topic.to_string();
+        Box::new(proto::ReceiveRequest { topic, handle, received, max, wait_ms, close })
+    }
+}
+
+pub(super) fn encode_received(messages: Vec<Received>) -> proto::ReceiveResponse {
+    let encode = |Received { id, receipt, attempt, lease_ms, message }| proto::Leased {
+        id: Some(encode_id(id)),
+        receipt: receipt.map(|receipt| receipt.to_string()).unwrap_or_default(),
+        attempt,
+        lease_ms,
+        message: Some(message),
+    };
+    proto::ReceiveResponse { messages: messages.into_iter().map(encode).collect() }
+}
+
+pub(super) fn decode_received(response: Response<Bytes>) -> Result<Vec<Received>, Fault> {
+    let response: proto::ReceiveResponse = decode_message(response)?;
+    let decode = |leased: proto::Leased| {
+        Ok(Received {
+            id: parse_id(leased.id.unwrap_or_default())?,
+            receipt: unless_default(leased.receipt).map(|receipt| receipt.parse()).transpose()?,
+            attempt: leased.attempt,
+            lease_ms: leased.lease_ms,
+            message: leased.message.unwrap_or_default(),
+        })
+    };
+    response.messages.into_iter().map(decode).collect()
+}
+
+pub(super) fn parse_count(request: proto::CountRequest) -> Result<Count, Fault> {
+    Ok(Count {
+        topic: TopicName::parse(&request.topic)?,
+        subscription: SubscriptionName::parse(&request.subscription)?,
+    })
+}
+
+impl RoutedRequest for Count {
+    fn to_wire(&self) -> Box<dyn Outgoing> {
+        Box::new(proto::CountRequest {
+            topic: self.topic.to_string(),
+            subscription: self.subscription.to_string(),
+        })
+    }
+}
+
+pub(super) fn encode_counts(counts: BacklogCounts) -> proto::CountResponse {
+    let BacklogCounts { waiting, running, delayed } = counts;
+    proto::CountResponse { waiting, running, delayed }
+}
+
+pub(super) fn decode_counts(response: Response<Bytes>) -> Result<BacklogCounts, Fault> {
+    let proto::CountResponse { waiting, running, delayed } = decode_message(response)?;
+    Ok(BacklogCounts { waiting, running, delayed })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::queues::{Ack, Action, Message};
     use danube_catalog::change::RetryPolicy;
-    use danube_core::WallMs;
+    use danube_core::{SubscriptionType, WallMs};
     use danube_wire::unary::decode;
 
     const RECEIPT: &str = "r1-3-4-17-2-0000002a";
@@ -317,5 +445,30 @@ mod tests {
         let messages = vec![Stored { offset: Offset(4), message: message() }];
         let page = Page { messages, next: Offset(5), topic_id: TopicId(3) };
         assert_eq!(decode_page(response(encode_page(page.clone()))), Ok(page));
+    }
+
+    #[test]
+    fn the_forwarded_calls_of_an_attached_consumer_arrive_unchanged() {
+        let attach = Attach {
+            source: PullSource::Topic(topic()),
+            subscription: SubscriptionName::parse("w").unwrap(),
+            consumer: ConsumerName::parse("host-1").unwrap(),
+            kind: SubscriptionType::KeyShared,
+            start: Some(Position::Earliest),
+            create_as: Some(Delivery::NonReliable),
+        };
+        assert_eq!(parse_attach(decode(attach.to_wire().encoded()).unwrap()), Ok(attach));
+        for attached in [Attached::Handle("1f".into()), Attached::Topics(vec![topic()])] {
+            assert_eq!(decode_attached(response(encode_attached(attached.clone()))), Ok(attached));
+        }
+        let handle = "1f".into();
+        let receive =
+            Receive { topic: topic(), handle, received: 4, max: 3, wait_ms: 2, close: true };
+        assert_eq!(parse_receive(decode(receive.to_wire().encoded()).unwrap()), Ok(receive));
+        for receipt in [None, Some(RECEIPT.parse().unwrap())] {
+            let id = MessageId { topic: topic(), topic_id: TopicId(3), offset: Offset(17) };
+            let sent = vec![Received { id, receipt, attempt: 2, lease_ms: 30, message: message() }];
+            assert_eq!(decode_received(response(encode_received(sent.clone()))), Ok(sent));
+        }
     }
 }

@@ -55,13 +55,8 @@ pub(super) async fn list(
     let topic = TopicName::parse(&request.topic)?;
     let view = deps.catalog.view();
     let listed = schedules(deps, &topic)?.into_iter().map(|(name, schedule)| {
-        let is_suspended = danube_broker_topics::schedules::suspension(
-            deps.access.security(),
-            &view,
-            &topic,
-            &name,
-        )
-        .is_some();
+        let is_suspended =
+            crate::schedules::suspension(deps.access.security(), &view, &topic, &name).is_some();
         let next = if is_suspended { 0 } else { next(&schedule) };
         proto::ListedSchedule { name, when: schedule.timing_text(), next }
     });

@@ -29,6 +29,7 @@ mod pull;
 mod ready_queue;
 mod receipts;
 mod reliable;
+mod schedule_marks;
 mod sequenced;
 mod settlement;
 mod stream;
@@ -50,6 +51,8 @@ pub use producers::ANONYMOUS_NAME;
 pub use pull::PulledMessage;
 pub(crate) use ready_queue::ReadyQueue;
 pub use receipts::StoredOrigins;
+pub use schedule_marks::ScheduleMark;
+pub(crate) use schedule_marks::last_firings;
 pub use settlement::{
     ClientDisposition, ClientSettlement, SETTLED_LEN_MAX, SettlementOutcome, park, shared_reason,
 };

@@ -121,14 +121,14 @@ impl TopicHandle {
 
     /// Charges one scheduled message to the topic's rate limit, if both the limit and `quota` allow
     /// it.
-    pub(crate) fn admit_scheduled(&self, quota: impl FnOnce() -> bool) -> bool {
+    pub fn admit_scheduled(&self, quota: impl FnOnce() -> bool) -> bool {
         self.0.admission.admit_scheduled(self.0.deps.clock.now(), quota)
     }
 
     /// Atomically appends broker-generated messages, if any, together with the progress records in
     /// `progress`. Has no timeout, because a caller that timed out would not know whether the
     /// progress was recorded.
-    pub(crate) async fn append_with_progress(
+    pub(super) async fn append_with_progress(
         &self,
         records: Vec<Bytes>,
         progress: Vec<ProgressRecord>,

@@ -1,8 +1,8 @@
 //! Tests of loading and unloading topics.
 
 use super::*;
-use danube_broker_access::SecurityOptions;
 use danube_broker_access::audit::Audit;
+use danube_broker_access::{AccessControl, SecurityOptions};
 use danube_broker_telemetry::metrics::MetricsOptions;
 use danube_catalog::settings::BrokerDefaults;
 use danube_meta::{Meta, MetaOptions};
@@ -27,12 +27,11 @@ pub(crate) async fn standalone(dir: &Path) -> Arc<Topics> {
         Arc::new(AccessControl::new(catalog.clone(), clock, security, Audit::new().0, None));
     let storage = Arc::<RemoteStorage>::default();
     Topics::new(TopicsConfig {
-        schemas: Arc::new(Schemas::new(catalog.clone(), Arc::clone(&access), clock)),
+        schemas: Arc::new(Schemas::new(catalog.clone(), access, clock)),
         catalog,
         store: Arc::new(store.expect("opens")),
         availability: Arc::new(Availability::new(Arc::clone(&storage))),
         storage,
-        access,
         metrics: Arc::new(Metrics::new(&MetricsOptions::default())),
         traces: Traces::default(),
         clock,
@@ -41,7 +40,6 @@ pub(crate) async fn standalone(dir: &Path) -> Arc<Topics> {
         publish_memory: Arc::new(Semaphore::new(1 << 20)),
         lease: None,
         remote: None,
-        stopping: CancellationToken::new(),
         auto_create_topics: true,
         default_intent: None,
     })

@@ -5,9 +5,9 @@ use super::call::Call;
 use super::json::messages::{LeasedMessage, Message, TopicKind};
 use super::response::json_response;
 use axum::response::Response;
-use danube_core::{Fault, Position};
-use danube_wire::convert::to_stream_position;
-use danube_wire::proto::{queue as proto, stream};
+use danube_broker_api::queues::{Attach, Attached, Operation, PullSource, Receive, Received};
+use danube_core::name::ConsumerName;
+use danube_core::{Fault, Position, SubscriptionName, TopicName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -78,25 +78,34 @@ pub(super) struct ReceiveResponse {
 }
 
 pub(super) async fn attach(call: Call) -> Result<Response, Fault> {
-    let AttachRequest { subscription, consumer, r#type, position, create_as } = call.body.json()?;
-    let kind = match r#type {
-        None | Some(SubscriptionType::Shared) => stream::SubscriptionType::Shared,
-        Some(SubscriptionType::Exclusive) => stream::SubscriptionType::Exclusive,
-        Some(SubscriptionType::Failover) => stream::SubscriptionType::Failover,
-        Some(SubscriptionType::KeyShared) => stream::SubscriptionType::KeyShared,
+    let request = parse_attach(&call.name, call.body.json()?);
+    let request =
+        call.backend.well_formed(Operation::Attach, &call.name, &call.credentials, request).await?;
+    let response = match call.backend.queues.attach(&call.credentials, request).await? {
+        Attached::Handle(handle) => AttachResponse { handle: Some(handle), topics: Vec::new() },
+        Attached::Topics(topics) => {
+            let topics = topics.iter().map(ToString::to_string).collect();
+            AttachResponse { handle: None, topics }
+        }
     };
-    let position = position.as_deref().map(Position::parse).transpose()?;
-    let request = proto::AttachRequest {
-        topic: call.name,
-        subscription,
-        consumer_name: consumer,
-        r#type: kind.into(),
-        start: position.map(to_stream_position),
-        create_as: TopicKind::number(create_as),
+    Ok(json_response(&response))
+}
+
+fn parse_attach(source: &str, body: AttachRequest) -> Result<Attach, Fault> {
+    let kind = match body.r#type {
+        None | Some(SubscriptionType::Shared) => danube_core::SubscriptionType::Shared,
+        Some(SubscriptionType::Exclusive) => danube_core::SubscriptionType::Exclusive,
+        Some(SubscriptionType::Failover) => danube_core::SubscriptionType::Failover,
+        Some(SubscriptionType::KeyShared) => danube_core::SubscriptionType::KeyShared,
     };
-    let attached = call.backend.queues.attach(&call.credentials, request).await?;
-    let handle = Some(attached.handle).filter(|handle| !handle.is_empty());
-    Ok(json_response(&AttachResponse { handle, topics: attached.topics }))
+    Ok(Attach {
+        start: body.position.as_deref().map(Position::parse).transpose()?,
+        subscription: SubscriptionName::parse(&body.subscription)?,
+        consumer: ConsumerName::parse(&body.consumer)?,
+        source: PullSource::parse(source)?,
+        kind,
+        create_as: body.create_as.map(TopicKind::delivery),
+    })
 }
 
 /// Handles `:receive`. The server drops this future when the caller disconnects, which detaches the
@@ -104,8 +113,11 @@ pub(super) async fn attach(call: Call) -> Result<Response, Fault> {
 pub(super) async fn receive(call: Call) -> Result<Response, Fault> {
     let ReceiveRequest { handle, received, max, wait_ms, close } = call.body.json()?;
     drop(call.body);
-    let request = proto::ReceiveRequest {
-        topic: call.name,
+    let topic = TopicName::parse(&call.name);
+    let topic =
+        call.backend.well_formed(Operation::Receive, &call.name, &call.credentials, topic).await?;
+    let request = Receive {
+        topic,
         handle,
         received: received.unwrap_or(0),
         max: max.unwrap_or(1),
@@ -113,13 +125,13 @@ pub(super) async fn receive(call: Call) -> Result<Response, Fault> {
         close: close.unwrap_or(false),
     };
     let receiving = async { Ok(call.backend.queues.receive(&call.credentials, request).await?) };
-    let messages = call.backend.unless_stopping(receiving).await?.messages;
+    let messages = call.backend.unless_stopping(receiving).await?;
     let messages = messages.into_iter().map(leased_message).collect();
     Ok(json_response(&ReceiveResponse { messages }))
 }
 
-fn leased_message(leased: proto::Leased) -> LeasedMessage {
-    let id = leased.id.unwrap_or_default();
-    let message = Message::new(&id.topic, id.offset, leased.message.unwrap_or_default());
-    LeasedMessage::new(message, leased.receipt, leased.attempt, leased.lease_ms)
+fn leased_message(Received { id, receipt, attempt, lease_ms, message }: Received) -> LeasedMessage {
+    let message = Message::new(id.topic.as_str(), id.offset.0, message);
+    let receipt = receipt.map(|receipt| receipt.to_string()).unwrap_or_default();
+    LeasedMessage::new(message, receipt, attempt, lease_ms)
 }

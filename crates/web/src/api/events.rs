@@ -107,7 +107,8 @@ async fn open(call: Call, from: Position) -> Result<Body, Fault> {
 
 async fn read(call: &Call, from: Position, wait_ms: u64) -> Result<Page, Fault> {
     let topic = TopicName::parse(&call.name);
-    let topic = call.backend.well_formed(Operation::Read, &call.credentials, topic).await?;
+    let topic =
+        call.backend.well_formed(Operation::Read, &call.name, &call.credentials, topic).await?;
     let request = Read { topic, from, max: None, wait_ms };
     Ok(call.backend.queues.read(&call.credentials, request).await?)
 }

@@ -28,7 +28,8 @@ pub(super) async fn pull(call: Call) -> Result<Response, Fault> {
         return Err(Fault::invalid("`max` is 0; give at least 1"));
     }
     let request = parse_pull(&call.name, body);
-    let request = call.backend.well_formed(Operation::Pull, &call.credentials, request).await?;
+    let request =
+        call.backend.well_formed(Operation::Pull, &call.name, &call.credentials, request).await?;
     let pulled = call.backend.queues.pull(&call.credentials, request).await;
     let pulled = match pulled.map_err(Fault::from) {
         Err(fault)
@@ -86,7 +87,9 @@ pub(super) async fn settle(call: Call) -> Result<Response, Fault> {
     let parse =
         |(receipt, action): (&String, _)| Ok(Settlement { receipt: receipt.parse()?, action });
     let parsed = receipts.iter().zip(actions).map(parse).collect();
-    let parsed = call.backend.well_formed(Operation::Settle, &call.credentials, parsed).await?;
+    let first = receipts.first().map_or("", String::as_str);
+    let parsed =
+        call.backend.well_formed(Operation::Settle, first, &call.credentials, parsed).await?;
     let outcomes = call.backend.queues.settle(&call.credentials, Settle(parsed)).await?;
     let mut response = SettleResponse::default();
     for (index, (receipt, outcome)) in receipts.into_iter().zip(outcomes).enumerate() {

@@ -3,7 +3,7 @@
 
 use super::call::Call;
 use super::json::messages::{
-    BatchRequest, BatchResponse, BatchResult, NewMessage, PublishResponse, TopicKind, message_id,
+    BatchRequest, BatchResponse, BatchResult, NewMessage, PublishResponse, message_id,
 };
 use super::json::payload::Payload;
 use super::response::json_response;
@@ -17,7 +17,7 @@ use danube_broker_api::queues::{
 use danube_broker_telemetry::Clock;
 use danube_catalog::time_limits::DURATION_MS_MAX;
 use danube_core::task::attribute::{DEDUP_KEY, DELIVER_AT};
-use danube_core::{Delivery, Fault, TopicName, WallMs};
+use danube_core::{Fault, TopicName, WallMs};
 use std::num::NonZeroU64;
 use std::ops::RangeInclusive;
 
@@ -65,7 +65,10 @@ impl Draft {
 
 async fn send(call: Call, draft: Draft) -> Result<Published, Fault> {
     let request = draft.into_request(&call.name);
-    let request = call.backend.well_formed(Operation::Publish, &call.credentials, request).await?;
+    let request = call
+        .backend
+        .well_formed(Operation::Publish, &call.name, &call.credentials, request)
+        .await?;
     Ok(call.backend.queues.publish(&call.credentials, request).await?)
 }
 
@@ -173,8 +176,7 @@ pub(super) fn from_batch(batch: BatchRequest, headers: &HeaderMap) -> Result<Dra
     }
     let if_missing = match batch.create_as {
         _ if batch.must_exist == Some(true) => MissingTopic::Fail,
-        Some(TopicKind::Reliable) => MissingTopic::CreateAs(Delivery::Reliable),
-        Some(TopicKind::NonReliable) => MissingTopic::CreateAs(Delivery::NonReliable),
+        Some(kind) => MissingTopic::CreateAs(kind.delivery()),
         None => MissingTopic::CreateQueue,
     };
     Ok(Draft {

@@ -8,9 +8,11 @@ use super::labels::is_tag;
 use super::params::{Params, TextMap};
 use super::queue::{Queue, SUBSCRIPTION};
 use super::queue_attributes::report;
+use danube_broker_api::queues::Count;
 use danube_catalog::access::Permission;
+use danube_core::delivery::BacklogCounts;
 use danube_core::{NamespaceName, TopicName};
-use danube_wire::proto::queue::{CountRequest, CountResponse, FindReadyRequest};
+use danube_wire::proto::queue::FindReadyRequest;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -47,7 +49,7 @@ pub(super) async fn attributes(call: &Call<'_>, mut params: Params) -> Result<Va
     }
     let is_selected = |attribute: &str| names.iter().any(|name| name == "All" || name == attribute);
     if COUNTS.into_iter().any(is_selected) {
-        let CountResponse { waiting, running, delayed } = count(call, &queue).await?;
+        let BacklogCounts { waiting, running, delayed } = count(call, &queue).await?;
         for (name, count) in COUNTS.into_iter().zip([waiting, running, delayed]) {
             all.insert(name.to_owned(), count.to_string());
         }
@@ -60,23 +62,22 @@ fn unless_empty(field: &str, values: &TextMap) -> Value {
     if values.is_empty() { json!({}) } else { json!({ field: values }) }
 }
 
-async fn count(call: &Call<'_>, queue: &Queue) -> Result<CountResponse, SqsError> {
+async fn count(call: &Call<'_>, queue: &Queue) -> Result<BacklogCounts, SqsError> {
     let queues = &call.backend.queues;
-    let mut total = CountResponse::default();
+    let mut total = BacklogCounts::default();
     let may_consume = call
         .identify()
         .await?
         .check(&call.backend.access, Permission::Consume, &queue.topic)
         .is_ok();
     for partition in queue.view.partitions(&queue.topic) {
-        let request =
-            CountRequest { topic: partition.to_string(), subscription: SUBSCRIPTION.to_string() };
+        let request = Count { topic: partition, subscription: SUBSCRIPTION.clone() };
         if may_consume {
             // `FindReady` makes an idle subscription read its log, and so discover delayed and
             // duplicate messages. If the call fails, those are counted as waiting.
             let find = FindReadyRequest {
-                topics: vec![request.topic.clone()],
-                subscription: request.subscription.clone(),
+                topics: vec![request.topic.to_string()],
+                subscription: request.subscription.to_string(),
                 must_exist: true,
                 ..Default::default()
             };

@@ -2,8 +2,8 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use danube_broker_api::queues::Message;
 use danube_core::WallMs;
-use danube_wire::record::Record;
 use reqwest::header::{CONTENT_LENGTH, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
 use ring::hmac;
 use serde::de::IgnoredAny;
@@ -16,10 +16,11 @@ const METADATA_HEADERS_MAX: usize = 64;
 
 /// Returns the headers that describe a message. Omits a key or attribute that HTTP cannot carry,
 /// because the message could otherwise never be delivered.
-pub(super) fn metadata(record: &Record, attempt: u32) -> HeaderMap {
-    let key = record.routing_key().map(|key| ("danube-key".to_owned(), key));
-    let standard = record.entries().filter(|(name, _)| is_standard(name));
-    let custom = record.entries().filter(|(name, _)| !is_standard(name));
+pub(super) fn metadata(message: &Message, attempt: u32) -> HeaderMap {
+    let key = message.routing_key.as_deref().map(|key| ("danube-key".to_owned(), key));
+    let attributes = message.attributes.iter().map(|(name, value)| (name.as_str(), value.as_str()));
+    let standard = attributes.clone().filter(|(name, _)| is_standard(name));
+    let custom = attributes.filter(|(name, _)| !is_standard(name));
     let fields = standard
         .map(|(name, value)| (name.to_owned(), value))
         .chain(key)
@@ -34,7 +35,7 @@ pub(super) fn metadata(record: &Record, attempt: u32) -> HeaderMap {
         }
     }
     headers.entry(CONTENT_TYPE).or_insert_with(|| {
-        let is_json = serde_json::from_slice::<IgnoredAny>(&record.payload()).is_ok();
+        let is_json = serde_json::from_slice::<IgnoredAny>(&message.payload).is_ok();
         HeaderValue::from_static(if is_json {
             "application/json"
         } else {
@@ -43,7 +44,7 @@ pub(super) fn metadata(record: &Record, attempt: u32) -> HeaderMap {
     });
     // Set explicitly, because the HTTP client would omit a `Content-Length` of 0, which some
     // servers require.
-    headers.insert(CONTENT_LENGTH, record.payload().len().into());
+    headers.insert(CONTENT_LENGTH, message.payload.len().into());
     headers.insert("danube-attempt", attempt.into());
     headers
 }

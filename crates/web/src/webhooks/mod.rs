@@ -11,12 +11,12 @@ mod pusher;
 mod retry_after;
 
 use danube_broker_access::push::PushPolicy;
-use danube_broker_node::CatalogClient;
-use danube_broker_topics::Topics;
+use danube_broker_api::queues::InternalCalls;
+use danube_broker_node::{AffectedTopics, CatalogClient, TopicChanges};
 use danube_core::{SubscriptionId, TopicId};
 use futures::future::BoxFuture;
 use pusher::Pusher;
-use std::collections::{BTreeSet, HashMap};
+use std::collections::HashMap;
 use std::sync::Arc;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -24,21 +24,16 @@ use tokio_util::task::AbortOnDropHandle;
 /// future stops them all.
 pub fn run(
     catalog: CatalogClient,
-    topics: Arc<Topics>,
+    queues: InternalCalls,
     policy: Arc<PushPolicy>,
 ) -> BoxFuture<'static, ()> {
     Box::pin(async move {
-        let pusher = Arc::new(Pusher::new(catalog.clone(), topics, policy));
+        let pusher = Arc::new(Pusher::new(catalog.clone(), queues, policy));
         let mut running: HashMap<TopicId, HashMap<SubscriptionId, AbortOnDropHandle<()>>> =
             HashMap::new();
-        // Watch topic creations too: they do not notify the catalog's revision channel, and a
-        // partition that a producer creates inherits the topic's webhooks.
-        let mut revisions = catalog.watch();
-        let mut created = catalog.meta().watch_topics();
-        let mut view = catalog.view();
-        let mut affected: BTreeSet<TopicId> = view.topics().map(|(_, topic)| topic.id).collect();
-        loop {
-            for id in affected {
+        let mut changes = TopicChanges::new(catalog.clone());
+        while let Some(AffectedTopics { view, ids }) = changes.next_change().await {
+            for id in ids {
                 let mut before = running.remove(&id).unwrap_or_default();
                 let owned = view.topic_by_id(id).filter(|(_, topic)| topic.owner == catalog.node());
                 let Some((name, topic)) = owned else { continue };
@@ -53,15 +48,6 @@ pub fn run(
                     running.entry(id).or_default().insert(record.id, task);
                 }
             }
-            let changed = tokio::select! {
-                changed = revisions.changed() => changed,
-                changed = created.changed() => changed,
-            };
-            if changed.is_err() {
-                return;
-            }
-            let before = std::mem::replace(&mut view, catalog.view());
-            affected = view.affected_since(&before);
         }
     })
 }

@@ -7,18 +7,21 @@
 use super::client::{Failure, WebhookClient};
 use super::headers;
 use danube_broker_access::push::{PushEndpoint, PushPolicy};
+use danube_broker_api::queues::{
+    Ack, Action, Extend, InternalCalls, Lease, Nack, Pull, PullCreates, PullSource, Settle,
+    Settlement,
+};
 use danube_broker_node::{CALL_TIMEOUT, CatalogClient};
 use danube_broker_telemetry::Clock;
-use danube_broker_topics::topic::{ClientDisposition, PulledMessage};
-use danube_broker_topics::{LeaseIssuer, Topics};
-use danube_core::delivery::{LeaseReceipt, PullDemand};
+use danube_broker_topics::LeaseIssuer;
+use danube_catalog::time_limits::DURATION_MS_MAX;
 use danube_core::task::TaskId;
 use danube_core::{Fault, FaultKind, SubscriptionName, SubscriptionType, TopicName};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 /// Maximum number of concurrent webhook requests for one subscription of one partition.
 const PARTITION_REQUESTS_MAX: usize = 16;
@@ -32,7 +35,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The handles and limits that all webhooks of a broker share.
 pub(super) struct Pusher {
     catalog: CatalogClient,
-    topics: Arc<Topics>,
+    queues: InternalCalls,
     policy: Arc<PushPolicy>,
     client: WebhookClient,
     first_requests: Arc<Semaphore>,
@@ -54,13 +57,13 @@ struct Destination {
 impl Pusher {
     pub(super) fn new(
         catalog: CatalogClient,
-        topics: Arc<Topics>,
+        queues: InternalCalls,
         policy: Arc<PushPolicy>,
     ) -> Pusher {
         let half = || Arc::new(Semaphore::new(BROKER_REQUESTS_MAX / 2));
         Pusher {
             catalog,
-            topics,
+            queues,
             policy,
             client: WebhookClient::default(),
             first_requests: half(),
@@ -101,19 +104,23 @@ impl Pusher {
         // Fail early if the webhook is removed or no longer allowed, so that the wait below does
         // not keep its topic loaded in memory.
         self.destination(source)?;
-        self.topics.until_ready(topic, subscription, true).await?;
+        self.queues.until_ready(topic, subscription).await?;
         self.client.get().await?;
         let mut permits = self.reserve(self.destination(source)?.concurrency, requests).await;
-        let demand =
-            |count: usize| PullDemand { messages: count as u32, bytes: u32::MAX, lease_ms: 0 };
-        let mut messages =
-            self.topics.pull(topic, subscription, None, demand(permits.len()), false).await?;
+        let pull = |count: usize, wait: Duration| {
+            self.queues.pull(Pull {
+                max: count as u32,
+                wait_ms: wait.as_millis() as u64,
+                creates: PullCreates::Nothing,
+                ..Pull::new(PullSource::Topic(topic.clone()), subscription.clone())
+            })
+        };
+        let mut messages = pull(permits.len(), Duration::ZERO).await?.leases;
         if messages.is_empty() {
             // A message was ready, but the pull returned none: a rate limit holds it back, or
             // another consumer has taken it. Wait for one message.
             permits.truncate(1);
-            let next = self.topics.pull(topic, subscription, None, demand(1), true);
-            messages = timeout(CALL_TIMEOUT, next).await.unwrap_or(Ok(Vec::new()))?;
+            messages = pull(1, CALL_TIMEOUT).await?.leases;
         }
         for (message, permit) in messages.into_iter().zip(permits) {
             requests.spawn(self.clone().deliver(source.clone(), message, permit));
@@ -171,18 +178,19 @@ impl Pusher {
     async fn deliver(
         self: Arc<Self>,
         source: Source,
-        message: PulledMessage,
+        message: Lease,
         permit: OwnedSemaphorePermit,
     ) {
         let receipt = message.receipt;
-        let disposition = match self.destination(&source) {
-            Ok(Destination { endpoint, .. }) if self.issuer(receipt).is_some() => {
+        let issuer = LeaseIssuer::of(&self.catalog.view(), receipt);
+        let action = match self.destination(&source) {
+            Ok(Destination { endpoint, .. }) if issuer.is_some() => {
                 self.post(&source, endpoint, message).await
             }
-            _ => ClientDisposition::Extend { by_ms: 0 },
+            _ => Action::Extend(Extend { lease_ms: Some(0), ..Extend::default() }),
         };
         drop(permit);
-        if let Err(fault) = self.settle(receipt, disposition).await {
+        if let Err(fault) = self.queues.settle(Settle(vec![Settlement { receipt, action }])).await {
             tracing::debug!(
                 topic = %source.topic,
                 %fault,
@@ -191,43 +199,27 @@ impl Pusher {
         }
     }
 
-    async fn post(
-        &self,
-        source: &Source,
-        endpoint: PushEndpoint,
-        message: PulledMessage,
-    ) -> ClientDisposition {
-        let PulledMessage { receipt, lease_ms, record } = message;
+    async fn post(&self, source: &Source, endpoint: PushEndpoint, message: Lease) -> Action {
+        let Lease { receipt, lease_ms, message, .. } = message;
         let id = TaskId { topic: source.topic.clone(), offset: receipt.offset };
-        let mut headers = headers::metadata(&record, receipt.attempt);
+        let mut headers = headers::metadata(&message, receipt.attempt);
         headers::sign(
             &mut headers,
             &endpoint.key,
             &id.to_string(),
             Clock::wall(),
-            &record.payload(),
+            &message.payload,
         );
         // Time the request out before the message's lease expires, so that the nack can still
         // record the reason for the failure.
         let limit = Duration::from_millis(lease_ms - lease_ms / 10);
-        match self.client.post(endpoint.url, headers, record.payload(), limit).await {
-            Ok(()) => ClientDisposition::Ack,
+        match self.client.post(endpoint.url, headers, message.payload, limit).await {
+            Ok(()) => Action::Ack(Ack::default()),
             Err(Failure { reason, delay_ms }) => {
-                ClientDisposition::Nack { delay_ms, reason: Some(reason) }
+                // A delay of 0 would stand for the failure policy's backoff.
+                let delay_ms = delay_ms.map_or(0, |ms| ms.clamp(1, DURATION_MS_MAX));
+                Action::Nack(Nack { delay_ms, reason, error: None })
             }
         }
-    }
-
-    fn issuer(&self, receipt: LeaseReceipt) -> Option<LeaseIssuer> {
-        LeaseIssuer::of(&self.catalog.view(), receipt)
-    }
-
-    async fn settle(
-        &self,
-        receipt: LeaseReceipt,
-        disposition: ClientDisposition,
-    ) -> Result<(), Fault> {
-        let Some(issuer) = self.issuer(receipt) else { return Ok(()) };
-        self.topics.settle_leases(issuer, vec![(receipt, disposition)]).await.map(drop)
     }
 }

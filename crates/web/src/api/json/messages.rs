@@ -3,6 +3,7 @@
 
 use super::error::Error;
 use super::payload::{Base64, Payload, require_one_payload};
+use danube_core::Delivery;
 use danube_core::task::attribute::{ANSWER, CHECKPOINT};
 use danube_wire::proto::stream;
 use schemars::JsonSchema;
@@ -106,14 +107,11 @@ pub(crate) enum TopicKind {
 }
 
 impl TopicKind {
-    /// Converts an optional topic kind to its number in the protobuf enum
-    /// `danube.stream.v1.Delivery`.
-    pub(crate) fn number(kind: Option<TopicKind>) -> i32 {
-        i32::from(match kind {
-            None => stream::Delivery::Unspecified,
-            Some(TopicKind::Reliable) => stream::Delivery::Reliable,
-            Some(TopicKind::NonReliable) => stream::Delivery::NonReliable,
-        })
+    pub(crate) fn delivery(self) -> Delivery {
+        match self {
+            TopicKind::Reliable => Delivery::Reliable,
+            TopicKind::NonReliable => Delivery::NonReliable,
+        }
     }
 }
 

@@ -7,28 +7,24 @@
 //! Invariant: the message and its scheduled time are written in one log record, so no scheduled
 //! time fires twice, even after a crash or failover.
 
-use super::Topics;
-use crate::results_mark::ResultsMark;
-use crate::topic::{Candidate, FeatureMark, TopicHandle, task_keys};
-use bytes::Bytes;
+use crate::queues::{Message, QueueDeps, QueueService};
 use danube_broker_access::SecurityOptions;
+use danube_broker_node::{AffectedTopics, TopicChanges};
 use danube_broker_telemetry::Clock;
-use danube_catalog::{AUDIT_TOPIC, Catalog, Schedule, Topic};
-use danube_core::delivery::ProgressRecord;
-use danube_core::delivery::records::{DedupEntry, TaskStep};
+use danube_broker_topics::topic::ScheduleMark;
+use danube_catalog::{AUDIT_TOPIC, Catalog, Schedule};
 use danube_core::ids::partition_of;
 use danube_core::task::{KeyHash, attribute};
-use danube_core::{Fault, ProducerId, SubscriptionId, TopicId, TopicName, WallMs};
-use danube_wire::proto::danube::StreamMessage;
-use danube_wire::record::{self, header};
+use danube_core::{Fault, TopicId, TopicName, WallMs};
+use danube_wire::record::header;
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
+use tokio::task::JoinSet;
 
-/// The producer name under which the broker publishes scheduled messages.
-const PRODUCER: &str = "danube-schedules";
 /// Longest sleep before the wall clock is read again, in case it was adjusted, in milliseconds.
 const CLOCK_CHECK_INTERVAL_MS: u64 = 10_000;
 /// Delay before a failed firing is retried, in milliseconds.
@@ -37,31 +33,51 @@ const RETRY_DELAY_MS: u64 = 1_000;
 const THROTTLE_DELAY_MS: u64 = 200;
 
 /// The running scheduler tasks by topic, each with a channel that notifies it of catalog changes.
-#[derive(Default)]
-pub(crate) struct Schedules(Mutex<HashMap<TopicId, watch::Sender<()>>>);
+type Schedulers = Arc<Mutex<HashMap<TopicId, watch::Sender<()>>>>;
 
-/// Notifies the scheduler task of a topic that this broker owns that its schedules may have
-/// changed. Starts the task if needed.
-pub(crate) fn sync_scheduler(topics: &Arc<Topics>, topic: &Topic) {
-    let mut running = topics.schedules.0.lock();
-    if let Some(changed) = running.get(&topic.id) {
-        changed.send_replace(());
-    } else if !topic.overrides.schedules.is_empty() {
-        let (changed, changes) = watch::channel(());
-        running.insert(topic.id, changed);
-        tokio::spawn(run(Arc::downgrade(topics), topic.id, changes));
-    }
+/// Keeps one scheduler task running for each topic with schedules that this broker owns. Dropping
+/// the future stops them all.
+pub fn run(queues: QueueService) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let catalog = &queues.deps.catalog;
+        let mut topic_changes = TopicChanges::new(catalog.clone());
+        let schedulers = Schedulers::default();
+        let mut tasks = JoinSet::new();
+        while let Some(AffectedTopics { view, ids }) = topic_changes.next_change().await {
+            while tasks.try_join_next().is_some() {}
+            for id in ids {
+                let has_schedules = view.topic_by_id(id).is_some_and(|(_, topic)| {
+                    topic.owner == catalog.node() && !topic.overrides.schedules.is_empty()
+                });
+                let mut running = schedulers.lock();
+                if let Some(changed) = running.get(&id) {
+                    changed.send_replace(());
+                } else if has_schedules {
+                    let (changed, changes) = watch::channel(());
+                    running.insert(id, changed);
+                    tasks.spawn(run_topic(queues.clone(), Arc::clone(&schedulers), id, changes));
+                }
+            }
+        }
+    })
 }
 
-async fn run(topics: Weak<Topics>, id: TopicId, mut changes: watch::Receiver<()>) {
+/// Fires the schedules of one topic until it has none, or belongs to another broker.
+async fn run_topic(
+    queues: QueueService,
+    schedulers: Schedulers,
+    id: TopicId,
+    mut changes: watch::Receiver<()>,
+) {
     let mut suspended = BTreeSet::new();
-    while let Some(topics) = topics.upgrade().filter(|topics| !topics.stopping.is_cancelled()) {
-        let wait_ms = match fire(&topics, id, &mut suspended).await {
+    loop {
+        let wait_ms = match fire(&queues, id, &mut suspended).await {
             Ok(Some(next)) => next.0.saturating_sub(Clock::wall().0).min(CLOCK_CHECK_INTERVAL_MS),
             Ok(None) => {
-                let mut running = topics.schedules.0.lock();
+                let mut running = schedulers.lock();
                 if !changes.has_changed().unwrap_or_default() {
-                    return drop(running.remove(&id));
+                    running.remove(&id);
+                    return;
                 }
                 0
             }
@@ -70,7 +86,6 @@ async fn run(topics: Weak<Topics>, id: TopicId, mut changes: watch::Receiver<()>
                 RETRY_DELAY_MS
             }
         };
-        drop(topics);
         let _ = tokio::time::timeout(Duration::from_millis(wait_ms), changes.changed()).await;
     }
 }
@@ -91,13 +106,14 @@ pub fn suspension(
 /// Fires the topic's due schedules. Returns when the next one is due, or `None` if this broker has
 /// none left to fire. `suspended` holds the schedules whose suspension has already been logged.
 async fn fire(
-    topics: &Topics,
+    queues: &QueueService,
     id: TopicId,
     suspended: &mut BTreeSet<String>,
 ) -> Result<Option<WallMs>, Fault> {
-    let view = topics.deps.catalog.view();
+    let QueueDeps { catalog, topics, access, clock, .. } = &*queues.deps;
+    let view = catalog.view();
     let owned = view.topic_by_id(id).filter(|(name, topic)| {
-        topic.owner == topics.deps.catalog.node() && !name.as_str().starts_with(AUDIT_TOPIC)
+        topic.owner == catalog.node() && !name.as_str().starts_with(AUDIT_TOPIC)
     });
     let Some((name, topic)) = owned else { return Ok(None) };
     // Every partition has all schedules, and fires those whose routing key maps to it.
@@ -114,22 +130,18 @@ async fn fire(
         })
         .collect();
     let now = Clock::wall();
-    let fired = task_keys(&topics.deps.store.topic(id, topic.epoch));
-    let removed = fired.keys().filter(|key| {
-        !FeatureMark::ALL.map(FeatureMark::key).contains(key)
-            && **key != ResultsMark::KEY
-            && !schedules.contains_key(key)
-    });
-    let mut progress: Vec<_> = removed.map(|key| last_fired_record(*key, None)).collect();
+    let fired = topics.last_firings(topic);
+    let removed = fired.keys().filter(|key| !schedules.contains_key(key));
+    let mut marks: Vec<_> = removed.map(|key| ScheduleMark { key: *key, fired: None }).collect();
     let mut due = Vec::new();
     let logged = std::mem::take(suspended);
     for (key, &(schedule_name, schedule)) in &schedules {
-        let Some(last) = fired.get(key) else {
+        let Some(&last) = fired.get(key) else {
             // A new schedule starts now and does not catch up on earlier times.
-            progress.push(last_fired_record(*key, Some(now)));
+            marks.push(ScheduleMark { key: *key, fired: Some(now) });
             continue;
         };
-        if let Some(why) = suspension(topics.access.security(), &view, name, schedule_name) {
+        if let Some(why) = suspension(access.security(), &view, name, schedule_name) {
             if !logged.contains(schedule_name) {
                 tracing::warn!(
                     topic = %name,
@@ -138,18 +150,12 @@ async fn fire(
                 );
             }
             suspended.insert(schedule_name.clone());
-        } else if let Some(nominal) = schedule.due(last.until, now) {
-            due.push(Firing {
-                last: last.until,
-                nominal,
-                key: *key,
-                name: schedule_name,
-                schedule,
-            });
+        } else if let Some(nominal) = schedule.due(last, now) {
+            due.push(Firing { last, nominal, key: *key, name: schedule_name, schedule });
         }
     }
     let mut next = schedules.values().filter_map(|(_, schedule)| schedule.after(now)).min();
-    if progress.is_empty() && due.is_empty() {
+    if marks.is_empty() && due.is_empty() {
         return Ok(next);
     }
     let handle = topics.get(name).await?;
@@ -159,29 +165,30 @@ async fn fire(
     }
     // Under a rate limit the schedule that has waited longest goes first, so none starves.
     due.sort_by_key(|firing| firing.last);
-    let mut records = Vec::new();
+    let mut messages = Vec::new();
     for Firing { nominal, key, name, schedule, .. } in due {
         let creator = topic.overrides.schedule_creators.get(name);
-        let creator = creator.filter(|_| topics.access.security().tokens.is_some());
+        let creator = creator.filter(|_| access.security().tokens.is_some());
         let quota = || {
             creator.is_none_or(|creator| {
-                topics
-                    .access
-                    .quotas()
-                    .publish(&creator.principal, topics.deps.clock.now(), 1)
-                    .is_ok()
+                access.quotas().publish(&creator.principal, clock.now(), 1).is_ok()
             })
         };
         if handle.admit_scheduled(quota) {
-            progress.push(last_fired_record(key, Some(nominal)));
-            records.extend(validate_and_encode(&handle, &message(name, schedule, nominal)));
+            marks.push(ScheduleMark { key, fired: Some(nominal) });
+            messages.push(message(name, schedule, nominal));
         } else {
             let retry_at = WallMs(now.0 + THROTTLE_DELAY_MS);
             next = Some(next.map_or(retry_at, |next| next.min(retry_at)));
         }
     }
-    if !progress.is_empty() {
-        handle.append_with_progress(records, progress).await?;
+    if marks.is_empty() {
+        return Ok(next);
+    }
+    for refused in queues.internal().publish_scheduled(&handle, messages, &marks).await? {
+        // The refusal is permanent, so the firing is not retried.
+        let schedule = refused.attributes.get(attribute::SCHEDULE);
+        tracing::error!(fault = %refused.fault, schedule, "skipped a scheduled firing");
     }
     Ok(next)
 }
@@ -196,12 +203,7 @@ struct Firing<'a> {
     schedule: &'a Schedule,
 }
 
-fn last_fired_record(key: KeyHash, fired: Option<WallMs>) -> ProgressRecord {
-    let entry = fired.map(|until| DedupEntry { until, ..DedupEntry::default() });
-    ProgressRecord { subscription: SubscriptionId::TASKS, step: TaskStep::Dedup(key, entry).into() }
-}
-
-fn message(name: &str, schedule: &Schedule, nominal: WallMs) -> StreamMessage {
+fn message(name: &str, schedule: &Schedule, nominal: WallMs) -> Message {
     let mut attributes = schedule.attributes.clone();
     attributes.retain(|name, _| !header::is_reserved(name));
     if attributes.contains_key(attribute::DEDUP_KEY) {
@@ -210,24 +212,10 @@ fn message(name: &str, schedule: &Schedule, nominal: WallMs) -> StreamMessage {
     }
     attributes.insert(attribute::SCHEDULE.to_owned(), name.to_owned());
     attributes.insert(attribute::SCHEDULED_FOR.to_owned(), nominal.to_string());
-    StreamMessage {
+    Message {
         payload: schedule.message.clone().into(),
-        publish_time: Clock::wall().0,
-        producer_name: PRODUCER.to_owned(),
         attributes,
         routing_key: schedule.key.clone(),
-        ..StreamMessage::default()
+        ..Message::default()
     }
-}
-
-/// Encodes a scheduled message, or logs an error and returns `None` if the topic rejects it. The
-/// rejection is permanent, so it is not retried.
-fn validate_and_encode(handle: &TopicHandle, message: &StreamMessage) -> Option<Bytes> {
-    if let Err(fault) = handle.message_rules().admit(Candidate::Decoded(message)) {
-        let schedule = message.attributes.get(attribute::SCHEDULE);
-        tracing::error!(%fault, schedule, "skipped a scheduled firing");
-        handle.metrics().refused(fault.kind, 1);
-        return None;
-    }
-    Some(record::encode_trusted(ProducerId::derive(handle.identity().id, PRODUCER), message))
 }

@@ -1,0 +1,52 @@
+//! The calls that a broker makes for its own webhooks and schedules.
+
+use super::deps::QueueDeps;
+use super::{Message, Pull, Pulled, QueueService, Settle, Settled, publish, pull, settle};
+use danube_broker_access::guard::Caller;
+use danube_broker_topics::topic::{ScheduleMark, TopicHandle};
+use danube_core::{Fault, SubscriptionName, TopicName};
+use futures::future::BoxFuture;
+use std::sync::Arc;
+
+/// The [`QueueService`] without routing and authorization. Each call names one partition, which
+/// this broker must own. The caller checks the permissions of the principal for which it acts.
+#[derive(Clone)]
+pub struct InternalCalls(Arc<QueueDeps>);
+
+impl QueueService {
+    pub fn internal(&self) -> InternalCalls {
+        InternalCalls(Arc::clone(&self.deps))
+    }
+}
+
+impl InternalCalls {
+    /// Waits until a pull is likely to get a message. The topic can be unloaded meanwhile.
+    pub fn until_ready<'a>(
+        &'a self,
+        topic: &'a TopicName,
+        subscription: &'a SubscriptionName,
+    ) -> BoxFuture<'a, Result<(), Fault>> {
+        Box::pin(self.0.topics.until_ready(topic, subscription, true))
+    }
+
+    /// See [`QueueService::pull`].
+    pub fn pull(&self, request: Pull) -> BoxFuture<'_, Result<Pulled, Fault>> {
+        Box::pin(pull::at_owner(&self.0, Caller::default(), request))
+    }
+
+    /// See [`QueueService::settle`]. All receipts must be of one subscription.
+    pub fn settle(&self, request: Settle) -> BoxFuture<'_, Result<Vec<Settled>, Fault>> {
+        Box::pin(settle::at_owner(&self.0, Caller::default(), request))
+    }
+
+    /// Stores scheduled messages in the same log record as the marks of their schedules. Returns
+    /// the messages that the topic has refused, whose marks are stored too.
+    pub(crate) async fn publish_scheduled(
+        &self,
+        topic: &TopicHandle,
+        messages: Vec<Message>,
+        marks: &[ScheduleMark],
+    ) -> Result<Vec<publish::Refused>, Fault> {
+        publish::store_scheduled(topic, messages, marks).await
+    }
+}
