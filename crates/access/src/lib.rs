@@ -16,10 +16,9 @@ pub mod peer;
 pub mod push;
 pub mod quota;
 pub mod rights;
-mod server;
+pub mod server;
 
 pub use broker_auth::BrokerAuth;
 pub use browser_guard::BrowserGuard;
 pub use guard::AccessControl;
 pub use options::{Quota, SecurityOptions};
-pub use server::server;

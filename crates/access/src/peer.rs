@@ -316,7 +316,7 @@ impl Peer {
 
 /// Records the client details of `request` in its connection's [`Peer`], and returns the request
 /// unchanged.
-pub fn observe_request<B>(request: Request<B>) -> Request<B> {
+pub(crate) fn observe_request<B>(request: Request<B>) -> Request<B> {
     if let Some(peer) = request.extensions().get::<Peer>() {
         peer.observe_request(request.uri(), request.headers());
     }

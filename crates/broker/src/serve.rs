@@ -7,7 +7,7 @@ use crate::parts::Parts;
 use danube_broker_access::connections::{ConnectionSlots, Connections, LimitedListener};
 use danube_broker_access::health;
 use danube_broker_access::misdirected;
-use danube_broker_access::peer::{self, Peer};
+use danube_broker_access::peer::Peer;
 use danube_broker_access::server;
 use danube_broker_api::{Services, http, tasks};
 use danube_broker_node::Addresses;
@@ -33,9 +33,7 @@ use std::sync::Arc;
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
-use tonic::service::Routes;
 use tonic::transport::Server;
-use tower::util::MapRequestLayer;
 
 /// Spawns one server task for each listener.
 pub(crate) struct Servers<'a> {
@@ -175,11 +173,9 @@ impl Servers<'_> {
             None => router,
         };
         let limited = LimitedListener::new(listener, slots, tls);
-        let stop = self.stop.clone().cancelled_owned();
+        let serving = server::serve(router, limited, self.stop.clone());
         self.tasks.spawn(async move {
-            let mut server = server().layer(MapRequestLayer::new(peer::observe_request));
-            let router = server.add_routes(Routes::from(router));
-            if let Err(error) = router.serve_with_incoming_shutdown(limited.stream(), stop).await {
+            if let Err(error) = serving.await {
                 tracing::error!(%error, "a listener has stopped");
             }
         });

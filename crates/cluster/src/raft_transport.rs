@@ -29,8 +29,8 @@ use std::sync::Arc;
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
+use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
-use tonic::service::Routes;
 use tonic::{Code, Status, Streaming};
 
 /// Larger requests have connections of their own, so that no heartbeat queues behind them.
@@ -154,7 +154,7 @@ async fn run(
         &ConnectionSlots::of_brokers(tls.is_some()),
         tls.as_ref().map(TlsServer::mutual_config),
     );
-    let serving = server().add_routes(Routes::from(router)).serve_with_incoming(acceptor.stream());
+    let serving = server::serve(router, acceptor, CancellationToken::new());
     tokio::select! {
         Err(error) = serving => tracing::error!(%error, "the peer RPC server has stopped"),
         never = links.monitor(move || catalog.other_members()) => match never {},

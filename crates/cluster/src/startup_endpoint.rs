@@ -60,12 +60,9 @@ pub(crate) async fn serve(
         let router = guard.protect_grpc(router);
         let tls = tls.map(TlsServer::config);
         let listener = LimitedListener::new(copy, &ConnectionSlots::of_brokers(false), tls);
-        let shutdown = shutdown.clone().cancelled_owned();
+        let serving = server::serve(router, listener, shutdown.clone());
         tokio::spawn(async move {
-            let router = server().add_routes(Routes::from(router));
-            if let Err(error) =
-                router.serve_with_incoming_shutdown(listener.stream(), shutdown).await
-            {
+            if let Err(error) = serving.await {
                 tracing::warn!(%error, "cannot serve the startup status of this broker");
             }
         });
