@@ -5,16 +5,14 @@
 //! have been lost, the session ends, as it would with a broken stream.
 
 use super::{Attach, MessageId, Receive, Received};
-use crate::stream::{SessionDeps, open_local};
+use crate::stream::{LocalReplies, SessionDeps, open_local};
 use danube_broker_access::guard::Caller;
 use danube_broker_node::CALL_TIMEOUT;
 use danube_core::delivery::LeaseReceipt;
 use danube_core::{ConsumerId, Fault, SubscriptionId, TopicId, TopicName};
 use danube_wire::convert::{to_stream_position, to_stream_subscription_type};
 use danube_wire::proto::stream::{self as proto, Refusal};
-use danube_wire::status::from_status;
 use danube_wire::stream::{BrokerFrame, ClientFrame, Delivered, Deliveries};
-use futures::StreamExt;
 use parking_lot::Mutex;
 use std::collections::{HashMap, VecDeque};
 use std::hash::{BuildHasher, RandomState};
@@ -22,7 +20,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::{Instant, sleep_until, timeout};
-use tonic::codegen::BoxStream;
 
 /// Maximum number of attached consumers at one broker.
 const ATTACHED_MAX: usize = 10_000;
@@ -123,7 +120,7 @@ impl AttachedConsumers {
 
 struct Session {
     frames: mpsc::Sender<ClientFrame>,
-    replies: BoxStream<BrokerFrame>,
+    replies: LocalReplies,
 }
 
 impl Session {
@@ -134,8 +131,7 @@ impl Session {
 
     /// Returns the next frame, or the reason for which the consumer has left its topic.
     async fn next_frame(&mut self) -> Result<BrokerFrame, Fault> {
-        let frame = self.replies.next().await.ok_or_else(detached)?;
-        let mut frame = frame.map_err(|status| from_status(&status))?;
+        let mut frame = self.replies.next_frame().await?.ok_or_else(detached)?;
         let Some(left) = frame.rest.left.pop() else { return Ok(frame) };
         Err(match left.why() {
             Refusal::Retry | Refusal::Moved => Fault::retry(left.reason),

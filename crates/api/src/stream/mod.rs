@@ -21,6 +21,7 @@ mod settle;
 use crate::discovery::describe_cluster;
 use crate::dispatch::Dispatcher;
 use danube_broker_access::guard::{self, StreamAuthorization};
+use danube_core::Fault;
 use danube_wire::limit::REQUEST_LEN_MAX;
 use danube_wire::peer::SESSION_BROKER;
 use danube_wire::proto::stream::ConsumeRequest;
@@ -29,7 +30,9 @@ use danube_wire::stream::{
     BrokerFrame, ClientFrame, ClientFrames, ConsumeResponse, SessionServer, StreamHandler,
 };
 pub use deps::SessionDeps;
+use outbox::SessionError;
 use session::Incoming;
+use std::future::poll_fn;
 use std::sync::Arc;
 use tokio::sync::mpsc;
 use tonic::codegen::BoxStream;
@@ -53,12 +56,27 @@ pub fn server(dispatcher: Dispatcher, deps: Arc<SessionDeps>) -> Server {
 pub(crate) fn open_local(
     deps: &Arc<SessionDeps>,
     caller: guard::Caller,
-) -> (mpsc::Sender<ClientFrame>, BoxStream<BrokerFrame>) {
+) -> (mpsc::Sender<ClientFrame>, LocalReplies) {
     let (frames, incoming) = mpsc::channel(1);
     let peer = caller.peer.clone();
     let auth = caller.into_stream_authorization();
     let incoming = Incoming::Adapter(incoming);
-    (frames, Box::pin(session::serve(Arc::clone(deps), auth, peer.as_ref(), incoming)))
+    (frames, LocalReplies(session::serve(Arc::clone(deps), auth, peer.as_ref(), incoming)))
+}
+
+/// The frames that a session inside this broker sends.
+pub(crate) struct LocalReplies(outbox::Frames);
+
+impl LocalReplies {
+    /// Returns the next frame, or `None` once the session has ended. Cancelling it loses none.
+    pub(crate) async fn next_frame(&mut self) -> Result<Option<BrokerFrame>, Fault> {
+        let next = poll_fn(|cx| self.0.poll_frame(cx)).await;
+        next.transpose().map_err(|error| match error {
+            SessionError::Broker(fault) => fault,
+            // The client is the broker itself.
+            SessionError::Client(status) => Fault::internal(status.message()),
+        })
+    }
 }
 
 /// The gRPC server for `danube.stream.v1.Stream`.

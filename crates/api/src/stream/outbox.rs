@@ -17,9 +17,10 @@ use danube_broker_topics::FastMap;
 use danube_broker_topics::topic::{BatchFault, DeliveryTerms, QueueReader, StreamEndReason};
 use danube_core::prefetch::CacheLines;
 use danube_core::scheduler::{FairScheduler, SendQuota};
-use danube_core::{SubscriptionName, TopicId, TopicPattern};
+use danube_core::{Fault, SubscriptionName, TopicId, TopicPattern};
 use danube_store::Appended;
 use danube_wire::proto::stream as proto;
+use danube_wire::status::to_status;
 use danube_wire::stream::{BrokerFrame, Delivered, Deliveries};
 use parking_lot::Mutex;
 use std::mem;
@@ -66,7 +67,7 @@ struct OutboxState {
     reattach_requests: Vec<ReattachRequest>,
     last_queue: u32,
     waker: Option<Waker>,
-    end: Option<Result<(), Status>>,
+    end: Option<Result<(), SessionError>>,
     is_end_sent: bool,
     /// Whether the session ends without waiting for pending responses.
     is_abandoned: bool,
@@ -148,9 +149,9 @@ impl Outbox {
 
     /// Detaches the session's consumers now, and ends the session once all pending responses are
     /// sent.
-    pub(super) fn end(&self, status: Option<Status>) {
+    pub(super) fn end(&self, error: Option<SessionError>) {
         let queues = self.update_and_wake(|state| {
-            state.end = Some(status.map_or(Ok(()), Err));
+            state.end = Some(error.map_or(Ok(()), Err));
             mem::take(&mut state.queues)
         });
         drop(queues);
@@ -578,34 +579,42 @@ pub struct Frames {
     has_yielded: bool,
 }
 
+/// Why a session has ended early.
+#[derive(Debug, Clone)]
+pub(super) enum SessionError {
+    /// The broker cannot serve the session any more.
+    Broker(Fault),
+    /// The client's stream has failed or has broken the protocol.
+    Client(Status),
+}
+
 impl Frames {
     /// Creates the writing half of a session. Dropping it aborts the task that reads the session's
     /// requests.
     pub(super) fn new(outbox: Arc<Outbox>, reading: AbortHandle) -> Frames {
         Frames { outbox, reading, has_yielded: false }
     }
-}
 
-impl futures::Stream for Frames {
-    type Item = Result<BrokerFrame, Status>;
-
-    fn poll_next(self: Pin<&mut Self>, cx: &mut task::Context<'_>) -> Poll<Option<Self::Item>> {
-        let this = self.get_mut();
-        let mut state = this.outbox.state.lock();
+    /// Returns the next frame, or the error with which the session has ended.
+    pub(super) fn poll_frame(
+        &mut self,
+        cx: &mut task::Context<'_>,
+    ) -> Poll<Option<Result<BrokerFrame, SessionError>>> {
+        let mut state = self.outbox.state.lock();
         let deliveries = state.deliver();
         if !state.reattach_requests.is_empty() {
-            this.outbox.reattach_needed.notify_one();
+            self.outbox.reattach_needed.notify_one();
         }
         if !deliveries.is_empty() || state.response_count() > 0 {
             // Without deliveries, yield once, so that responses that arrive meanwhile share the
             // frame.
-            this.has_yielded = deliveries.is_empty() && !this.has_yielded;
-            if this.has_yielded {
+            self.has_yielded = deliveries.is_empty() && !self.has_yielded;
+            if self.has_yielded {
                 cx.waker().wake_by_ref();
                 return Poll::Pending;
             }
             let rest = mem::take(&mut state.ready);
-            this.outbox.drained.notify_one();
+            self.outbox.drained.notify_one();
             return Poll::Ready(Some(Ok(BrokerFrame { deliveries, rest })));
         }
         if (state.pending == 0 || state.is_abandoned) && state.end.is_some() {
@@ -614,6 +623,17 @@ impl futures::Stream for Frames {
         }
         state.waker = Some(cx.waker().clone());
         Poll::Pending
+    }
+}
+
+impl futures::Stream for Frames {
+    type Item = Result<BrokerFrame, Status>;
+
+    fn poll_next(self: Pin<&mut Self>, cx: &mut task::Context<'_>) -> Poll<Option<Self::Item>> {
+        self.get_mut().poll_frame(cx).map_err(|error| match error {
+            SessionError::Broker(fault) => to_status(&fault),
+            SessionError::Client(status) => status,
+        })
     }
 }
 

@@ -8,7 +8,7 @@
 
 use super::consumers::{self, ConsumerOptions, JoinedTopic};
 use super::locate::{OpenAnswer, open_or_locate};
-use super::outbox::{Frames, Outbox, ReattachRequest};
+use super::outbox::{Frames, Outbox, ReattachRequest, SessionError};
 use super::patterns::{PatternMatch, Patterns};
 use super::producers::Producers;
 use super::refusal::Refused;
@@ -19,7 +19,6 @@ use danube_broker_node::STALLED;
 use danube_catalog::access::Permission;
 use danube_core::{Fault, Position, TopicId, TopicPattern};
 use danube_wire::proto::stream as proto;
-use danube_wire::status::to_status;
 use danube_wire::stream::{ClientFrame, ClientFrames};
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
@@ -84,18 +83,16 @@ pub(super) fn serve(
     let reading = tokio::spawn(async move {
         let outbox = Arc::clone(&reader.outbox);
         let end = tokio::select! {
-                            end = reader.run(incoming) => end.err(),
-                            () = stopping.cancelled() => {
-                                Some(Status::unavailable(STOPPING))
-                            }
-                            // A stalled broker never responds to pending requests. End the session
-                            // so that the client looks its topics up again.
-                () = node.availability.next_stall() => {
-        outbox.abandon();
-        Some(Status::unavailable(STALLED))
-        }
-                            why = auth.ended(&node.access) => Some(to_status(&why)),
-                        };
+            end = reader.run(incoming) => end.err().map(SessionError::Client),
+            () = stopping.cancelled() => Some(SessionError::Broker(Fault::retry(STOPPING))),
+            // A stalled broker never responds to pending requests. End the session so that the
+            // client looks its topics up again.
+            () = node.availability.next_stall() => {
+                outbox.abandon();
+                Some(SessionError::Broker(Fault::retry(STALLED)))
+            }
+            why = auth.ended(&node.access) => Some(SessionError::Broker(why)),
+        };
         outbox.end(end);
     });
     Frames::new(outbox, reading.abort_handle())
