@@ -43,7 +43,7 @@ enum Departure {
     Rejoined,
 }
 
-/// Runs this broker's replica of the log of `owner`.
+/// The task that runs this broker's replica of the log of broker `owner`.
 pub(crate) struct Supervisor {
     pub groups: Arc<Groups>,
     pub owner: NodeId,

@@ -82,7 +82,7 @@ pub(super) fn decode(
     }))
 }
 
-/// Returns whether a message at any depth passes `test`.
+/// Returns whether any Protobuf message in `value`, at any depth, passes `test`.
 fn has_message(value: &Reflected, test: fn(&DynamicMessage) -> bool) -> bool {
     match value {
         Reflected::Message(message) => {

@@ -1,4 +1,4 @@
-//! Sets, removes and lists a topic's schedules. [`danube_broker_topics::schedules`] runs them.
+//! Sets, removes and lists a topic's schedules. [`crate::schedules`] runs them.
 
 use crate::tasks::deps::TaskDeps;
 use danube_broker_access::guard::Caller;

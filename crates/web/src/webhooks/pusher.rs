@@ -216,8 +216,7 @@ impl Pusher {
         match self.client.post(endpoint.url, headers, message.payload, limit).await {
             Ok(()) => Action::Ack(Ack::default()),
             Err(Failure { reason, delay_ms }) => {
-                // A delay of 0 would stand for the failure policy's backoff.
-                let delay_ms = delay_ms.map_or(0, |ms| ms.clamp(1, DURATION_MS_MAX));
+                let delay_ms = delay_ms.unwrap_or(0).min(DURATION_MS_MAX);
                 Action::Nack(Nack { delay_ms, reason, error: None })
             }
         }

@@ -8,9 +8,9 @@ use serde::de::{self, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 use std::fmt;
 
-/// A request to ack, nack or park leased messages, or to extend their leases, with at most 10,000
-/// receipts in all. Extensions apply first, so that one request can save a checkpoint and end the
-/// delivery.
+/// A request to ack, nack or park (suspend until resumed) leased messages, or to extend their
+/// leases, with at most 10,000 receipts in all. An extension can save a checkpoint. Extensions
+/// apply first, so that one request can both save a checkpoint and end the delivery.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct SettleRequest {
