@@ -59,6 +59,20 @@ class Suspects(BrokerCase):
                     api.headers.update(ISOLATES)
                     self.check_only_a_started_suspect_dies(api, topic, f"/default/b{index}/*" if index else topic)
 
+    def test_after_a_death_the_last_retry_of_another_task_runs_alone(self) -> None:
+        self.api.headers.update(ISOLATES)
+        self.api.publish(self.topic)
+        let_expire(self.api, pull(self.api, self.topic))
+        self.assertEqual(terms(pull(self.api, self.topic)), (2, True, True))
+        self.api.publish(self.topic)
+        healthy = pull(self.api, self.topic)
+        self.assertEqual(terms(healthy), (1, False, False))
+        self.api.call("/settle", nack=[{"receipt": healthy["receipt"]}])
+        waiting = pull(self.api, self.topic)
+        self.assertEqual(terms(waiting), (2, True, True))
+        let_expire(self.api, waiting)
+        self.assertEqual(terms(pull(self.api, self.topic)), (2, True, True))
+
     def test_a_pull_without_the_header_gets_no_standby(self) -> None:
         task = self.api.publish(self.topic)
         let_expire(self.api, pull(self.api, self.topic))

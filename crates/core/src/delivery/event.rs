@@ -267,6 +267,9 @@ pub enum EngineEvent {
     /// The time returned by [`next_deadline`](super::DeliveryEngine::next_deadline) has been
     /// reached.
     Deadline,
+    /// The broker has not run for [`PAUSE_MS_MIN`](super::PAUSE_MS_MIN) or longer, so it may not
+    /// have read its workers' renewals. It must precede the other events after the pause.
+    BrokerPaused,
 }
 
 /// The metadata of a message read from the log. The delivery engine never sees the body.

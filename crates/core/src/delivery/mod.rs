@@ -90,13 +90,14 @@ pub use lease::RECONNECT_GRACE_MS_MAX;
 pub use lease_receipt::LeaseReceipt;
 pub use lease_token::LeaseToken;
 pub use members::{ConsumerPick, ConsumerSet, ExclusiveConflict};
+pub use on_deadline::PAUSE_MS_MIN;
 pub use on_discard::OutcomeRecords;
 pub use on_nack::REASON_LEN_MAX;
 pub use progress::{Attempts, Progress, ProgressRecord, ProgressStep};
 pub use pull::{PULLED_LEASES_MAX, PullDemand, REQUESTED_LEASES_MAX};
 pub use stall::OVERDUE_MS;
 pub use survey::Survey;
-pub use suspects::{AttemptTerms, STANDBY_DEATHS_MAX};
+pub use suspects::{AttemptTerms, RECENT_DEATH_MS, STANDBY_DEATHS_MAX};
 pub use task_status::{TaskDeliveryStatus, TaskPhase};
 pub use timers::DELAYED_MAX;
 pub use true_status::{MissingOffsets, RunnerRank};
@@ -249,6 +250,8 @@ pub struct DeliveryEngine {
     /// Whether deliveries to prefetching clients are journaled as leases; see
     /// [`EngineEvent::UsesLeases`].
     uses_leases: bool,
+    /// Until when a lost worker or an expired lease makes last retries run alone. Not persisted.
+    death_is_recent_until: Tick,
     /// Whether the start and end of each attempt is reported.
     reports_attempts: bool,
     /// What the pull of the current step still asks for.
@@ -312,6 +315,7 @@ impl DeliveryEngine {
             lease_epoch: 0,
             seek_lease_epoch: 0,
             uses_leases: false,
+            death_is_recent_until: Tick(0),
             reports_attempts: false,
             pull: PullDemand::default(),
             asked_leases_max: 0,
@@ -484,6 +488,7 @@ impl DeliveryEngine {
             EngineEvent::Lost { first, end } => self.on_lost(first, end, out),
             EngineEvent::Forgotten { below } => self.on_forgotten(below, out),
             EngineEvent::Deadline => self.on_deadline(now, out),
+            EngineEvent::BrokerPaused => self.on_broker_paused(now),
         }
         EventOutcome::Applied
     }
@@ -606,7 +611,7 @@ impl DeliveryEngine {
                 self.grant_lease(now, id, out);
                 if isolates_suspects {
                     let slot = self.slots.get(id);
-                    self.isolate_if_suspect(slot.offset, slot.attempts.saturating_add(1), out);
+                    self.isolate_if_suspect(now, slot.offset, slot.attempts.saturating_add(1), out);
                 }
             }
         }

@@ -157,7 +157,7 @@ impl DeliveryEngine {
         let holder = AttemptId { number: attempt, consumer, epoch: self.lease_epoch };
         self.record_lease(id, holder, self.wall(now), self.wall(until), out);
         if self.pull.isolates_suspects {
-            self.isolate_if_suspect(offset, attempt, out);
+            self.isolate_if_suspect(now, offset, attempt, out);
         }
         if attempt > 1 {
             out.push(EngineEffect::Note(DeliveryNotice::Redelivery(offset)));

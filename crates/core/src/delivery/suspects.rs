@@ -2,8 +2,10 @@
 //!
 //! A *death* is a leased attempt that ended without a verdict from its worker: the worker was lost,
 //! or the lease expired. A task is a *suspect* after two deaths, or on its last attempt after one.
-//! A worker that isolates suspects runs such a task alone in its process. Until it reports the
-//! start, the lease is on *standby*, because another task may still kill that process.
+//! Soon after any death in the subscription, so is every task on its last retry, which the next
+//! crash would otherwise end. A worker that isolates suspects runs such a task alone in its
+//! process. Until it reports the start, the lease is on *standby*, because another task may still
+//! kill that process.
 //!
 //! Invariant: a death on standby is no attempt, up to [`STANDBY_DEATHS_MAX`] times for one task.
 
@@ -19,6 +21,9 @@ use crate::ids::{ConsumerId, Offset, Tick};
 pub const STANDBY_DEATHS_MAX: u8 = 20;
 /// The number of deaths after which a task is a suspect, however many attempts it has left.
 const SUSPECT_DEATHS: u8 = 2;
+/// How long after a death every last retry runs alone, in milliseconds. If that always applied,
+/// each task that merely fails would idle a process.
+pub const RECENT_DEATH_MS: u64 = 300_000;
 
 /// What a worker must know about a delivery, besides its attempt number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -89,13 +94,15 @@ impl DeliveryEngine {
     /// Puts a lease that was just granted on standby, if its task is a suspect.
     pub(super) fn isolate_if_suspect(
         &mut self,
+        now: Tick,
         offset: Offset,
         attempt: u32,
         out: &mut Vec<EngineEffect>,
     ) {
         let before = self.suspicion(offset);
-        let deaths_min = if self.config.policy.is_exhausted(attempt) { 1 } else { SUSPECT_DEATHS };
-        if before.deaths >= deaths_min {
+        let is_last_retry = attempt > 1 && self.config.policy.is_exhausted(attempt);
+        let follows_death = before.deaths > 0 || now < self.death_is_recent_until;
+        if before.deaths >= SUSPECT_DEATHS || (is_last_retry && follows_death) {
             let waiting = Suspicion { isolation: Isolation::Unstarted, is_standby: true, ..before };
             self.set_suspicion(offset, waiting, out);
         }
@@ -187,6 +194,9 @@ impl DeliveryEngine {
         let offset = self.slots.get(id).offset;
         let before = self.suspicion(offset);
         let mut after = before.without_lease();
+        if self.lease(offset).is_some() {
+            self.death_is_recent_until = now.after_ms(RECENT_DEATH_MS);
+        }
         if before.is_standby && before.standby_deaths < STANDBY_DEATHS_MAX {
             after.standby_deaths += 1;
             self.release_delivery(id, out);

@@ -22,6 +22,7 @@ use danube_broker_access::token_ref::{TokenRef, is_revoked};
 use danube_catalog as catalog;
 use danube_catalog::change::{Change, DeleteSubscription};
 use danube_catalog::settings::{Limit, Setting};
+use danube_core::delivery::PAUSE_MS_MIN;
 use danube_core::edge::is_edge_producer;
 use danube_core::name::{ConsumerName, ProducerName};
 use danube_core::ownership::DrainReason;
@@ -160,19 +161,22 @@ impl TopicActor {
             // pinning handle.
             self.shared.gauges.set_idle(false);
             self.shared.metrics.actor_iteration(by_timer);
-            self.turn(self.shared.mailbox.take());
+            self.turn(self.shared.mailbox.take(), deadline);
             // Yield, so that a constantly busy topic does not starve other tasks.
             consume_budget().await;
         };
         // Handle the requests already queued. Later ones find the mailbox closed and go to the
         // topic's next actor.
-        self.turn(self.shared.mailbox.close());
+        self.turn(self.shared.mailbox.close(), None);
         self.end_streams(why);
         self.consumers.keys().copied().collect()
     }
 
-    fn turn(&mut self, requests: Few<TopicMessage>) {
+    fn turn(&mut self, requests: Few<TopicMessage>, deadline: Option<Tick>) {
         let now = self.shared.deps.clock.now();
+        if deadline.is_some_and(|at| now.0.saturating_sub(at.0) >= PAUSE_MS_MIN) {
+            self.dispatch.on_broker_paused(now);
+        }
         for message in requests {
             self.on_message(now, message);
         }

@@ -146,6 +146,9 @@ pub(super) trait Dispatch: Send {
     /// deadlines. Returns the subscriptions that have been idle for too long and must be removed.
     fn advance(&mut self, now: Tick) -> Vec<SubscriptionName>;
 
+    /// Reports that the broker has not run for a while, before the requests of the next turn.
+    fn on_broker_paused(&mut self, _now: Tick) {}
+
     /// Submits the output that was batched during the current actor turn.
     fn flush(&mut self, now: Tick);
 

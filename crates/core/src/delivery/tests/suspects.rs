@@ -178,9 +178,28 @@ fn deaths_survive_a_release_and_a_park_but_not_an_unblock() {
     assert_eq!(queue.delivery(), (2, LAST_ALONE));
     queue.start();
     queue.replace_worker();
+    queue.wait(RECENT_DEATH_MS);
     queue.send(EngineEvent::Unblocked { offset: TASK });
     queue.nack();
     assert_eq!(queue.delivery(), (2, LAST));
+}
+
+#[test]
+fn soon_after_any_death_a_last_retry_runs_alone_and_other_attempts_do_not() {
+    let mut queue = Queue::new(2, "block");
+    queue.join();
+    queue.replace_worker();
+    queue.nack();
+    queue.nack();
+    // The task starts again without deaths of its own.
+    queue.send(EngineEvent::Unblocked { offset: TASK });
+    assert_eq!(queue.delivery(), (1, ORDINARY));
+    queue.nack();
+    assert_eq!(queue.delivery(), (2, ORDINARY));
+    queue.nack();
+    assert_eq!(queue.delivery(), (3, LAST_ALONE));
+    queue.replace_worker();
+    assert_eq!(queue.delivery(), (3, LAST_ALONE));
 }
 
 #[test]
@@ -207,6 +226,25 @@ fn any_lease_can_go_on_standby_and_continue() {
     queue.start();
     queue.kill();
     assert_eq!(queue.dead_letters, ["consumer gone"]);
+}
+
+#[test]
+fn a_lease_that_ran_out_while_the_broker_was_paused_can_still_be_renewed() {
+    let mut queue = Queue::new(0, "dlq");
+    queue.join();
+    let pause = |queue: &mut Queue, ms| {
+        queue.now = queue.now.after_ms(ms);
+        queue.send_all(vec![EngineEvent::BrokerPaused, EngineEvent::Deadline]);
+    };
+    pause(&mut queue, LEASE_MS + 5_000);
+    queue.wait(4_999);
+    queue.start();
+    // A worker that has really died gets no more time than one that has disconnected.
+    pause(&mut queue, HOUR_MS);
+    queue.wait(RECONNECT_GRACE_MS_MAX - 1);
+    assert_eq!(queue.delivery(), (1, LAST));
+    pause(&mut queue, PAUSE_MS_MIN);
+    assert_eq!(queue.dead_letters, ["ack timeout"]);
 }
 
 #[test]

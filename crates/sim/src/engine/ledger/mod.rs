@@ -46,6 +46,8 @@ pub(super) struct Ledger {
     /// Every lease granted so far.
     pub leases: Vec<Receipt>,
     pub step: Expectations,
+    /// When a worker was last lost or a lease expired, since the last restart.
+    last_death: Option<u64>,
     /// The roots of the cancelled task trees.
     cancelled: BTreeSet<Arc<str>>,
     /// The key filters of each attached consumer, with or without a stream.
@@ -164,6 +166,7 @@ impl Ledger {
             newest: None,
             leases: Vec::new(),
             step: Expectations::default(),
+            last_death: None,
             cancelled: BTreeSet::new(),
             filters: BTreeMap::new(),
         }
@@ -224,6 +227,7 @@ impl Ledger {
     /// Applies a crash, after which `env` has the journal that survived.
     pub fn restart(&mut self, env: &Environment, lookahead_max: u32) {
         self.set_time(env.wall);
+        self.last_death = None;
         self.clients.clear();
         self.filters.clear();
         self.acked.retain(|_, journal_len| *journal_len <= env.journal.len());

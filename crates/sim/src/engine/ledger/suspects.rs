@@ -1,7 +1,7 @@
 //! Deaths, suspects and standby in the ledger.
 
 use super::Ledger;
-use danube_core::delivery::{AttemptTerms, STANDBY_DEATHS_MAX};
+use danube_core::delivery::{AttemptTerms, RECENT_DEATH_MS, STANDBY_DEATHS_MAX};
 use danube_core::{ConsumerId, Offset};
 
 impl Ledger {
@@ -9,7 +9,10 @@ impl Ledger {
     pub fn terms(&self, offset: Offset, consumer: ConsumerId) -> AttemptTerms {
         let message = self.message(offset);
         let is_last_attempt = message.attempts >= self.config.policy.max_redelivery_count;
-        let is_suspect = message.deaths >= 2 || (message.deaths == 1 && is_last_attempt);
+        let is_last_retry = is_last_attempt && message.attempts > 0;
+        let is_death_recent = self.last_death.is_some_and(|at| self.now < at + RECENT_DEATH_MS);
+        let is_suspect =
+            message.deaths >= 2 || (is_last_retry && (message.deaths == 1 || is_death_recent));
         let isolates_suspects = if consumer == ConsumerId::PULL {
             self.step.pull.isolates_suspects
         } else {
@@ -34,6 +37,7 @@ impl Ledger {
     /// Ends a delivery that has timed out or lost its worker.
     pub(super) fn die(&mut self, offset: Offset, delay_ms: u64) {
         let is_standby = self.out[&offset].is_standby;
+        self.last_death = Some(self.now);
         let message = self.message_mut(offset);
         if is_standby && message.standby_deaths < STANDBY_DEATHS_MAX {
             message.standby_deaths += 1;

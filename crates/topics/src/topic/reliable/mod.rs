@@ -639,6 +639,10 @@ impl Dispatch for ReliableTopic {
         }
     }
 
+    fn on_broker_paused(&mut self, now: Tick) {
+        self.with_each(now, |sub, turn| _ = sub.step(turn, EngineEvent::BrokerPaused));
+    }
+
     fn advance(&mut self, now: Tick) -> Vec<SubscriptionName> {
         self.record_new_marks(now);
         self.on_tail(now);
