@@ -2,6 +2,7 @@
 
 import os
 import select
+import signal
 import subprocess
 import sys
 import tempfile
@@ -17,8 +18,8 @@ from support import PATIENCE_S
 APP = """
 import asyncio, ctypes, multiprocessing, os, signal, stat, sys, threading, time
 from contextlib import suppress
-from danube_tasks import worker
-from danube_tasks._memory import own_resident
+from danube_tasks import _child, worker
+from danube_tasks._memory import own_resident, resident_of
 
 QUEUE = os.environ["QUEUE"]
 fork = multiprocessing.get_context("fork")
@@ -78,10 +79,20 @@ async def cancelled(ctx):
 
 leaked = []
 
+def measure(process):
+    open("measured", "w").close()
+    return resident_of(process)
+
+# The supervisor imports this module too.
+_child.resident_of = measure
+
 @worker(QUEUE + "-leak", retries=0)
 def leak(ctx):
     leaked.append(b"x" * ((ctx.data << 20) - own_resident()))
-    time.sleep(0.2)
+    with suppress(FileNotFoundError):
+        os.remove("measured")
+    while not os.path.exists("measured"):
+        time.sleep(0.01)
     return os.getpid()
 
 @worker(QUEUE + "-native", retries=0)
@@ -92,6 +103,21 @@ async def native(ctx):
     ctypes.CDLL(None).pthread_mutex_init(mutex, None)
     for _ in range(2):
         ctypes.CDLL(None).pthread_mutex_lock(mutex)
+
+@worker(QUEUE + "-gil", retries=0)
+def holds_the_gil(ctx):
+    # The functions of a PyDLL keep the GIL, so no other thread runs after the line has been written.
+    library, mutex = ctypes.PyDLL(None), ctypes.create_string_buffer(128)
+    library.pthread_mutex_init(mutex, None)
+    library.pthread_mutex_lock(mutex)
+    library.write(1, b"holding\\n", 8)
+    library.pthread_mutex_lock(mutex)
+
+@worker(QUEUE + "-children", retries=0)
+def has_children(ctx):
+    with suppress(ChildProcessError):
+        return bool(os.waitpid(-1, os.WNOHANG))
+    return False
 """
 CLEAN = {"sockets": 0, "has_handler": False, "blocked": [], "wakeup": -1, "terminated": [-15], "exited": 7}
 
@@ -127,6 +153,19 @@ class Forks(unittest.TestCase):
         self.assertEqual(process.wait(PATIENCE_S), 0)
         with self.client.working(worker("one-native")(lambda ctx: ctx.attempt)):
             self.assertEqual(self.client.result(task, timeout=PATIENCE_S), 1)
+
+    def test_a_shutdown_ends_although_native_code_holds_the_gil(self) -> None:
+        command = self.python("command", "-m", "danube_tasks", "worker", "app", "-l", "error", "--grace", "0")
+        source = "import app, danube_tasks; danube_tasks.run(app.holds_the_gil, grace=600)"
+        program = self.python("program", "-c", source)
+        self.assertFalse(self.result("command-children"))
+        for queue, process in (("command-gil", command), ("program-gil", program)):
+            self.client.submit(queue)
+            self.assertEqual(self.wait_for_line(process), "holding\n")
+            process.terminate()
+        # A second signal ends the grace period.
+        program.send_signal(signal.SIGINT)
+        self.assertEqual([command.wait(PATIENCE_S), program.wait(PATIENCE_S)], [-signal.SIGKILL] * 2)
 
     def test_handlers_in_a_child_process(self) -> None:
         flags = ("-l", "error", "--processes", "1", "--max-memory-per-child", "200MiB")
@@ -181,22 +220,29 @@ class Forks(unittest.TestCase):
     def test_background_work_of_a_handler_may_use_the_grace_period(self) -> None:
         program = """
             import asyncio, threading, time
-            from danube_tasks import _exit, run, worker
+            from danube_tasks import _exit, _run, run, worker
 
             _exit.EXIT_S = 0.02
-            tasks = []
+            tasks, checks = [], []
+            has_grace = _run.Program.has_grace
+            _run.Program.has_grace = lambda program: checks.append(None) or has_grace(program)
+
+            def outlast_the_time_to_exit():
+                enough = len(checks) + 2 * _exit._STEPS
+                while len(checks) < enough:
+                    time.sleep(0.01)
 
             def in_thread():
                 while threading.main_thread().is_alive():
                     time.sleep(0.01)
-                time.sleep(0.2)
+                outlast_the_time_to_exit()
                 print("thread")
 
             async def in_task():
                 try:
                     await asyncio.sleep(600)
                 finally:
-                    await asyncio.sleep(0.2)
+                    await asyncio.to_thread(outlast_the_time_to_exit)
                     print("task")
 
             @worker("background")

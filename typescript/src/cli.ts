@@ -30,8 +30,7 @@ async function work(command: Command): Promise<void> {
   const client = clientOf(command, logger);
   const pool = command.pool && new Pool(command.pool, launch, workers, logger);
   const working = new Working(client, client.backend, workers, command.grace, pool);
-  const onSignal = startWatchdog({ command, launcher, signalPipes, sources: working.sources }, working, client.backend);
-  await runUntilSignal(client, working, onSignal);
+  await runUntilSignal(client, working, startWatchdog({ command, launcher, signalPipes }, working, client.backend));
 }
 
 async function main(): Promise<void> {

@@ -99,7 +99,7 @@ export function parseCommand(args: string[]): Command | "help" | "version" {
   };
 }
 
-export function loggerOf(command: Command, write = (line: string) => console.error(line)): Logger {
+export function loggerOf(command: Pick<Command, "logLevel">, write = (line: string) => console.error(line)): Logger {
   const at = (level: string) => (message: string) => {
     if (LEVELS.indexOf(level) >= command.logLevel)
       write(`${new Date().toISOString()} ${level.toUpperCase()} ${message}`);

@@ -133,7 +133,7 @@ export class Runner implements Intake, Receiver, ScheduledWorker {
       update().handlerEnded(task);
       return;
     }
-    this.#logger.warn(`task ${ctx.id} runs alone, because a worker died while it ran`, logFields(ctx));
+    this.#logger.warn(`task ${ctx.id} runs alone, because a worker has died`, logFields(ctx));
     void this.#run(task);
   };
 

@@ -31,6 +31,11 @@ export function findSignalPipes(): SignalPipe[] {
   }
 }
 
+/** Tells an event loop's pipe from one that the application has opened: libuv opens an eventfd right after it. */
+export function isOfEventLoop({ writer }: SignalPipe): boolean {
+  return nameOf(writer + 1) === "anon_inode:[eventfd]";
+}
+
 /** Counts the SIGINTs and SIGTERMs that no event loop has read yet. */
 export function countWaitingSignals(pipes: SignalPipe[]): number {
   return pipes

@@ -36,6 +36,8 @@ export interface Settings {
   logger: Logger;
 }
 
+export type Route = Pick<Settings, "urls" | "discover" | "ca">;
+
 class Exhausted extends Unavailable {}
 
 export function errorOf({ kind, message, reason }: Fault): DanubeError {
@@ -59,6 +61,8 @@ export class Transport {
   readonly timeoutMs: number;
   /** The last transient failure, which a timeout reports as its cause. */
   lastFailure: Error | undefined;
+  /** Is told the token of each request. */
+  onToken: ((token: string) => void) | undefined;
   readonly batchSize = new BatchSize();
   readonly #settings: Settings;
   readonly #closing = new AbortController();
@@ -72,6 +76,12 @@ export class Transport {
     this.#brokers = new Brokers(settings.urls);
     this.logger = settings.logger;
     this.timeoutMs = settings.timeoutMs;
+  }
+
+  /** How another thread can reach the brokers. It cannot if the application has replaced `fetch`. */
+  get route(): Route | undefined {
+    const { urls, discover, ca, fetch } = this.#settings;
+    return fetch ? undefined : { urls, discover, ca };
   }
 
   close(): void {
@@ -195,6 +205,7 @@ export class Transport {
     if (!token) return headers;
     // The error of `fetch` would quote the token.
     if (/[^!-~]/.test(token)) throw new Refused("the token has spaces or unprintable characters", "unauthenticated");
+    this.onToken?.(token);
     return { ...headers, authorization: `Bearer ${token}` };
   }
 }

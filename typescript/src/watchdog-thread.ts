@@ -4,7 +4,6 @@ import { writeSync } from "node:fs";
 import { parentPort, workerData } from "node:worker_threads";
 import { sleep } from "./async.js";
 import { BATCH_MAX } from "./batch.js";
-import { millis } from "./duration.js";
 import { hasEnded } from "./launch.js";
 import { topicPath } from "./names.js";
 import { countWaitingSignals } from "./signal-pipes.js";
@@ -14,18 +13,19 @@ import { type Stop, TICK_MS, type ToWatchdog, type WatchdogData } from "./watchd
 const BLOCKED_TICKS = 4;
 /** How long after the grace period a blocked event loop may still recover. */
 const RECOVERY_MS = 2_000;
-/** How long after the grace period the process is ended in any case. */
+/** How long after the grace period the command is ended in any case. */
 const OVERTIME_MS = 8_000;
 /** The limit of each step of a forced end. */
 const STEP_MS = 3_000;
 
-const { command, launcher, signalPipes, sources, heartbeat, identity } = workerData as WatchdogData;
+const { command, launcher, signalPipes, sources, graceMs, route, heartbeat, identity } = workerData as WatchdogData;
 const receipts = new Set<string>();
 let graceEndsAt = Infinity;
 let wasSignalled = false;
+let token: string | undefined;
 
 function noteStop({ hasGrace }: Stop): void {
-  graceEndsAt = Math.min(graceEndsAt, performance.now() + (hasGrace ? millis(command.grace) : 0));
+  graceEndsAt = Math.min(graceEndsAt, performance.now() + (hasGrace ? graceMs : 0));
 }
 
 function requestStop(stop: Stop): void {
@@ -37,7 +37,8 @@ function receive(message: ToWatchdog): void {
   if ("hasGrace" in message) {
     wasSignalled = true;
     noteStop(message);
-  } else if (message.isHeld) receipts.add(message.receipt);
+  } else if ("token" in message) token = message.token;
+  else if (message.isHeld) receipts.add(message.receipt);
   else receipts.delete(message.receipt);
 }
 
@@ -66,17 +67,20 @@ async function watch(): Promise<string> {
     // The main thread's own grace period began late if it was blocked.
     if (overdueMs > 0) requestStop({ hasGrace: false });
     if (isBlocked && overdueMs > RECOVERY_MS) return "a handler blocks the event loop; --processes isolates handlers";
-    if (overdueMs > OVERTIME_MS) return "the workers have not stopped in time";
+    if (command && overdueMs > OVERTIME_MS) return "the workers have not stopped in time";
   }
 }
 
 /** Returns the tasks to their queues without using an attempt. */
 async function releaseLeases(cause: string): Promise<void> {
   const { clientOf, loggerOf } = await import("./command.js");
+  const { Client } = await import("./client.js");
   // A thread's console writes through the main thread.
-  const logger = loggerOf(command, (line) => void writeSync(2, `${line}\n`));
+  const logger = loggerOf(command ?? { logLevel: 0 }, (line) => void writeSync(2, `${line}\n`));
   logger.warn(`ending the process, because ${cause}`);
-  const { transport } = clientOf(command, logger).backend;
+  if (!route) return;
+  const { urls, ...options } = route;
+  const { transport } = (command ? clientOf(command, logger) : new Client(urls, { ...options, token, logger })).backend;
   const limits = { timeoutMs: STEP_MS };
   // A waiting pull would take the released tasks again. A pattern takes no `leave`.
   await Promise.allSettled(

@@ -43,13 +43,19 @@ export class Working implements AsyncDisposable {
 
   /** @internal */
   async start(): Promise<void> {
+    if (this.#isClosing()) return this.ended;
     await Promise.all(this.#runners.map((runner) => runner.start()));
-    if (this.#closing) return this.ended;
+    if (this.#isClosing()) return this.ended;
     for (const { worker, concurrency } of this.#runners) {
       this.#backend.transport.logger.info(
         `worker ${worker.name} started on ${worker.topic}, concurrency ${concurrency}`,
       );
     }
+  }
+
+  /** @internal */
+  get graceMs(): number {
+    return this.#graceMs;
   }
 
   /** @internal */
@@ -70,6 +76,10 @@ export class Working implements AsyncDisposable {
 
   [Symbol.asyncDispose](): Promise<void> {
     return this.close();
+  }
+
+  #isClosing(): boolean {
+    return this.#closing !== undefined;
   }
 
   async #close(): Promise<void> {

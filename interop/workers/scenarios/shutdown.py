@@ -7,10 +7,10 @@ from danube_tasks.testing import local_broker
 from lab import PATIENCE_S
 
 
-async def _survives(lab, habits, *flags):
+async def _survives(lab, habits, *flags, is_program=False):
     # A worker that exits gives the broker only a few seconds to take its tasks back.
     lab.is_repeated_after_stall = True
-    process = await lab.worker("shutdown", "--grace", "100ms", *flags)
+    process = await (lab.program("shutdown_program") if is_program else lab.worker("shutdown", "--grace", "100ms", *flags))
     tasks = []
     for habit in habits:
         tasks.append(await lab.client.submit(lab.queue, habit))
@@ -28,6 +28,10 @@ async def a_shutdown_ends_although_handlers_ignore_their_interruption(lab):
 
 async def a_shutdown_ends_although_a_handler_blocks_the_event_loop(lab):
     await _survives(lab, ["blocks the event loop"])
+
+
+async def run_ends_its_program_although_a_handler_blocks_the_event_loop(lab):
+    await _survives(lab, ["blocks the event loop"], is_program=True)
 
 
 async def a_shutdown_ends_whatever_the_handlers_in_child_processes_do(lab):

@@ -66,7 +66,7 @@ class Dispatcher:
         if first is not self._announced:
             self._announced = first
             if first and first.phase in (Phase.QUEUED, Phase.STARTING):
-                log.info("task %s was running when its worker died; it runs alone, after the running tasks", first.driver.ctx.id)
+                log.info("task %s runs alone, after the running tasks, because a worker has died", first.driver.ctx.id)
 
     def _time_is_up(self) -> None:
         self._timer = None

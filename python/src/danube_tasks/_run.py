@@ -15,10 +15,11 @@ from ._duration import Duration, seconds
 from ._exit import exit_despite, exit_unless
 from ._fork import files_of, private_files
 from ._group import RunnerGroup, running
-from ._io import log, on_io, spawn
+from ._io import io_thread, log, on_io, spawn
 from ._pool import Pool
 from ._signals import on_signals
 from ._sync import SyncClient
+from ._watchdog import Watchdog
 from ._worker import Worker
 
 
@@ -33,6 +34,7 @@ def run(*workers: Worker, client: Client | SyncClient | None = None, grace: Dura
     try:
         program.run()
     finally:
+        program.dismiss_watchdog()
         if program.was_signalled:
             started = set(threading.enumerate()) - earlier
             exit_despite({thread for thread in started if not thread.name.startswith("danube-")}, 0, program.has_grace)
@@ -49,6 +51,7 @@ class Program:
         self._has_returned = False
         self._grace_ends: float | None = None
         self._loop_files: list[Any] = []
+        self._watchdog = Watchdog(grace_s, self._end_grace)
 
     @property
     def was_signalled(self) -> bool:
@@ -58,10 +61,17 @@ class Program:
         """Returns whether the grace period lasts. Work that handlers have left in the background may use it too."""
         return self._grace_ends is not None and time.monotonic() < self._grace_ends
 
+    def dismiss_watchdog(self) -> None:
+        """Lets the process continue after `run`. Otherwise it is killed if it has not exited soon after the grace period."""
+        io_thread().post(self._watchdog.close)
+
     def run(self) -> None:
         try:
             # The handlers are set first, so that asyncio sets none of its own, which a forked child would inherit.
-            with on_signals(self._signals, self._signalled), suppress(KeyboardInterrupt, asyncio.CancelledError):
+            with on_signals(self._signals, self._signalled) as wakeup, suppress(KeyboardInterrupt, asyncio.CancelledError):
+                # With a pool, this process runs no handler.
+                if wakeup and not self._pool:
+                    self._watchdog.start(wakeup, self._signals)
                 asyncio.run(self._main())
         finally:
             self._has_returned = True
@@ -82,6 +92,7 @@ class Program:
         finally:
             if self._grace_ends is None:
                 self._grace_ends = time.monotonic() + self._grace_s
+            self._watchdog.report_shutdown(has_grace=True)
             await cancel(serving, stopping)
             await group.close()
             if self._signals:
@@ -90,10 +101,14 @@ class Program:
             serving.result()
 
     def _signalled(self) -> None:
+        self._watchdog.report_shutdown(has_grace=not self._stop.is_set())
         if not self._stop.is_set():
             log.info("shutting down: running tasks have %g s to finish; press Ctrl-C again to stop now", self._grace_s)
             self._stop.set()
-            return
+        else:
+            self._end_grace()
+
+    def _end_grace(self) -> None:
         self._grace_ends = time.monotonic()
         if self._group:
             self._group.end_grace()

@@ -42,14 +42,15 @@ def install(numbers: list[int], handler: Callable[[int, Any], None]) -> None:
 
 
 @contextmanager
-def on_signals(numbers: list[int], callback: Callable[[], None]) -> Iterator[None]:
+def on_signals(numbers: list[int], callback: Callable[[], None]) -> Iterator[socket.socket | None]:
     """Calls `callback` on the I/O thread for each signal. Unless `numbers` is empty, it must be entered on the main thread.
 
     Python runs a handler on the main thread, which native code may block. The wake-up socket needs no such thread, but the
     application may replace it with its own. So both are counted, and the one that is ahead makes the call.
+    Yields the reading end of that socket, in which a signal stays until it has been counted.
     """
     if not numbers:
-        yield
+        yield None
         return
     io, counts, handled = io_thread(), Counter[str](), 0
     reader, writer = socket.socketpair()
@@ -70,8 +71,9 @@ def on_signals(numbers: list[int], callback: Callable[[], None]) -> Iterator[Non
 
     def read() -> None:
         with suppress(BlockingIOError):
-            if (number := _read_signal(reader)) and signal.getsignal(number) is handle:
+            if (number := _peek_signal(reader)) and signal.getsignal(number) is handle:
                 count("socket")
+            reader.recv(1)
 
     def close() -> None:
         io.loop.remove_reader(reader)
@@ -88,17 +90,17 @@ def on_signals(numbers: list[int], callback: Callable[[], None]) -> Iterator[Non
     try:
         _set_wakeup(writer.fileno())
         install(numbers, handle)
-        yield
+        yield reader
     finally:
         _restore()
         io.post(close)
 
 
-def _read_signal(reader: socket.socket) -> int | None:
+def _peek_signal(reader: socket.socket) -> int | None:
     """Returns None for a signal of a process that native code has forked, which bypasses Python's fork hooks."""
     if _PASSES_CREDENTIALS is None:
-        return reader.recv(1)[0]
-    data, ancillary, _, _ = reader.recvmsg(1, socket.CMSG_SPACE(12))
+        return reader.recv(1, socket.MSG_PEEK)[0]
+    data, ancillary, _, _ = reader.recvmsg(1, socket.CMSG_SPACE(12), socket.MSG_PEEK)
     sender = int.from_bytes(ancillary[0][2][:4], sys.byteorder) if ancillary else os.getpid()
     return data[0] if sender == os.getpid() else None
 

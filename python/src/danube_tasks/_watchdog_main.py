@@ -1,0 +1,76 @@
+"""The program that kills a worker whose shutdown cannot proceed, because native code holds the GIL.
+
+It runs as a script, with the standard library only. It looks at the worker's wake-up socket without reading from it, and so
+sees a signal that the worker cannot handle. After the grace period it pings the worker, which must answer and then exit.
+"""
+
+import math
+import os
+import select
+import signal
+import socket
+import sys
+import time
+from contextlib import suppress
+
+# The worker's messages. The second is also the ping and its answer.
+STOPPING, GRACE_OVER = b"s", b"g"
+
+# The time after the grace period passes in ticks, so that a pause of the whole machine uses up only one.
+_TICK_S = 0.25
+_SILENT_TICKS = 20
+_OVERTIME_TICKS = 48
+
+
+def _receive(connection: socket.socket, flags: int = 0) -> bytes | None:
+    """Returns None if nothing is waiting."""
+    try:
+        return connection.recv(4096, flags | socket.MSG_DONTWAIT)
+    except BlockingIOError:
+        return None
+
+
+def _must_kill(worker: int, control: socket.socket, wakeup: socket.socket, grace_s: float, numbers: list[int]) -> bool:
+    """Returns False, or raises OSError, when the worker has ended or has dismissed this process."""
+    grace_ends, is_stopping, silent_ticks, overtime_ticks = math.inf, False, 0, 0
+    while silent_ticks < _SILENT_TICKS and overtime_ticks < _OVERTIME_TICKS:
+        if time.monotonic() < grace_ends:
+            select.select([control], [], [], _TICK_S)
+        else:
+            control.send(GRACE_OVER)
+            time.sleep(_TICK_S)
+            silent_ticks += 1
+            overtime_ticks += 1
+        # The worker reports a signal before it removes it from the socket, so this order misses none.
+        unread = sum(number in numbers for number in _receive(wakeup, socket.MSG_PEEK) or b"")
+        messages = _receive(control)
+        if messages == b"":
+            return False
+        # A process that native code has forked may keep the socket of a dead worker open.
+        os.kill(worker, 0)
+        if messages:
+            is_stopping, silent_ticks = True, 0
+        if is_stopping or unread:
+            has_grace = unread < 2 and GRACE_OVER not in (messages or b"")
+            grace_ends = min(grace_ends, time.monotonic() + (grace_s if has_grace else 0))
+        else:
+            # If there was a signal, the application has handled it in its own way.
+            grace_ends, silent_ticks, overtime_ticks = math.inf, 0, 0
+    return True
+
+
+def _main(worker: str, control: str, wakeup: str, grace_s: str, *numbers: str) -> None:
+    for number in (signal.SIGHUP, signal.SIGINT, signal.SIGTERM):
+        signal.signal(number, signal.SIG_IGN)
+    # As the worker's child, it would block a handler that waits for all its children.
+    if os.fork():
+        os._exit(0)
+    with suppress(OSError), socket.socket(fileno=int(control)) as ours, socket.socket(fileno=int(wakeup)) as theirs:
+        if _must_kill(int(worker), ours, theirs, float(grace_s), [int(number) for number in numbers]):
+            # The kill comes first, because a write to a full pipe would block.
+            os.kill(int(worker), signal.SIGKILL)
+            os.write(2, b"danube-tasks: killed the worker, because native code blocks its shutdown; use --processes\n")
+
+
+if __name__ == "__main__":
+    _main(*sys.argv[1:])
