@@ -9,7 +9,6 @@
 //! Invariant: no task of a deleted queue has an offset at or above the end that is recorded for its
 //! name, or above its namespace's floor once the name is forgotten.
 
-use crate::task_history::history_topic;
 use crate::{Catalog, Map, Tombstone, Tombstones, Topic};
 use danube_core::ids::{NodeId, Offset, TopicId, WallMs};
 use danube_core::intent::{Delivery, Intent};
@@ -196,7 +195,7 @@ impl Catalog {
             && (intent == Some(Intent::TaskQueue)
                 || !topic.overrides.queue.is_empty()
                 || topic.ids_from > Offset(0)
-                || self.topic(&history_topic(topic.id)).is_some())
+                || self.companions(topic.id).next().is_some())
     }
 
     fn recorded_end(&self, name: &TopicName) -> u64 {

@@ -25,6 +25,7 @@ mod applied;
 mod authorization;
 mod backup;
 mod broker;
+mod companions;
 mod dead_letter_persistence;
 mod dead_letter_sources;
 mod deleted_queues;
@@ -52,7 +53,6 @@ mod snapshot;
 mod storage;
 mod subject;
 mod subject_uses;
-mod task_history;
 mod template;
 #[cfg(test)]
 mod tests;
@@ -76,6 +76,10 @@ pub use broker::{
     UnreplicatedSuffix,
 };
 pub use cancellations::OUTCOMES_LEVEL;
+pub use companions::{
+    Companion, KEPT_BY_DEFAULT_MS, RESULTS_LEVEL, STEPS_LEVEL, TASK_EVENTS_LEVEL, finished_kept_ms,
+    history_topic, is_companion_topic,
+};
 pub use deleted_queues::QUEUE_ENDS_LEVEL;
 pub use diagnosis::{Diagnosis, Finding, Problem, ProblemKind, RaftMemberStatus};
 pub use footprint::Footprint;
@@ -91,10 +95,6 @@ pub use storage::{Storage, StorageMode};
 pub use subject::{
     CompatibilitySettings, DEFINITIONS_LEN_MAX, HISTORY_LEN_MAX, SUBJECTS_MAX, SchemaVersion,
     Subject, SubjectEvent, SubjectRecord, VERSIONS_MAX,
-};
-pub use task_history::{
-    KEPT_BY_DEFAULT_MS, RESULTS_LEVEL, TASK_EVENTS_LEVEL, history_topic, is_history_topic,
-    queue_of_history,
 };
 pub use template::{TEMPLATES_MAX, Template};
 pub use tombstones::{TOMBSTONES_MAX, Tombstone, Tombstones};
@@ -584,7 +584,11 @@ impl Catalog {
         self.topics.remove_mut(name);
         self.footprints.remove_topic(name);
         self.names.remove_mut(&id);
-        self.remove_topic(&history_topic(id));
+        for kind in Companion::ALL {
+            if self.companion(id, kind).is_some() {
+                self.remove_topic(&kind.topic(id));
+            }
+        }
         self.recent_changes.add(id);
         Some(TopicRef { name: name.clone(), id })
     }

@@ -8,7 +8,7 @@ use danube_core::fault::Fault;
 use danube_core::intent::{Persistence, WalSyncMode};
 use danube_core::lazy_box::SharedDefault;
 use danube_core::name::TopicName;
-use danube_core::task::{EXPIRE_AFTER, QUEUE_SETTINGS, QueuePolicy};
+use danube_core::task::{QUEUE_SETTINGS, QueuePolicy};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
@@ -90,10 +90,6 @@ impl TopicOverrides {
     /// Returns whether any task queue setting or schedule is set.
     pub(crate) fn has_tasks(&self) -> bool {
         !self.queue.is_empty() || !self.schedules.is_empty()
-    }
-
-    pub(crate) fn has_expiry(&self) -> bool {
-        self.queue.contains_key(EXPIRE_AFTER)
     }
 
     pub(crate) fn scoped_limit(&self, limit: Limit) -> ScopedLimit {

@@ -47,7 +47,7 @@ impl<'a> PartitionCounts<'a> {
 
     fn counts_of(&mut self, member: &TopicName) -> &mut BTreeMap<NodeId, u32> {
         let catalog = self.catalog;
-        self.by_topic.entry(catalog.resolve_history(member).placement_group()).or_insert_with_key(
+        self.by_topic.entry(catalog.resolve_companion(member).placement_group()).or_insert_with_key(
             |base| {
                 let mut counts = BTreeMap::new();
                 for name in catalog.partitions(base).iter().filter(|name| *name != base) {
@@ -71,7 +71,7 @@ impl Catalog {
 
     /// Returns the name that identifies the placement group of a topic or partition.
     pub fn placement_group(&self, name: &TopicName) -> TopicName {
-        let name = self.resolve_history(name);
+        let name = self.resolve_companion(name);
         if is_later_partition(name) && self.spreads() && self.topic(name).is_some() {
             return name.clone();
         }
@@ -81,7 +81,7 @@ impl Catalog {
     /// Returns whether a request to move `selected`, which may be the name of a partitioned topic,
     /// also moves `other`.
     pub fn moves_with(&self, selected: &TopicName, other: &TopicName) -> bool {
-        self.resolve_history(other).base() == *selected
+        self.resolve_companion(other).base() == *selected
             || self.placement_group(other) == self.placement_group(selected)
     }
 

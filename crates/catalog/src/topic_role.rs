@@ -5,7 +5,7 @@
 //! changes neither its retention nor its placement.
 
 use crate::dead_letter_sources::named_targets;
-use crate::{Catalog, Topic, is_audit_topic, is_history_topic};
+use crate::{Catalog, Companion, Topic, is_audit_topic, is_companion_topic};
 use danube_core::fault::{Fault, FaultKind};
 use danube_core::intent::{Intent, PoisonPolicy};
 use danube_core::name::TopicName;
@@ -18,8 +18,8 @@ pub enum TopicRole {
     Queue,
     /// Holds copies of the messages that have failed on other topics.
     DeadLetters,
-    /// Holds the results and errors of a queue's tasks. Only brokers write to it.
-    History,
+    /// Holds the history, steps or output of a queue's tasks. Only brokers write to it.
+    Companion,
     /// A broker's audit log. Only that broker writes to it.
     Audit,
 }
@@ -36,9 +36,9 @@ impl Catalog {
         }
         let topic = self.topic(name);
         // Earlier versions let users create dead-letter topics in the system namespace.
-        // Those have settings, which a history topic never has.
-        if is_history_topic(name) && topic.is_none_or(|topic| topic.settings.is_none()) {
-            return TopicRole::History;
+        // Those have settings, which a companion never has.
+        if is_companion_topic(name) && topic.is_none_or(|topic| topic.settings.is_none()) {
+            return TopicRole::Companion;
         }
         if name.is_dead_letter()
             || topic.is_some_and(|topic| was_created_for_dead_letters(name, topic))
@@ -61,16 +61,16 @@ impl Catalog {
         }
         match self.topic_role(name) {
             TopicRole::Queue | TopicRole::Audit => true,
-            TopicRole::History => false,
+            TopicRole::Companion => false,
             TopicRole::DeadLetters => !self.may_hold_dead_letters_of(pattern, name),
         }
     }
 
-    /// Checks that clients may publish to the topic `name`. Brokers write histories and audit logs
+    /// Checks that clients may publish to the topic `name`. Brokers write companions and audit logs
     /// without this check.
     ///
     /// # Errors
-    /// `Precondition` for a history topic, and `Denied` for an audit log.
+    /// `Precondition` for a companion, and `Denied` for an audit log.
     pub fn check_publishable(&self, name: &TopicName) -> Result<(), Fault> {
         // This runs for every publish, so other names are accepted without a lookup.
         if name.parts().next() != Some(crate::SYSTEM_NAMESPACE) {
@@ -78,10 +78,13 @@ impl Catalog {
         }
         match self.topic_role(name) {
             TopicRole::Queue | TopicRole::DeadLetters => Ok(()),
-            TopicRole::History => Err(Fault::precondition(format!(
-                "`{name}` is the history of a queue: only brokers write to it; publish to the \
-                 queue instead"
-            ))),
+            TopicRole::Companion => {
+                let kind = Companion::of(name).map_or(Companion::History, |(kind, _)| kind);
+                Err(Fault::precondition(format!(
+                    "`{name}` is the {kind} of a queue: only brokers write to it; publish to the \
+                     queue instead"
+                )))
+            }
             TopicRole::Audit => Err(Fault::new(
                 FaultKind::Denied,
                 format!("`{name}` is an audit log: only brokers write to it"),

@@ -41,10 +41,10 @@ pub fn plan(
     broker: NodeId,
     is_selected: impl Fn(&TopicName) -> bool,
 ) -> Result<Vec<AssignTopic>, Fault> {
-    // A history topic is selected with its queue and moves next to it, or the queue would ask for
+    // A companion is selected with its queue and moves next to it, or the queue would ask for
     // it back.
     let listed_as = |name: &TopicName| {
-        if danube_catalog::is_history_topic(name) {
+        if danube_catalog::is_companion_topic(name) {
             view.placement_group(name)
         } else {
             name.clone()

@@ -2,7 +2,7 @@
 
 use crate::options::{EdgeOptions, WhenFull};
 use danube_broker_topics::topic::PublishLimit;
-use danube_catalog::{is_audit_topic, is_history_topic};
+use danube_catalog::{is_audit_topic, is_companion_topic};
 use danube_core::{Fault, NamespaceName, TopicName};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
@@ -39,7 +39,7 @@ impl Admission {
     /// Returns whether a reliable topic of this name is forwarded.
     pub(crate) fn forwards(&self, topic: &TopicName) -> bool {
         topic.parts().next() == Some(self.namespace.as_str())
-            && !(topic.is_dead_letter() || is_history_topic(topic) || is_audit_topic(topic))
+            && !(topic.is_dead_letter() || is_companion_topic(topic) || is_audit_topic(topic))
     }
 
     pub(crate) fn open(&self) {

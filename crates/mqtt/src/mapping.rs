@@ -4,7 +4,7 @@ use crate::codec::is_topic_filter;
 use crate::packet::Publish;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use danube_catalog::{SYSTEM_NAMESPACE, is_history_topic};
+use danube_catalog::{SYSTEM_NAMESPACE, is_companion_topic};
 use danube_core::{Fault, SubjectName, TopicName, ValidationPolicy};
 use danube_wire::proto::stream::Message;
 use danube_wire::record::header;
@@ -47,7 +47,7 @@ impl TopicMapping {
     /// Maps every MQTT topic to `topic`. The filter `#` would leave out those that begin with `$`.
     pub(crate) fn catch_all(topic: TopicName) -> Result<TopicMapping, Fault> {
         if topic.namespace().as_str() == SYSTEM_NAMESPACE
-            || is_history_topic(&topic)
+            || is_companion_topic(&topic)
             || topic.is_dead_letter()
             || topic.partition().is_some()
         {

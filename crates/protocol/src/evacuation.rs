@@ -136,7 +136,7 @@ impl Evacuation {
             .collect();
         let mut topics: Vec<_> =
             owned().filter(|(name, _)| groups.contains(&view.placement_group(name))).collect();
-        // A queue stores no results while its history topic is on another broker.
+        // A queue stores no results while a companion is on another broker.
         topics.sort_by_cached_key(|(name, _)| view.placement_group(name));
         let selected = || topics.iter().copied();
         let targets = view.choose_successors(self.node, selected().map(|(name, _)| name));
@@ -158,7 +158,7 @@ mod tests {
     use danube_catalog::change::{
         Command, ConfigureTopic, CreateTopic, LEVEL, RegisterBroker, UpdateQueue,
     };
-    use danube_catalog::{BrokerAddresses, TopicOverrides, is_history_topic};
+    use danube_catalog::{BrokerAddresses, TopicOverrides, is_companion_topic};
     use danube_core::intent::Persistence;
     use danube_core::{Delivery, TopicName, WallMs};
 
@@ -220,7 +220,7 @@ mod tests {
         let view = six_queues();
         let moves = Evacuation::new(NodeId(7)).moves(&view);
         let names = moves.iter().map(|assign| view.topic_by_id(assign.topic).unwrap().0);
-        let order = names.filter(|name| !name.is_dead_letter()).map(is_history_topic);
+        let order = names.filter(|name| !name.is_dead_letter()).map(is_companion_topic);
         assert_eq!(order.collect::<Vec<_>>(), [false, true].repeat(2));
     }
 }

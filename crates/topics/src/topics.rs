@@ -6,6 +6,7 @@
 
 mod attach;
 mod audit_writer;
+mod companions;
 mod copies;
 mod depth;
 mod dormant;
@@ -129,8 +130,12 @@ impl TopicRouter for Topics {
         self.table.get_now(id, || self.build_actor(id)).map_err(|why| self.unavailable(name, why))
     }
 
-    fn open_history(&self, queue: TopicId) -> BoxFuture<'_, Result<(), Fault>> {
-        self.serve_history(queue).boxed()
+    fn open_companion(
+        &self,
+        queue: TopicId,
+        kind: catalog::Companion,
+    ) -> BoxFuture<'_, Result<(), Fault>> {
+        self.serve_companion(queue, kind).boxed()
     }
 
     fn publish(&self, copies: Copies) -> BoxFuture<'_, Result<(), Fault>> {

@@ -32,7 +32,7 @@ pub(crate) async fn call(
     let is_reported = |topic| merge::is_reported_here(deps, &caller, topic);
     let mut topics = view.topics().filter(|(name, topic)| {
         name.as_str() > request.after.as_str()
-            && view.topic_role(name) != danube_catalog::TopicRole::History
+            && view.topic_role(name) != danube_catalog::TopicRole::Companion
             && broker.is_none_or(|broker| topic.owner == broker)
             && (caller.unresponsive_brokers.is_some() || is_reported(topic))
             && in_namespace(&name.namespace())

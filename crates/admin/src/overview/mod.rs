@@ -55,7 +55,7 @@ pub(super) async fn call(
     let health = health::items(deps, &caller, &view).await;
     let visible = view.topics().filter(|(name, topic)| {
         merge::is_reported_here(deps, &caller, topic)
-            && view.topic_role(name) != catalog::TopicRole::History
+            && view.topic_role(name) != catalog::TopicRole::Companion
             && caller.may_see_topic(&deps.access, &view, name)
     });
     let mut parts: Vec<PartitionSnapshot<'_>> =

@@ -70,7 +70,7 @@ pub(super) async fn call(
     for (name, topic) in view.topics().filter(|(name, entry)| {
         entry.owner == deps.catalog.node()
             && entry.delivery == Delivery::Reliable
-            && view.topic_role(name) != TopicRole::History
+            && view.topic_role(name) != TopicRole::Companion
     }) {
         let log = deps.topics.log_of(name, topic)?;
         let is_selected = match (&task_id, &pattern) {

@@ -10,7 +10,7 @@ use super::{
 };
 use crate::time_limits::{check_duration, check_task};
 use crate::{Catalog, SYSTEM_NAMESPACE, Topic, TopicOverrides, is_audit_topic};
-use crate::{ObjectKey, is_history_topic};
+use crate::{Companion, ObjectKey, is_companion_topic};
 use danube_core::fault::Fault;
 use danube_core::intent::StreamSettings;
 use danube_core::name::TopicName;
@@ -24,10 +24,11 @@ impl Catalog {
     /// `Invalid`, `NotFound` or `Precondition`, with the reason.
     pub fn admit(&self, change: &Change) -> Result<(), Fault> {
         if let Some(ObjectKey::Topic(name) | ObjectKey::Subscription(name, _)) = change.object()
-            && is_history_topic(&name)
+            && is_companion_topic(&name)
         {
+            let kind = Companion::of(&name).map_or(Companion::History, |(kind, _)| kind);
             return Err(Fault::precondition(format!(
-                "`{name}` is reserved for the history of a queue; change or delete that queue \
+                "`{name}` is reserved for the {kind} of a queue; change or delete that queue \
                  instead"
             )));
         }
@@ -117,6 +118,7 @@ impl Catalog {
         let queue = QueuePolicy::parse(&set.queue)?;
         for (name, ms) in [
             ("keep_finished", queue.keep_finished_ms.unwrap_or(0)),
+            ("keep_output", queue.keep_output_ms),
             ("expire_after", queue.expire_after_ms.values().copied().max().unwrap_or(0)),
             ("dedup_window", queue.dedup_window_ms),
             ("lease_max", queue.lease_ms_max),

@@ -1,7 +1,7 @@
 //! Assigns a topic to a broker.
 
 use super::{Outcome, Stamp, TopicRef};
-use crate::{Catalog, Topic, history_topic};
+use crate::{Catalog, Topic};
 use danube_core::fault::Fault;
 use danube_core::ids::{Epoch, NodeId, TopicId, WallMs};
 use danube_core::name::TopicName;
@@ -98,15 +98,17 @@ pub(super) fn assigned(catalog: &Catalog, name: TopicName) -> Outcome {
 }
 
 impl Catalog {
-    /// Returns the moves that bring the partitions of `base` and their history topics to the owner
+    /// Returns the moves that bring the partitions of `base` and their companions to the owner
     /// of the first partition. Only a broker that has them all can expire the topic.
     pub fn plan_gather(&self, base: &TopicName) -> Vec<AssignTopic> {
         let names = self.partitions(base);
         let mut partitions = names.iter().filter_map(|name| self.topic(name)).peekable();
         let Some(to) = partitions.peek().map(|first| first.owner) else { return Vec::new() };
         partitions
-            .flat_map(|topic| [Some(topic), self.topic(&history_topic(topic.id))])
-            .flatten()
+            .flat_map(|topic| {
+                let companions = self.companions(topic.id).map(|(_, companion)| companion);
+                std::iter::once(topic).chain(companions)
+            })
             .filter(|topic| topic.owner != to)
             .map(|topic| AssignTopic { topic: topic.id, epoch: topic.epoch, to, is_free: false })
             .collect()

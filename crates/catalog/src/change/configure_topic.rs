@@ -6,7 +6,6 @@ use crate::{Catalog, TopicOverrides};
 use danube_core::fault::Fault;
 use danube_core::intent::Delivery;
 use danube_core::name::TopicName;
-use danube_core::task::EXPIRE_AFTER;
 use serde::{Deserialize, Serialize};
 
 /// Labels for the possible outcomes of this change. Tests check that each one is reached.
@@ -60,10 +59,10 @@ impl ConfigureTopic {
                 .any(|name| name.starts_with("queue.") || name.starts_with("schedules."))
     }
 
-    /// Returns whether this change sets or clears the queue setting `expire_after`.
-    pub(super) fn affects_expiry(&self) -> bool {
-        self.set.has_expiry()
-            || self.clear.iter().any(|name| name.strip_prefix("queue.") == Some(EXPIRE_AFTER))
+    /// Returns whether this change sets or clears the queue setting `setting`.
+    pub(super) fn affects_queue_setting(&self, setting: &str) -> bool {
+        self.set.queue.contains_key(setting)
+            || self.clear.iter().any(|name| name.strip_prefix("queue.") == Some(setting))
     }
 
     pub(super) fn apply(&self, catalog: &mut Catalog, stamp: Stamp) -> Result<Outcome, Fault> {

@@ -16,7 +16,7 @@ pub struct Growth {
 
 impl Catalog {
     /// Returns what `change` would add to a tenant's namespace `now`, apart from the dead-letter
-    /// topics and histories that come with it. Returns `None` for what only brokers and the
+    /// topics and companions that come with it. Returns `None` for what only brokers and the
     /// cluster's administrators can add: system topics, subjects without a namespace, and
     /// manifests.
     pub fn growth(&self, change: &Change, now: WallMs) -> Option<Growth> {

@@ -139,6 +139,7 @@ use danube_core::fault::Fault;
 use danube_core::ids::{Epoch, Incarnation, NodeId, Offset, SchemaId, SubscriptionId, WallMs};
 use danube_core::intent::Persistence;
 use danube_core::name::{SubscriptionName, TopicName};
+use danube_core::task::{EXPIRE_AFTER, KEEP_OUTPUT};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -367,8 +368,20 @@ impl Change {
             | Change::ConfigureTopicSchema(_)
             | Change::SetValidationPolicy(_)
             | Change::AdoptSchemaSubject(_) => 3,
-            Change::ConfigureTopic(change) if change.affects_expiry() => crate::EXPIRY_LEVEL,
-            Change::SetTemplate(change) if change.template.overrides.has_expiry() => {
+            Change::ConfigureTopic(change) if change.affects_queue_setting(KEEP_OUTPUT) => {
+                crate::STEPS_LEVEL
+            }
+            Change::SetTemplate(change)
+                if change.template.overrides.queue.contains_key(KEEP_OUTPUT) =>
+            {
+                crate::STEPS_LEVEL
+            }
+            Change::ConfigureTopic(change) if change.affects_queue_setting(EXPIRE_AFTER) => {
+                crate::EXPIRY_LEVEL
+            }
+            Change::SetTemplate(change)
+                if change.template.overrides.queue.contains_key(EXPIRE_AFTER) =>
+            {
                 crate::EXPIRY_LEVEL
             }
             Change::ConfigureTopic(change) if !change.set.schedule_creators.is_empty() => {
@@ -416,6 +429,9 @@ impl Change {
             Change::RecordLogEnd(_) => LOG_END_LEVEL,
             Change::RecordQueueEnds(_) => crate::QUEUE_ENDS_LEVEL,
             Change::UpdateReplication(_) => crate::REPLICATION_LEVEL,
+            Change::UpdateQueue(UpdateQueue::KeepSteps { .. } | UpdateQueue::KeepOutput { .. }) => {
+                crate::STEPS_LEVEL
+            }
             Change::UpdateQueue(_) => crate::RESULTS_LEVEL,
             Change::SetWebhook(SetWebhook {
                 set: Some(WebhookUpdate { seed: Some(_), .. }),
@@ -751,7 +767,7 @@ impl Catalog {
         }
         next.level = next.level.max(command.level);
         next.align_dead_letter_persistence(self);
-        next.align_history_topics(self);
+        next.align_companions(self);
         next.index_dead_letter_sources(self);
         *self = next;
         Ok(outcome)

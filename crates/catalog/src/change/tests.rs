@@ -4,6 +4,7 @@ mod admission;
 mod backups;
 mod brokers;
 mod ceilings;
+mod companions;
 mod failover;
 mod histories;
 mod log_end;
@@ -863,6 +864,7 @@ fn samples() -> Vec<Change> {
     .chain([tasks::queue_ends()])
     .chain(pauses::samples())
     .chain([tasks::namespace_sample()])
+    .chain(companions::samples())
     .collect()
 }
 

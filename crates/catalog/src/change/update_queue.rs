@@ -1,8 +1,8 @@
-//! The changes that a queue's workers cause: its history topic, their subscription and retry
+//! The changes that a queue's workers cause: its companions, their subscription and retry
 //! policy.
 
 use super::{Outcome, Stamp, TopicRef};
-use crate::{Catalog, ObjectKey, Topic, history_topic, is_history_topic};
+use crate::{Catalog, Companion, ObjectKey, Topic, is_companion_topic};
 use danube_core::fault::Fault;
 use danube_core::ids::{Offset, TopicId};
 use danube_core::intent::Delivery;
@@ -21,6 +21,10 @@ const BACKOFF_GROWTH: u64 = 16;
 pub enum UpdateQueue {
     /// Creates the history topic of a queue or partition, unless it exists.
     KeepHistory { topic: TopicId },
+    /// Creates the topic for the step logs of a queue or partition, unless it exists.
+    KeepSteps { topic: TopicId },
+    /// Creates the topic for the output of a queue or partition, unless it exists.
+    KeepOutput { topic: TopicId },
     /// Applies `retry` to a subscription's failure policy, unless an operator has set that policy.
     Retry { topic: TopicId, subscription: SubscriptionName, retry: RetryPolicy },
     /// Creates a `Shared` subscription. An existing one keeps its type.
@@ -89,24 +93,46 @@ impl Catalog {
 }
 
 impl UpdateQueue {
+    /// Returns the change that creates a companion of the queue or partition `topic`.
+    pub fn keep(kind: Companion, topic: TopicId) -> UpdateQueue {
+        match kind {
+            Companion::History => UpdateQueue::KeepHistory { topic },
+            Companion::Steps => UpdateQueue::KeepSteps { topic },
+            Companion::Output => UpdateQueue::KeepOutput { topic },
+        }
+    }
+
     pub(super) fn apply(&self, catalog: &mut Catalog, stamp: Stamp) -> Result<Outcome, Fault> {
         let (UpdateQueue::KeepHistory { topic: id }
+        | UpdateQueue::KeepSteps { topic: id }
+        | UpdateQueue::KeepOutput { topic: id }
         | UpdateQueue::Retry { topic: id, .. }
         | UpdateQueue::Subscribe { topic: id, .. }) = *self;
         let found = catalog
             .topic_by_id(id)
-            .filter(|(name, queue)| !queue.is_stateless() && !is_history_topic(name));
+            .filter(|(name, queue)| !queue.is_stateless() && !is_companion_topic(name));
         let (name, owner) = found
             .map(|(name, queue)| (name.clone(), queue.eventual_owner()))
             .ok_or_else(|| Fault::not_found(format!("there is no queue with the number {id}")))?;
-        let history = history_topic(id);
         let mut created = Vec::new();
-        match self {
-            UpdateQueue::KeepHistory { .. } if catalog.topic(&history).is_some() => {}
-            UpdateQueue::KeepHistory { .. } => {
-                let blank = |id| Topic::new(id, stamp.at, Delivery::Reliable, None, None);
-                created.push(catalog.insert_topic_with_owner(&history, owner, blank)?);
+        let mut keep = |kind: Companion| -> Result<(), Fault> {
+            if catalog.companion(id, kind).is_some() {
+                return Ok(());
             }
+            let companion = kind.topic(id);
+            if catalog.topic(&companion).is_some() {
+                return Err(Fault::precondition(format!(
+                    "the {kind} of `{name}` cannot be created: `{companion}` is a dead-letter topic"
+                )));
+            }
+            let blank = |id| Topic::new(id, stamp.at, Delivery::Reliable, None, None);
+            created.push(catalog.insert_topic_with_owner(&companion, owner, blank)?);
+            Ok(())
+        };
+        match self {
+            UpdateQueue::KeepHistory { .. } => keep(Companion::History)?,
+            UpdateQueue::KeepSteps { .. } => keep(Companion::Steps)?,
+            UpdateQueue::KeepOutput { .. } => keep(Companion::Output)?,
             UpdateQueue::Subscribe { subscription, start, .. } => {
                 let mut topics = Vec::new();
                 let level = catalog.level;

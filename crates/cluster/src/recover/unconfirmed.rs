@@ -6,7 +6,7 @@ use crate::background::blocking;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use danube_broker_node::set_aside::SetAside;
-use danube_catalog::{UnreplicatedSuffix, is_history_topic};
+use danube_catalog::{UnreplicatedSuffix, is_companion_topic};
 use danube_core::{Fault, Offset, TopicName};
 use danube_protocol::suffix::may_record_confirmed_end;
 use danube_wire::record::Record;
@@ -63,8 +63,8 @@ impl SuffixRecovery {
         left: &mut LeftMessages<'_>,
         from: Offset,
     ) -> Result<(), Fault> {
-        // Results are void without their acks, which the successor lacks too.
-        if is_history_topic(left.name) {
+        // Results, steps and output are void without the queue's progress, which the successor lacks too.
+        if is_companion_topic(left.name) {
             return Ok(());
         }
         while let Some(batch) = left.read(from..END).await? {

@@ -45,7 +45,9 @@ pub fn queue_setting(name: &str, text: &str) -> Result<String, Fault> {
         "priorities" => Ok(choice::canonical(text, &["strict", "weighted"]).to_owned()),
         "dedup_keep" => Ok(stored_keep(text)),
         "rate_per_key" => stored_rate(text),
-        "keep_finished" | "dedup_window" | "lease_max" | "lease_total_max" => stored_duration(text),
+        "keep_finished" | "keep_output" | "dedup_window" | "lease_max" | "lease_total_max" => {
+            stored_duration(text)
+        }
         _ => Ok(text.to_owned()),
     }
 }

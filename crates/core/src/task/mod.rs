@@ -14,7 +14,9 @@ mod policy;
 mod tests;
 
 pub use discard::DiscardReason;
-pub use policy::{EXPIRE_AFTER, KeyLimits, KeyRate, PriorityMode, QUEUE_SETTINGS, QueuePolicy};
+pub use policy::{
+    EXPIRE_AFTER, KEEP_OUTPUT, KeyLimits, KeyRate, PriorityMode, QUEUE_SETTINGS, QueuePolicy,
+};
 
 use crate::fault::Fault;
 use crate::ids::{Offset, WallMs};

@@ -12,9 +12,11 @@ use std::str::FromStr;
 
 /// The name of the queue setting behind [`QueuePolicy::expire_after_ms`].
 pub const EXPIRE_AFTER: &str = "expire_after";
+/// The name of the queue setting behind [`QueuePolicy::keep_output_ms`].
+pub const KEEP_OUTPUT: &str = "keep_output";
 
 /// The name, default value and help text of each queue setting.
-pub const QUEUE_SETTINGS: [(&str, &str, &str); 11] = [
+pub const QUEUE_SETTINGS: [(&str, &str, &str); 12] = [
     (
         "priorities",
         "strict",
@@ -51,6 +53,7 @@ pub const QUEUE_SETTINGS: [(&str, &str, &str); 11] = [
     ),
     ("lease_max", "10m", "Maximum lease extension per request"),
     ("lease_total_max", "12h", "Maximum total lease time of one delivery"),
+    (KEEP_OUTPUT, "1h", "How long the output of a task is retained after it was emitted"),
 ];
 
 /// Maximum number of fairness keys for which a topic can configure a weight.
@@ -131,6 +134,8 @@ pub struct QueuePolicy {
     pub expire_after_ms: BTreeMap<String, u64>,
     /// How long finished tasks are retained, in milliseconds from their publish time.
     pub keep_finished_ms: Option<u64>,
+    /// How long the output of tasks is retained, in milliseconds from its write.
+    pub keep_output_ms: u64,
     /// The deduplication mode for messages that do not specify one.
     pub dedup_keep: Keep,
     /// The deduplication window for messages that do not specify one, in milliseconds.
@@ -156,6 +161,7 @@ impl Default for QueuePolicy {
             weights: BTreeMap::new(),
             expire_after_ms: BTreeMap::new(),
             keep_finished_ms: None,
+            keep_output_ms: 3_600_000,
             dedup_keep: Keep::First,
             dedup_window_ms: 600_000,
             overdue_per_second: 1_000,
@@ -203,6 +209,7 @@ impl QueuePolicy {
             ("rate_per_key", _) => self.per_key.rate = Some(value.parse()?),
             (EXPIRE_AFTER, _) => self.expire_after_ms = parse_expiries(value)?,
             ("keep_finished", _) => self.keep_finished_ms = Some(parse_duration_ms(value)?),
+            (KEEP_OUTPUT, _) => self.keep_output_ms = parse_duration_ms(value)?,
             ("dedup_keep", _) => self.dedup_keep = Keep::parse(value)?,
             ("dedup_window", _) => self.dedup_window_ms = parse_duration_ms(value)?,
             ("overdue_per_second", _) => self.overdue_per_second = parse_positive(value)?,

@@ -5,7 +5,7 @@
 //! them.
 
 use super::TopicIdentity;
-use danube_catalog::queue_of_history;
+use danube_catalog::Companion;
 use danube_store::{Completion, CompletionSink, TopicLog};
 use foldhash::quality::FixedState;
 use parking_lot::Mutex;
@@ -33,8 +33,8 @@ impl CompletionTasks {
 
     /// Makes the writes through `log` complete on the task of its `topic`.
     pub(super) fn attach(&self, topic: &TopicIdentity, log: TopicLog) -> TopicLog {
-        // A queue writes some of its progress through its history, and relies on the order.
-        let id = queue_of_history(&topic.name).unwrap_or(topic.id);
+        // A queue writes some of its progress through its companions, and relies on the order.
+        let id = Companion::of(&topic.name).map_or(topic.id, |(_, queue)| queue);
         // Hashed, because the ids of queues alternate with those of their dead-letter topics.
         let (inbox, _) = &self.0[FixedState::default().hash_one(id) as usize % self.0.len()];
         log.completing_on(Arc::<Inbox>::clone(inbox))

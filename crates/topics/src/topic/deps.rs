@@ -11,6 +11,7 @@ use danube_broker_registry::Schemas;
 use danube_broker_telemetry::Clock;
 use danube_broker_telemetry::metrics::Metrics;
 use danube_broker_telemetry::traces::Traces;
+use danube_catalog::Companion;
 use danube_catalog::SPREAD_LEVEL;
 use danube_core::Incarnation;
 use danube_core::{Fault, FaultKind, TopicId, TopicName};
@@ -28,8 +29,8 @@ pub(crate) trait TopicRouter: Send + Sync {
     /// Returns, without waiting, a topic that writes to this broker's log.
     fn local_topic(&self, name: &TopicName) -> Result<TopicHandle, Fault>;
 
-    /// Waits until this broker serves the history topic of `queue`, and creates it if necessary.
-    fn open_history(&self, queue: TopicId) -> BoxFuture<'_, Result<(), Fault>>;
+    /// Waits until this broker serves a companion of `queue`, and creates it if necessary.
+    fn open_companion(&self, queue: TopicId, kind: Companion) -> BoxFuture<'_, Result<(), Fault>>;
 
     /// Publishes to a topic on whichever broker owns it.
     fn publish(&self, copies: Copies) -> BoxFuture<'_, Result<(), Fault>>;

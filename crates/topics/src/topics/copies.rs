@@ -43,9 +43,10 @@ impl Topics {
         let id = TopicId(copies.topic);
         let deleted = || Fault::not_found(format!("topic number {id} was deleted"));
         let handle = self.get_by_id(id).await?.ok_or_else(deleted)?;
-        if danube_catalog::is_history_topic(&handle.identity().name) && copies.producer.is_none() {
-            // A former owner's unreplicated results are void, because their acks were lost with
-            // them.
+        if danube_catalog::is_companion_topic(&handle.identity().name) && copies.producer.is_none()
+        {
+            // A former owner's unreplicated results, steps and output are void, because the queue's
+            // progress was lost with them.
             return Ok(CopiesStored::default());
         }
         check_target(&handle.identity().name)?;

@@ -13,10 +13,10 @@ use super::Topics;
 use crate::scan;
 use danube_broker_telemetry::Clock;
 use danube_catalog as catalog;
-use danube_catalog::Catalog;
 use danube_catalog::change::{
     Command, DeleteTopic, EXPIRE_TOPICS_MAX, ExpireTopics, Outcome, UnusedTopic,
 };
+use danube_catalog::{Catalog, Companion};
 use danube_core::ownership::DrainReason;
 use danube_core::{Fault, Position, Tick, TopicName, WallMs};
 use futures::future::join_all;
@@ -148,24 +148,26 @@ impl Topics {
         Ok(is_empty)
     }
 
-    /// Returns whether the topic is finished, and this broker keeps no results or errors of its
-    /// tasks.
+    /// Returns whether the topic is finished, and this broker keeps no results, errors or output
+    /// of its tasks.
     async fn can_expire(&self, view: &Catalog, name: &TopicName) -> bool {
         if !self.is_finished(view, name) {
             return false;
         }
         for partition in view.partitions(name) {
-            let name = view.topic(&partition).map(|queue| catalog::history_topic(queue.id));
-            let history = name.and_then(|name| view.topic(&name));
-            let Some(history) = history.filter(|history| history.owner == self.deps.catalog.node())
-            else {
-                continue;
-            };
-            let kept_ms = history.overrides.retention_time_ms.unwrap_or(u64::MAX);
-            let kept_from = Position::Time(WallMs(Clock::wall().0.saturating_sub(kept_ms)));
-            let log = self.deps.store.topic(history.id, history.epoch);
-            if !scan::locate(&log, kept_from).await.is_ok_and(|first| first >= log.bounds().next) {
-                return false;
+            let Some(queue) = view.topic(&partition) else { continue };
+            for (kind, companion) in view.companions(queue.id) {
+                // The last step of a task is followed by an event in the history.
+                if kind == Companion::Steps || companion.owner != self.deps.catalog.node() {
+                    continue;
+                }
+                let kept_ms = companion.overrides.retention_time_ms.unwrap_or(u64::MAX);
+                let kept_from = Position::Time(WallMs(Clock::wall().0.saturating_sub(kept_ms)));
+                let log = self.deps.store.topic(companion.id, companion.epoch);
+                let first_kept = scan::locate(&log, kept_from).await;
+                if !first_kept.is_ok_and(|first| first >= log.bounds().next) {
+                    return false;
+                }
             }
         }
         true

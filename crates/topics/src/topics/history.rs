@@ -1,4 +1,4 @@
-//! Keeps a queue's history topic on the queue's broker, and reads it.
+//! Reads a queue's history topic.
 
 use super::Topics;
 use crate::history_search::HistorySearch;
@@ -6,8 +6,7 @@ use crate::results_mark::ResultsMark;
 use crate::scan;
 use danube_broker_access::shares::ReadBudget;
 use danube_broker_telemetry::Clock;
-use danube_catalog::change::{AssignTopic, UpdateQueue};
-use danube_catalog::history_topic;
+use danube_catalog::{Companion, history_topic};
 use danube_core::task::history_index::HistoryIndex;
 use danube_core::{Epoch, Fault, Offset, TopicId, WallMs};
 use danube_store::{ReadLimit, TopicLog};
@@ -15,14 +14,7 @@ use danube_wire::task_event::StoredEvent;
 use parking_lot::Mutex;
 use std::ops::Range;
 use std::sync::Arc;
-use std::time::Duration;
-use tokio::time::{Instant, sleep, timeout};
 
-const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
-const RETRY_DELAY: Duration = Duration::from_millis(20);
-/// How long a history topic may be on another broker before its queue asks for it. The two move one
-/// after the other.
-const SEPARATION_MAX: Duration = Duration::from_secs(1);
 /// A search reads the log backwards in aligned blocks of this many records.
 const BLOCK_LEN: u64 = 128;
 const READ_BYTES_MAX: usize = 1 << 20;
@@ -34,55 +26,6 @@ pub(super) struct EpochIndex {
 }
 
 impl Topics {
-    /// Waits until this broker serves the history topic of `queue`, and creates it if necessary.
-    pub(super) async fn serve_history(&self, queue: TopicId) -> Result<(), Fault> {
-        let begun = Instant::now();
-        let mut cause = Fault::retry("the catalog does not respond");
-        let attempts = async {
-            while let Err(fault) =
-                self.try_serve_history(queue, begun.elapsed() > SEPARATION_MAX).await
-            {
-                cause = fault;
-                sleep(RETRY_DELAY).await;
-            }
-        };
-        let served = timeout(OPEN_TIMEOUT, attempts).await;
-        served.map_err(|_| {
-            Fault::retry(format!("the queue's history is not available: {}", cause.message))
-        })
-    }
-
-    async fn try_serve_history(&self, queue: TopicId, may_move: bool) -> Result<(), Fault> {
-        let name = history_topic(queue);
-        let view = self.deps.catalog.view();
-        let node = self.deps.catalog.node();
-        let stays_here =
-            view.topic_by_id(queue).is_some_and(|(_, queue)| queue.eventual_owner() == node);
-        match view.topic(&name) {
-            None if stays_here => {
-                _ = self.deps.catalog.commit(UpdateQueue::KeepHistory { topic: queue }).await?
-            }
-            Some(history)
-                if may_move
-                    && stays_here
-                    && history.eventual_owner() != node
-                    && !view.is_declared_dead(history.owner) =>
-            {
-                self.deps
-                    .catalog
-                    .commit(AssignTopic {
-                        topic: history.id,
-                        epoch: history.epoch,
-                        to: node,
-                        is_free: false,
-                    })
-                    .await?;
-            }
-            _ => {}
-        }
-        self.load(self.id_of(&name)?, &name).await.map(drop)
-    }
-
     /// Runs `search` over the history of `queue`, if it has one.
     ///
     /// # Errors
@@ -99,7 +42,7 @@ impl Topics {
             return Ok(());
         }
         if self.deps.catalog.view().topic(&name).is_some_and(|history| history.owner != node) {
-            self.serve_history(queue).await?;
+            self.serve_companion(queue, Companion::History).await?;
         }
         let view = self.deps.catalog.view();
         let Some(history) = view.topic(&name) else { return Ok(()) };

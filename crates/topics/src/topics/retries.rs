@@ -3,7 +3,7 @@
 use super::Topics;
 use crate::topic::{ClientDisposition, ClientSettlement, TopicHandle};
 use bytes::Bytes;
-use danube_catalog::RESULTS_LEVEL;
+use danube_catalog::{Companion, RESULTS_LEVEL};
 use danube_core::{Offset, TopicId};
 use danube_wire::record::Record;
 use danube_wire::record::idempotency::KeySeed;
@@ -40,7 +40,9 @@ impl Topics {
         }
         let has_history = view.runs_tasks(name);
         // An open history gets the link in the write that the call waits for.
-        if has_history && let Err(fault) = self.serve_history(topic.identity().id).await {
+        if has_history
+            && let Err(fault) = self.serve_companion(topic.identity().id, Companion::History).await
+        {
             tracing::warn!(topic = %name, %fault, "the link to a retry may not be recorded");
         }
         let marks = retries.into_iter().map(|(task, offset)| async move {

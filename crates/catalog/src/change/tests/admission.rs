@@ -109,7 +109,8 @@ fn every_duration_in_the_catalog_may_be_100_years_and_no_more() {
     let changes = |ms: u64| {
         let none = TopicOverrides::default;
         let mut all = vec![TopicOverrides { retention_time_ms: Some(ms), ..none() }];
-        let spans = ["keep_finished", "dedup_window", "lease_max", "lease_total_max"];
+        let spans =
+            ["keep_finished", "keep_output", "dedup_window", "lease_max", "lease_total_max"];
         let spans = spans.map(|name| (name, format!("{ms}ms")));
         for (name, value) in spans.into_iter().chain([("rate_per_key", format!("1/{ms}ms"))]) {
             all.push(TopicOverrides { queue: [(name.to_owned(), value)].into(), ..none() });

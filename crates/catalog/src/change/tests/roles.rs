@@ -1,7 +1,7 @@
 //! Tests of topic roles, and of what patterns select and clients may publish to.
 
 use super::*;
-use crate::TopicRole::{Audit, DeadLetters, History, Queue};
+use crate::TopicRole::{Audit, Companion, DeadLetters, Queue};
 use crate::history_topic;
 
 const JOBS: &str = "/default/a/jobs";
@@ -115,7 +115,7 @@ fn clients_cannot_publish_to_a_history_or_an_audit_log() {
     let history = history_topic(TopicId(1));
     assert_eq!(
         [&history, &topic(AUDIT_TOPIC)].map(|name| catalog.topic_role(name)),
-        [History, Audit]
+        [Companion, Audit]
     );
     assert_eq!(selected(&catalog, "/**"), [JOBS]);
     let fault = catalog.check_publishable(&history).expect_err("a history");

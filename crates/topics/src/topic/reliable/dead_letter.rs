@@ -14,7 +14,7 @@ use crate::topic::TopicDeps;
 use crate::topic::{TopicHandle, TopicIdentity};
 use bytes::Bytes;
 use danube_catalog::change::{Change, CreateTopic};
-use danube_catalog::{is_audit_topic, is_history_topic};
+use danube_catalog::{is_audit_topic, is_companion_topic};
 use danube_core::delivery::records::{EndReason, SavedTaskState, TaskStep};
 use danube_core::delivery::{ProgressRecord, ProgressStep};
 use danube_core::{
@@ -241,12 +241,12 @@ async fn create(deps: &TopicDeps, target: &TopicName) -> Fault {
     }
 }
 
-/// Rejects an audit log or a history topic as the target of dead letters or replays. A catalog
+/// Rejects an audit log or a companion as the target of dead letters or replays. A catalog
 /// written by an earlier version may name one as a dead-letter topic.
 pub fn check_target(name: &TopicName) -> Result<(), Fault> {
-    if is_history_topic(name) {
+    if is_companion_topic(name) {
         return Err(Fault::precondition(format!(
-            "`{name}` is the history of a queue and accepts no messages; choose another topic"
+            "`{name}` is an internal topic of a queue and accepts no messages; choose another topic"
         )));
     }
     if is_audit_topic(name) {

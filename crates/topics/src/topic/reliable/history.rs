@@ -10,7 +10,7 @@ use crate::topic::settlement::SettleCallback;
 use crate::topic::{ClientDisposition, ClientSettlement, TopicDeps, TopicHandle, TopicIdentity};
 use bytes::Bytes;
 use danube_broker_telemetry::Clock;
-use danube_catalog::{RESULTS_LEVEL, history_topic};
+use danube_catalog::{Companion, RESULTS_LEVEL, history_topic};
 use danube_core::delivery::ProgressRecord;
 use danube_core::{Fault, Offset, SubscriptionName};
 use danube_store::TopicLog;
@@ -121,7 +121,8 @@ impl HistoryLink<'_> {
             if !std::mem::replace(&mut state.is_opening, true) {
                 let completions = self.completions.clone();
                 tokio::spawn(async move {
-                    completions.send(Completion::HistoryOpened(route.open_history(queue).await));
+                    let opened = route.open_companion(queue, Companion::History).await;
+                    completions.send(Completion::HistoryOpened(opened));
                 });
             }
         })

@@ -1,0 +1,166 @@
+//! The internal topics that accompany a queue or partition: its history, and the steps and output
+//! of its tasks. Each is named after the id of its queue, and is created on first use.
+//!
+//! Invariant: a companion is as durable as its queue, is in its placement group, and is deleted
+//! with it.
+
+use crate::{Catalog, Topic, TopicOverrides};
+use danube_core::ids::TopicId;
+use danube_core::intent::Intent;
+use danube_core::name::TopicName;
+use danube_core::task::QueuePolicy;
+use std::fmt;
+
+/// The format level of task results, permanent errors and workers' retry policies.
+pub const RESULTS_LEVEL: u32 = 18;
+/// The format level of yes-or-no questions, and of the record of who has acted on a task.
+pub const TASK_EVENTS_LEVEL: u32 = 20;
+/// The format level of durable steps and task output.
+pub const STEPS_LEVEL: u32 = 20;
+/// How long the history of a queue without `keep_finished` is kept.
+pub const KEPT_BY_DEFAULT_MS: u64 = 24 * 3_600_000;
+/// The shortest time for which a companion keeps a record, so that a waiting client gets it.
+const KEPT_MS_MIN: u64 = 1_000;
+
+/// A kind of internal topic that belongs to one queue or partition. Only brokers write to it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Companion {
+    /// The results, errors and attempts of tasks.
+    History,
+    /// The step logs of tasks.
+    Steps,
+    /// What tasks have emitted.
+    Output,
+}
+
+impl Companion {
+    pub const ALL: [Companion; 3] = [Companion::History, Companion::Steps, Companion::Output];
+
+    /// Returns the name of this companion of a queue or partition.
+    pub fn topic(self, queue: TopicId) -> TopicName {
+        TopicName::parse(&format!("{}{queue}", self.prefix()))
+            .expect("digits are a valid part of a name")
+    }
+
+    /// Returns the kind and the queue of the companion `name`.
+    pub fn of(name: &TopicName) -> Option<(Companion, TopicId)> {
+        Companion::ALL.into_iter().find_map(|kind| {
+            let queue = name.as_str().strip_prefix(kind.prefix())?.parse().ok()?;
+            Some((kind, TopicId(queue)))
+        })
+    }
+
+    fn prefix(self) -> &'static str {
+        match self {
+            Companion::History => "/system/tasks/",
+            Companion::Steps => "/system/steps/",
+            Companion::Output => "/system/output/",
+        }
+    }
+
+    /// Returns whether `topic`, which has the name of such a companion, is one.
+    ///
+    /// Earlier versions let users create dead-letter topics in the system namespace. Those have
+    /// settings, which a companion never has. Stored changes were applied without this distinction
+    /// for histories.
+    fn includes(self, topic: &Topic) -> bool {
+        self == Companion::History || topic.settings.is_none()
+    }
+
+    fn overrides_for(self, queue: &Topic) -> TopicOverrides {
+        let policy = QueuePolicy::parse(&queue.overrides.queue).unwrap_or_default();
+        let retention_time_ms = match self {
+            Companion::History => finished_kept_ms(&policy),
+            // A record's age does not show whether a task still needs it, so the owner decides.
+            Companion::Steps => 0,
+            Companion::Output => policy.keep_output_ms.max(KEPT_MS_MIN),
+        };
+        TopicOverrides {
+            persistence: Some(queue.persistence()),
+            wal_sync_mode: Some(queue.wal_sync_mode()),
+            retention_time_ms: Some(retention_time_ms),
+            retention_bytes: Some(0),
+            ..TopicOverrides::default()
+        }
+    }
+}
+
+impl fmt::Display for Companion {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Companion::History => "history",
+            Companion::Steps => "step log",
+            Companion::Output => "output",
+        })
+    }
+}
+
+/// Returns the name of the history topic of a queue or partition.
+pub fn history_topic(queue: TopicId) -> TopicName {
+    Companion::History.topic(queue)
+}
+
+/// Returns whether `name` is reserved for a companion.
+pub fn is_companion_topic(name: &TopicName) -> bool {
+    name.as_str().starts_with(Companion::History.prefix()) || Companion::of(name).is_some()
+}
+
+/// Returns how long a queue keeps the result and the steps of a task after its end.
+pub fn finished_kept_ms(policy: &QueuePolicy) -> u64 {
+    policy.keep_finished_ms.unwrap_or(KEPT_BY_DEFAULT_MS).max(KEPT_MS_MIN)
+}
+
+impl Catalog {
+    /// Returns a companion of a queue or partition, if it has been created.
+    pub fn companion(&self, queue: TopicId, kind: Companion) -> Option<&Topic> {
+        self.topic(&kind.topic(queue)).filter(|topic| kind.includes(topic))
+    }
+
+    /// Returns the companions that a queue or partition has.
+    pub fn companions(&self, queue: TopicId) -> impl Iterator<Item = (Companion, &Topic)> {
+        Companion::ALL
+            .into_iter()
+            .filter_map(move |kind| Some((kind, self.companion(queue, kind)?)))
+    }
+
+    /// Returns whether the messages of a topic or partition are tasks: it is a task queue, or
+    /// workers have given it a companion.
+    pub fn runs_tasks(&self, name: &TopicName) -> bool {
+        self.topic(name).is_some_and(|topic| {
+            topic.settings.as_ref().is_some_and(|settings| settings.intent == Intent::TaskQueue)
+                || self.companions(topic.id).next().is_some()
+        })
+    }
+
+    /// Returns the name of the queue if `name` is a companion, and otherwise `name`.
+    pub(crate) fn resolve_companion<'a>(&'a self, name: &'a TopicName) -> &'a TopicName {
+        Companion::of(name)
+            .filter(|(kind, _)| self.topic(name).is_none_or(|topic| kind.includes(topic)))
+            .and_then(|(_, queue)| self.topic_by_id(queue))
+            .map_or(name, |(queue, _)| queue)
+    }
+
+    /// Updates the settings of the companions whose queues have changed since `before`.
+    pub(crate) fn align_companions(&mut self, before: &Catalog) {
+        if self.level < RESULTS_LEVEL {
+            return;
+        }
+        let touched: Vec<_> = match self.recent_changes.since(&before.recent_changes) {
+            Some(touched) => touched.filter_map(|id| self.topic_by_id(id)).collect(),
+            None => self.topics().collect(),
+        };
+        let mut outdated = Vec::new();
+        for (name, _) in touched {
+            let Some(queue) = self.topic(self.resolve_companion(name)) else { continue };
+            for (kind, companion) in self.companions(queue.id) {
+                let wanted = kind.overrides_for(queue);
+                if *companion.overrides != wanted {
+                    outdated.push((kind.topic(queue.id), wanted));
+                }
+            }
+        }
+        for (name, wanted) in outdated {
+            self.topic_mut(&name).expect("it was just found").overrides = wanted.into();
+        }
+    }
+}
