@@ -56,6 +56,11 @@ fn main() -> Result<(), Box<dyn Error>> {
         .message_attribute(".danube.control.v1.Partition", "#[derive(Eq, Hash)]")
         .message_attribute(".danube.task.v1.Task", "#[derive(Eq, Hash)]")
         .message_attribute(".danube.task.v1.TaskEvent", "#[derive(Eq, Hash)]")
+        .message_attribute(".danube.stream.v1.Message", "#[derive(Eq, Hash)]")
+        .message_attribute(".danube.stream.v1.Spawn", "#[derive(Eq, Hash)]")
+        .message_attribute(".danube.stream.v1.Step", "#[derive(Eq, Hash)]")
+        // This path also covers the message's `oneof`.
+        .type_attribute(".danube.queue.v1.Settlement", "#[derive(Eq, Hash)]")
         .build_client(false)
         .build_server(false)
         .emit_rerun_if_changed(false)

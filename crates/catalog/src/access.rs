@@ -180,6 +180,11 @@ pub const CALLS: &[Access] = &[
     // Resuming supplies input, like publishing. Requiring `Produce` keeps a worker from approving
     // its own request.
     row("/danube.task.v1.Tasks/ResumeTask", Produce, Topic, Write),
+    row("/danube.task.v1.Tasks/SignalTask", Produce, Topic, Write),
+    // `ReadPayload` is enough too.
+    row("/danube.task.v1.Tasks/ReadSteps", Consume, Topic, Read),
+    row("/danube.task.v1.Tasks/ReadOutput", Produce, Topic, Read),
+    row("/danube.task.v1.Tasks/IssueTaskToken", Produce, Topic, Read),
     row("/danube.task.v1.Tasks/ProbeTask", Produce, Topic, Read),
     row("/danube.task.v1.Tasks/GetResults", Produce, Topic, Read),
     row("/danube.task.v1.Tasks/UnblockTask", ManageTopic, Topic, Write),

@@ -346,6 +346,8 @@ resources! {
     task::ParkTaskRequest: |req, _| task_topic(&req.task);
     task::UnblockTaskRequest: |req, _| task_topic(&req.task);
     task::ResumeTaskRequest: |req, _| task_topic(&req.task);
+    task::SignalTaskRequest: |req, _| task_topic(&req.task);
+    task::ReadStepsRequest: |req, _| task_topic(&req.task);
     task::GetResultsRequest: |req, _| topic(&req.topic);
     task::ListSchedulesRequest: |req, _| topic(&req.topic);
     // A schedule publishes on behalf of the caller that sets it.

@@ -5,7 +5,7 @@
 
 use super::deps::QueueDeps;
 use super::{
-    Ack, Action, Extend, Operation, PullSource, QueueService, Settle, Settled, Settlement,
+    Ack, Action, Extend, Operation, Park, PullSource, QueueService, Settle, Settled, Settlement,
     presence, wire,
 };
 use crate::CallError;
@@ -17,7 +17,7 @@ use danube_catalog::access::Permission;
 use danube_catalog::time_limits::check_duration;
 use danube_core::delivery::TaskHeartbeat;
 use danube_core::task::{CHECKPOINT_LEN_MAX, answer};
-use danube_core::{ConsumerId, Fault, Offset, SubscriptionId, TopicId};
+use danube_core::{ConsumerId, Fault, FaultKind, Offset, SubscriptionId, TopicId};
 use danube_wire::limit::truncate_reason;
 use danube_wire::task_event::{check_result, shorten};
 use futures::future::join_all;
@@ -26,7 +26,7 @@ use std::collections::BTreeMap;
 
 /// Maximum number of subscriptions that one call settles concurrently at one broker.
 const CONCURRENT_MAX: usize = 256;
-const STALE: Settled = Settled { is_stale: true, lease_ms: 0 };
+const STALE: Settled = Settled { is_stale: true, lease_ms: 0, refusal: None };
 
 /// The positions of a request's settlements, by the subscription that their receipts name.
 type Groups = BTreeMap<(TopicId, SubscriptionId), Vec<usize>>;
@@ -161,6 +161,9 @@ fn check(action: &Action) -> Result<(), Fault> {
             check_duration("lease_ms", extend.lease_ms.unwrap_or(0))?;
             check_len("a checkpoint", extend.checkpoint.as_deref().unwrap_or_default())
         }
+        Action::Record(_) | Action::Emit(_) | Action::Park(Park { wait: Some(_), .. }) => {
+            Err(Fault::new(FaultKind::Unsupported, "this broker has no steps and no task output"))
+        }
         Action::Park(park) => {
             check_duration("timeout_ms", park.timeout_ms)?;
             if park.yes_or_no {
@@ -202,6 +205,7 @@ pub(super) async fn at_owner(
     let outcomes = outcomes.into_iter().map(|outcome| Settled {
         is_stale: !outcome.stale.is_empty(),
         lease_ms: outcome.held_ms.unwrap_or(0),
+        refusal: None,
     });
     Ok(outcomes.collect())
 }
@@ -268,5 +272,6 @@ fn disposition(action: Action, caller: &Caller) -> ClientDisposition {
             }))
         }
         Action::Park(options) => park(options, &caller.principal()),
+        Action::Record(_) | Action::Emit(_) => ClientDisposition::Report(Box::default()),
     }
 }

@@ -10,7 +10,8 @@ use danube_core::{
     Delivery, Fault, Offset, Position, SubscriptionName, SubscriptionType, TopicId, TopicName,
 };
 pub use danube_wire::proto::queue::settlement::Action;
-pub use danube_wire::proto::queue::{Ack, Extend, Nack, Park, Settled};
+pub use danube_wire::proto::queue::{Ack, Extend, Nack, Park};
+use danube_wire::proto::stream::AppendRefusal;
 pub use danube_wire::proto::stream::Message;
 use danube_wire::record::idempotency::KeySeed;
 
@@ -193,6 +194,17 @@ pub struct Settle(pub Vec<Settlement>);
 pub struct Settlement {
     pub receipt: LeaseReceipt,
     pub action: Action,
+}
+
+/// The outcome of a [`Settlement`].
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Settled {
+    /// Whether the delivery had ended, so that nothing changed.
+    pub is_stale: bool,
+    /// The duration that an extension was granted.
+    pub lease_ms: u64,
+    /// Set for every settlement of a task whose steps or output were refused.
+    pub refusal: Option<Box<AppendRefusal>>,
 }
 
 /// Reads one partition without a subscription.

@@ -226,11 +226,23 @@ impl RoutedRequest for Settle {
 }
 
 pub(super) fn encode_settled(outcomes: Vec<Settled>) -> proto::SettleResponse {
-    proto::SettleResponse { outcomes }
+    let mut response = proto::SettleResponse::default();
+    response.outcomes.reserve_exact(outcomes.len());
+    for (position, Settled { is_stale, lease_ms, refusal }) in (0..).zip(outcomes) {
+        response.outcomes.push(proto::Settled { is_stale, lease_ms });
+        response.refusals.extend(refusal.map(|refusal| (position, *refusal)));
+    }
+    response
 }
 
 pub(super) fn decode_settled(response: Response<Bytes>) -> Result<Vec<Settled>, Fault> {
-    Ok(decode_message::<proto::SettleResponse>(response)?.outcomes)
+    let proto::SettleResponse { outcomes, mut refusals } = decode_message(response)?;
+    let decode = |(position, proto::Settled { is_stale, lease_ms })| Settled {
+        is_stale,
+        lease_ms,
+        refusal: refusals.remove(&position).map(Box::new),
+    };
+    Ok((0..).zip(outcomes).map(decode).collect())
 }
 
 pub(super) fn parse_read(request: proto::ReadRequest) -> Result<Read, Fault> {

@@ -53,6 +53,8 @@ fn settle_len(settle: &proto::Settle) -> usize {
         + list_len(&settle.parks)
         + list_len(&settle.standbys)
         + list_len(&settle.starts)
+        + list_len(&settle.emits)
+        + list_len(&settle.records)
         + settle.results.values().map(size_of_val).sum::<usize>()
         + settle.errors.values().map(size_of_val).sum::<usize>()
 }
@@ -77,6 +79,6 @@ mod tests {
                 lists += 1;
             }
         }
-        assert_eq!(lists, 9);
+        assert_eq!(lists, 11);
     }
 }

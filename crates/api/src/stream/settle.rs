@@ -122,8 +122,9 @@ fn parse_settlements(
     for proto::Extension { range, by_ms } in request.extensions {
         add(range, false, ClientDisposition::Extend { by_ms });
     }
-    for proto::Park { range, reason, timeout_ms, default_answer, yes_or_no } in request.parks {
-        let options = Park { reason, timeout_ms, default_answer, yes_or_no };
+    for proto::Park { range, reason, timeout_ms, default_answer, yes_or_no, wait } in request.parks
+    {
+        let options = Park { reason, timeout_ms, default_answer, yes_or_no, wait };
         add(range, true, park(options, &auth.principal()));
     }
     add(

@@ -194,6 +194,7 @@ pub(super) fn settlements(
             timeout_ms: timeout_ms.unwrap_or(0),
             default_answer: default_answer.unwrap_or_default().0,
             yes_or_no: yes_or_no.unwrap_or(false),
+            wait: None,
         };
         add(receipt, Action::Park(park));
     }

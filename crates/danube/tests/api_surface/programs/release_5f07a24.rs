@@ -34,8 +34,7 @@ pub async fn generated_clients(url: &str) -> Result<(), StdError> {
         ..Default::default()
     };
     let mut frames = clients.streams.session(futures::stream::iter([frame])).await?.into_inner();
-    let (stale, extended, failure) = Default::default();
-    let expected = Settled { queue: 4, id: 9, stale, extended, failure, has_left: true };
+    let expected = Settled { queue: 4, id: 9, has_left: true, ..Default::default() };
     assert_eq!(frames.message().await?.ok_or("no frame")?.settled, [expected]);
     Ok(())
 }
