@@ -7,7 +7,7 @@
 //! data has moved meanwhile, in which case the read is retried at its new location.
 
 use crate::error::ReadError;
-use crate::segment::{ExtentItem, ExtentReader, FrameMessages};
+use crate::segment::{Allocation, ExtentItem, ExtentReader, FrameMessages};
 use crate::shared::{ReadKind, ReadRequest, SharedLog, complete};
 use crate::topic::export::ExportedFrames;
 use crate::topic::read_batch::{ReadBatch, ReadLimit};
@@ -77,9 +77,11 @@ impl Readers {
     }
 
     fn read(&self, topic: &Topic, from: u64, limit: ReadLimit) -> Result<ReadBatch, ReadError> {
-        let mut sink = self.fill(topic, ReadBatch::begin(from), limit)?;
-        sink.start = sink.records.first().map_or(sink.next, |(offset, _)| *offset);
-        Ok(sink)
+        let sink = RecordSink { batch: ReadBatch::begin(from), buffer: None };
+        let mut batch = self.fill(topic, sink, limit)?.batch;
+        batch.release_sparse_buffers();
+        batch.start = batch.records.first().map_or(batch.next, |(offset, _)| *offset);
+        Ok(batch)
     }
 
     /// Reads the topic's messages from disk into `sink` until `limit`, the end of the topic or
@@ -245,21 +247,37 @@ trait ReadSink {
     fn take(&mut self, topic: &Topic, messages: FrameMessages, limit: ReadLimit) -> bool;
 }
 
-impl ReadSink for ReadBatch {
+/// Collects records, and keeps track of the read buffers that they keep in memory.
+struct RecordSink {
+    batch: ReadBatch,
+    /// The buffer of the last record.
+    buffer: Option<Allocation>,
+}
+
+impl ReadSink for RecordSink {
     fn next(&self) -> u64 {
-        self.next.0
+        self.batch.next.0
     }
 
     fn skip_to(&mut self, to: u64) {
-        self.next = Offset(to);
+        self.batch.next = Offset(to);
     }
 
     fn is_empty(&self) -> bool {
-        self.records.is_empty()
+        self.batch.records.is_empty()
     }
 
     fn take(&mut self, _: &Topic, messages: FrameMessages, limit: ReadLimit) -> bool {
-        ReadBatch::take(self, messages.first, &messages.batch, limit)
+        if self.buffer.take_if(|buffer| *buffer != messages.buffer).is_some() {
+            // Among the frames of other topics, each record could keep a buffer of its own.
+            self.batch.release_sparse_buffers();
+        }
+        let count = self.batch.records.len();
+        let wants_more = self.batch.take(messages.first, &messages.batch, limit);
+        if self.batch.records.len() > count && self.buffer.replace(messages.buffer).is_none() {
+            self.batch.add_buffer(messages.buffer.len);
+        }
+        wants_more
     }
 }
 

@@ -18,6 +18,7 @@ mod window;
 mod write;
 
 pub(crate) use read::{Corruption, ExtentItem, ExtentReader, FrameMessages};
+pub(crate) use window::Allocation;
 pub(crate) use write::SegmentWriter;
 
 /// Format version of a segment's indexes, topic directory and footer.

@@ -363,7 +363,12 @@ impl TopicState {
         let at = partition_point_from_back(&self.cached, |batch| batch.first <= first.max(from));
         let at = at.checked_sub(1)?;
         for batch in self.cached.range(at..) {
-            if !result.take(batch.first, &batch.batch, limit) {
+            let count = result.records.len();
+            let wants_more = result.take(batch.first, &batch.batch, limit);
+            if result.records.len() > count {
+                result.add_buffer(batch.batch.byte_len());
+            }
+            if !wants_more {
                 break;
             }
         }

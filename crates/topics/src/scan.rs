@@ -22,7 +22,7 @@ pub async fn read(log: &TopicLog, from: Offset, limit: ReadLimit) -> Result<Read
         let _ = tx.send(result);
     });
     let batch = batch.await.map_err(|_| Fault::retry("the log is closing; try again"))?;
-    Ok(batch?)
+    Ok(batch?.compacted())
 }
 
 /// Like [`read`], but from the first read that needs the disk, the call holds its `budget`.
@@ -36,7 +36,7 @@ pub async fn read_within(
     budget: &ReadBudget,
 ) -> Result<ReadBatch, Fault> {
     if let Some(cached) = log.read_cached(from, limit) {
-        return Ok(cached?);
+        return Ok(cached?.compacted());
     }
     budget.hold().await?;
     read(log, from, limit).await

@@ -18,7 +18,7 @@ use crate::format::input::ByteReader;
 use crate::recover::listing::list_log_files;
 use crate::recover::{RecoveredLog, replay_journal};
 use crate::segment::scan::{FrameScanner, ScanResult};
-use crate::segment::{Corruption, FrameMessages};
+use crate::segment::{Allocation, Corruption, FrameMessages};
 use crate::started;
 use bytes::Bytes;
 use danube_core::TopicId;
@@ -287,7 +287,8 @@ fn read_block(
     let payload = Bytes::copy_from_slice(scan.bytes(payload_at, payload_len as usize)?);
     let is_intact = crc32c::crc32c(&payload) == payload_crc;
     let batch = RecordBatch::parse(payload, 0, count, payload_crc).filter(|_| is_intact);
-    let messages = batch.map(|batch| FrameMessages { position, first, time, batch });
+    let buffer = Allocation::default();
+    let messages = batch.map(|batch| FrameMessages { position, first, time, batch, buffer });
     Ok((
         messages.map_or(SegmentEntry::Damaged, SegmentEntry::Messages),
         payload_at + u64::from(payload_len),
@@ -322,7 +323,8 @@ fn read_frame(
     });
     let first = header.first;
     let time = header.time;
-    let messages = batch.map(|batch| FrameMessages { position, first, time, batch });
+    let buffer = Allocation::default();
+    let messages = batch.map(|batch| FrameMessages { position, first, time, batch, buffer });
     Ok((messages.map_or(SegmentEntry::Damaged, SegmentEntry::Messages), next_position))
 }
 

@@ -5,7 +5,7 @@
 //! anything. I/O errors are returned as errors, never reported as data loss, and no input causes a
 //! panic or an endless loop.
 
-use super::window::ReadBuffer;
+use super::window::{Allocation, ReadBuffer};
 use crate::disk::{DiskFile, read_new_available};
 use crate::format::batch::RecordBatch;
 use crate::format::extent::{
@@ -44,12 +44,14 @@ pub(crate) struct FrameMessages {
     /// Time at which the messages were written, in milliseconds since the Unix epoch.
     pub time: u64,
     pub batch: RecordBatch,
+    /// The read buffer that `batch` is a slice of, if any.
+    pub buffer: Allocation,
 }
 
 impl FrameMessages {
     /// Returns the location of these messages, given their file number.
     pub(crate) fn location(&self, file: u64) -> BatchLocation {
-        let FrameMessages { position, first, time, batch } = self;
+        let FrameMessages { position, first, time, batch, .. } = self;
         // A frame's limit keeps count and length far below 2^32.
         let count = batch.len() as u32;
         let payload_len = batch.byte_len() as u32;
@@ -273,6 +275,7 @@ impl ExtentReader {
                         first,
                         time,
                         batch,
+                        buffer: self.window.allocation(),
                     }));
                 }
                 None => "a frame's records do not fit",

@@ -10,6 +10,15 @@ use std::io;
 pub(super) struct ReadBuffer {
     at: u64,
     bytes: Bytes,
+    /// The size of the allocation behind `bytes`.
+    capacity: usize,
+}
+
+/// Identifies an allocation for as long as a slice of it exists.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(crate) struct Allocation {
+    address: usize,
+    pub len: usize,
 }
 
 impl ReadBuffer {
@@ -34,6 +43,11 @@ impl ReadBuffer {
         Ok(self.bytes.slice(skip..end))
     }
 
+    /// Returns the allocation that the last result of [`get`](Self::get) keeps in memory.
+    pub fn allocation(&self) -> Allocation {
+        Allocation { address: self.bytes.as_ptr().addr(), len: self.capacity }
+    }
+
     /// Returns the buffered bytes from offset `at` on, without reading.
     pub fn buffered(&self, at: u64) -> &[u8] {
         self.skip(at, 0).map_or(&[], |skip| &self.bytes[skip..])
@@ -53,7 +67,10 @@ impl ReadBuffer {
                 bytes.truncate(filled);
                 bytes.freeze()
             }
-            _ => read_new_available(file, at, len)?.into(),
+            _ => {
+                self.capacity = len;
+                read_new_available(file, at, len)?.into()
+            }
         };
         self.at = at;
         Ok(())

@@ -18,6 +18,7 @@ mod model;
 mod normal_operation;
 mod power;
 mod queue;
+mod read_memory;
 mod repair;
 mod retention;
 mod rotation;

@@ -1,8 +1,14 @@
 //! The limits and the result of a read.
+//!
+//! Records are slices of the buffers in which they were found, and keep all of those in memory.
 
 use crate::format::batch::RecordBatch;
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use danube_core::Offset;
+
+/// A read from the disk keeps buffers of up to this many times its size. Sequential reads stay
+/// below that, so a subscription that catches up copies little.
+const SHARED_BUFFERS_FACTOR: usize = 4;
 
 /// Limits on the size of one read. The first record is returned even if it exceeds them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -26,12 +32,45 @@ pub struct ReadBatch {
     pub next: Offset,
     /// Total size of the records in bytes.
     bytes: usize,
+    /// Total size of the buffers that the records are slices of.
+    buffer_bytes: usize,
 }
 
 impl ReadBatch {
     /// Creates an empty result for a read from offset `from`.
     pub(crate) fn begin(from: u64) -> ReadBatch {
-        ReadBatch { records: Vec::new(), start: Offset(from), next: Offset(from), bytes: 0 }
+        let from = Offset(from);
+        ReadBatch { records: Vec::new(), start: from, next: from, bytes: 0, buffer_bytes: 0 }
+    }
+
+    /// Copies the records out of their buffers, unless those are at most an eighth larger. A caller
+    /// that accounts for the result by the size of its records must call this.
+    #[must_use]
+    pub fn compacted(mut self) -> ReadBatch {
+        self.copy_if_buffers_exceed(self.bytes + self.bytes / 8);
+        self
+    }
+
+    /// Records that some of the records are slices of a further buffer of `len` bytes.
+    pub(crate) fn add_buffer(&mut self, len: usize) {
+        self.buffer_bytes += len;
+    }
+
+    /// Copies the records if they are only a small part of their buffers.
+    pub(crate) fn release_sparse_buffers(&mut self) {
+        self.copy_if_buffers_exceed(SHARED_BUFFERS_FACTOR * self.bytes);
+    }
+
+    fn copy_if_buffers_exceed(&mut self, len: usize) {
+        if self.buffer_bytes <= len {
+            return;
+        }
+        let mut copy = BytesMut::with_capacity(self.bytes);
+        for (_, record) in &mut self.records {
+            copy.extend_from_slice(record);
+            *record = copy.split().freeze();
+        }
+        self.buffer_bytes = self.bytes;
     }
 
     /// Returns the part of this result that is below offset `end`.

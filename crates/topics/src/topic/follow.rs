@@ -96,6 +96,7 @@ impl TopicHandle {
                 self.read_once(log, next, limit, budget, replication_timeout).await?
         {
             if !batch.records.is_empty() || batch.next <= next {
+                let batch = batch.compacted();
                 return Ok(FollowedBatch { records: batch.records, next: batch.next.max(next) });
             }
             next = batch.next;
