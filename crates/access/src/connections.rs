@@ -143,9 +143,9 @@ impl Connections {
 
 impl ConnectionSlots {
     /// Creates the connection slots for other brokers. In a secured cluster, they must authenticate
-    /// before a timeout.
-    pub fn of_brokers(is_secured: bool) -> Arc<ConnectionSlots> {
-        let memory = BufferMemory::separate(is_secured);
+    /// before a timeout. The connections' buffers count against `buffers`.
+    pub fn of_brokers(is_secured: bool, buffers: Pool) -> Arc<ConnectionSlots> {
+        let memory = BufferMemory { pool: buffers, is_secured };
         ConnectionSlots::new(Slots::new("raft", BROKERS_MAX, is_secured, None, memory))
     }
 

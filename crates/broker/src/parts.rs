@@ -221,6 +221,10 @@ impl Parts {
             topics: topics.clone(),
             gateway: gateway.clone(),
             searches: Default::default(),
+            peer_budget: membership
+                .as_ref()
+                .map(|membership| membership.guard.budget().clone())
+                .unwrap_or_default(),
         });
         let task_deps = Arc::new(TaskDeps {
             partitions: partitions.clone(),

@@ -9,7 +9,9 @@ mod describe;
 mod local;
 
 use crate::gateway::{Gateway, owners};
+use danube_broker_access::budget::PeerBudget;
 use danube_broker_access::push::PushPolicy;
+use danube_broker_access::shares::Holder;
 use danube_broker_node::CatalogClient;
 use danube_broker_topics::{Topics, reconcile};
 use danube_core::{Fault, Offset, Position, SubscriptionName, TopicName};
@@ -45,6 +47,8 @@ pub struct Partitions {
     pub gateway: Arc<Gateway>,
     pub push_policy: Arc<PushPolicy>,
     pub searches: DescendantSearches,
+    /// Counts the results that a call collects from the partitions' owners.
+    pub peer_budget: PeerBudget,
 }
 
 impl Partitions {
@@ -112,7 +116,16 @@ impl Partitions {
         topic: &TopicName,
         operation: Operation,
     ) -> PerPartition<T> {
-        self.stream_each(topic, operation, CONCURRENT_PARTITIONS_MAX)?.try_collect().await
+        let holder = Holder::Namespace(topic.namespace());
+        let mut memory = self.peer_budget.pool().account(&holder).empty_permit();
+        let mut results = self.stream_each::<T>(topic, operation, CONCURRENT_PARTITIONS_MAX)?;
+        let mut collected = Vec::new();
+        while let Some((partition, result)) = results.try_next().await? {
+            // A decoded message takes about twice as much.
+            memory.try_grow(2 * result.encoded_len() as u64)?;
+            collected.push((partition, result));
+        }
+        Ok(collected)
     }
 
     fn stream_each<T: Message + Default + 'static>(

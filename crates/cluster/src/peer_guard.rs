@@ -1,8 +1,10 @@
-//! Admits only brokers to the peer service, and records other callers in the audit log.
+//! Admits only brokers to the peer service, within their budget, and records other callers in the
+//! audit log.
 
 use axum::extract::Request;
 use axum::middleware::{Next, from_fn};
 use axum::response::IntoResponse;
+use danube_broker_access::budget::{PeerBudget, PeerPort};
 use danube_broker_access::{AccessControl, BrokerAuth, guard};
 use danube_core::Fault;
 use danube_wire::peer::PEER_MESSAGE_LEN_MAX;
@@ -15,6 +17,7 @@ use tonic::body::Body;
 #[derive(Clone)]
 pub struct PeerGuard {
     auth: Arc<BrokerAuth>,
+    budget: PeerBudget,
     /// Provides the audit log. Unset until the catalog is open, because the Raft port is served
     /// before there is an audit log.
     access: Arc<OnceLock<Weak<AccessControl>>>,
@@ -22,7 +25,11 @@ pub struct PeerGuard {
 
 impl PeerGuard {
     pub fn new(auth: Arc<BrokerAuth>) -> PeerGuard {
-        PeerGuard { auth, access: Arc::default() }
+        PeerGuard { auth, budget: PeerBudget::default(), access: Arc::default() }
+    }
+
+    pub fn budget(&self) -> &PeerBudget {
+        &self.budget
     }
 
     /// Records rejected callers in the audit log of `access` from now on.
@@ -31,15 +38,17 @@ impl PeerGuard {
     }
 
     /// Returns the routes of `service` behind this guard.
-    pub(crate) fn protect(self, service: impl Peer) -> axum::Router {
+    pub(crate) fn protect(self, port: PeerPort, service: impl Peer) -> axum::Router {
         let server = PeerServer::new(service).max_decoding_message_size(PEER_MESSAGE_LEN_MAX);
         let check = from_fn(move |request: Request, next: Next| {
             let admitted = self.admit(&request);
+            let budget = self.budget.clone();
             async move {
-                match admitted {
-                    Ok(()) => next.run(request).await,
-                    Err(fault) => to_status(&fault).into_http::<Body>().into_response(),
-                }
+                let served = match admitted {
+                    Ok(()) => budget.serve(port, request, |request| next.run(request)).await,
+                    Err(fault) => Err(fault),
+                };
+                served.unwrap_or_else(|fault| to_status(&fault).into_http::<Body>().into_response())
             }
         });
         axum::Router::new()

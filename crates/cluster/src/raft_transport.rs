@@ -10,6 +10,7 @@ use crate::client::{PeerConnections, relay};
 use crate::peer_guard::PeerGuard;
 use crate::replication::{ReplicaHandler, ReplicationRuntime};
 use danube_broker_access::BrowserGuard;
+use danube_broker_access::budget::PeerPort;
 use danube_broker_access::connections::{ConnectionSlots, LimitedListener};
 use danube_broker_access::server;
 use danube_keys::TlsServer;
@@ -147,13 +148,11 @@ async fn run(
     };
     let catalog = Arc::clone(&service.catalog);
     let links = Arc::clone(&service.links);
-    let router = guard.protect(service);
+    let slots = ConnectionSlots::of_brokers(tls.is_some(), guard.budget().pool().clone());
+    let router = guard.protect(PeerPort::Raft, service);
     let router = BrowserGuard::new(address).protect_grpc(router);
-    let acceptor = LimitedListener::new(
-        listener,
-        &ConnectionSlots::of_brokers(tls.is_some()),
-        tls.as_ref().map(TlsServer::mutual_config),
-    );
+    let acceptor =
+        LimitedListener::new(listener, &slots, tls.as_ref().map(TlsServer::mutual_config));
     let serving = server::serve(router, acceptor, CancellationToken::new());
     tokio::select! {
         Err(error) = serving => tracing::error!(%error, "the peer RPC server has stopped"),

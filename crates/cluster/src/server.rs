@@ -12,6 +12,7 @@ use crate::peer_guard::PeerGuard;
 use crate::reports;
 use crate::storage_checks::StorageChecks;
 use crate::transfer::Transfers;
+use danube_broker_access::budget::PeerPort;
 use danube_broker_topics::Topics;
 use danube_core::Fault;
 use danube_wire::peer::peer_server::Peer;
@@ -48,7 +49,7 @@ pub struct PeerService<S> {
 impl<S: ProducerService + ConsumerService + Clone> PeerService<S> {
     /// Returns the routes of the service, which only callers that pass `guard` reach.
     pub fn into_router(self, guard: PeerGuard) -> axum::Router {
-        guard.protect(self)
+        guard.protect(PeerPort::Client, self)
     }
 }
 

@@ -9,6 +9,7 @@ use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use danube_broker_access::BrowserGuard;
+use danube_broker_access::budget::PeerBudget;
 use danube_broker_access::connections::{ConnectionSlots, LimitedListener};
 use danube_broker_access::health::Readiness;
 use danube_broker_access::server;
@@ -59,7 +60,8 @@ pub(crate) async fn serve(
         let guard = BrowserGuard::new(listener.local_addr()?).allowing(public_urls);
         let router = guard.protect_grpc(router);
         let tls = tls.map(TlsServer::config);
-        let listener = LimitedListener::new(copy, &ConnectionSlots::of_brokers(false), tls);
+        let slots = ConnectionSlots::of_brokers(false, PeerBudget::default().pool().clone());
+        let listener = LimitedListener::new(copy, &slots, tls);
         let serving = server::serve(router, listener, shutdown.clone());
         tokio::spawn(async move {
             if let Err(error) = serving.await {

@@ -65,7 +65,7 @@ impl WebServer {
             }
             Protocol::Sqs(_) => sqs::budget_of(&self.backend, peer, &request),
         };
-        let response = self.handle(protocol, request).await;
+        let response = self.handle(protocol, &budget, request).await;
         let origin = response.headers().get(header::ACCESS_CONTROL_ALLOW_ORIGIN).cloned();
         budget.count_response(response, |fault| {
             let mut refusal = protocol.denial(fault);
@@ -76,7 +76,7 @@ impl WebServer {
         })
     }
 
-    async fn handle(&self, protocol: Protocol, request: Request) -> Response {
+    async fn handle(&self, protocol: Protocol, budget: &CallBudget, request: Request) -> Response {
         let origin = match self.admit(&request) {
             Ok(origin) => origin,
             Err(fault) => return protocol.denial(fault),
@@ -87,10 +87,15 @@ impl WebServer {
             .get::<Peer>()
             .filter(|_| request.version() < Version::HTTP_2)
             .cloned();
-        let mut response = match protocol {
+        // Only until the response begins, so an event stream leaves the allowance to other calls.
+        let head_memory = budget.count_head(&request);
+        let mut response = match (protocol, &head_memory) {
             _ if is_preflight => cors::preflight_response(request.headers()),
-            Protocol::Http => api::handle(&self.backend, request).await,
-            Protocol::Sqs(codec) => Box::pin(sqs::handle(&self.backend, codec, request)).await,
+            (_, Err(fault)) => protocol.denial(fault.clone()),
+            (Protocol::Http, Ok(_)) => api::handle(&self.backend, request).await,
+            (Protocol::Sqs(codec), Ok(_)) => {
+                Box::pin(sqs::handle(&self.backend, codec, request)).await
+            }
         };
         // Close an HTTP/1 connection that does not count against the client connection limit.
         // Otherwise a refused client that keeps retrying would hold one of the few connection slots

@@ -9,6 +9,7 @@ mod forwarded;
 mod grpc;
 mod message_stream;
 mod pages;
+mod peers;
 mod request;
 mod response;
 mod response_stream;
@@ -16,6 +17,7 @@ mod response_stream;
 pub use forwarded::ForwardBudget;
 pub use grpc::limit_grpc;
 pub use pages::limit_pages;
+pub use peers::{PeerAccount, PeerBudget, PeerPort};
 pub use request::{BodyError, RequestBody};
 pub use response::{Reservation, Unread, is_dropped_response};
 pub use response_stream::DeliveryGate;
@@ -23,6 +25,9 @@ pub use response_stream::DeliveryGate;
 use crate::guard::{AccessControl, CallContext, bearer_token};
 use crate::peer::{Identity, Peer};
 use crate::shares::{Account, Holder, Permit, Resource};
+use axum::body::HttpBody as _;
+use axum::extract::Request;
+use axum::http::Version;
 use danube_core::Fault;
 use std::sync::Arc;
 
@@ -66,6 +71,18 @@ impl CallBudget {
         access.shares().try_take(Resource::ConnectionBytes, self.holder(), STREAM_LEN)
     }
 
+    /// Counts an HTTP/2 request that announces no body, until the result is dropped. Any other is
+    /// counted with its body, or is the only one of its connection.
+    ///
+    /// # Errors
+    /// `Exhausted`, with the name of the setting.
+    pub fn count_head(&self, request: &Request) -> Result<RequestHead, Fault> {
+        let is_uncounted =
+            request.version() >= Version::HTTP_2 && request.body().size_hint().lower() == 0;
+        let memory = is_uncounted.then(|| self.take(&self.identity.requests, CALL_LEN));
+        Ok(RequestHead { _memory: memory.transpose()? })
+    }
+
     /// Lets an administrative call use the reserves, if its caller administers the cluster.
     fn for_administration(self, access: &AccessControl) -> CallBudget {
         if !access.is_administrator(self.identity.claims.as_ref()) {
@@ -105,6 +122,11 @@ pub fn check_room_for_response(access: &AccessControl, context: &CallContext) ->
         return Ok(());
     }
     CallBudget::of(access, context)?.identity.responses.check_headroom()
+}
+
+/// The memory of a request apart from its body.
+pub struct RequestHead {
+    _memory: Option<Charge>,
 }
 
 /// Memory that is counted until this value is dropped.

@@ -62,7 +62,7 @@ pub(super) fn grpc_message_len(bytes: &[u8]) -> Option<usize> {
 
 impl CallBudget {
     /// Reads the body of an HTTP request of at most `len_max` bytes. An empty one needs no
-    /// authorization and holds no memory, so an event stream leaves the allowance to other calls.
+    /// authorization and holds no memory; see [`count_head`](Self::count_head).
     ///
     /// # Errors
     /// `Refused` if the head is not authorized, the caller has its share of the memory, or its

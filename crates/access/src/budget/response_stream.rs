@@ -34,13 +34,20 @@ impl CallBudget {
     }
 
     /// Counts a stream that carries acks, which must pass while its caller has its share. Its
-    /// service holds back deliveries with a [`DeliveryGate`] of its own. Well beyond the share, a
-    /// large chunk ends the stream.
+    /// service holds back deliveries with a [`DeliveryGate`] of its own.
     pub(super) fn count_session(&self, response: Response, buffers: Permit) -> Response {
-        let account = self.identity.responses.clone();
-        let peer = self.peer.clone();
-        response.map(|body| Body::new(ResponseStream { body, account, gate: None, peer, buffers }))
+        count_chunks(response, self.identity.responses.clone(), self.peer.clone(), buffers)
     }
+}
+
+/// Counts a response's chunks against `account`. Well beyond the share, a large one ends the call.
+pub(super) fn count_chunks(
+    response: Response,
+    account: Account,
+    peer: Peer,
+    buffers: Permit,
+) -> Response {
+    response.map(|body| Body::new(ResponseStream { body, account, gate: None, peer, buffers }))
 }
 
 /// Holds back a stream's deliveries while its caller has its share of unread responses.

@@ -2,7 +2,7 @@
 
 use super::reads::ReadTurns;
 use super::rule::{HolderClass, Usage};
-use super::{Holder, Resource};
+use super::{Holder, Resource, Unit};
 use danube_core::Fault;
 use parking_lot::Mutex;
 use std::collections::HashMap;
@@ -19,10 +19,19 @@ const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(10);
 #[derive(Debug, Clone)]
 pub struct Pool(Arc<PoolState>);
 
+/// What a pool limits, which its refusals name.
+#[derive(Debug, Clone, Copy)]
+enum Limited {
+    Resource(Resource),
+    /// The limit of open files sets their number.
+    Connections,
+    /// The amount is built in.
+    PeerBytes,
+}
+
 #[derive(Debug)]
 struct PoolState {
-    /// `None` for connections, whose number the limit of open files sets.
-    resource: Option<Resource>,
+    limited: Limited,
     ledger: Mutex<Ledger>,
     /// An entry lives as long as an [`Account`] or a [`Permit`] of its holder.
     accounts: Mutex<HashMap<Holder, Weak<AccountState>>>,
@@ -75,11 +84,15 @@ pub(super) struct Stored {
 
 impl Pool {
     pub fn new(resource: Resource, capacity: u64) -> Pool {
-        Pool::of(Some(resource), capacity)
+        Pool::of(Limited::Resource(resource), capacity)
     }
 
     pub(crate) fn of_connections(capacity: u64) -> Pool {
-        Pool::of(None, capacity)
+        Pool::of(Limited::Connections, capacity)
+    }
+
+    pub(crate) fn of_peer_bytes(capacity: u64) -> Pool {
+        Pool::of(Limited::PeerBytes, capacity)
     }
 
     /// Lets a lone tenant have seven eighths instead of three quarters.
@@ -88,9 +101,9 @@ impl Pool {
         self
     }
 
-    fn of(resource: Option<Resource>, capacity: u64) -> Pool {
+    fn of(limited: Limited, capacity: u64) -> Pool {
         Pool(Arc::new(PoolState {
-            resource,
+            limited,
             ledger: Mutex::new(Ledger { usage: Usage::empty(capacity), has_waiters: false }),
             accounts: Mutex::default(),
             released: Notify::new(),
@@ -215,24 +228,33 @@ impl AccountState {
     }
 
     fn refuse_with(&self, remedy: &str) -> Fault {
-        let PoolState { resource, ledger, refusals, .. } = &*self.pool;
+        let PoolState { limited, ledger, refusals, .. } = &*self.pool;
         refusals.fetch_add(1, Relaxed);
         let capacity = ledger.lock().usage.capacity;
-        let Some(resource) = resource else {
-            return Fault::exhausted(format!(
-                "{} has reached its share of this broker's limit on connections; close some, or \
-                 raise the limit of open files (`ulimit -n`, LimitNOFILE), which allows {capacity}",
-                self.holder
-            ));
-        };
-        let fault = Fault::exhausted(format!(
-            "{} has reached its share of this broker's limit on {}; {remedy}, or raise \
-             the setting {}, which is {}",
-            self.holder,
-            resource.description(),
-            resource.setting(),
-            resource.unit().format(capacity),
-        ));
+        let fault = Fault::exhausted(match limited {
+            Limited::Connections => {
+                return Fault::exhausted(format!(
+                    "{} has reached its share of this broker's limit on connections; close some, \
+                     or raise the limit of open files (`ulimit -n`, LimitNOFILE), which allows \
+                     {capacity}",
+                    self.holder
+                ));
+            }
+            Limited::PeerBytes => format!(
+                "{} has reached its share of this broker's fixed {} for calls between brokers; \
+                 {remedy}",
+                self.holder,
+                Unit::Bytes.format(capacity),
+            ),
+            Limited::Resource(resource) => format!(
+                "{} has reached its share of this broker's limit on {}; {remedy}, or raise \
+                 the setting {}, which is {}",
+                self.holder,
+                resource.description(),
+                resource.setting(),
+                resource.unit().format(capacity),
+            ),
+        });
         self.pool.log_refusal(&fault);
         fault
     }

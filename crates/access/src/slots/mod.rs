@@ -12,7 +12,7 @@ mod socket;
 
 pub(crate) use socket::Socket;
 
-use crate::shares::{Holder, Permit, Pool, Resource, network};
+use crate::shares::{Holder, Permit, Pool, network};
 use danube_core::Fault;
 use newcomers::Newcomers;
 use parking_lot::Mutex;
@@ -28,7 +28,7 @@ const RESERVED_NEWCOMERS: usize = 4;
 /// The memory of a newcomer. It covers an idle connection of any kind, so a probe needs no more.
 pub(crate) const NEWCOMER_LEN: u64 = 512 << 10;
 
-/// The pool for the buffers of connections, which all listeners share.
+/// The pool for the buffers of a listener's connections.
 #[derive(Clone)]
 pub(crate) struct BufferMemory {
     pub(crate) pool: Pool,
@@ -36,10 +36,11 @@ pub(crate) struct BufferMemory {
     pub(crate) is_secured: bool,
 }
 
+#[cfg(test)]
 impl BufferMemory {
     /// Returns a pool of the default size that no other listener uses.
     pub(crate) fn separate(is_secured: bool) -> BufferMemory {
-        let resource = Resource::ConnectionBytes;
+        let resource = crate::shares::Resource::ConnectionBytes;
         BufferMemory { pool: Pool::new(resource, resource.default_limit()), is_secured }
     }
 }
@@ -274,6 +275,7 @@ impl Slot {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::shares::Resource;
     use danube_catalog::security::Principal;
     use tokio::io::AsyncReadExt;
     use tokio::net::TcpListener;

@@ -4,9 +4,11 @@
 use crate::client::tunnel::{ACK, SEND, pack_metadata, unpack_metadata};
 use crate::gateway::ResponseFuture;
 use bytes::Bytes;
+use danube_broker_access::budget::PeerAccount;
 use danube_wire::peer::{FORWARDED, Tunnelled};
 use danube_wire::proto::danube::consumer_service_server::ConsumerService;
 use danube_wire::proto::danube::producer_service_server::ProducerService;
+use danube_wire::status::to_status;
 use danube_wire::unary::{Message, Outgoing, decode};
 use futures::{Stream, StreamExt};
 use tokio_util::sync::CancellationToken;
@@ -20,7 +22,8 @@ pub(super) fn serve_calls<S: ProducerService + ConsumerService + Clone>(
     stopping: CancellationToken,
     calls: Request<Streaming<Tunnelled>>,
 ) -> impl Stream<Item = Result<Tunnelled, Status>> + use<S> {
-    let (stream_metadata, extensions, calls) = calls.into_parts();
+    let (stream_metadata, mut extensions, calls) = calls.into_parts();
+    let account = extensions.remove::<PeerAccount>();
     let forwarded_by = stream_metadata
         .get(FORWARDED)
         .map(|value| [FORWARDED.as_bytes(), value.as_bytes()].map(Bytes::copy_from_slice));
@@ -28,13 +31,17 @@ pub(super) fn serve_calls<S: ProducerService + ConsumerService + Clone>(
         let rpc = rpc.clone();
         let extensions = extensions.clone();
         let forwarded_by = forwarded_by.clone();
+        let account = account.clone();
         async move {
             let Tunnelled { number, text, mut metadata, body, .. } = call?;
+            let len = body.len() + metadata.iter().map(Bytes::len).sum::<usize>();
+            let memory = account.map(|account| account.count_call(len)).transpose();
             metadata.extend(forwarded_by.into_iter().flatten());
             let request = Request::from_parts(unpack_metadata(&metadata), extensions, body);
-            let result = match text.as_str() {
-                SEND => dispatch(request, |request| rpc.send_message(request)).await,
-                ACK => dispatch(request, |request| rpc.ack(request)).await,
+            let result = match (text.as_str(), &memory) {
+                (_, Err(refusal)) => Err(to_status(refusal)),
+                (SEND, _) => dispatch(request, |request| rpc.send_message(request)).await,
+                (ACK, _) => dispatch(request, |request| rpc.ack(request)).await,
                 _ => Err(Status::unimplemented("this method cannot be forwarded through a tunnel")),
             };
             Ok(match result {

@@ -1,0 +1,178 @@
+//! Counts the connections and calls of other brokers against one fixed budget.
+//!
+//! A call counts at the largest size that it has had, so a stream that is in use takes no lock of
+//! the pool.
+//!
+//! Invariant: clients cannot use up the memory that Raft needs. What they cause counts against the
+//! share of a broker or a namespace, and only the Raft port may use the reserve.
+
+use super::message_stream::Framing;
+use super::response_stream::count_chunks;
+use super::{CALL_LEN, STREAM_LEN};
+use crate::peer::{Peer, WatchedBody};
+use crate::shares::{Account, Holder, Permit, Pool};
+use axum::body::{Body, HttpBody};
+use axum::extract::Request;
+use axum::response::Response;
+use bytes::Bytes;
+use danube_core::Fault;
+use danube_wire::status::to_status;
+use http_body::Frame;
+use parking_lot::Mutex;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use tonic::Status;
+
+/// The memory for all other brokers together.
+const PEER_BYTES_MAX: u64 = 4_096 << 20;
+
+/// The port at which a call of another broker arrives.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PeerPort {
+    Raft,
+    Client,
+}
+
+/// The memory for connections and calls between brokers. Cheap to clone.
+#[derive(Debug, Clone)]
+pub struct PeerBudget(Pool);
+
+impl Default for PeerBudget {
+    fn default() -> PeerBudget {
+        PeerBudget(Pool::of_peer_bytes(PEER_BYTES_MAX))
+    }
+}
+
+/// An extension of each request of another broker, for the client calls that it carries.
+#[derive(Debug, Clone)]
+pub struct PeerAccount(Account);
+
+impl PeerAccount {
+    /// Counts a carried call whose request has `len` bytes, and whose response is small.
+    ///
+    /// # Errors
+    /// `Exhausted` if the other broker has its share.
+    pub fn count_call(&self, len: usize) -> Result<Permit, Fault> {
+        self.0.try_take((CALL_LEN + len) as u64)
+    }
+}
+
+impl PeerBudget {
+    pub fn pool(&self) -> &Pool {
+        &self.0
+    }
+
+    /// Passes a broker's `request` to `handle`, and counts the call until its response is written.
+    ///
+    /// # Errors
+    /// `Exhausted` if the caller has its share.
+    pub async fn serve<F: Future<Output = Response>>(
+        &self,
+        port: PeerPort,
+        request: Request,
+        handle: impl FnOnce(Request) -> F,
+    ) -> Result<Response, Fault> {
+        let (mut head, body) = request.into_parts();
+        let peer = head.extensions.get::<Peer>().cloned();
+        let peer = peer.ok_or_else(|| Fault::internal("the request has no connection"))?;
+        let account = self.0.account(&match port {
+            PeerPort::Raft => Holder::Operator,
+            PeerPort::Client => Holder::admitted(None, Some(peer.address().ip())),
+        });
+        let buffers = account.try_take(STREAM_LEN)?;
+        // The handler of a unary call keeps its message after it has dropped the body.
+        let memory = Arc::new(Mutex::new(account.empty_permit()));
+        let body = PeerRequest {
+            body: peer.unread().watch(body, &account),
+            framing: Framing::default(),
+            memory: Arc::clone(&memory),
+        };
+        head.extensions.insert(PeerAccount(account.clone()));
+        let response = handle(Request::from_parts(head, Body::new(body))).await;
+        drop(memory);
+        Ok(count_chunks(response, account, peer, buffers))
+    }
+}
+
+/// The body of a request. It fails at the beginning of a message for which there is no memory.
+struct PeerRequest {
+    body: WatchedBody,
+    framing: Framing,
+    memory: Arc<Mutex<Permit>>,
+}
+
+impl HttpBody for PeerRequest {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        let frame = ready!(Pin::new(&mut self.body).poll_frame(context));
+        if let Some(Ok(frame)) = &frame
+            && let Some(bytes) = frame.data_ref()
+        {
+            self.framing.advance(bytes);
+            let len = self.framing.incomplete_len().unwrap_or(0).max(bytes.len());
+            // The message, and its decoded form.
+            self.memory.lock().try_grow_to(2 * len as u64).map_err(|fault| to_status(&fault))?;
+        }
+        Poll::Ready(frame)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use axum::body::to_bytes;
+    use axum::response::IntoResponse;
+    use futures::StreamExt;
+
+    const MIB: u64 = 1 << 20;
+
+    /// Returns a request that has only the prefix of a message of `len` bytes.
+    fn announcing(len: u64) -> Request {
+        let prefix = [&[0][..], &(len as u32 - 5).to_be_bytes()].concat();
+        let mut request = Request::new(Body::from(prefix));
+        let peer = Peer::new("10.0.0.7:4711".parse().unwrap(), None, false, Vec::new());
+        request.extensions_mut().insert(peer);
+        request
+    }
+
+    #[tokio::test]
+    async fn a_call_counts_from_its_announcement_until_its_response_is_written() {
+        let budget = PeerBudget::default();
+        let used = || budget.pool().status().used;
+        let handle = |request: Request| async move {
+            let account = request.extensions().get::<PeerAccount>().cloned().unwrap();
+            to_bytes(request.into_body(), usize::MAX).await.unwrap();
+            assert_eq!(used(), STREAM_LEN + 2 * MIB);
+            let _carried = account.count_call(100).unwrap();
+            assert_eq!(used(), STREAM_LEN + 2 * MIB + CALL_LEN as u64 + 100);
+            vec![0_u8; MIB as usize].into_response()
+        };
+        let response = budget.serve(PeerPort::Client, announcing(MIB), handle).await.unwrap();
+        let unwritten = response.into_body().into_data_stream().next().await;
+        assert_eq!(used(), MIB);
+        drop(unwritten);
+        assert_eq!(used(), 0);
+    }
+
+    #[tokio::test]
+    async fn raft_has_memory_while_the_client_port_is_refused() {
+        let budget = PeerBudget(Pool::of_peer_bytes(64 * MIB));
+        let _held =
+            budget.pool().account(&Holder::Network([10, 0, 0, 7].into())).overdraw(47 * MIB);
+        for (port, is_refused) in [(PeerPort::Client, true), (PeerPort::Raft, false)] {
+            let handle = |request: Request| async move {
+                let refusal = to_bytes(request.into_body(), usize::MAX).await.err();
+                let refusal = refusal.map(|error| error.to_string()).unwrap_or_default();
+                assert_eq!(refusal.contains("64 MiB for calls between brokers"), is_refused);
+                Response::default()
+            };
+            budget.serve(port, announcing(7 * MIB), handle).await.unwrap();
+        }
+    }
+}
