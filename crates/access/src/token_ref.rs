@@ -1,25 +1,19 @@
 //! Names the token for which the broker keeps something after the call has ended.
 
-use danube_catalog::Catalog;
+use danube_catalog::{Catalog, IssuedToken};
 use danube_core::WallMs;
 use danube_core::delivery::LeaseToken;
-use danube_core::name::PrincipalName;
 use danube_keys::TokenClaims;
 use std::sync::Arc;
 
 /// What a revocation needs to know of a token. As small as a pointer, and cheap to clone.
 #[derive(Debug, Clone)]
-pub struct TokenRef(Arc<Issue>);
-
-#[derive(Debug)]
-struct Issue {
-    subject: PrincipalName,
-    issued_at: Option<WallMs>,
-}
+pub struct TokenRef(pub Arc<IssuedToken>);
 
 impl TokenRef {
     pub fn new(claims: &TokenClaims) -> TokenRef {
-        TokenRef(Arc::new(Issue { subject: claims.subject.clone(), issued_at: claims.issued_at }))
+        let subject = claims.subject.clone();
+        TokenRef(Arc::new(IssuedToken { subject, issued_at: claims.issued_at }))
     }
 
     /// Returns the form in which the journal stores the token.

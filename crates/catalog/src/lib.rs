@@ -35,6 +35,7 @@ mod failover;
 mod footprint;
 mod history;
 mod index;
+mod issued_token;
 mod level;
 mod limits;
 mod load_manager;
@@ -83,6 +84,7 @@ pub use companions::{
 pub use deleted_queues::QUEUE_ENDS_LEVEL;
 pub use diagnosis::{Diagnosis, Finding, Problem, ProblemKind, RaftMemberStatus};
 pub use footprint::Footprint;
+pub use issued_token::IssuedToken;
 pub use load_manager::{LoadManager, LoadManagerRules, PROFILES, STRATEGIES};
 pub use namespace::Namespace;
 pub use overrides::{EXPIRY_LEVEL, LABELS_MAX, TOPIC_LABEL_LEN_MAX, TopicOverrides};

@@ -41,6 +41,7 @@ fn attach(id: TopicId, consumer: &str) -> Change {
         start: Offset(3),
         consumer: ConsumerName::parse(consumer).expect("well formed"),
         key_filters: vec![],
+        token: None,
     }
     .into()
 }

@@ -5,7 +5,7 @@
 //! clients can grow has a size limit.
 
 use super::subject::push_history;
-use super::{Catalog, Map, Tombstones, TopicOverrides, Webhook};
+use super::{Catalog, IssuedToken, Map, Tombstones, TopicOverrides, Webhook};
 use danube_core::fault::{Fault, FaultKind};
 use danube_core::ids::{Epoch, NodeId, Offset, SubscriptionId, TopicId, WallMs};
 use danube_core::intent::{Delivery, Persistence, StreamSettings, WalSyncMode};
@@ -257,6 +257,15 @@ impl Topic {
         })
     }
 
+    /// Returns the token that is recorded for a consumer.
+    pub fn consumer_token(
+        &self,
+        subscription: &SubscriptionName,
+        consumer: &ConsumerName,
+    ) -> Option<&Arc<IssuedToken>> {
+        self.subscriptions.get(subscription)?.consumers.get(consumer)?.token.as_ref()
+    }
+
     /// Returns the topic's schema subject and validation settings.
     pub fn schema_config(&self) -> SchemaConfig {
         SchemaConfig {
@@ -465,6 +474,9 @@ impl Subscription {
 pub struct Consumer {
     /// The routing key filters of the consumer; empty means all keys.
     pub key_filters: Vec<String>,
-    /// When the consumer first attached, or last attached with different key filters.
+    /// When the consumer first attached, or when this record last changed.
     pub attached_at: WallMs,
+    /// The token whose revocation frees the consumer's place. Needs format level 20.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub token: Option<Arc<IssuedToken>>,
 }

@@ -8,6 +8,7 @@ use super::partitioning;
 use crate::rpc::deps::RpcDeps;
 use danube_broker_access::guard::Caller;
 use danube_broker_access::shares::Holder;
+use danube_broker_access::token_ref::TokenRef;
 use danube_broker_telemetry::traces::SampledTraceContext;
 use danube_broker_topics::retry_if_not_found;
 use danube_broker_topics::topic::{Candidate, TopicHandle};
@@ -41,6 +42,9 @@ pub(super) async fn call(
     let parent = parent(deps, &request);
     let arrived = deps.clock.elapsed();
     let published = publish(&caller.holder(), &handle, &topic, producer, name, request).await;
+    if let Some(claims) = caller.token() {
+        handle.claim_producer(producer, || TokenRef::new(claims));
+    }
     if let Some(parent) = parent {
         let took = deps.clock.elapsed().saturating_sub(arrived);
         let result = published.as_ref().copied().map_err(|fault| fault.kind);

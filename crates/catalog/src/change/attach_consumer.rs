@@ -1,12 +1,13 @@
 //! Records a consumer on a subscription, creating the subscription if needed.
 
 use super::{Attachment, Outcome, Stamp};
-use crate::{Catalog, Consumer};
+use crate::{Catalog, Consumer, IssuedToken};
 use danube_core::fault::Fault;
 use danube_core::ids::{Offset, TopicId};
 use danube_core::name::{ConsumerName, SubscriptionName, TopicName};
 use danube_core::policy::SubscriptionType;
 use serde::{Deserialize, Serialize};
+use std::sync::Arc;
 
 /// Labels for the possible outcomes of this change. Tests check that each one is reached.
 pub(super) const OUTCOMES: &[&str] = &[
@@ -41,6 +42,7 @@ pub const KEY_FILTER_LEN_MAX: usize = 255;
 ///     start: Offset(0),
 ///     consumer: ConsumerName::parse("worker-1")?,
 ///     key_filters: vec![],
+///     token: None,
 /// };
 /// let command = Command::new(attach.into(), WallMs(5));
 /// let fault = Catalog::default().apply(&command).expect_err("no such topic");
@@ -59,6 +61,9 @@ pub struct AttachConsumer {
     pub consumer: ConsumerName,
     /// Filters on the keys that the consumer receives; empty means all keys.
     pub key_filters: Vec<String>,
+    /// The token with which the consumer attaches. Needs format level 20.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub token: Option<Arc<IssuedToken>>,
 }
 
 impl AttachConsumer {
@@ -74,7 +79,8 @@ impl AttachConsumer {
         let level = catalog.level;
         let topic = catalog.topic_mut(&name).expect("it was found by its ID");
         let is_recorded =
-            topic.knows_consumer(&self.subscription, self.kind, &self.consumer, &self.key_filters);
+            topic.knows_consumer(&self.subscription, self.kind, &self.consumer, &self.key_filters)
+                && topic.consumer_token(&self.subscription, &self.consumer) == self.token.as_ref();
         let attachment = if !topic.subscriptions.contains_key(&self.subscription) {
             topic.subscribe(&name, &self.subscription, self.kind, self.start, stamp.at, level)?;
             Attachment::SubscriptionCreated
@@ -90,7 +96,8 @@ impl AttachConsumer {
         if !is_recorded {
             subscription.kind = self.kind;
             let key_filters = self.key_filters.clone();
-            let consumer = Consumer { key_filters, attached_at: stamp.at };
+            let consumer =
+                Consumer { key_filters, attached_at: stamp.at, token: self.token.clone() };
             subscription.record_consumer(self.consumer.clone(), consumer);
         }
         Ok(Outcome::ConsumerAttached { subscription: subscription.id, attachment })

@@ -346,6 +346,9 @@ impl Change {
 
     fn own_level(&self) -> u32 {
         match self {
+            Change::AttachConsumer(AttachConsumer { token: Some(_), .. }) => {
+                crate::security::HOLDER_TOKENS_LEVEL
+            }
             Change::CreateNamespace(_)
             | Change::DeleteNamespace(_)
             | Change::DeleteTopic(_)

@@ -77,6 +77,7 @@ fn attach(id: u32, name: &str, consumer: &str) -> AttachConsumer {
         start: Offset(7),
         consumer: ConsumerName::parse(consumer).expect("well formed"),
         key_filters: vec![],
+        token: None,
     }
 }
 
@@ -865,6 +866,7 @@ fn samples() -> Vec<Change> {
     .chain(pauses::samples())
     .chain([tasks::namespace_sample()])
     .chain(companions::samples())
+    .chain([security::attach_with_token(5).into()])
     .collect()
 }
 

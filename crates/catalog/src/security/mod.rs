@@ -21,7 +21,7 @@ pub use role::{BUILT_IN_ROLES, Role};
 
 use crate::access::Permission;
 use crate::index::Index;
-use crate::{Catalog, Map};
+use crate::{Catalog, IssuedToken, Map};
 use danube_core::fault::Fault;
 use danube_core::ids::WallMs;
 use danube_core::name::{NamespaceName, PrincipalName, RoleName, TopicName};
@@ -35,8 +35,8 @@ pub const BINDINGS_MAX: usize = 10_000;
 pub const BINDING_ROLES_MAX: usize = 32;
 /// Maximum number of revoked token subjects.
 pub const REVOKED_MAX: usize = 10_000;
-/// The format level from which the journal records the token of a long lease.
-pub const LEASE_TOKENS_LEVEL: u32 = 20;
+/// The format level from which the tokens of leases and of stored consumers are recorded.
+pub const HOLDER_TOKENS_LEVEL: u32 = 20;
 
 /// An access right that the requester of a catalog change must hold.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -245,6 +245,13 @@ impl Catalog {
 
     pub fn binding(&self, key: &BindingKey) -> Option<&Binding> {
         self.security.bindings.get(key)
+    }
+
+    /// Returns whether a record of the token `recorded` also serves for the valid token `current`,
+    /// because the next revocation covers both or neither.
+    pub fn stands_for(&self, recorded: &IssuedToken, current: &IssuedToken) -> bool {
+        recorded.subject == current.subject
+            && !self.is_revoked(&recorded.subject, recorded.issued_at)
     }
 
     /// Returns each revoked subject with its revocation time. Tokens issued up to that time are

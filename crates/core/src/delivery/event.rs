@@ -120,6 +120,8 @@ pub enum EngineEvent {
     /// A client with this token has just taken or extended the lease at `offset`. The broker must
     /// not send this while a broker of an earlier release may have to read the journal.
     Held { offset: Offset, token: LeaseToken },
+    /// The consumer has opened its stream with this token. The restriction of `Held` applies.
+    Authenticated { consumer: ConsumerId, token: LeaseToken },
     /// A client acknowledged a message.
     Acked {
         offset: Offset,

@@ -80,6 +80,9 @@ impl DeliveryEngine {
         let Some(holder) = self.holder(id) else { return };
         let holder = AttemptId { epoch: self.lease_epoch, ..holder };
         self.record_lease(id, holder, self.wall(now), WallMs(0), out);
+        if let Some(token) = self.streams.of(holder.consumer).and_then(|stream| stream.token) {
+            self.on_held(self.slots.get(id).offset, token, out);
+        }
     }
 
     /// Persists that the lease of an in-flight message was extended until `end`.

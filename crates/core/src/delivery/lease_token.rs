@@ -1,15 +1,11 @@
-//! The journaled token of a pulled lease, by which a revocation finds the lease after a restart or
-//! a move.
+//! The journaled token of a lease, by which a revocation finds the lease after a restart or a move.
 //!
 //! Invariant: a token is recorded only beside a lease, and ends with it.
 
 use super::records::TaskStep;
 use super::{DeliveryEngine, EngineEffect};
-use crate::ids::{FNV_OFFSET_BASIS, Offset, WallMs, fnv1a_64};
+use crate::ids::{ConsumerId, FNV_OFFSET_BASIS, Offset, WallMs, fnv1a_64};
 use crate::name::PrincipalName;
-
-/// Longest lease whose token is not journaled, in milliseconds. It soon ends by itself.
-const UNRECORDED_LEASE_MS: u64 = 60_000;
 
 /// What a revocation needs to know of a token, in a fixed size. It contains no secret.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -28,12 +24,25 @@ impl LeaseToken {
 
 impl DeliveryEngine {
     /// Returns whether the journal lacks that `token` has taken or extended the lease at `offset`.
-    /// A short lease needs a record only to replace that of another token.
     pub fn must_record_token(&self, offset: Offset, token: LeaseToken) -> bool {
-        let Some(lease) = self.lease(offset) else { return false };
-        match self.progress.tasks().lease_tokens.get(&offset) {
-            Some(recorded) => *recorded != token,
-            None => lease.until.0.saturating_sub(self.clock.1.0) > UNRECORDED_LEASE_MS,
+        self.lease(offset).is_some()
+            && self.progress.tasks().lease_tokens.get(&offset) != Some(&token)
+    }
+
+    /// Gives the consumer's present and future leases to `token`.
+    pub(super) fn on_authenticated(
+        &mut self,
+        consumer: ConsumerId,
+        token: LeaseToken,
+        out: &mut Vec<EngineEffect>,
+    ) {
+        let stream = self.streams.number(consumer).and_then(|number| self.streams.get_mut(number));
+        let Some(stream) = stream else { return };
+        stream.token = Some(token);
+        let leases = self.progress.tasks().leases.iter();
+        let own = leases.filter(|(_, lease)| lease.consumer == consumer);
+        for offset in own.map(|(offset, _)| *offset).collect::<Vec<_>>() {
+            self.on_held(offset, token, out);
         }
     }
 

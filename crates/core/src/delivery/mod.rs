@@ -419,6 +419,9 @@ impl DeliveryEngine {
             EngineEvent::Detached { consumer } => self.on_detached(now, consumer, out),
             EngineEvent::Abandoned { consumer } => self.on_abandoned(consumer),
             EngineEvent::Held { offset, token } => self.on_held(offset, token, out),
+            EngineEvent::Authenticated { consumer, token } => {
+                self.on_authenticated(consumer, token, out)
+            }
             EngineEvent::Acked { offset, attempt } => {
                 return self.on_acked(now, offset, attempt, false, out);
             }

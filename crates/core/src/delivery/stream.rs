@@ -4,6 +4,7 @@
 //! Invariant: queue length plus free capacity equals the capacity that the stream was opened with.
 //! A cancelled entry occupies capacity until it is drained.
 
+use super::lease_token::LeaseToken;
 use super::slot::{SlotId, StreamId};
 use crate::ids::{ConsumerId, Offset};
 use crate::small_map::SmallMap;
@@ -43,6 +44,8 @@ pub(super) struct ConsumerStream {
     pub is_busy: bool,
     /// Whether the worker runs suspects alone.
     pub isolates_suspects: bool,
+    /// The token to journal with the consumer's leases.
+    pub token: Option<LeaseToken>,
     /// Offsets of the messages that the consumer had leased before it reconnected, and whose leases
     /// it has not renewed since.
     pub unrenewed_leases: BTreeSet<Offset>,
@@ -158,6 +161,7 @@ impl ConsumerStreams {
             concurrency: None,
             is_busy: false,
             isolates_suspects: false,
+            token: None,
             unrenewed_leases: BTreeSet::new(),
         });
         self.numbers.insert(consumer, index as StreamId);

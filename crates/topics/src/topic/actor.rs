@@ -88,7 +88,7 @@ impl TopicActor {
                     subscription: name.clone(),
                     key_filters: consumer_record.key_filters.clone(),
                     pattern: None,
-                    token: None,
+                    token: consumer_record.token.clone().map(TokenRef),
                     is_released: false,
                 };
                 consumers.insert(id, consumer);
@@ -108,14 +108,19 @@ impl TopicActor {
         let totals = dispatch.measure(tick);
         let mut rate_baseline = RateBaseline::start(published, &totals);
         rate_baseline.write(gauges, tick, MEASURE_DELAY_MS, published, 0, &totals);
-        TopicActor {
+        let mut actor = TopicActor {
             shared: Arc::clone(shared),
             dispatch,
             consumers,
             rate_baseline,
             measure_at: None,
             footprint: Footprint::default(),
+        };
+        let view = deps.catalog.view();
+        if actor.consumers.values().any(|consumer| is_revoked(&view, consumer.token.as_ref())) {
+            actor.release_revoked(tick);
         }
+        actor
     }
 
     /// Runs turns until the actor is signalled to stop. Returns the consumers that were attached.
@@ -475,7 +480,8 @@ impl TopicActor {
         if attached.is_released {
             self.check_limits(&subscription, consumer)?;
         }
-        let mut opened = self.dispatch.open(now, consumer, &subscription, &filters, wire)?;
+        let mut opened =
+            self.dispatch.open(now, consumer, &subscription, &filters, wire, token.as_ref())?;
         if let Some(attached) = self.consumers.get_mut(&consumer) {
             attached.token = token;
             attached.is_released = false;

@@ -113,6 +113,11 @@ impl PublishAdmission {
         (attached, state.producers.len())
     }
 
+    /// See [`Producers::claim`].
+    pub(super) fn claim(&self, producer: ProducerId, token: impl FnOnce() -> TokenRef) -> bool {
+        self.state.lock().producers.claim(producer, token)
+    }
+
     /// Frees the places of the producers whose tokens `view` has revoked.
     pub(super) fn release_revoked(&self, view: &Catalog) {
         self.state.lock().producers.release(|token| is_revoked(view, token));

@@ -12,6 +12,7 @@ use super::message::{OpenedProducer, OpenedStream, PublishBatch, Reply, Subscrib
 use super::settlement::{ClientSettlement, SettleCallback};
 use super::stream::{ConsumerProtocol, StreamEndReason};
 use super::tasks::TaskCall;
+use danube_broker_access::token_ref::TokenRef;
 use danube_catalog as catalog;
 use danube_core::prefetch::CacheLines;
 use danube_core::{
@@ -85,6 +86,7 @@ pub(super) trait Dispatch: Send {
         subscription: &SubscriptionName,
         key_filters: &[String],
         wire: ConsumerProtocol,
+        token: Option<&TokenRef>,
     ) -> Result<OpenedStream, Fault>;
 
     /// Applies a client's acks, nacks and lease extensions, and reports their outcomes to `done`.

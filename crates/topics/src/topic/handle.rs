@@ -374,6 +374,15 @@ impl TopicHandle {
         self.call(|reply| TopicMessage::CreateProducer { name, mode, token, reply }).await
     }
 
+    /// Lets a revocation free the place of a producer that a publish has reattached, as after a
+    /// restart. `token` is called only for such a producer.
+    pub fn claim_producer(&self, producer: ProducerId, token: impl FnOnce() -> TokenRef) {
+        if self.0.admission.claim(producer, token) {
+            // The publish may have been admitted just before the revocation.
+            self.0.admission.release_revoked(&self.0.deps.catalog.view());
+        }
+    }
+
     /// Checks whether a consumer may attach. Returns the offset at which a new subscription would
     /// start.
     pub(crate) async fn admit(&self, request: Subscribe) -> Result<Offset, Fault> {

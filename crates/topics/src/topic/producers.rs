@@ -133,6 +133,16 @@ impl Producers {
         Ok(id)
     }
 
+    /// Gives a producer that a publish has reattached the result of `token`. Returns whether it had
+    /// none.
+    pub(super) fn claim(&mut self, id: ProducerId, token: impl FnOnce() -> TokenRef) -> bool {
+        let producer = self.by_id.get_mut(&id);
+        let unclaimed = producer.filter(|known| known.token.is_none() && !known.is_released);
+        let Some(producer) = unclaimed else { return false };
+        producer.token = Some(token());
+        true
+    }
+
     /// Frees the places of the producers whose tokens `is_revoked` selects.
     pub(super) fn release(&mut self, is_revoked: impl Fn(Option<&TokenRef>) -> bool) {
         for producer in self.by_id.values_mut() {

@@ -30,7 +30,7 @@ impl TopicHandle {
 
     /// Has the actor release what revoked tokens hold.
     pub(crate) async fn release_revoked(&self) {
-        // If the actor has stopped, the next one checks the journaled leases.
+        // If the actor has stopped, the next one checks when it is loaded.
         let _ = self.0.enqueue(TopicMessage::TokensRevoked).await;
     }
 

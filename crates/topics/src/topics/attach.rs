@@ -8,7 +8,10 @@
 use super::Topics;
 use crate::topic::{Subscribe, TopicHandle, ephemeral};
 use danube_catalog::change::{AttachConsumer, Change};
+use danube_catalog::security::HOLDER_TOKENS_LEVEL;
+use danube_catalog::{Catalog, IssuedToken, Topic};
 use danube_core::{ConsumerId, Fault, Offset, SubscriptionType, TopicName};
+use std::sync::Arc;
 
 /// Maximum number of key filters per consumer.
 const FILTERS_MAX: usize = 256;
@@ -35,6 +38,29 @@ pub fn key_filters(filters: Vec<String>) -> Result<Vec<String>, Fault> {
     }
 }
 
+/// Returns whether the catalog already has all that it must keep of a consumer.
+fn is_recorded(
+    view: &Catalog,
+    topic: &Topic,
+    request: &Subscribe,
+    token: Option<&Arc<IssuedToken>>,
+) -> bool {
+    let Subscribe { subscription, kind, consumer, key_filters, .. } = request;
+    // A Shared consumer that reconnects by name need not be stored, so it can join 10,000 queues
+    // without a catalog change.
+    let must_store_consumer = request.reconnects_by_id || *kind != SubscriptionType::Shared;
+    let has_token = token.is_none_or(|token| {
+        let recorded = topic.consumer_token(subscription, consumer);
+        recorded.map_or(!must_store_consumer, |recorded| view.stands_for(recorded, token))
+    });
+    let has_consumer = if must_store_consumer {
+        topic.knows_consumer(subscription, *kind, consumer, key_filters)
+    } else {
+        topic.subscriptions.get(subscription).is_some_and(|stored| stored.kind == *kind)
+    };
+    has_consumer && has_token
+}
+
 impl Topics {
     /// Attaches a consumer, creating the topic if a template matches its name. A new subscription
     /// starts at `start`, or else at the topic's default start position.
@@ -55,29 +81,20 @@ impl Topics {
         }
         let end = handle.admit(request.clone()).await?;
         let view = self.deps.catalog.view();
-        // A Shared consumer that reconnects by name need not be stored, so it can join 10,000
-        // queues without a catalog change.
-        let must_store_consumer =
-            request.reconnects_by_id || request.kind != SubscriptionType::Shared;
-        let Subscribe { subscription, kind, consumer, key_filters, .. } = &request;
-        let is_recorded = view.topic(topic).is_some_and(|topic| {
-            if must_store_consumer {
-                topic.knows_consumer(subscription, *kind, consumer, key_filters)
-            } else {
-                topic.subscriptions.get(subscription).is_some_and(|stored| stored.kind == *kind)
-            }
-        });
-        if !is_recorded {
+        let token = request.token.as_ref().filter(|_| view.accepts_level(HOLDER_TOKENS_LEVEL));
+        let token = token.map(|token| &token.0);
+        if !view.topic(topic).is_some_and(|topic| is_recorded(&view, topic, &request, token)) {
             let change = Change::AttachConsumer(AttachConsumer {
                 topic: handle.identity().id,
                 subscription: request.subscription.clone(),
                 kind: request.kind,
                 start: start
-                    .or_else(|| view.start_on_added_partition(topic, subscription))
+                    .or_else(|| view.start_on_added_partition(topic, &request.subscription))
                     .or_else(|| self.start(topic))
                     .unwrap_or(end),
                 consumer: request.consumer.clone(),
                 key_filters: request.key_filters.clone(),
+                token: token.cloned(),
             });
             self.deps.catalog.commit(change).await?;
         }

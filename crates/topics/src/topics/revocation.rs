@@ -29,7 +29,7 @@ impl Topics {
 
     async fn release_revoked(&self) {
         self.deps.access.workers().forget_revoked(&self.deps.catalog.view());
-        // An unloaded topic holds only journaled leases, and checks them when it is loaded.
+        // An unloaded topic checks its leases and stored consumers when it is loaded.
         for id in self.table.ids() {
             if let Some(handle) = self.if_served(id).await {
                 handle.release_revoked().await;

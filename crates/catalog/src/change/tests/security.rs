@@ -89,3 +89,27 @@ pub(super) fn samples() -> Vec<Change> {
         RevokeSubject { super_admins, ..revoke() }.into(),
     ]
 }
+
+pub(super) fn attach_with_token(issued_at: u64) -> AttachConsumer {
+    let token =
+        crate::IssuedToken { subject: revoke().subject, issued_at: Some(WallMs(issued_at)) };
+    AttachConsumer { token: Some(token.into()), ..attach(1, "s", "c") }
+}
+
+#[test]
+fn the_record_of_a_consumer_stands_for_renewed_tokens_until_a_revocation() {
+    let [first, renewed] = [5, 20].map(attach_with_token);
+    let current = renewed.token.clone().expect("set");
+    let mut catalog = Catalog::default();
+    let mut serves_after = |change: Change| {
+        catalog.apply(&Command::new(change, WallMs(10))).expect("applied");
+        let (_, topic) = catalog.topic_by_id(first.topic).expect("created");
+        let recorded = topic.consumer_token(&first.subscription, &first.consumer);
+        recorded.is_some_and(|recorded| catalog.stands_for(recorded, &current))
+    };
+    assert!(!serves_after(create("/default/t").into()));
+    assert!(!serves_after(attach(1, "s", "c").into()));
+    assert!(serves_after(first.clone().into()));
+    assert!(!serves_after(revoke().into()));
+    assert!(serves_after(renewed.into()));
+}

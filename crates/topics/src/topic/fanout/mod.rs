@@ -21,6 +21,7 @@ use super::tasks::{TaskCall, TaskInspection};
 use super::workers::WorkerCall;
 use crate::topic::TopicDeps;
 use bytes::Bytes;
+use danube_broker_access::token_ref::TokenRef;
 use danube_broker_telemetry::metrics::TopicMetrics;
 use danube_catalog as catalog;
 use danube_catalog::Tombstones;
@@ -202,6 +203,7 @@ impl Dispatch for FanoutTopic {
         subscription: &SubscriptionName,
         key_filters: &[String],
         _: ConsumerProtocol,
+        _: Option<&TokenRef>,
     ) -> Result<OpenedStream, Fault> {
         let cursor = self.offsets.next();
         let Some(sub) = self.subscriptions.get_mut(subscription) else {

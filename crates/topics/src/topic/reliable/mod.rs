@@ -30,6 +30,7 @@ use super::stream::{ActorSignals, ConsumerProtocol, StreamEndReason};
 use super::tasks::TaskCall;
 use super::{FeatureMark, TopicIdentity};
 use crate::topic::TopicDeps;
+use danube_broker_access::token_ref::TokenRef;
 use danube_broker_telemetry::Clock;
 use danube_broker_telemetry::metrics::TopicMetrics;
 use danube_catalog as catalog;
@@ -527,14 +528,19 @@ impl Dispatch for ReliableTopic {
         subscription: &SubscriptionName,
         key_filters: &[String],
         wire: ConsumerProtocol,
+        token: Option<&TokenRef>,
     ) -> Result<OpenedStream, Fault> {
         let deps = Arc::clone(&self.deps);
         let is_worker = matches!(wire, ConsumerProtocol::Native { concurrency: Some(_), .. });
         let opened = self.with_subscription(now, subscription, |sub, turn| {
             sub.time_if_queue(&deps, turn.topic, is_worker);
             sub.attach(turn, consumer, sub.kind, key_filters.to_vec());
+            let reader = sub.open(turn, consumer, wire);
+            if let Some(token) = token {
+                sub.record_stream_token(turn, consumer, token);
+            }
             OpenedStream {
-                reader: sub.open(turn, consumer, wire),
+                reader,
                 subscription: subscription.clone(),
                 envelope: Arc::clone(&sub.envelope),
                 cursor: sub.cursor(),

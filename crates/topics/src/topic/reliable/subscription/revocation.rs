@@ -11,7 +11,7 @@ use super::{ReliableSubscription, Turn};
 use danube_broker_access::shares::Account;
 use danube_broker_access::token_ref::TokenRef;
 use danube_catalog::Catalog;
-use danube_catalog::security::LEASE_TOKENS_LEVEL;
+use danube_catalog::security::HOLDER_TOKENS_LEVEL;
 use danube_core::delivery::{EngineEvent, LeaseToken};
 use danube_core::{ConsumerId, Offset, WallMs};
 use std::collections::{HashMap, HashSet};
@@ -38,14 +38,17 @@ impl ReliableSubscription {
         let mut offsets = self.take_revoked_leases(view);
         offsets.extend(self.find_revoked_in_journal(view));
         let has_left = |id: &ConsumerId| consumers.contains(id) && !self.streams.contains_key(id);
-        let leases = self.engine.progress().tasks().leases.iter();
-        let kept = leases.filter(|(_, lease)| has_left(&lease.consumer));
+        let tasks = self.engine.progress().tasks();
+        // A journaled token may be newer than the one that the catalog has for the consumer.
+        let kept = tasks.leases.iter().filter(|(offset, lease)| {
+            has_left(&lease.consumer) && !tasks.lease_tokens.contains_key(*offset)
+        });
         offsets.extend(kept.map(|(offset, _)| *offset));
         self.release_leases(turn, offsets);
         self.replace_revoked_payer(turn, view, namespace);
     }
 
-    /// Releases only the pulled leases of revoked tokens.
+    /// Releases only the leases of revoked tokens, except those of open streams.
     pub(in crate::topic::reliable) fn release_revoked_leases(&mut self, turn: &mut Turn<'_>) {
         let view = turn.catalog.view();
         let mut offsets = self.take_revoked_leases(&view);
@@ -66,12 +69,25 @@ impl ReliableSubscription {
             .filter(|offset| engine.must_record_token(*offset, token) && is_pulled(engine, *offset))
             .map(|offset| EngineEvent::Held { offset, token })
             .collect();
-        if !events.is_empty() && turn.catalog.view().accepts_level(LEASE_TOKENS_LEVEL) {
+        if !events.is_empty() && turn.catalog.view().accepts_level(HOLDER_TOKENS_LEVEL) {
             self.step_all(turn, events);
         }
     }
 
-    /// Returns the leases whose journaled tokens `view` has revoked.
+    /// Journals from now on that `token` holds the leases of the consumer's open stream.
+    pub(in crate::topic::reliable) fn record_stream_token(
+        &mut self,
+        turn: &mut Turn<'_>,
+        consumer: ConsumerId,
+        token: &TokenRef,
+    ) {
+        if turn.catalog.view().accepts_level(HOLDER_TOKENS_LEVEL) {
+            self.step(turn, EngineEvent::Authenticated { consumer, token: token.to_lease_token() });
+        }
+    }
+
+    /// Returns the leases whose journaled tokens `view` has revoked. An open stream releases its
+    /// own when it ends.
     fn find_revoked_in_journal(&self, view: &Catalog) -> Vec<Offset> {
         let tokens = &self.engine.progress().tasks().lease_tokens;
         if tokens.is_empty() {
@@ -82,7 +98,12 @@ impl ReliableSubscription {
         let is_revoked = |token: &LeaseToken| {
             revoked.get(&token.subject_hash).is_some_and(|at| token.issued_at <= *at)
         };
-        tokens.iter().filter(|(_, token)| is_revoked(token)).map(|(offset, _)| *offset).collect()
+        let has_stream = |offset: Offset| {
+            self.engine.lease(offset).is_some_and(|held| self.streams.contains_key(&held.consumer))
+        };
+        let lost =
+            tokens.iter().filter(|(offset, token)| is_revoked(token) && !has_stream(**offset));
+        lost.map(|(offset, _)| *offset).collect()
     }
 
     fn release_leases(&mut self, turn: &mut Turn<'_>, mut offsets: Vec<Offset>) {
