@@ -28,7 +28,7 @@ use danube_core::{
     WalSyncMode, WallMs,
 };
 use danube_store::{ReadLimit, TopicBounds, TopicLog};
-use danube_wire::peer::Copies;
+use danube_wire::peer::{Copies, CopiesStored};
 use danube_wire::proto::{control, danube_admin as proto};
 use danube_wire::record::{self, Record, header, retry};
 use futures::future::join_all;
@@ -200,6 +200,8 @@ struct ReplayPlan {
     only: Option<SingleDeadLetter>,
     /// Whether to mark the dead letters as replayed without publishing them.
     discard: bool,
+    /// Whether the new tasks begin without the steps of the failed ones.
+    from_start: bool,
 }
 
 /// A single dead letter selected by offset, with an optional replacement payload.
@@ -268,6 +270,7 @@ impl ReplayPlan {
         Ok(ReplayPlan {
             caller,
             discard: request.discard,
+            from_start: request.from_start,
             only: request.offset.map(|offset| SingleDeadLetter {
                 offset: Offset(offset),
                 payload,
@@ -523,7 +526,7 @@ impl ReplayPlan {
                     let outcomes = join_all(publishes).await;
                     for (candidate, outcome) in chunk.iter_mut().zip(outcomes) {
                         match outcome {
-                            Ok(task) => candidate.report.new_task = task.map(|id| id.to_string()),
+                            Ok(stored) => candidate.report_stored(&stored),
                             Err(fault) => candidate.report.error = Some(fault.message),
                         }
                     }
@@ -629,6 +632,9 @@ impl ReplayCandidate {
             replayed.message.payload = payload;
             replayed.needs_validation = true;
         }
+        if plan.from_start {
+            replayed.message.attributes.remove(header::ORIGINAL_STEPS);
+        }
         report.key = record.routing_key().map(str::to_owned);
         report.subscription = owned(header::ORIGINAL_SUBSCRIPTION);
         report.reason = owned(header::FAILURE_REASON);
@@ -655,14 +661,9 @@ impl ReplayCandidate {
         }
     }
 
-    /// Returns the id of the new message, unless a broker of an earlier release has stored it.
-    async fn publish(
-        &self,
-        deps: &Arc<AdminDeps>,
-        caller: &Caller,
-    ) -> Result<Option<TaskId>, Fault> {
+    async fn publish(&self, deps: &Arc<AdminDeps>, caller: &Caller) -> Result<CopiesStored, Fault> {
         // Nothing to publish: the dead letter is discarded, or its error is already recorded.
-        let Some((to, replayed)) = &self.publish else { return Ok(None) };
+        let Some((to, replayed)) = &self.publish else { return Ok(CopiesStored::default()) };
         let topic = deps.topics.id_of(to)?;
         let record = record::encode_trusted(ProducerId::derive(topic, PRODUCER), &replayed.message);
         let producer = Some(PRODUCER.to_owned());
@@ -675,8 +676,15 @@ impl ReplayCandidate {
             principal: caller.principal(),
             ..Copies::default()
         };
-        let stored = deps.topics.publish_copies(copies).await?;
-        Ok(stored.first_offset.map(|offset| TaskId { topic: to.clone(), offset: Offset(offset) }))
+        deps.topics.publish_copies(copies).await
+    }
+
+    /// Reports the id of the new message, unless a broker of an earlier release has stored it.
+    fn report_stored(&mut self, stored: &CopiesStored) {
+        let Some((to, _)) = &self.publish else { return };
+        let id = |offset| TaskId { topic: to.clone(), offset: Offset(offset) }.to_string();
+        self.report.new_task = stored.first_offset.map(id);
+        self.report.has_expired_steps = stored.has_expired_steps;
     }
 }
 

@@ -123,6 +123,15 @@ impl Catalog {
             .filter_map(move |kind| Some((kind, self.companion(queue, kind)?)))
     }
 
+    /// Returns the queues and partitions that have a steps topic, without visiting other topics.
+    pub fn queues_with_steps(&self) -> impl Iterator<Item = TopicId> {
+        self.topics
+            .range(Companion::Steps.topic(TopicId(0))..)
+            .take_while(|(name, _)| name.as_str().starts_with(Companion::Steps.prefix()))
+            .filter(|(_, topic)| Companion::Steps.includes(topic))
+            .filter_map(|(name, _)| Companion::of(name).map(|(_, queue)| queue))
+    }
+
     /// Returns whether the messages of a topic or partition are tasks: it is a task queue, or
     /// workers have given it a companion.
     pub fn runs_tasks(&self, name: &TopicName) -> bool {

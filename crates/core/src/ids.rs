@@ -133,12 +133,15 @@ impl SubscriptionId {
     /// A pseudo-subscription on an edge, whose deduplication entries are the producer epochs in
     /// which the topic is forwarded.
     pub const EDGE_EPOCHS: SubscriptionId = SubscriptionId(u32::MAX - 6);
+    /// A pseudo-subscription of a steps topic, whose deduplication entries say from when its
+    /// records may be deleted.
+    pub const STEP_HOLD: SubscriptionId = SubscriptionId(u32::MAX - 7);
 
     /// Returns whether this id denotes a pseudo-subscription, in which the broker stores its own
     /// per-topic state. Such an id is never given to a real subscription. Its state stays with the
     /// topic and does not prevent retention from deleting messages.
     pub fn is_reserved(self) -> bool {
-        self == SubscriptionId::REPLAY || self >= SubscriptionId::EDGE_EPOCHS
+        self == SubscriptionId::REPLAY || self >= SubscriptionId::STEP_HOLD
     }
 }
 

@@ -25,6 +25,9 @@ pub struct Retry {
     /// Retry even if the dead letter was already retried or discarded
     #[arg(long)]
     again: bool,
+    /// Run all its steps again [default: keep those before the first that failed]
+    #[arg(long)]
+    from_start: bool,
 }
 
 /// A task that was submitted again.
@@ -37,6 +40,9 @@ pub struct Retried {
     topic: String,
     /// The ID under which it runs again; null if a broker of an earlier release does not say.
     new_task: Option<String>,
+    /// Present and true if the task's steps are no longer kept, so that they all run again.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    has_expired_steps: bool,
 }
 
 impl Operation for Retry {
@@ -60,7 +66,7 @@ impl Operation for Retry {
             self.subscription.as_ref().is_none_or(|name| *name == task.subscription)
         });
         if let Some(task) = tasks.iter().find(|task| task.state == "blocked") {
-            return unblock(session, &id, task).await;
+            return unblock(session, &id, task, self.from_start).await;
         }
         // A dead letter can outlive the record of its task's failure. That task has expired, or
         // an earlier release reports it as `done`.
@@ -70,8 +76,12 @@ impl Operation for Retry {
         for task in tasks.iter().filter(may_be_dead) {
             let request = dead_letters_of(&id, task);
             let Some(offset) = find_dead_letter(session, &id, &request).await? else { continue };
-            let request =
-                ReplayDeadLettersRequest { offset: Some(offset), once: !self.again, ..request };
+            let request = ReplayDeadLettersRequest {
+                offset: Some(offset),
+                once: !self.again,
+                from_start: self.from_start,
+                ..request
+            };
             let Some(letter) = replay(session, &id, request).await?.letters.pop() else {
                 let why = match task.retried_as.as_str() {
                     "" => "it was already retried or discarded".to_owned(),
@@ -87,6 +97,7 @@ impl Operation for Retry {
                 subscription: task.subscription.clone(),
                 topic: id.topic.to_string(),
                 new_task: letter.new_task,
+                has_expired_steps: letter.has_expired_steps,
             });
         }
         Err(match tasks.first().map(|task| task.state.as_str()) {
@@ -97,9 +108,17 @@ impl Operation for Retry {
     }
 }
 
-async fn unblock(session: &Session, id: &TaskId, task: &Task) -> Result<Retried, OpError> {
-    let request =
-        UnblockTaskRequest { task: id.to_string(), subscription: task.subscription.clone() };
+async fn unblock(
+    session: &Session,
+    id: &TaskId,
+    task: &Task,
+    from_start: bool,
+) -> Result<Retried, OpError> {
+    let request = UnblockTaskRequest {
+        task: id.to_string(),
+        subscription: task.subscription.clone(),
+        from_start,
+    };
     let response = call(session.tasks().await?.unblock_task(session.request(request))).await;
     response
         .map_err(|status| channel::error(&format!("task `{id}` cannot be retried"), &status))?;
@@ -108,6 +127,7 @@ async fn unblock(session: &Session, id: &TaskId, task: &Task) -> Result<Retried,
         subscription: task.subscription.clone(),
         topic: id.topic.to_string(),
         new_task: Some(id.to_string()),
+        has_expired_steps: false,
     })
 }
 
@@ -170,9 +190,14 @@ fn refusal(id: &TaskId, why: &str) -> OpError {
 
 impl Output for Retried {
     fn text(&self) -> String {
-        match self.new_task.as_deref() {
+        let mut text = match self.new_task.as_deref() {
             Some(same) if same == self.task => format!("retried {same}"),
             copy => format!("retried {} as {}", self.task, copy.unwrap_or("a new task")),
+        };
+        if self.has_expired_steps {
+            text += "\nits steps have expired, so it starts afresh; raise the queue's \
+                     `keep_finished` to keep steps longer";
         }
+        text
     }
 }

@@ -218,6 +218,23 @@ impl TopicLog {
         (next - start).saturating_sub(state.gaps.iter().map(within).sum())
     }
 
+    /// Returns about how many bytes the messages at `offsets` take.
+    pub fn bytes_in(&self, offsets: Range<Offset>) -> u64 {
+        let share = |first: u64, end: u64, bytes: u64| {
+            let within = end.min(offsets.end.0).saturating_sub(first.max(offsets.start.0));
+            let share = u128::from(bytes) * u128::from(within) / u128::from((end - first).max(1));
+            u64::try_from(share).unwrap_or(bytes)
+        };
+        let state = self.topic.state.lock();
+        let sealed =
+            state.extents.iter().map(|extent| share(extent.base, extent.end, extent.bytes));
+        let unsealed = state
+            .index
+            .iter()
+            .map(|batch| share(batch.first, batch.end(), batch.payload_len.into()));
+        sealed.chain(unsealed).sum()
+    }
+
     /// Returns the offset at which the last `count` messages start.
     pub fn last(&self, count: u64) -> Offset {
         let state = self.topic.state.lock();

@@ -65,6 +65,6 @@ impl Topics {
         let holder = Holder::Namespace(handle.identity().name.namespace());
         let first = handle.publish(&holder, producer, name, &copies.records).await?;
         self.record_retries(&handle, first, &copies.records, &copies.principal).await;
-        Ok(CopiesStored { first_offset: Some(first.0) })
+        Ok(CopiesStored { first_offset: Some(first.0), has_expired_steps: false })
     }
 }

@@ -21,6 +21,8 @@ pub const ORIGINAL_IDEMPOTENCY_KEY: &str = "x-original-idempotency-key";
 pub const ORIGINAL_CHECKPOINT: &str = "x-original-checkpoint-b64";
 /// Attribute of a dead letter and of its retry with the failed task's answer, in Base64.
 pub const ORIGINAL_ANSWER: &str = "x-original-answer-b64";
+/// Attribute of a dead letter and of its retry that says where the failed task's step log is.
+pub const ORIGINAL_STEPS: &str = "x-original-steps";
 /// Attribute with the poison policy that dead-lettered the message.
 pub const POISON_POLICY: &str = "x-poison-policy";
 /// Attribute with the number of delivery attempts made before the message was dead-lettered.

@@ -1,14 +1,14 @@
 //! The attributes through which a task continues in its retry, by way of its dead letter.
 //!
-//! A retry goes to every subscription of its topic, but a checkpoint and an answer belong to the
-//! one in which the task failed. They are therefore stored under names of their own, and become the
-//! usual attributes in a delivery to that subscription.
+//! A retry goes to every subscription of its topic, but a checkpoint, an answer and a step log
+//! belong to the one in which the task failed. They are therefore stored under names of their own,
+//! and become the usual attributes in a delivery to that subscription.
 
 use super::encode::message_len;
 use super::header::{
-    ORIGINAL_ANSWER, ORIGINAL_CHECKPOINT, ORIGINAL_IDEMPOTENCY_KEY, ORIGINAL_SUBSCRIPTION,
-    ORIGINAL_TOPIC, ORIGINAL_TOPIC_OFFSET, POISON_POLICY, REPLAYED_AS, REPLAYED_SUBSCRIPTION,
-    is_reserved,
+    ORIGINAL_ANSWER, ORIGINAL_CHECKPOINT, ORIGINAL_IDEMPOTENCY_KEY, ORIGINAL_STEPS,
+    ORIGINAL_SUBSCRIPTION, ORIGINAL_TOPIC, ORIGINAL_TOPIC_OFFSET, POISON_POLICY, REPLAYED_AS,
+    REPLAYED_SUBSCRIPTION, is_reserved,
 };
 use super::{Record, encode_trusted};
 use crate::proto::danube::StreamMessage;
@@ -65,13 +65,22 @@ pub fn keep_saved_state(
         attributes.insert(ORIGINAL_ANSWER.into(), BASE64_STANDARD.encode(answer));
     }
     if message_len(copy, |_| true) > len_max as usize {
-        forget_saved_state(&mut copy.attributes);
+        copy.attributes.remove(ORIGINAL_CHECKPOINT);
+        copy.attributes.remove(ORIGINAL_ANSWER);
+    }
+}
+
+/// Adds the `location` of a failed task's step log to `copy`. Call it after [`keep_saved_state`].
+pub fn keep_steps(copy: &mut StreamMessage, location: String) {
+    if !copy.attributes.contains_key(POISON_POLICY) {
+        copy.attributes.insert(ORIGINAL_STEPS.into(), location);
     }
 }
 
 fn forget_saved_state(attributes: &mut Attributes) {
     attributes.remove(ORIGINAL_CHECKPOINT);
     attributes.remove(ORIGINAL_ANSWER);
+    attributes.remove(ORIGINAL_STEPS);
 }
 
 /// Turns the attributes of a dead letter into those of its retry. If its topic `runs_tasks`, the
@@ -117,8 +126,13 @@ pub fn forget_foreign_state(attributes: &mut Attributes, topic: &TopicName) {
 
 /// Removes the broker's attributes from a retry, except those by which it continues its task.
 pub fn forget_origin(attributes: &mut Attributes) {
-    const KEPT: [&str; 4] =
-        [ORIGINAL_IDEMPOTENCY_KEY, ORIGINAL_CHECKPOINT, ORIGINAL_ANSWER, REPLAYED_SUBSCRIPTION];
+    const KEPT: [&str; 5] = [
+        ORIGINAL_IDEMPOTENCY_KEY,
+        ORIGINAL_CHECKPOINT,
+        ORIGINAL_ANSWER,
+        ORIGINAL_STEPS,
+        REPLAYED_SUBSCRIPTION,
+    ];
     let failed = failed_id(|name| attributes.get(name).map(String::as_str));
     attributes.retain(|name, _| !is_reserved(name) || KEPT.contains(&name.as_str()));
     attributes.extend(failed.map(|id| (REPLAYED_AS.to_owned(), id.to_string())));
