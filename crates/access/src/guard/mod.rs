@@ -485,7 +485,7 @@ impl AccessControl {
 fn refused(why: &str) -> Fault {
     Fault::new(
         FaultKind::Unauthenticated,
-        format!("{why}; get one with `danube ctl security tokens issue` and give it as `--token`"),
+        format!("{why}; get one with `danube ctl security tokens issue`"),
     )
 }
 
