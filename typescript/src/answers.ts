@@ -42,6 +42,11 @@ export class Foreign extends Unavailable {
   ) {
     super(message);
   }
+
+  /** Whether a wrong address would explain the status. */
+  get isFinal(): boolean {
+    return this.status >= 300 && isFinalStatus(this.status);
+  }
 }
 
 /** Returns the JSON of a broker's successful response, or nothing for an event stream. Throws `Foreign` for any other. */
@@ -73,8 +78,12 @@ export async function failureOf(
     const remedy = "send a reference to the data, or raise the proxy's limit (client_max_body_size in nginx)";
     return new TooLarge(`${size} bytes are too large for the proxy ${serverOf(response)} at ${url}; ${remedy}`);
   }
-  const isFinal = isHandMade(response) && status < 500 && status !== 408 && status !== 429;
+  const isFinal = isHandMade(response) && isFinalStatus(status);
   return isFinal ? new Refused(`${url} responded with status ${status}`) : foreign(response);
+}
+
+function isFinalStatus(status: number): boolean {
+  return status < 500 && status !== 408 && status !== 429;
 }
 
 function foreign(response: Response): Foreign {

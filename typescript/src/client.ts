@@ -56,6 +56,8 @@ export type ClientOptions = Optional<{
   fetch: typeof fetch;
   /** The default writes warnings and errors to the console. */
   logger: Logger;
+  /** Whether a JSON integer that a `number` would round arrives as a `bigint`. The default is false. */
+  bigints: boolean;
 }>;
 
 export type ResultOptions<R = unknown> = Optional<{
@@ -96,15 +98,16 @@ export class Client implements AsyncDisposable {
 
   /** `url` is the HTTP address of a broker, or those of several. The default is DANUBE_HTTP_ADDR, or 127.0.0.1:8080. */
   constructor(url?: string | readonly string[], options: ClientOptions = {}) {
-    checkNames(options, ["token", "ca", "discover", "timeout", "fetch", "logger"]);
-    const { token, ca, discover = true, timeout = 30, fetch, logger = DEFAULT_LOGGER } = options;
+    checkNames(options, ["token", "ca", "discover", "timeout", "fetch", "logger", "bigints"]);
+    const { token, ca, discover = true, timeout = 30, fetch, logger = DEFAULT_LOGGER, bigints } = options;
     checkText("ca", ca ?? "");
     if (ca && fetch) throw new TypeError("give `ca` or `fetch`, not both");
     const given = url ?? ((typeof process === "object" && process.env.DANUBE_HTTP_ADDR) || "127.0.0.1:8080");
     const urls = String(given)
       .split(",")
       .map((address) => baseUrl(address, Boolean(token || ca)));
-    this.#settings = { urls, discover, ca, token, timeoutMs: millis(timeout), fetch, logger: keepingText(logger) };
+    const timeoutMs = millis(timeout);
+    this.#settings = { urls, discover, ca, token, timeoutMs, fetch, logger: keepingText(logger), bigints };
     this.#backend = new Backend(this.#settings);
   }
 
@@ -125,14 +128,14 @@ export class Client implements AsyncDisposable {
   async result<R = unknown>(task: string | TaskId<R>, options: ResultOptions<R> = {}): Promise<R> {
     checkNames(options, ["timeout", "resultType", "subscription", "signal"]);
     const { timeout, resultType, subscription = this.#subscriptions.of(task), signal } = options;
-    const { results } = this.#backend;
+    const { results, transport } = this.#backend;
     const id = parseTaskId(task);
     const timeoutMs = timeout === undefined ? Infinity : millis(timeout);
     const found = await waitForTask(
       timeoutMs ? results.watch(id, subscription, { timeoutMs, signal }) : results.check(id, subscription, { signal }),
     );
     if (!hasEnded(found)) throw new TimeoutError(`task ${found.id} has not ended`);
-    return convert(resultOf(found), resultType);
+    return convert(resultOf(found, transport.readInteger), resultType);
   }
 
   /** Calls a live worker. Throws `NoResponder`, `ResponderLost`, `RequestFailed` or `TimeoutError`. */
@@ -193,7 +196,7 @@ export class Client implements AsyncDisposable {
     const { id } = parseTaskId(task);
     const { tasks, gaps } = await listTasks(this.#backend.transport, { task: id });
     if (!tasks[0]) throw gaps.length ? new Refused(gaps.join("; ")) : noTask(id);
-    return infoOf(tasks[0]);
+    return infoOf(tasks[0], this.#backend.transport.readInteger);
   }
 
   /** Lists unfinished tasks, those of a tree, those in a state, or the latest with a fairness, routing or deduplication key. */
@@ -215,7 +218,7 @@ export class Client implements AsyncDisposable {
       if (!tasks.length) throw new Refused(message);
       transport.logger.warn(message);
     }
-    return tasks.map(infoOf);
+    return tasks.map((task) => infoOf(task, transport.readInteger));
   }
 
   /** Has the broker submit a task by `cron`, or `every` so often. Repeating the call changes nothing. */

@@ -1,7 +1,7 @@
 // Encodes values as payloads with a content type, and decodes them, by the rules of the Python package.
 
 import { asError, InvalidPayload } from "./errors.js";
-import { markBigInt, parseJson, rounded, unmarkBigInts } from "./json.js";
+import { type IntegerReader, markBigInt, parseJson, rounded, unmarkBigInts } from "./json.js";
 import type { Attributes } from "./options.js";
 import type { Body, Content } from "./wire.js";
 
@@ -147,7 +147,7 @@ export function dropStaleLabel(value: unknown, attributes: Attributes, own: Attr
   const type = contentTypeOf(own);
   if (!type || type !== contentTypeOf(attributes) || !asBytes(value)) return;
   try {
-    decode(encode(value), type);
+    decode(encode(value), type, Number);
   } catch {
     Reflect.deleteProperty(attributes, PAYLOAD_TYPE in attributes ? PAYLOAD_TYPE : CONTENT_TYPE);
   }
@@ -158,11 +158,11 @@ export function contentTypeOf(attributes: Attributes): string {
 }
 
 /** Returns a payload's value. Throws `InvalidPayload`. */
-export function decode(body: Body, contentType: string): unknown {
-  if (!contentType) return decodeUnlabelled(body);
+export function decode(body: Body, contentType: string, readInteger: IntegerReader): unknown {
+  if (!contentType) return decodeUnlabelled(body, readInteger);
   try {
     if (/^\s*(application\/|[^;]*\+)json\s*(;|$)/i.test(contentType))
-      return parseJson(textOf(body).replace(/^\ufeff/, ""));
+      return parseJson(textOf(body).replace(/^\ufeff/, ""), readInteger);
     if (/^\s*text\//i.test(contentType)) return textOf(body, /;\s*charset="?([\w-]+)/i.exec(contentType)?.[1]);
   } catch (error) {
     throw new InvalidPayload(`the payload is not valid ${contentType}: ${asError(error).message}`);
@@ -171,11 +171,11 @@ export function decode(body: Body, contentType: string): unknown {
 }
 
 /** Returns JSON if it is valid, else text, else bytes. */
-function decodeUnlabelled(body: Body): unknown {
+function decodeUnlabelled(body: Body, readInteger: IntegerReader): unknown {
   let text: string | undefined;
   try {
     text = textOf(body);
-    return parseJson(text);
+    return parseJson(text, readInteger);
   } catch {
     return text ?? bytesOf(body);
   }

@@ -24,6 +24,7 @@ Runs the workers that the modules export. FILE may lack its extension, or name a
                          replace a child process above this resident memory, such as 512MiB;
                          on Linux, also stop its task
       --grace DURATION   how long a shutdown waits for running tasks (default: 10s)
+      --bigints          read a JSON integer that a number would round as a bigint
       --reload           restart when a source file changes, for development
   -l, --log-level LEVEL  info (default), warning or error
       --version          print the version
@@ -40,6 +41,7 @@ const FLAGS = {
   "max-tasks-per-child": { type: "string" },
   "max-memory-per-child": { type: "string" },
   grace: { type: "string", default: "10s" },
+  bigints: { type: "boolean" },
   reload: { type: "boolean" },
   "log-level": { type: "string", short: "l", default: "info" },
   version: { type: "boolean" },
@@ -65,6 +67,7 @@ export interface Command {
   concurrency: number | undefined;
   pool: PoolLimits | undefined;
   grace: string;
+  bigints: boolean;
   reloads: boolean;
   /** An index of `LEVELS`. */
   logLevel: number;
@@ -94,6 +97,7 @@ export function parseCommand(args: string[]): Command | "help" | "version" {
     concurrency: values.concurrency === undefined ? undefined : Number(values.concurrency),
     pool: poolLimits(values.processes, values["max-tasks-per-child"], values["max-memory-per-child"]),
     grace: values.grace,
+    bigints: values.bigints ?? false,
     reloads: values.reload ?? false,
     logLevel: logLevel(values["log-level"]),
   };
@@ -107,10 +111,10 @@ export function loggerOf(command: Pick<Command, "logLevel">, write = (line: stri
   return { info: at("info"), warn: at("warning"), error: at("error") };
 }
 
-export function clientOf({ url, ca, tokenFile }: Command, logger: Logger): Client {
+export function clientOf({ url, ca, tokenFile, bigints }: Command, logger: Logger): Client {
   const token = tokenFile ? () => readFileSync(tokenFile, "utf8") : process.env.DANUBE_TOKEN;
   if (typeof token === "function" && !checkUsage(token).trim()) throw new UsageError("the token file is empty");
-  return checkUsage(() => new Client(url, { token, ca, logger }));
+  return checkUsage(() => new Client(url, { token, ca, logger, bigints }));
 }
 
 function logLevel(name: string): number {

@@ -5,6 +5,7 @@ import { bytesOf, decode, dropStaleLabel, encode, shortened, toBase64 } from "./
 import { runAsTask } from "./current.js";
 import { type Duration, millis } from "./duration.js";
 import { Parked, Refused } from "./errors.js";
+import type { IntegerReader } from "./json.js";
 import { StoredMessage } from "./message.js";
 import { checkNames, type Optional, type Options, PREFIX } from "./options.js";
 import type { DataAnd, Named, Target, TaskId } from "./queue.js";
@@ -37,11 +38,13 @@ export class Context<T = unknown> extends StoredMessage<T> {
   parked: Parked | undefined;
   readonly #delivery: Delivery;
   readonly #client: Client;
+  readonly #readInteger: IntegerReader;
   #checkpoint: string | undefined;
   #abort: AbortController | undefined;
 
-  constructor(client: Client, delivery: Delivery) {
-    super(delivery.message);
+  constructor(client: Client, delivery: Delivery, readInteger: IntegerReader = client.backend.transport.readInteger) {
+    super(delivery.message, readInteger);
+    this.#readInteger = readInteger;
     this.attempt = delivery.message.attempt;
     this.#client = client;
     this.#delivery = delivery;
@@ -81,7 +84,7 @@ export class Context<T = unknown> extends StoredMessage<T> {
 
   /** The last checkpoint of this or an earlier attempt. Read a binary one from `checkpointBytes`. */
   get checkpoint(): unknown {
-    return savedValue(this.#checkpoint);
+    return savedValue(this.#checkpoint, this.#readInteger);
   }
 
   get checkpointBytes(): Uint8Array | undefined {
@@ -95,7 +98,7 @@ export class Context<T = unknown> extends StoredMessage<T> {
 
   /** The value with which the task was last resumed. */
   get answer(): unknown {
-    return savedValue(this.#delivery.message.answer);
+    return savedValue(this.#delivery.message.answer, this.#readInteger);
   }
 
   get answerBytes(): Uint8Array | undefined {
@@ -193,8 +196,8 @@ function handled<T>(promise: Promise<T>): Promise<T> {
   return promise;
 }
 
-function savedValue(base64: string | undefined): unknown {
-  return base64 === undefined ? undefined : decode({ base64 }, "");
+function savedValue(base64: string | undefined, readInteger: IntegerReader): unknown {
+  return base64 === undefined ? undefined : decode({ base64 }, "", readInteger);
 }
 
 function savedBytes(base64: string | undefined): Uint8Array | undefined {

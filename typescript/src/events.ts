@@ -50,7 +50,7 @@ export async function* events<T>(
         const stored = JSON.parse(data) as Stored;
         await decodeTagged(transport, [stored], signal);
         if (hasEnded()) return;
-        yield new StoredMessage(stored, dataType);
+        yield new StoredMessage(stored, transport.readInteger, dataType);
       }
     } catch (error) {
       if (hasEnded()) return;

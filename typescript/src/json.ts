@@ -32,8 +32,28 @@ export function unmarkBigInts(json: string): string {
   return json.replace(MARKED_BIGINT, "$1");
 }
 
-/** Also reads `NaN` and the infinities, and returns a `bigint` for an integer whose digits a `number` would change. */
-export function parseJson(text: string): unknown {
+/** Reads an integer whose digits a `number` would change. */
+export type IntegerReader = (digits: string) => number | bigint;
+
+let hasWarned = false;
+
+/** Returns the reader for the option `bigints`. The first integer that a process rounds causes a warning. */
+export function integerReader(bigints: boolean | undefined, logger: { warn(message: string): void }): IntegerReader {
+  if (bigints) return BigInt;
+  return (digits) => {
+    if (!hasWarned) {
+      hasWarned = true;
+      logger.warn(
+        "a received integer was rounded to the nearest number; " +
+          "to get a bigint instead, use the client's option `bigints: true`, or --bigints",
+      );
+    }
+    return Number(digits);
+  };
+}
+
+/** Also reads `NaN` and the infinities. */
+export function parseJson(text: string, readInteger: IntegerReader): unknown {
   if (!MAY_BE_ROUNDED.test(text)) {
     try {
       return JSON.parse(text);
@@ -41,7 +61,7 @@ export function parseJson(text: string): unknown {
       if (!NOT_FINITE.test(text)) throw error;
     }
   }
-  return parseMarked(text, BigInt);
+  return parseMarked(text, readInteger);
 }
 
 /** Returns a result of `parseJson` with numbers in place of its `bigint`s, or `undefined` if it has none. */
@@ -51,24 +71,24 @@ export function rounded(value: unknown): unknown {
   return text === undefined ? undefined : parseMarked(text, Number);
 }
 
-function parseMarked(text: string, toInteger: (digits: string) => unknown): unknown {
+function parseMarked(text: string, readInteger: IntegerReader): unknown {
   const marked = text.replace(TOKEN, (token) => (needsMark(token) ? `"${MARK}${token}"` : token));
   if (marked.length === text.length) return JSON.parse(text);
-  const integers: string[] = [];
+  const integers: (number | bigint)[] = [];
   let value: unknown;
   try {
     value = JSON.parse(marked, (_, item: unknown) => {
       if (typeof item !== "string" || !item.startsWith(MARK)) return item;
       const token = item.slice(MARK.length);
       if (NOT_FINITE.test(token)) return Number(token);
-      integers.push(token);
-      return toInteger(token);
+      integers.push(readInteger(token));
+      return integers.at(-1);
     });
   } catch (error) {
     // The parser's own message would quote the marks.
     throw error instanceof SyntaxError ? new SyntaxError("the text is not JSON") : error;
   }
-  if (integers.length && typeof value === "object" && value) sources.set(value, text);
+  if (typeof integers[0] === "bigint" && typeof value === "object" && value) sources.set(value, text);
   return value;
 }
 

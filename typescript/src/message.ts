@@ -1,6 +1,7 @@
 // A received message, whose payload is decoded on first use.
 
 import { contentTypeOf, convert, type DataType, decode, JSON_TYPE, receivedBytes } from "./codec.js";
+import type { IntegerReader } from "./json.js";
 import { parseTaskId } from "./names.js";
 import type { Attributes } from "./options.js";
 import { parseTyped } from "./typed-json.js";
@@ -13,15 +14,17 @@ export class StoredMessage<T = unknown> {
   readonly key: string | undefined;
   readonly attributes: Readonly<Attributes>;
   readonly #stored: Stored;
+  readonly #readInteger: IntegerReader;
   #dataType: DataType<T> | undefined;
   #decoded: { data: T } | undefined;
   #payload: Uint8Array | undefined;
 
-  constructor(stored: Stored, dataType?: DataType<T>) {
+  constructor(stored: Stored, readInteger: IntegerReader, dataType?: DataType<T>) {
     this.id = stored.id;
     this.key = stored.key;
     this.attributes = stored.attributes;
     this.#stored = stored;
+    this.#readInteger = readInteger;
     this.#dataType = dataType;
   }
 
@@ -45,7 +48,7 @@ export class StoredMessage<T = unknown> {
 
   /** The payload, decoded by its schema or content type. Throws `InvalidPayload`. */
   get data(): T {
-    this.#decoded ??= { data: convert(valueOf(this.#stored), this.#dataType) };
+    this.#decoded ??= { data: convert(valueOf(this.#stored, this.#readInteger), this.#dataType) };
     return this.#decoded.data;
   }
 
@@ -57,14 +60,14 @@ export class StoredMessage<T = unknown> {
   }
 }
 
-function valueOf(stored: Stored): unknown {
+function valueOf(stored: Stored, readInteger: IntegerReader): unknown {
   const label = contentTypeOf(stored.attributes);
   const { contentType = label, json, error } = stored.decoded ?? {};
-  if (!error) return json === undefined ? decode(stored, contentType) : parseTyped(json);
+  if (!error) return json === undefined ? decode(stored, contentType, readInteger) : parseTyped(json);
   // The upstream clients send JSON documents under Avro schemas, and JSON is readable without access to its schema.
   if (label !== JSON_TYPE && !/^\s*[{[]/.test(stored.text ?? "")) throw error;
   try {
-    return decode(stored, JSON_TYPE);
+    return decode(stored, JSON_TYPE, readInteger);
   } catch {
     throw error;
   }

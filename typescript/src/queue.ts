@@ -71,7 +71,7 @@ export function resolve(target: Named, data: unknown, options: Options | undefin
   if (typeof target === "string" || !target.dataType || options?.schema) return topic;
   const attributes = { ...options?.attributes };
   try {
-    convertExactly(decode(encodeLabelled(data, attributes), contentTypeOf(attributes)), target.dataType);
+    convertExactly(decode(encodeLabelled(data, attributes), contentTypeOf(attributes), BigInt), target.dataType);
   } catch (error) {
     // If JSON cannot hold the value, the topic's schema may. Otherwise the call itself refuses it.
     if (error instanceof InvalidPayload)

@@ -55,7 +55,7 @@ export async function request<R>(backend: Backend, topic: string, data: unknown,
     const message = await reply.promise;
     const reason = message.attributes[ERROR];
     if (reason) throw new RequestFailed(`request ${task} failed: ${reason}`);
-    return new StoredMessage(message, resultType).data;
+    return new StoredMessage(message, backend.transport.readInteger, resultType).data;
   });
 }
 

@@ -6,6 +6,7 @@ import { Consumer } from "./consumer.js";
 import { REASON_LEN_MAX } from "./context.js";
 import { type Duration, millis, type Time, unixMs } from "./duration.js";
 import { DanubeError, TimeoutError } from "./errors.js";
+import type { IntegerReader } from "./json.js";
 import type { Lease } from "./lease.js";
 import { StoredMessage } from "./message.js";
 import { uniqueName } from "./names.js";
@@ -29,8 +30,8 @@ export class Message<T = unknown> extends StoredMessage<T> {
   readonly #lease: Lease;
 
   /** @internal */
-  constructor(lease: Lease, dataType: DataType<T> | undefined) {
-    super(lease.message, dataType);
+  constructor(lease: Lease, readInteger: IntegerReader, dataType: DataType<T> | undefined) {
+    super(lease.message, readInteger, dataType);
     this.attempt = lease.message.attempt;
     this.#lease = lease;
   }
@@ -107,7 +108,7 @@ export class Subscription<T = unknown> implements AsyncIterable<Message<T>>, Asy
       if (lease) {
         lease.stopRenewing();
         changed.notify();
-        if (!lease.hasEnded) return new Message(lease, this.#dataType);
+        if (!lease.hasEnded) return new Message(lease, this.#backend.transport.readInteger, this.#dataType);
       } else if (performance.now() >= deadline) throw new TimeoutError("no message has arrived in time");
       else await changed.until(() => this.#ready.length > 0 || !!this.#error, deadline - performance.now());
     }

@@ -2,6 +2,7 @@
 
 import { bytesOf, decode } from "./codec.js";
 import { ResultExpired, type TaskError, TaskFailed } from "./errors.js";
+import type { IntegerReader } from "./json.js";
 import { reasonOf, REFUSALS, REQUEST_FAILED } from "./outcome.js";
 import type { Content, Task } from "./wire.js";
 
@@ -70,7 +71,7 @@ export function hasEnded(task: Task): boolean {
   return !UNFINISHED.some((state) => state === task.state);
 }
 
-export function infoOf(task: Task): TaskInfo {
+export function infoOf(task: Task, readInteger: IntegerReader): TaskInfo {
   const { id, subscription, detail, worker, attempts, status, root, parent } = task;
   const stored = storedError(task);
   const time = (unixMs: number) => (unixMs ? new Date(unixMs) : undefined);
@@ -88,7 +89,7 @@ export function infoOf(task: Task): TaskInfo {
     retriedAs: task.retried_as ?? "",
     retryOf: task.retry_of ?? "",
     error: stored ?? task.error,
-    result: task.result && !stored ? valueOrBytes(task.result) : null,
+    result: task.result && !stored ? valueOrBytes(task.result, readInteger) : null,
     history: task.history.map((past) => ({
       ...past,
       started: time(past.started),
@@ -102,7 +103,7 @@ export function infoOf(task: Task): TaskInfo {
 }
 
 /** Returns the result of a task that has ended, or throws why it has none. */
-export function resultOf(task: Task): unknown {
+export function resultOf(task: Task, readInteger: IntegerReader): unknown {
   const { id, state, detail, result } = task;
   if (state !== "done") {
     const error = task.error ?? { type: "", message: detail, traceback: "" };
@@ -115,21 +116,22 @@ export function resultOf(task: Task): unknown {
     );
   if (!result) return null;
   const error = storedError(task);
-  if (!error) return decode(result, result.content_type);
+  if (!error) return decode(result, result.content_type, readInteger);
   const reason = REFUSALS.has(result.content_type) ? error.message : `the request failed: ${reasonOf(error)}`;
   throw new TaskFailed(`task ${id} is done, but ${reason}`, id, state, error);
 }
 
 /** Returns the error that a worker stored in place of a result. */
 function storedError({ result }: Task): TaskError | undefined {
-  if (result?.content_type === REQUEST_FAILED) return (valueOrBytes(result) as { error?: TaskError } | null)?.error;
+  if (result?.content_type === REQUEST_FAILED)
+    return (valueOrBytes(result, Number) as { error?: TaskError } | null)?.error;
   const type = result && REFUSALS.get(result.content_type);
   return type ? { type, message: result.text ?? "", traceback: "" } : undefined;
 }
 
-function valueOrBytes(result: Content): unknown {
+function valueOrBytes(result: Content, readInteger: IntegerReader): unknown {
   try {
-    return decode(result, result.content_type);
+    return decode(result, result.content_type, readInteger);
   } catch {
     return bytesOf(result);
   }

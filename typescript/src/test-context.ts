@@ -2,8 +2,9 @@
 
 import type { Client, ScheduleOptions } from "./client.js";
 import { convert, decode, encode, encodeLabelled, toBase64 } from "./codec.js";
-import { bounded, checkpointOf, Context } from "./context.js";
+import { bounded, checkpointOf, Context, type Delivery } from "./context.js";
 import { LeaseLost, NoResponder } from "./errors.js";
+import { type IntegerReader, integerReader } from "./json.js";
 import { topicName } from "./names.js";
 import { type Attributes, attributesOf, checkNames, type Optional, type Options } from "./options.js";
 import { type DataAnd, type Named, nameOf, resolve, type Target, type TaskId } from "./queue.js";
@@ -25,6 +26,8 @@ export type TestContextOptions = Optional<{
   checkpoint: unknown;
   answer: unknown;
   cancelled: boolean;
+  /** As the option of a `Client`. */
+  bigints: boolean;
   /** The result of `ctx.request`, or its error, by topic. */
   replies: Record<string, unknown>;
   /** Becomes `ctx.client`. */
@@ -43,6 +46,7 @@ export class TestContext<T = unknown> extends Context<T> {
   readonly statuses: string[] = [];
   readonly submitted: Submitted[] = [];
   readonly #replies: Map<string, unknown>;
+  readonly #readInteger: IntegerReader;
 
   constructor(data?: T, options: TestContextOptions = {}) {
     checkNames(options, [
@@ -54,12 +58,14 @@ export class TestContext<T = unknown> extends Context<T> {
       "checkpoint",
       "answer",
       "cancelled",
+      "bigints",
       "replies",
       "client",
     ]);
     const { id = "/default/test@0", attempt = 1, checkpoint, answer, replies = {} } = options;
     const attributes = { ...options.attributes };
-    super(options.client as Client, {
+    const readInteger = integerReader(options.bigints, console);
+    const delivery: Delivery = {
       message: {
         id,
         attempt,
@@ -75,7 +81,9 @@ export class TestContext<T = unknown> extends Context<T> {
         if (status !== undefined) this.statuses.push(status);
         return Promise.resolve();
       },
-    });
+    };
+    super(options.client as Client, delivery, readInteger);
+    this.#readInteger = readInteger;
     this.#replies = new Map(Object.entries(replies).map(([topic, reply]) => [topicName(topic), reply]));
     if (options.cancelled) this.abort(new LeaseLost(`task ${id} was cancelled`));
   }
@@ -102,6 +110,6 @@ export class TestContext<T = unknown> extends Context<T> {
     const reply = this.#replies.get(topicName(topic));
     if (reply instanceof Error) throw reply;
     const content = encode(reply);
-    return convert(decode(content, content.content_type), resultType);
+    return convert(decode(content, content.content_type, this.#readInteger), resultType);
   }
 }

@@ -5,6 +5,7 @@ import { afterReading, backoffMs, Deferred, onAbort, sleep, unlessAborted } from
 import { BatchSize } from "./batch.js";
 import { Brokers } from "./brokers.js";
 import { asError, DanubeError, Refused, TimeoutError, Unavailable } from "./errors.js";
+import { type IntegerReader, integerReader } from "./json.js";
 import type { Optional } from "./options.js";
 import { processHeader } from "./process.js";
 import type { Send } from "./tls.js";
@@ -34,6 +35,7 @@ export interface Settings {
   timeoutMs: number;
   fetch: typeof fetch | undefined;
   logger: Logger;
+  bigints: boolean | undefined;
 }
 
 export type Route = Pick<Settings, "urls" | "discover" | "ca">;
@@ -59,6 +61,7 @@ export function isUnsent(error: unknown): boolean {
 export class Transport {
   readonly logger: Logger;
   readonly timeoutMs: number;
+  readonly readInteger: IntegerReader;
   /** The last transient failure, which a timeout reports as its cause. */
   lastFailure: Error | undefined;
   /** Is told the token of each request. */
@@ -70,12 +73,15 @@ export class Transport {
   readonly #brokers: Brokers;
   #trusting: Send | undefined;
   #nextWarningAt = 0;
+  #hasReachedBroker = false;
+  #firstForeignAt: number | undefined;
 
   constructor(settings: Settings) {
     this.#settings = settings;
     this.#brokers = new Brokers(settings.urls);
     this.logger = settings.logger;
     this.timeoutMs = settings.timeoutMs;
+    this.readInteger = integerReader(settings.bigints, settings.logger);
   }
 
   /** How another thread can reach the brokers. It cannot if the application has replaced `fetch`. */
@@ -163,9 +169,12 @@ export class Transport {
       });
       if (!response.ok) {
         const failure = await failureOf(url, body, response);
-        throw failure instanceof DanubeError ? failure : errorOf(failure);
+        if (failure instanceof DanubeError) throw failure;
+        this.#hasReachedBroker = true;
+        throw errorOf(failure);
       }
       const answer = await answerOf(path, response);
+      this.#hasReachedBroker = true;
       if (discover) this.#brokers.learn(url, response.headers.get("x-danube-brokers"));
       return read(response, answer);
     } catch (thrown) {
@@ -175,11 +184,19 @@ export class Transport {
       this.#brokers.leave(url);
       const cause = asError(asError(thrown).cause ?? thrown);
       this.lastFailure = new Unavailable(`broker at ${url}: ${explain(cause)}`, { cause });
+      if (this.#isWrongAddress(cause)) throw new Refused(this.lastFailure.message);
       if (cause instanceof Foreign && cause.status < 500) this.#warn(this.lastFailure);
       throw this.lastFailure;
     } finally {
       for (const cleanup of cleanups) cleanup();
     }
+  }
+
+  /** Gives a proxy half the client's timeout to forward to a broker for the first time. */
+  #isWrongAddress(cause: Error): boolean {
+    if (this.#hasReachedBroker || !(cause instanceof Foreign && cause.isFinal)) return false;
+    this.#firstForeignAt ??= performance.now();
+    return performance.now() - this.#firstForeignAt >= this.timeoutMs / 2;
   }
 
   /** Reports what may be a wrong address, which a call would otherwise do only at its time limit. */

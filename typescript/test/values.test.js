@@ -64,8 +64,9 @@ test("collections and nested bytes keep their content", () => {
   assert.deepEqual(new TestContext(data).data, [[1], { a: 1 }, "aGk=", [0.5], "1970-01-01T00:00:00.000Z"]);
 });
 
-test("Python's numbers are read exactly, unless the declared type takes only a number", async () => {
-  const received = (text) => new TestContext(Buffer.from(text), { attributes: { "content-type": "application/json" } });
+test("with `bigints`, numbers are read exactly, unless the declared type takes only a number", async () => {
+  const options = { attributes: { "content-type": "application/json" }, bigints: true };
+  const received = (text) => new TestContext(Buffer.from(text), options);
   const text = '[NaN, -Infinity, 9007199254740993, 1152921504606847000, "NaN, 9007199254740993", 0.12345678901234567]';
   const expected = [NaN, -Infinity, 2n ** 53n + 1n, 2 ** 60, "NaN, 9007199254740993", 0.12345678901234566];
   assert.deepEqual(received(text).data, expected);

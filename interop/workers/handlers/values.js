@@ -41,7 +41,7 @@ const actions = {
         await client.resume(task, value);
         return client.result(task);
       },
-      "test context": () => describe(new TestContext(value).data),
+      "test context": () => describe(new TestContext(value, { bigints: true }).data),
     };
     const received = {
       result: async () => describe(await result(client.submit(peer, seed, does("make")))),
@@ -62,7 +62,7 @@ const actions = {
       return describe(context.checkpoint);
     };
     const park = () => ctx.park("wait", { timeout: "1ms", default: generated.value });
-    const seen = await outcomes({ "same attempt": save(ctx), "test context": save(new TestContext()) });
+    const seen = await outcomes({ "same attempt": save(ctx), "test context": save(new TestContext(null, { bigints: true })) });
     if (generated.isRefused) return report({ ...seen, default: await orRefused(park) });
     const isSame = (found) => JSON.stringify(found) === JSON.stringify(expected(generated));
     return Object.values(seen).every(isSame) ? park() : report(seen);

@@ -19,7 +19,8 @@ AT_A_TIME = 12
 
 async def generated_values_arrive_as_they_were_or_are_refused_by_every_route(lab):
     plain, isolated, python = lab.queue, f"{lab.queue}-isolated", f"{lab.queue}-python"
-    processes = [await lab.worker("values"), await lab.worker("values", "--processes", "1", QUEUE=isolated)]
+    exact = [] if lab.package.is_python else ["--bigints"]
+    processes = [await lab.worker("values", *exact), await lab.worker("values", *exact, "--processes", "1", QUEUE=isolated)]
     pairs = [(plain, isolated), (isolated, plain)]
     typed_pairs = pairs
     if not lab.package.is_python:
