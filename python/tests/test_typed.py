@@ -1,6 +1,7 @@
 """Typed submits: what the id is, and what only Python knows at run time. `interop/workers` has the rules for both packages."""
 
 import copy
+import inspect
 import json
 import marshal
 import pickle
@@ -13,7 +14,19 @@ from typing import Any
 from unittest.mock import patch
 
 import yaml
-from danube_tasks import Context, InvalidPayload, PermanentError, Queue, Retry, SyncClient, TaskId, _task_id, worker
+from danube_tasks import (
+    Context,
+    InvalidPayload,
+    PermanentError,
+    Queue,
+    RequestFailed,
+    Retry,
+    SyncClient,
+    TaskFailed,
+    TaskId,
+    _task_id,
+    worker,
+)
 from danube_tasks._outcome import of_exception
 from danube_tasks.testing import TestContext, sync_local_broker
 from pydantic import BaseModel
@@ -61,6 +74,19 @@ def unstored(ctx: Context[None]) -> Receipt:
     return Receipt("")
 
 
+@dataclass
+class Bounce:
+    host: str
+
+
+def bounce(ctx: Context[None]) -> Receipt | Bounce:
+    return Bounce("example.org")
+
+
+ambiguous = worker(Queue[None, Receipt | Bounce]("ambiguous"))(bounce)
+by_name = worker("by-name")(bounce)
+
+
 @worker("bytes")
 async def forward(ctx: Context[Any]) -> Any:
     if isinstance(ctx.data, bytes):
@@ -73,7 +99,7 @@ class WithBroker(unittest.TestCase):
     def setUpClass(cls):
         broker = cls.enterClassContext(sync_local_broker())
         cls.client = cls.enterClassContext(SyncClient(broker.url, timeout=90))
-        cls.enterClassContext(cls.client.working(send, read_note, read_model, unstored, forward))
+        cls.enterClassContext(cls.client.working(send, read_note, read_model, unstored, forward, ambiguous, by_name))
 
     def result(self, task, **options):
         return self.client.result(task, timeout=90, **options)
@@ -104,6 +130,18 @@ class WithBroker(unittest.TestCase):
     def test_a_result_that_was_not_stored_is_not_passed_off_as_typed(self):
         with self.assertRaisesRegex(InvalidPayload, "is done, but has no Receipt"):
             self.result(self.client.submit(unstored))
+
+    def test_the_worker_of_a_queue_refuses_a_result_that_would_arrive_as_something_else(self):
+        with self.assertRaisesRegex(TaskFailed, "is done, but .* result is a Bounce, and would arrive as a Receipt"):
+            self.result(self.client.submit(ambiguous))
+        with self.assertRaisesRegex(RequestFailed, "result is a Bounce"):
+            self.client.request(ambiguous, timeout=90)
+        self.assertEqual(self.result(self.client.submit("by-name")), {"host": "example.org"})
+
+    def test_the_default_concurrency_is_one_and_counts_as_undeclared(self):
+        self.assertEqual(inspect.signature(worker).parameters["concurrency"].default, 1)
+        self.assertEqual((by_name.concurrency, by_name._declares_concurrency), (1, False))
+        self.assertTrue(worker("jobs", concurrency=1)(bounce)._declares_concurrency)
 
     def test_a_schedule_is_checked(self):
         with self.assertRaises(InvalidPayload):

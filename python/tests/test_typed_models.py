@@ -1,12 +1,18 @@
 """Pydantic types in a call that names its queue. No broker is needed."""
 
+import json
+import math
 import unittest
 from datetime import UTC, datetime
 from typing import Any, Generic, TypeVar
 
-from danube_tasks import InvalidPayload, Queue
+from danube_tasks import InvalidPayload, Queue, TaskId
+from danube_tasks._codec import encode
 from danube_tasks._queue import resolve
-from pydantic import AwareDatetime, BaseModel, HttpUrl, JsonValue
+from danube_tasks._task_id import expected_of
+from fastapi import FastAPI
+from fastapi.testclient import TestClient
+from pydantic import AwareDatetime, BaseModel, Field, HttpUrl, JsonValue, field_serializer
 
 T = TypeVar("T")
 
@@ -27,11 +33,45 @@ class Zoo(BaseModel):
     cages: dict[str, list[Animal]]
 
 
+class Sample(BaseModel):
+    value: Any
+    parts: list["Sample"] = []
+    parent: Any = Field(None, exclude=True)
+
+
+class Standard(Sample, ser_json_inf_nan="null"):
+    pass
+
+
+class Blanked(Sample):
+    @field_serializer("value", when_used="json")
+    def blank(self, value: Any) -> None:
+        return None
+
+
 def check(kind: Any, data: Any) -> None:
     resolve(Queue[kind, Any]("queue"), data, {})
 
 
 class Models(unittest.TestCase):
+    def test_nan_in_an_untyped_field_arrives_unless_the_model_says_otherwise(self) -> None:
+        sample = Sample(value={"a": [math.nan, None]}, parts=[Sample(value=-math.inf)])
+        sample.parts[0].parent = sample
+        expected = b'{"value": {"a": [NaN, null]}, "parts": [{"value": -Infinity, "parts": []}]}'
+        self.assertEqual(encode(sample)[0], expected)
+        for kind in (Standard, Blanked):
+            self.assertIsNone(json.loads(encode(kind(value=math.nan))[0])["value"])
+
+    def test_a_typed_id_is_a_parameter_of_a_fastapi_route(self) -> None:
+        app = FastAPI()
+
+        @app.get("/tasks/{task}")
+        def read(task: TaskId[Animal], other: TaskId[Dog], plain: TaskId) -> list[str]:
+            return [task, plain, *(expected_of(each).result_type().__name__ for each in (task, other))]
+
+        response = TestClient(app).get("/tasks/jobs@1?other=jobs@2&plain=jobs@3")
+        self.assertEqual(response.json(), ["jobs@1", "jobs@3", "Animal", "Dog"])
+
     def test_a_nested_subclass_is_refused(self) -> None:
         check(Zoo, Zoo(cages={"a": [Animal(name="Rex")]}))
         with self.assertRaisesRegex(InvalidPayload, r"data.cages\['a'\]\[0\] is a Dog"):

@@ -1,4 +1,4 @@
-import { worker } from "danube-tasks";
+import { Client, Refused, worker } from "danube-tasks";
 import { gate, QUEUE, record } from "./observed.js";
 
 const times = (length, call) => Promise.all(Array.from({ length }, call));
@@ -17,6 +17,18 @@ async function exceed(ctx, { size }) {
   };
 }
 
+async function misdirect(ctx, { address }) {
+  const client = new Client(address, { timeout: "200ms" });
+  try {
+    await client.serve(proxied);
+  } catch (error) {
+    if (error instanceof Refused) return error.message;
+    throw error;
+  } finally {
+    await client.close();
+  }
+}
+
 const answer = (ctx, { size }) => "x".repeat(size);
 
 export const proxied = worker(QUEUE, { concurrency: 8, retries: 5, backoff: "1ms" }, async (ctx) => {
@@ -25,7 +37,7 @@ export const proxied = worker(QUEUE, { concurrency: 8, retries: 5, backoff: "1ms
     await gate(ctx.data.gate);
   }
   try {
-    return await { submit, exceed, answer }[ctx.data.do](ctx, ctx.data);
+    return await { submit, exceed, misdirect, answer }[ctx.data.do](ctx, ctx.data);
   } catch (error) {
     record("failed", ctx, { error: String(error) });
     throw error;

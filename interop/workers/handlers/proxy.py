@@ -1,6 +1,6 @@
 import asyncio
 
-from danube_tasks import DanubeError, worker
+from danube_tasks import Client, DanubeError, Refused, worker
 from observed import QUEUE, gate, record
 
 
@@ -24,6 +24,14 @@ async def exceed(ctx, size):
     }
 
 
+async def misdirect(ctx, address):
+    async with Client(address, timeout="200ms") as client:
+        try:
+            await client.serve(proxied)
+        except Refused as error:
+            return str(error)
+
+
 async def answer(ctx, size):
     return "x" * size
 
@@ -35,7 +43,8 @@ async def proxied(ctx):
         record("waiting", ctx)
         await asyncio.to_thread(gate, name)
     try:
-        return await {"submit": submit, "exceed": exceed, "answer": answer}[fields.pop("do")](ctx, **fields)
+        actions = {"submit": submit, "exceed": exceed, "misdirect": misdirect, "answer": answer}
+        return await actions[fields.pop("do")](ctx, **fields)
     except Exception as error:
         record("failed", ctx, error=repr(error))
         raise

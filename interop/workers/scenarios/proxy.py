@@ -1,7 +1,9 @@
 """Clients and workers work behind nginx."""
 
+import asyncio
+
 from danube_tasks import TaskFailed
-from lab import until
+from lab import PATIENCE_S, until
 from nginx import Nginx
 
 GRPC = "default_type application/grpc; add_header grpc-status"
@@ -49,6 +51,8 @@ async def batches_adapt_and_what_the_proxy_refuses_has_a_clear_error(lab):
 
 
 async def an_answer_that_is_not_the_brokers_is_waited_out(lab):
+    # A worker that has never reached a broker gives up after 15 s.
+    lab.is_repeated_after_stall = True
     nginx = await Nginx(lab).start("return 404;", forwards=False)
     worker = await lab.worker("proxy", **nginx.variables)
     await worker.prints("answered in its place with HTTP status 404")
@@ -69,6 +73,34 @@ async def an_answer_that_is_not_the_brokers_is_waited_out(lab):
     lab.test.assertEqual(await lab.client.result(ending), "x")
     lab.test.assertEqual([record for record in lab.records("failed") if "Timeout" not in record["error"]], [])
     lab.test.assertTrue(worker.is_running)
+
+
+async def an_address_that_has_never_led_to_a_broker_is_refused(lab):
+    nginx = await Nginx(lab).start("return 404;", forwards=False)
+    await lab.worker("proxy")
+    refusal = await _run(lab, "misdirect", address=nginx.variables["DANUBE_HTTP_ADDR"])
+    lab.test.assertIn("answered in its place with HTTP status 404", refusal)
+
+
+async def a_worker_answers_requests_while_it_sends_more_than_the_proxy_takes_at_once(lab):
+    lab.is_repeated_after_stall = True
+    nginx = await Nginx(lab).start()
+    worker = await lab.worker("proxy", **nginx.variables)
+    await worker.prints(" started on ")
+
+    async def ask():
+        for _ in range(20):
+            reply = await lab.client.request(lab.queue, {"do": "answer", "size": 200_000}, timeout=PATIENCE_S)
+            lab.test.assertEqual(len(reply), 200_000)
+
+    # A request skips this check for a moment after a reply, which would hide a gap.
+    async def probe():
+        while not asking.done():
+            lab.test.assertTrue((await lab.client._call("ProbeTask", topic=lab.queue)).has_consumers)
+
+    asking = asyncio.create_task(ask())
+    lab.stack.callback(asking.cancel)
+    await asyncio.gather(asking, probe(), probe())
 
 
 async def an_idle_worker_outlasts_the_timeouts_of_the_proxy(lab):

@@ -22,9 +22,9 @@ PROBE_S = 0.25
 
 
 class Backend:
-    def __init__(self, url: str, token: str | Callable[[], str] | None, ca: bytes | None) -> None:
+    def __init__(self, url: str, token: str | Callable[[], str] | None, ca: bytes | None, timeout_s: float) -> None:
         self.io = io_thread()
-        self.cluster = Cluster(url, token, ca)
+        self.cluster = Cluster(url, token, ca, timeout_s)
         self.registry = Registry(self.cluster)
         self.publisher = Publisher(self.cluster, self.registry)
         self.results = Results(self.cluster)

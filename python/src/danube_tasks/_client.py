@@ -313,7 +313,7 @@ class Client:
 
     def _backend(self) -> Backend:
         io = io_thread()
-        backend = self._backends.get(io) or self._backends.setdefault(io, Backend(self._url, self._token, self._ca))
+        backend = self._backends.get(io) or self._backends.setdefault(io, Backend(self._url, self._token, self._ca, self._timeout_s))
         backend.cluster.token.use_current_loop()
         return backend
 

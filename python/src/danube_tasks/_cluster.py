@@ -15,6 +15,7 @@ from google.protobuf.message import DecodeError
 from ._dial import is_this_machine
 from ._errors import Away, DanubeError, Refused
 from ._grpc import Channel
+from ._outage import Outages, Retries
 from ._process import process_header
 from ._session import Session
 from ._session_stream import SessionStream
@@ -33,7 +34,8 @@ LOOKUPS_MAX = 64
 
 
 class Cluster:
-    def __init__(self, url: str, token: str | Callable[[], str] | None, ca: bytes | None) -> None:
+    def __init__(self, url: str, token: str | Callable[[], str] | None, ca: bytes | None, timeout_s: float) -> None:
+        self.outages = Outages(timeout_s / 2)
         self.token, self._ca = TokenSource(token), ca
         # The first is asked first; the others are learnt from lookups.
         self._urls = [url if "://" in url else f"{'https' if token or ca else 'http'}://{url}"]
@@ -55,15 +57,21 @@ class Cluster:
 
     async def persistently(self, act: Callable[[], Awaitable[T]]) -> T:
         """Tries for as long as no broker serves it."""
-        pause = 0.05
-        while True:
-            try:
-                return await act()
-            except Away as why:
-                self.trouble = why
-                log.log(logging.WARNING if pause == 0.8 else logging.DEBUG, "%s; trying again", why)
-            await asyncio.sleep(pause)
-            pause = min(2 * pause, 1.0)
+        pause, retries = 0.05, Retries(self.outages)
+        try:
+            while True:
+                try:
+                    result = await act()
+                except Away as why:
+                    self.trouble = why
+                    retries.failed(why)
+                else:
+                    retries.succeeded()
+                    return result
+                await asyncio.sleep(pause)
+                pause = min(2 * pause, 1.0)
+        finally:
+            retries.give_up()
 
     async def call(self, name: str, limit_s: float = 20.0, /, **fields: Any) -> Any:
         """Has any broker answer."""

@@ -14,11 +14,14 @@ from typing import Any
 
 from ._cluster import Cluster, cancel, log
 from ._errors import Away, Refused
-from ._session import Account, Receiver, Session
+from ._io import spawn
+from ._session import Account, Queue, Receiver, Session
 from ._wire import PASSING
 
 # How long the answer to a goodbye is waited for, in seconds.
 GOODBYE_S = 3.0
+# How long a placeholder stays after a session of its worker was full, in seconds.
+PLACEHOLDER_S = 15.0
 
 
 def unique_name() -> str:
@@ -36,11 +39,14 @@ class Consumer:
         self._asked: dict[str, tuple[Session, asyncio.Queue[Any]]] = {}
         self._followers: list[asyncio.Task[None]] = []
         self._is_closed = False
+        self._placeholder = _Placeholder(cluster, fields)
         # Why a topic is over for good.
         self.ended: asyncio.Future[Exception] = asyncio.get_running_loop().create_future()
 
     async def join(self, topics: list[str]) -> None:
         for topic in topics:
+            if self._is_closed:
+                return
             joined: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
             self._keepers[topic] = asyncio.create_task(self._keep(topic, joined))
             await asyncio.wait([joined, self.ended], return_when=asyncio.FIRST_COMPLETED)
@@ -64,7 +70,7 @@ class Consumer:
         await cancel(*self._followers, *self._keepers.values())
         sessions = list(self._numbers)
         # All at once, so that a silent broker does not delay the others.
-        await asyncio.gather(*map(self._say_goodbye, sessions))
+        await asyncio.gather(*map(self._say_goodbye, sessions), self._placeholder.close())
 
     async def _say_goodbye(self, session: Session) -> None:
         if (number := self._numbers.pop(session, None)) is None:
@@ -105,11 +111,16 @@ class Consumer:
             session.frame().open_consumers.add(consumer=number, **self._fields)
             if callable(self._credit):
                 session.accounts[number] = self._credit(session, number)
+                session.before_end[number] = lambda: self._hold_place(session)
             session.frame().credits.add(consumer=number, messages=0 if callable(self._credit) else self._credit, bytes=1 << 62)
         self._asked[topic] = session, answers
         session.frame().joins.add(consumer=self._numbers[session], topics=[topic])
         _check(await answers.get())
         return answers
+
+    async def _hold_place(self, session: Session) -> None:
+        if not self._is_closed:
+            await self._placeholder.join([topic for topic, (asked, _) in self._asked.items() if asked is session])
 
     def _hear(self, session: Session, answer: Any) -> None:
         if isinstance(answer, Exception):
@@ -124,6 +135,40 @@ class Consumer:
         for asked, answers in concerned:
             if asked is session:
                 answers.put_nowait(answer)
+
+
+class _Placeholder:
+    """A consumer without credit. A request finds it while its worker replaces a session that has reached a proxy's limit."""
+
+    def __init__(self, cluster: Cluster, fields: dict[str, Any]) -> None:
+        self._cluster, self._fields = cluster, fields
+        self._consumer: Consumer | None = None
+        self._timer: asyncio.TimerHandle | None = None
+
+    async def join(self, topics: list[str]) -> None:
+        if self._timer:
+            self._timer.cancel()
+        self._timer = asyncio.get_running_loop().call_later(PLACEHOLDER_S, lambda: spawn(self.close()))
+        if not self._consumer:
+            name = f"placeholder-{unique_name()}"
+            self._consumer = Consumer(self._cluster, self, 0, consumer_name=name, subscription=self._fields["subscription"])
+        await self._consumer.join([topic for topic in topics if topic not in self._consumer._keepers])
+
+    async def close(self) -> None:
+        if self._timer:
+            self._timer.cancel()
+        consumer, self._consumer = self._consumer, None
+        if consumer:
+            await consumer.close()
+
+    def joined(self, queue: Queue) -> None:
+        """It has no leases to claim."""
+
+    def delivered(self, queue: Queue, deliveries: Any) -> None:
+        """Nothing is delivered without credit."""
+
+    def revoked(self, queue: Queue, stale: Any) -> None:
+        """It has no leases to lose."""
 
 
 def _check(answer: Any) -> None:

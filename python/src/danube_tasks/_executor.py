@@ -30,6 +30,8 @@ class Job:
     ctx: Context[Any]
     is_request: bool
     store_result: bool
+    # The type that the result is checked against.
+    result_type: Any = Any
     task: asyncio.Task[Any] | None = None
     timer: asyncio.TimerHandle | None = None
     # The failure to settle once the process of a handler that has timed out is gone.
@@ -71,6 +73,11 @@ class Executor:
         """Has each thread end when its handler returns."""
         for _ in range(self._threads):
             self._jobs.put(None)
+
+    async def cleaned_up(self) -> None:
+        """Waits for the interrupted coroutines. Must run on the application's event loop."""
+        if self._tasks:
+            await asyncio.wait(self._tasks.values())
 
     def _create_task(self, job: Job) -> None:
         task = self._application.loop.create_task(self._run_coroutine(job), context=self._variables.copy())
@@ -123,6 +130,7 @@ def begin(worker: Worker, job: Job) -> bool:
     content_type = content_type_of(ctx.attributes) or (ctx._schema.format.content_type if ctx._schema else "")
     # A handler that asks for bytes sends bytes. The broker would refuse a result with a longer content type.
     is_kept = worker.data_type() is not bytes and len(content_type.encode()) <= CONTENT_TYPE_LEN_MAX
+    job.result_type = worker._queue._result_type() if worker._queue else Any
     received.set((ctx.payload if is_kept else None, content_type))
     return not ctx.cancelled
 
@@ -130,7 +138,7 @@ def begin(worker: Worker, job: Job) -> bool:
 def returned(job: Job, value: Any) -> Outcome:
     if os.getpid() != job.process:
         exit_fork(None)
-    outcome = of_return(value, job.is_request, job.store_result)
+    outcome = of_return(value, job.is_request, job.store_result, job.result_type)
     if isinstance(outcome, Failure):
         report_failure(job.ctx, outcome)
     elif isinstance(outcome, Success) and outcome.content_type in REFUSALS:

@@ -1,6 +1,7 @@
 """Starts and stops the workers of one `working`, `serve` or `run`.
 
 Invariant: a shutdown takes at most the grace period and a few seconds, and does not need the application's event loop.
+Only a caller whose process goes on then waits for the handlers that still clean up.
 """
 
 import asyncio
@@ -49,6 +50,11 @@ class RunnerGroup:
         self._closing = self._closing or spawn(self._shut_down())
         await asyncio.shield(self._closing)
 
+    async def cleaned_up(self) -> None:
+        """Must run on the application's event loop."""
+        for runner in self._runners:
+            await runner.cleaned_up()
+
     async def _shut_down(self) -> None:
         runners = self._runners
         for runner in runners:
@@ -68,7 +74,7 @@ class RunnerGroup:
 
 @asynccontextmanager
 async def running(
-    client: "Client", workers: Sequence[Worker], grace_s: float, pool: Pool | None = None
+    client: "Client", workers: Sequence[Worker], grace_s: float, pool: Pool | None = None, *, awaits_cleanup: bool = True
 ) -> AsyncIterator[RunnerGroup]:
     """Yields a group for the caller to start, and shuts it down. A cancellation of the shutdown ends the grace period."""
     group = RunnerGroup(client, workers, grace_s, pool)
@@ -81,6 +87,8 @@ async def running(
             io_thread().post(group.end_grace)
             await on_io(group.close())
             raise
+        if awaits_cleanup:
+            await group.cleaned_up()
 
 
 async def _wait_while(condition: Callable[[], bool], limit_s: float) -> None:

@@ -22,6 +22,7 @@ from ._errors import Away, DanubeError, Refused
 from ._fork import private_files
 from ._headers import CachingDecoder, LiteralEncoder
 from ._io import in_thread, spawn
+from ._outage import Foreign
 from ._proxy import BodyLimit, Doubtful, believed, printable, proxy_name
 from ._wire import SESSION
 
@@ -43,6 +44,7 @@ _CANCEL = 8
 # INVALID_ARGUMENT, NOT_FOUND, ALREADY_EXISTS, PERMISSION_DENIED, FAILED_PRECONDITION, OUT_OF_RANGE, UNIMPLEMENTED and
 # UNAUTHENTICATED. A retry would fail in the same way.
 _FINAL = {b"3", b"5", b"6", b"7", b"9", b"11", b"12", b"16"}
+_FINAL_HTTP = ("401", "403", "404")
 _UNIMPLEMENTED = b"12"
 # No proxy means its status 413 for a request that is smaller than this.
 _SMALL_REQUEST_LEN = 1 << 10
@@ -249,9 +251,9 @@ class Connection(asyncio.BufferedProtocol):
                 f"{stream.sent_len} bytes are too large for the proxy {server} at {self._url}; "
                 "send a reference to the data, or raise the proxy's limit (client_max_body_size in nginx)"
             )
-        return self._away(
-            f"{server} answered in its place with HTTP status {status} ({content_type or 'no content type'}), "
-            "which is not gRPC; if that lasts, check the address"
+        return (Foreign if status in _FINAL_HTTP else Away)(
+            f"broker at {self._url}: {server} answered in its place with HTTP status {status} "
+            f"({content_type or 'no content type'}), which is not gRPC; if that lasts, check the address"
         )
 
     def _error_of(self, headers: dict[bytes, bytes]) -> DanubeError | None:
@@ -353,7 +355,7 @@ class Channel:
             await self._unary(_HEALTH_CHECK, [], _HEALTH_OF_STREAM, PROBE_S)
             return
         answer = f"{self.proxy or 'another server'} answered in its place with {str(refusal)[:200]!r}"
-        raise Away(f"broker at {self._url}: {answer}; if that lasts, check the address")
+        raise Foreign(f"broker at {self._url}: {answer}; if that lasts, check the address")
 
     async def greet(self, metadata: list[tuple[str, str]]) -> dict[bytes, bytes]:
         """Opens a session and cancels it. Returns its response headers, also those of a proxy's status 413."""

@@ -7,6 +7,7 @@ from typing import Any
 
 from ._codec import REQUEST_FAILED, TOO_LARGE, UNENCODABLE, encode
 from ._errors import PermanentError
+from ._queue import check_arrival
 from ._retry import Retry
 
 RESULT_LEN_MAX = 1 << 20
@@ -52,12 +53,13 @@ def encodable(text: str) -> str:
     return text.encode(errors="backslashreplace").decode()
 
 
-def of_return(value: Any, is_request: bool, store_result: bool) -> Outcome:
+def of_return(value: Any, is_request: bool, store_result: bool, kind: Any = Any) -> Outcome:
     is_stored = store_result and value is not None
     if not is_stored and not is_request:
         return Success(b"", "", is_stored=False)
     try:
         payload, content_type = encode(value)
+        check_arrival(value, kind, {}, "result")
     except Exception as error:
         if is_request:
             raise

@@ -113,13 +113,14 @@ def resolve(target: object, data: Any, options: Options) -> tuple[str, Expected]
     # With a schema, bytes count as encoded, and only the schema could read them.
     if not (options.get("schema") and isinstance(data, bytes)):
         try:
-            _check(data, target._data_type(), options.get("attributes") or {})
+            check_arrival(data, target._data_type(), options.get("attributes") or {})
         except InvalidPayload as error:
             raise InvalidPayload(f"{topic} does not take this {type(data).__name__}: {error}") from None
     return topic, target._expected()
 
 
-def _check(data: Any, kind: Any, attributes: Mapping[str, str]) -> None:
+def check_arrival(data: Any, kind: Any, attributes: Mapping[str, str], path: str = "data") -> None:
+    """Raises `InvalidPayload` unless a reader of the type `kind` would get the same value."""
     if kind is Any or (type(data) is kind and (kind in (str, int, float, bytes, dict, list) or hasattr(kind, "FromString"))):
         return
     # Any payload can be read as bytes, and many as a Protobuf message of another type.
@@ -132,4 +133,4 @@ def _check(data: Any, kind: Any, attributes: Mapping[str, str]) -> None:
         arrived = decode(encode_labelled(data, labelled), content_type_of(labelled), kind)
         # Bytes that the application has labelled stand for the value that they encode.
         if not is_binary:
-            check_intact(data, arrived, kind)
+            check_intact(data, arrived, kind, path)

@@ -5,11 +5,12 @@ A new caller never waits for a running poll: it starts another. When polls retur
 
 import asyncio
 from dataclasses import dataclass, field
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from ._cluster import Cluster
 from ._errors import Away, Refused
-from ._io import Promise, log, spawn
+from ._io import Promise, spawn
+from ._outage import Retries
 
 GET_RESULTS = "/danube.task.v1.Tasks/GetResults"
 OFFSETS_MAX = 1_000
@@ -18,8 +19,6 @@ WAIT_MS = 5_000
 LINGER_FROM_POLLS = 4
 LINGER_PER_POLL_S = 0.000_25
 RETRY_S = 0.25
-# The number of failed polls in a row at which a warning is logged. A caller may wait without a time limit.
-WARN_AT_FAILURES = 4
 
 
 class Source(NamedTuple):
@@ -38,7 +37,7 @@ class _Waiters:
 class Results:
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
-        self._failures = 0
+        self._retries = Retries(cluster.outages)
         self._waiters: dict[Source, _Waiters] = {}
 
     def watch(self, source: Source, offset: int, promise: Promise) -> None:
@@ -64,19 +63,14 @@ class Results:
     async def _poll(self, source: Source, waiters: _Waiters, batch: dict[int, list[Promise]]) -> None:
         request = {"topic": source.partition, "subscription": source.subscription, "offsets": list(batch), "wait_ms": WAIT_MS}
         try:
-            found = await self._cluster.call_once(GET_RESULTS, 20.0, request)
-            self._failures = 0
+            found = await self._call(request)
             for task in found.tasks:
                 for promise in batch.pop(int(task.id.rpartition("@")[2]), ()):
                     promise.set_result(task)
             for offset in found.unknown:
                 for promise in batch.pop(offset, ()):
                     promise.set_exception(Refused(f"there is no task {source.partition}@{offset}"))
-        except Away as error:
-            self._cluster.trouble = error
-            self._failures += 1
-            if self._failures == WARN_AT_FAILURES:
-                log.warning("%s; trying again", error)
+        except Away:
             await asyncio.sleep(RETRY_S)
         except Exception as error:
             for promises in batch.values():
@@ -89,3 +83,15 @@ class Results:
                     self.watch(source, offset, promise)
         if not waiters.polls and not waiters.unpolled:
             del self._waiters[source]
+        if not self._waiters:
+            self._retries.give_up()
+
+    async def _call(self, request: dict[str, Any]) -> Any:
+        try:
+            found = await self._cluster.call_once(GET_RESULTS, 20.0, request)
+        except Away as why:
+            self._cluster.trouble = why
+            self._retries.failed(why)
+            raise
+        self._retries.succeeded()
+        return found

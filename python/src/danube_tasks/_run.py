@@ -81,7 +81,7 @@ class Program:
     async def _main(self) -> None:
         self._loop_files = files_of(asyncio.get_running_loop())
         private_files.update(self._loop_files)
-        async with self._client, running(self._client, self._workers, self._grace_s, self._pool) as group:
+        async with self._client, running(self._client, self._workers, self._grace_s, self._pool, awaits_cleanup=False) as group:
             self._group = group
             await on_io(self._serve(group))
 

@@ -104,6 +104,10 @@ class Runner:
             lease.abandon()
         self._executor.close()
 
+    async def cleaned_up(self) -> None:
+        """Must run on the application's event loop."""
+        await self._executor.cleaned_up()
+
     async def close(self) -> None:
         if self._consumer:
             await self._consumer.close()

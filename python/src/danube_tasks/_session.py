@@ -49,6 +49,7 @@ class Session:
         self._frames: deque[Any] = deque()
         self._frame_len = 0
         self._stream, self.limit = stream, stream.limit
+        self.before_end = stream.before_end
         stream.last_frame = self._last_frame
         stream.call.on_message = lambda message: self._take(BrokerFrame.FromString(message))
         stream.ended.add_done_callback(lambda ended: self._end(ended.result() or Away(f"the session with {url} has ended")))
@@ -82,6 +83,7 @@ class Session:
             credits.add(consumer=consumer, messages=messages)
 
     def close_account(self, consumer: int) -> None:
+        self.before_end.pop(consumer, None)
         if account := self.accounts.pop(consumer, None):
             account.closed()
 

@@ -6,7 +6,8 @@ the broker then answers all that was sent, and the rest is repeated in the next 
 
 import asyncio
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
 
 from ._errors import DanubeError
 from ._grpc import Channel, Stream
@@ -18,6 +19,8 @@ from ._wire import ClientFrame
 HEARTBEAT_S = 15.0
 # How long the broker may take to answer the last frames of a full stream, in seconds.
 DRAIN_S = 5.0
+# How long a full stream stays open for `before_end`, in seconds.
+HANDOVER_S = 5.0
 # A session that sends less than this does not measure the proxy's limit.
 _UNMEASURED_LEN = 16 << 10
 _LAST_FRAME_LEN = 1 << 10
@@ -32,6 +35,8 @@ class SessionStream:
         self.call, self.limit = stream, channel.body_limit
         self.is_full = False
         self.last_frame: Callable[[], bytes] = bytes
+        # By consumer: what must happen before a full stream ends.
+        self.before_end: dict[int, Callable[[], Awaitable[None]]] = {}
         self._loop = asyncio.get_running_loop()
         self.ended: asyncio.Future[DanubeError | None] = self._loop.create_future()
         self._channel, self._metadata = channel, metadata
@@ -54,11 +59,18 @@ class SessionStream:
             spawn(self._measure())
         elif self._size_max is not None and size > self._size_max:
             self.is_full = True
-            self.call.send(self.last_frame(), is_last=True)
             self._timer.cancel()
-            self._timer = self._loop.call_later(DRAIN_S, self.call.cancel)
+            spawn(self._half_close())
         else:
             self.call.send(frame)
+
+    async def _half_close(self) -> None:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(HANDOVER_S):
+                await asyncio.gather(*(prepare() for prepare in self.before_end.values()), return_exceptions=True)
+        if not self.call.ended.done():
+            self.call.send(self.last_frame(), is_last=True)
+            self._timer = self._loop.call_later(DRAIN_S, self.call.cancel)
 
     async def _measure(self) -> None:
         try:

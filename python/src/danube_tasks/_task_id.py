@@ -7,7 +7,7 @@ about it is therefore kept in a table by the identity of the string, until nothi
 import sys
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Generic, Protocol, get_args
+from typing import TYPE_CHECKING, Annotated, Any, Generic, Protocol, get_args
 
 if TYPE_CHECKING:
     from typing_extensions import TypeVar
@@ -50,8 +50,26 @@ class TaskId(str, Generic[R_co]):
         typed: TaskId[R_co] = expecting(task, queue._expected())
         return typed
 
+    if not TYPE_CHECKING:
+
+        def __class_getitem__(cls, result: Any) -> Any:
+            return Annotated[TypedId[result], _ReadsId()]
+
     @classmethod
-    def __get_pydantic_core_schema__(cls, source: Any, handler: Any) -> dict[str, Any]:
+    def __get_pydantic_core_schema__(cls, source: Any, handler: Any) -> Any:
+        return handler(str)
+
+
+class TypedId(str, Generic[R_co]):
+    """`TaskId[R]` at run time. FastAPI would take a generic class with its own Pydantic schema for a request's body."""
+
+    def __new__(cls, task: str, queue: Returns[R_co]) -> Any:
+        return TaskId(task, queue)
+
+
+@dataclass(frozen=True)
+class _ReadsId:
+    def __get_pydantic_core_schema__(self, source: Any, handler: Any) -> dict[str, Any]:
         validator = {"type": "no-info", "function": lambda task: annotated(task, get_args(source))}
         return {"type": "function-after", "function": validator, "schema": handler(str)}
 

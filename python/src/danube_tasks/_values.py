@@ -16,9 +16,10 @@ from typing import Any, Literal, get_args, get_origin
 from uuid import UUID
 
 from ._errors import InvalidPayload
+from ._floats import with_non_finite
 from ._hints import choices_of, entry_types, field_types, is_record, is_typed_dict, item_types, required_keys, unwrap
 from ._json import check_keys, distinct, writer
-from ._task_id import TaskId, annotated
+from ._task_id import TaskId, TypedId, annotated
 
 # What Pydantic writes in place of a secret.
 _MASK = "**********"
@@ -37,9 +38,9 @@ def simplify(value: Any) -> Any:
     if isinstance(value, type):
         raise TypeError(f"the class {value.__name__} cannot be sent; pass an instance")
     if hasattr(value, "model_dump"):
-        return _dump(value.model_dump, **({} if _reads_names(value.__class__) else {"by_alias": True}))
+        return _dump(value, value.model_dump, **({} if _reads_names(value.__class__) else {"by_alias": True}))
     if hasattr(value, "__pydantic_serializer__"):
-        return _dump(partial(value.__pydantic_serializer__.to_python, value), by_alias=True)
+        return _dump(value, partial(value.__pydantic_serializer__.to_python, value), by_alias=True)
     if dataclasses.is_dataclass(value):
         return {field.name: getattr(value, field.name) for field in dataclasses.fields(value)}
     if isinstance(value, date | time):
@@ -59,15 +60,16 @@ def simplify(value: Any) -> Any:
     raise TypeError(f"a {type(value).__name__} cannot be sent; use JSON values, bytes, a dataclass or a Pydantic model")
 
 
-def _dump(dump: abc.Callable[..., Any], **options: bool) -> Any:
+def _dump(model: Any, dump: abc.Callable[..., Any], **options: bool) -> Any:
     """Calls a Pydantic serializer, and refuses a value that would not arrive intact."""
     try:
         dumped = dump(mode="json", round_trip=True, **options)
     except UnicodeDecodeError:
         raise TypeError('a model has bytes that are not UTF-8; set its ser_json_bytes and val_json_bytes to "base64"') from None
-    if _MASK in _leaves(dumped) and any(hasattr(leaf, "get_secret_value") for leaf in _leaves(dump())):
+    leaves = list(_leaves(dumped))
+    if _MASK in leaves and any(hasattr(leaf, "get_secret_value") for leaf in _leaves(dump())):
         raise TypeError("a model's secret would arrive as asterisks; exclude the field, or reveal it with a `field_serializer`")
-    return dumped
+    return with_non_finite(dumped, model, {"mode": "json", "round_trip": True, **options}) if None in leaves else dumped
 
 
 def _leaves(value: Any) -> abc.Iterator[Any]:
@@ -130,7 +132,7 @@ def _convert(value: Any, kind: Any, path: str) -> Any:
     if (underlying := unwrap(kind)) is not kind:
         return convert(value, underlying, path)
     origin = get_origin(kind) or kind
-    if origin is TaskId:
+    if origin is TaskId or origin is TypedId:
         return annotated(convert(value, str, path), get_args(kind))
     if choices := choices_of(kind):
         return _union(value, choices, path)

@@ -45,6 +45,7 @@ class Worker(Declaration[T_co, R_co]):
     _result_type: Callable[[], Any] = field(default=lambda: Any, repr=False, compare=False)
     # False if `concurrency` is only the default.
     _declares_concurrency: bool = field(default=True, repr=False, compare=False)
+    _queue: Queue[Any, Any] | None = field(default=None, repr=False, compare=False)
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "concurrency", whole(self.concurrency))
@@ -72,7 +73,7 @@ class Worker(Declaration[T_co, R_co]):
 
 
 class _WorkerOptions(TypedDict, total=False):
-    concurrency: int | None
+    concurrency: int
     subscription: str
     retries: int | None
     backoff: Duration | None
@@ -107,7 +108,7 @@ def worker(topic: "Queue[T, R]", **options: Unpack[_WorkerOptions]) -> "Callable
 def worker(
     topic: str | Queue[Any, Any],
     *,
-    concurrency: int | None = None,
+    concurrency: int = 1,
     subscription: str = "workers",
     retries: int | None = None,
     backoff: Duration | None = None,
@@ -130,7 +131,7 @@ def worker(
         if subscription not in (DEFAULT_SUBSCRIPTION, queue.subscription):
             raise ValueError(f"{queue!r} has another subscription than {subscription!r}; give it to the Queue")
         subscription = queue.subscription
-    slots = 1 if concurrency is None else whole(concurrency)
+    slots = whole(concurrency)
     _check_options(slots, whole(retries), backoff, timeout)
 
     def make(function: Function) -> Worker[Any, Any]:
@@ -146,9 +147,16 @@ def worker(
         data_type = cache(partial(_data_type, function, local_names, queue))
         result_type = queue._result_type if queue else cache(partial(_result_type, function, local_names))
         options = (slots, subscription, retries, backoff, timeout, store_result)
-        return Worker(function, name, *options, is_blocking, data_type, result_type, concurrency is not None)
+        return Worker(function, name, *options, is_blocking, data_type, result_type, not isinstance(concurrency, _Default), queue)
 
     return make
+
+
+class _Default(int):
+    """An argument that was left out. With `--processes`, only a declared concurrency limits a worker."""
+
+
+worker.__kwdefaults__ = {**(worker.__kwdefaults__ or {}), "concurrency": _Default(1)}
 
 
 def _check_options(concurrency: int, retries: int | None, backoff: Duration | None, timeout: Duration | None) -> None:

@@ -17,7 +17,7 @@ const REQUIRES: &str = " requires ";
 
 /// Accepted differences between the current API and that of a release, as (release, kind of API,
 /// recorded text, text to expect instead).
-const REPLACED: [(&str, &str, &str, &str); 8] = [
+const REPLACED: [(&str, &str, &str, &str); 6] = [
     // Release 5f07a24 reused these two names for messages with other field numbers. Message names
     // are not sent on the wire, so renaming the older messages is compatible.
     ("7d52b48", "protobuf", "danube.stream.v1.Credit", "danube.stream.v1.ConsumeCredit"),
@@ -29,9 +29,6 @@ const REPLACED: [(&str, &str, &str, &str); 8] = [
     ("5f07a24", "rust", "Service<HttpRequest<Body>>", "Service<Request<B>>"),
     // The type is unchanged; only its alias was removed.
     ("5f07a24", "rust", "Future = Served", "Future = BoxFuture<Self::Response, Self::Error>"),
-    // `None` is still 1, except with `--processes`, which these releases do not have.
-    ("5f07a24", "python", "worker default concurrency=1", "worker default concurrency=None"),
-    ("829d86ec", "python", "worker default concurrency=1", "worker default concurrency=None"),
 ];
 
 fn repository() -> PathBuf {
