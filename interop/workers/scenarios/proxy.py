@@ -3,7 +3,7 @@
 import asyncio
 
 from danube_tasks import TaskFailed
-from lab import PATIENCE_S, until
+from lab import until
 from nginx import Nginx
 
 GRPC = "default_type application/grpc; add_header grpc-status"
@@ -89,8 +89,9 @@ async def a_worker_answers_requests_while_it_sends_more_than_the_proxy_takes_at_
     await worker.prints(" started on ")
 
     async def ask():
-        for _ in range(20):
-            reply = await lab.client.request(lab.queue, {"do": "answer", "size": 200_000}, timeout=PATIENCE_S)
+        for _ in range(14):
+            # A request that was held for Python's placeholder would take 15 s.
+            reply = await lab.client.request(lab.queue, {"do": "answer", "size": 200_000}, timeout=14)
             lab.test.assertEqual(len(reply), 200_000)
 
     # A request skips this check for a moment after a reply, which would hide a gap.

@@ -138,7 +138,7 @@ class Consumer:
 
 
 class _Placeholder:
-    """A consumer without credit. A request finds it while its worker replaces a session that has reached a proxy's limit."""
+    """A worker without credit. A request finds it while the real one replaces a session that has reached a proxy's limit."""
 
     def __init__(self, cluster: Cluster, fields: dict[str, Any]) -> None:
         self._cluster, self._fields = cluster, fields
@@ -150,8 +150,9 @@ class _Placeholder:
             self._timer.cancel()
         self._timer = asyncio.get_running_loop().call_later(PLACEHOLDER_S, lambda: spawn(self.close()))
         if not self._consumer:
-            name = f"placeholder-{unique_name()}"
-            self._consumer = Consumer(self._cluster, self, 0, consumer_name=name, subscription=self._fields["subscription"])
+            # The broker may set a message aside for a plain consumer without credit, but not for a worker.
+            fields = {**self._fields, "consumer_name": f"placeholder-{unique_name()}", "concurrency": 1}
+            self._consumer = Consumer(self._cluster, self, 0, **fields)
         await self._consumer.join([topic for topic in topics if topic not in self._consumer._keepers])
 
     async def close(self) -> None:
