@@ -31,7 +31,7 @@ export async function run(
   );
 }
 
-/** Does the work of `run`, with a watchdog that may still be starting. */
+/** @internal Does the work of `run`, with a watchdog that may still be starting. */
 export async function runUntilSignal(
   client: Client,
   working: Working,
