@@ -4,7 +4,21 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, Literal, Protocol, TypedDict, assert_type
 
-from danube_tasks import Client, Context, Queue, Retry, SyncClient, SyncContext, TaskId, Worker, run, worker
+from danube_tasks import (
+    Child,
+    ChildFailed,
+    Client,
+    Context,
+    Queue,
+    Retry,
+    Signal,
+    SyncClient,
+    SyncContext,
+    TaskId,
+    Worker,
+    run,
+    worker,
+)
 from danube_tasks.testing import TestContext
 
 
@@ -141,3 +155,35 @@ async def as_in_earlier_releases(client: Client, handler: Callable[[Any], Any]) 
     by_name = {"send": send, "order": order}
     run(one, *inferred, *by_name.values())
     print([each.topic for each in inferred], await send(TestContext(Email("a"))))
+
+
+def receipt_of(email: Email) -> Receipt:
+    return Receipt(email.to)
+
+
+async def fetch(url: str, *, retries: int = 0) -> dict[str, Any]:
+    return {}
+
+
+async def steps(ctx: Context[str], blocking: SyncContext[str]) -> None:
+    assert_type(await ctx.step("plain", receipt_of, Email("a")), Receipt)
+    assert_type(await ctx.step("async", fetch, "url", retries=1), dict[str, Any])
+    assert_type(await ctx.step("lambda", lambda: fetch("url")), dict[str, Any])
+    assert_type(await ctx.wait("approval", value_type=bool), bool)
+    assert_type(await ctx.wait("email", timeout="1d", default=None, value_type=Email), Email | None)
+    assert_type(await ctx.wait_any(["a", "b"], timeout=1, default=None), Signal | None)
+    assert_type(await ctx.join(await ctx.spawn("one", send, Email("a"))), Receipt)
+    children = await ctx.spawn_many("many", emails, [Email("a")], priority="high")
+    assert_type(children, list[Child[Receipt]])
+    assert_type(await ctx.join(children, return_errors=True), list[Receipt | ChildFailed])
+    assert_type(await TestContext(Email("a")).run(send), Receipt)
+    await ctx.step("wrong", fetch, 1)  # type: ignore[arg-type]
+    await ctx.spawn("wrong", send, 1)  # type: ignore[arg-type]
+    await ctx.spawn_many("wrong", send, [1])  # type: ignore[list-item]
+    await ctx.submit_with_ack(send, 1)  # type: ignore[arg-type]
+
+    assert_type(blocking.step("async", fetch, "url"), dict[str, Any])
+    assert_type(blocking.wait("approval", value_type=bool), bool)
+    assert_type(blocking.join(blocking.spawn_many("many", send, [Email("a")])), list[Receipt])
+    blocking.step("wrong", receipt_of)  # type: ignore[call-arg]
+    blocking.spawn("wrong", send, 1)  # type: ignore[arg-type]

@@ -25,6 +25,8 @@ from ._queue import Queue
 from ._retry import Retry
 from ._run import run
 from ._sentry import report_to_sentry
+from ._step_errors import ChildFailed, OutputTooLarge, StepFailed, StepRefused, WaitTimeout
+from ._step_types import Child, OutputEvent, Signal, StepEntry
 from ._subscription import Message, SubscribeOptions, Subscription
 from ._sync import SyncClient, SyncMessage, SyncSubscription
 from ._task import Attempt, TaskError, TaskEvent, TaskInfo
@@ -33,6 +35,8 @@ from ._worker import Worker, worker
 
 __all__ = [
     "Attempt",
+    "Child",
+    "ChildFailed",
     "Client",
     "Context",
     "DanubeError",
@@ -42,6 +46,8 @@ __all__ = [
     "Middleware",
     "NoResponder",
     "Options",
+    "OutputEvent",
+    "OutputTooLarge",
     "PermanentError",
     "Queue",
     "Refused",
@@ -49,6 +55,10 @@ __all__ = [
     "ResponderLost",
     "ResultExpired",
     "Retry",
+    "Signal",
+    "StepEntry",
+    "StepFailed",
+    "StepRefused",
     "Submission",
     "SubscribeOptions",
     "Subscription",
@@ -61,6 +71,7 @@ __all__ = [
     "TaskFailed",
     "TaskId",
     "TaskInfo",
+    "WaitTimeout",
     "Worker",
     "around_handler",
     "around_submit",

@@ -8,7 +8,7 @@ from typing import Any
 
 from ._context import Context
 from ._current import CurrentTask
-from ._io import log
+from ._io import block, log
 from ._logs import add_task_to_records
 from ._middleware import Chain, handler_middleware
 from ._outcome import Failure
@@ -25,7 +25,7 @@ async def call_handler(worker: Worker, ctx: Context[Any]) -> Any:
     """Calls an `async def` handler within its log context, span, Sentry scope and middleware."""
     with CurrentTask(ctx), Chain() as chain:
         _enter(chain, worker, ctx)
-        chain.result = await worker(ctx)
+        chain.result = await run_to_end(worker, ctx)
     return chain.result
 
 
@@ -33,11 +33,37 @@ def call_blocking_handler(worker: Worker, ctx: Context[Any]) -> Any:
     """Does the same for a plain `def`, on the calling thread."""
     with CurrentTask(ctx), Chain() as chain:
         _enter(chain, worker, ctx)
-        chain.result = worker(ctx)
-        if inspect.iscoroutine(chain.result):
-            chain.result.close()
-            raise TypeError("the handler returned a coroutine; declare it with `async def`, and await that")
+        chain.result = run_blocking_to_end(worker, ctx)
     return chain.result
+
+
+async def run_to_end(worker: Worker, ctx: Context[Any]) -> Any:
+    """Calls an `async def` handler, and then ends its steps and output, if it has any."""
+    try:
+        result = await worker(ctx)
+    except BaseException as error:
+        if ctx._steps:
+            await ctx._steps.end(error)
+        raise
+    if ctx._steps:
+        await ctx._steps.end(None)
+    return result
+
+
+def run_blocking_to_end(worker: Worker, ctx: Context[Any]) -> Any:
+    """Does the same for a plain `def`."""
+    try:
+        result = worker(ctx)
+        if inspect.iscoroutine(result):
+            result.close()
+            raise TypeError("the handler returned a coroutine; declare it with `async def`, and await that")
+    except BaseException as error:
+        if ctx._steps:
+            block(ctx._steps.end(error))
+        raise
+    if ctx._steps:
+        block(ctx._steps.end(None))
+    return result
 
 
 def _enter(chain: Chain, worker: Worker, ctx: Context[Any]) -> None:

@@ -5,7 +5,6 @@ thread uses the other, which works while a handler runs.
 """
 
 import asyncio
-import copyreg
 import pickle
 import socket
 from collections.abc import Callable
@@ -13,7 +12,7 @@ from contextlib import suppress
 from typing import Any, NamedTuple
 
 from ._fork import private_files
-from ._outcome import Outcome, Parked
+from ._outcome import Outcome
 
 _PREFIX_LEN = 4
 _READ_LEN = 256 << 10
@@ -59,14 +58,6 @@ class Answer(NamedTuple):
     id: int
     value: Any = None
     error: Exception | None = None
-
-
-def _blank_parked() -> Parked:
-    return Parked.__new__(Parked)
-
-
-# By default an exception is rebuilt from its `args`, which hold only the reason.
-copyreg.pickle(Parked, lambda parked: (_blank_parked, (), vars(parked)))
 
 
 def frame(message: object) -> bytes:

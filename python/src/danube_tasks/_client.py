@@ -5,6 +5,7 @@ Invariant: every call ends within its time limit; only workers and calls without
 
 import os
 import re
+import secrets
 import time
 import weakref
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
@@ -12,13 +13,15 @@ from contextlib import asynccontextmanager, suppress
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Self, TypeVar, Unpack, overload
+from urllib.parse import quote
 
 from ._backend import TASKS, Backend
 from ._codec import content_type_of, decode, encode, encode_labelled
 from ._duration import Duration, millis, seconds
-from ._errors import Refused
+from ._errors import Refused, ResultExpired
 from ._group import running
 from ._io import Mailbox, Promise, io_thread, log, on_io
+from ._lease import NO_STEPS
 from ._message import (
     PARTITION,
     PREFIX,
@@ -37,6 +40,7 @@ from ._queue import Data, Target, name_of, resolve
 from ._results import Source
 from ._sending import sending
 from ._signatures import D, R, RequestOptions, ScheduleOptions
+from ._step_types import OutputEvent, StepEntry, entry_of, event_of
 from ._subscription import SubscribeOptions, Subscription
 from ._task import UNFINISHED, TaskInfo, info_of, result_of
 from ._task_id import TaskId, expected_of, expecting
@@ -47,6 +51,9 @@ if TYPE_CHECKING:
     from ._sync import SyncClient
 
 T = TypeVar("T")
+
+# How long one request waits for output.
+_OUTPUT_WAIT_MS = 10_000
 
 
 class Client:
@@ -117,7 +124,7 @@ class Client:
         Raises `TaskFailed`, `ResultExpired` or `TimeoutError`. With `timeout=0` it checks once, and with None it has no limit.
         A task that was retried has the result of its last retry.
         """
-        return await waiting_for_task(partial(self._result, task, timeout, result_type, subscription))
+        return await waiting_for_task(split_task_id(task)[0], partial(self._result, task, timeout, result_type, subscription))
 
     async def _result(self, task: str, timeout: Duration | None, result_type: Any, subscription: str) -> Any:
         partition, offset = split_task_id(task)
@@ -200,7 +207,7 @@ class Client:
         attributes[PREFIX + "reply-to"] = topic_name(reply_topic or f"{topic}-replies")
         attributes[PREFIX + "deadline-ms"] = str(millis(time.time()) + millis(timeout))
         exchange = self._backend().exchange(topic, options.get("schema"), data, encode_labelled(data, attributes), attributes)
-        reply = await waiting_for_task(lambda: self._within(f"a request on {topic}", on_io(exchange, seconds(timeout)), timeout))
+        reply = await waiting_for_task(topic, lambda: self._within(f"a request on {topic}", on_io(exchange, seconds(timeout)), timeout))
         return decode(reply.payload, content_type_of(reply.attributes), result_type)
 
     async def cancel(self, root: str, *topics: str, reason: str = "") -> int:
@@ -221,6 +228,46 @@ class Client:
     async def resume(self, task: str, answer: Any = None) -> None:
         """Has a parked task go on. The first answer counts; a second one is refused. A yes-or-no question takes a `bool`."""
         await self._call("ResumeTask", task=task_id(task), answer=encode(answer)[0])
+
+    async def signal(self, task: str, name: str, value: Any = None, *, id: str | None = None, subscription: str = "") -> None:
+        """Sends a value to a task's `ctx.wait(name)`, whether or not it waits yet. It ignores a repeat with the same `id`."""
+        payload, content_type = encode(value)
+        signal = {"name": name, "value": payload, "content_type": content_type, "id": id or secrets.token_hex(16)}
+        await _needing_steps(self._call("SignalTask", task=task_id(task), subscription=subscription, **signal))
+
+    async def steps(self, task: str, *, subscription: str = "") -> list[StepEntry]:
+        """Returns the step log of a task. Raises `ResultExpired` if it is no longer kept."""
+        entries: list[StepEntry] = []
+        while True:
+            page = await _needing_steps(self._call("ReadSteps", task=task_id(task), subscription=subscription, after=len(entries)))
+            if page.is_expired:
+                raise ResultExpired(f"the steps of task {task_id(task)} are no longer kept; raise the queue's `keep_finished`")
+            entries += map(entry_of, page.entries)
+            if len(entries) >= page.len or not page.entries:
+                return entries
+
+    async def output(self, task: str, *, after: str | None = None, subscription: str = "") -> AsyncIterator[OutputEvent]:
+        """Yields what a task emits, from its start or after the event with this id, up to the event `end`. It has no time limit."""
+        request = {"task": task_id(task), "subscription": subscription, "wait_ms": _OUTPUT_WAIT_MS}
+        while True:
+            page = await _needing_steps(on_io(self._backend().cluster.call(TASKS + "ReadOutput", after=after, **request)))
+            for event in page.events:
+                after = event.id
+                yield event_of(event)
+                if event.kind == "end":
+                    return
+            if page.has_ended:
+                return
+
+    async def output_url(self, task: str, *, ttl: Duration = "15 min", may_cancel: bool = False, base_url: str | None = None) -> str:
+        """Returns the URL at which a browser follows a task's output, with a token for this task only.
+
+        `base_url` is the broker's HTTP address as the browser reaches it: by default DANUBE_HTTP_ADDR, or else port 8080.
+        """
+        task = task_id(task)
+        issued = await _needing_steps(self._call("IssueTaskToken", task=task, ttl_ms=max(1, millis(ttl)), may_cancel=may_cancel))
+        base = self._backend().cluster.http_url(base_url or os.environ.get("DANUBE_HTTP_ADDR"))
+        return f"{base}/v1/tasks{quote(task, safe='/@')}:output" + (issued.token and f"?access_token={quote(issued.token)}")
 
     async def tasks(self, topic: str = "", *, root: str = "", key: str = "", state: str = "", limit: int = 100) -> list[TaskInfo]:
         """Unfinished tasks, all of a tree, or the latest with a fairness, routing or deduplication `key`.
@@ -341,6 +388,16 @@ class Client:
             why = "" if cluster.trouble is before else f"; {cluster.trouble}"
             limit_s = self._timeout_s if limit is None else seconds(limit)
             raise TimeoutError(f"{doing} has no answer after {limit_s:g} s, and may still take effect{why}") from None
+
+
+async def _needing_steps(call: Awaitable[T]) -> T:
+    """Explains the refusal of a broker that does not have the call."""
+    try:
+        return await call
+    except Refused as refusal:
+        if str(refusal) == "gRPC status 12":
+            raise Refused(NO_STEPS) from None
+        raise
 
 
 def _close_abandoned(backends: dict[Mailbox, Backend]) -> None:

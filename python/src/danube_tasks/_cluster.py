@@ -55,6 +55,12 @@ class Cluster:
         # Why the latest try has failed, for who gives up.
         self.trouble: Away | None = None
 
+    def http_url(self, address: str | None) -> str:
+        """Returns the base of the HTTP API: `address`, or the default port on the given broker's host."""
+        given = urlsplit(self._given)
+        address = address or f"{given.netloc.rpartition(':')[0] if given.port else given.netloc}:8080"
+        return (address if "://" in address or address.startswith("/") else f"{given.scheme}://{address}").rstrip("/")
+
     async def persistently(self, act: Callable[[], Awaitable[T]]) -> T:
         """Tries for as long as no broker serves it."""
         pause, retries = 0.05, Retries(self.outages)

@@ -3,23 +3,29 @@
 import base64
 import hashlib
 import struct
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from functools import cached_property, partial
-from typing import TYPE_CHECKING, Any, Generic, NoReturn, Unpack, overload
+from typing import TYPE_CHECKING, Any, Generic, Literal, NoReturn, ParamSpec, Unpack, overload
 
 from . import _codec
 from ._blocking import blocking, blocking_overloaded
+from ._children import child_message
 from ._current import CurrentTask
 from ._duration import Duration, millis
 from ._errors import LeaseLost, Refused
-from ._io import on_io
+from ._io import block, on_io
 from ._lease import Lease
-from ._message import PREFIX, Options, decode
+from ._message import PREFIX, Options, decode, topic_name
 from ._outcome import Parked, encodable
-from ._queue import Data, Target
+from ._queue import Data, Declaration, Target, name_of, resolve
 from ._schema import Schema
-from ._signatures import D, R, Request, RequestOptions, Submit
-from ._task_id import TaskId
+from ._signatures import D, Join, R, Request, RequestOptions, Spawn, SpawnMany, Submit, SubmitWithAck, V, Wait, WaitAny
+from ._step_errors import ChildFailed
+from ._step_function import call_step_function, return_type
+from ._step_store import BrokerStore, StepStore
+from ._step_types import Child, Returned, Signal
+from ._steps import NO_DEFAULT, Steps
+from ._task_id import UNTYPED, TaskId
 
 if TYPE_CHECKING:
     from typing_extensions import TypeVar
@@ -35,13 +41,14 @@ else:
     T = TypeVar("T")
 
 Sent = TypeVar("Sent")
+P = ParamSpec("P")
 
 CHECKPOINT_LEN_MAX = 64 << 10
 ANCESTORS_LEN_MAX = 1024
 # A handler may pass on all its attributes, but these describe only its own task.
 _OWN_ATTRIBUTES = (
     *(PREFIX + name for name in ("parent-msg-id", "ancestors", "deliver-at-ms", "expires-at-ms", "checkpoint-b64", "answer-b64")),
-    *(PREFIX + name for name in ("reply-to", "correlation-id", "replayed-from-dlq", "replayed-subscription")),
+    *(PREFIX + name for name in ("reply-to", "correlation-id", "replayed-from-dlq", "replayed-subscription", "steps")),
     *("x-reply-as-result", "x-original-idempotency-key", "x-replayed-from", "x-replay-count", "x-delivery-attempt"),
 )
 
@@ -54,6 +61,10 @@ class Context(Generic[T]):
     # Set only in the process that holds the lease.
     _ticket: "Ticket | None" = None
     _trace_context: Any = None
+    _steps: Steps | None = None
+    _subscription = ""
+    # The asyncio task or the thread in which the handler was called.
+    _main_branch = 0
 
     def __init__(self, client: "Client", lease: Lease) -> None:
         self.client, self._lease = client, lease
@@ -142,6 +153,8 @@ class Context(Generic[T]):
         called anew, and `answer` is what was said, or `default`.
 
         With `yes_or_no`, the broker refuses any other answer, `answer` is a `bool`, and `default` is False unless given."""
+        if self._steps:
+            self._steps.check_outside_step("park")
         if yes_or_no:
             default = False if default is None else default
             if not isinstance(default, bool):
@@ -183,6 +196,138 @@ class Context(Generic[T]):
         """The same, and waits for its result."""
         request = partial(self.client.request, topic, data, timeout=timeout, reply_topic=reply_topic, result_type=result_type)
         return await self._send_below(data, options, lambda below: request(**below))
+
+    async def step(self, name: str, fn: Callable[P, "Returned[R]"], /, *args: P.args, **kwargs: P.kwargs) -> R:
+        """Calls `fn` and records its value, unless an earlier run of the handler has recorded it.
+
+        The value is decoded by the return annotation of `fn`, the first time too. A `PermanentError` is recorded, and raised as
+        `StepFailed`. A plain `def` runs on a thread."""
+        value: R = await self._durable().step(name, return_type(fn), partial(call_step_function, fn, args, kwargs))
+        return value
+
+    @property
+    def step_key(self) -> str:
+        """A key for the side effects of the running step: the same whenever that step runs, and another for any other."""
+        name = self._steps.current if self._steps else None
+        if name is None:
+            raise RuntimeError("`step_key` exists only inside a step; elsewhere use `idempotency_key`")
+        return hashlib.sha256(f"{self.idempotency_key}:{name}".encode()).hexdigest()[:32]
+
+    async def sleep(self, name: str, duration: Duration) -> None:
+        """Waits without a worker, until `duration` after the first time that the task got here."""
+        await self._durable().sleep(name, millis(duration))
+
+    @overload
+    async def wait(self, name: str, *, timeout: Duration | None = None, value_type: type[V]) -> V: ...
+    @overload
+    async def wait(self, name: str, *, timeout: Duration | None = None, default: D, value_type: type[V]) -> V | D: ...
+    @overload
+    async def wait(self, name: str, *, timeout: Duration | None = None, default: Any = ..., value_type: Any = Any) -> Any: ...
+    async def wait(self, name: str, *, timeout: Duration | None = None, default: Any = NO_DEFAULT, value_type: Any = Any) -> Any:
+        """Returns the value of the next signal of this name, and waits for it without a worker.
+
+        After `timeout` it returns `default`, or raises `WaitTimeout` if there is none."""
+        signal = await self._wait([name], timeout, default, value_type)
+        return default if signal is None else signal.value
+
+    @overload
+    async def wait_any(self, names: Iterable[str], *, timeout: Duration | None = None, value_type: Any = Any) -> Signal: ...
+    @overload
+    async def wait_any(
+        self, names: Iterable[str], *, timeout: Duration | None = None, default: D, value_type: Any = Any
+    ) -> Signal | D: ...
+    async def wait_any(
+        self, names: Iterable[str], *, timeout: Duration | None = None, default: Any = NO_DEFAULT, value_type: Any = Any
+    ) -> Any:
+        """Waits like `wait` for the first signal with any of these names, and returns its name and its value."""
+        if isinstance(names, str):
+            raise TypeError("`wait_any` takes a list of names; for one name, use `wait`")
+        signal = await self._wait(list(dict.fromkeys(names)), timeout, default, value_type)
+        return default if signal is None else signal
+
+    @overload
+    async def spawn(self, name: str, topic: str, data: Any = None, **options: Unpack[Options]) -> Child[Any]: ...
+    @overload
+    async def spawn(self, name: str, topic: Target[D, R], data: Data[D], **options: Unpack[Options]) -> Child[R]: ...
+    @overload
+    async def spawn(self, name: str, topic: Target[None, R], **options: Unpack[Options]) -> Child[R]: ...
+    async def spawn(self, name: str, topic: Any, data: Any = None, **options: Unpack[Options]) -> Child[Any]:
+        """Starts a task below this one exactly once, however often the handler runs. `join` waits for it."""
+        children: list[Child[Any]] = await self.spawn_many(name, topic, [data], **options)
+        return children[0]
+
+    @overload
+    async def spawn_many(self, name: str, topic: str, items: Iterable[Any], **options: Unpack[Options]) -> list[Child[Any]]: ...
+    @overload
+    async def spawn_many(
+        self, name: str, topic: Target[D, R], items: Iterable[Data[D]], **options: Unpack[Options]
+    ) -> list[Child[R]]: ...
+    async def spawn_many(self, name: str, topic: Any, items: Iterable[Any], **options: Unpack[Options]) -> list[Child[Any]]:
+        """Starts a child for each item, like `spawn`."""
+        if isinstance(items, str | bytes | Mapping):
+            raise TypeError(f"`spawn_many` takes a list with the data of each child, not a {type(items).__name__}")
+        expected = topic._expected() if isinstance(topic, Declaration) else UNTYPED
+        build = partial(self._child_messages, topic, options)
+        return await self._durable().spawn(name, topic_name(name_of(topic)), list(items), expected, build)
+
+    @overload
+    async def join(self, children: Child[R], *, return_errors: Literal[False] = False) -> R: ...
+    @overload
+    async def join(self, children: Child[R], *, return_errors: bool) -> R | ChildFailed: ...
+    @overload
+    async def join(self, children: Iterable[Child[R]], *, return_errors: Literal[False] = False) -> list[R]: ...
+    @overload
+    async def join(self, children: Iterable[Child[R]], *, return_errors: bool) -> list[R | ChildFailed]: ...
+    @overload
+    async def join(
+        self, children: Child[Any] | Iterable[Child[Any]], *, return_errors: bool = False, result_type: Any
+    ) -> Any: ...
+    async def join(self, children: Any, *, return_errors: bool = False, result_type: Any = Any) -> Any:
+        """Returns the result of a child, or a list of results, and waits without a worker until all have ended.
+
+        It raises `ChildFailed` for the first that has failed. With `return_errors`, those errors take the place of results."""
+        if isinstance(children, Child):
+            return (await self._durable().join([children], return_errors, result_type))[0]
+        return await self._durable().join(list(children), return_errors, result_type)
+
+    @overload
+    async def submit_with_ack(self, topic: str, data: Any = None, **options: Unpack[Options]) -> None: ...
+    @overload
+    async def submit_with_ack(self, topic: Target[D, object], data: Data[D], **options: Unpack[Options]) -> None: ...
+    @overload
+    async def submit_with_ack(self, topic: Target[None, object], **options: Unpack[Options]) -> None: ...
+    async def submit_with_ack(self, topic: Any, data: Any = None, **options: Unpack[Options]) -> None:
+        """Submits a task below this one, atomically with this task's success. If the handler fails, nothing is submitted."""
+        await self._durable().submit_with_ack(topic_name(name_of(topic)), data, partial(self._child_messages, topic, options))
+
+    async def emit(self, chunk: Any, *, part: str | None = None) -> None:
+        """Adds a JSON value to the task's output, and returns once it is buffered.
+
+        `part` is the name of the running step, or else `main`. A run of the handler replaces each part that it emits to."""
+        await self._durable().emit(chunk, part)
+
+    def _durable(self) -> Steps:
+        if self.cancelled:
+            raise LeaseLost(f"task {self.id} was cancelled, exceeded its time limit, or lost its lease")
+        # Threads of one handler may get here at the same time.
+        steps: Steps = self._steps or vars(self).setdefault("_steps", Steps(self.id, self._step_store(), self._main_branch))
+        return steps
+
+    def _step_store(self) -> StepStore:
+        return BrokerStore(self.client, self._lease, self._subscription)
+
+    async def _wait(self, names: list[str], timeout: Duration | None, default: Any, kind: Any) -> Signal | None:
+        return await self._durable().wait(names, None if timeout is None else millis(timeout), kind, default is not NO_DEFAULT)
+
+    async def _child_messages(self, target: Any, options: Options, items: Sequence[Any]) -> list[Any]:
+        topic = topic_name(name_of(target))
+        setting = await self._durable().schema(topic, options.get("schema"))
+        messages = []
+        with CurrentTask(self):
+            for data in items:
+                resolve(target, data, options)
+                messages.append(await child_message(topic, data, self._below(data, options), setting))
+        return messages
 
     async def _send_below(self, data: Any, options: Options, send: Callable[[Options], Awaitable[Sent]]) -> Sent:
         """Leaves out the list of ancestors if the child is too large with it. A cancellation also finds a child by its parent."""
@@ -249,6 +394,18 @@ class SyncContext(Generic[T]):
     park = blocking(Context.park)
     submit: Submit = blocking_overloaded(Context.submit)
     request: Request = blocking_overloaded(Context.request)
+    sleep = blocking(Context.sleep)
+    wait: Wait = blocking_overloaded(Context.wait)
+    wait_any: WaitAny = blocking_overloaded(Context.wait_any)
+    spawn: Spawn = blocking_overloaded(Context.spawn)
+    spawn_many: SpawnMany = blocking_overloaded(Context.spawn_many)
+    join: Join = blocking_overloaded(Context.join)
+    submit_with_ack: SubmitWithAck = blocking_overloaded(Context.submit_with_ack)
+    emit = blocking(Context.emit)
+
+    def step(self, name: str, fn: Callable[P, "Returned[R]"], /, *args: P.args, **kwargs: P.kwargs) -> R:
+        """Like `Context.step`. `fn` runs on this thread, and an `async def` gets an event loop of its own."""
+        return block(self._inner.step(name, fn, *args, **kwargs))
 
 
 def _bounded(value: Any, merges_keys: bool = False) -> bytes:

@@ -127,6 +127,7 @@ def run_blocking(worker: Worker, job: Job) -> Outcome | None:
 def begin(worker: Worker, job: Job) -> bool:
     """Prepares the current context for a handler. Returns whether it is still to be called."""
     ctx = job.ctx
+    ctx._subscription, ctx._main_branch = worker.subscription, id(job.task) if job.task else threading.get_ident()
     content_type = content_type_of(ctx.attributes) or (ctx._schema.format.content_type if ctx._schema else "")
     # A handler that asks for bytes sends bytes. The broker would refuse a result with a longer content type.
     is_kept = worker.data_type() is not bytes and len(content_type.encode()) <= CONTENT_TYPE_LEN_MAX
@@ -139,6 +140,8 @@ def returned(job: Job, value: Any) -> Outcome:
     if os.getpid() != job.process:
         exit_fork(None)
     outcome = of_return(value, job.is_request, job.store_result, job.result_type)
+    if job.ctx._steps and isinstance(outcome, Success):
+        outcome.entries = job.ctx._steps.entries_for_ack()
     if isinstance(outcome, Failure):
         report_failure(job.ctx, outcome)
     elif isinstance(outcome, Success) and outcome.content_type in REFUSALS:

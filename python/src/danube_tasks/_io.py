@@ -224,6 +224,15 @@ def is_blocking() -> bool:
     return _local.is_blocking
 
 
+def unblocked(function: Callable[[], T]) -> T:
+    """Calls the application's code from within `block`. It may run an event loop of its own."""
+    was_blocking, _local.is_blocking = _local.is_blocking, False
+    try:
+        return function()
+    finally:
+        _local.is_blocking = was_blocking
+
+
 def block(coroutine: Coroutine[Any, Any, T]) -> T:
     """Runs a coroutine on this thread without an event loop. It may await only promises, which then block."""
     was_blocking, _local.is_blocking = _local.is_blocking, True

@@ -6,13 +6,30 @@ Law: a lease is lost only when the broker says so.
 
 import asyncio
 from collections.abc import Callable
-from typing import Any
+from typing import Any, NamedTuple
 
 from ._errors import LeaseLost, Refused
+from ._io import log
+from ._message import PARTITION
 from ._session import Queue
 
 # Pause before something is said again that the broker has not taken, in seconds.
 AGAIN_S = 0.1
+# How long all slots of a worker wait for tasks of its own queue before that is logged, in seconds.
+STUCK_S = 1.0
+NO_STEPS = "the broker is too old for steps and output; upgrade it"
+
+
+class Refusal(NamedTuple):
+    """Why steps or output were not stored."""
+
+    type: str
+    message: str
+
+
+class _Unsendable(Exception):
+    def __init__(self, refusal: Refusal) -> None:
+        self.refusal = refusal
 
 
 class Lease:
@@ -24,6 +41,7 @@ class Lease:
         self._is_marked_last: bool = delivered.is_last_attempt
         self.runs_alone: bool = delivered.runs_alone
         self.is_stored = bool(deliveries.lease_ms)
+        self.knows_steps = queue.knows_steps
         self.account = queue.account
         self.is_lost = False
         self.has_started = False
@@ -112,16 +130,52 @@ class Lease:
 
     async def say(self, add: Callable[[Any], object], size: int = 0) -> None:
         """Returns once the broker has what `add` puts into a settlement. What has a size may be refused."""
-        refusals = 0
+        try:
+            await self._ask(add, size)
+        except _Unsendable as unsendable:
+            raise Refused(unsendable.refusal.message) from None
+
+    async def append(self, settlement: bytes) -> Refusal:
+        """Sends a `Settle` with steps, output or a wait for the log. The refusal has no type if the broker has stored it."""
+
+        def add(settle: Any) -> None:
+            # An old broker would ignore the entries, and apply an ack that comes with them.
+            if not self._leases.queues[self.topic].knows_steps:
+                raise _Unsendable(Refusal("Unsupported", NO_STEPS))
+            settle.MergeFromString(settlement)
+
+        pause_s = AGAIN_S
+        while True:
+            try:
+                settled = await self._ask(add, len(settlement))
+            except _Unsendable as unsendable:
+                return unsendable.refusal
+            if settled is None or settled.stale:
+                raise LeaseLost(f"the attempt of task {self.topic}@{self.offset} has ended")
+            if not settled.refused:
+                return Refusal("", "")
+            if settled.refused[0].type != "Busy":
+                return Refusal(settled.refused[0].type, settled.refused[0].message)
+            await asyncio.sleep(pause_s)
+            pause_s = min(2 * pause_s, 1.0)
+
+    async def count_own_wait(self, change: int) -> None:
+        """Notes that the handler begins (1) or ends (-1) a wait for a task of its own queue."""
+        self._leases.count_own_wait(self, change)
+
+    async def _ask(self, add: Callable[[Any], object], size: int) -> Any:
+        """Returns the broker's answer, or None if the lease has ended."""
+        refusals, answered = 0, None
         while self._length_ms and not self.is_lost:
             if queue := self._queue():
                 if refusal := queue.session.limit.refusal(size):
-                    raise Refused(refusal)
+                    raise _Unsendable(Refusal("StepTooLarge", refusal))
                 settle, answer = queue.settle(size)
                 add(settle)
                 if settled := await asyncio.shield(answer):
                     if not settled.failure:
                         self._granted(settled)
+                        answered = settled
                         break
                     # One may be of a topic that has just stopped.
                     if size and (refusals := refusals + 1) == 3:
@@ -129,6 +183,7 @@ class Lease:
             await asyncio.sleep(AGAIN_S)
         if self.is_lost:
             raise LeaseLost(f"task {self.topic}@{self.offset} was cancelled or parked, or its lease ran out")
+        return answered
 
     def check_yes_or_no(self) -> None:
         """Raises `Refused` if the task's broker would take a yes-or-no question for a plain park, and so accept any answer."""
@@ -154,10 +209,31 @@ class Lease:
 class Leases:
     """All of one worker."""
 
-    def __init__(self, start: Callable[[Lease], None]) -> None:
+    def __init__(self, start: Callable[[Lease], None], slots: int = 0) -> None:
         self.queues: dict[str, Queue] = {}
         self.held: dict[tuple[str, int], Lease] = {}
-        self._start = start
+        self._start, self._slots = start, slots
+        self._own_waits: dict[Lease, int] = {}
+        self._stuck_timer: asyncio.TimerHandle | None = None
+        self._has_warned = False
+
+    def count_own_wait(self, lease: Lease, change: int) -> None:
+        self._own_waits[lease] = self._own_waits.get(lease, 0) + change
+        if self._own_waits[lease] <= 0:
+            del self._own_waits[lease]
+        if self._stuck_timer:
+            self._stuck_timer.cancel()
+        if len(self._own_waits) >= self._slots:
+            self._stuck_timer = asyncio.get_running_loop().call_later(STUCK_S, self._warn_if_stuck, lease.topic)
+
+    def _warn_if_stuck(self, topic: str) -> None:
+        # A child process that was killed has not ended its waits.
+        self._own_waits = {lease: waits for lease, waits in self._own_waits.items() if self.held.get((lease.topic, lease.offset)) is lease}
+        if len(self._own_waits) >= self._slots and not self._has_warned:
+            self._has_warned = True
+            advice = "use ctx.spawn and ctx.join, which free the slot"
+            text = "all %d slot(s) of this worker wait for tasks of its own queue %s, which may never start; %s"
+            log.warning(text, self._slots, PARTITION.sub("", topic), advice)
 
     def lose_all(self) -> None:
         for lease in list(self.held.values()):

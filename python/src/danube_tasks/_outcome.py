@@ -3,7 +3,7 @@
 import traceback
 from collections.abc import Iterator
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, NamedTuple
 
 from ._codec import REQUEST_FAILED, TOO_LARGE, UNENCODABLE, encode
 from ._errors import PermanentError
@@ -13,13 +13,26 @@ from ._retry import Retry
 RESULT_LEN_MAX = 1 << 20
 
 
+class StepWait(NamedTuple):
+    """Any signal after the position `seen` ends a park, and so do that many `outcomes` of children, unless it is 0."""
+
+    seen: int
+    outcomes: int
+
+
 class Parked(BaseException):
     """Ends the handler of a task that is to wait. No `except Exception` stops it."""
 
-    def __init__(self, reason: str, timeout_ms: int, default_answer: bytes, yes_or_no: bool = False) -> None:
+    def __init__(
+        self, reason: str, timeout_ms: int, default_answer: bytes, yes_or_no: bool = False, wait: StepWait | None = None
+    ) -> None:
         super().__init__(reason)
         self.reason, self.timeout_ms, self.default_answer = reason, timeout_ms, default_answer
-        self.yes_or_no = yes_or_no
+        self.yes_or_no, self._wait = yes_or_no, wait
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        # By default an exception is rebuilt from its `args`, which hold only the reason.
+        return Parked, (self.reason, self.timeout_ms, self.default_answer, self.yes_or_no, self._wait)
 
 
 @dataclass(slots=True)
@@ -27,6 +40,8 @@ class Success:
     payload: bytes
     content_type: str
     is_stored: bool
+    entries: bytes = b""
+    """The part of a `Settle` that is stored atomically with the ack."""
 
 
 @dataclass(frozen=True)

@@ -13,6 +13,7 @@ from ._io import Promise, log, spawn
 from ._message import PREFIX
 from ._producer import Entry, Producer, Purpose
 from ._registry import Registry, TopicSchema
+from ._schema import Schema
 from ._wire import Message
 
 # Topics for which producers stay open.
@@ -25,9 +26,18 @@ SCHEMA_REFRESH_S = 60.0
 
 def new_entry(purpose: Purpose, value: Any, payload: bytes, attributes: dict[str, str], key: str | None = None) -> Entry:
     """Builds a message for the calling thread to await. `value` is kept in case the topic has a schema."""
+    return Entry(new_message(payload, attributes, key), Promise(), purpose, value)
+
+
+def new_message(payload: bytes, attributes: dict[str, str], key: str | None = None) -> Any:
     key = key or attributes.get(PREFIX + "fairness-key")
-    message = Message(payload=payload, attributes=attributes, routing_key=key, publish_time=int(1000 * time.time()))
-    return Entry(message, Promise(), purpose, value)
+    return Message(payload=payload, attributes=attributes, routing_key=key, publish_time=int(1000 * time.time()))
+
+
+def set_encoded(message: Any, payload: bytes, schema: Schema) -> None:
+    """Gives a message the payload that `schema` has encoded."""
+    message.payload, message.schema_id, message.schema_version = payload, schema.id, schema.version
+    message.attributes[PAYLOAD_TYPE if PAYLOAD_TYPE in message.attributes else CONTENT_TYPE] = schema.format.content_type
 
 
 class Route:
@@ -153,8 +163,7 @@ class Route:
                 self._has_warned = True
                 log.warning("%s does not enforce its schema, so a message is sent without it: %r", self._topic, str(error))
             return
-        message.payload, message.schema_id, message.schema_version = payload, schema.id, schema.version
-        message.attributes[PAYLOAD_TYPE if PAYLOAD_TYPE in message.attributes else CONTENT_TYPE] = schema.format.content_type
+        set_encoded(message, payload, schema)
 
 
 class Publisher:

@@ -10,10 +10,9 @@ from typing import Any
 
 from ._channel import Call
 from ._lease import Lease
-from ._wire import ClientFrame, Message
+from ._wire import Message, Settle
 
 _PLAIN = frozenset([bool, int, float, str, bytes, dict, type(None)])
-_Settle = type(ClientFrame().settles.add())
 
 
 def snapshot(lease: Lease) -> dict[str, Any]:
@@ -48,6 +47,6 @@ class RemoteLease:
         return method
 
     async def say(self, add: Callable[[Any], object], size: int = 0) -> None:
-        settle = _Settle()
+        settle = Settle()
         add(settle)
         await self._forward("say", settle.SerializeToString(), size)

@@ -21,12 +21,14 @@ from ._executor import Executor, Job
 from ._io import log, spawn
 from ._lease import Lease, Leases
 from ._message import PREFIX
-from ._outcome import Failure, Outcome, Parked, Success, of_reply
+from ._outcome import Failure, Outcome, Parked, StepWait, Success, of_reply
 from ._pool import Pool
 from ._producer import Purpose
 from ._publisher import new_entry
 from ._scheduler import Ticket
 from ._slots import Member, Slots
+from ._step_errors import StepRefused
+from ._wire import Settle
 from ._worker import Worker
 
 if TYPE_CHECKING:
@@ -54,7 +56,7 @@ class Runner:
             self._concurrency = min(worker.concurrency, pool.size) if worker._declares_concurrency else pool.size
         self._member = Member(pool.slots if pool else Slots(self._concurrency), self._concurrency)
         self._executor = Executor(worker, self._start_timer, self.returned)
-        self._leases = Leases(self._delivered)
+        self._leases = Leases(self._delivered, self._concurrency)
         self._consumer: Consumer | None = None
         self._running: set[Job] = set()
         self._overdue: set[Job] = set()
@@ -222,16 +224,48 @@ class Runner:
             self._dispatcher.change().end(ticket)
 
     def _settle(self, job: Job, outcome: Outcome) -> None:
-        if isinstance(outcome, Parked):
+        if isinstance(outcome, Parked) and outcome._wait:
+            self._wait_for_log(job, outcome, outcome._wait)
+        elif isinstance(outcome, Parked):
             spawn(self._park(job, outcome))
         elif job.is_request and _has_reply_topic(job.ctx):
-            spawn(self._reply(job.ctx, outcome))
+            spawn(self._reply(job, outcome))
         elif job.is_request:
-            _ack(job.ctx._lease, of_reply(outcome, job.store_result))
+            self._ack(job, outcome, of_reply(outcome, job.store_result))
         elif isinstance(outcome, Failure):
             _nack(job.ctx._lease, outcome)
         else:
-            _ack(job.ctx._lease, outcome)
+            self._ack(job, outcome, outcome)
+
+    def _ack(self, job: Job, outcome: Success | Failure, stored: Success) -> None:
+        if isinstance(outcome, Success) and outcome.entries:
+            settle = Settle.FromString(outcome.entries)
+            _add_ack(settle, job.ctx._lease, stored)
+            spawn(self._end_with(job, settle, settle.records[0].step.name))
+        else:
+            _ack(job.ctx._lease, stored)
+
+    def _wait_for_log(self, job: Job, parked: Parked, wait: StepWait) -> None:
+        settle = Settle()
+        park = settle.parks.add(range=job.ctx._lease.range, reason=parked.reason, timeout_ms=parked.timeout_ms)
+        park.wait.seen, park.wait.outcomes = wait
+        spawn(self._end_with(job, settle, parked.reason))
+
+    async def _end_with(self, job: Job, settle: Any, step: str) -> None:
+        """Ends an attempt with a settlement that concerns the step log, or with a failure if that is refused."""
+        lease = job.ctx._lease
+        try:
+            refusal = await lease.append(settle.SerializeToString())
+        except LeaseLost:
+            return lease.end()
+        except DanubeError as error:
+            failure = Failure(type(error).__name__, str(error))
+        else:
+            if not refusal.type:
+                return lease.end()
+            failure = Failure(StepRefused.__name__, str(StepRefused(step, *refusal)), is_permanent=True)
+        report_failure(job.ctx, failure)
+        self._settle(job, failure)
 
     async def _park(self, job: Job, parked: Parked) -> None:
         lease = job.ctx._lease
@@ -251,7 +285,8 @@ class Runner:
             report_failure(job.ctx, failure)
             self._settle(job, failure)
 
-    async def _reply(self, ctx: Context[Any], outcome: Success | Failure) -> None:
+    async def _reply(self, job: Job, outcome: Success | Failure) -> None:
+        ctx = job.ctx
         attributes = {_CORRELATION_ID: ctx.attributes[_CORRELATION_ID]}
         if isinstance(outcome, Success):
             entry = new_entry(Purpose.REPLY, None, outcome.payload, {**attributes, CONTENT_TYPE: outcome.content_type})
@@ -265,9 +300,9 @@ class Runner:
                 log.warning("the reply of task %s is lost, and the task is not run again for that: %r", ctx.id, error)
             if isinstance(error, Refused) and isinstance(outcome, Success):
                 return await self._reply(
-                    ctx, Failure("Refused", f"cannot send a result of {len(outcome.payload)} bytes: {error}")
+                    job, Failure("Refused", f"cannot send a result of {len(outcome.payload)} bytes: {error}")
                 )
-        _ack(ctx._lease, of_reply(outcome, self._worker.store_result))
+        self._ack(job, outcome, of_reply(outcome, self._worker.store_result))
 
 
 async def fetch_schema(backend: Backend, ctx: Context[Any]) -> Failure | None:
@@ -283,12 +318,16 @@ def _has_reply_topic(ctx: Context[Any]) -> bool:
     return _REPLY_TO in ctx.attributes and _CORRELATION_ID in ctx.attributes
 
 
+def _add_ack(settle: Any, lease: Lease, success: Success) -> None:
+    settle.acks.add(**lease.range)
+    if success.is_stored:
+        result = settle.results[lease.offset]
+        result.payload, result.content_type = success.payload, success.content_type
+
+
 def _ack(lease: Lease, success: Success) -> None:
     def add(settle: Any) -> None:
-        settle.acks.add(**lease.range)
-        if success.is_stored:
-            result = settle.results[lease.offset]
-            result.payload, result.content_type = success.payload, success.content_type
+        _add_ack(settle, lease, success)
 
     def too_large(refusal: str) -> None:
         reason = f"its result cannot be stored: {refusal}"

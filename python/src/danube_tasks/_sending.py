@@ -37,7 +37,8 @@ async def _traced(submission: Submission, attributes: dict[str, str], send: Call
         return await _if_it_fits(attributes if "traceparent" in attributes else {**inherited(), **attributes}, attributes, send)
     with active.send(submission.topic, attributes) as (span, traced):
         result = await _if_it_fits(traced, attributes, send)
-        if submission.method != "request":
+        # A child has no id yet.
+        if submission.method != "request" and result is not None:
             span.set_attribute("messaging.message.id", str(result))
         return result
 

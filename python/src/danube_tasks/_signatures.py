@@ -1,14 +1,18 @@
 """The types of the calls that have overloads. `blocking` cannot derive those of their blocking forms."""
 
-from typing import Any, Protocol, TypeVar, Unpack, overload
+from collections.abc import Iterable
+from typing import Any, Literal, Protocol, TypeVar, Unpack, overload
 
 from ._duration import Duration
 from ._message import Options
 from ._queue import Data, Target
+from ._step_errors import ChildFailed
+from ._step_types import Child, Signal
 from ._task_id import TaskId
 
 D = TypeVar("D")
 R = TypeVar("R")
+V = TypeVar("V")
 
 
 class RequestOptions(Options, total=False):
@@ -54,3 +58,61 @@ class Schedule(Protocol):
     def __call__(self, topic: Target[D, object], name: str, data: Data[D], **options: Unpack[ScheduleOptions]) -> None: ...
     @overload
     def __call__(self, topic: Target[None, object], name: str, **options: Unpack[ScheduleOptions]) -> None: ...
+
+
+class Wait(Protocol):
+    @overload
+    def __call__(self, name: str, *, timeout: Duration | None = None, value_type: type[V]) -> V: ...
+    @overload
+    def __call__(self, name: str, *, timeout: Duration | None = None, default: D, value_type: type[V]) -> V | D: ...
+    @overload
+    def __call__(self, name: str, *, timeout: Duration | None = None, default: Any = ..., value_type: Any = Any) -> Any: ...
+
+
+class WaitAny(Protocol):
+    @overload
+    def __call__(self, names: Iterable[str], *, timeout: Duration | None = None, value_type: Any = Any) -> Signal: ...
+    @overload
+    def __call__(
+        self, names: Iterable[str], *, timeout: Duration | None = None, default: D, value_type: Any = Any
+    ) -> Signal | D: ...
+
+
+class Spawn(Protocol):
+    @overload
+    def __call__(self, name: str, topic: str, data: Any = None, **options: Unpack[Options]) -> Child[Any]: ...
+    @overload
+    def __call__(self, name: str, topic: Target[D, R], data: Data[D], **options: Unpack[Options]) -> Child[R]: ...
+    @overload
+    def __call__(self, name: str, topic: Target[None, R], **options: Unpack[Options]) -> Child[R]: ...
+
+
+class SpawnMany(Protocol):
+    @overload
+    def __call__(self, name: str, topic: str, items: Iterable[Any], **options: Unpack[Options]) -> list[Child[Any]]: ...
+    @overload
+    def __call__(
+        self, name: str, topic: Target[D, R], items: Iterable[Data[D]], **options: Unpack[Options]
+    ) -> list[Child[R]]: ...
+
+
+class Join(Protocol):
+    @overload
+    def __call__(self, children: Child[R], *, return_errors: Literal[False] = False) -> R: ...
+    @overload
+    def __call__(self, children: Child[R], *, return_errors: bool) -> R | ChildFailed: ...
+    @overload
+    def __call__(self, children: Iterable[Child[R]], *, return_errors: Literal[False] = False) -> list[R]: ...
+    @overload
+    def __call__(self, children: Iterable[Child[R]], *, return_errors: bool) -> list[R | ChildFailed]: ...
+    @overload
+    def __call__(self, children: Child[Any] | Iterable[Child[Any]], *, return_errors: bool = False, result_type: Any) -> Any: ...
+
+
+class SubmitWithAck(Protocol):
+    @overload
+    def __call__(self, topic: str, data: Any = None, **options: Unpack[Options]) -> None: ...
+    @overload
+    def __call__(self, topic: Target[D, object], data: Data[D], **options: Unpack[Options]) -> None: ...
+    @overload
+    def __call__(self, topic: Target[None, object], **options: Unpack[Options]) -> None: ...

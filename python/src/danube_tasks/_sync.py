@@ -2,7 +2,7 @@
 
 import asyncio
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager
 from typing import Any, Self, Unpack
 
@@ -11,6 +11,7 @@ from ._client import Client
 from ._duration import Duration
 from ._io import block
 from ._signatures import Request, Result, Schedule, Submit
+from ._step_types import OutputEvent
 from ._subscription import Message, SubscribeOptions, Subscription
 from ._worker import Worker
 
@@ -89,10 +90,23 @@ class SyncClient:
     publish = blocking(Client.publish)
     cancel = blocking(Client.cancel)
     resume = blocking(Client.resume)
+    signal = blocking(Client.signal)
+    steps = blocking(Client.steps)
+    output_url = blocking(Client.output_url)
     tasks = blocking(Client.tasks)
     get = blocking(Client.get)
     schedule: Schedule = blocking_overloaded(Client.schedule)
     unschedule = blocking(Client.unschedule)
+
+    def output(self, task: str, *, after: str | None = None, subscription: str = "") -> Iterator[OutputEvent]:
+        """Yields what a task emits, like `Client.output`."""
+        events = self._inner.output(task, after=after, subscription=subscription)
+
+        async def next_event() -> OutputEvent | None:
+            return await anext(events, None)
+
+        while event := block(next_event()):
+            yield event
 
     def subscribe(self, topic: str, subscription: str, **options: Unpack[SubscribeOptions]) -> SyncSubscription:
         return SyncSubscription(self._inner.subscribe(topic, subscription, **options))

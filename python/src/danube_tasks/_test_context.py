@@ -1,17 +1,33 @@
 """A context for calling a handler in a unit test, without a broker."""
 
+import asyncio
 import base64
-from collections.abc import Mapping
+import copy
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, Unpack
+from typing import Any, TypeVar, Unpack
 
+from ._branches import current_branch
+from ._call import run_blocking_to_end, run_to_end
 from ._codec import decode, encode, encode_labelled
 from ._context import Context
-from ._duration import Duration
+from ._current import CurrentTask
+from ._duration import Duration, millis
 from ._errors import NoResponder
+from ._io import block, is_blocking, unblocked
 from ._message import PREFIX, Options, attributes_of, topic_name
+from ._outcome import Failure, Outcome, Parked, Success, of_exception, of_return
 from ._queue import name_of, resolve
+from ._step_errors import StepRefused
+from ._step_store import StepStore
+from ._step_types import StepEntry, entry_of
 from ._task_id import expected_of, expecting
+from ._test_store import MemoryStore, Spawned
+from ._wire import Settle
+from ._wire import StepEntry as EntryMessage
+from ._worker import Worker
+
+R = TypeVar("R")
 
 _NOT_RESUMED: Any = object()
 
@@ -28,7 +44,8 @@ class Submitted:
 class TestContext(Context[Any]):
     """Encodes and decodes `data` as a real delivery would, and records the handler's calls in `statuses` and `submitted`.
 
-    `replies` maps a topic, worker or `Queue` to the result of `ctx.request`, or to an exception. `client` becomes `ctx.client`.
+    `replies` maps a topic, worker or `Queue` to the result of `ctx.request` or of a child, or to an exception. `workers` run the
+    other children. `signals` are there from the start. `client` becomes `ctx.client`.
     """
 
     # Keeps pytest from collecting this class.
@@ -48,6 +65,8 @@ class TestContext(Context[Any]):
         cancelled: bool = False,
         replies: Mapping[Any, Any] | None = None,
         client: Any = None,
+        signals: Mapping[str, Any] | None = None,
+        workers: Iterable[Worker] = (),
     ) -> None:
         labelled = dict(attributes or {})
         if checkpoint is not None:
@@ -62,10 +81,76 @@ class TestContext(Context[Any]):
         self.submitted: list[Submitted] = []
         self._is_cancelled = cancelled
         self._replies = {topic_name(name_of(topic)): reply for topic, reply in (replies or {}).items()}
+        self.deliveries = 0
+        """How often `run` has called the handler."""
+        self._workers = {worker.topic: worker for worker in workers}
+        self._store = MemoryStore()
+        self._with_ack: list[Submitted] = []
+        self._has_failed = False
+        for name, value in (signals or {}).items():
+            self.signal(name, value)
 
     @property
     def cancelled(self) -> bool:
         return self._is_cancelled
+
+    @property
+    def elapsed(self) -> float:
+        """The virtual time that the task has waited, in seconds."""
+        return (self._store.now - self._store.began) / 1000
+
+    @property
+    def steps(self) -> list[StepEntry]:
+        return [entry_of(entry) for entry in self._store.entries]
+
+    @property
+    def output(self) -> dict[str, list[Any]]:
+        """The chunks of each part, as a reader has them."""
+        if self._steps:
+            block(self._steps.log.drain(has_running_calls=False))
+        return self._store.output
+
+    def signal(self, name: str, value: Any = None, *, after: Duration = 0, id: str | None = None) -> None:
+        """Sends a signal to the task, now or after some virtual time."""
+        payload, content_type = encode(value)
+        entry = EntryMessage(kind="signal", name=name, value=payload, content_type=content_type, id=id)
+        self._store.arrive(entry, self._store.now + millis(after))
+
+    async def run(self, worker: Worker[Any, R], *, replay: bool = False) -> R:
+        """Calls a handler until it has ended, and skips the time of its waits. After an error, another call is the next attempt.
+
+        It raises `Parked` if nothing would end a wait. With `replay`, the handler also runs from the top after each entry.
+        """
+        if not isinstance(worker, Worker):
+            raise TypeError("`run` takes a worker; decorate the function with @worker")
+        self.attempt += self._has_failed
+        self._has_failed, self._store.restarts, self._store.attempt = False, replay, self.attempt
+        used: set[tuple[str, str]] = set()
+        while True:
+            delivery, entries = self._next_delivery(), len(self._store.entries)
+            try:
+                result: R = await self._deliver(worker, delivery)
+                if replay:
+                    delivery._check_replay(used)
+                return result
+            except Parked as parked:
+                if replay:
+                    used = delivery._check_replay(used)
+                is_restart = replay and parked._wait and len(self._store.entries) > entries
+                if not (is_restart or await self._resume(worker, parked)):
+                    raise
+            except Exception:
+                self._has_failed = True
+                raise
+
+    def run_sync(self, worker: Worker[Any, R], *, replay: bool = False) -> R:
+        """Does the same in a test without an event loop."""
+        running = self.run(worker, replay=replay)
+        return block(running) if getattr(worker, "is_blocking", False) else asyncio.run(running)
+
+    async def submit_with_ack(self, topic: Any, data: Any = None, **options: Unpack[Options]) -> None:
+        await super().submit_with_ack(topic, data, **options)
+        self._with_ack.append(self.submitted[-1])
 
     async def submit(self, topic: Any, data: Any = None, **options: Unpack[Options]) -> Any:
         name, expected = resolve(topic, data, options)
@@ -93,3 +178,102 @@ class TestContext(Context[Any]):
     async def _report(self, status: str | None, checkpoint: bytes | None) -> None:
         if status is not None:
             self.statuses.append(status)
+
+    def _step_store(self) -> StepStore:
+        return self._store
+
+    async def _child_messages(self, target: Any, options: Options, items: Sequence[Any]) -> list[Any]:
+        messages = await super()._child_messages(target, options, items)
+        self.submitted += [Submitted(name_of(target), data, options) for data in items]
+        return messages
+
+    def _next_delivery(self) -> "TestContext":
+        """Returns a copy, so that what an earlier run has left behind cannot act on this one."""
+        self.deliveries += 1
+        delivery = copy.copy(self)
+        delivery._with_ack = []
+        for name in ("data", "_steps"):
+            vars(delivery).pop(name, None)
+        return delivery
+
+    async def _deliver(self, worker: Worker, delivery: "TestContext") -> Any:
+        try:
+            result = await delivery._call(worker)
+            if delivery._steps and (refusal := await self._store.append(Settle.FromString(delivery._steps.entries_for_ack()))):
+                raise StepRefused("submit_with_ack", *refusal)
+            return result
+        except BaseException:
+            dropped = set(map(id, delivery._with_ack))
+            self.submitted[:] = [submitted for submitted in self.submitted if id(submitted) not in dropped]
+            raise
+        finally:
+            self.checkpoint, self.checkpoint_bytes = delivery.checkpoint, delivery.checkpoint_bytes
+
+    async def _call(self, worker: Worker) -> Any:
+        def call_blocking() -> Any:
+            self._main_branch = current_branch()
+            return run_blocking_to_end(worker, self)
+
+        async def call() -> Any:
+            self._main_branch = current_branch()
+            return await run_to_end(worker, self)
+
+        with CurrentTask(self):
+            if is_blocking():
+                return unblocked(call_blocking if worker.is_blocking else lambda: asyncio.run(call()))
+            return await (asyncio.to_thread(call_blocking) if worker.is_blocking else call())
+
+    def _check_replay(self, earlier: set[tuple[str, str]]) -> set[tuple[str, str]]:
+        """Returns the calls of this delivery. Only a checkpoint lets it skip those of the one before."""
+        used = self._steps.log.replay.used if self._steps else set()
+        if (missed := earlier - used) and self.checkpoint_bytes is None:
+            tag, name = min(missed)
+            advice = "names and branches may depend only on the task's data and on recorded values"
+            raise AssertionError(f'the handler is not replay-safe: a replay did not reach the {tag} "{name}"; {advice}')
+        return used
+
+    async def _resume(self, worker: Worker, parked: Parked) -> bool:
+        """Lets happen what a park waits for. Returns whether that ends it."""
+        if parked._wait is None:
+            return False
+        # Only for a join, because a task that spawns its successor would never end.
+        while parked._wait.outcomes and self._store.unstarted:
+            await self._run_child(self._store.unstarted.pop(0), {worker.topic: worker, **self._workers})
+        return self._store.resume(parked, parked._wait)
+
+    async def _run_child(self, spawned: Spawned, workers: dict[str, Worker]) -> None:
+        topic, outcome = spawned.entry.topic, None
+        child = TestContext(id=spawned.id, replies=self._replies, client=self.client, workers=workers.values())
+        child.payload, child.attributes = spawned.message.payload, dict(spawned.message.attributes)
+        child._store.now = spawned.entry.at
+        if topic in self._replies:
+            reply = self._replies[topic]
+            outcome = of_exception(reply) if isinstance(reply, BaseException) else of_return(reply, False, True)
+        elif topic in workers:
+            outcome = await child._run_attempts(workers[topic], self._store.restarts)
+        else:
+            raise LookupError(f"the test context has nothing for a child on {topic}; add it to `workers` or `replies`")
+        entry = EntryMessage(kind="outcome", index=spawned.entry.index, name=spawned.entry.name, child=spawned.number)
+        entry.task = spawned.id
+        if isinstance(outcome, Success):
+            entry.state, entry.value, entry.content_type = "done", outcome.payload, outcome.content_type
+        elif isinstance(outcome, Failure):
+            entry.state, entry.is_failure = "dead_lettered", True
+            entry.error.type, entry.error.message, entry.error.traceback = outcome.type, outcome.message, outcome.traceback
+        if entry.state:
+            self._store.arrive(entry, child._store.now)
+
+    async def _run_attempts(self, worker: Worker, replay: bool) -> Outcome:
+        """Runs a child with the retries that its worker declares. A failed assertion fails the test instead."""
+        attempts = 1 + (worker.retries or 0)
+        while True:
+            attempts -= 1
+            self.is_last_attempt = not attempts
+            try:
+                return of_return(await self.run(worker, replay=replay), False, worker.store_result)
+            except AssertionError:
+                raise
+            except (Exception, Parked) as error:
+                outcome = of_exception(error)
+                if not attempts or isinstance(outcome, Parked) or outcome.is_permanent:
+                    return outcome

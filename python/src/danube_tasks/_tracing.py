@@ -5,16 +5,17 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
-from ._context import Context
 from ._current import current_task
 from ._io import log
 from ._message import PARTITION
 from ._outcome import Failure, of_exception
 from ._process import VERSION
-from ._worker import Worker
 
 if TYPE_CHECKING:
     from opentelemetry.trace import Span
+
+    from ._context import Context
+    from ._worker import Worker
 
 _W3C_FIELDS = ("traceparent", "tracestate")
 
@@ -58,7 +59,7 @@ class Tracing:
         finally:
             span.end()
 
-    def process(self, worker: Worker, ctx: Context[Any]) -> Iterator[None]:
+    def process(self, worker: "Worker", ctx: "Context[Any]") -> Iterator[None]:
         """Makes the span of an attempt the current one, as a middleware. Its parent is the span of the send."""
         trace = self._trace
         parent = self._extract(ctx.attributes)
@@ -142,7 +143,7 @@ def _described(operation: str, topic: str) -> dict[str, Any]:
     }
 
 
-def _of_attempt(worker: Worker, ctx: Context[Any]) -> dict[str, Any]:
+def _of_attempt(worker: "Worker", ctx: "Context[Any]") -> dict[str, Any]:
     partition = ctx.id.rpartition("@")[0]
     topic = PARTITION.sub("", partition)
     described = _described("process", topic)

@@ -25,6 +25,10 @@ def messages_of(call: str) -> tuple[Any, Any]:
 SESSION = "/danube.stream.v1.Stream/Session"
 ClientFrame, BrokerFrame = messages_of(SESSION)
 Message = message_factory.GetMessageClass(_pool.FindMessageTypeByName("danube.stream.v1.Message"))
+Settle, Step, StepEntry, ReadStepsResponse = (
+    message_factory.GetMessageClass(_pool.FindMessageTypeByName(f"danube.{name}"))
+    for name in ("stream.v1.Settle", "stream.v1.Step", "task.v1.StepEntry", "task.v1.ReadStepsResponse")
+)
 
 _refusals = _pool.FindEnumTypeByName("danube.stream.v1.Refusal").values_by_name
 INVALID = _refusals["INVALID"].number

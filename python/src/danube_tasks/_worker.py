@@ -23,6 +23,7 @@ from ._duration import Duration, millis
 from ._hints import resolve
 from ._message import topic_name, whole
 from ._queue import DEFAULT_SUBSCRIPTION, Declaration, Queue, T_co
+from ._step_types import Returned
 from ._task_id import Expected, R_co
 
 Function = Callable[[Any], Any]
@@ -92,13 +93,11 @@ if TYPE_CHECKING:
     class _AnyContext(Context[T], SyncContext[T], Any):  # type: ignore[misc]
         """Fits any annotation of a handler's argument, and gives `T` if that is one of the two contexts."""
 
-    # Only in a recursive union does mypy prefer the awaited type to the whole coroutine.
-    _Returned: TypeAlias = "Awaitable[_Returned[Result]] | Result"
-    _Handler: TypeAlias = Callable[[Context[Data]], _Returned[Result]] | Callable[[SyncContext[Data]], _Returned[Result]]
+    _Handler: TypeAlias = Callable[[Context[Data]], Returned[Result]] | Callable[[SyncContext[Data]], Returned[Result]]
 
     # With overloads for `def` and `async def`, an `Any` anywhere in a handler's signature would erase both types.
     class _Decorator(Protocol):
-        def __call__(self, function: Callable[[_AnyContext[T]], _Returned[R]], /) -> Worker[T, R]: ...
+        def __call__(self, function: Callable[[_AnyContext[T]], Returned[R]], /) -> Worker[T, R]: ...
 
 
 @overload

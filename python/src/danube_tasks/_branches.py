@@ -1,0 +1,160 @@
+"""Tracks the calls that the concurrent branches of a handler are in, and decides when they merge into one park.
+
+Invariant: after the park is decided, no call succeeds, so a handler that catches `Parked` cannot record anything.
+"""
+
+import asyncio
+import copy
+import threading
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass
+
+from ._errors import LeaseLost
+from ._io import Promise, log
+from ._outcome import Parked
+from ._replay import Need
+from ._step_errors import StepRefused
+from ._step_log import StepLog
+
+# A branch that is between two calls cannot be seen, so it gets this long to reach the next one, in seconds.
+QUIET_S = 0.1
+# That time passes in steps, so that a stall of the process uses up only one.
+_QUIET_STEPS = 10
+# The interval at which a waiting branch reads the log while a step of another branch runs, in seconds.
+_POLL_S = 1.0
+
+
+def current_branch() -> int:
+    """Identifies the running asyncio task, or else the thread."""
+    try:
+        return id(asyncio.current_task())
+    except RuntimeError:
+        return threading.get_ident()
+
+
+@dataclass(slots=True, eq=False)
+class _Waiter:
+    need: Callable[[], Need | None]
+    woken: Promise
+
+
+class Branches:
+    """`main` is the branch in which the handler was called. The lock of the log guards the state."""
+
+    def __init__(self, task: str, step_log: StepLog, main: int) -> None:
+        self._task, self._log, self._lock, self._main = task, step_log, step_log.lock, main
+        self._has_others = self._has_ended = False
+        self._park: Parked | None = None
+        # The branches that are expected to make calls after the park, for example in a `finally`.
+        self._unwinding = {main}
+        self._open: set[tuple[str, str]] = set()
+        # The number of open calls that do not wait, and a counter of its changes.
+        self.running = 0
+        self._changes = 0
+        # An ordered set. Its first waiter reads the log and decides for all.
+        self._waiters: dict[_Waiter, None] = {}
+
+    def enter(self, tag: str, name: str, is_exclusive: bool) -> None:
+        branch = current_branch()
+        with self._lock:
+            if self._park and branch not in self._unwinding:
+                self._unwinding.add(branch)
+                log.warning('task %s parked before a branch reached "%s"; move its slow work into a step', self._task, name)
+            self._check()
+            if is_exclusive:
+                if (tag, name) in self._open:
+                    raise StepRefused(name, "Invalid", "two calls with this name run at the same time; give each its own name")
+                self._open.add((tag, name))
+            self._has_others = self._has_others or branch != self._main
+            self._count(+1)
+
+    def leave(self, tag: str, name: str) -> None:
+        with self._lock:
+            self._open.discard((tag, name))
+            self._count(-1)
+
+    def raise_if_parked(self) -> None:
+        if self._park:
+            raise copy.copy(self._park)
+
+    async def until(self, need: Callable[[], Need | None]) -> None:
+        """Returns once `need`, which is called under the lock, returns None. Raises `Parked` when all branches wait."""
+        with self._lock:
+            if need() is None:
+                return
+            waiter = _Waiter(need, Promise())
+            self._count(-1)
+            self._waiters[waiter] = None
+        try:
+            while await self._take_turn(waiter):
+                pass
+        finally:
+            with self._lock:
+                del self._waiters[waiter]
+                self._count(+1)
+                self._wake_first()
+                if self._park:
+                    self._unwinding.add(current_branch())
+
+    async def end(self, waits_for_steps: bool) -> None:
+        """Lets no further call begin."""
+        with self._lock:
+            self._has_ended = True
+            self._wake_first()
+        while waits_for_steps and self.running:
+            await _pause(QUIET_S / _QUIET_STEPS)
+
+    async def _take_turn(self, waiter: _Waiter) -> bool:
+        """Returns whether the waiter still needs something."""
+        with self._lock:
+            self._check()
+            if waiter.need() is None:
+                return False
+            waiter.woken = Promise()
+            is_first, is_idle, changes = next(iter(self._waiters)) is waiter, not self.running, self._changes
+        if not is_first:
+            await waiter.woken.wait()
+            return True
+        if not is_idle:
+            with suppress(TimeoutError):
+                await waiter.woken.wait(_POLL_S)
+                return True
+        elif self._has_others:
+            for _ in range(_QUIET_STEPS):
+                await _pause(QUIET_S / _QUIET_STEPS)
+        await self._log.read()
+        with self._lock:
+            self._decide(may_park=is_idle and changes == self._changes and not self._has_ended)
+        return True
+
+    def _decide(self, may_park: bool) -> None:
+        needs = []
+        for waiter in self._waiters:
+            if need := waiter.need():
+                needs.append(need)
+            else:
+                waiter.woken.set_result(None)
+        if may_park and len(needs) == len(self._waiters):
+            self._park = self._log.replay.park(needs)
+
+    def _check(self) -> None:
+        self.raise_if_parked()
+        if self._has_ended:
+            raise LeaseLost(f"the handler of task {self._task} has ended")
+
+    def _count(self, change: int) -> None:
+        self.running += change
+        self._changes += 1
+        if not self.running:
+            self._wake_first()
+
+    def _wake_first(self) -> None:
+        if first := next(iter(self._waiters), None):
+            first.woken.set_result(None)
+
+
+async def _pause(duration_s: float) -> None:
+    """Sleeps on an event loop, and also within `block`."""
+    with suppress(TimeoutError):
+        await Promise().wait(duration_s)

@@ -1,0 +1,212 @@
+"""Reads the step log of one delivery, and appends its entries and its output.
+
+Invariant: one request is in flight at a time, so each index is known when it is sent. What queues up meanwhile goes in the next.
+"""
+
+import asyncio
+import math
+import os
+import threading
+from collections import deque
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Any, NamedTuple
+
+from ._errors import DanubeError, LeaseLost
+from ._io import Promise, io_thread, log, on_io, spawn
+from ._lease import Refusal
+from ._output import BUFFER_LEN_MAX, INTERVAL_S, OutputBuffer, OutputRecord
+from ._replay import Replay
+from ._step_errors import OutputTooLarge, StepRefused
+from ._step_store import StepStore
+from ._wire import Settle, StepEntry
+
+ENTRY_LEN_MAX = 1 << 20
+# The number of entries after which a request takes no more.
+_BATCH_LEN = 256
+
+
+class _Pending(NamedTuple):
+    step: Any
+    """A `Step` message, or None for a flush."""
+    size: int
+    stored: Promise
+
+
+class _RefusedOutput(NamedTuple):
+    part: str
+    refusal: Refusal
+
+
+class StepLog:
+    """The public methods may be called from any thread. `lock` guards `replay` and the output."""
+
+    def __init__(self, task: str, store: StepStore) -> None:
+        self.replay, self.lock = Replay(), threading.Lock()
+        self.is_loaded = not store.has_entries
+        self._task, self._store, self._io = task, store, io_thread()
+        self._process = os.getpid()
+        self._reading = asyncio.Lock()
+        self._pending: deque[_Pending] = deque()
+        self._is_sending = False
+        # Once set, nothing more is sent. After an error with an unknown effect, the next index would be a guess.
+        self._error: Exception | None = None
+        self._output = OutputBuffer()
+        self._output_index = 0
+        self._has_emitted = False
+        self._output_due = -math.inf
+        self._output_timer: asyncio.TimerHandle | None = None
+        self._refused_output: _RefusedOutput | None = None
+
+    async def load(self) -> None:
+        await on_io(self._read(is_first=True))
+
+    async def read(self) -> None:
+        """Reads the entries that are new, and the broker's time."""
+        await on_io(self._read(is_first=False))
+
+    async def record(self, step: Any) -> None:
+        """Returns once the entry and all earlier output are durable. Raises `StepRefused`."""
+        check_size(step)
+        await self._queue(step, step.ByteSize())
+
+    async def emit(self, part: str, chunk: str) -> None:
+        if self._error:
+            raise self._error
+        if refused := self._refused_output:
+            if refused.refusal.type == "OutputTooLarge":
+                raise OutputTooLarge(f'the output of "{refused.part}" was refused: {refused.refusal.message}')
+            raise StepRefused(refused.part, *refused.refusal)
+        with self.lock:
+            was_empty = not self._output.size
+            self._output.add(part, chunk)
+            is_full = self._output.size >= BUFFER_LEN_MAX
+        self._has_emitted = True
+        if is_full:
+            await self.flush()
+        elif was_empty:
+            self._io.post(self._wake)
+
+    async def flush(self) -> None:
+        await self._queue(None, 0)
+
+    async def drain(self, has_running_calls: bool) -> None:
+        """Waits until everything that the handler has handed in is stored, or cannot be."""
+        # A process that the handler has forked leaves the handler too, but has no I/O thread to wait for.
+        if (self._has_emitted or has_running_calls or self._is_sending or self._pending) and os.getpid() == self._process:
+            with suppress(Exception):
+                await self.flush()
+
+    def close(self) -> None:
+        self._error = self._error or LeaseLost(f"the handler of task {self._task} has ended")
+
+    async def _queue(self, step: Any, size: int) -> None:
+        if os.getpid() != self._process:
+            raise DanubeError("a process that a handler has forked cannot report on its task; do that in the handler")
+        stored = Promise()
+        self._pending.append(_Pending(step, size, stored))
+        self._io.post(self._wake)
+        await stored.wait()
+
+    async def _read(self, is_first: bool) -> None:
+        async with self._reading:
+            while not (is_first and self.is_loaded):
+                page = await self._store.read(self.replay.seen)
+                with self.lock:
+                    for entry in page.entries:
+                        self.replay.add(entry)
+                    if self.replay.seen >= page.len:
+                        self.replay.now, self.is_loaded = page.now, True
+                        return
+                # Going on with a part of the log would run recorded steps again.
+                if not page.entries:
+                    raise LeaseLost(f"the step log of task {self._task} is no longer kept")
+
+    def _wake(self) -> None:
+        if self._is_sending:
+            return
+        if self._pending or (self._output.size and self._io.loop.time() >= self._output_due):
+            self._is_sending = True
+            spawn(self._send_next())
+        elif self._output.size and not self._output_timer:
+            self._output_timer = self._io.loop.call_at(self._output_due, self._output_is_due)
+
+    def _output_is_due(self) -> None:
+        self._output_timer = None
+        self._wake()
+
+    async def _send_next(self) -> None:
+        with self.lock:
+            records = self._output.take()
+        if records:
+            self._output_due = self._io.loop.time() + INTERVAL_S
+        batch = self._next_batch()
+        try:
+            await self._send(records, [pending for pending in batch if pending.step is not None])
+        except Exception as error:
+            self._error = error
+        # Before the handler continues, so that its end has nothing to wait for.
+        self._is_sending = False
+        for pending in batch:
+            if self._error:
+                pending.stored.set_exception(self._error)
+            else:
+                pending.stored.set_result(None)
+        self._wake()
+
+    def _next_batch(self) -> list[_Pending]:
+        batch: list[_Pending] = []
+        size = 0
+        while self._pending and len(batch) < _BATCH_LEN and (size := size + self._pending[0].size) <= ENTRY_LEN_MAX:
+            batch.append(self._pending.popleft())
+        return batch
+
+    async def _send(self, records: Sequence[OutputRecord], entries: Sequence[_Pending]) -> None:
+        if self._error:
+            raise self._error
+        if self._refused_output:
+            records = ()
+        if not records and not entries:
+            return
+        settle = Settle()
+        for index, record in enumerate(records, self._output_index):
+            settle.emits.add(range=self._store.range, output={"index": index, **record._asdict()})
+        for index, pending in enumerate(entries, self.replay.next_index):
+            pending.step.index = index
+            settle.records.add(range=self._store.range, step=pending.step)
+        refusal = await self._store.append(settle)
+        if refusal is None:
+            self._stored(len(records), entries)
+        elif len(records) + len(entries) > 1:
+            # A refusal does not say which item has caused it, and the others must not suffer.
+            for record in records:
+                await self._send([record], ())
+            for pending in entries:
+                await self._send((), [pending])
+        elif entries:
+            entries[0].stored.set_exception(StepRefused(entries[0].step.name, *refusal))
+        else:
+            self._refused_output = _RefusedOutput(records[0].part, refusal)
+            log.warning("the further output of task %s is dropped: %s: %s", self._task, *refusal)
+
+    def _stored(self, records: int, entries: Sequence[_Pending]) -> None:
+        self._output_index += records
+        with self.lock:
+            for pending in entries:
+                self.replay.add(entry_for(pending.step))
+
+
+def check_size(step: Any) -> None:
+    if (size := step.ByteSize()) > ENTRY_LEN_MAX:
+        advice = "store the data elsewhere, and pass a reference"
+        raise StepRefused(step.name, "StepTooLarge", f"it has {size} bytes, and at most {ENTRY_LEN_MAX} are stored; {advice}")
+
+
+def entry_for(step: Any) -> Any:
+    """Returns the entry that a `Step` becomes, without its position and its time."""
+    entry = StepEntry(kind="step", index=step.index, name=step.name, tag=step.tag, is_failure=step.is_failure, ran_ms=step.ran_ms)
+    if step.HasField("spawn"):
+        entry.kind, entry.topic, entry.count = "spawn", step.spawn.topic, len(step.spawn.messages)
+    else:
+        entry.value, entry.content_type = step.value, step.content_type
+    return entry

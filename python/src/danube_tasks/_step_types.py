@@ -1,0 +1,110 @@
+"""What an application sees of step logs and output."""
+
+from collections.abc import Awaitable
+from contextlib import suppress
+from dataclasses import dataclass, field
+from datetime import UTC, datetime
+from functools import cached_property
+from typing import Any, Generic, NamedTuple, TypeAlias, TypeVar
+
+from ._codec import decode
+from ._errors import InvalidPayload
+from ._json import loads
+from ._task import TaskError
+from ._task_id import UNTYPED, Expected, R_co
+from ._values import convert
+
+R = TypeVar("R")
+
+# Only in a recursive union does mypy prefer the awaited type to the whole coroutine.
+Returned: TypeAlias = "Awaitable[Returned[R]] | R"
+
+
+class Signal(NamedTuple):
+    """What ends a `wait_any`."""
+
+    name: str
+    value: Any
+
+
+@dataclass(frozen=True)
+class Child(Generic[R_co]):
+    """A spawned task, for `ctx.join`."""
+
+    name: str
+    """The name of the entry that has spawned it."""
+    number: int
+    """Its place in that entry, from 0."""
+    _expected: Expected = field(default=UNTYPED, repr=False, compare=False)
+
+
+@dataclass(frozen=True)
+class StepEntry:
+    """An entry of a task's step log. Fields that its kind does not have are empty."""
+
+    position: int
+    kind: str
+    """`step`, `spawn`, `signal`, `spawned` or `outcome`."""
+    tag: str
+    """The call that has recorded it: `step`, `sleep`, `timer`, `wait`, `spawn`, `join` or `submit`."""
+    name: str
+    at: datetime
+    payload: bytes
+    content_type: str
+    is_failure: bool
+    ran: float
+    """How long the step has run, in seconds."""
+    attempt: int
+    id: str
+    principal: str
+    topic: str
+    count: int
+    children: tuple[str, ...]
+    child: int
+    task: str
+    state: str
+    error: TaskError | None
+
+    @cached_property
+    def value(self) -> Any:
+        """The decoded payload, or its bytes if they do not fit their content type."""
+        with suppress(InvalidPayload):
+            return decode_value(self.payload, self.content_type, Any)
+        return self.payload
+
+
+@dataclass(frozen=True)
+class OutputEvent:
+    """An event of a task's output."""
+
+    id: str
+    """Pass it as `after` to continue behind this event."""
+    kind: str
+    """`begin`: discard what you have of `part`. `chunks`: more of it. `gap`: earlier output is lost. `end`: the last event."""
+    part: str
+    data: list[Any]
+    """The chunks."""
+    state: str
+    error_type: str
+
+
+def decode_value(payload: bytes, content_type: str, kind: Any) -> Any:
+    """Decodes the value of an entry. A signal without a value and a child without a result give None."""
+    return decode(payload, content_type, kind) if payload or content_type else convert(None, kind)
+
+
+def entry_of(entry: Any) -> StepEntry:
+    copied = "position kind tag name content_type is_failure attempt id principal topic count child task state".split()
+    error = entry.error
+    return StepEntry(
+        at=datetime.fromtimestamp(entry.at / 1000, UTC),
+        payload=entry.value,
+        ran=entry.ran_ms / 1000,
+        children=tuple(entry.children),
+        error=TaskError(error.type, error.message, error.traceback) if entry.HasField("error") else None,
+        **{name: getattr(entry, name) for name in copied},
+    )
+
+
+def event_of(event: Any) -> OutputEvent:
+    return OutputEvent(event.id, event.kind, event.part, [loads(chunk) for chunk in event.chunks], event.state, event.error_type)

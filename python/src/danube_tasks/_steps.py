@@ -1,0 +1,286 @@
+"""Carries out the steps, waits, spawns and output of one run of a handler. It exists only once the handler uses one of them."""
+
+import asyncio
+import json
+import time
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import contextmanager
+from contextvars import ContextVar
+from typing import Any, NamedTuple
+
+from . import _children
+from ._branches import Branches
+from ._codec import JSON, encode
+from ._errors import InvalidPayload, PermanentError
+from ._io import on_io
+from ._outcome import Failure, Parked, of_exception
+from ._output import encode_chunk
+from ._registry import TopicSchema
+from ._replay import Need, SignalKey
+from ._step_errors import StepFailed, StepRefused, WaitTimeout
+from ._step_log import StepLog, check_size
+from ._step_store import StepStore
+from ._step_types import Child, Signal, decode_value
+from ._task_id import Expected
+from ._wire import Settle, Step
+
+# The broker takes 256 bytes, which leaves room for the numbers of repeats and splits.
+NAME_LEN_MAX = 200
+WITH_ACK_LEN_MAX = 2 << 20
+NO_DEFAULT: Any = type("NoDefault", (), {"__repr__": lambda self: "<no default>"})()
+_WITH_ACK = "submit_with_ack"
+
+Build = Callable[[Sequence[Any]], Awaitable[list[Any]]]
+"""Makes the messages for the data of children."""
+
+
+class _Running(NamedTuple):
+    steps: "Steps"
+    name: str
+
+
+_running: ContextVar[_Running | None] = ContextVar("danube_step", default=None)
+
+
+class Steps:
+    def __init__(self, task: str, store: StepStore, main_branch: int) -> None:
+        self.log = StepLog(task, store)
+        self._store, self._replay, self._lock = store, self.log.replay, self.log.lock
+        self._branches = Branches(task, self.log, main_branch)
+        self._with_ack: dict[str, list[Any]] = {}
+        self._with_ack_len = 0
+
+    @property
+    def current(self) -> str | None:
+        """The numbered name of the step whose function runs here."""
+        running = _running.get()
+        return running.name if running and running.steps is self else None
+
+    def check_outside_step(self, name: str) -> None:
+        if outer := self.current:
+            raise StepRefused(name, "Invalid", f'it is inside the step "{outer}", which a replay skips; call it from the handler')
+
+    async def step(self, name: str, kind: Any, call: Callable[[], Awaitable[Any]]) -> Any:
+        with self._call("step", name):
+            name = await self._number("step", name)
+            cause = None if self._replay.find("step", name) else await self._run(name, call)
+        entry = self._replay.find("step", name)
+        if entry.is_failure:
+            failure = json.loads(entry.value)
+            raise StepFailed(name, failure["type"], failure["message"]) from cause
+        return _decoded(entry, kind, f'the value of step "{name}" does not fit the return annotation of its function')
+
+    async def sleep(self, name: str, duration_ms: int) -> None:
+        with self._call("sleep", name):
+            name = await self._number("sleep", name)
+            if not self._replay.find("sleep", name):
+                await self._record(_json_step("sleep", name, {"ms": duration_ms}))
+            await self._branches.until(lambda: self._replay.need_of_sleep(name))
+
+    async def wait(self, signals: Sequence[str], timeout_ms: int | None, kind: Any, may_time_out: bool) -> Signal | None:
+        """Returns None after a timeout, if it `may_time_out`."""
+        for signal in signals:
+            _check_name(signal)
+        name = "|".join(sorted(signals))
+        with self._call("wait", name):
+            name = await self._number("wait", name)
+            if not self._replay.find("wait", name):
+                await self._record(_json_step("wait", name, await self._await_signal(name, signals, timeout_ms)))
+        ended = json.loads(self._replay.find("wait", name).value)
+        if "signal" in ended:
+            entry = self._replay.signal(SignalKey(ended["signal"], ended["number"]))
+            return Signal(entry.name, _decoded(entry, kind, f'the signal for "{name}" does not fit its type'))
+        if may_time_out:
+            return None
+        timeout = WaitTimeout(f'the wait "{name}" has timed out')
+        timeout.step = name
+        raise timeout
+
+    async def spawn(self, name: str, topic: str, items: Sequence[Any], expected: Expected, build: Build) -> list[Child[Any]]:
+        children: list[Child[Any]] = []
+        with self._call("spawn", name):
+            piece = name = await self._number("spawn", name)
+            pieces = 1
+            unrecorded: Iterator[Any] | None = None
+            while items or self._replay.find("spawn", piece):
+                if not self._replay.find("spawn", piece):
+                    unrecorded = unrecorded or _children.spawn_steps("spawn", topic, await build(items[len(children) :]))
+                    step = next(unrecorded)
+                    step.name = piece
+                    await self.log.record(step)
+                children += [Child(piece, number, expected) for number in range(self._replay.find("spawn", piece).count)]
+                if len(children) >= len(items):
+                    break
+                pieces += 1
+                piece = await self._number("spawn", f"{name}/{pieces}")
+            if unrecorded:
+                await self._restart_if_testing(name)
+        return children
+
+    async def join(self, children: Sequence[Child[Any]], return_errors: bool, kind: Any) -> list[Any]:
+        if not all(isinstance(child, Child) and self._replay.find("spawn", child.name) for child in children):
+            raise TypeError("`join` takes what `spawn` or `spawn_many` has returned in this task")
+        with self._call("join", children[0].name if children else "join", is_exclusive=False):
+            await self._branches.until(lambda: self._replay.need_of_join(children))
+            outcomes = [self._replay.outcome(child) for child in children]
+            failures = list(map(_children.failure_of, children, outcomes))
+            if first := next(filter(None, failures), None):
+                await self._record_failed_join(first.step, first.type or first.state, first.message)
+                if not return_errors:
+                    raise first
+        ended = zip(children, outcomes, failures, strict=True)
+        return [failure or _children.result_of(child, outcome, kind) for child, outcome, failure in ended]
+
+    async def submit_with_ack(self, topic: str, data: Any, build: Build) -> None:
+        with self._call("submit", _WITH_ACK, is_exclusive=False):
+            if not self.log.is_loaded:
+                await self.log.load()
+            (message,) = await build([data])
+            check_size(Step(name=_WITH_ACK, spawn={"topic": topic, "messages": [message]}))
+            with self._lock:
+                if (total := self._with_ack_len + message.ByteSize()) > WITH_ACK_LEN_MAX:
+                    reason = f"an ack carries at most {WITH_ACK_LEN_MAX} bytes of tasks; use `spawn_many`"
+                    raise StepRefused(_WITH_ACK, "StepTooLarge", reason)
+                self._with_ack_len = total
+                self._with_ack.setdefault(topic, []).append(message)
+
+    async def schema(self, topic: str, subject: str | None) -> TopicSchema | None:
+        return await on_io(self._store.schema(topic, subject))
+
+    async def emit(self, chunk: Any, part: str | None) -> None:
+        if part is None:
+            part = self.current or "main"
+        else:
+            _check_name(part)
+        self._check_supported(part)
+        self._branches.raise_if_parked()
+        await self.log.emit(part, encode_chunk(chunk))
+
+    async def end(self, error: BaseException | None) -> None:
+        """Call it when the handler has ended. Flushes the output, and raises a park that the handler has caught."""
+        is_interrupted = isinstance(error, asyncio.CancelledError | KeyboardInterrupt)
+        try:
+            await self._branches.end(waits_for_steps=isinstance(error, Parked))
+            if not is_interrupted:
+                await self.log.drain(has_running_calls=self._branches.running > 0)
+        finally:
+            self.log.close()
+        if not is_interrupted:
+            self._branches.raise_if_parked()
+
+    def entries_for_ack(self) -> bytes:
+        """Returns the part of a `Settle` that goes with the ack. Call it after `end`."""
+        settle = Settle()
+        for topic, messages in self._with_ack.items():
+            for step in _children.spawn_steps("submit", topic, messages):
+                step.name, step.index = self._replay.number("submit", _WITH_ACK), self._replay.next_index + len(settle.records)
+                settle.records.add(range=self._store.range, step=step)
+        return bytes(settle.SerializeToString())
+
+    @contextmanager
+    def _call(self, tag: str, name: str, is_exclusive: bool = True) -> Iterator[None]:
+        if is_exclusive:
+            _check_name(name)
+        self._check_supported(name)
+        self.check_outside_step(name)
+        self._branches.enter(tag, name, is_exclusive)
+        try:
+            yield
+        finally:
+            self._branches.leave(tag, name)
+
+    def _check_supported(self, name: str) -> None:
+        if self._store.unsupported:
+            raise StepRefused(name, "Unsupported", self._store.unsupported)
+
+    async def _number(self, tag: str, name: str) -> str:
+        if not self.log.is_loaded:
+            await self.log.load()
+        with self._lock:
+            return self._replay.number(tag, name)
+
+    async def _record(self, step: Any) -> None:
+        await self.log.record(step)
+        await self._restart_if_testing(step.name)
+
+    async def _restart_if_testing(self, name: str) -> None:
+        if self._store.restarts:
+            await self._branches.until(lambda: Need(name))
+
+    async def _run(self, name: str, call: Callable[[], Awaitable[Any]]) -> BaseException | None:
+        """Runs a step and records it. Returns the error that was recorded in place of a value, if any."""
+        began, token = time.monotonic(), _running.set(_Running(self, name))
+        cause: BaseException | None = None
+        try:
+            step = _value_step(name, await call())
+        except Exception as error:
+            failure = of_exception(error)
+            if not (isinstance(failure, Failure) and failure.is_permanent):
+                raise
+            step, cause = _failure_step("step", name, failure.type, failure.message), error
+        finally:
+            _running.reset(token)
+        ran_ms = step.ran_ms = round(1000 * (time.monotonic() - began))
+        try:
+            await self._record(step)
+        except StepRefused as refused:
+            if refused.type != "StepTooLarge":
+                raise
+            # The step has had its effects, so a handler that catches the error must not run it again.
+            step, cause = _failure_step("step", name, refused.type, refused.message), refused
+            step.ran_ms = ran_ms
+            await self._record(step)
+        return cause
+
+    async def _await_signal(self, name: str, signals: Sequence[str], timeout_ms: int | None) -> dict[str, Any]:
+        def need() -> Need | None:
+            return self._replay.need_of_wait(name, signals)
+
+        while True:
+            with self._lock:
+                if need() is None:
+                    return self._replay.end_wait(name, signals)
+            if timeout_ms is not None and not self._replay.find("timer", name):
+                await self._record(_json_step("timer", name, {"ms": timeout_ms}))
+            await self._branches.until(need)
+
+    async def _record_failed_join(self, name: str, kind: str, message: str) -> None:
+        """Marks the place at which a retry of the task cuts its log."""
+        with self._lock:
+            is_new = self._replay.use("join", name) and not self._replay.find("join", name)
+        if is_new:
+            await self._record(_failure_step("join", name, kind, message))
+
+
+def _check_name(name: object) -> None:
+    if not isinstance(name, str):
+        raise TypeError(f"a step, a signal or a part is named by text, not by a {type(name).__name__}")
+    if not 0 < len(name.encode()) <= NAME_LEN_MAX:
+        raise StepRefused(name[:NAME_LEN_MAX], "Invalid", f"a name has 1 to {NAME_LEN_MAX} bytes")
+
+
+def _value_step(name: str, value: Any) -> Any:
+    try:
+        payload, content_type = encode(value)
+    except PermanentError:
+        raise
+    except Exception as error:
+        raise InvalidPayload(f"its value cannot be encoded: {error}") from error
+    return Step(tag="step", name=name, value=payload, content_type=content_type)
+
+
+def _json_step(tag: str, name: str, value: dict[str, Any]) -> Any:
+    return Step(tag=tag, name=name, value=json.dumps(value).encode(), content_type=JSON)
+
+
+def _failure_step(tag: str, name: str, kind: str, message: str) -> Any:
+    step = _json_step(tag, name, {"type": kind, "message": message})
+    step.is_failure = True
+    return step
+
+
+def _decoded(entry: Any, kind: Any, complaint: str) -> Any:
+    try:
+        return decode_value(entry.value, entry.content_type, kind)
+    except InvalidPayload as error:
+        raise InvalidPayload(f"{complaint}: {error}") from None
