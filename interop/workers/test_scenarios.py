@@ -26,7 +26,7 @@ from stalls import Stalls
 AT_A_TIME = 4
 OUTPUT_SHOWN = 3_000
 # These wait for leases to expire, so they start first.
-SLOWEST_MODULES = ("soak", "isolation", "slots", "shutdown")
+SLOWEST_MODULES = ("soak", "steps", "isolation", "slots", "shutdown")
 SCENARIO_LIMIT_S = 3 * PATIENCE_S + 10 * ROUNDS
 RUNS_IN_STALLS = 3
 
