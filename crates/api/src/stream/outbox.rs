@@ -9,31 +9,27 @@
 //! exceed the client's credit by at most one message that starts within it. The buffer for a client
 //! that does not read is bounded.
 
-use super::consumers::{ConsumerAttachment, JoinedTopic};
+mod frames;
+mod pending;
+mod queues;
+
+pub(super) use frames::Frames;
+pub(super) use pending::{PendingPublish, PendingSettlement};
+pub(super) use queues::ReattachRequest;
+
 use super::refusal::Refused;
-use danube_broker_access::budget::DeliveryGate;
-use danube_broker_access::peer::{Role, RoleSource};
 use danube_broker_access::shares::{Account, Permit};
-use danube_broker_topics::DormantRegistration;
 use danube_broker_topics::FastMap;
-use danube_broker_topics::topic::{
-    BatchFault, DeliveryTerms, QueueNotice, QueueReader, StreamEndReason,
-};
-use danube_core::prefetch::CacheLines;
-use danube_core::scheduler::{FairScheduler, SendQuota};
+use danube_core::scheduler::FairScheduler;
 use danube_core::{Fault, SubscriptionName, TopicId, TopicPattern};
-use danube_store::Appended;
 use danube_wire::proto::stream as proto;
-use danube_wire::status::to_status;
-use danube_wire::stream::{BrokerFrame, Delivered, Deliveries};
 use parking_lot::Mutex;
+use queues::DeliveryQueue;
 use std::mem;
-use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, Weak};
-use std::task::{self, Poll, Wake, Waker};
+use std::task::Waker;
 use tokio::sync::Notify;
-use tokio::task::AbortHandle;
 use tonic::Status;
 
 /// Limit on unsent responses, and separately on requests that await a topic's response. At either
@@ -47,10 +43,6 @@ const CHARGE_STEP_BYTES: u64 = 16 << 10;
 /// Responses cannot wait for memory. A session ends if the share does not cover all but this much
 /// of their texts.
 const UNCOVERED_BYTES_MAX: u64 = 64 << 10;
-/// Maximum number of deliveries in one frame.
-const FRAME_LEN_MAX: u64 = 512;
-/// Size in bytes at which no further delivery is added to a frame.
-const FRAME_BYTES_MAX: u64 = 256 << 10;
 
 /// The state that both halves of a session share: unsent responses and the consumers' delivery
 /// queues.
@@ -106,62 +98,6 @@ struct SessionConsumer {
     pending: usize,
     /// Whether to close the consumer as soon as it has no pending settlements.
     is_closing: bool,
-}
-
-/// The queue of deliveries from one topic to one consumer.
-struct DeliveryQueue {
-    consumer: u32,
-    topic: String,
-    attachment: QueueAttachment,
-    /// Marks this queue as ready in the session's delivery scheduler.
-    waker: Waker,
-    _member: Permit,
-}
-
-/// Whether a delivery queue is attached to a loaded topic or dormant.
-enum QueueAttachment {
-    Attached(Arc<ConsumerAttachment>, QueueReader),
-    /// The topic was unloaded because it had nothing to deliver.
-    Dormant {
-        topic: (TopicId, Option<TopicPattern>),
-        _registration: DormantRegistration,
-        is_reattaching: bool,
-    },
-}
-
-/// A request to reattach a dormant queue to its topic. The reading half runs it in the background.
-pub(super) struct ReattachRequest {
-    pub(super) queue: u32,
-    pub(super) consumer: u32,
-    pub(super) topic: (TopicId, Option<TopicPattern>),
-}
-
-/// Wakes a session when one of its queues has deliveries.
-struct QueueWaker {
-    outbox: Weak<Outbox>,
-    queue: u32,
-}
-
-impl Wake for QueueWaker {
-    fn wake(self: Arc<QueueWaker>) {
-        if let Some(outbox) = self.outbox.upgrade() {
-            outbox.update_and_wake(|state| state.scheduler.mark_ready(self.queue));
-        }
-    }
-}
-
-/// Reattaches a worker's dormant queue when its topic is needed, whether or not it has credit.
-struct ReattachWaker {
-    outbox: Weak<Outbox>,
-    queue: u32,
-}
-
-impl Wake for ReattachWaker {
-    fn wake(self: Arc<ReattachWaker>) {
-        if let Some(outbox) = self.outbox.upgrade() {
-            outbox.update_and_wake(|state| state.request_reattach(self.queue));
-        }
-    }
 }
 
 impl Outbox {
@@ -278,25 +214,6 @@ impl Outbox {
         state.scheduler.add_consumer(consumer) && state.consumers.insert(consumer, entry).is_none()
     }
 
-    /// Queues the result of a consumer's request to join a topic, and on success creates its
-    /// delivery queue.
-    pub(super) fn joined(
-        self: &Arc<Outbox>,
-        consumer: u32,
-        topic: String,
-        joined: Result<(JoinedTopic, Permit), Refused>,
-    ) {
-        self.update_and_wake(|state| match joined {
-            Ok((joined, member)) => {
-                state.join(consumer, topic, joined, member, Arc::downgrade(self))
-            }
-            Err(refused) => {
-                state.text_bytes += topic.len() + refused.reason.len();
-                state.ready.left.push(left(consumer, 0, topic, refused));
-            }
-        });
-    }
-
     /// Notifies the client that a consumer has joined all topics that matched `pattern` when it
     /// subscribed.
     pub(super) fn pattern_joined(&self, consumer: u32, pattern: &TopicPattern) {
@@ -326,74 +243,6 @@ impl Outbox {
         self.update_and_wake(|state| state.scheduler.watch(consumer));
     }
 
-    /// Returns whether the session has this delivery queue, attached or dormant.
-    pub(super) fn has_queue(&self, queue: u32) -> bool {
-        self.state.lock().queues.contains_key(&queue)
-    }
-
-    /// Prefetches the topic attachments of these queues into the CPU cache.
-    pub(super) fn prefetch(&self, queues: impl Iterator<Item = u32> + Clone) {
-        let state = self.state.lock();
-        let attachments = queues.filter_map(|queue| match &state.queues.get(&queue)?.attachment {
-            QueueAttachment::Attached(attachment, _) => Some(attachment),
-            QueueAttachment::Dormant { .. } => None,
-        });
-        attachments.clone().for_each(|attachment| CacheLines::shared(attachment).prefetch());
-        attachments.for_each(|attachment| attachment.prefetch());
-    }
-
-    /// Returns a queue's consumer number and topic attachment, or `None` if the queue is unknown or
-    /// dormant.
-    pub(super) fn attachment(&self, queue: u32) -> Option<(u32, Arc<ConsumerAttachment>)> {
-        let state = self.state.lock();
-        let entry = state.queues.get(&queue)?;
-        match &entry.attachment {
-            QueueAttachment::Attached(attachment, _) => {
-                Some((entry.consumer, Arc::clone(attachment)))
-            }
-            // A dormant consumer has no messages in flight.
-            QueueAttachment::Dormant { .. } => None,
-        }
-    }
-
-    /// Waits until dormant queues need to be reattached to their topics, and returns those
-    /// requests.
-    pub(super) async fn reattach_requests(&self) -> Vec<ReattachRequest> {
-        loop {
-            let notified = self.reattach_needed.notified();
-            let requests = mem::take(&mut self.state.lock().reattach_requests);
-            if !requests.is_empty() {
-                return requests;
-            }
-            notified.await;
-        }
-    }
-
-    /// Completes the reattachment of a dormant queue. On failure, removes the queue and notifies
-    /// the client.
-    pub(super) fn reattached(self: &Arc<Outbox>, queue: u32, joined: Result<JoinedTopic, Refused>) {
-        self.update_and_wake(|state| match joined {
-            Ok(JoinedTopic { attachment, reader, .. }) => {
-                match state.queues.get_mut(&queue) {
-                    Some(entry) => {
-                        listen(&reader, Arc::downgrade(self), queue, attachment.is_worker);
-                        state.ended_queues.extend(attachment.is_worker.then_some(queue));
-                        entry.attachment = QueueAttachment::Attached(Arc::new(attachment), reader);
-                        state.scheduler.mark_ready(queue);
-                    }
-                    // The consumer has closed meanwhile.
-                    None => reader.close(),
-                }
-            }
-            Err(refused) => {
-                state.scheduler.remove_queue(queue);
-                if let Some(DeliveryQueue { consumer, topic, .. }) = state.queues.remove(&queue) {
-                    state.ready.left.push(left(consumer, queue, topic, refused));
-                }
-            }
-        });
-    }
-
     /// Queues a settlement response that needs no round trip to the topic.
     pub(super) fn settled(&self, settled: proto::Settled) {
         self.update_and_wake(|state| state.settled(settled));
@@ -408,47 +257,6 @@ impl Outbox {
     }
 }
 
-impl RoleSource for Outbox {
-    fn append_roles(&self, roles: &mut Vec<Role>) {
-        let state = self.state.lock();
-        roles.extend(state.producers.values().copied().map(Role::Producer));
-        roles.extend(state.queues.values().filter_map(|queue| {
-            let subscription = state.consumers.get(&queue.consumer)?.subscription.clone()?;
-            let ((topic, pattern), id) = match &queue.attachment {
-                QueueAttachment::Attached(attachment, _) => {
-                    (attachment.topic(), Some(attachment.id))
-                }
-                QueueAttachment::Dormant { topic, .. } => (topic.clone(), None),
-            };
-            Some(Role::Consumer { topic, subscription, id, pattern })
-        }));
-    }
-}
-
-/// Registers a callback that reports revoked deliveries to the client as stale, and notes the end
-/// of a worker's stream, unless that has come already. The number of reports is bounded by the
-/// messages that the client has in flight.
-fn listen(reader: &QueueReader, outbox: Weak<Outbox>, queue: u32, is_worker: bool) {
-    reader.on_notice(Box::new(move |notice| {
-        let Some(outbox) = outbox.upgrade() else { return };
-        match notice {
-            QueueNotice::Revoked(offset, attempt) => {
-                let range = proto::Range {
-                    first: offset.0,
-                    count: 1,
-                    attempt: attempt.number,
-                    epoch: attempt.epoch,
-                };
-                outbox.settled(proto::Settled { queue, stale: vec![range], ..Default::default() });
-            }
-            QueueNotice::Ended if is_worker => {
-                outbox.update_and_wake(|state| state.ended_queues.push(queue));
-            }
-            QueueNotice::Ended => {}
-        }
-    }));
-}
-
 pub(super) fn refusal(
     producer: u32,
     first_sequence: u64,
@@ -458,11 +266,6 @@ pub(super) fn refusal(
     let Refused { refusal, reason, retry_after_ms } = refused;
     let refusal = refusal.into();
     proto::PublishRefusal { producer, first_sequence, count, refusal, reason, retry_after_ms }
-}
-
-fn left(consumer: u32, queue: u32, topic: String, refused: Refused) -> proto::Left {
-    let Refused { refusal, reason, retry_after_ms } = refused;
-    proto::Left { consumer, queue, topic, why: refusal.into(), reason, retry_after_ms }
 }
 
 impl OutboxState {
@@ -526,61 +329,6 @@ impl OutboxState {
         self.ready.producers_closed.extend(closed);
     }
 
-    /// Queues a publish ack, merging it into the previous one if both sequence numbers and offsets
-    /// are contiguous.
-    fn acknowledge(&mut self, producer: u32, first_sequence: u64, appended: Appended) {
-        let Appended { first, count } = appended;
-        if let Some(last) = self.ready.acks.last_mut()
-            && last.producer == producer
-            && last.first_sequence + u64::from(last.count) == first_sequence
-            && last.first_offset + u64::from(last.count) == first.0
-            && let Some(merged) = last.count.checked_add(count)
-        {
-            last.count = merged;
-            return;
-        }
-        let first_offset = first.0;
-        self.ready.acks.push(proto::PublishAck { producer, first_sequence, first_offset, count });
-    }
-
-    fn join(
-        &mut self,
-        consumer: u32,
-        topic: String,
-        joined: JoinedTopic,
-        member: Permit,
-        outbox: Weak<Outbox>,
-    ) {
-        let JoinedTopic { attachment, reader, cursor, warning, key_seed } = joined;
-        let queue = self.last_queue + 1;
-        if self.end.is_some() || !self.scheduler.add_queue(consumer, queue) {
-            // The consumer has closed meanwhile.
-            return reader.close();
-        }
-        self.last_queue = queue;
-        let consumer_id = attachment.id.0;
-        let cursor = cursor.0;
-        let response = proto::Joined {
-            consumer,
-            queue,
-            topic: topic.clone(),
-            consumer_id,
-            cursor,
-            warning,
-            knows_yes_or_no: true,
-            knows_withdraw: true,
-            knows_steps: false,
-            key_seed: key_seed.map(|seed| seed.to_vec()).unwrap_or_default(),
-        };
-        self.ready.joined.push(response);
-        listen(&reader, outbox.clone(), queue, attachment.is_worker);
-        self.ended_queues.extend(attachment.is_worker.then_some(queue));
-        let waker = Waker::from(Arc::new(QueueWaker { outbox, queue }));
-        let attachment = QueueAttachment::Attached(Arc::new(attachment), reader);
-        self.queues
-            .insert(queue, DeliveryQueue { consumer, topic, attachment, waker, _member: member });
-    }
-
     fn settled(&mut self, settled: proto::Settled) {
         let proto::Settled { id, stale, extended, failure, .. } = &settled;
         if *id > 0 || !stale.is_empty() || !extended.is_empty() || !failure.is_empty() {
@@ -588,189 +336,6 @@ impl OutboxState {
             self.ready.settled.push(settled);
         }
     }
-
-    fn close_consumer(&mut self, consumer: u32) {
-        for queue in self.scheduler.remove_consumer(consumer) {
-            if let Some(QueueAttachment::Attached(_, reader)) =
-                self.queues.remove(&queue).map(|entry| entry.attachment)
-            {
-                reader.close();
-            }
-        }
-        self.consumers.remove(&consumer);
-        self.ready.consumers_closed.push(proto::ConsumerClosed { consumer });
-    }
-
-    /// Takes one frame's deliveries from the ready queues in turn, within each consumer's credit.
-    fn deliver(&mut self, outbox: &Arc<Outbox>) -> Vec<Deliveries> {
-        let mut out = Vec::new();
-        let mut len = 0;
-        let mut bytes = 0;
-        while len < FRAME_LEN_MAX
-            && bytes < FRAME_BYTES_MAX
-            && let Some(share) = self.scheduler.next(FRAME_LEN_MAX - len)
-        {
-            let Some(queue) = self.queues.get_mut(&share.queue) else { continue };
-            let QueueAttachment::Attached(_, reader) = &mut queue.attachment else {
-                self.request_reattach(share.queue);
-                continue;
-            };
-            let TakenDeliveries { messages, bytes: size, polled, has_more } =
-                take_deliveries(reader, &queue.waker, share, FRAME_BYTES_MAX - bytes);
-            let count = messages.len() as u64;
-            len += count;
-            bytes += size;
-            match polled {
-                Poll::Ready(Some(Ok(DeliveryTerms { epoch, lease_ms }))) => {
-                    out.push(Deliveries { queue: share.queue, epoch, lease_ms, messages });
-                    self.scheduler.finish_turn(share.queue, count, size, has_more);
-                }
-                Poll::Ready(Some(Err(ended))) => self.end_queue(share.queue, ended, outbox),
-                Poll::Ready(None) => self.leave(share.queue, None),
-                Poll::Pending => self.scheduler.finish_turn(share.queue, 0, 0, false),
-            }
-        }
-        out
-    }
-
-    /// Queues `Demand` for the watched consumers for whose credit a message waits.
-    fn report_demands(&mut self) {
-        let queues = &self.queues;
-        let needs_credit = |queue: u32| {
-            queues.get(&queue).is_some_and(|entry| match &entry.attachment {
-                QueueAttachment::Attached(_, reader) => reader.needs_take(&entry.waker),
-                // Its turn reattaches it.
-                QueueAttachment::Dormant { is_reattaching, .. } => !is_reattaching,
-            })
-        };
-        while let Some(consumer) = self.scheduler.next_demand(needs_credit) {
-            self.ready.demands.push(proto::Demand { consumer });
-        }
-    }
-
-    fn handle_ended_queues(&mut self, outbox: &Arc<Outbox>) {
-        for queue in mem::take(&mut self.ended_queues) {
-            if let Some(entry) = self.queues.get_mut(&queue)
-                && let QueueAttachment::Attached(_, reader) = &mut entry.attachment
-                && let Some(ended) = reader.take_end()
-            {
-                self.end_queue(queue, ended, outbox);
-            }
-        }
-    }
-
-    fn end_queue(&mut self, queue: u32, ended: StreamEndReason, outbox: &Arc<Outbox>) {
-        match ended {
-            StreamEndReason::UnloadedIdle(_) => self.make_dormant(queue, outbox),
-            ended => self.leave(queue, Some(ended)),
-        }
-    }
-
-    /// Makes a queue dormant after its idle topic was unloaded.
-    fn make_dormant(&mut self, queue: u32, outbox: &Arc<Outbox>) {
-        // A turn would load the topic again.
-        self.scheduler.mark_idle(queue);
-        let Some(entry) = self.queues.get_mut(&queue) else { return };
-        if let QueueAttachment::Attached(attachment, _) = &entry.attachment {
-            let waker = if attachment.is_worker {
-                Waker::from(Arc::new(ReattachWaker { outbox: Arc::downgrade(outbox), queue }))
-            } else {
-                entry.waker.clone()
-            };
-            let (registration, is_needed) = attachment.register_dormant(waker);
-            entry.attachment = QueueAttachment::Dormant {
-                topic: attachment.topic(),
-                _registration: registration,
-                is_reattaching: false,
-            };
-            if is_needed {
-                self.request_reattach(queue);
-            }
-        }
-    }
-
-    /// Requests the reattachment of a dormant queue whose topic is needed again or was deleted.
-    fn request_reattach(&mut self, queue: u32) {
-        self.scheduler.finish_turn(queue, 0, 0, false);
-        let Some(entry) = self.queues.get_mut(&queue) else { return };
-        if let QueueAttachment::Dormant { topic, is_reattaching, .. } = &mut entry.attachment
-            && !mem::replace(is_reattaching, true)
-        {
-            self.reattach_requests.push(ReattachRequest {
-                queue,
-                consumer: entry.consumer,
-                topic: topic.clone(),
-            });
-        }
-    }
-
-    fn leave(&mut self, queue: u32, ended: Option<StreamEndReason>) {
-        self.scheduler.remove_queue(queue);
-        if let (Some(DeliveryQueue { consumer, topic, .. }), Some(ended)) =
-            (self.queues.remove(&queue), ended)
-        {
-            let why = match &ended {
-                StreamEndReason::Replaced(_) => proto::Refusal::Fenced,
-                StreamEndReason::Stopped(_) | StreamEndReason::UnloadedIdle(_) => {
-                    proto::Refusal::Moved
-                }
-                StreamEndReason::Deleted(_) => proto::Refusal::NotFound,
-            };
-            let refused = Refused::new(why, ended.into_fault().message);
-            self.ready.left.push(left(consumer, queue, topic, refused));
-        }
-    }
-}
-
-/// The deliveries taken from one queue in one scheduling turn.
-struct TakenDeliveries {
-    messages: Vec<Delivered>,
-    bytes: u64,
-    polled: Poll<Option<Result<DeliveryTerms, StreamEndReason>>>,
-    has_more: bool,
-}
-
-fn take_deliveries(
-    reader: &mut QueueReader,
-    waker: &Waker,
-    share: SendQuota,
-    frame_bytes_left: u64,
-) -> TakenDeliveries {
-    let mut messages = Vec::new();
-    let mut has_more = false;
-    let mut count = 0;
-    let mut bytes = 0;
-    let bytes_max = share.bytes.min(frame_bytes_left);
-    let fits = |next: &Delivered| {
-        let fits = count < share.messages && bytes < bytes_max;
-        if fits {
-            count += 1;
-            bytes += next.encoded_len() as u64;
-        }
-        fits
-    };
-    let polled =
-        reader.poll_take(&mut task::Context::from_waker(waker), fits, |delivery, behind| {
-            if messages.is_empty() {
-                // Allocate once, assuming that the remaining deliveries are as large as the first.
-                let fit_in_frame = 1 + FRAME_BYTES_MAX / delivery.encoded_len() as u64;
-                let capacity = (1 + behind as u64).min(share.messages).min(fit_in_frame);
-                messages.reserve_exact(usize::try_from(capacity).unwrap_or_default());
-            }
-            has_more = behind > 0;
-            messages.push(delivery);
-        });
-    TakenDeliveries { messages, bytes, polled, has_more }
-}
-
-/// The writing half of a session: the stream of frames that the broker sends to the client.
-pub struct Frames {
-    outbox: Arc<Outbox>,
-    reading: AbortHandle,
-    /// Holds back only deliveries: sending the responses is what frees their memory.
-    gate: DeliveryGate,
-    /// Whether the stream has yielded to other tasks since it last sent a frame.
-    has_yielded: bool,
 }
 
 /// Why a session has ended early.
@@ -782,197 +347,12 @@ pub(super) enum SessionError {
     Client(Status),
 }
 
-impl Frames {
-    /// Creates the writing half of a session. Dropping it aborts the task that reads the session's
-    /// requests.
-    pub(super) fn new(outbox: Arc<Outbox>, reading: AbortHandle) -> Frames {
-        let gate = DeliveryGate::new(outbox.account.clone());
-        Frames { outbox, reading, gate, has_yielded: false }
-    }
-
-    /// Returns the next frame, or the error with which the session has ended.
-    pub(super) fn poll_frame(
-        &mut self,
-        cx: &mut task::Context<'_>,
-    ) -> Poll<Option<Result<BrokerFrame, SessionError>>> {
-        let mut state = self.outbox.state.lock();
-        if let Some(fault) = state.overflow.clone() {
-            let is_sent = mem::replace(&mut state.is_end_sent, true);
-            return Poll::Ready((!is_sent).then_some(Err(SessionError::Broker(fault))));
-        }
-        let may_deliver = state.queues.is_empty() || self.gate.poll_open(cx).is_ready();
-        let deliveries = if may_deliver { state.deliver(&self.outbox) } else { Vec::new() };
-        if !state.ended_queues.is_empty() {
-            state.handle_ended_queues(&self.outbox);
-        }
-        state.report_demands();
-        if !state.reattach_requests.is_empty() {
-            self.outbox.reattach_needed.notify_one();
-        }
-        if !deliveries.is_empty() || state.response_count() > 0 {
-            // Without deliveries, yield once, so that responses that arrive meanwhile share the
-            // frame.
-            self.has_yielded = deliveries.is_empty() && !self.has_yielded;
-            if self.has_yielded {
-                cx.waker().wake_by_ref();
-                return Poll::Pending;
-            }
-            let rest = state.take_responses();
-            self.outbox.drained.notify_one();
-            return Poll::Ready(Some(Ok(BrokerFrame { deliveries, rest })));
-        }
-        if (state.pending == 0 || state.is_abandoned) && state.end.is_some() {
-            let end = state.end.clone().filter(|_| !mem::replace(&mut state.is_end_sent, true));
-            return Poll::Ready(end.and_then(Result::err).map(Err));
-        }
-        state.waker = Some(cx.waker().clone());
-        Poll::Pending
-    }
-}
-
-impl futures::Stream for Frames {
-    type Item = Result<BrokerFrame, Status>;
-
-    fn poll_next(self: Pin<&mut Self>, cx: &mut task::Context<'_>) -> Poll<Option<Self::Item>> {
-        self.get_mut().poll_frame(cx).map_err(|error| match error {
-            SessionError::Broker(fault) => to_status(&fault),
-            SessionError::Client(status) => status,
-        })
-    }
-}
-
-impl Drop for Frames {
-    fn drop(&mut self) {
-        self.reading.abort();
-        // Detach the consumers now, even if some of their requests are still being processed.
-        self.outbox.end(None);
-    }
-}
-
-/// Guard that queues the response to one published batch when dropped. The client therefore gets a
-/// response even if the batch never reaches the log, for example because its topic stops.
-pub(super) struct PendingPublish {
-    outbox: Arc<Outbox>,
-    /// The producer's count of batches that await a response.
-    pending: Arc<AtomicU32>,
-    producer: u32,
-    first_sequence: u64,
-    count: u32,
-    result: Option<Result<Appended, BatchFault>>,
-}
-
-impl PendingPublish {
-    /// Counts a batch as pending, for both the session and its producer, until the returned guard
-    /// is dropped.
-    pub(super) fn register(
-        outbox: &Arc<Outbox>,
-        pending: &Arc<AtomicU32>,
-        producer: u32,
-        first_sequence: u64,
-        count: u32,
-    ) -> PendingPublish {
-        pending.fetch_add(1, Ordering::AcqRel);
-        outbox.state.lock().pending += 1;
-        let outbox = Arc::clone(outbox);
-        let pending = Arc::clone(pending);
-        PendingPublish { outbox, pending, producer, first_sequence, count, result: None }
-    }
-
-    /// Queues the batch's ack or refusal for the client.
-    pub(super) fn complete(mut self, result: Result<Appended, BatchFault>) {
-        self.result = Some(result);
-    }
-}
-
-impl Drop for PendingPublish {
-    fn drop(&mut self) {
-        let moved = || Err(BatchFault::Moved("the topic stopped; open the producer again".into()));
-        let result = self.result.take().unwrap_or_else(moved);
-        let producer = self.producer;
-        let first_sequence = self.first_sequence;
-        self.outbox.update_and_wake(|state| {
-            self.pending.fetch_sub(1, Ordering::AcqRel);
-            state.pending -= 1;
-            match result {
-                Ok(appended) => state.acknowledge(producer, first_sequence, appended),
-                Err(fault) => {
-                    let refused = refusal(producer, first_sequence, self.count, fault.into());
-                    state.ready.refusals.push(refused);
-                }
-            }
-            state.close_idle_producers();
-        });
-    }
-}
-
-/// Guard that queues the response to one settlement (acks, nacks, lease extensions) when dropped.
-/// The client therefore gets a response even if the topic fails before it processes the settlement.
-pub(super) struct PendingSettlement {
-    outbox: Arc<Outbox>,
-    consumer: u32,
-    /// The queue number and the request ID of the settlement.
-    request: (u32, u64),
-    settled: Option<proto::Settled>,
-}
-
-impl PendingSettlement {
-    /// Counts a consumer's settlement as pending until the returned guard is dropped.
-    pub(super) fn register(
-        outbox: &Arc<Outbox>,
-        consumer: u32,
-        queue: u32,
-        id: u64,
-    ) -> PendingSettlement {
-        let mut state = outbox.state.lock();
-        state.pending += 1;
-        if let Some(consumer) = state.consumers.get_mut(&consumer) {
-            consumer.pending += 1;
-        }
-        drop(state);
-        PendingSettlement {
-            outbox: Arc::clone(outbox),
-            consumer,
-            request: (queue, id),
-            settled: None,
-        }
-    }
-
-    /// Queues the settlement's response for the client.
-    pub(super) fn complete(mut self, settled: proto::Settled) {
-        self.settled = Some(settled);
-    }
-}
-
-impl Drop for PendingSettlement {
-    fn drop(&mut self) {
-        let settled = self.settled.take().unwrap_or_else(|| {
-            let failure =
-                "the topic stopped before it processed this request; try again".to_owned();
-            proto::Settled {
-                queue: self.request.0,
-                id: self.request.1,
-                failure,
-                ..Default::default()
-            }
-        });
-        self.outbox.update_and_wake(|state| {
-            state.pending -= 1;
-            state.settled(settled);
-            if let Some(consumer) = state.consumers.get_mut(&self.consumer) {
-                consumer.pending -= 1;
-                if consumer.pending == 0 && consumer.is_closing {
-                    state.close_consumer(self.consumer);
-                }
-            }
-        });
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use danube_broker_access::shares::{Holder, Pool, Resource};
     use danube_core::Offset;
+    use danube_store::Appended;
 
     fn take_responses(outbox: &Outbox) -> proto::BrokerFrame {
         outbox.state.lock().take_responses()
