@@ -8,6 +8,7 @@ use crate::wire::within;
 use danube_sdk::Position;
 use danube_wire::proto::stream::position::At;
 use rustix::process::{Pid, Signal, WaitOptions, waitpid};
+use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -78,9 +79,13 @@ impl Cluster {
     }
 
     pub(super) async fn publish_large(&self, numbers: std::ops::Range<usize>) {
+        self.publish_large_to(JOBS, numbers).await;
+    }
+
+    async fn publish_large_to(&self, topic: &str, numbers: std::ops::Range<usize>) {
         let producer = self
             .client(self.ctl_target)
-            .producer(JOBS)
+            .producer(topic)
             .timeout(TIMEOUT)
             .open()
             .await
@@ -221,21 +226,33 @@ async fn an_owner_with_a_corrupt_stub_rebuilds_its_log_at_its_start() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_damaged_topic_is_not_made_replicated() {
-    let (mut cluster, owner) = Cluster::replicated("audit_log --persistence wal");
-    cluster.publish_large(0..5).await;
+    let mut cluster = Cluster::start();
+    // Two of four topics have the same owner.
+    let mut topic_by_owner = HashMap::new();
+    let pair = (0..4).find_map(|number| {
+        let topic = format!("/default/log-{number}");
+        cluster.ok(&format!("topics create {topic} --intent audit_log --persistence wal"));
+        let owner = cluster.owner(&topic);
+        let earlier = topic_by_owner.insert(owner, topic.clone())?;
+        Some((owner, earlier, topic))
+    });
+    let (owner, damaged, filler) = pair.expect("three brokers");
+    cluster.avoid(owner);
+    cluster.publish_large_to(&damaged, 0..5).await;
     let files = files_below(&cluster.nodes[owner].data_dir().join("wal"));
     let journal = files.iter().find(|path| path.extension().is_some_and(|end| end == "log"));
-    cluster.ok(&format!("topics configure {JOBS} --persistence tier"));
-    cluster.ok(&format!("topics configure {JOBS} --persistence wal"));
+    cluster.ok(&format!("topics configure {damaged} --persistence tier"));
+    cluster.ok(&format!("topics configure {damaged} --persistence wal"));
     damage_file(journal.unwrap(), 250_000, false);
-    cluster.publish_large(5..45).await;
+    // From now on the broker may find the damage at any time, and then refuses that topic.
+    cluster.publish_large_to(&filler, 5..45).await;
     let blobs = cluster.replica_dir(owner, owner).join("blobs");
     cluster.until("the segments are replicated", |_| files_below(&blobs).len() >= 4);
     // The restart empties the cache, so that the next read finds the damage.
     cluster.nodes[owner].kill();
     cluster.nodes[owner].restart();
-    assert_ne!(cluster.ctl(&format!("topics peek {JOBS} --from earliest -n 5")).code, 0);
-    cluster.refused(&format!("topics configure {JOBS} --persistence tier"), "damaged");
+    assert_ne!(cluster.ctl(&format!("topics peek {damaged} --from earliest -n 5")).code, 0);
+    cluster.refused(&format!("topics configure {damaged} --persistence tier"), "damaged");
 }
 
 #[tokio::test(flavor = "multi_thread")]
