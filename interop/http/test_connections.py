@@ -6,6 +6,7 @@ import socket
 import ssl
 import unittest
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 import grpc
@@ -120,6 +121,17 @@ class Connections(unittest.TestCase):
         with RawGrpc(self.broker, None, address=self.broker.http) as browser:
             for _ in range(20):
                 self.assertIn(b"retry:", browser.get(f"/v1/topics{self.quiet.queue}:events?access_token={self.quiet.token}"))
+
+    def test_waiting_http2_requests_without_a_body_count_against_the_memory_for_requests(self) -> None:
+        used = partial(self.broker.metric, 'danube_limit_used{limit="request_bytes"}')
+        wait_until(lambda: used() == 0, "earlier requests have ended")
+        task = self.quiet.api.publish(self.quiet.create_queue("awaited"))
+        with RawGrpc(self.broker, None, address=self.broker.http) as browser:
+            # The connection's allowance covers 16.
+            for _ in range(16 + 8):
+                browser.begin_get(f"/v1/tasks{task}?wait_ms=60000", self.quiet.token)
+            wait_until(lambda: used() == 8 * 4096, "the further ones are counted")
+        wait_until(lambda: used() == 0, "they have ended")
 
     def test_a_large_form_of_a_signed_in_user_reaches_the_console(self) -> None:
         cookie = {"Cookie": f"danube-token={self.quiet.token}"}

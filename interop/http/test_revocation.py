@@ -32,9 +32,14 @@ class CompatibleClient:
     def call(self, method: str, request: bytes) -> bytes:
         return bytes(self.channel.unary_unary(f"/danube.{method}")(request, TIMEOUT_S, self.metadata))
 
-    def create_exclusive_producer(self, topic: str, is_reliable: bool) -> None:
+    def create_exclusive_producer(self, topic: str, is_reliable: bool) -> bytes:
         request = field(2, self.name) + field(3, topic) + field(5, 1) + field(6, int(is_reliable))
-        self.call("ProducerService/CreateProducer", request)
+        return self.call("ProducerService/CreateProducer", request)
+
+    def send(self, topic: str, created: bytes) -> None:
+        """Publishes as the producer of the response `created`, which has its id between one tag and its name."""
+        producer_id = b"\x08" + created[1:].removesuffix(field(3, self.name))
+        self.call("ProducerService/SendMessage", field(2, producer_id + field(2, topic)) + field(3, "job") + field(5, self.name))
 
     def subscribe(self, topic: str, subscription: str, kind: int, *key_filters: str) -> bytes:
         """Returns the response, which has the consumer's id in the same field as a request for its stream."""
@@ -132,15 +137,8 @@ class Revocation(unittest.TestCase):
         """Returns two clients of a namespace that allows one producer per topic and one consumer per subscription."""
         limits = ["--limit", "max_producers_per_topic=1", "--limit", "max_consumers_per_subscription=1"]
         self.broker.ctl("namespaces", "set-policies", namespace, *limits)
-        credentials = grpc.ssl_channel_credentials(self.broker.ca.read_bytes())
-        options = [("grpc.enable_http_proxy", 0), ("grpc.use_local_subchannel_pool", 1)]
-
-        def client(name: str, token: str) -> CompatibleClient:
-            channel = grpc.secure_channel(self.broker.grpc, credentials, options)
-            return CompatibleClient(self.enterContext(channel), name, token)
-
         token = self.broker.grant(namespace, "Lookup,Produce,Consume", scope="namespace", resource=namespace)
-        return client(namespace, token), client("stayer", self.broker.admin_token())
+        return connect(self, self.broker, namespace, token), connect(self, self.broker, "stayer", self.broker.admin_token())
 
     def test_the_places_of_producers_and_consumers_are_free_at_once(self) -> None:
         leaver, stayer = self.leaver_and_stayer("places")
@@ -174,7 +172,46 @@ class Revocation(unittest.TestCase):
         self.assertIn(b"for eu", next(messages))
 
 
+def connect(test: unittest.TestCase, broker: Broker, name: str, token: str) -> CompatibleClient:
+    credentials = grpc.ssl_channel_credentials(broker.ca.read_bytes())
+    options = [("grpc.enable_http_proxy", 0), ("grpc.use_local_subchannel_pool", 1)]
+    return CompatibleClient(test.enterContext(grpc.secure_channel(broker.grpc, credentials, options)), name, token)
+
+
 class AfterRestart(unittest.TestCase):
+    def test_short_leases_a_workers_leases_and_all_places_are_released(self) -> None:
+        broker = self.enterContext(Broker(secured=True, config={"bootstrap_namespaces": ["leaver"]}))
+        limits = ["--limit", "max_producers_per_topic=1", "--limit", "max_consumers_per_subscription=1"]
+        broker.ctl("namespaces", "set-policies", "leaver", *limits)
+        tenant = self.enterContext(Tenant("leaver", broker, self.enterContext(Receiver())))
+        admin = self.enterContext(Api(broker, broker.admin_token()))
+        leaver = connect(self, broker, "leaver", tenant.token)
+        stored, volatile = "/leaver/stored", "/leaver/volatile"
+        producer = leaver.create_exclusive_producer(stored, is_reliable=True)
+        leaver.create_exclusive_producer(volatile, is_reliable=False)
+        for topic in (stored, volatile):
+            leaver.subscribe(topic, "limited", COMPATIBLE_SHARED)
+        ids = [tenant.api.publish(tenant.queue, payload) for payload in (b"pulled", b"streamed")]
+        tenant.api.pull(tenant.queue, lease_ms=60_000)
+        session = Session(tenant)
+        worker = field(1, 1) + field(2, "workers") + field(3, "worker") + field(4, SHARED) + field(8, 1)
+        session.send(field(4, worker) + field(5, field(1, 1) + field(2, tenant.queue)), credit(1, 1))
+        session.read_until(b"streamed")
+
+        # Only `stored` is loaded before the revocation.
+        broker.restart()
+        connect(self, broker, "leaver", tenant.token).send(stored, producer)
+        stayer = connect(self, broker, "stayer", broker.admin_token())
+        self.assertFalse(stayer.finds_place(stored, "limited", COMPATIBLE_SHARED))
+        broker.ctl("security", "tokens", "revoke", "--subject", "leaver")
+
+        for topic in (stored, volatile):
+            wait_until(partial(stayer.finds_place, topic, "limited", COMPATIBLE_SHARED), "the consumer's place is free")
+        stayer.create_exclusive_producer(stored, is_reliable=True)
+        # A lease that had run out would have counted as an attempt.
+        released = [message for _ in ids for message in admin.pull(tenant.queue, lease_ms=LEASE_MS)]
+        self.assertCountEqual([(message["id"], message["attempt"]) for message in released], [(task, 1) for task in ids])
+
     def test_a_long_lease_still_belongs_to_the_token_that_last_took_or_extended_it(self) -> None:
         broker = self.enterContext(Broker(secured=True))
         topic = "/default/jobs"

@@ -87,12 +87,17 @@ class RawGrpc:
 
     def get(self, path: str) -> bytes:
         """Sends a plain GET, and returns the first data of its response."""
+        return self.begin_get(path).get(timeout=TIMEOUT_S)
+
+    def begin_get(self, path: str, token: str | None = None) -> queue.Queue[bytes]:
         self.stream += 2
         chunks = self.chunks[self.stream] = queue.Queue()
         headers = {":method": "GET", ":scheme": "https", ":path": path, ":authority": self.headers[":authority"]}
+        if token:
+            headers["authorization"] = f"Bearer {token}"
         block = b"".join(b"\0" + literal(name) + literal(value) for name, value in headers.items())
         self.send_frame(HEADERS, END_HEADERS | END_STREAM, self.stream, block)
-        return chunks.get(timeout=TIMEOUT_S)
+        return chunks
 
     def read_frames(self) -> None:
         """Answers pings, so that the broker does not take the connection for dead."""
