@@ -136,12 +136,15 @@ impl SubscriptionId {
     /// A pseudo-subscription of a steps topic, whose deduplication entries say from when its
     /// records may be deleted.
     pub const STEP_HOLD: SubscriptionId = SubscriptionId(u32::MAX - 7);
+    /// A pseudo-subscription with the step logs of the tasks that were sent signals while their
+    /// topic had no subscription.
+    pub const SIGNALS: SubscriptionId = SubscriptionId(u32::MAX - 8);
 
     /// Returns whether this id denotes a pseudo-subscription, in which the broker stores its own
     /// per-topic state. Such an id is never given to a real subscription. Its state stays with the
     /// topic and does not prevent retention from deleting messages.
     pub fn is_reserved(self) -> bool {
-        self == SubscriptionId::REPLAY || self >= SubscriptionId::STEP_HOLD
+        self == SubscriptionId::REPLAY || self >= SubscriptionId::SIGNALS
     }
 }
 

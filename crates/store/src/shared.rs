@@ -114,6 +114,8 @@ pub(crate) struct WriteRequest {
     pub epoch: Epoch,
     /// The durability that the write must reach before it is acknowledged.
     pub sync: WalSyncMode,
+    /// Whether it is acknowledged without waiting for remote storage.
+    pub is_staged: bool,
     pub work: WritePayload,
 }
 

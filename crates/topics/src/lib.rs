@@ -17,6 +17,7 @@ pub mod scan;
 pub mod serving_thread;
 mod sync;
 pub mod task_events;
+pub mod task_logs;
 pub mod topic;
 mod topics;
 

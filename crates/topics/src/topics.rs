@@ -19,6 +19,7 @@ mod pull;
 mod retries;
 mod revocation;
 mod table;
+mod task_logs;
 #[cfg(test)]
 pub(crate) mod tests;
 

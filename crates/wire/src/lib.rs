@@ -29,6 +29,7 @@ pub mod status;
 pub mod stream;
 mod stream_body;
 pub mod task_event;
+pub mod task_log;
 pub mod trace_context;
 pub mod unary;
 

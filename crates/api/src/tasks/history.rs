@@ -126,6 +126,8 @@ fn with_history(mut task: Task, history: TaskHistory) -> Task {
         }
         task.since = last.at;
         task.reported = last.reported;
+        task.steps = task.steps.max(last.steps);
+        task.output_records = task.output_records.max(last.output_records);
         task.result = last.result.take();
         task.status = std::mem::take(&mut last.status);
     }

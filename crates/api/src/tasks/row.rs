@@ -51,7 +51,8 @@ pub(super) fn with_state(
     message: proto::Task,
     inspected: InspectedTask,
 ) -> proto::Task {
-    let TaskDeliveryStatus { phase, attempts, failure, saved, notes, .. } = inspected.status;
+    let TaskDeliveryStatus { phase, attempts, failure, saved, notes, log, .. } = inspected.status;
+    let heads = log.map(|log| log.heads()).unwrap_or_default();
     let id = TaskId { topic: topic.clone(), offset: inspected.offset }.to_string();
     let published = WallMs(message.published);
     let due = WallMs(message.until);
@@ -114,6 +115,8 @@ pub(super) fn with_state(
         status: saved.status.to_string(),
         reported: saved.reported.0,
         checkpoint_bytes,
+        steps: heads.steps_len(),
+        output_records: heads.output_len(),
         is_retried,
         events: task_events::of(&notes, tombstone.filter(|_| state == "cancelled"), now),
         yes_or_no: state == "parked" && saved.is_yes_or_no,

@@ -8,6 +8,7 @@
 
 use super::lease_token::LeaseToken;
 use super::notes::TaskNote;
+use super::task_log::{LogDraft, LogRewrite, SpawnId, StepWait, TaskLog};
 use crate::ids::{ConsumerId, Offset};
 use crate::policy::FailurePolicy;
 use crate::task::{QueuePolicy, TaskOptions};
@@ -198,6 +199,16 @@ pub enum EngineEvent {
         /// The size of the notes of the topic's other subscriptions.
         bytes_elsewhere: usize,
     },
+    /// The records of a draft have been written, so that its entries can join their task's logs.
+    /// The outcome is `Stale` if the lease or the task has ended since the draft began, and
+    /// `Unchanged` if the logs have changed.
+    Logged(Box<LogDraft>),
+    /// Like `Logged`, for records that replace a task's step log.
+    LogRewritten(Box<LogRewrite>),
+    /// A task was sent signals before its topic had a subscription.
+    LogInherited { offset: Offset, log: Box<TaskLog> },
+    /// The children of a spawn are published, and its task has no log that could say so.
+    SpawnEnded(SpawnId),
     /// A blocked message is to be delivered again, from its first attempt.
     Unblocked { offset: Offset },
     /// The dead letter of a message was published to the topic again.
@@ -312,6 +323,8 @@ pub struct ParkOptions {
     pub default: Arc<[u8]>,
     /// Whether the [answer](crate::task::answer) must be yes or no.
     pub is_yes_or_no: bool,
+    /// Set if the task waits for its step log, and gets no answer. Only its worker can ask for that.
+    pub wait: Option<StepWait>,
 }
 
 /// Identifies one delivery of a message in an ack, nack or lease extension. Only clients of the
@@ -319,7 +332,7 @@ pub struct ParkOptions {
 ///
 /// The attempt number alone is ambiguous: a released delivery has the same number as the next one,
 /// and a seek resets the numbers.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct AttemptId {
     /// The attempt number that was sent with the delivery.
     pub number: u32,

@@ -5,6 +5,7 @@
 
 use super::notes::TaskNote;
 use super::records::{EndReason, Lease};
+use super::task_log::{LogHeads, TaskLog};
 use super::{DeliveryEngine, EngineEffect};
 use crate::ids::{Offset, WallMs};
 use crate::task::lineage::ids;
@@ -23,6 +24,8 @@ pub struct HistoryEntry {
     pub notes: Vec<TaskNote>,
     /// The root and the ancestors of a cancelled task, if the engine tracks them.
     pub lineage: Vec<String>,
+    /// Where the task's step log and its output end.
+    pub heads: LogHeads,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -70,7 +73,8 @@ impl DeliveryEngine {
             lineage.extend(self.roots.get(&offset).map(ToString::to_string));
             lineage.extend(ancestors.map(str::to_owned));
         }
-        let entry = HistoryEntry { offset, ending, lease, status, notes, lineage };
+        let heads = self.task_log(offset).map(TaskLog::heads).unwrap_or_default();
+        let entry = HistoryEntry { offset, ending, lease, status, notes, lineage, heads };
         out.push(EngineEffect::History(Box::new(entry)));
     }
 }

@@ -20,6 +20,7 @@
 //! - Journaled state: [`progress`], [`records`], [`notes`].
 //! - Tasks: [`lease`], [`pull`], [`late_receipt`], [`deferred`], [`dedup`], [`fair`], [`expiry`],
 //!   [`lease_token`].
+//! - Durable steps and output: [`task_log`].
 //! - Tasks that kill their workers: [`suspects`].
 //! - Diagnostics: [`wait_reason`], [`stall`], [`failing`], [`task_status`], [`true_status`],
 //!   [`depth`], [`survey`].
@@ -56,6 +57,7 @@ mod on_change;
 mod on_deadline;
 mod on_discard;
 mod on_extend;
+mod on_log;
 mod on_nack;
 mod on_stream;
 mod on_task;
@@ -70,6 +72,7 @@ mod stall;
 mod stream;
 mod survey;
 mod suspects;
+pub mod task_log;
 mod task_status;
 #[cfg(test)]
 mod tests;
@@ -92,6 +95,7 @@ pub use lease_token::LeaseToken;
 pub use members::{ConsumerPick, ConsumerSet, ExclusiveConflict};
 pub use on_deadline::PAUSE_MS_MIN;
 pub use on_discard::OutcomeRecords;
+pub use on_log::NoDraft;
 pub use on_nack::REASON_LEN_MAX;
 pub use progress::{Attempts, Progress, ProgressRecord, ProgressStep};
 pub use pull::{PULLED_LEASES_MAX, PullDemand, REQUESTED_LEASES_MAX};
@@ -115,7 +119,7 @@ use expiry::Expiries;
 use fetch::ReadAhead;
 use on_nack::RetryDelay;
 use poison::DeadLetterFailure;
-use records::take_range;
+use records::{TaskStep, take_range};
 use slot::{SlotId, SlotState, Slots, StreamId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -464,6 +468,10 @@ impl DeliveryEngine {
             EngineEvent::Noted { offset, notes, bytes_elsewhere } => {
                 self.on_noted(offset, &notes, bytes_elsewhere, out);
             }
+            EngineEvent::Logged(draft) => return self.on_logged(&draft, out),
+            EngineEvent::LogRewritten(rewrite) => return self.on_log_rewritten(&rewrite, out),
+            EngineEvent::LogInherited { offset, log } => self.on_log_inherited(offset, *log, out),
+            EngineEvent::SpawnEnded(id) => self.record(TaskStep::Spawning(id, None).into(), out),
             EngineEvent::Unblocked { offset } => return self.on_unblocked(offset, out),
             EngineEvent::Replayed { offset } => self.on_replayed(offset, out),
             EngineEvent::Cancelled { root, offset } => self.on_cancelled(&root, offset, out),

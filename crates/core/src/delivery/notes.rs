@@ -160,7 +160,8 @@ impl DeliveryEngine {
         }
     }
 
-    /// Reports the end of the tasks in `first..end` that have notes, so that the history gets them.
+    /// Reports the end of the tasks in `first..end` that have notes or logs, so that the history
+    /// gets them.
     pub(super) fn report_noted(
         &self,
         first: Offset,
@@ -168,8 +169,11 @@ impl DeliveryEngine {
         reason: EndReason,
         out: &mut Vec<EngineEffect>,
     ) {
-        for (offset, _) in self.progress.tasks().notes.by_task.range(first..end.max(first)) {
-            self.report_ending(*offset, Ending::Unacked(reason), out);
+        let tasks = self.progress.tasks();
+        let noted = tasks.notes.by_task.range(first..end.max(first)).map(|(offset, _)| *offset);
+        let logged = tasks.logs.tasks_in(first, end).filter(|offset| !tasks.notes.has(*offset));
+        for offset in noted.chain(logged) {
+            self.report_ending(offset, Ending::Unacked(reason), out);
         }
     }
 

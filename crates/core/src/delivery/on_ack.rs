@@ -40,7 +40,9 @@ impl DeliveryEngine {
                         || self.progress.tasks().saved.contains_key(&offset))
                 {
                     self.report_ending(offset, Ending::Succeeded { attempt: number }, out);
-                } else if self.progress.tasks().notes.has(offset) {
+                } else if self.progress.tasks().notes.has(offset)
+                    || self.progress.tasks().logs.has_entries(offset)
+                {
                     let attempt = self.holder(id).map_or(1, |holder| holder.number);
                     self.report_ending(offset, Ending::Succeeded { attempt }, out);
                 }

@@ -150,7 +150,8 @@ impl DeliveryEngine {
             scope.known_from = scope.known_from.min(to);
             scope.lowest_seek = Some(scope.lowest_seek.map_or(to, |lowest| lowest.min(to)));
         });
-        let kept = self.progress.tasks().outcome_steps_below(to);
+        let mut kept = self.progress.tasks().outcome_steps_below(to);
+        kept.extend(self.spawn_steps_after_seek(to));
         self.record(ProgressStep::Moved { cursor: to }, out);
         for step in kept {
             self.record(step.into(), out);

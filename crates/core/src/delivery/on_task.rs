@@ -55,6 +55,9 @@ impl DeliveryEngine {
             self.report_ending(offset, Ending::Unacked(reason), out);
             self.record_end(offset, reason, out);
         }
+        if reason == EndReason::Cancelled {
+            self.drop_spawns(offset, out);
+        }
         if let Some(id) = self.slots.find(offset) {
             let holder = self.holder(id);
             self.untrack(id, out);
@@ -101,13 +104,20 @@ impl DeliveryEngine {
         } else {
             park.default
         };
+        let wait = park.wait.filter(|_| attempt.is_some());
+        let is_over = self.set_wait(offset, wait, out);
         let parked = ParkState { since: self.wall(now), until, reason: park.reason };
         self.update_saved_state(offset, out, |saved| {
-            saved.parked = Some(parked);
-            saved.answer = Some(default);
-            saved.is_yes_or_no = is_yes_or_no;
+            saved.parked = (!is_over).then_some(parked);
+            if wait.is_none() {
+                saved.answer = Some(default);
+            }
+            saved.is_yes_or_no = is_yes_or_no && wait.is_none();
         });
-        if let Some(until) = until {
+        if is_over {
+            self.deferred.release(offset);
+            self.note_ready(offset, self.clock.1);
+        } else if let Some(until) = until {
             self.deferred.defer_until(until, offset);
         }
         EventOutcome::Applied
@@ -146,12 +156,24 @@ impl DeliveryEngine {
             let Ok(is_yes) = answer::parse(&answer) else { return EventOutcome::Stale };
             answer = answer::encode(is_yes).into();
         }
+        let answer = (!self.is_waiting(offset)).then_some(answer);
+        self.unpark(offset, answer, out);
+        EventOutcome::Applied
+    }
+
+    /// Ends a task's park. Without an `answer`, it keeps that of an earlier park.
+    pub(super) fn unpark(
+        &mut self,
+        offset: Offset,
+        answer: Option<Arc<[u8]>>,
+        out: &mut Vec<EngineEffect>,
+    ) {
         self.update_saved_state(offset, out, |saved| {
-            (saved.parked, saved.answer) = (None, Some(answer))
+            saved.parked = None;
+            saved.answer = answer.or(saved.answer.take());
         });
         self.deferred.release(offset);
         self.note_ready(offset, self.clock.1);
-        EventOutcome::Applied
     }
 
     /// Returns since when, until when and why a task is parked (suspended), or `None` if it is not

@@ -72,6 +72,7 @@ impl DeliveryEngine {
         self.record_started(offset, out);
         self.record(ProgressStep::Delivered { offset, attempt: 0 }, out);
         self.set_suspicion(offset, Suspicion::default(), out);
+        self.reset_retry_base(offset, out);
         // Attempt numbers repeat, so a late reply to an earlier lease must not match a new one.
         self.lease_epoch = self.lease_epoch.wrapping_add(1);
         if let Some(id) = self.slots.find(offset) {

@@ -246,6 +246,7 @@ impl Progress {
                 | TaskStep::Started(offset)
                 | TaskStep::Suspected(offset, _)
                 | TaskStep::RetriesAt(offset, _)
+                | TaskStep::Logged(offset, _)
                 | TaskStep::Rejected(offset)
                     if self.is_finished(offset) => {}
                 _ => self.tasks.apply(step),

@@ -11,6 +11,7 @@ pub use outcomes::{EndedRange, OutcomeScope, Outcomes};
 
 use super::lease_token::LeaseToken;
 use super::notes::{TaskNote, TaskNotes};
+use super::task_log::{LogTable, PendingSpawn, SpawnId, TaskLog};
 use crate::ids::{ConsumerId, Offset, WallMs};
 use crate::lazy_box::{LazyBox, SharedDefault};
 use crate::task::{DiscardReason, KeyHash};
@@ -51,6 +52,10 @@ pub enum TaskStep {
     Suspected(Offset, Suspicion),
     /// The redelivery delay of the task at this offset ends at this time, also after a restart.
     RetriesAt(Offset, WallMs),
+    /// Replaces the state of the step log and the output of the task at this offset.
+    Logged(Offset, Box<TaskLog>),
+    /// Records a spawn whose children are still to be published, or forgets it if `None`.
+    Spawning(SpawnId, Option<PendingSpawn>),
 }
 
 /// How often a task's workers have died, and what a further death would mean.
@@ -234,6 +239,8 @@ pub struct TaskRecords {
     pub suspicions: LazyBox<BTreeMap<Offset, Suspicion>>,
     /// The ends of the redelivery delays that a restart must not prolong.
     pub retry_times: LazyBox<BTreeMap<Offset, WallMs>>,
+    /// The step logs and the output of the unfinished tasks, and the pending spawns.
+    pub logs: LazyBox<LogTable>,
 }
 
 impl SharedDefault for TaskRecords {
@@ -252,6 +259,7 @@ impl SharedDefault for TaskRecords {
             started: BTreeMap::new(),
             suspicions: LazyBox::UNALLOCATED,
             retry_times: LazyBox::UNALLOCATED,
+            logs: LazyBox::UNALLOCATED,
         };
         &EMPTY
     }
@@ -281,6 +289,8 @@ impl TaskRecords {
             TaskStep::Started(offset) => _ = self.started.insert(offset, ()),
             TaskStep::Suspected(offset, suspicion) => self.set_suspicion(offset, suspicion),
             TaskStep::RetriesAt(offset, at) => _ = self.retry_times.insert(offset, at),
+            TaskStep::Logged(offset, log) => self.logs.set(offset, *log),
+            TaskStep::Spawning(id, spawn) => self.logs.set_spawn(id, spawn),
             TaskStep::Ended(offset, reason) => self.add_end_reason(offset, reason),
             TaskStep::EndedRange(range) => self.add_ended_range(range),
             TaskStep::Duplicated { offset, original } => {
@@ -321,6 +331,9 @@ impl TaskRecords {
         if let Some(retry_times) = self.retry_times.allocated_mut() {
             take_range(retry_times, first, end, drop);
         }
+        if let Some(logs) = self.logs.allocated_mut() {
+            logs.finish(first, end);
+        }
         self.notes.finish(first, end);
         take_range(&mut self.saved, first, end, |saved| self.saved_bytes -= saved.bytes());
     }
@@ -352,6 +365,12 @@ impl TaskRecords {
             .chain(started)
             .chain(suspicions)
             .chain(retry_times)
+            .chain(self.logs.snapshot_steps())
+    }
+
+    /// Returns the size of the state that counts against a topic's limit on saved task state.
+    pub fn limited_bytes(&self) -> usize {
+        self.saved_bytes + self.logs.bytes()
     }
 
     /// Returns since when, until when and why the task at `offset` is parked (suspended), or `None`

@@ -61,9 +61,14 @@ impl DeliveryEngine {
     #[inline]
     pub fn attempt_terms(&self, offset: Offset, attempt: u32) -> AttemptTerms {
         AttemptTerms {
-            is_last_attempt: self.config.policy.is_exhausted(attempt),
+            is_last_attempt: self.is_last_attempt(offset, attempt),
             runs_alone: attempt > 1 && self.suspicion(offset).isolation != Isolation::None,
         }
+    }
+
+    #[inline]
+    fn is_last_attempt(&self, offset: Offset, attempt: u32) -> bool {
+        self.config.policy.is_exhausted(self.counted_attempts(offset, attempt))
     }
 
     fn suspicion(&self, offset: Offset) -> Suspicion {
@@ -100,7 +105,7 @@ impl DeliveryEngine {
         out: &mut Vec<EngineEffect>,
     ) {
         let before = self.suspicion(offset);
-        let is_last_retry = attempt > 1 && self.config.policy.is_exhausted(attempt);
+        let is_last_retry = attempt > 1 && self.is_last_attempt(offset, attempt);
         let follows_death = before.deaths > 0 || now < self.death_is_recent_until;
         if before.deaths >= SUSPECT_DEATHS || (is_last_retry && follows_death) {
             let waiting = Suspicion { isolation: Isolation::Unstarted, is_standby: true, ..before };

@@ -8,6 +8,7 @@ use super::fair::KeyLimit;
 use super::notes::TaskNote;
 use super::records::{EndReason, ParkState, SavedTaskState};
 use super::slot::SlotState;
+use super::task_log::TaskLog;
 use super::true_status::RunnerRank;
 use crate::ids::{ConsumerId, Offset, Tick, WallMs};
 use std::ops::Range;
@@ -24,6 +25,8 @@ pub struct TaskDeliveryStatus {
     pub saved: SavedTaskState,
     /// The notes of an unfinished task. The last may be a timeout that is still to come.
     pub notes: Vec<TaskNote>,
+    /// The state of an unfinished task's step log and output.
+    pub log: Option<Box<TaskLog>>,
     /// Whether the task is known to have been acked.
     pub is_acked: bool,
     /// The task that runs instead of this duplicate.
@@ -84,6 +87,7 @@ impl DeliveryEngine {
             duplicate_of: self.progress.tasks().outcomes.original_of(offset),
             rank: RunnerRank::default(),
             notes: self.notes(offset),
+            log: self.task_log(offset).copied().map(Box::new),
             saved: self.progress.tasks().saved.get(&offset).cloned().unwrap_or_default(),
         }
     }

@@ -62,6 +62,12 @@ pub enum WaitReason {
         /// The offset of one of the parked tasks.
         offset: Offset,
     },
+    /// Like `Parked`, for a task that waits for a time, a signal or its children.
+    WaitingInStep {
+        offset: Offset,
+        /// What its worker has said that it waits for.
+        reason: Arc<str>,
+    },
     /// A poison message blocks its key in a `KeyShared` subscription.
     KeyBlocked {
         key: Arc<str>,
@@ -147,7 +153,7 @@ impl WaitReason {
             WaitReason::KeyLimited { .. } => "key_limited",
             WaitReason::NotDue { .. } => "not_due",
             WaitReason::DeferredFull => "deferred_full",
-            WaitReason::Parked { .. } => "parked",
+            WaitReason::Parked { .. } | WaitReason::WaitingInStep { .. } => "parked",
             WaitReason::KeyBlocked { .. } => "key_blocked",
             WaitReason::Blocked { .. } => "blocked",
             WaitReason::DeadLetterFailing { .. } => "dead_letter_failing",
@@ -215,6 +221,11 @@ impl fmt::Display for WaitReason {
             ),
             WaitReason::Parked { offset } => {
                 write!(f, "offset {offset} is parked until it is resumed")
+            }
+            WaitReason::WaitingInStep { offset, reason } => {
+                write!(f, "offset {offset} is parked: ")?;
+                let mut shown = reason.chars().map(|c| if c.is_control() { ' ' } else { c });
+                shown.try_for_each(|c| write!(f, "{c}"))
             }
             WaitReason::KeyBlocked { key, offset, for_ms, attempts, reason } => write!(
                 f,
@@ -453,14 +464,23 @@ impl DeliveryEngine {
         let tasks = self.progress.tasks();
         Some(match self.deferred.first() {
             Some(_) if self.deferred.len() >= DEFERRED_MAX => WaitReason::DeferredFull,
-            Some((_, offset)) if tasks.parked(offset).is_some() => WaitReason::Parked { offset },
+            Some((_, offset)) if tasks.parked(offset).is_some() => self.park_reason(offset),
             Some((at, offset)) => {
                 WaitReason::NotDue { offset, in_ms: at.0.saturating_sub(self.wall(now).0) }
             }
-            None => WaitReason::Parked {
-                offset: *tasks.saved.iter().find(|(_, saved)| saved.parked.is_some())?.0,
-            },
+            None => {
+                self.park_reason(*tasks.saved.iter().find(|(_, saved)| saved.parked.is_some())?.0)
+            }
         })
+    }
+
+    fn park_reason(&self, offset: Offset) -> WaitReason {
+        match self.progress.tasks().parked(offset).filter(|_| self.is_waiting(offset)) {
+            Some(parked) => {
+                WaitReason::WaitingInStep { offset, reason: Arc::clone(&parked.reason) }
+            }
+            None => WaitReason::Parked { offset },
+        }
     }
 
     fn slot_wait_reason(&self, now: Tick, slot: &Slot) -> WaitReason {

@@ -5,11 +5,12 @@ use danube_core::task::attribute;
 use std::collections::BTreeMap;
 
 /// The state and the history of one task.
-const STATE: [&str; 12] = [
+const STATE: [&str; 13] = [
     attribute::PARENT,
     attribute::ANCESTORS,
     attribute::CHECKPOINT,
     attribute::ANSWER,
+    attribute::STEPS,
     attribute::REPLY_TO,
     attribute::CORRELATION_ID,
     "x-danube-replayed-from-dlq",

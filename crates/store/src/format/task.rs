@@ -1,6 +1,8 @@
 //! Encodes the subscription progress records that are specific to task queues: leases, saved task
 //! state, deduplication keys and final outcomes.
 
+mod log;
+
 use crate::format::input::ByteReader;
 use danube_core::delivery::LeaseToken;
 use danube_core::delivery::notes::{NoteKind, TaskNote};
@@ -8,6 +10,7 @@ use danube_core::delivery::records::{
     DedupEntry, EndReason, EndedRange, Isolation, Lease, OutcomeScope, ParkState, SavedTaskState,
     Suspicion, TaskStep,
 };
+use danube_core::delivery::task_log::SpawnId;
 use danube_core::task::{DiscardReason, KeyHash};
 use danube_core::{ConsumerId, Offset, WallMs};
 use std::sync::Arc;
@@ -26,6 +29,8 @@ const STARTED: u8 = 16;
 const HELD: u8 = 17;
 const SUSPECTED: u8 = 18;
 const RETRIES_AT: u8 = 19;
+const LOGGED: u8 = 20;
+const SPAWNING: u8 = 21;
 /// The final outcomes of a task, indexed by their stored code. The codes of [`DiscardReason::ALL`]
 /// follow.
 const ENDINGS: [EndReason; 5] = [
@@ -93,6 +98,16 @@ pub(super) fn encode(step: &TaskStep, out: &mut Vec<u8>) {
         TaskStep::RetriesAt(offset, at) => {
             out.push(RETRIES_AT);
             put_numbers(out, [offset.0, at.0]);
+        }
+        TaskStep::Logged(offset, state) => {
+            out.push(LOGGED);
+            put_numbers(out, [offset.0]);
+            log::put_log(out, state);
+        }
+        TaskStep::Spawning(id, spawn) => {
+            out.push(SPAWNING);
+            put_numbers(out, [id.producer, id.first_sequence]);
+            put_optional(out, *spawn, log::put_spawn);
         }
         TaskStep::Rejected(offset) => {
             out.push(REJECTED);
@@ -176,6 +191,11 @@ pub(super) fn decode(kind: u8, input: &mut ByteReader<'_>) -> Option<TaskStep> {
             },
         ),
         RETRIES_AT => TaskStep::RetriesAt(offset(input)?, time(input)?),
+        LOGGED => TaskStep::Logged(offset(input)?, Box::new(log::task_log(input)?)),
+        SPAWNING => TaskStep::Spawning(
+            SpawnId { producer: input.u64()?, first_sequence: input.u64()? },
+            optional(input, log::spawn)?,
+        ),
         REJECTED => TaskStep::Rejected(offset(input)?),
         _ => return None,
     })

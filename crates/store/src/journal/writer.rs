@@ -240,7 +240,7 @@ impl Writer {
     /// Makes a written frame visible to readers and acknowledges it to the caller. If it is not
     /// `durable` yet, also keeps a copy in memory until it is fsynced.
     fn publish(&mut self, framed: FramedWrite, durable: bool) {
-        let FramedWrite { topic, mut work, batch, header, .. } = framed;
+        let FramedWrite { topic, mut work, batch, header, is_staged } = framed;
         if !durable {
             self.track_unsynced(header, &mut work, batch);
         }
@@ -254,7 +254,7 @@ impl Writer {
         let epoch = Epoch(header.epoch);
         state.frames_end = lsn + 1;
         let level = state.persistence;
-        let queue = self.shared.deferred_acks.queue_for(level);
+        let queue = self.shared.deferred_acks.queue_for(level).filter(|_| !is_staged);
         let mut remote_wait = queue.map(|queue| RemoteWait { queue, lsn, topic: &topic, epoch });
         match work {
             WritePayload::Append { batch: encoded, imported, attached, done } => {

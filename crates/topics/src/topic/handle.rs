@@ -14,6 +14,7 @@ use super::mailbox::Mailbox;
 use super::message::{AccessMode, OpenedProducer, OpenedStream, Reply, Subscribe, TopicMessage};
 use super::settlement::{self, ClientSettlement, SettleCallback, SettlementOutcome};
 use super::stream::{ActorSignals, ConsumerProtocol};
+use super::task_logs::waits_for_outcomes;
 use crate::{Few, in_doubt};
 use danube_broker_access::token_ref::TokenRef;
 use danube_broker_node::CALL_TIMEOUT;
@@ -454,10 +455,17 @@ impl TopicHandle {
     pub async fn settle_then(
         &self,
         subscription: SubscriptionName,
-        settlements: Vec<ClientSettlement>,
+        mut settlements: Vec<ClientSettlement>,
         done: SettleCallback,
     ) -> Result<(), Fault> {
         if let Err(fault) = settlement::check(&settlements) {
+            done(Err(fault));
+            return Ok(());
+        }
+        if waits_for_outcomes(&mut settlements)
+            && let Err(fault) =
+                Box::pin(self.count_seen_outcomes(&subscription, &mut settlements)).await
+        {
             done(Err(fault));
             return Ok(());
         }

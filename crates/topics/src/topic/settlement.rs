@@ -12,12 +12,15 @@ use super::stream::PendingGrant;
 use crate::Few;
 use danube_broker_access::peer::Connection;
 use danube_catalog::time_limits::DURATION_MS_MAX;
+use danube_core::delivery::task_log::{LogRefusal, RefusalKind, StepWait};
 use danube_core::delivery::{
     AttemptId, EngineEvent, EventOutcome, ParkOptions, REASON_LEN_MAX, TaskHeartbeat,
 };
 use danube_core::{ConsumerId, Fault, Offset};
 use danube_wire::proto::queue::Park;
-use danube_wire::proto::stream::{TaskError, TaskResult};
+use danube_wire::proto::stream::{AppendRefusal, Output, TaskError, TaskResult};
+use danube_wire::task_log::StoredStep;
+use danube_wire::unary::Message;
 use std::sync::Arc;
 
 /// Maximum number of messages that one request may settle.
@@ -72,6 +75,12 @@ pub enum ClientDisposition {
     ExtendLatest { by_ms: u64 },
     /// Reports the progress of a task that is still running.
     Report(Box<TaskHeartbeat>),
+    /// Appends an entry to the task's step log. Build it with [`record`](super::record).
+    Record(Box<StoredStep>),
+    /// Appends a record to the task's output. Build it with [`emit`](super::emit).
+    Emit(Box<Output>),
+    /// Stands in for an entry that is refused. The rest of the request has no effect on the task.
+    Refuse(Box<LogRefusal>),
     /// Suspends the task until a person responds. `by` is the principal for the task's events, as
     /// in the next two.
     Park { options: Box<ParkOptions>, by: Arc<str> },
@@ -110,11 +119,26 @@ impl ClientDisposition {
 
 /// Builds the disposition with which the principal `by` parks a task.
 pub fn park(request: Park, by: &str) -> ClientDisposition {
+    let wait = request.wait.map(|wait| StepWait {
+        seen: wait.seen,
+        outcomes: wait.outcomes,
+        outcomes_seen: 0,
+    });
+    if wait.is_some() && (request.yes_or_no || !request.default_answer.is_empty()) {
+        let why = "a task that waits for its step log gets no answer, so it asks no question";
+        return ClientDisposition::Refuse(Box::new(LogRefusal::new(RefusalKind::Invalid, why)));
+    }
+    let reason = match wait.filter(|_| request.reason.is_empty()) {
+        Some(StepWait { outcomes: 0, .. }) => "waiting for a signal",
+        Some(_) => "waiting for its children or a signal",
+        None => request.reason.as_str(),
+    };
     let options = ParkOptions {
-        reason: shared_reason(&request.reason),
+        reason: shared_reason(reason),
         timeout_ms: Some(request.timeout_ms).filter(|ms| *ms > 0),
         default: request.default_answer.into(),
         is_yes_or_no: request.yes_or_no,
+        wait,
     };
     ClientDisposition::Park { options: Box::new(options), by: by.into() }
 }
@@ -131,6 +155,8 @@ pub struct SettlementOutcome {
     pub stale: Vec<Offset>,
     /// The shortest lease extension that was granted, in milliseconds.
     pub held_ms: Option<u64>,
+    /// Why the entries of one of its tasks were refused. The settlement had no effect on that task.
+    pub refusal: Option<Box<AppendRefusal>>,
 }
 
 impl ClientSettlement {
@@ -155,6 +181,33 @@ impl ClientSettlement {
                 Some(error.message.len() + error.traceback.len())
             }
             _ => None,
+        }
+    }
+
+    /// Returns whether the settlement is an entry for a task's logs, or stands in for one.
+    pub(super) fn is_entry(&self) -> bool {
+        matches!(
+            self.disposition,
+            ClientDisposition::Record(_)
+                | ClientDisposition::Emit(_)
+                | ClientDisposition::Refuse(_)
+        )
+    }
+
+    /// Returns whether the settlement [is an entry](Self::is_entry), or waits for one.
+    #[inline]
+    pub(super) fn uses_logs(&self) -> bool {
+        match &self.disposition {
+            ClientDisposition::Park { options, .. } => options.wait.is_some(),
+            _ => self.is_entry(),
+        }
+    }
+
+    pub(super) fn entry_bytes(&self) -> usize {
+        match &self.disposition {
+            ClientDisposition::Record(step) => step.encoded_len(),
+            ClientDisposition::Emit(output) => output.encoded_len(),
+            _ => 0,
         }
     }
 
@@ -222,6 +275,11 @@ impl ClientSettlement {
                 let delay_ms = Some(*delay_ms);
                 EngineEvent::Nacked { offset, attempt, delay_ms, reason: reason.clone() }
             }
+            ClientDisposition::Record(_)
+            | ClientDisposition::Emit(_)
+            | ClientDisposition::Refuse(_) => {
+                unreachable!("entries reach the engine as drafts, and are not settled")
+            }
             ClientDisposition::SetStandby { .. } => {
                 EngineEvent::Reported { offset, attempt, report: Box::default() }
             }
@@ -262,6 +320,20 @@ pub(super) fn check(settlements: &[ClientSettlement]) -> Result<(), Fault> {
 }
 
 impl SettlementOutcome {
+    pub(super) fn refuse(&mut self, task: Offset, refusal: &LogRefusal) {
+        self.refusal = Some(Box::new(AppendRefusal {
+            offset: task.0,
+            r#type: refusal.kind.as_str().to_owned(),
+            message: refusal.message.clone(),
+        }));
+    }
+
+    /// Adds the outcome of a part of the settlement's range.
+    pub(super) fn merge(&mut self, part: SettlementOutcome) {
+        self.stale.extend(part.stale);
+        self.held_ms = self.held_ms.into_iter().chain(part.held_ms).min();
+    }
+
     pub(super) fn add(&mut self, offset: Offset, outcome: EventOutcome) {
         match outcome {
             EventOutcome::Applied | EventOutcome::Unchanged => {}

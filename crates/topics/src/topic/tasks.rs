@@ -23,6 +23,7 @@ pub(crate) enum TaskCall {
     /// Cancels the descendants of these tasks of other topics, whose tombstones are committed.
     CancelDescendants(Vec<Arc<str>>),
     Workers(super::workers::WorkerCall),
+    Logs(super::task_logs::LogCall),
     /// Counts the deliveries that were revoked by cancelling the task tree `root`.
     Interrupted {
         root: String,
@@ -61,6 +62,8 @@ pub enum TaskSelector {
     },
     /// Like `At`, and notifies the call when one of the tasks finishes or becomes blocked.
     Watch(Vec<Offset>, Weak<Notify>),
+    /// Like `Watch`, and also notifies the call when the logs of one of the tasks change.
+    Follow(Vec<Offset>, Weak<Notify>),
 }
 
 #[derive(Default)]

@@ -65,15 +65,16 @@ impl Record {
             [(attribute::CHECKPOINT, checkpoint), (attribute::ANSWER, saved.answer.as_ref())]
         {
             let Some(value) = value else { continue };
-            let mut entry = Vec::new();
-            protobuf::put_delimited(&mut entry, ENTRY_KEY, name.as_bytes());
-            protobuf::put_delimited(
-                &mut entry,
-                ENTRY_VALUE,
-                BASE64_STANDARD.encode(value).as_bytes(),
-            );
-            protobuf::put_delimited(&mut bytes, ATTRIBUTES, &entry);
+            put_attribute(&mut bytes, name, &BASE64_STANDARD.encode(value));
         }
+        Record { bytes: bytes.freeze(), ..self.clone() }
+    }
+
+    /// Returns a copy of the message with the length of the task's step log as an attribute.
+    #[must_use]
+    pub fn with_steps(&self, len: u32) -> Record {
+        let mut bytes = BytesMut::from(&self.bytes[..]);
+        put_attribute(&mut bytes, attribute::STEPS, &len.to_string());
         Record { bytes: bytes.freeze(), ..self.clone() }
     }
 
@@ -82,6 +83,13 @@ impl Record {
     pub fn saved(&self, name: &str) -> Option<Vec<u8>> {
         BASE64_STANDARD.decode(self.attribute(name)?).ok()
     }
+}
+
+fn put_attribute(record: &mut BytesMut, name: &str, value: &str) {
+    let mut entry = Vec::new();
+    protobuf::put_delimited(&mut entry, ENTRY_KEY, name.as_bytes());
+    protobuf::put_delimited(&mut entry, ENTRY_VALUE, value.as_bytes());
+    protobuf::put_delimited(record, ATTRIBUTES, &entry);
 }
 
 fn truncated(key: Option<&str>) -> &str {

@@ -24,6 +24,7 @@ pub(super) struct FramedWrite {
     pub work: WritePayload,
     pub batch: BatchLocation,
     pub header: FrameHeader,
+    pub is_staged: bool,
 }
 
 /// The place of an append in its topic.
@@ -136,7 +137,7 @@ impl Writer {
         start: u64,
     ) -> FramedWrite {
         let Placement { first, offset_gap, time } = placement;
-        let WriteRequest { topic, epoch, sync, mut work } = write;
+        let WriteRequest { topic, epoch, sync, is_staged, mut work } = write;
         let position = start + self.group.len();
         let payload_len = (frame_len(&work) - FRAME_HEADER_LEN) as u32;
         let synced_mode = sync == WalSyncMode::FsyncBatch;
@@ -177,7 +178,7 @@ impl Writer {
                 self.group.push_payload(header, payload, file)
             }
         };
-        FramedWrite { topic, work, batch, header }
+        FramedWrite { topic, work, batch, header, is_staged }
     }
 }
 

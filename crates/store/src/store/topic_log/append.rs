@@ -80,7 +80,35 @@ impl TopicLog {
             attached,
             done: Some(self.callback(done)),
         };
-        let Some(write) = self.command(work, sync) else { return };
+        if let Some(write) = self.command(work, sync) {
+            self.queue(write, appends);
+        }
+    }
+
+    /// Like [`append_batch`](Self::append_batch), but completes as soon as the records are written
+    /// and readable, whatever the topic's durability. The journal is synced and uploaded in order,
+    /// so they are as durable as any write to any topic that is submitted after `done` is called.
+    pub fn append_staged(
+        &self,
+        records: &[Bytes],
+        appends: &mut PendingAppends,
+        done: impl FnOnce(Result<Appended, AppendError>) + Send + 'static,
+    ) {
+        let batch = match self.encode_batch(&FrameExtras::default(), records) {
+            Ok(batch) => batch,
+            Err(error) => return done(Err(error)),
+        };
+        let done = Some(self.callback(done));
+        let work = WritePayload::Append { batch, imported: None, attached: Vec::new(), done };
+        let Some(mut write) = self.command(work, WalSyncMode::OsCacheFlush) else { return };
+        if let (WriterCommand::Write(request), _) = &mut write {
+            request.is_staged = true;
+        }
+        self.queue(write, appends);
+    }
+
+    #[inline]
+    fn queue(&self, write: (WriterCommand, usize), appends: &mut PendingAppends) {
         match &appends.shared {
             Some(shared) if Arc::ptr_eq(shared, &self.shared) => {}
             _ => {
@@ -258,7 +286,8 @@ impl TopicLog {
             work.reject(error);
             return None;
         }
-        let write = WriteRequest { topic: Arc::clone(&self.topic), epoch: self.epoch, sync, work };
+        let topic = Arc::clone(&self.topic);
+        let write = WriteRequest { topic, epoch: self.epoch, sync, is_staged: false, work };
         Some((WriterCommand::Write(write), bytes))
     }
 }

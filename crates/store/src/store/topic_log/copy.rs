@@ -92,7 +92,13 @@ impl TopicLog {
             };
             let sync = WalSyncMode::FsyncBatch;
             let topic = Arc::clone(&self.topic);
-            let write = WriterCommand::Write(WriteRequest { topic, epoch: self.epoch, sync, work });
+            let write = WriterCommand::Write(WriteRequest {
+                topic,
+                epoch: self.epoch,
+                sync,
+                is_staged: false,
+                work,
+            });
             // Bypass the queue limit: few imports are in flight, and a rejected frame would leave a
             // gap.
             if self.shared.commands.push_always(write).is_err() {

@@ -26,6 +26,7 @@ use danube_broker_telemetry::metrics::TopicMetrics;
 use danube_catalog as catalog;
 use danube_catalog::Tombstones;
 use danube_catalog::settings::Limit;
+use danube_core::delivery::task_log::{LogRefusal, RefusalKind};
 use danube_core::sequence;
 use danube_core::task::attribute::ROOT;
 use danube_core::{
@@ -38,6 +39,9 @@ use memory::BatchMemory;
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 use subscription::FanoutSubscription;
+
+const NO_TASK_LOGS: &str =
+    "the topic does not store messages, so they have no steps or output; use a task_queue";
 
 /// The dispatcher of a non-reliable topic, which fans messages out from memory without storing
 /// them.
@@ -227,7 +231,15 @@ impl Dispatch for FanoutTopic {
         settlements: Vec<ClientSettlement>,
         done: SettleCallback,
     ) {
-        done(Ok(settlements.iter().map(|_| SettlementOutcome::default()).collect()));
+        let settle = |settlement: &ClientSettlement| {
+            let mut outcome = SettlementOutcome::default();
+            if settlement.uses_logs() {
+                let refusal = LogRefusal::new(RefusalKind::Unsupported, NO_TASK_LOGS);
+                outcome.refuse(settlement.first, &refusal);
+            }
+            outcome
+        };
+        done(Ok(settlements.iter().map(settle).collect()));
     }
 
     /// Rejects the seek, because a non-reliable topic stores no messages.
@@ -261,6 +273,7 @@ impl Dispatch for FanoutTopic {
         match call {
             TaskCall::Pull { call, .. } => drop(call.reply.send(Ok(None))),
             TaskCall::CancelDescendants(_) => {}
+            TaskCall::Logs(call) => call.fail(Fault::precondition(NO_TASK_LOGS)),
             TaskCall::Workers(WorkerCall::CountRunning(reply)) => {
                 drop(reply.send(Ok(Default::default())))
             }

@@ -4,6 +4,7 @@
 //! Invariant: the ack of a task with a result, and a final nack with an error, are never journaled
 //! without that *required* event. Other events are dropped rather than stop the queue.
 
+use super::logs::StagedEntries;
 use super::{Completion, Completions};
 use crate::results_mark::ResultsMark;
 use crate::topic::settlement::SettleCallback;
@@ -25,11 +26,13 @@ const UNWRITTEN_BYTES_MAX: usize = 8 << 20;
 /// Maximum number of replies that wait for events to be written.
 const HELD_REPLIES_MAX: usize = 16_384;
 
-/// A settlement request that waits until this broker serves the history topic.
+/// A settlement request. It may have to wait until this broker serves the history topic.
 pub(super) struct SettleRequest {
     pub(super) subscription: SubscriptionName,
     pub(super) settlements: Vec<ClientSettlement>,
     pub(super) done: SettleCallback,
+    /// Set once the entries among the settlements are drafted.
+    pub(super) staged: Option<Box<StagedEntries>>,
 }
 
 /// Returns whether any of the settlements has a result or an error.
@@ -179,15 +182,25 @@ impl HistoryWriter {
         self.0.get_or_insert_default().is_wanted = true;
     }
 
+    pub(super) fn has_deferred(&self) -> bool {
+        self.0.as_ref().is_some_and(|state| !state.deferred.is_empty())
+    }
+
+    /// Returns whether the unwritten events are within their limit.
+    pub(super) fn has_room(&self) -> bool {
+        self.0.as_ref().is_none_or(|state| state.bytes < UNWRITTEN_BYTES_MAX)
+    }
+
     /// Returns the request if it can be applied now. Otherwise defers it, or fails it.
     pub(super) fn admit(
         &mut self,
         link: &HistoryLink<'_>,
         subscription: &SubscriptionName,
         settlements: Vec<ClientSettlement>,
+        staged: &mut Option<Box<StagedEntries>>,
         done: SettleCallback,
     ) -> Option<(Vec<ClientSettlement>, SettleCallback)> {
-        let must_keep_order = self.0.as_ref().is_some_and(|state| !state.deferred.is_empty());
+        let must_keep_order = self.has_deferred();
         if !must_keep_order && !is_needed_by(&settlements) {
             return Some((settlements, done));
         }
@@ -213,6 +226,7 @@ impl HistoryWriter {
                 subscription: subscription.clone(),
                 settlements,
                 done,
+                staged: staged.take(),
             });
         }
         None

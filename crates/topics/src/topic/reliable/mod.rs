@@ -7,6 +7,7 @@
 mod bodies;
 mod dead_letter;
 mod history;
+mod logs;
 mod outbox;
 mod progress;
 mod questions;
@@ -35,6 +36,7 @@ use danube_broker_telemetry::Clock;
 use danube_broker_telemetry::metrics::TopicMetrics;
 use danube_catalog as catalog;
 use danube_catalog::settings::Limit;
+use danube_core::delivery::task_log::LogKind;
 use danube_core::delivery::{EngineEvent, LeaseReceipt, ProgressRecord, ProgressStep};
 use danube_core::prefetch::CacheLines;
 use danube_core::receipts;
@@ -45,7 +47,8 @@ use danube_store::{AppendError, ReadBatch, ReadError, TopicLog};
 use danube_wire::proto::control::TaskTimes;
 use dead_letter::PendingDeadLetter;
 pub use dead_letter::check_target;
-use history::{HistoryLink, HistoryWriter};
+use history::{HistoryLink, HistoryWriter, SettleRequest};
+use logs::{LogStaging, StagedEntries};
 use outbox::DeadLetterOutbox;
 use parking_lot::Mutex;
 use progress::ProgressJournal;
@@ -92,6 +95,11 @@ enum Completion {
     HistoryWritten {
         write: u64,
         is_durable: bool,
+    },
+    /// The records of the current batch of steps or output were written, from this offset on.
+    LogWritten {
+        kind: LogKind,
+        result: Result<Offset, Fault>,
     },
     /// The messages of a pull have not reached its client.
     PullAbandoned {
@@ -143,6 +151,8 @@ pub(super) struct ReliableTopic {
     tail: Offset,
     progress: ProgressJournal,
     history: HistoryWriter,
+    /// Created by the first step, output or signal.
+    logs: Option<Box<LogStaging>>,
     watchers: TaskWatchers,
     /// Maximum messages per second that each subscription delivers; 0 means no limit.
     dispatch_rate: u32,
@@ -182,6 +192,7 @@ impl ReliableTopic {
             subscriptions: SubscriptionSet::default(),
             completions: Completions::new(signals),
             progress: ProgressJournal::default(),
+            logs: None,
             watchers: TaskWatchers::default(),
             dispatch_rate: 0,
             dead_letters: Vec::new(),
@@ -198,6 +209,7 @@ impl ReliableTopic {
             }
         }
         loaded.sync_log_subscriptions();
+        loaded.load_unclaimed(now);
         loaded.set_rate(now);
         loaded
     }
@@ -280,6 +292,7 @@ impl ReliableTopic {
     ) {
         self.insert(now, name, record);
         self.sync_log_subscriptions();
+        self.hand_over_unclaimed(now);
         let rate = self.dispatch_rate;
         self.with_subscription(now, name, |sub, turn| sub.set_rate(turn, rate));
     }
@@ -378,6 +391,45 @@ impl ReliableTopic {
         }
     }
 
+    fn apply_request(&mut self, now: Tick, request: SettleRequest) {
+        let SettleRequest { subscription, settlements, done, staged } = request;
+        self.apply_settlements(now, &subscription, settlements, staged, done);
+    }
+
+    /// Applies a request whose entries, if it has any, are `staged`.
+    fn apply_settlements(
+        &mut self,
+        now: Tick,
+        subscription: &SubscriptionName,
+        settlements: Vec<ClientSettlement>,
+        mut staged: Option<Box<StagedEntries>>,
+        done: SettleCallback,
+    ) {
+        if let Err(fault) = self.check_saved(subscription, &settlements) {
+            return done(Err(fault));
+        }
+        let link =
+            HistoryLink { deps: &self.deps, topic: &self.topic, completions: &self.completions };
+        let admitted = self.history.admit(&link, subscription, settlements, &mut staged, done);
+        let Some((settlements, done)) = admitted else { return };
+        // First record which deliveries the clients have received, since a settlement refers to one
+        // of them.
+        self.on_drained(now);
+        let outcomes = if let Some(staged) = staged {
+            self.settle_staged(now, subscription, &settlements, *staged)
+        } else {
+            let note_bytes = self.note_bytes_elsewhere(subscription, &settlements);
+            self.with_subscription(now, subscription, |sub, turn| {
+                let settle = |settlement| sub.settle_noted(turn, settlement, note_bytes);
+                settlements.iter().map(settle).collect()
+            })
+        };
+        match outcomes {
+            Some(outcomes) => self.progress.waiting.push(JournalWaiter::Settled(done, outcomes)),
+            None => done(Err(self.topic.no_subscription(subscription))),
+        }
+    }
+
     fn on_completion(&mut self, now: Tick, completion: Completion) {
         match completion {
             Completion::Fetched { subscription, result } => {
@@ -405,17 +457,15 @@ impl ReliableTopic {
                         Err(fault) if history::is_needed_by(&request.settlements) => {
                             (request.done)(Err(fault.clone()))
                         }
-                        _ => self.settle(
-                            now,
-                            &request.subscription,
-                            request.settlements,
-                            request.done,
-                        ),
+                        _ => self.apply_request(now, request),
                     }
                 }
             }
             Completion::HistoryWritten { write, is_durable } => {
                 self.history.on_written(write, is_durable)
+            }
+            Completion::LogWritten { kind, result } => {
+                self.logs.get_or_insert_default().on_written(kind, result)
             }
             Completion::PullAbandoned { subscription, receipts } => {
                 self.with_id(now, subscription, |sub, turn| sub.release_pulled(turn, &receipts));
@@ -556,27 +606,14 @@ impl Dispatch for ReliableTopic {
         settlements: Vec<ClientSettlement>,
         done: SettleCallback,
     ) {
-        if let Err(fault) = self.check_saved(subscription, &settlements) {
-            return done(Err(fault));
+        if self.logs.as_ref().is_some_and(|staging| staging.is_busy())
+            || settlements.iter().any(ClientSettlement::uses_logs)
+        {
+            let subscription = subscription.clone();
+            let request = SettleRequest { subscription, settlements, done, staged: None };
+            return self.stage_settlements(request);
         }
-        let link =
-            HistoryLink { deps: &self.deps, topic: &self.topic, completions: &self.completions };
-        let Some((settlements, done)) = self.history.admit(&link, subscription, settlements, done)
-        else {
-            return;
-        };
-        // First record which deliveries the clients have received, since a settlement refers to one
-        // of them.
-        self.on_drained(now);
-        let note_bytes = self.note_bytes_elsewhere(subscription, &settlements);
-        let outcomes = self.with_subscription(now, subscription, |sub, turn| {
-            let settle = |settlement| sub.settle_noted(turn, settlement, note_bytes);
-            settlements.iter().map(settle).collect()
-        });
-        match outcomes {
-            Some(outcomes) => self.progress.waiting.push(JournalWaiter::Settled(done, outcomes)),
-            None => done(Err(self.topic.no_subscription(subscription))),
-        }
+        self.apply_settlements(now, subscription, settlements, None, done);
     }
 
     fn seek(
@@ -667,6 +704,7 @@ impl Dispatch for ReliableTopic {
                 self.on_completion(now, completion);
                 has_more = true;
             }
+            has_more |= self.logs.is_some() && self.advance_logs(now);
             self.with_each(now, |sub, turn| {
                 has_more |=
                     sub.take_cached(turn) || sub.withdraw_expired(turn) || sub.serve_pulls(turn)
@@ -691,6 +729,7 @@ impl Dispatch for ReliableTopic {
             subscriptions
                 .flat_map(ReliableSubscription::restate)
                 .chain(seek_records(log, &self.subscriptions))
+                .chain(self.logs.iter().flat_map(|staging| staging.restate()))
                 .chain(mark)
                 .collect()
         };

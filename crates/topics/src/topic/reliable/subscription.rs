@@ -39,6 +39,7 @@ use danube_broker_telemetry::Clock;
 use danube_broker_telemetry::metrics::SubscriptionMetrics;
 use danube_broker_telemetry::traces::DeliverySpans;
 use danube_catalog::Tombstones;
+use danube_core::delivery::task_log::LogDraft;
 use danube_core::delivery::{
     DeliveryEngine, EngineConfig, EngineEffect, EngineEvent, EventOutcome, ProgressRecord,
 };
@@ -203,7 +204,8 @@ impl ReliableSubscription {
         settlement: &ClientSettlement,
     ) -> SettlementOutcome {
         if settlement.attempt.is_none() && !self.accepts_settlement(turn, settlement) {
-            return SettlementOutcome { stale: vec![settlement.first], held_ms: None };
+            let stale = vec![settlement.first];
+            return SettlementOutcome { stale, ..SettlementOutcome::default() };
         }
         if let Some(workers) = self.lease_workers.as_ref().filter(|_| settlement.attempt.is_some())
         {
@@ -275,6 +277,18 @@ impl ReliableSubscription {
         }
         self.perform_all(turn, effects);
         outcome
+    }
+
+    /// Adds entries to a task's logs, once their records are written.
+    pub(super) fn commit_entries(
+        &mut self,
+        turn: &mut Turn<'_>,
+        draft: Box<LogDraft>,
+    ) -> EventOutcome {
+        if let Some(workers) = self.lease_workers.as_ref().filter(|_| draft.author().is_some()) {
+            workers.touch(draft.task(), turn.now);
+        }
+        self.step(turn, EngineEvent::Logged(draft))
     }
 
     pub(super) fn dead_lettered(
@@ -427,7 +441,11 @@ impl ReliableSubscription {
 
     /// Passes several events to the engine, with no deliveries between them, and performs the
     /// resulting effects.
-    fn step_all(&mut self, turn: &mut Turn<'_>, events: impl IntoIterator<Item = EngineEvent>) {
+    pub(super) fn step_all(
+        &mut self,
+        turn: &mut Turn<'_>,
+        events: impl IntoIterator<Item = EngineEvent>,
+    ) {
         let mut effects = EFFECTS.take();
         self.engine.step_all(turn.now, events, drop, &mut effects);
         self.perform_all(turn, effects);

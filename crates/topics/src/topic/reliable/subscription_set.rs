@@ -37,6 +37,10 @@ impl SubscriptionSet {
         Some(&self.all[self.position(self.id(name)?).ok()?])
     }
 
+    pub(super) fn get_by_id(&self, id: SubscriptionId) -> Option<&ReliableSubscription> {
+        self.position(id).ok().map(|at| &self.all[at])
+    }
+
     pub(super) fn get_mut(&mut self, id: SubscriptionId) -> Option<&mut ReliableSubscription> {
         self.position(id).ok().map(|at| &mut self.all[at])
     }

@@ -10,11 +10,13 @@ use super::super::settlement::{ClientDisposition, ClientSettlement, JournalWaite
 use super::super::tasks::{InspectedTask, TaskCall, TaskInspection, TaskSelector};
 use super::ReliableTopic;
 use super::subscription::ReliableSubscription;
+use super::watchers::WakeOn;
 use crate::Few;
 use crate::topic::FeatureMark;
 use danube_broker_telemetry::Clock;
 use danube_catalog::Tombstones;
 use danube_core::delivery::records::SavedTaskState;
+use danube_core::delivery::task_log::LOG_STATE_BYTES;
 use danube_core::delivery::{MissingOffsets, TaskPhase};
 use danube_core::task::{CHECKPOINT_LEN_MAX, TaskId};
 use danube_core::{ConsumerId, Fault, Offset, SubscriptionId, SubscriptionName, Tick};
@@ -22,8 +24,8 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// Maximum total size of the checkpoints, resume answers and park reasons of a topic's unfinished
-/// tasks, in bytes.
+/// Maximum total size of the checkpoints, resume answers, park reasons and heads of logs of a
+/// topic's unfinished tasks, in bytes.
 const SAVED_BYTES_MAX: usize = 16 << 20;
 /// Maximum number of revoked-delivery counts kept until a cancelling call collects them.
 const INTERRUPTED_MAX: usize = 1_024;
@@ -78,7 +80,7 @@ impl ReliableTopic {
         self.log.subscription(SubscriptionId::PURGED, Offset(0)).cursor()
     }
 
-    fn missing_offsets(&self) -> MissingOffsets {
+    pub(super) fn missing_offsets(&self) -> MissingOffsets {
         let view = self.deps.catalog.view();
         let name = &self.topic.name;
         // On a topic that expires, a new subscription starts with the first message.
@@ -128,6 +130,7 @@ impl ReliableTopic {
             }
             TaskCall::CancelDescendants(ancestors) => self.cancel_descendants(now, &ancestors),
             TaskCall::Workers(call) => self.on_worker_call(now, call),
+            TaskCall::Logs(call) => self.on_log_call(now, call),
             TaskCall::Interrupted { root, reply } => {
                 let matching = self.interrupted.iter().filter(|(tree, _)| **tree == root);
                 let _ = reply.send(Ok(matching.map(|(_, count)| count).sum()));
@@ -146,8 +149,12 @@ impl ReliableTopic {
                 drop(call.reply.send(Err(self.topic.no_subscription(&subscription))))
             }
             TaskCall::Inspect { selector, reply } => {
-                if let TaskSelector::Watch(offsets, call) = &selector {
-                    self.watchers.add(offsets, call);
+                match &selector {
+                    TaskSelector::Watch(tasks, call) => self.watchers.add(tasks, WakeOn::End, call),
+                    TaskSelector::Follow(tasks, call) => {
+                        self.watchers.add(tasks, WakeOn::EndOrEntry, call)
+                    }
+                    _ => {}
                 }
                 let inspection = self.inspect_tasks(now, &selector, name);
                 // The caller reads the history next, and must find what these states imply.
@@ -168,6 +175,10 @@ impl ReliableTopic {
         settlement: &ClientSettlement,
         reply: Reply<Vec<SubscriptionName>>,
     ) {
+        if settlement.uses_logs() {
+            let why = "only a task's worker can append to its logs, or wait for them";
+            return drop(reply.send(Err(Fault::invalid(why))));
+        }
         let mut names = only.map_or_else(
             || self.subscriptions.by_name().map(|sub| sub.name.clone()).collect(),
             |name| vec![name],
@@ -224,9 +235,9 @@ impl ReliableTopic {
                         )
                     })
                     .collect(),
-                TaskSelector::At(offsets) | TaskSelector::Watch(offsets, _) => {
-                    offsets.iter().copied().collect()
-                }
+                TaskSelector::At(offsets)
+                | TaskSelector::Watch(offsets, _)
+                | TaskSelector::Follow(offsets, _) => offsets.iter().copied().collect(),
                 TaskSelector::Unfinished(len_max) => engine.unfinished(*len_max).collect(),
             };
             inspection.tasks.extend(offsets.into_iter().map(|offset| {
@@ -257,7 +268,9 @@ impl ReliableTopic {
                         .collect()
                 }
                 TaskSelector::Latest { .. } => Vec::new(),
-                TaskSelector::At(offsets) | TaskSelector::Watch(offsets, _) => offsets.clone(),
+                TaskSelector::At(offsets)
+                | TaskSelector::Watch(offsets, _)
+                | TaskSelector::Follow(offsets, _) => offsets.clone(),
                 TaskSelector::Unfinished(len_max) => {
                     let gaps = self.log.gaps();
                     let skip_gaps = |offset| {
@@ -274,7 +287,10 @@ impl ReliableTopic {
                 }
             };
             let without_subscription = |offset: Offset| {
-                let status = missing.unsubscribed_status(offset);
+                let mut status = missing.unsubscribed_status(offset);
+                if let Some(staging) = &self.logs {
+                    staging.add_unclaimed(offset, &mut status);
+                }
                 InspectedTask { offset, subscription: None, status, worker: None }
             };
             inspection.tasks.extend(offsets.into_iter().map(without_subscription));
@@ -350,15 +366,27 @@ impl ReliableTopic {
                     len.saturating_sub(before.checkpoint.len())
                 }
                 (ClientDisposition::Resume { .. }, _) => len.saturating_sub(empty),
+                (ClientDisposition::Park { options, .. }, saved) if options.wait.is_some() => {
+                    let has_log = sub.engine.task_log(settlement.first).is_some();
+                    options.reason.len()
+                        + if saved.is_some() { 0 } else { empty }
+                        + if has_log { 0 } else { LOG_STATE_BYTES }
+                }
                 _ => empty + len + status_text.map_or(0, str::len),
             };
         }
-        let saved_bytes =
-            self.subscriptions.all().iter().map(|sub| sub.engine.progress().tasks().saved_bytes);
-        if added_bytes > 0 && saved_bytes.sum::<usize>() + added_bytes > SAVED_BYTES_MAX {
+        if added_bytes > 0 { self.check_saved_room(added_bytes) } else { Ok(()) }
+    }
+
+    pub(super) fn check_saved_room(&self, added_bytes: usize) -> Result<(), Fault> {
+        let subscriptions = self.subscriptions.all().iter();
+        let saved_bytes = subscriptions.map(|sub| sub.engine.progress().tasks().limited_bytes());
+        let unclaimed_bytes = self.logs.as_ref().map_or(0, |staging| staging.unclaimed_bytes());
+        if saved_bytes.sum::<usize>() + unclaimed_bytes + added_bytes > SAVED_BYTES_MAX {
             return Err(Fault::exhausted(format!(
-                "topic `{topic}`: its unfinished tasks have reached the limit of {} MiB of \
-                 checkpoints and answers; make them smaller, or resume or cancel parked tasks",
+                "topic `{}`: its unfinished tasks have reached the limit of {} MiB of checkpoints \
+                 and answers; make them smaller, or resume or cancel parked tasks",
+                self.topic.name,
                 SAVED_BYTES_MAX >> 20
             )));
         }

@@ -1,6 +1,7 @@
-//! Wakes the calls that wait for tasks to finish or to become blocked.
+//! Wakes the calls that wait for tasks to finish, to become blocked or to log something.
 
 use danube_core::Offset;
+use danube_core::delivery::records::TaskStep;
 use danube_core::delivery::{ProgressRecord, ProgressStep};
 use std::collections::BTreeMap;
 use std::sync::Weak;
@@ -11,10 +12,16 @@ const WATCHED_MAX: usize = 1 << 20;
 /// Number of entries up to which those of finished calls are left in place.
 const SWEEP_LEN_MIN: usize = 1_024;
 
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum WakeOn {
+    End,
+    EndOrEntry,
+}
+
 #[derive(Default)]
 pub(super) struct TaskWatchers {
-    /// By the task and the address of the call's notifier.
-    calls: BTreeMap<(Offset, usize), Weak<Notify>>,
+    /// By the task, the reason to wake, and the address of the call's notifier.
+    calls: BTreeMap<(Offset, WakeOn, usize), Weak<Notify>>,
     len_after_sweep: usize,
 }
 
@@ -23,14 +30,14 @@ fn wake(call: &Weak<Notify>) {
 }
 
 impl TaskWatchers {
-    pub(super) fn add(&mut self, offsets: &[Offset], call: &Weak<Notify>) {
+    pub(super) fn add(&mut self, offsets: &[Offset], on: WakeOn, call: &Weak<Notify>) {
         if self.calls.len() >= (2 * self.len_after_sweep).clamp(SWEEP_LEN_MIN, WATCHED_MAX) {
             self.calls.retain(|_, call| call.strong_count() > 0);
             self.len_after_sweep = self.calls.len();
         }
         if self.calls.len() < WATCHED_MAX {
             self.calls.extend(
-                offsets.iter().map(|offset| ((*offset, call.as_ptr().addr()), call.clone())),
+                offsets.iter().map(|offset| ((*offset, on, call.as_ptr().addr()), call.clone())),
             );
         }
     }
@@ -45,14 +52,20 @@ impl TaskWatchers {
             return;
         }
         for record in records {
-            let (first, end) = match record.step {
-                ProgressStep::Finished { first, end } => (first, end),
-                ProgressStep::Failed { offset, blocked: true, .. } => (offset, offset.next()),
-                ProgressStep::Moved { cursor } => (Offset(0), cursor),
+            let (first, end, on) = match &record.step {
+                &ProgressStep::Finished { first, end } => (first, end, WakeOn::End),
+                &ProgressStep::Failed { offset, blocked: true, .. } => {
+                    (offset, offset.next(), WakeOn::End)
+                }
+                &ProgressStep::Moved { cursor } => (Offset(0), cursor, WakeOn::End),
+                ProgressStep::Task(step) => match **step {
+                    TaskStep::Logged(offset, _) => (offset, offset.next(), WakeOn::EndOrEntry),
+                    _ => continue,
+                },
                 _ => continue,
             };
             self.calls
-                .extract_if((first, 0)..(end, 0), |_, _| true)
+                .extract_if((first, on, 0)..(end, WakeOn::End, 0), |_, _| true)
                 .for_each(|(_, call)| wake(&call));
         }
     }

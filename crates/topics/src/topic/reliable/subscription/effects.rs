@@ -102,10 +102,13 @@ impl ReliableSubscription {
         }
         let continued = body.is_retry().then(|| body.continued_in(&self.name, saved));
         let body = continued.as_ref().unwrap_or(body);
-        let record = saved.map_or_else(
+        let mut record = saved.map_or_else(
             || body.clone(),
             |saved| tasks::with_saved(turn.topic, offset, body, saved),
         );
+        if let Some(steps) = self.engine.task_log(offset).and_then(|log| log.steps.as_ref()) {
+            record = record.with_steps(steps.len);
+        }
         let Some(queue) = queue else { return self.stage_pulled(turn, offset, record) };
         let terms = self.engine.attempt_terms(offset, attempt);
         if queue.stage(ticket, Delivered { offset, attempt, terms, record }) {

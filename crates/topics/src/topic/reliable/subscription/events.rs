@@ -10,6 +10,7 @@ use danube_core::task::{KEY_LEN_MAX, TaskId, attribute};
 use danube_core::{Offset, WallMs};
 use danube_wire::proto::stream::TaskError;
 use danube_wire::proto::task::{Attempt, TaskEvent};
+use danube_wire::task_log;
 
 impl ReliableSubscription {
     /// Adds an entry to the history. `cause` is the settlement of its task that led to it, if any.
@@ -20,7 +21,7 @@ impl ReliableSubscription {
         cause: Option<&ClientDisposition>,
         now: WallMs,
     ) {
-        let HistoryEntry { offset, ending, lease, status, notes, lineage } = entry;
+        let HistoryEntry { offset, ending, lease, status, notes, lineage, heads } = entry;
         let is_cancelled = ending == Ending::Unacked(EndReason::Cancelled);
         let tombstone = is_cancelled.then(|| self.tombstone(turn, offset, &lineage));
         let mut events = task_events::of(&notes, tombstone.flatten().as_ref(), now);
@@ -52,6 +53,7 @@ impl ReliableSubscription {
         };
         // The acks and failures of plain consumers never begin a history.
         let begins_history = is_reported
+            || !heads.is_empty()
             || (lease.is_some() && number.is_some())
             || events.iter().any(|event| !event.principal.is_empty());
         if !begins_history && !turn.history.is_kept() {
@@ -102,7 +104,11 @@ impl ReliableSubscription {
             event.dedup_key = body.dedup_key().to_owned();
             event.published = body.publish_time().0;
         }
-        let is_required = is_reported && event.state != "retrying";
+        task_log::set_heads(&mut event, heads);
+        // The heads are a finished task's only way to its logs. One purge or cancellation can end
+        // more tasks than fit into a frame, though.
+        let keeps_logs = !heads.is_empty() && discard_type.is_empty() && turn.history.has_room();
+        let is_required = (is_reported || keeps_logs) && event.state != "retrying";
         turn.history.push(event, is_required);
     }
 

@@ -41,16 +41,25 @@ impl ReliableSubscription {
         let offset = settlement.first;
         let mut notes = self.engine.notes(offset);
         let mut note = self.begin_note(settlement);
+        let was_waiting = self.engine.is_waiting(offset);
         let outcome = self.settle(turn, settlement);
         if !outcome.stale.is_empty() {
             return outcome;
         }
-        if note.kind == NoteKind::Answered {
+        if note.kind == NoteKind::Answered && !was_waiting {
             note.detail = self.shown_answer(offset);
         }
         let timeout = self.timeout_note(offset).filter(|_| note.kind == NoteKind::Parked);
+        // A wait is over at once if what it waits for has happened.
+        let is_over = note.kind == NoteKind::Parked
+            && self.engine.progress().tasks().parked(offset).is_none();
+        let end = is_over.then(|| TaskNote {
+            kind: NoteKind::Answered,
+            at: note.at,
+            ..TaskNote::default()
+        });
         notes::append(&mut notes, note);
-        notes.extend(timeout);
+        notes.extend(timeout.or(end));
         self.step(turn, EngineEvent::Noted { offset, notes, bytes_elsewhere });
         turn.history.prepare();
         outcome
@@ -94,6 +103,8 @@ impl ReliableSubscription {
     /// Returns the task's answer as text, or while it is parked its default answer.
     fn shown_answer(&self, offset: Offset) -> Arc<str> {
         let saved = self.engine.progress().tasks().saved.get(&offset);
+        // The answer of a waiting task is that of an earlier park.
+        let saved = saved.filter(|_| !self.engine.is_waiting(offset));
         let Some(SavedTaskState { answer: Some(given), is_yes_or_no, .. }) = saved else {
             return Arc::default();
         };

@@ -1,0 +1,204 @@
+//! Commits entries to the [logs](super::task_log) of tasks, and begins and ends the waits for them.
+//!
+//! Invariant: only a task's current lease commits a step or output. A wait ends with the first
+//! commit that satisfies it, or at once if one that the worker has not seen already does.
+
+use super::event::{AttemptId, EventOutcome};
+use super::notes::{self, NoteKind, TaskNote};
+use super::records::TaskStep;
+use super::slot::SlotState;
+use super::task_log::{LogDraft, LogRewrite, LogWait, PendingSpawn, StepWait, TaskLog};
+use super::{DeliveryEngine, EngineEffect};
+use crate::ids::Offset;
+use std::sync::Arc;
+
+/// Why nothing can be appended to a task's logs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum NoDraft {
+    /// The task has not been published.
+    Unknown,
+    Finished,
+    /// The task is being copied to its dead-letter topic, with the head of its log.
+    DeadLettering,
+    /// The author's delivery has ended.
+    Stale,
+    /// The author is a plain consumer.
+    NoLease,
+}
+
+impl DeliveryEngine {
+    /// Returns the state of an unfinished task's logs, if it has any or has waited for them.
+    #[inline]
+    pub fn task_log(&self, task: Offset) -> Option<&TaskLog> {
+        self.progress.tasks().logs.get(task)
+    }
+
+    /// Begins to add entries to a task's logs, as the delivery `author` or from outside.
+    ///
+    /// # Errors
+    /// The reason why that is not possible now.
+    pub fn draft_log(&self, task: Offset, author: Option<AttemptId>) -> Result<LogDraft, NoDraft> {
+        self.check_author(task, author)?;
+        Ok(LogDraft::new(task, self.task_log(task), author))
+    }
+
+    fn check_author(&self, task: Offset, author: Option<AttemptId>) -> Result<(), NoDraft> {
+        let slot = self.slots.find(task);
+        let state = slot.map(|id| self.slots.get(id).state());
+        match author {
+            Some(author) if !slot.is_some_and(|id| self.is_current(id, author)) => {
+                Err(NoDraft::Stale)
+            }
+            Some(_) if self.lease(task).is_none() => Err(NoDraft::NoLease),
+            Some(_) => Ok(()),
+            None if self.progress.is_finished(task) => Err(NoDraft::Finished),
+            None if self.tail <= task => Err(NoDraft::Unknown),
+            None if matches!(state, Some(SlotState::DeadLettering { .. })) => {
+                Err(NoDraft::DeadLettering)
+            }
+            None => Ok(()),
+        }
+    }
+
+    pub(super) fn on_logged(
+        &mut self,
+        draft: &LogDraft,
+        out: &mut Vec<EngineEffect>,
+    ) -> EventOutcome {
+        let task = draft.task();
+        if self.check_author(task, draft.author()).is_err() {
+            return EventOutcome::Stale;
+        }
+        let Some(steps) = draft.commit(self.task_log(task)) else { return EventOutcome::Unchanged };
+        steps.into_iter().for_each(|step| self.record(step.into(), out));
+        let is_reached = |log: &TaskLog| log.wait.is_some_and(|wait| wait.is_reached(&log.counts));
+        if draft.has_signal() || self.task_log(task).is_some_and(is_reached) {
+            self.end_wait(task, Arc::clone(&draft.principal), Arc::clone(&draft.detail), out);
+        }
+        EventOutcome::Applied
+    }
+
+    pub(super) fn on_log_rewritten(
+        &mut self,
+        rewrite: &LogRewrite,
+        out: &mut Vec<EngineEffect>,
+    ) -> EventOutcome {
+        let task = rewrite.task();
+        if self.check_author(task, None).is_err() {
+            return EventOutcome::Stale;
+        }
+        let Some(steps) = rewrite.commit(self.task_log(task)) else {
+            return EventOutcome::Unchanged;
+        };
+        steps.into_iter().for_each(|step| self.record(step.into(), out));
+        if rewrite.changes_entries() {
+            self.end_wait(task, Arc::default(), Arc::default(), out);
+        }
+        EventOutcome::Applied
+    }
+
+    pub(super) fn on_log_inherited(
+        &mut self,
+        task: Offset,
+        log: TaskLog,
+        out: &mut Vec<EngineEffect>,
+    ) {
+        if !self.progress.is_finished(task) && self.task_log(task).is_none() {
+            self.record_log(task, log, out);
+        }
+    }
+
+    fn record_log(&mut self, task: Offset, log: TaskLog, out: &mut Vec<EngineEffect>) {
+        self.record(TaskStep::Logged(task, Box::new(log)).into(), out);
+    }
+
+    /// Returns whether the task is parked, and waits for its step log.
+    pub fn is_waiting(&self, task: Offset) -> bool {
+        self.task_log(task).is_some_and(|log| log.wait.is_some())
+            && self.progress.tasks().parked(task).is_some()
+    }
+
+    /// Journals what a task that is being parked waits for. Returns whether that has happened
+    /// already.
+    pub(super) fn set_wait(
+        &mut self,
+        task: Offset,
+        wait: Option<StepWait>,
+        out: &mut Vec<EngineEffect>,
+    ) -> bool {
+        let before = self.task_log(task).copied().unwrap_or_default();
+        let stored = wait.map(|wait| match wait.outcomes {
+            0 => LogWait { outcomes: 0 },
+            outcomes => LogWait { outcomes: outcomes.saturating_add(wait.outcomes_seen) },
+        });
+        if stored != before.wait {
+            self.record_log(task, TaskLog { wait: stored, ..before }, out);
+        }
+        wait.is_some_and(|wait| wait.seen < before.counts.last_signal)
+            || stored.is_some_and(|stored| stored.is_reached(&before.counts))
+    }
+
+    /// Resumes a task if it waits for its log, and notes who or what has ended the wait.
+    fn end_wait(
+        &mut self,
+        task: Offset,
+        principal: Arc<str>,
+        detail: Arc<str>,
+        out: &mut Vec<EngineEffect>,
+    ) {
+        // A wait that has timed out ends when the task is read again.
+        if !self.is_waiting(task) || self.parked(task).is_none() {
+            return;
+        }
+        if self.progress.tasks().notes.has(task) {
+            let kind = NoteKind::Answered;
+            let note =
+                TaskNote { kind, at: self.clock.1, principal, detail, ..TaskNote::default() };
+            let mut all = self.notes(task);
+            notes::append(&mut all, note);
+            self.on_noted(task, &all, 0, out);
+        }
+        self.unpark(task, None, out);
+    }
+
+    /// Returns how many of a task's `attempts` count against its failure policy: those since the
+    /// last one that recorded a step, including that one.
+    #[inline]
+    pub(super) fn counted_attempts(&self, task: Offset, attempts: u32) -> u32 {
+        if attempts <= 1 {
+            return attempts;
+        }
+        attempts.saturating_sub(self.task_log(task).map_or(0, |log| log.retry_base))
+    }
+
+    /// Lets all attempts count again, because their numbers start anew.
+    pub(super) fn reset_retry_base(&mut self, task: Offset, out: &mut Vec<EngineEffect>) {
+        if let Some(&log) = self.task_log(task).filter(|log| log.retry_base > 0) {
+            self.record_log(task, TaskLog { retry_base: 0, ..log }, out);
+        }
+    }
+
+    /// Drops the pending spawns of a task that is being cancelled.
+    pub(super) fn drop_spawns(&mut self, task: Offset, out: &mut Vec<EngineEffect>) {
+        if self.task_log(task).is_none_or(|log| log.counts.unconfirmed == 0) {
+            return;
+        }
+        let spawns = self.progress.tasks().logs.spawns();
+        let own = spawns.filter(|(_, spawn)| spawn.task == task && !spawn.is_detached);
+        for id in own.map(|(id, _)| id).collect::<Vec<_>>() {
+            self.record(TaskStep::Spawning(id, None).into(), out);
+        }
+    }
+
+    /// Returns the steps that restore pending spawns after a seek to `to`. An unfinished task that
+    /// starts afresh loses its own, because it will spawn again.
+    pub(super) fn spawn_steps_after_seek(&self, to: Offset) -> impl Iterator<Item = TaskStep> {
+        let is_kept = move |spawn: &PendingSpawn| {
+            spawn.is_detached || spawn.task < to || self.progress.is_finished(spawn.task)
+        };
+        let kept = self.progress.tasks().logs.spawns().filter(move |(_, spawn)| is_kept(spawn));
+        kept.map(|(id, spawn)| {
+            TaskStep::Spawning(id, Some(PendingSpawn { is_detached: true, ..*spawn }))
+        })
+    }
+}

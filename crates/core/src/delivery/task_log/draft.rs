@@ -1,0 +1,321 @@
+//! Decides which entries a task's logs accept, before their records have offsets.
+//!
+//! A draft adds at most one record to each log. The broker writes those records, tells the draft
+//! their offsets, and commits it. A draft that is never committed changes nothing.
+
+use super::{
+    CHAIN_BYTES, Chain, Emitted, EntryRole, LOG_STATE_BYTES, LogKind, LogVersion, OUTPUT_LEN_MAX,
+    PendingSpawn, RecordLinks, SPAWN_BYTES, STEP_LOG_LEN_MAX, SpawnId, StepCounts,
+    TASK_LOG_BYTES_MAX, TaskLog,
+};
+use crate::delivery::AttemptId;
+use crate::delivery::records::TaskStep;
+use crate::ids::Offset;
+use std::sync::Arc;
+
+/// Why entries are refused. Only `Busy` is worth another try.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RefusalKind {
+    StepTooLarge,
+    StepLogFull,
+    OutputTooLarge,
+    IndexGap,
+    PermissionDenied,
+    Invalid,
+    Unsupported,
+    Busy,
+}
+
+impl RefusalKind {
+    /// Returns the type that clients see.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            RefusalKind::StepTooLarge => "StepTooLarge",
+            RefusalKind::StepLogFull => "StepLogFull",
+            RefusalKind::OutputTooLarge => "OutputTooLarge",
+            RefusalKind::IndexGap => "IndexGap",
+            RefusalKind::PermissionDenied => "PermissionDenied",
+            RefusalKind::Invalid => "Invalid",
+            RefusalKind::Unsupported => "Unsupported",
+            RefusalKind::Busy => "Busy",
+        }
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct LogRefusal {
+    pub kind: RefusalKind,
+    pub message: String,
+}
+
+impl LogRefusal {
+    pub fn new(kind: RefusalKind, message: impl Into<String>) -> LogRefusal {
+        LogRefusal { kind, message: message.into() }
+    }
+}
+
+/// The new record of one log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+struct Addition {
+    entries: u32,
+    bytes: u32,
+    record: Option<Offset>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct NewSpawn {
+    id: SpawnId,
+    index: u32,
+    position: u32,
+}
+
+/// Entries that are about to be appended to the logs of one task.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct LogDraft {
+    task: Offset,
+    /// The delivery that appends. `None` for a client or the broker.
+    author: Option<AttemptId>,
+    base: Option<TaskLog>,
+    counts: StepCounts,
+    /// The number of records that the author has emitted.
+    emitted: u32,
+    /// By [`LogKind`].
+    added: [Addition; 2],
+    spawns: Vec<NewSpawn>,
+    confirmed: Vec<SpawnId>,
+    /// Who has sent the signal, and which, for the task's events.
+    pub(in crate::delivery) principal: Arc<str>,
+    pub(in crate::delivery) detail: Arc<str>,
+}
+
+impl LogDraft {
+    /// Begins a draft on the task's current state. It does not check `author`.
+    pub fn new(task: Offset, base: Option<&TaskLog>, author: Option<AttemptId>) -> LogDraft {
+        let log = base.copied().unwrap_or_default();
+        let is_same_delivery = author.is_some_and(|author| {
+            author.number == log.emitted.attempt && author.epoch == log.emitted.epoch
+        });
+        LogDraft {
+            task,
+            author,
+            base: base.copied(),
+            counts: log.counts,
+            emitted: if is_same_delivery { log.emitted.records } else { 0 },
+            added: Default::default(),
+            spawns: Vec::new(),
+            confirmed: Vec::new(),
+            principal: Arc::default(),
+            detail: Arc::default(),
+        }
+    }
+
+    pub fn task(&self) -> Offset {
+        self.task
+    }
+
+    pub fn author(&self) -> Option<AttemptId> {
+        self.author
+    }
+
+    /// Returns the version of the step log without the draft's entries.
+    pub fn version(&self) -> LogVersion {
+        self.base.unwrap_or_default().version()
+    }
+
+    pub(in crate::delivery) fn has_signal(&self) -> bool {
+        self.counts.signals > self.base.map_or(0, |log| log.counts.signals)
+    }
+
+    /// Returns the links of the record that the draft adds to a log.
+    pub fn links(&self, kind: LogKind) -> RecordLinks {
+        RecordLinks::after(self.chain(kind))
+    }
+
+    fn chain(&self, kind: LogKind) -> Option<&Chain> {
+        self.base.as_ref()?.chain(kind)
+    }
+
+    fn len(&self, kind: LogKind) -> u32 {
+        let before = self.chain(kind).map_or(0, |chain| chain.len);
+        before.saturating_add(self.added[kind as usize].entries)
+    }
+
+    /// Returns whether a log has room for this many more bytes.
+    pub fn has_room(&self, kind: LogKind, bytes: u32) -> bool {
+        let before = self.chain(kind).map_or(0, |chain| chain.bytes);
+        let total = before.saturating_add(self.added[kind as usize].bytes).saturating_add(bytes);
+        total <= TASK_LOG_BYTES_MAX
+    }
+
+    /// Returns how much the draft adds to the topic's saved task state, in bytes.
+    pub fn state_bytes(&self) -> usize {
+        let begins =
+            |kind: &LogKind| self.chain(*kind).is_none() && self.added[*kind as usize].entries > 0;
+        let chains = LogKind::ALL.into_iter().filter(begins).count();
+        let log = if self.base.is_none() && chains > 0 { LOG_STATE_BYTES } else { 0 };
+        log + CHAIN_BYTES * chains + SPAWN_BYTES * self.spawns.len()
+    }
+
+    fn grow(&mut self, kind: LogKind, bytes: u32) {
+        let added = &mut self.added[kind as usize];
+        added.entries += 1;
+        added.bytes = added.bytes.saturating_add(bytes);
+    }
+
+    fn push(&mut self, role: EntryRole, bytes: u32) {
+        self.grow(LogKind::Steps, bytes);
+        self.counts.add(self.len(LogKind::Steps), role, bytes);
+    }
+
+    fn check_step_room(&self, entries: u32, bytes: u32) -> Result<(), LogRefusal> {
+        let reserved = self.counts.unconfirmed.saturating_add(self.counts.open_children());
+        let len = self.len(LogKind::Steps).saturating_add(reserved).saturating_add(entries);
+        if len <= STEP_LOG_LEN_MAX && self.has_room(LogKind::Steps, bytes) {
+            return Ok(());
+        }
+        Err(LogRefusal::new(
+            RefusalKind::StepLogFull,
+            format!(
+                "the task's step log would exceed {STEP_LOG_LEN_MAX} entries, counting one for \
+                 each child, or {} MiB; continue in a new task",
+                TASK_LOG_BYTES_MAX >> 20
+            ),
+        ))
+    }
+
+    /// Adds a worker's step or spawn. Returns false for a repeat, which is not written again.
+    ///
+    /// # Errors
+    /// `IndexGap` or `StepLogFull`.
+    pub fn add_step(
+        &mut self,
+        index: u32,
+        role: EntryRole,
+        bytes: u32,
+    ) -> Result<bool, LogRefusal> {
+        if !is_next(index, self.counts.recorded)? {
+            return Ok(false);
+        }
+        if let EntryRole::Spawn { id, children } = role {
+            // The spawn, its `spawned` and the outcomes.
+            self.check_step_room(children.saturating_add(2), bytes)?;
+            self.spawns.push(NewSpawn { id, index, position: self.len(LogKind::Steps) + 1 });
+        } else {
+            self.check_step_room(1, bytes)?;
+        }
+        self.push(role, bytes);
+        Ok(true)
+    }
+
+    /// Adds a record of output. Returns false for a repeat, which is not written again.
+    ///
+    /// # Errors
+    /// `IndexGap` or `OutputTooLarge`.
+    pub fn add_output(&mut self, index: u32, bytes: u32) -> Result<bool, LogRefusal> {
+        if !is_next(index, self.emitted)? {
+            return Ok(false);
+        }
+        if self.len(LogKind::Output) >= OUTPUT_LEN_MAX || !self.has_room(LogKind::Output, bytes) {
+            let message = format!(
+                "the task's output would exceed {OUTPUT_LEN_MAX} records or {} MiB",
+                TASK_LOG_BYTES_MAX >> 20
+            );
+            return Err(LogRefusal::new(RefusalKind::OutputTooLarge, message));
+        }
+        self.emitted += 1;
+        self.grow(LogKind::Output, bytes);
+        Ok(true)
+    }
+
+    /// Adds the signal `name` of the principal `by`.
+    ///
+    /// # Errors
+    /// `StepLogFull`, also if signals would take more than half of the log.
+    pub fn add_signal(&mut self, name: &str, by: &str, bytes: u32) -> Result<(), LogRefusal> {
+        if self.counts.signals >= STEP_LOG_LEN_MAX / 2
+            || self.counts.signal_bytes.saturating_add(bytes) > TASK_LOG_BYTES_MAX / 2
+        {
+            let message = format!(
+                "the task's signals would exceed {} entries or {} MiB",
+                STEP_LOG_LEN_MAX / 2,
+                TASK_LOG_BYTES_MAX >> 21
+            );
+            return Err(LogRefusal::new(RefusalKind::StepLogFull, message));
+        }
+        self.check_step_room(1, bytes)?;
+        self.push(EntryRole::Signal, bytes);
+        self.principal = by.into();
+        self.detail = format!("signal {name:?}").into();
+        Ok(())
+    }
+
+    /// Adds the entry that confirms a pending spawn. The spawn has reserved its place.
+    pub fn add_spawned(&mut self, id: SpawnId, index: u32, bytes: u32) {
+        self.push(EntryRole::Spawned { index }, bytes);
+        self.confirmed.push(id);
+    }
+
+    /// Adds the outcome of a child, in the place that its spawn has reserved. The caller keeps it
+    /// small unless the log [has room](Self::has_room).
+    ///
+    /// # Errors
+    /// `Invalid` if every child has its outcome.
+    pub fn add_outcome(&mut self, bytes: u32) -> Result<(), LogRefusal> {
+        if self.counts.open_children() == 0 {
+            return Err(LogRefusal::new(RefusalKind::Invalid, "every child has its outcome"));
+        }
+        self.push(EntryRole::Outcome, bytes);
+        Ok(())
+    }
+
+    /// Notes the offset at which the draft's record for a log was written.
+    pub fn place(&mut self, kind: LogKind, record: Offset) {
+        self.added[kind as usize].record = Some(record);
+    }
+
+    /// Returns the journal steps that make the entries part of the logs. Returns `None` if the logs
+    /// have changed since the draft began, or if a record has not been placed.
+    pub fn commit(&self, current: Option<&TaskLog>) -> Option<Vec<TaskStep>> {
+        let mut log = current.copied().unwrap_or_default();
+        if log.heads() != self.base.unwrap_or_default().heads() {
+            return None;
+        }
+        let [steps, output] = self.added;
+        let mut journal = Vec::new();
+        if steps.entries > 0 {
+            let record = steps.record?;
+            log.steps =
+                Some(Chain::extended(log.steps.as_ref(), record, steps.entries, steps.bytes));
+            log.counts = self.counts;
+            if let Some(author) = self.author {
+                log.retry_base = author.number.saturating_sub(1);
+            }
+            for &NewSpawn { id, index, position } in &self.spawns {
+                let spawn =
+                    PendingSpawn { task: self.task, index, position, record, is_detached: false };
+                journal.push(TaskStep::Spawning(id, Some(spawn)));
+            }
+            journal.extend(self.confirmed.iter().map(|id| TaskStep::Spawning(*id, None)));
+        }
+        if output.entries > 0 {
+            let author = self.author?;
+            let chain = log.output.as_ref();
+            log.output = Some(Chain::extended(chain, output.record?, output.entries, output.bytes));
+            log.emitted =
+                Emitted { attempt: author.number, epoch: author.epoch, records: self.emitted };
+        }
+        if steps.entries > 0 || output.entries > 0 {
+            journal.push(TaskStep::Logged(self.task, Box::new(log)));
+        }
+        Some(journal)
+    }
+}
+
+/// Returns whether `index` is the `next` one, and not an earlier one.
+fn is_next(index: u32, next: u32) -> Result<bool, LogRefusal> {
+    if index > next {
+        let message = format!("its index is {index}, but the next one is {next}");
+        return Err(LogRefusal::new(RefusalKind::IndexGap, message));
+    }
+    Ok(index == next)
+}

@@ -1,0 +1,320 @@
+//! The step log and the output of a task, as its subscription knows them. See
+//! `docs/design/steps.md`.
+//!
+//! The entries are in other topics. The subscription journals only where each log ends, some
+//! counts, and the spawns whose children are not yet published.
+//!
+//! Invariant: a record belongs to a log only once a journaled [`TaskLog`] leads to it.
+
+mod chain;
+mod draft;
+mod rewrite;
+
+pub use chain::{Chain, Link, LogHead, RecordLinks};
+pub use draft::{LogDraft, LogRefusal, RefusalKind};
+pub use rewrite::LogRewrite;
+
+use super::records::{TaskStep, take_range};
+use crate::ids::Offset;
+use crate::lazy_box::SharedDefault;
+use std::collections::BTreeMap;
+
+/// Maximum size of the value of a step or a signal, and of the messages of a spawn, in bytes.
+pub const ENTRY_BYTES_MAX: usize = 1 << 20;
+/// Maximum length of the name of a step, a signal or a part, of a signal's id, and of a content
+/// type, in bytes.
+pub const ENTRY_NAME_LEN_MAX: usize = 256;
+/// Maximum length of the tag of a step, in bytes.
+pub const ENTRY_TAG_LEN_MAX: usize = 32;
+/// Maximum number of children of one spawn.
+pub const SPAWN_CHILDREN_MAX: usize = 1_000;
+/// Maximum size of the chunks of one record of output, in bytes.
+pub const OUTPUT_RECORD_BYTES_MAX: usize = 256 << 10;
+/// Maximum number of entries in a step log, including those reserved for children.
+pub const STEP_LOG_LEN_MAX: u32 = 10_000;
+/// Maximum size of a task's step log, and of its output, in bytes.
+pub const TASK_LOG_BYTES_MAX: u32 = 64 << 20;
+/// Maximum number of records in a task's output.
+pub const OUTPUT_LEN_MAX: u32 = 100_000;
+
+/// An upper bound of the journal size of a [`TaskLog`] without its chains.
+pub const LOG_STATE_BYTES: usize = 72;
+/// An upper bound of the journal size of a [`Chain`].
+const CHAIN_BYTES: usize = 70;
+/// An upper bound of the journal size of a [`PendingSpawn`].
+const SPAWN_BYTES: usize = 48;
+
+/// One of the two logs of a task.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LogKind {
+    Steps,
+    Output,
+}
+
+impl LogKind {
+    /// In the order of the discriminants.
+    pub const ALL: [LogKind; 2] = [LogKind::Steps, LogKind::Output];
+}
+
+/// The heads of those logs of a task that are not empty.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct LogHeads {
+    pub steps: Option<LogHead>,
+    pub output: Option<LogHead>,
+}
+
+impl LogHeads {
+    pub fn is_empty(&self) -> bool {
+        self.steps.is_none() && self.output.is_none()
+    }
+
+    pub fn steps_len(&self) -> u32 {
+        self.steps.map_or(0, |head| head.len)
+    }
+
+    pub fn output_len(&self) -> u32 {
+        self.output.map_or(0, |head| head.len)
+    }
+}
+
+/// What an entry of a step log means to the broker.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum EntryRole {
+    Step,
+    Spawn {
+        id: SpawnId,
+        children: u32,
+    },
+    Signal,
+    /// Confirms the spawn that has this index.
+    Spawned {
+        index: u32,
+    },
+    Outcome,
+}
+
+/// What the entries of a step log add up to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct StepCounts {
+    /// The number of entries from workers, which is the index of their next one.
+    pub recorded: u32,
+    pub signals: u32,
+    pub signal_bytes: u32,
+    /// The position of the last signal, or 0.
+    pub last_signal: u32,
+    /// The number of spawns without a `spawned` entry.
+    pub unconfirmed: u32,
+    pub children: u32,
+    pub outcomes: u32,
+}
+
+impl StepCounts {
+    /// Returns the number of children without an outcome.
+    pub fn open_children(&self) -> u32 {
+        self.children.saturating_sub(self.outcomes)
+    }
+
+    fn add(&mut self, position: u32, role: EntryRole, bytes: u32) {
+        match role {
+            EntryRole::Step => self.recorded = self.recorded.saturating_add(1),
+            EntryRole::Spawn { children, .. } => {
+                self.recorded = self.recorded.saturating_add(1);
+                self.unconfirmed = self.unconfirmed.saturating_add(1);
+                self.children = self.children.saturating_add(children);
+            }
+            EntryRole::Signal => {
+                self.signals = self.signals.saturating_add(1);
+                self.signal_bytes = self.signal_bytes.saturating_add(bytes);
+                self.last_signal = position;
+            }
+            EntryRole::Spawned { .. } => self.unconfirmed = self.unconfirmed.saturating_sub(1),
+            EntryRole::Outcome => self.outcomes = self.outcomes.saturating_add(1),
+        }
+    }
+}
+
+/// How much output the last delivery that emitted any has emitted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Emitted {
+    pub attempt: u32,
+    /// The epoch of the delivery's lease.
+    pub epoch: u32,
+    pub records: u32,
+}
+
+/// What a worker asks its task to wait for, besides the park's timeout.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct StepWait {
+    /// The number of entries that the worker has seen. Any later signal ends the wait.
+    pub seen: u32,
+    /// So does this number of later outcomes, unless it is 0.
+    pub outcomes: u32,
+    /// The number of outcomes among the seen entries. The broker counts them if `outcomes` is set.
+    pub outcomes_seen: u32,
+}
+
+/// What ends the wait of a parked task, besides its timeout and any new signal.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct LogWait {
+    /// The log's number of outcomes at which the wait ends, or 0 if outcomes do not end it.
+    pub outcomes: u32,
+}
+
+impl LogWait {
+    pub(super) fn is_reached(self, counts: &StepCounts) -> bool {
+        self.outcomes > 0 && self.outcomes <= counts.outcomes
+    }
+}
+
+/// Changes whenever a step log gains an outcome, is rewritten, or begins anew.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct LogVersion {
+    oldest: Option<Offset>,
+    outcomes: u32,
+}
+
+/// The journaled state of the logs of an unfinished task.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct TaskLog {
+    pub steps: Option<Chain>,
+    pub output: Option<Chain>,
+    pub counts: StepCounts,
+    pub emitted: Emitted,
+    /// The number of attempts before the last one that recorded a step. The failure policy does not
+    /// count them.
+    pub retry_base: u32,
+    /// Set if the task's last park was a wait. It means nothing once that park has ended.
+    pub wait: Option<LogWait>,
+}
+
+impl TaskLog {
+    pub fn heads(&self) -> LogHeads {
+        LogHeads {
+            steps: self.steps.as_ref().map(Chain::head),
+            output: self.output.as_ref().map(Chain::head),
+        }
+    }
+
+    pub fn version(&self) -> LogVersion {
+        LogVersion { oldest: self.steps.map(|chain| chain.oldest), outcomes: self.counts.outcomes }
+    }
+
+    fn chain(&self, kind: LogKind) -> Option<&Chain> {
+        match kind {
+            LogKind::Steps => self.steps.as_ref(),
+            LogKind::Output => self.output.as_ref(),
+        }
+    }
+
+    /// Returns an upper bound of its size in the journal.
+    pub fn bytes(&self) -> usize {
+        LOG_STATE_BYTES + CHAIN_BYTES * self.steps.iter().chain(&self.output).count()
+    }
+}
+
+/// The producer and the sequence numbers with which the children of a spawn are published, however
+/// often that is repeated.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct SpawnId {
+    /// Unique within the parent's partition.
+    pub producer: u64,
+    /// Grows, with gaps, in the order in which a producer's spawns are committed.
+    pub first_sequence: u64,
+}
+
+/// A spawn whose children may not be published yet. It outlives its task.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct PendingSpawn {
+    pub task: Offset,
+    /// The index and the position of its entry, and the record that has it.
+    pub index: u32,
+    pub position: u32,
+    pub record: Offset,
+    /// Whether a seek has ended the log that has the entry, so that the task may have another.
+    pub is_detached: bool,
+}
+
+impl PendingSpawn {
+    /// Returns the head of a log that ends with the spawn's entry.
+    pub fn head(&self) -> LogHead {
+        LogHead { last: self.record, len: self.position }
+    }
+}
+
+/// The logs of a subscription's unfinished tasks, and its pending spawns.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct LogTable {
+    by_task: BTreeMap<Offset, TaskLog>,
+    log_bytes: usize,
+    spawns: BTreeMap<SpawnId, PendingSpawn>,
+}
+
+impl SharedDefault for LogTable {
+    fn shared_default() -> &'static LogTable {
+        static EMPTY: LogTable =
+            LogTable { by_task: BTreeMap::new(), log_bytes: 0, spawns: BTreeMap::new() };
+        &EMPTY
+    }
+}
+
+impl LogTable {
+    #[inline]
+    pub fn get(&self, task: Offset) -> Option<&TaskLog> {
+        if self.log_bytes == 0 { None } else { self.by_task.get(&task) }
+    }
+
+    /// Returns whether a task has steps or output.
+    #[inline]
+    pub fn has_entries(&self, task: Offset) -> bool {
+        self.get(task).is_some_and(|log| !log.heads().is_empty())
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = (Offset, &TaskLog)> {
+        self.by_task.iter().map(|(task, log)| (*task, log))
+    }
+
+    pub(super) fn tasks_in(&self, first: Offset, end: Offset) -> impl Iterator<Item = Offset> {
+        self.by_task.range(first..end.max(first)).map(|(task, _)| *task)
+    }
+
+    pub fn spawn(&self, id: SpawnId) -> Option<&PendingSpawn> {
+        self.spawns.get(&id)
+    }
+
+    /// Returns the pending spawns, in the order of each producer's sequence numbers.
+    pub fn spawns(&self) -> impl Iterator<Item = (SpawnId, &PendingSpawn)> {
+        self.spawns.iter().map(|(id, spawn)| (*id, spawn))
+    }
+
+    /// Returns the lowest record of the steps topic that a task or a pending spawn needs.
+    pub fn oldest_record(&self) -> Option<Offset> {
+        let logs = self.by_task.values().filter_map(|log| Some(log.steps?.oldest));
+        logs.chain(self.spawns.values().map(|spawn| spawn.record)).min()
+    }
+
+    /// Returns an upper bound of the table's size in the journal.
+    pub fn bytes(&self) -> usize {
+        self.log_bytes + SPAWN_BYTES * self.spawns.len()
+    }
+
+    pub(super) fn set(&mut self, task: Offset, log: TaskLog) {
+        self.log_bytes += log.bytes();
+        self.log_bytes -= self.by_task.insert(task, log).map_or(0, |old| old.bytes());
+    }
+
+    pub(super) fn set_spawn(&mut self, id: SpawnId, spawn: Option<PendingSpawn>) {
+        match spawn {
+            Some(spawn) => self.spawns.insert(id, spawn),
+            None => self.spawns.remove(&id),
+        };
+    }
+
+    pub(super) fn finish(&mut self, first: Offset, end: Offset) {
+        take_range(&mut self.by_task, first, end, |log| self.log_bytes -= log.bytes());
+    }
+
+    pub(super) fn snapshot_steps(&self) -> impl Iterator<Item = TaskStep> {
+        let logs = self.iter().map(|(task, log)| TaskStep::Logged(task, Box::new(*log)));
+        logs.chain(self.spawns().map(|(id, spawn)| TaskStep::Spawning(id, Some(*spawn))))
+    }
+}

@@ -1,0 +1,79 @@
+//! Builds a whole step log that replaces a task's current one: a copy of it, or what a retry takes
+//! over from its failed task.
+
+use super::{Chain, EntryRole, LogHead, PendingSpawn, RecordLinks, SpawnId, StepCounts, TaskLog};
+use crate::delivery::records::TaskStep;
+use crate::ids::Offset;
+use std::collections::BTreeMap;
+
+/// A step log whose records are being written. It changes nothing until it is committed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct LogRewrite {
+    task: Offset,
+    /// The head that the task must still have.
+    expected: Option<LogHead>,
+    chain: Option<Chain>,
+    counts: StepCounts,
+    /// The spawns without a `spawned` entry, by their index.
+    unconfirmed: BTreeMap<u32, (SpawnId, PendingSpawn)>,
+}
+
+impl LogRewrite {
+    pub fn new(task: Offset, expected: Option<LogHead>) -> LogRewrite {
+        LogRewrite {
+            task,
+            expected,
+            chain: None,
+            counts: StepCounts::default(),
+            unconfirmed: BTreeMap::new(),
+        }
+    }
+
+    pub fn task(&self) -> Offset {
+        self.task
+    }
+
+    /// Returns the links of the next record.
+    pub fn links(&self) -> RecordLinks {
+        RecordLinks::after(self.chain.as_ref())
+    }
+
+    /// Adds the record that was written at `record`, given the role and the size of each entry.
+    pub fn add_record(&mut self, record: Offset, entries: &[(EntryRole, u32)]) {
+        let mut total_bytes = 0_u32;
+        for (position, &(role, bytes)) in (self.links().first..).zip(entries) {
+            match role {
+                EntryRole::Spawn { id, .. } => {
+                    let index = self.counts.recorded;
+                    let task = self.task;
+                    let spawn = PendingSpawn { task, index, position, record, is_detached: false };
+                    self.unconfirmed.insert(index, (id, spawn));
+                }
+                EntryRole::Spawned { index } => _ = self.unconfirmed.remove(&index),
+                EntryRole::Step | EntryRole::Signal | EntryRole::Outcome => {}
+            }
+            self.counts.add(position, role, bytes);
+            total_bytes = total_bytes.saturating_add(bytes);
+        }
+        let len = entries.len() as u32;
+        self.chain = Some(Chain::extended(self.chain.as_ref(), record, len, total_bytes));
+    }
+
+    /// Returns whether the new log is no mere copy of the one that it replaces.
+    pub(in crate::delivery) fn changes_entries(&self) -> bool {
+        self.chain.map(|chain| chain.len) != self.expected.map(|head| head.len)
+    }
+
+    /// Returns the journal steps that give the task the new log, or `None` if its head is not the
+    /// expected one.
+    pub fn commit(&self, current: Option<&TaskLog>) -> Option<Vec<TaskStep>> {
+        let before = current.copied().unwrap_or_default();
+        if before.heads().steps != self.expected {
+            return None;
+        }
+        let log = TaskLog { steps: self.chain, counts: self.counts, ..before };
+        let spawns =
+            self.unconfirmed.values().map(|(id, spawn)| TaskStep::Spawning(*id, Some(*spawn)));
+        Some(spawns.chain([TaskStep::Logged(self.task, Box::new(log))]).collect())
+    }
+}

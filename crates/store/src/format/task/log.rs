@@ -1,0 +1,155 @@
+//! Encodes the state of a task's step log and output, and its pending spawns.
+
+use super::{offset, optional, put_numbers, put_optional};
+use crate::format::input::ByteReader;
+use danube_core::delivery::task_log::{
+    Chain, Emitted, Link, LogWait, PendingSpawn, StepCounts, TaskLog,
+};
+
+fn put_counts<const N: usize>(out: &mut Vec<u8>, counts: [u32; N]) {
+    out.extend(counts.map(u32::to_le_bytes).as_flattened());
+}
+
+fn put_link(out: &mut Vec<u8>, Link { record, first, bytes_before }: Link) {
+    put_numbers(out, [record.0]);
+    put_counts(out, [first, bytes_before]);
+}
+
+fn link(input: &mut ByteReader<'_>) -> Option<Link> {
+    Some(Link { record: offset(input)?, first: input.u32()?, bytes_before: input.u32()? })
+}
+
+fn put_chain(out: &mut Vec<u8>, Chain { oldest, last, skips, records, len, bytes }: Chain) {
+    put_numbers(out, [oldest.0]);
+    put_link(out, last);
+    skips.into_iter().for_each(|skip| put_optional(out, skip, put_link));
+    put_counts(out, [records, len, bytes]);
+}
+
+fn chain(input: &mut ByteReader<'_>) -> Option<Chain> {
+    Some(Chain {
+        oldest: offset(input)?,
+        last: link(input)?,
+        skips: [optional(input, link)?, optional(input, link)?],
+        records: input.u32()?,
+        len: input.u32()?,
+        bytes: input.u32()?,
+    })
+}
+
+pub(super) fn put_log(out: &mut Vec<u8>, log: &TaskLog) {
+    let TaskLog { steps, output, counts, emitted, retry_base, wait } = *log;
+    let StepCounts {
+        recorded,
+        signals,
+        signal_bytes,
+        last_signal,
+        unconfirmed,
+        children,
+        outcomes,
+    } = counts;
+    put_optional(out, steps, put_chain);
+    put_optional(out, output, put_chain);
+    put_counts(
+        out,
+        [recorded, signals, signal_bytes, last_signal, unconfirmed, children, outcomes],
+    );
+    put_counts(out, [emitted.attempt, emitted.epoch, emitted.records, retry_base]);
+    put_optional(out, wait.map(|wait| [wait.outcomes]), put_counts);
+}
+
+pub(super) fn task_log(input: &mut ByteReader<'_>) -> Option<TaskLog> {
+    Some(TaskLog {
+        steps: optional(input, chain)?,
+        output: optional(input, chain)?,
+        counts: StepCounts {
+            recorded: input.u32()?,
+            signals: input.u32()?,
+            signal_bytes: input.u32()?,
+            last_signal: input.u32()?,
+            unconfirmed: input.u32()?,
+            children: input.u32()?,
+            outcomes: input.u32()?,
+        },
+        emitted: Emitted { attempt: input.u32()?, epoch: input.u32()?, records: input.u32()? },
+        retry_base: input.u32()?,
+        wait: optional(input, |input| Some(LogWait { outcomes: input.u32()? }))?,
+    })
+}
+
+pub(super) fn put_spawn(out: &mut Vec<u8>, spawn: PendingSpawn) {
+    let PendingSpawn { task, index, position, record, is_detached } = spawn;
+    put_numbers(out, [task.0, record.0]);
+    put_counts(out, [index, position]);
+    out.push(is_detached.into());
+}
+
+pub(super) fn spawn(input: &mut ByteReader<'_>) -> Option<PendingSpawn> {
+    Some(PendingSpawn {
+        task: offset(input)?,
+        record: offset(input)?,
+        index: input.u32()?,
+        position: input.u32()?,
+        is_detached: input.flag()?,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::{decode, encode};
+    use super::*;
+    use danube_core::Offset;
+    use danube_core::delivery::Progress;
+    use danube_core::delivery::records::TaskStep;
+    use danube_core::delivery::task_log::SpawnId;
+
+    #[test]
+    fn logs_and_spawns_match_the_golden_file_and_are_no_larger_than_they_count() {
+        let link = |record| Link { record: Offset(record), first: 2, bytes_before: 3 };
+        let skips = [Some(link(5)), Some(link(6))];
+        let chain = Chain { oldest: Offset(1), last: link(4), skips, records: 7, len: 8, bytes: 9 };
+        let log = TaskLog {
+            steps: Some(chain),
+            output: Some(Chain { oldest: Offset(10), ..chain }),
+            counts: StepCounts {
+                recorded: 11,
+                signals: 12,
+                signal_bytes: 13,
+                last_signal: 14,
+                unconfirmed: 15,
+                children: 16,
+                outcomes: 17,
+            },
+            emitted: Emitted { attempt: 18, epoch: 19, records: 20 },
+            retry_base: 21,
+            wait: Some(LogWait { outcomes: 22 }),
+        };
+        let id = SpawnId { producer: 1, first_sequence: 2 };
+        let task = Offset(3);
+        let spawn =
+            PendingSpawn { task, record: Offset(4), index: 5, position: 6, is_detached: true };
+        let steps = [
+            TaskStep::Logged(task, Box::new(log)),
+            TaskStep::Logged(task, Box::default()),
+            TaskStep::Spawning(id, Some(spawn)),
+            TaskStep::Spawning(id, None),
+        ];
+        let mut golden = String::new();
+        for step in steps {
+            let mut bytes = Vec::new();
+            encode(&step, &mut bytes);
+            let mut progress = Progress::default();
+            progress.apply(&step.clone().into());
+            let counted = progress.tasks().limited_bytes();
+            // The subscription's id comes before each step.
+            assert!(4 + bytes.len() <= counted || step == TaskStep::Spawning(id, None));
+            let decode_first = |len: usize| decode(bytes[0], &mut ByteReader(&bytes[1..len]));
+            assert_eq!(decode_first(bytes.len()), Some(step));
+            assert!((1..bytes.len()).all(|len| decode_first(len).is_none()));
+            golden.extend(bytes.iter().map(|byte| format!("{byte:02x}")));
+            golden.push('\n');
+        }
+        expect_test::expect_file!["../../../../../docs/formats/golden/task-log-state.hex"]
+            .assert_eq(&golden);
+    }
+}

@@ -1,0 +1,205 @@
+//! Reads the step log or the output of a task by following the links of its records. This happens
+//! outside the actors, and needs only the log's head.
+
+use crate::scan;
+use danube_broker_access::shares::ReadBudget;
+use danube_core::delivery::TaskPhase;
+use danube_core::delivery::task_log::{Link, LogHead, LogHeads, TaskLog};
+use danube_core::{Fault, Offset, SubscriptionId, SubscriptionName, WallMs};
+use danube_store::{ReadLimit, TopicLog};
+use danube_wire::proto::task::TaskEvent;
+use danube_wire::task_log::LogRecord;
+use danube_wire::unary::Message;
+use std::sync::Weak;
+use tokio::sync::Notify;
+
+/// The size of a page's entries at which it ends, in bytes.
+pub(crate) const PAGE_BYTES_MAX: u32 = 2 << 20;
+/// Maximum number of entries in a page.
+const PAGE_ENTRIES_MAX: u32 = 4_096;
+
+/// Asks for the heads of a task's logs.
+pub struct LogQuery {
+    pub task: Offset,
+    /// `None` means the subscription that runs the task.
+    pub subscription: Option<SubscriptionName>,
+    pub follow: Option<Follow>,
+}
+
+/// Asks to be woken once, when the task's logs or its state may have changed.
+pub struct Follow {
+    pub wake: Weak<Notify>,
+    /// The length of the output that the caller has. While it is unchanged, the query does not wait
+    /// until the heads are durable.
+    pub output_len: u32,
+}
+
+/// Where the logs of a task end.
+pub struct TaskLogs {
+    /// `None` if the topic has no subscription.
+    pub subscription: Option<SubscriptionId>,
+    pub phase: TaskPhase,
+    pub heads: LogHeads,
+    /// Set while the task is unfinished, if it has a log.
+    pub log: Option<Box<TaskLog>>,
+    /// The newest event of a finished or blocked task, without its result and traceback.
+    pub last_event: Option<TaskEvent>,
+    /// Whether the task has finished, and the history no longer has its end.
+    pub is_expired: bool,
+}
+
+pub struct PagedEntry<T> {
+    /// From 1.
+    pub position: u32,
+    /// The offset of its record, which not even a failover gives to another.
+    pub record: Offset,
+    pub entry: T,
+}
+
+/// Consecutive entries of a log.
+pub struct LogPage<T> {
+    pub entries: Vec<PagedEntry<T>>,
+    /// Whether the first entry that was asked for has expired. The page then begins with the oldest
+    /// one that is kept, if any is.
+    pub has_gap: bool,
+}
+
+impl<T> LogPage<T> {
+    /// Returns the page after the position `after` of a log that is no longer kept.
+    pub(crate) fn expired(head: LogHead, after: u32) -> LogPage<T> {
+        LogPage { entries: Vec::new(), has_gap: after < head.len }
+    }
+}
+
+#[derive(Clone)]
+struct FoundRecord {
+    link: Link,
+    record: LogRecord,
+}
+
+pub(crate) struct LogReader<'a> {
+    log: &'a TopicLog,
+    /// `None` for the broker's own reads.
+    budget: Option<&'a ReadBudget>,
+    /// Records from before this time count as expired.
+    pub(crate) kept_from: WallMs,
+    /// Records below this offset are known to have expired.
+    floor: Offset,
+}
+
+impl<'a> LogReader<'a> {
+    pub(crate) fn new(log: &'a TopicLog, budget: Option<&'a ReadBudget>) -> LogReader<'a> {
+        LogReader { log, budget, kept_from: WallMs(0), floor: Offset(0) }
+    }
+
+    /// Reads the entries that follow the position `after`.
+    ///
+    /// # Errors
+    /// That of a read, or `Internal` if the records do not form a log.
+    pub(crate) async fn page<T: Message + Default>(
+        &mut self,
+        head: LogHead,
+        after: u32,
+    ) -> Result<LogPage<T>, Fault> {
+        let last = if after < head.len { self.read(head.last).await? } else { None };
+        let Some(last) = last else { return Ok(LogPage::expired(head, after)) };
+        let wanted = after + 1;
+        let start = self.search(last.clone(), |link| link.first > wanted).await?;
+        let bytes_end = start.link.bytes_before.saturating_add(PAGE_BYTES_MAX);
+        let positions_end = start.link.first.saturating_add(PAGE_ENTRIES_MAX);
+        let is_beyond = |link: &Link| link.bytes_before >= bytes_end || link.first >= positions_end;
+        let end = self.search(last, is_beyond).await?;
+        let records = self.walk_back(end, start).await?;
+        let has_gap = records.last().is_some_and(|oldest| oldest.link.first > wanted);
+        let mut entries = Vec::new();
+        let mut bytes = 0;
+        for FoundRecord { link, record } in records.into_iter().rev() {
+            for (position, encoded) in (link.first..=head.len).zip(record.entries) {
+                if bytes >= PAGE_BYTES_MAX as usize || entries.len() >= PAGE_ENTRIES_MAX as usize {
+                    break;
+                }
+                if position > after {
+                    bytes += encoded.len();
+                    let entry = T::decode(encoded).map_err(|_| malformed(link.record))?;
+                    entries.push(PagedEntry { position, record: link.record, entry });
+                }
+            }
+        }
+        Ok(LogPage { entries, has_gap })
+    }
+
+    /// Returns the last record up to `current` that is not late, or else the oldest that is kept.
+    async fn search(
+        &mut self,
+        mut current: FoundRecord,
+        is_late: impl Fn(&Link) -> bool,
+    ) -> Result<FoundRecord, Fault> {
+        while is_late(&current.link)
+            && let Some(link) = current.record.links.toward(self.floor, &is_late)
+        {
+            if let Some(earlier) = self.follow(&current, link).await? {
+                current = earlier;
+            }
+        }
+        Ok(current)
+    }
+
+    /// Returns the records from `end` back to `start`, as far as they are kept.
+    async fn walk_back(
+        &mut self,
+        end: FoundRecord,
+        start: FoundRecord,
+    ) -> Result<Vec<FoundRecord>, Fault> {
+        let mut records = vec![end];
+        while let Some(later) = records.last().filter(|later| later.link.first > start.link.first)
+            && let Some(link) = later.record.links.previous
+        {
+            let earlier = if link == start.link {
+                Some(start.clone())
+            } else {
+                self.follow(later, link).await?
+            };
+            let Some(earlier) = earlier else { break };
+            if link.first as usize + earlier.record.entries.len() != later.link.first as usize {
+                return Err(malformed(link.record));
+            }
+            records.push(earlier);
+        }
+        Ok(records)
+    }
+
+    async fn follow(
+        &mut self,
+        from: &FoundRecord,
+        link: Link,
+    ) -> Result<Option<FoundRecord>, Fault> {
+        match self.read(link.record).await? {
+            Some(found) if found.link != link || from.link.record <= link.record => {
+                Err(malformed(from.link.record))
+            }
+            found => Ok(found),
+        }
+    }
+
+    /// Returns the record at `offset`, unless it has expired.
+    async fn read(&mut self, offset: Offset) -> Result<Option<FoundRecord>, Fault> {
+        tokio::task::consume_budget().await;
+        let limit = ReadLimit { records_max: 1, bytes_max: 1 };
+        let batch = match self.budget {
+            Some(budget) => scan::read_within(self.log, offset, limit, budget).await?,
+            None => scan::read(self.log, offset, limit).await?,
+        };
+        let stored = batch.records.into_iter().next().filter(|(found, _)| *found == offset);
+        let record =
+            stored.map(|(_, bytes)| LogRecord::parse(bytes).ok_or_else(|| malformed(offset)));
+        let kept = record.transpose()?.filter(|record| self.kept_from <= record.at);
+        if kept.is_none() {
+            self.floor = self.floor.max(offset.next());
+        }
+        Ok(kept.map(|record| FoundRecord { link: record.links.at(offset), record }))
+    }
+}
+
+fn malformed(record: Offset) -> Fault {
+    Fault::internal(format!("the task's log is malformed at record {record}"))
+}

@@ -1,0 +1,120 @@
+//! Checks the steps, output and signals that clients send, as far as that needs no task's state.
+
+use super::settlement::ClientDisposition;
+use danube_core::Fault;
+use danube_core::delivery::task_log::{
+    ENTRY_BYTES_MAX, ENTRY_NAME_LEN_MAX, ENTRY_TAG_LEN_MAX, LogRefusal, OUTPUT_RECORD_BYTES_MAX,
+    RefusalKind, SPAWN_CHILDREN_MAX,
+};
+use danube_core::text::truncate;
+use danube_wire::proto::stream::{Output, Step};
+use danube_wire::proto::task::StepEntry;
+use danube_wire::task_log::{StoredStep, kind};
+use danube_wire::unary::Message;
+
+/// Builds the disposition with which the principal `by` records a step. The caller must have
+/// authorized its spawn and checked the messages.
+pub fn record(step: Step, by: &str) -> ClientDisposition {
+    let Step { index, name, value, content_type, is_failure, tag, ran_ms, spawn } = step;
+    let kind = kind::STEP.to_owned();
+    let mut stored = StoredStep::of(StepEntry {
+        kind,
+        index,
+        name,
+        value,
+        content_type,
+        is_failure,
+        tag,
+        ran_ms,
+        ..StepEntry::default()
+    });
+    if let Some(spawn) = spawn {
+        kind::SPAWN.clone_into(&mut stored.entry.kind);
+        stored.entry.topic = spawn.topic;
+        stored.entry.count = spawn.messages.len() as u32;
+        stored.entry.principal = by.to_owned();
+        stored.messages = spawn.messages.iter().map(|child| child.encode_to_vec().into()).collect();
+    }
+    match check(&stored) {
+        Ok(()) => ClientDisposition::Record(Box::new(stored)),
+        Err(refusal) => ClientDisposition::Refuse(Box::new(of_step(&stored.entry.name, refusal))),
+    }
+}
+
+/// Builds the disposition that appends a record to a task's output. The caller must have checked
+/// that the chunks are JSON.
+pub fn emit(output: Output) -> ClientDisposition {
+    let bytes: usize = output.chunks.iter().map(String::len).sum();
+    if let Err(refusal) = check_len("the part's name", &output.part, ENTRY_NAME_LEN_MAX) {
+        return ClientDisposition::Refuse(Box::new(refusal));
+    }
+    if bytes > OUTPUT_RECORD_BYTES_MAX {
+        let message = format!(
+            "the chunks have {bytes} bytes, and at most {OUTPUT_RECORD_BYTES_MAX} are allowed in \
+             one record; split them"
+        );
+        return refuse(RefusalKind::OutputTooLarge, message);
+    }
+    ClientDisposition::Emit(Box::new(output))
+}
+
+/// Builds the disposition that stands in for a refused entry. It keeps the rest of its request from
+/// having an effect on that task.
+pub fn refuse(kind: RefusalKind, message: String) -> ClientDisposition {
+    ClientDisposition::Refuse(Box::new(LogRefusal::new(kind, message)))
+}
+
+/// Makes a refusal name its step.
+pub(super) fn of_step(name: &str, refusal: LogRefusal) -> LogRefusal {
+    let name = truncate(name, ENTRY_NAME_LEN_MAX);
+    LogRefusal::new(refusal.kind, format!("step {name:?}: {}", refusal.message))
+}
+
+/// Returns a signal as it is stored.
+///
+/// # Errors
+/// `Invalid` if it breaks a limit.
+pub(super) fn signal(entry: StepEntry) -> Result<StoredStep, Fault> {
+    let stored = StoredStep::of(StepEntry { kind: kind::SIGNAL.to_owned(), ..entry });
+    check(&stored)
+        .map_err(|refusal| Fault::invalid(format!("the signal is refused: {}", refusal.message)))?;
+    Ok(stored)
+}
+
+fn check(step: &StoredStep) -> Result<(), LogRefusal> {
+    let StoredStep { entry, messages, .. } = step;
+    let invalid = |message: String| Err(LogRefusal::new(RefusalKind::Invalid, message));
+    if entry.name.is_empty() {
+        return invalid("its name is empty".to_owned());
+    }
+    check_len("its name", &entry.name, ENTRY_NAME_LEN_MAX)?;
+    check_len("its id", &entry.id, ENTRY_NAME_LEN_MAX)?;
+    check_len("its content type", &entry.content_type, ENTRY_NAME_LEN_MAX)?;
+    check_len("its tag", &entry.tag, ENTRY_TAG_LEN_MAX)?;
+    if entry.kind == kind::SPAWN {
+        if !entry.value.is_empty() {
+            return invalid("it has both a value and children".to_owned());
+        }
+        if !(1..=SPAWN_CHILDREN_MAX).contains(&messages.len()) {
+            let count = messages.len();
+            return invalid(format!("it has {count} children; give 1 to {SPAWN_CHILDREN_MAX}"));
+        }
+    }
+    let bytes = entry.value.len() + messages.iter().map(|message| message.len()).sum::<usize>();
+    if bytes > ENTRY_BYTES_MAX {
+        let message = format!(
+            "it has {bytes} bytes, and at most {ENTRY_BYTES_MAX} are allowed; store the data \
+             elsewhere and pass a reference"
+        );
+        return Err(LogRefusal::new(RefusalKind::StepTooLarge, message));
+    }
+    Ok(())
+}
+
+fn check_len(what: &str, text: &str, len_max: usize) -> Result<(), LogRefusal> {
+    if text.len() <= len_max {
+        return Ok(());
+    }
+    let message = format!("{what} has {} bytes, and at most {len_max} are allowed", text.len());
+    Err(LogRefusal::new(RefusalKind::Invalid, message))
+}

@@ -1,0 +1,202 @@
+//! Journals the heads that lead to the records of a batch, with the other effects of its requests.
+//!
+//! Invariant: if the entries of a delivery are refused or stale, nothing else in their request has
+//! an effect on that delivery. Otherwise all of it is in one journal frame.
+
+use super::plan::Draft;
+use super::{Batch, Planned};
+use crate::Few;
+use crate::topic::message::Reply;
+use crate::topic::reliable::ReliableTopic;
+use crate::topic::reliable::subscription::{ReliableSubscription, Turn};
+use crate::topic::settlement::JournalWaiter;
+use crate::topic::{ClientSettlement, SettlementOutcome};
+use danube_core::delivery::task_log::{LogKind, LogRefusal, LogRewrite, RefusalKind};
+use danube_core::delivery::{AttemptId, EngineEvent, EventOutcome};
+use danube_core::{Fault, Offset, SubscriptionId, SubscriptionName, Tick};
+use std::collections::BTreeMap;
+
+/// One delivery of a task, as a settlement names it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Delivery {
+    pub(super) task: Offset,
+    pub(super) attempt: Option<AttemptId>,
+}
+
+impl Delivery {
+    pub(super) fn of(settlement: &ClientSettlement) -> Delivery {
+        Delivery { task: settlement.first, attempt: settlement.attempt }
+    }
+
+    fn of_draft(draft: &Draft) -> Delivery {
+        Delivery { task: draft.log.task(), attempt: draft.log.author() }
+    }
+}
+
+/// Why a request has no effect on a delivery.
+pub(super) enum Exclusion {
+    Stale,
+    Refused(LogRefusal),
+}
+
+impl From<LogRefusal> for Exclusion {
+    fn from(refusal: LogRefusal) -> Exclusion {
+        Exclusion::Refused(refusal)
+    }
+}
+
+impl Exclusion {
+    pub(super) fn busy(cause: &Fault) -> Exclusion {
+        LogRefusal::new(RefusalKind::Busy, cause.message.clone()).into()
+    }
+
+    fn add_to(&self, task: Offset, outcome: &mut SettlementOutcome) {
+        match self {
+            Exclusion::Stale => outcome.stale.push(task),
+            Exclusion::Refused(refusal) => outcome.refuse(task, refusal),
+        }
+    }
+}
+
+/// What has become of the entries of a settlement request so far.
+#[derive(Default)]
+pub(in crate::topic::reliable) struct StagedEntries {
+    pub(super) drafts: Vec<Draft>,
+    pub(super) excluded: BTreeMap<Delivery, Exclusion>,
+}
+
+impl StagedEntries {
+    /// Applies a settlement to those of its messages that are not excluded.
+    fn settle(
+        &self,
+        sub: &mut ReliableSubscription,
+        turn: &mut Turn<'_>,
+        settlement: &ClientSettlement,
+        note_bytes: Option<usize>,
+    ) -> SettlementOutcome {
+        let tasks = (settlement.first.0..settlement.end.0).map(Offset);
+        let exclusion = |task| self.excluded.get(&Delivery { task, attempt: settlement.attempt });
+        if !settlement.is_entry() && !tasks.clone().any(|task| exclusion(task).is_some()) {
+            return sub.settle_noted(turn, settlement, note_bytes);
+        }
+        let mut outcome = SettlementOutcome::default();
+        for task in tasks {
+            if let Some(exclusion) = exclusion(task) {
+                exclusion.add_to(task, &mut outcome);
+            } else if !settlement.is_entry() {
+                let single =
+                    ClientSettlement { first: task, end: task.next(), ..settlement.clone() };
+                outcome.merge(sub.settle_noted(turn, &single, note_bytes));
+            }
+        }
+        outcome
+    }
+}
+
+/// Tells a draft where its records are, given the end of each write of its batch.
+fn place(draft: &mut Draft, written: &[Option<Result<Offset, Fault>>; 2]) -> Result<(), Fault> {
+    for kind in LogKind::ALL {
+        let Some(index) = draft.record_indexes[kind as usize] else { continue };
+        let unloading = || Err(Fault::retry("the topic is being unloaded; try again"));
+        let first = written[kind as usize].clone().unwrap_or_else(unloading)?;
+        draft.log.place(kind, first.plus(index));
+    }
+    Ok(())
+}
+
+fn changed_meanwhile() -> Fault {
+    Fault::retry("the task's step log was rewritten meanwhile; try again")
+}
+
+impl ReliableTopic {
+    pub(super) fn commit_batch(&mut self, now: Tick, batch: Batch) {
+        let Batch { requests, written, .. } = batch;
+        for planned in requests {
+            match planned {
+                Planned::Settle(mut request) => {
+                    if let Some(staged) = request.staged.as_deref_mut() {
+                        for mut draft in std::mem::take(&mut staged.drafts) {
+                            if let Err(fault) = place(&mut draft, &written) {
+                                let delivery = Delivery::of_draft(&draft);
+                                staged.excluded.insert(delivery, Exclusion::busy(&fault));
+                            } else {
+                                staged.drafts.push(draft);
+                            }
+                        }
+                    }
+                    self.apply_request(now, request);
+                }
+                Planned::Append { mut drafts, reply } => {
+                    let placed = drafts.iter_mut().try_for_each(|draft| place(draft, &written));
+                    match placed.and_then(|()| self.commit_outside(now, drafts)) {
+                        Ok(has_changed) => self.reply_when_journaled(reply, has_changed),
+                        Err(fault) => drop(reply.send(Err(fault))),
+                    }
+                }
+            }
+        }
+    }
+
+    /// Commits a request's drafts, and then applies its other settlements. Returns `None` if the
+    /// subscription does not exist.
+    pub(in crate::topic::reliable) fn settle_staged(
+        &mut self,
+        now: Tick,
+        subscription: &SubscriptionName,
+        settlements: &[ClientSettlement],
+        mut staged: StagedEntries,
+    ) -> Option<Few<SettlementOutcome>> {
+        for draft in std::mem::take(&mut staged.drafts) {
+            let delivery = Delivery::of_draft(&draft);
+            let exclusion = match self.commit_draft(now, draft) {
+                EventOutcome::Stale => Exclusion::Stale,
+                EventOutcome::Unchanged => Exclusion::busy(&changed_meanwhile()),
+                EventOutcome::Applied | EventOutcome::Extended { .. } => continue,
+            };
+            staged.excluded.insert(delivery, exclusion);
+        }
+        let note_bytes = self.note_bytes_elsewhere(subscription, settlements);
+        self.with_subscription(now, subscription, |sub, turn| {
+            settlements.iter().map(|one| staged.settle(sub, turn, one, note_bytes)).collect()
+        })
+    }
+
+    /// Returns whether any of the drafts was committed. Their task may have ended meanwhile.
+    fn commit_outside(&mut self, now: Tick, drafts: Vec<Draft>) -> Result<bool, Fault> {
+        let outcomes: Vec<_> = drafts.into_iter().map(|one| self.commit_draft(now, one)).collect();
+        if outcomes.contains(&EventOutcome::Unchanged) {
+            return Err(changed_meanwhile());
+        }
+        Ok(outcomes.contains(&EventOutcome::Applied))
+    }
+
+    fn commit_draft(&mut self, now: Tick, draft: Draft) -> EventOutcome {
+        let Draft { subscription, log, .. } = draft;
+        if subscription == SubscriptionId::SIGNALS {
+            return self.commit_unclaimed(log.task(), |current| log.commit(current));
+        }
+        let outcome = self.with_id(now, subscription, |sub, turn| sub.commit_entries(turn, log));
+        outcome.unwrap_or(EventOutcome::Stale)
+    }
+
+    pub(super) fn replace_log(
+        &mut self,
+        now: Tick,
+        subscription: SubscriptionId,
+        rewrite: Box<LogRewrite>,
+        reply: Reply<bool>,
+    ) {
+        let outcome = if subscription == SubscriptionId::SIGNALS {
+            Some(self.commit_unclaimed(rewrite.task(), |current| rewrite.commit(current)))
+        } else {
+            let event = EngineEvent::LogRewritten(rewrite);
+            self.with_id(now, subscription, |sub, turn| sub.step(turn, event))
+        };
+        self.reply_when_journaled(reply, outcome == Some(EventOutcome::Applied));
+    }
+
+    fn reply_when_journaled(&mut self, reply: Reply<bool>, has_changed: bool) {
+        let done = move |result: Result<_, _>| drop(reply.send(result.map(|_| has_changed)));
+        self.progress.waiting.push(JournalWaiter::Settled(Box::new(done), Few::new()));
+    }
+}

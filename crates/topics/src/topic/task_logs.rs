@@ -1,0 +1,274 @@
+//! The requests with which clients and the broker append to the step logs of a queue's tasks, and
+//! the write of a record to a queue's steps or output topic.
+
+use super::message::{Reply, TopicMessage};
+use super::publish::append_fault;
+use super::settlement::{ClientDisposition, ClientSettlement};
+use super::tasks::TaskCall;
+use super::{TopicDeps, TopicHandle, log_entries};
+use crate::serving_thread::submit_appends;
+use crate::task_logs::{LogReader, PAGE_BYTES_MAX};
+use bytes::Bytes;
+use danube_broker_telemetry::Clock;
+use danube_catalog::Companion;
+use danube_core::delivery::task_log::{
+    EntryRole, LogHead, LogKind, LogRewrite, LogVersion, SpawnId, StepWait,
+};
+use danube_core::{Fault, Offset, SubscriptionId, SubscriptionName, TopicId};
+use danube_store::PendingAppends;
+use danube_wire::proto::task::StepEntry;
+use danube_wire::task_log::{LogRecord, StoredStep, kind};
+use danube_wire::unary::Message;
+use tokio::sync::oneshot;
+
+/// Entries that do not come from a task's worker.
+pub(crate) enum OutsideEntries {
+    Signal {
+        subscription: Option<SubscriptionName>,
+        task: Offset,
+        signal: Box<StoredStep>,
+    },
+    Spawned {
+        subscription: SubscriptionId,
+        id: SpawnId,
+        entry: Box<StepEntry>,
+    },
+    Outcomes {
+        subscription: SubscriptionId,
+        task: Offset,
+        known: LogVersion,
+        entries: Vec<StepEntry>,
+    },
+}
+
+/// A request to the actor. Its reply says whether the log has changed, once that is journaled.
+pub(crate) enum LogCall {
+    Append { entries: OutsideEntries, reply: Reply<bool> },
+    Replace { subscription: SubscriptionId, rewrite: Box<LogRewrite>, reply: Reply<bool> },
+}
+
+impl LogCall {
+    pub(super) fn fail(self, fault: Fault) {
+        let (LogCall::Append { reply, .. } | LogCall::Replace { reply, .. }) = self;
+        let _ = reply.send(Err(fault));
+    }
+}
+
+/// Returns the topic in which a queue keeps the logs of one kind.
+fn companion_of(kind: LogKind) -> Companion {
+    match kind {
+        LogKind::Steps => Companion::Steps,
+        LogKind::Output => Companion::Output,
+    }
+}
+
+impl TopicDeps {
+    /// Returns the topic for the logs of `queue`, if this broker serves it now. So must it the
+    /// history, where a task's heads go when it ends.
+    pub(super) fn local_log_topic(
+        &self,
+        queue: TopicId,
+        kind: LogKind,
+    ) -> Result<TopicHandle, Fault> {
+        let route = self.route()?;
+        route.local_topic(&Companion::History.topic(queue))?;
+        route.local_topic(&companion_of(kind).topic(queue))
+    }
+
+    /// Like [`local_log_topic`](Self::local_log_topic), and creates those topics or brings them
+    /// here.
+    pub(super) async fn open_log_topic(
+        &self,
+        queue: TopicId,
+        kind: LogKind,
+    ) -> Result<TopicHandle, Fault> {
+        if let Ok(topic) = self.local_log_topic(queue, kind) {
+            return Ok(topic);
+        }
+        let route = self.route()?;
+        route.open_companion(queue, companion_of(kind)).await?;
+        route.open_companion(queue, Companion::History).await?;
+        self.local_log_topic(queue, kind)
+    }
+}
+
+/// Returns the wait of a settlement, if it is for outcomes.
+fn outcome_wait(settlement: &mut ClientSettlement) -> Option<&mut StepWait> {
+    let ClientDisposition::Park { options, .. } = &mut settlement.disposition else { return None };
+    options.wait.as_mut().filter(|wait| wait.outcomes > 0)
+}
+
+pub(super) fn waits_for_outcomes(settlements: &mut [ClientSettlement]) -> bool {
+    settlements.iter_mut().any(|settlement| outcome_wait(settlement).is_some())
+}
+
+impl TopicHandle {
+    /// Appends a signal to the step log of a task, in one subscription or in all.
+    ///
+    /// # Errors
+    /// `Invalid` for a signal that breaks a limit, `NotFound` for an unknown task or subscription,
+    /// and `Precondition` if the task has ended or has no room for more signals.
+    pub async fn signal(
+        &self,
+        task: Offset,
+        subscription: Option<SubscriptionName>,
+        signal: StepEntry,
+    ) -> Result<(), Fault> {
+        let signal = Box::new(log_entries::signal(signal)?);
+        // Like a publish, a signal stops at the disk's watermark. Its bytes are admitted later.
+        self.0.deps.storage.space().admit_publish(0)?;
+        if self.append_outside(OutsideEntries::Signal { subscription, task, signal }).await? {
+            return Ok(());
+        }
+        let name = &self.0.topic.name;
+        Err(Fault::precondition(format!("task `{name}@{task}` has ended, and takes no signal")))
+    }
+
+    /// Ends a pending spawn whose children are published, and appends `spawned` to its task's log
+    /// unless the task has ended. A repeat does nothing.
+    pub async fn confirm_spawn(
+        &self,
+        subscription: SubscriptionId,
+        id: SpawnId,
+        spawned: StepEntry,
+    ) -> Result<(), Fault> {
+        let entry = Box::new(StepEntry { kind: kind::SPAWNED.to_owned(), ..spawned });
+        self.append_outside(OutsideEntries::Spawned { subscription, id, entry }).await.map(drop)
+    }
+
+    /// Appends the outcomes of children. Returns false, and appends none, if the task has ended or
+    /// its log no longer has the version `known`.
+    pub async fn append_outcomes(
+        &self,
+        subscription: SubscriptionId,
+        task: Offset,
+        known: LogVersion,
+        mut outcomes: Vec<StepEntry>,
+    ) -> Result<bool, Fault> {
+        outcomes.iter_mut().for_each(|entry| kind::OUTCOME.clone_into(&mut entry.kind));
+        let entries = OutsideEntries::Outcomes { subscription, task, known, entries: outcomes };
+        self.append_outside(entries).await
+    }
+
+    async fn append_outside(&self, entries: OutsideEntries) -> Result<bool, Fault> {
+        self.call_logs(|reply| LogCall::Append { entries, reply }).await
+    }
+
+    async fn call_logs(&self, make: impl FnOnce(Reply<bool>) -> LogCall) -> Result<bool, Fault> {
+        self.call(|reply| TopicMessage::Tasks(Box::new(TaskCall::Logs(make(reply))))).await
+    }
+
+    /// Gives a task a step log of these entries. Returns false, and changes nothing, if the task
+    /// has ended or its head is not `expected`.
+    pub async fn replace_steps(
+        &self,
+        subscription: SubscriptionId,
+        task: Offset,
+        expected: Option<LogHead>,
+        entries: Vec<StoredStep>,
+    ) -> Result<bool, Fault> {
+        let target = self.0.deps.open_log_topic(self.0.topic.id, LogKind::Steps).await?;
+        let mut rewrite = Box::new(LogRewrite::new(task, expected));
+        let mut entries = entries.into_iter().peekable();
+        while entries.peek().is_some() {
+            let links = rewrite.links();
+            let mut record = LogRecord { task, at: Clock::wall(), links, entries: Vec::new() };
+            let mut roles = Vec::new();
+            let mut bytes = 0;
+            while let Some(mut step) = entries.next_if(|_| bytes < PAGE_BYTES_MAX as usize / 2) {
+                step.entry.position = 0;
+                let encoded = Bytes::from(step.encode_to_vec());
+                bytes += encoded.len();
+                roles.push((step.role(), encoded.len() as u32));
+                record.entries.push(encoded);
+            }
+            let (reply, response) = oneshot::channel();
+            let done = move |result| drop(reply.send(result));
+            target.append_staged(LogKind::Steps, &[record.encode()], done);
+            let offset = target.await_response(async { Ok(()) }, response).await?;
+            rewrite.add_record(offset, &roles);
+        }
+        self.call_logs(|reply| LogCall::Replace { subscription, rewrite, reply }).await
+    }
+
+    /// Writes records to this steps or output topic, and passes the offset of the first to `done`.
+    /// They become durable with the queue's progress that refers to them.
+    pub(super) fn append_staged(
+        &self,
+        kind: LogKind,
+        records: &[Bytes],
+        done: impl FnOnce(Result<Offset, Fault>) + Send + 'static,
+    ) {
+        let deps = &self.0.deps;
+        let Some(log) = &self.0.log else {
+            let why = format!("topic `{}` does not store messages", self.0.topic.name);
+            return done(Err(Fault::precondition(why)));
+        };
+        let count = records.len();
+        let len: usize = records.iter().map(Bytes::len).sum();
+        // Steps may pass the watermark, like results, because they let their tasks finish.
+        let admitted = deps.storage.check(self.0.topic.persistence()).and_then(|()| match kind {
+            LogKind::Steps => deps.storage.space().admit_copy(len as u64),
+            LogKind::Output => deps.storage.space().admit_publish(len as u64),
+        });
+        let token = match admitted.and_then(|()| self.write_token()) {
+            Ok(token) => token,
+            Err(fault) => return done(Err(fault)),
+        };
+        let handle = self.clone();
+        let began = deps.clock.elapsed();
+        let mut appends = PendingAppends::default();
+        log.append_staged(records, &mut appends, move |result| {
+            done(match result {
+                Ok(appended) => {
+                    let first = appended.first;
+                    handle.on_copies_appended(Ok(appended), count, len, began).map(|()| first)
+                }
+                Err(error) => Err(append_fault(&handle.0.topic, &error)),
+            });
+            drop(token);
+        });
+        submit_appends(appends);
+    }
+
+    /// Completes each wait for outcomes with the number of those that its worker has seen. Entries
+    /// never change their positions under a lease, so this need not happen in the actor.
+    pub(super) async fn count_seen_outcomes(
+        &self,
+        subscription: &SubscriptionName,
+        settlements: &mut [ClientSettlement],
+    ) -> Result<(), Fault> {
+        let view = self.0.deps.catalog.view();
+        let record =
+            view.topic(&self.0.topic.name).and_then(|topic| topic.subscriptions.get(subscription));
+        let Some((queue, record)) = self.0.log.as_ref().zip(record) else { return Ok(()) };
+        for settlement in settlements {
+            let task = settlement.first;
+            let Some(wait) = outcome_wait(settlement) else { continue };
+            let stored = queue.read_subscription(record.id, record.start, |progress| {
+                progress.tasks().logs.get(task).copied()
+            });
+            let Some(stored) = stored.filter(|log| log.counts.outcomes > 0) else { continue };
+            let unseen = match stored.heads().steps {
+                Some(head) if wait.seen < head.len => self.count_outcomes(head, wait.seen).await?,
+                _ => 0,
+            };
+            wait.outcomes_seen = stored.counts.outcomes.saturating_sub(unseen);
+        }
+        Ok(())
+    }
+
+    async fn count_outcomes(&self, head: LogHead, mut after: u32) -> Result<u32, Fault> {
+        let topic = self.0.deps.open_log_topic(self.0.topic.id, LogKind::Steps).await?;
+        let Some(log) = &topic.0.log else { return Ok(0) };
+        let mut reader = LogReader::new(log, None);
+        let mut count = 0;
+        loop {
+            let page = reader.page::<StoredStep>(head, after).await?;
+            let Some(last) = page.entries.last() else { return Ok(count) };
+            after = last.position;
+            let roles = page.entries.iter().map(|paged| paged.entry.role());
+            count += roles.filter(|role| *role == EntryRole::Outcome).count() as u32;
+        }
+    }
+}

@@ -1,0 +1,129 @@
+//! Finds where the logs of a task end, and reads them from its queue's companions.
+
+use super::Topics;
+use crate::history_search::{DELETED_SUBSCRIPTION, Detail, HistorySearch, TaskHistory};
+use crate::scan;
+use crate::task_logs::{LogPage, LogQuery, LogReader, TaskLogs};
+use crate::topic::{InspectedTask, TaskSelector, TopicHandle};
+use danube_broker_access::shares::ReadBudget;
+use danube_broker_telemetry::Clock;
+use danube_catalog::Companion;
+use danube_core::delivery::TaskPhase;
+use danube_core::delivery::task_log::LogHead;
+use danube_core::{Fault, TopicId, WallMs};
+use danube_wire::proto::stream::Output;
+use danube_wire::task_log::{StoredStep, heads_of};
+use danube_wire::unary::Message;
+
+impl Topics {
+    /// Returns the durable heads of a task's logs: from the actor, or from the history once the
+    /// task has finished.
+    ///
+    /// # Errors
+    /// `NotFound` for an unknown task or subscription, or the error of the actor or of a read.
+    pub async fn task_logs(
+        &self,
+        queue: &TopicHandle,
+        query: LogQuery,
+        budget: &ReadBudget,
+    ) -> Result<TaskLogs, Fault> {
+        let LogQuery { task, subscription: wanted, follow } = query;
+        let identity = queue.identity();
+        let name = &identity.name;
+        let view = self.deps.catalog.view();
+        let record =
+            view.topic(name).ok_or_else(|| Fault::retry(format!("`{name}` was deleted")))?;
+        if scan::issued_end(&self.log_of(name, record)?) <= task {
+            return Err(Fault::not_found(format!("task `{name}@{task}` does not exist")));
+        }
+        let known_len = follow.as_ref().map(|follow| follow.output_len);
+        let selector = match follow {
+            Some(follow) => TaskSelector::Follow(vec![task], follow.wake),
+            None => TaskSelector::At(vec![task]),
+        };
+        let candidates = queue.inspect_tasks(selector).await?.tasks.into_iter();
+        let found = candidates
+            .filter(|found| wanted.is_none() || found.subscription == wanted)
+            .min_by_key(|found| found.status.rank);
+        let Some(InspectedTask { subscription, status, .. }) = found else {
+            let wanted = wanted.map(|wanted| wanted.to_string()).unwrap_or_default();
+            return Err(Fault::not_found(format!("topic `{name}` has no subscription `{wanted}`")));
+        };
+        // The subscription may be newer than the first view.
+        let view = self.deps.catalog.view();
+        let subscription =
+            subscription.and_then(|found| Some(view.topic(name)?.subscriptions.get(&found)?.id));
+        let mut heads = status.log.as_ref().map(|log| log.heads()).unwrap_or_default();
+        if !heads.is_empty() && known_len != Some(heads.output_len()) {
+            queue.barrier().await?;
+        }
+        let is_finished = matches!(status.phase, TaskPhase::Finished(_));
+        let mut history = TaskHistory::default();
+        if is_finished || matches!(status.phase, TaskPhase::Blocked | TaskPhase::Exhausted) {
+            let received = subscription.filter(|_| !status.rank.is_unreceived);
+            let key = (task, received.unwrap_or(DELETED_SUBSCRIPTION));
+            let mut search = HistorySearch::new([key], Detail::Summary);
+            self.search_history(identity.id, &mut search, budget).await?;
+            history = search.take(key).unwrap_or_default();
+        }
+        let last_event = history.events.into_iter().next();
+        if is_finished {
+            heads = last_event.as_ref().map(heads_of).unwrap_or_default();
+        }
+        Ok(TaskLogs {
+            subscription,
+            phase: status.phase,
+            heads,
+            log: status.log,
+            is_expired: is_finished && history.is_truncated && last_event.is_none(),
+            last_event,
+        })
+    }
+
+    /// Reads a page of the step log that ends at `head`, after the position `after`.
+    pub async fn read_steps(
+        &self,
+        queue: TopicId,
+        head: LogHead,
+        after: u32,
+        budget: &ReadBudget,
+    ) -> Result<LogPage<StoredStep>, Fault> {
+        let mut page: LogPage<StoredStep> =
+            self.read_page(queue, Companion::Steps, head, after, budget).await?;
+        page.entries.iter_mut().for_each(|paged| paged.entry.entry.position = paged.position);
+        Ok(page)
+    }
+
+    /// Reads a page of the output that ends at `head`, after the position `after`.
+    pub async fn read_output(
+        &self,
+        queue: TopicId,
+        head: LogHead,
+        after: u32,
+        budget: &ReadBudget,
+    ) -> Result<LogPage<Output>, Fault> {
+        self.read_page(queue, Companion::Output, head, after, budget).await
+    }
+
+    async fn read_page<T: Message + Default>(
+        &self,
+        queue: TopicId,
+        kind: Companion,
+        head: LogHead,
+        after: u32,
+        budget: &ReadBudget,
+    ) -> Result<LogPage<T>, Fault> {
+        let Some(log) = self.companion_log(queue, kind).await? else {
+            return Ok(LogPage::expired(head, after));
+        };
+        let mut reader = LogReader::new(&log, Some(budget));
+        // Retention deletes whole files, some time after their records have expired.
+        if kind == Companion::Output
+            && let Some(topic) = self.deps.catalog.view().companion(queue, kind)
+            && let Some(keep_ms) = topic.overrides.retention_time_ms
+        {
+            reader.kept_from = WallMs(Clock::wall().0.saturating_sub(keep_ms));
+        }
+        reader.page(head, after).await
+    }
+}

@@ -1,0 +1,229 @@
+//! The stored form of the step logs and the output of tasks. See `docs/formats/task-log.md`.
+
+use crate::proto::danube::StreamMessage;
+use crate::proto::task::{StepEntry, TaskEvent};
+use crate::record::{self, Record};
+use bytes::Bytes;
+use danube_core::delivery::task_log::{EntryRole, Link, LogHead, LogHeads, RecordLinks, SpawnId};
+use danube_core::{Offset, ProducerId, WallMs};
+use prost::Message;
+
+/// The values of [`StepEntry::kind`].
+pub mod kind {
+    pub const STEP: &str = "step";
+    pub const SPAWN: &str = "spawn";
+    pub const SIGNAL: &str = "signal";
+    pub const SPAWNED: &str = "spawned";
+    pub const OUTCOME: &str = "outcome";
+}
+
+/// An entry of a step log.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct StoredStep {
+    /// Its position is not stored.
+    #[prost(message, required, tag = "1")]
+    pub entry: StepEntry,
+    /// The children of a spawn, each an encoded `danube.stream.v1.Message`.
+    #[prost(bytes = "bytes", repeated, tag = "2")]
+    pub messages: Vec<Bytes>,
+    #[prost(uint64, tag = "3")]
+    pub producer: u64,
+    #[prost(uint64, tag = "4")]
+    pub first_sequence: u64,
+}
+
+impl StoredStep {
+    pub fn of(entry: StepEntry) -> StoredStep {
+        StoredStep { entry, ..StoredStep::default() }
+    }
+
+    pub fn spawn_id(&self) -> SpawnId {
+        SpawnId { producer: self.producer, first_sequence: self.first_sequence }
+    }
+
+    pub fn role(&self) -> EntryRole {
+        match self.entry.kind.as_str() {
+            kind::SPAWN => EntryRole::Spawn { id: self.spawn_id(), children: self.entry.count },
+            kind::SIGNAL => EntryRole::Signal,
+            kind::SPAWNED => EntryRole::Spawned { index: self.entry.index },
+            kind::OUTCOME => EntryRole::Outcome,
+            _ => EntryRole::Step,
+        }
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Message)]
+struct StoredLink {
+    #[prost(uint64, tag = "1")]
+    record: u64,
+    #[prost(uint32, tag = "2")]
+    first: u32,
+    #[prost(uint32, tag = "3")]
+    bytes_before: u32,
+}
+
+impl StoredLink {
+    fn of(Link { record, first, bytes_before }: Link) -> StoredLink {
+        StoredLink { record: record.0, first, bytes_before }
+    }
+
+    fn link(self) -> Link {
+        Link { record: Offset(self.record), first: self.first, bytes_before: self.bytes_before }
+    }
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct StoredRecord {
+    #[prost(uint64, tag = "1")]
+    task: u64,
+    #[prost(uint64, tag = "2")]
+    at: u64,
+    #[prost(uint32, tag = "3")]
+    first: u32,
+    #[prost(uint32, tag = "4")]
+    bytes_before: u32,
+    #[prost(message, optional, tag = "5")]
+    previous: Option<StoredLink>,
+    #[prost(message, optional, tag = "6")]
+    near_skip: Option<StoredLink>,
+    #[prost(message, optional, tag = "7")]
+    far_skip: Option<StoredLink>,
+    #[prost(bytes = "bytes", repeated, tag = "8")]
+    entries: Vec<Bytes>,
+}
+
+/// Consecutive entries of one log of a task.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct LogRecord {
+    pub task: Offset,
+    /// When the record was written.
+    pub at: WallMs,
+    pub links: RecordLinks,
+    /// Each is an encoded [`StoredStep`], or an encoded `danube.stream.v1.Output`.
+    pub entries: Vec<Bytes>,
+}
+
+impl LogRecord {
+    /// Encodes the record for its topic. Its producer id is 0, which no client has.
+    pub fn encode(self) -> Bytes {
+        let RecordLinks { first, bytes_before, previous, skips: [near_skip, far_skip] } =
+            self.links;
+        let stored = StoredRecord {
+            task: self.task.0,
+            at: self.at.0,
+            first,
+            bytes_before,
+            previous: previous.map(StoredLink::of),
+            near_skip: near_skip.map(StoredLink::of),
+            far_skip: far_skip.map(StoredLink::of),
+            entries: self.entries,
+        };
+        let payload = stored.encode_to_vec().into();
+        record::encode_trusted(
+            ProducerId(0),
+            &StreamMessage { payload, ..StreamMessage::default() },
+        )
+    }
+
+    /// Returns `None` if `stored` is not such a record.
+    pub fn parse(stored: Bytes) -> Option<LogRecord> {
+        let record =
+            Record::parse(stored).ok().filter(|record| record.producer_id() == ProducerId(0))?;
+        let stored = StoredRecord::decode(record.payload()).ok()?;
+        let links = RecordLinks {
+            first: stored.first,
+            bytes_before: stored.bytes_before,
+            previous: stored.previous.map(StoredLink::link),
+            skips: [stored.near_skip, stored.far_skip].map(|skip| skip.map(StoredLink::link)),
+        };
+        let task = Offset(stored.task);
+        let record = LogRecord { task, at: WallMs(stored.at), links, entries: stored.entries };
+        (links.first > 0 && !record.entries.is_empty()).then_some(record)
+    }
+}
+
+/// Returns the heads that a task's logs had at an event of its history.
+pub fn heads_of(event: &TaskEvent) -> LogHeads {
+    let head = |last, len| (len > 0).then_some(LogHead { last: Offset(last), len });
+    LogHeads {
+        steps: head(event.last_step, event.steps),
+        output: head(event.last_output, event.output_records),
+    }
+}
+
+/// Stores the heads of a task's logs in an event of its history.
+pub fn set_heads(event: &mut TaskEvent, heads: LogHeads) {
+    event.steps = heads.steps_len();
+    event.last_step = heads.steps.map_or(0, |head| head.last.0);
+    event.output_records = heads.output_len();
+    event.last_output = heads.output.map_or(0, |head| head.last.0);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::proto::stream::Output;
+    use proptest::prelude::*;
+
+    fn record(first: u32, links: [Option<Link>; 3], entries: Vec<Bytes>) -> LogRecord {
+        let [previous, near, far] = links;
+        let links = RecordLinks { first, bytes_before: 9, previous, skips: [near, far] };
+        LogRecord { task: Offset(7), at: WallMs(5), links, entries }
+    }
+
+    fn link(record: u64) -> Link {
+        Link { record: Offset(record), first: 2, bytes_before: 3 }
+    }
+
+    #[test]
+    fn the_stored_bytes_are_pinned() {
+        let entry = StepEntry {
+            kind: kind::SPAWN.into(),
+            name: "ask".into(),
+            topic: "/a/b".into(),
+            count: 1,
+            ..StepEntry::default()
+        };
+        let messages = vec![Bytes::from_static(b"\x1a\x01q")];
+        let spawn = StoredStep { entry, messages, producer: 1, first_sequence: 2 };
+        let output = Output { index: 1, part: "p".into(), begin: true, chunks: vec!["1".into()] };
+        let mut event = TaskEvent::default();
+        let heads = LogHeads {
+            steps: Some(LogHead { last: Offset(0), len: 2 }),
+            output: Some(LogHead { last: Offset(3), len: 4 }),
+        };
+        set_heads(&mut event, heads);
+        assert_eq!(heads_of(&event), heads);
+        let stored = [
+            record(4, [12, 11, 10].map(|at| Some(link(at))), vec![spawn.encode_to_vec().into()])
+                .encode(),
+            record(1, [None; 3], vec![output.encode_to_vec().into()]).encode(),
+            crate::task_event::encode(&event),
+        ];
+        let mut golden = String::new();
+        for bytes in stored {
+            golden.extend(bytes.iter().map(|byte| format!("{byte:02x}")));
+            golden.push('\n');
+        }
+        expect_test::expect_file!["../../../docs/formats/golden/task-log.hex"].assert_eq(&golden);
+    }
+
+    proptest! {
+        #[test]
+        fn a_record_round_trips(
+            first in 1_u32..,
+            links: [Option<u64>; 3],
+            entries in prop::collection::vec(any::<Vec<u8>>(), 1..4),
+        ) {
+            let entries = entries.into_iter().map(Bytes::from).collect();
+            let record = record(first, links.map(|at| at.map(link)), entries);
+            prop_assert_eq!(LogRecord::parse(record.clone().encode()), Some(record));
+        }
+
+        #[test]
+        fn parsing_any_payload_never_panics(payload: Vec<u8>) {
+            let message = StreamMessage { payload: payload.into(), ..StreamMessage::default() };
+            let _ = LogRecord::parse(record::encode_trusted(ProducerId(0), &message));
+        }
+    }
+}
