@@ -79,6 +79,7 @@ class SecuredCluster(unittest.TestCase):
     def test_every_route_is_authorized_and_audited_like_its_rpc(self) -> None:
         task = self.api.publish(self.topic)
         receipt = self.api.pull(self.topic)[0]["receipt"]
+        self.api.call("/settle", ack=[receipt])
         path, topic = f"/topics{self.topic}", {"topic": self.topic}
         schedule = {"name": "yearly", "schedule": {"every": "365d"}}
         attach = {"subscription": "k", "consumer": "c", "type": "key_shared", "position": "earliest"}
@@ -96,6 +97,8 @@ class SecuredCluster(unittest.TestCase):
             ("Produce", f"{path}:results", {"offsets": [0]}, f"{TASKS}/GetResults", topic | {"offsets": [0]}),
             ("Consume", f"{path}:cancel", {"root": "tree"}, f"{TASKS}/CancelTasks", topic | {"root": "tree"}),
             ("Produce", f"{path}:resume", {"task": task}, f"{TASKS}/ResumeTask", {"task": task}),
+            ("Produce", f"/tasks{task}:signal", {"name": "go"}, f"{TASKS}/SignalTask", {"task": task, "name": "go"}),
+            ("Consume|ReadPayload", f"/tasks{task}:steps", None, f"{TASKS}/ReadSteps", {"task": task}),
             ("ManageTopic Produce", f"{path}:schedule", schedule, f"{TASKS}/SetSchedule", topic | schedule),
             ("ManageTopic", f"{path}:schedules", None, f"{TASKS}/ListSchedules", topic),
             ("Lookup", f"{path}:depth", None, f"{TASKS}/GetDepth", topic),
@@ -117,8 +120,9 @@ class SecuredCluster(unittest.TestCase):
                     outcome = response.status_code, "" if response.ok else response.json()["error"]["message"]
                 outcomes[token, route] = outcome
                 with self.subTest(route=route, granted=granted):
-                    admitted = {"resume": 409, "receive": 404, "subscribe": 400}.get(route.partition(":")[2], 200)
-                    self.assertEqual(outcome[0], admitted if granted >= set(needed.split()) else 403 if token else 401, outcome)
+                    admitted = {"resume": 409, "signal": 409, "receive": 404, "subscribe": 400}.get(route.partition(":")[2], 200)
+                    may = all(granted & set(choice.split("|")) for choice in needed.split())
+                    self.assertEqual(outcome[0], admitted if may else 403 if token else 401, outcome)
                 time.sleep(DENIAL_INTERVAL_S)
         between = Counter(self.audit_entries())
         for _, token in callers:
@@ -192,6 +196,38 @@ class SecuredCluster(unittest.TestCase):
         status, message = Grpc(self, self.gateway).call(f"{QUEUES}/Publish", {"topic": self.topic, "messages": [{}]}, token)
         self.assertEqual((status, message.split(";")[0]), (429, refused.json()["error"]["message"].split(";")[0]))
         self.assertEqual(self.api.publish(self.topic), f"{self.topic}@1000")
+
+    def test_a_spawn_needs_produce_on_the_topic_of_its_children(self) -> None:
+        task = self.api.publish(self.topic)
+        api = self.enterContext(Api(self.gateway, self.gateway.grant("parent", "Produce,Consume", resource=self.topic)))
+        receipt = api.pull(self.topic, lease_ms=600_000)[0]["receipt"]
+
+        def spawn(topic: str) -> Any:
+            entry = {"receipt": receipt, "index": 0, "name": "ask", "spawn": {"topic": topic, "messages": [{"text": ""}]}}
+            return api.call("/settle", record=[entry], ack=[receipt]).get("refused")
+
+        foreign = f"{self.topic}-foreign"
+        (missing,) = spawn(foreign)
+        self.assertEqual((missing["type"], self.api.get(f"/topics{foreign}:probe").status_code), ("PermissionDenied", 404))
+        self.api.call(f"/topics{foreign}:create")
+        self.assertEqual(spawn(foreign), [missing], "the refusal does not reveal whether the topic exists")
+        denial = ("service_account:parent", f"/{QUEUES}/Settle", "permission_denied")
+        wait_until(lambda: any((entry[0], entry[2], entry[4]) == denial and foreign in entry[3] for entry in self.audit_entries()))
+        self.assertEqual((spawn(self.topic), self.api.task(task)["state"]), (None, "done"))
+
+    def test_children_steps_output_and_signals_count_against_the_publish_quota(self) -> None:
+        task = self.api.publish(self.topic)
+        api = self.enterContext(Api(self.gateway, self.gateway.grant("prolific", "Produce,Consume")))
+        lease = {"receipt": api.pull(self.topic, lease_ms=600_000)[0]["receipt"]}
+        self.api.call(f"/topics{self.topic}-children:create")
+        # Overdraws the quota by more than a minute.
+        children = {"topic": f"{self.topic}-children", "messages": [{"text": ""}] * 1000}
+        self.assertNotIn("refused", api.call("/settle", record=[lease | {"index": 0, "name": "ask", "spawn": children}]))
+        for lists in ({"record": [lease | {"index": 1, "name": "plan"}]}, {"emit": [lease | {"index": 0, "chunks": [1]}]}):
+            (refused,) = api.call("/settle", **lists)["refused"]
+            self.assertEqual((refused["type"], "auth.max_publish_rate" in refused["message"]), ("Busy", True))
+        self.assertEqual(api.post(f"/tasks{task}:signal", json={"name": "go"}).status_code, 429)
+        self.assertEqual(api.call("/settle", ack=[lease["receipt"]]), {"stale": [], "extended": []})
 
     def test_both_protocols_share_the_connection_quota(self) -> None:
         token = self.gateway.grant("many", "ReadPayload")

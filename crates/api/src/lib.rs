@@ -8,8 +8,10 @@
 
 mod discovery;
 pub mod dispatch;
+mod entries;
 pub mod http;
 mod lazy_service;
+mod new_message;
 pub mod queues;
 pub mod replication_report;
 mod retry_policy;

@@ -4,8 +4,8 @@ use crate::CALL_TIMEOUT;
 use danube_broker_telemetry::Clock;
 use danube_catalog::change::{Change, Command, Outcome, TASKS_LEVEL};
 use danube_catalog::settings::{BrokerDefaults, TopicSettings};
-use danube_catalog::{Catalog, TASK_EVENTS_LEVEL, Topic};
-use danube_core::{Fault, NodeId, TopicName};
+use danube_catalog::{Catalog, STEPS_LEVEL, TASK_EVENTS_LEVEL, Topic};
+use danube_core::{Fault, FaultKind, NodeId, TopicName};
 use danube_meta::Meta;
 use parking_lot::Mutex;
 use std::sync::{Arc, OnceLock};
@@ -170,6 +170,21 @@ impl CatalogClient {
         Err(Fault::precondition(
             "yes-or-no questions work only once the cluster's upgrade is complete: danube ctl \
              cluster finalize-upgrade",
+        ))
+    }
+
+    /// Checks that every broker knows the steps and the output of tasks.
+    ///
+    /// # Errors
+    /// `Unsupported` if the cluster is still at an earlier format level.
+    pub fn check_steps(&self) -> Result<(), Fault> {
+        if self.view().accepts_level(STEPS_LEVEL) {
+            return Ok(());
+        }
+        Err(Fault::new(
+            FaultKind::Unsupported,
+            "steps, signals and task output work only once the cluster's upgrade is complete: \
+             danube ctl cluster finalize-upgrade",
         ))
     }
 

@@ -27,7 +27,7 @@ pub mod topic_config;
 mod verdict;
 
 pub use schemas::Schemas;
-pub use schemas::validator::{TaggedPayload, TopicValidator, ValidatorSnapshot};
+pub use schemas::validator::{EnforcedSchema, TaggedPayload, TopicValidator, ValidatorSnapshot};
 pub use topic_config::{RequestedSchemaVersion, adopt, choose, describe};
 
 /// Handlers of the schema RPCs that only the native control API has.

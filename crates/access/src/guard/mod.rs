@@ -45,6 +45,8 @@ use std::sync::Arc;
 const SEND: Access = access::of_method("ProducerService", "send_message");
 /// Access rule of the RPC that opens a native session.
 const SESSION: Access = access::of_method("Stream", "session");
+/// Access rule of the RPC that reads a task's steps, for which `ReadPayload` is enough too.
+const READ_STEPS: Access = access::of_method("Tasks", "read_steps");
 /// Access rules of the RPCs that return only a subject's versions. A tenant may call them for the
 /// subjects of its topics, even those that it may not change.
 const SCHEMA_READS: [Access; 3] = [
@@ -143,7 +145,7 @@ pub async fn admit(
                 if control.is_edge(&view, claims, headers)
                     && view.may_use_subject(&claims.principal, subject.as_str()));
         if !reads_usable_schema && !reads_schema_as_edge {
-            control.authorize(&view, claims, access.permission, target)?;
+            control.authorize_call(&view, claims, access, target)?;
         }
         target.check(access)?;
         resource.clone()?;
@@ -319,6 +321,11 @@ pub fn may_forward(
     claims.is_ok_and(|claims| claims.is_none_or(may))
 }
 
+/// Returns the permission that admits a call besides that of its access rule, if there is one.
+pub fn alternative_permission(access: &Access) -> Option<Permission> {
+    (access.call == READ_STEPS.call).then_some(Permission::ReadPayload)
+}
+
 /// Records a rejected peer RPC in the audit log without waiting for the write.
 pub fn audit_rejected_peer(
     control: &AccessControl,
@@ -443,6 +450,22 @@ impl AccessControl {
     fn is_edge(&self, view: &Catalog, claims: &TokenClaims, headers: &HeaderMap) -> bool {
         let has = |permission| self.may(view, claims, permission, &AuthResource::Unknown);
         headers.contains_key(EDGE_HEADER) && Permission::PUBLISHING.into_iter().any(has)
+    }
+
+    /// Like [`authorize`](Self::authorize), for any permission that admits the call.
+    fn authorize_call(
+        &self,
+        view: &Catalog,
+        claims: &TokenClaims,
+        access: &Access,
+        resource: &AuthResource,
+    ) -> Result<(), Fault> {
+        if alternative_permission(access)
+            .is_some_and(|other| self.may(view, claims, other, resource))
+        {
+            return Ok(());
+        }
+        self.authorize(view, claims, access.permission, resource)
     }
 
     /// Checks that the token has `permission` on the resource.

@@ -81,6 +81,12 @@ impl StreamAuthorization {
         StreamAuthorization { address, ..self }
     }
 
+    /// Sets the call that the audit log names for a denial.
+    #[must_use]
+    pub fn for_call(self, call: &'static str) -> StreamAuthorization {
+        StreamAuthorization { call: Some(call), ..self }
+    }
+
     /// Authenticates an MQTT connection by the token in `headers`, and audits a refusal.
     ///
     /// # Errors
@@ -117,7 +123,10 @@ impl StreamAuthorization {
         resource: &AuthResource,
         fault: Fault,
     ) -> Fault {
-        let from = self.peer.as_ref().map(|peer| peer.address().ip().to_string());
+        // Only an authenticated broker is trusted with its client's address.
+        let from = self.peer.as_ref().map(|peer| {
+            self.address.filter(|_| peer.is_broker()).unwrap_or(peer.address().ip()).to_string()
+        });
         let call = self.call.unwrap_or(SESSION.call);
         let entry = super::entry(control, call, self.claims.as_ref(), from, resource);
         control.audit.denied_without_waiting(super::ended(entry, Some(&fault)));

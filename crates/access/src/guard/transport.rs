@@ -125,7 +125,7 @@ impl AccessControl {
             Some(access) if access.resource == Resource::Caller => Ok(()),
             // Edges make calls that need `Lookup` without having it.
             Some(access) if access.permission != Permission::Lookup => {
-                self.authorize(view, claims, access.permission, target)
+                self.authorize_call(view, claims, access, target)
             }
             _ if Permission::ALL.into_iter().any(has) => Ok(()),
             _ => self.authorize(view, claims, Permission::Lookup, &AuthResource::Unknown),

@@ -9,24 +9,21 @@ use super::deps::QueueDeps;
 use super::sequenced::Sequence;
 use super::{Message, MessageId, MissingTopic, Operation, Publish, Published, QueueService, wire};
 use crate::dispatch::CallFuture;
+use crate::new_message::{PUBLISHED_MAX, check_message, to_stored};
 use bytes::Bytes;
 use danube_broker_access::guard::{CallContext, Caller};
 use danube_broker_access::shares::Holder;
 use danube_broker_registry::{self as schema, RequestedSchemaVersion};
 use danube_broker_telemetry::Clock;
 use danube_broker_telemetry::traces::SampledTraceContext;
-use danube_broker_topics::topic::{
-    ANONYMOUS_NAME, Candidate, ScheduleMark, TopicHandle, parse_task,
-};
+use danube_broker_topics::topic::{ANONYMOUS_NAME, Candidate, ScheduleMark, TopicHandle};
 use danube_core::{Delivery, Fault, Offset, ProducerId, TopicName, WalSyncMode};
-use danube_wire::limit::{MESSAGE_LEN_MAX, check_message_len};
+use danube_wire::limit::MESSAGE_LEN_MAX;
 use danube_wire::proto::danube::StreamMessage;
 use danube_wire::record;
 use danube_wire::trace_context::{TRACEPARENT, TRACESTATE};
 use std::collections::BTreeMap;
 
-/// Maximum number of messages of one publish.
-pub(super) const PUBLISHED_MAX: usize = 1_000;
 /// The longest trace header that is copied to messages. W3C Trace Context asks for this much.
 const TRACE_HEADER_LEN_MAX: usize = 512;
 /// The producer name under which the broker publishes scheduled messages.
@@ -230,28 +227,8 @@ fn encode(
 
 /// Returns the refusals of `messages`, if no topic would accept any of them.
 fn refuse_all(name: &TopicName, messages: &[StreamMessage]) -> Option<Published> {
-    let check = |message: &StreamMessage| {
-        check_message_len(name, message, MESSAGE_LEN_MAX)?;
-        parse_task(name, attributes(message))
-    };
+    let check = |message: &StreamMessage| check_message(name, message, MESSAGE_LEN_MAX);
     messages.iter().map(|message| check(message).err().map(Err)).collect()
-}
-
-fn attributes(message: &StreamMessage) -> impl Iterator<Item = (&str, &str)> {
-    message.attributes.iter().map(|(name, value)| (name.as_str(), value.as_str()))
-}
-
-/// Converts a message, leaving out any producer name.
-fn to_stored(message: Message, now: u64) -> StreamMessage {
-    StreamMessage {
-        payload: message.payload,
-        publish_time: if message.publish_time == 0 { now } else { message.publish_time },
-        attributes: message.attributes,
-        schema_id: message.schema_id,
-        schema_version: message.schema_version,
-        routing_key: message.routing_key,
-        ..StreamMessage::default()
-    }
 }
 
 fn trace_parent(message: &StreamMessage) -> Option<SampledTraceContext> {

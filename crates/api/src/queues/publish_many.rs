@@ -3,10 +3,10 @@
 //! Invariant: each partition gets its messages in one call, in the order of the request. A repeat
 //! of a request with a sequence number is split in the same way by every broker.
 
-use super::publish::{self, PUBLISHED_MAX};
-use super::{MissingTopic, Publish, Published, QueueService};
+use super::{MissingTopic, Publish, Published, QueueService, publish};
 use crate::CallError;
 use crate::dispatch::CallFuture;
+use crate::new_message::PUBLISHED_MAX;
 use danube_broker_access::guard::{CallContext, may_forward};
 use danube_catalog::access::Permission;
 use danube_core::ids::partition_of;

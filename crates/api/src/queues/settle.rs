@@ -1,4 +1,4 @@
-//! Acks, nacks, extends and parks messages by their receipts.
+//! Acks, nacks, extends and parks messages by their receipts, and appends their steps and output.
 //!
 //! Invariant: a request with a malformed or unauthorized settlement changes nothing. Otherwise
 //! each owner applies its part whatever happens at the others, even if the call then fails.
@@ -10,19 +10,22 @@ use super::{
 };
 use crate::CallError;
 use crate::dispatch::CallFuture;
+use crate::entries::{AdmittedEntries, Entry, EntryAdmission};
 use danube_broker_access::guard::{CallContext, Caller, is_authenticated, may_forward};
 use danube_broker_topics::LeaseIssuer;
 use danube_broker_topics::topic::{ClientDisposition, SETTLED_LEN_MAX, park, shared_reason};
 use danube_catalog::access::Permission;
 use danube_catalog::time_limits::check_duration;
-use danube_core::delivery::TaskHeartbeat;
+use danube_core::delivery::task_log::RefusalKind;
+use danube_core::delivery::{LeaseReceipt, TaskHeartbeat};
 use danube_core::task::{CHECKPOINT_LEN_MAX, answer};
-use danube_core::{ConsumerId, Fault, FaultKind, Offset, SubscriptionId, TopicId};
+use danube_core::{ConsumerId, Fault, Offset, SubscriptionId, TopicId};
 use danube_wire::limit::truncate_reason;
+use danube_wire::proto::stream::AppendRefusal;
 use danube_wire::task_event::{check_result, shorten};
 use futures::future::join_all;
 use futures::{FutureExt, StreamExt, stream};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum number of subscriptions that one call settles concurrently at one broker.
 const CONCURRENT_MAX: usize = 256;
@@ -34,7 +37,55 @@ type Groups = BTreeMap<(TopicId, SubscriptionId), Vec<usize>>;
 pub(super) async fn call(
     this: &QueueService,
     context: &CallContext,
-    Settle(mut settlements): Settle,
+    Settle(settlements): Settle,
+) -> Result<Vec<Settled>, CallError> {
+    // An owner of an earlier release would refuse the whole request, or ignore a park's wait.
+    if settlements.iter().any(|settlement| uses_log(&settlement.action))
+        && let Err(fault) = this.deps.catalog.check_steps()
+    {
+        return Box::pin(without_logs(this, context, settlements, fault.message)).await;
+    }
+    at_owners(this, context, settlements).await
+}
+
+fn uses_log(action: &Action) -> bool {
+    matches!(action, Action::Record(_) | Action::Emit(_) | Action::Park(Park { wait: Some(_), .. }))
+}
+
+/// Refuses the tasks that use a log as unsupported, and settles the others.
+async fn without_logs(
+    this: &QueueService,
+    context: &CallContext,
+    settlements: Vec<Settlement>,
+    why: String,
+) -> Result<Vec<Settled>, CallError> {
+    let task_of = |receipt: &LeaseReceipt| (receipt.topic, receipt.subscription, receipt.offset);
+    let with_logs = settlements.iter().filter(|settlement| uses_log(&settlement.action));
+    let refused: BTreeSet<_> = with_logs.map(|settlement| task_of(&settlement.receipt)).collect();
+    let mut refusals = Vec::with_capacity(settlements.len());
+    let mut others = Vec::new();
+    for settlement in settlements {
+        let is_refused = refused.contains(&task_of(&settlement.receipt));
+        refusals.push(is_refused.then(|| AppendRefusal {
+            offset: settlement.receipt.offset.0,
+            r#type: RefusalKind::Unsupported.as_str().to_owned(),
+            message: why.clone(),
+        }));
+        others.extend((!is_refused).then_some(settlement));
+    }
+    // Even without settlements, this authenticates the caller.
+    let mut outcomes = at_owners(this, context, others).await?.into_iter();
+    let outcome = |refusal: Option<AppendRefusal>| match refusal {
+        Some(refusal) => Settled { refusal: Some(Box::new(refusal)), ..Settled::default() },
+        None => outcomes.next().unwrap_or(STALE),
+    };
+    Ok(refusals.into_iter().map(outcome).collect())
+}
+
+async fn at_owners(
+    this: &QueueService,
+    context: &CallContext,
+    mut settlements: Vec<Settlement>,
 ) -> Result<Vec<Settled>, CallError> {
     let deps = &this.deps;
     // The handler reports a malformed request, after it has authenticated the caller.
@@ -161,9 +212,8 @@ fn check(action: &Action) -> Result<(), Fault> {
             check_duration("lease_ms", extend.lease_ms.unwrap_or(0))?;
             check_len("a checkpoint", extend.checkpoint.as_deref().unwrap_or_default())
         }
-        Action::Record(_) | Action::Emit(_) | Action::Park(Park { wait: Some(_), .. }) => {
-            Err(Fault::new(FaultKind::Unsupported, "this broker has no steps and no task output"))
-        }
+        // A bad entry is refused for its task alone.
+        Action::Record(_) | Action::Emit(_) => Ok(()),
         Action::Park(park) => {
             check_duration("timeout_ms", park.timeout_ms)?;
             if park.yes_or_no {
@@ -178,7 +228,7 @@ pub(super) async fn at_owner(
     deps: &QueueDeps,
     context: &CallContext,
     caller: Caller,
-    Settle(settlements): Settle,
+    Settle(mut settlements): Settle,
 ) -> Result<Vec<Settled>, Fault> {
     if group(&settlements)?.len() > 1 {
         return Err(Fault::retry("this client's permissions have changed; try again"));
@@ -190,13 +240,24 @@ pub(super) async fn at_owner(
     // The topic may have been unknown when the call was admitted.
     caller.check(&deps.access, Permission::Consume, &issuer.topic)?;
     let renewals = renewals(&settlements);
-    let leases = settlements.into_iter();
-    let leases =
-        leases.map(|Settlement { receipt, action }| (receipt, disposition(action, &caller)));
-    let Some(outcomes) = deps.topics.settle_leases(issuer.clone(), leases.collect()).await? else {
+    let entries: Vec<_> = settlements.iter_mut().filter_map(take_entry).collect();
+    let AdmittedEntries { dispositions, memory } = if entries.is_empty() {
+        AdmittedEntries::default()
+    } else {
+        Box::pin(admit(deps, &caller, entries)).await
+    };
+    let mut admitted = dispositions.into_iter();
+    let lease = |Settlement { receipt, action }| {
+        Some((receipt, disposition(action, &caller).or_else(|| admitted.next())?))
+    };
+    let leases = settlements.into_iter().filter_map(lease).collect();
+    let Some(outcomes) = deps.topics.settle_leases(issuer.clone(), leases).await? else {
         return Ok(vec![STALE; count]);
     };
-    let is_held = |position: usize| outcomes.get(position).is_some_and(|own| own.stale.is_empty());
+    drop(memory);
+    let is_held = |position: usize| {
+        outcomes.get(position).is_some_and(|own| own.stale.is_empty() && own.refusal.is_none())
+    };
     let renewed = renewals.into_iter().filter(|(position, _)| is_held(*position));
     let renewed: Vec<Offset> = renewed.map(|(_, offset)| offset).collect();
     if !renewed.is_empty() {
@@ -205,9 +266,29 @@ pub(super) async fn at_owner(
     let outcomes = outcomes.into_iter().map(|outcome| Settled {
         is_stale: !outcome.stale.is_empty(),
         lease_ms: outcome.held_ms.unwrap_or(0),
-        refusal: None,
+        refusal: outcome.refusal,
     });
     Ok(outcomes.collect())
+}
+
+fn take_entry(settlement: &mut Settlement) -> Option<Entry> {
+    match &mut settlement.action {
+        Action::Record(step) => Some(Entry::Step(std::mem::take(step))),
+        Action::Emit(output) => Some(Entry::Output(std::mem::take(output))),
+        _ => None,
+    }
+}
+
+async fn admit(deps: &QueueDeps, caller: &Caller, entries: Vec<Entry>) -> AdmittedEntries {
+    let auth = caller.clone().into_stream_authorization();
+    let admission = EntryAdmission {
+        catalog: &deps.catalog,
+        topics: &deps.topics,
+        access: &deps.access,
+        schemas: &deps.schemas,
+        auth: &auth.for_call(Operation::Settle.method().path()),
+    };
+    admission.admit(entries).await
 }
 
 /// Returns the position and the offset of each settlement that extends a pulled lease.
@@ -239,8 +320,9 @@ async fn report_renewals(
     }
 }
 
-fn disposition(action: Action, caller: &Caller) -> ClientDisposition {
-    match action {
+/// Returns `None` for an entry, which must be admitted.
+fn disposition(action: Action, caller: &Caller) -> Option<ClientDisposition> {
+    Some(match action {
         Action::Ack(Ack { may_be_superseded: true, .. }) => ClientDisposition::AckAny,
         Action::Ack(Ack { may_be_late: true, .. }) => ClientDisposition::AckLatest,
         Action::Ack(Ack { result: None, .. }) => ClientDisposition::Ack,
@@ -272,6 +354,6 @@ fn disposition(action: Action, caller: &Caller) -> ClientDisposition {
             }))
         }
         Action::Park(options) => park(options, &caller.principal()),
-        Action::Record(_) | Action::Emit(_) => ClientDisposition::Report(Box::default()),
-    }
+        Action::Record(_) | Action::Emit(_) => return None,
+    })
 }

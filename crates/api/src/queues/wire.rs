@@ -209,7 +209,9 @@ pub(super) fn decode_pulled(response: Response<Bytes>) -> Result<Pulled, Fault> 
 
 pub(super) fn parse_settle(request: proto::SettleRequest) -> Result<Settle, Fault> {
     let parse = |proto::Settlement { receipt, action }| {
-        let no_action = || Fault::invalid("a settlement needs `ack`, `nack`, `extend` or `park`");
+        let no_action = || {
+            Fault::invalid("a settlement needs `ack`, `nack`, `extend`, `park`, `record` or `emit`")
+        };
         Ok(Settlement { receipt: receipt.parse()?, action: action.ok_or_else(no_action)? })
     };
     request.settlements.into_iter().map(parse).collect::<Result<_, Fault>>().map(Settle)
@@ -494,6 +496,10 @@ mod tests {
         let action = Action::Ack(Ack { result: None, may_be_late: true, may_be_superseded: true });
         let settle = Settle(vec![Settlement { receipt: RECEIPT.parse().unwrap(), action }]);
         assert_eq!(parse_settle(decode(settle.to_wire().encoded()).unwrap()), Ok(settle));
+        let refusal = stream::AppendRefusal { r#type: "Busy".into(), ..Default::default() };
+        let refused = Settled { refusal: Some(Box::new(refusal)), ..Settled::default() };
+        let outcomes = vec![Settled { is_stale: true, lease_ms: 3, refusal: None }, refused];
+        assert_eq!(decode_settled(response(encode_settled(outcomes.clone()))), Ok(outcomes));
         for from in [Position::Earliest, Position::Offset(Offset(4)), Position::Time(WallMs(9))] {
             let read = Read { topic: topic(), from, max: Some(3), wait_ms: 5 };
             assert_eq!(parse_read(decode(read.to_wire().encoded()).unwrap()), Ok(read));

@@ -46,6 +46,8 @@ fn entries_len(ClientFrame { batches, rest }: &ClientFrame) -> usize {
 }
 
 fn settle_len(settle: &proto::Settle) -> usize {
+    let outputs = settle.emits.iter().filter_map(|emit| emit.output.as_ref());
+    let spawns = settle.records.iter().filter_map(|record| record.step.as_ref()?.spawn.as_ref());
     list_len(&settle.acks)
         + list_len(&settle.nacks)
         + list_len(&settle.extensions)
@@ -55,8 +57,15 @@ fn settle_len(settle: &proto::Settle) -> usize {
         + list_len(&settle.starts)
         + list_len(&settle.emits)
         + list_len(&settle.records)
+        + outputs.map(|output| list_len(&output.chunks)).sum::<usize>()
+        + spawns.map(spawn_len).sum::<usize>()
         + settle.results.values().map(size_of_val).sum::<usize>()
         + settle.errors.values().map(size_of_val).sum::<usize>()
+}
+
+fn spawn_len(spawn: &proto::Spawn) -> usize {
+    let attributes: usize = spawn.messages.iter().map(|message| message.attributes.len()).sum();
+    list_len(&spawn.messages) + attributes * size_of::<(String, String)>()
 }
 
 fn list_len<T>(entries: &[T]) -> usize {

@@ -330,9 +330,11 @@ impl OutboxState {
     }
 
     fn settled(&mut self, settled: proto::Settled) {
-        let proto::Settled { id, stale, extended, failure, .. } = &settled;
-        if *id > 0 || !stale.is_empty() || !extended.is_empty() || !failure.is_empty() {
+        let proto::Settled { id, stale, extended, failure, refused, .. } = &settled;
+        let has_news = !(stale.is_empty() && extended.is_empty() && refused.is_empty());
+        if *id > 0 || has_news || !failure.is_empty() {
             self.text_bytes += size_of_val(stale.as_slice()) + size_of_val(extended.as_slice());
+            self.text_bytes += refused.iter().map(|refusal| refusal.message.len()).sum::<usize>();
             self.ready.settled.push(settled);
         }
     }

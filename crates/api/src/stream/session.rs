@@ -218,7 +218,7 @@ impl SessionReader {
         self.outbox.prefetch(rest.settles.iter().map(|request| request.queue));
         for request in rest.settles {
             self.outbox.wait_for_capacity().await;
-            super::settle::settle(&self.deps.catalog, &self.auth, &self.outbox, request).await;
+            super::settle::settle(&self.deps, &self.auth, &self.outbox, request).await;
         }
         for proto::CloseConsumer { consumer } in rest.close_consumers {
             self.outbox.wait_for_capacity().await;

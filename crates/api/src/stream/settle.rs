@@ -1,11 +1,12 @@
-//! Passes a session's settlements (acks, nacks and lease extensions) to their topics.
+//! Passes a session's settlements (acks, nacks, extensions, steps and output) to their topics.
 //!
 //! Invariant: an ack applies only to the delivery attempt that it names, and is confirmed only once
 //! it would survive a restart.
 
+use super::deps::SessionDeps;
 use super::outbox::{Outbox, PendingSettlement};
+use crate::entries::{AdmittedEntries, Entry, EntryAdmission};
 use danube_broker_access::guard::StreamAuthorization;
-use danube_broker_node::CatalogClient;
 use danube_broker_topics::Few;
 use danube_broker_topics::topic::{
     ClientDisposition, ClientSettlement, SettlementOutcome, park, shared_reason,
@@ -23,36 +24,47 @@ use std::sync::Arc;
 /// Passes a client's acks, nacks and lease extensions to their topic. The response goes to the
 /// outbox.
 pub(super) async fn settle(
-    catalog: &CatalogClient,
+    deps: &SessionDeps,
     auth: &StreamAuthorization,
     outbox: &Arc<Outbox>,
     mut request: proto::Settle,
 ) {
     let has_history = !(request.results.is_empty() && request.errors.is_empty());
-    if has_history && !catalog.view().accepts_level(RESULTS_LEVEL) {
+    if has_history && !deps.catalog.view().accepts_level(RESULTS_LEVEL) {
         // Until an upgrade is finalized, behave like the older brokers.
         (request.results, request.errors) = Default::default();
     }
     let queue = request.queue;
     let id = request.id;
+    let (entry_ranges, entries) = take_entries(&mut request);
     let Some((consumer, attachment)) = outbox.attachment(queue) else {
         // The consumer is dormant or has left the topic, which the client may not know yet.
-        let stale = parse_settlements(request, ConsumerId(0), auth).0.into_vec();
+        let mut stale = entry_ranges;
+        stale.extend(parse_settlements(request, Vec::new(), ConsumerId(0), auth).0);
         let has_left = !outbox.has_queue(queue);
         return outbox.settled(proto::Settled { queue, id, stale, has_left, ..Default::default() });
     };
-    let (ranges, settlements) = parse_settlements(request, attachment.id, auth);
+    let AdmittedEntries { dispositions, memory } = if entries.is_empty() {
+        AdmittedEntries::default()
+    } else {
+        Box::pin(admit(deps, auth, entries)).await
+    };
+    let entries = entry_ranges.into_iter().zip(dispositions).collect();
+    let (ranges, settlements) = parse_settlements(request, entries, attachment.id, auth);
     if settlements.is_empty() {
         return outbox.settled(proto::Settled { queue, id, ..Default::default() });
     }
     let pending = PendingSettlement::register(outbox, consumer, queue, id);
     let done = move |outcomes: Result<Few<SettlementOutcome>, Fault>| {
+        drop(memory);
         let mut settled = proto::Settled { queue, id, ..Default::default() };
         match outcomes {
             Ok(outcomes) => {
                 for (range, outcome) in ranges.into_iter().zip(outcomes) {
                     add_outcome(&mut settled, range, outcome);
                 }
+                settled.refused.sort_by_key(|refusal| refusal.offset);
+                settled.refused.dedup_by_key(|refusal| refusal.offset);
             }
             Err(fault) => settled.failure = fault.message,
         }
@@ -64,10 +76,39 @@ pub(super) async fn settle(
     let _ = settled.await;
 }
 
-/// Converts a `Settle` request into the topic's settlements, with the offset range of each in the
-/// same order.
+/// Removes the output and the steps from a request. Returns them with the range of each.
+fn take_entries(request: &mut proto::Settle) -> (Vec<proto::Range>, Vec<Entry>) {
+    let emits = request.emits.drain(..);
+    let emits = emits.map(|emit| (emit.range, Entry::Output(emit.output.unwrap_or_default())));
+    let records = request.records.drain(..);
+    let records =
+        records.map(|record| (record.range, Entry::Step(record.step.unwrap_or_default())));
+    let of_one_message = |(range, entry): (Option<proto::Range>, Entry)| {
+        Some((proto::Range { count: 1, ..range? }, entry))
+    };
+    emits.chain(records).filter_map(of_one_message).unzip()
+}
+
+async fn admit(
+    deps: &SessionDeps,
+    auth: &StreamAuthorization,
+    entries: Vec<Entry>,
+) -> AdmittedEntries {
+    let admission = EntryAdmission {
+        catalog: &deps.catalog,
+        topics: &deps.topics,
+        access: &deps.access,
+        schemas: &deps.schemas,
+        auth,
+    };
+    admission.admit(entries).await
+}
+
+/// Converts a `Settle` request and its admitted `entries` into the topic's settlements, with the
+/// offset range of each in the same order.
 fn parse_settlements(
     request: proto::Settle,
+    entries: Vec<(proto::Range, ClientDisposition)>,
     consumer: ConsumerId,
     auth: &StreamAuthorization,
 ) -> (Few<proto::Range>, Vec<ClientSettlement>) {
@@ -98,6 +139,9 @@ fn parse_settlements(
     }
     for range in request.starts {
         add(Some(range), false, ClientDisposition::SetStandby { is_standby: false });
+    }
+    for (range, disposition) in entries {
+        add(Some(range), true, disposition);
     }
     let mut results = BTreeMap::from_iter(request.results);
     let mut errors = BTreeMap::from_iter(request.errors);
@@ -135,7 +179,7 @@ fn parse_settlements(
     (ranges, settlements)
 }
 
-/// Adds the outcome of settling `range` (stale offsets, an extended lease) to the response.
+/// Adds the outcome of settling `range` (stale offsets, an extended lease, a refusal) to the response.
 fn add_outcome(settled: &mut proto::Settled, range: proto::Range, outcome: SettlementOutcome) {
     for offset in outcome.stale {
         match settled.stale.last_mut() {
@@ -151,6 +195,7 @@ fn add_outcome(settled: &mut proto::Settled, range: proto::Range, outcome: Settl
     if let Some(by_ms) = outcome.held_ms {
         settled.extended.push(proto::Extension { range: Some(range), by_ms });
     }
+    settled.refused.extend(outcome.refusal.map(|refusal| *refusal));
 }
 
 /// Splits `range` so that each offset with a value is a range of its own, and passes each part to

@@ -19,14 +19,17 @@ mod retries;
 mod row;
 mod schedule;
 mod spans;
+mod steps;
 mod unsubscribed;
 
-use crate::dispatch::{CallFuture, Dispatcher, Method};
-use crate::{adapter, grpc_method, typed, unary_with_caller};
+use crate::dispatch::{CallFuture, Dispatcher, Method, decode_message};
+use crate::{CallError, adapter, grpc_method, typed, unary_with_caller};
 use danube_broker_access::guard::{CallContext, Caller};
+use danube_broker_cluster::gateway::RoutedRequest;
 use danube_core::Fault;
 use danube_wire::proto::task as proto;
 use danube_wire::proto::task::tasks_server::{Tasks, TasksServer};
+use danube_wire::unary::Message;
 pub use deps::TaskDeps;
 use released::ResultsClient;
 use std::sync::Arc;
@@ -87,6 +90,50 @@ impl TaskService {
         let counted =
             self.dispatcher.gathered(&METHOD, context, request, |_| {}, depth::merge, handler);
         Box::pin(async move { Ok(counted.await?) })
+    }
+
+    /// Appends a signal to the step log of a task, or of its last retry.
+    pub fn signal_task<'a>(
+        &'a self,
+        context: &'a CallContext,
+        request: proto::SignalTaskRequest,
+    ) -> CallFuture<'a, proto::SignalTaskResponse> {
+        const METHOD: Method = Method::of("Tasks", "signal_task");
+        let handler = |caller, request| steps::signal(&self.deps, caller, request);
+        Box::pin(self.at_owner_of_logs(&METHOD, context, request, handler))
+    }
+
+    /// Returns a page of the step log of a task.
+    pub fn read_steps<'a>(
+        &'a self,
+        context: &'a CallContext,
+        request: proto::ReadStepsRequest,
+    ) -> CallFuture<'a, proto::ReadStepsResponse> {
+        const METHOD: Method = Method::of("Tasks", "read_steps");
+        let handler =
+            |caller, request| steps::read(&self.deps, caller, request, context.is_forwarded());
+        Box::pin(self.at_owner_of_logs(&METHOD, context, request, handler))
+    }
+
+    /// Routes a call about a task's steps or output. During an upgrade it is authorized and refused
+    /// here, because the owner may not know the call.
+    async fn at_owner_of_logs<R, T, F>(
+        &self,
+        method: &'static Method,
+        context: &CallContext,
+        request: R,
+        handler: impl Fn(Caller, R) -> F + Send,
+    ) -> Result<T, CallError>
+    where
+        R: RoutedRequest + Clone + Send,
+        T: Message + Default,
+        F: Future<Output = Result<T, Fault>> + Send,
+    {
+        if let Err(fault) = self.deps.catalog.check_steps() {
+            let refuse = move |_, _| std::future::ready(Err(fault.clone()));
+            return Ok(self.dispatcher.local(method, context, request, refuse).await?);
+        }
+        self.dispatcher.routed(method, context, request, decode_message, handler).await
     }
 
     typed!(
@@ -151,6 +198,8 @@ impl Tasks for TaskService {
     unary_with_caller!(
         "Tasks", unblock_task, park::unblock, proto::UnblockTaskRequest => proto::Changed
     );
+    adapter!(signal_task, proto::SignalTaskRequest => proto::SignalTaskResponse);
+    adapter!(read_steps, proto::ReadStepsRequest => proto::ReadStepsResponse);
     adapter!(probe_task, proto::ProbeTaskRequest => proto::ProbeTaskResponse);
     adapter!(set_schedule, proto::SetScheduleRequest => proto::SetScheduleResponse);
     adapter!(list_schedules, proto::ListSchedulesRequest => proto::ListSchedulesResponse);

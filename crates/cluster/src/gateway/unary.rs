@@ -177,7 +177,10 @@ impl Routing<'_> {
         };
         let is_authorized = || {
             guard::topic_named(self.call.request(), view).is_some_and(|named| {
-                guard::may_forward(&gateway.access, view, context, access.permission, &named)
+                let has = |permission| {
+                    guard::may_forward(&gateway.access, view, context, permission, &named)
+                };
+                has(access.permission) || guard::alternative_permission(access).is_some_and(has)
             })
         };
         (route == TopicRoute::Local || is_authorized()).then_some((name, route))

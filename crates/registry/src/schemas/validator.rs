@@ -73,6 +73,35 @@ impl ValidatorSnapshot<'_> {
     }
 }
 
+/// The schema that a topic enforces, to check a message before it is sent to the topic's owner.
+pub struct EnforcedSchema(ValidationRules);
+
+impl EnforcedSchema {
+    /// Returns `None` if `topic` refuses no message for its schema.
+    pub fn of(schemas: &Schemas, catalog: &Catalog, topic: &catalog::Topic) -> Option<Self> {
+        let rules = ValidationRules::of(schemas, catalog, topic)?;
+        (rules.policy == ValidationPolicy::Enforce).then_some(EnforcedSchema(rules))
+    }
+
+    /// Returns the schema id and the latest version, if the subject is registered.
+    pub fn latest_version(&self) -> Option<(u64, u32)> {
+        self.0.latest_version()
+    }
+
+    /// Validates a message for `topic`.
+    ///
+    /// # Errors
+    /// As [`TopicValidator::check`].
+    pub fn check(
+        &self,
+        schemas: &Schemas,
+        topic: &TopicName,
+        message: TaggedPayload<'_>,
+    ) -> Result<(), Fault> {
+        self.0.validate(schemas, message).map_err(|failure| failure.fault(schemas, topic, &self.0))
+    }
+}
+
 /// The schema validation settings of a topic.
 struct ValidationRules {
     policy: ValidationPolicy,
@@ -126,17 +155,7 @@ impl TopicValidator {
 
     /// Replaces the validation rules with the topic's settings in `catalog`.
     pub fn set(&self, schemas: &Schemas, catalog: &Catalog, topic: &catalog::Topic) {
-        let policy = topic.schema.validation_policy;
-        let rules = match &topic.schema_subject {
-            Some(subject) if policy != ValidationPolicy::None => Some(Arc::new(ValidationRules {
-                policy,
-                payload: topic.schema.enable_payload_validation,
-                subject: subject.clone(),
-                validator: schemas.subject_validator(catalog, subject),
-            })),
-            _ => None,
-        };
-        self.rules.store(rules);
+        self.rules.store(ValidationRules::of(schemas, catalog, topic).map(Arc::new));
     }
 
     /// Validates a message against its topic's schema.
@@ -151,8 +170,7 @@ impl TopicValidator {
     pub fn enforced_version(&self) -> Option<(u64, u32)> {
         let rules = self.rules.load();
         let rules = rules.as_deref().filter(|rules| rules.policy == ValidationPolicy::Enforce)?;
-        let subject = rules.validator.as_deref()?;
-        Some((subject.id.0, subject.versions.last()?.number))
+        rules.latest_version()
     }
 
     /// Takes a snapshot of the current rules, to validate a batch of messages consistently.
@@ -199,6 +217,22 @@ impl TopicValidator {
 }
 
 impl ValidationRules {
+    fn of(schemas: &Schemas, catalog: &Catalog, topic: &catalog::Topic) -> Option<ValidationRules> {
+        let policy = topic.schema.validation_policy;
+        let subject = topic.schema_subject.as_ref().filter(|_| policy != ValidationPolicy::None)?;
+        Some(ValidationRules {
+            policy,
+            payload: topic.schema.enable_payload_validation,
+            subject: subject.clone(),
+            validator: schemas.subject_validator(catalog, subject),
+        })
+    }
+
+    fn latest_version(&self) -> Option<(u64, u32)> {
+        let subject = self.validator.as_deref()?;
+        Some((subject.id.0, subject.versions.last()?.number))
+    }
+
     fn validate(
         &self,
         schemas: &Schemas,

@@ -91,6 +91,18 @@ impl PublishAdmission {
         is_admitted
     }
 
+    /// Charges one signal to the topic's rate limit.
+    pub(super) fn admit_signal(&self, now: Tick) -> Result<(), Fault> {
+        let mut state = self.state.lock();
+        match state.rate.wait_ms(now) {
+            0 => {
+                state.rate.take(1);
+                Ok(())
+            }
+            ms => Err(self.rate_limit_fault(ms)),
+        }
+    }
+
     fn rate_limit_fault(&self, ms: u64) -> Fault {
         let max = self.topic.limit(Limit::MaxPublishRate);
         Fault::exhausted(format!(

@@ -128,6 +128,14 @@ impl TopicHandle {
         self.0.admission.admit_scheduled(self.0.deps.clock.now(), quota)
     }
 
+    /// Charges one signal to the topic's rate limit, like a published message.
+    ///
+    /// # Errors
+    /// `Exhausted` if the topic is at its `max_publish_rate`.
+    pub fn admit_signal(&self) -> Result<(), Fault> {
+        self.0.admission.admit_signal(self.0.deps.clock.now())
+    }
+
     /// Atomically appends broker-generated messages, if any, together with the progress records in
     /// `progress`. Has no timeout, because a caller that timed out would not know whether the
     /// progress was recorded.

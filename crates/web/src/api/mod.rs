@@ -12,7 +12,9 @@ mod publish;
 mod response;
 mod routes;
 mod schemas;
+mod settle;
 mod setup;
+mod steps;
 mod tasks;
 #[cfg(test)]
 mod tests;

@@ -27,6 +27,9 @@ pub(super) fn document() -> String {
         let path = match route.target {
             Target::Topic(verb) => format!("/v1/topics/{{namespace}}/{{topic}}:{verb}"),
             Target::Task => "/v1/tasks/{namespace}/{topic}@{offset}".to_owned(),
+            Target::TaskVerb(verb) => {
+                format!("/v1/tasks/{{namespace}}/{{topic}}@{{offset}}:{verb}")
+            }
             Target::Fixed(path) => path.to_owned(),
         };
         let method = route.method().to_lowercase();
@@ -87,7 +90,7 @@ fn path_parameters(target: Target<'_>) -> Vec<Value> {
     let offset = required("offset", json!({"type": "integer", "minimum": 0}));
     match target {
         Target::Topic(_) => vec![namespace, topic],
-        Target::Task => vec![namespace, topic, offset],
+        Target::Task | Target::TaskVerb(_) => vec![namespace, topic, offset],
         Target::Fixed(_) => Vec::new(),
     }
 }

@@ -5,7 +5,6 @@ use super::call::Call;
 use super::json::messages::{
     BatchRequest, BatchResponse, BatchResult, NewMessage, PublishResponse, message_id,
 };
-use super::json::payload::Payload;
 use super::response::json_response;
 use super::url::parse_number;
 use crate::cloud_events;
@@ -206,19 +205,7 @@ pub(super) fn from_batch(batch: BatchRequest, headers: &HeaderMap) -> Result<Dra
              `key` and `attributes`"
         )));
     }
-    let mut messages = Vec::with_capacity(batch.messages.len());
-    for (index, NewMessage { text, base64, key, attributes, schema_id, schema_version }) in
-        batch.messages.into_iter().enumerate()
-    {
-        messages.push(Message {
-            payload: Payload { text, base64 }.into_bytes("messages", index)?.into(),
-            routing_key: key,
-            attributes: attributes.unwrap_or_default(),
-            schema_id,
-            schema_version,
-            ..Message::default()
-        });
-    }
+    let messages = NewMessage::parse_all(batch.messages, "messages")?;
     let if_missing = match batch.create_as {
         _ if batch.must_exist == Some(true) => MissingTopic::Fail,
         Some(kind) => MissingTopic::CreateAs(kind.delivery()),

@@ -1,9 +1,11 @@
 //! The table of the HTTP API's routes, with each route's parameters, body types and handler.
 
 use super::call::Call;
-use super::json::{messages, settle, tasks as task_json};
+use super::json::{messages, settle as settle_json, steps as step_json, tasks as task_json};
 use super::url::Target;
-use super::{consumers, depth, events, leases, openapi, publish, schemas, setup, tasks};
+use super::{
+    consumers, depth, events, leases, openapi, publish, schemas, settle, setup, steps, tasks,
+};
 use axum::response::Response;
 use danube_catalog::access::{Access, of_method};
 use danube_catalog::time_limits::DURATION_MS_MAX;
@@ -30,7 +32,7 @@ impl Route {
     /// Returns whether a successful response has the header that lists the cluster's brokers. Only
     /// topic and task routes do, because the others can succeed without any permission.
     pub(super) fn lists_brokers(&self) -> bool {
-        matches!(self.target, Target::Topic(_) | Target::Task)
+        matches!(self.target, Target::Topic(_) | Target::Task | Target::TaskVerb(_))
     }
 
     pub(super) fn method(&self) -> &'static str {
@@ -166,18 +168,19 @@ pub(super) static ROUTES: &[Route] = &[
         id: "settle",
         target: Target::Fixed("/v1/settle"),
         rpc: Some(of_method("Queues", "settle")),
-        description: "Ends or extends leases of any topics. Needs `Consume`.",
+        description: "Ends or extends leases of any topics, and appends steps and output. Needs \
+                      `Consume`.",
         query: &[],
         headers: &[
             PROCESS,
             text(
-                leases::EXACT_DELAYS,
+                settle::EXACT_DELAYS,
                 "`true` if a nack's `delay_ms` replaces the failure policy's.",
             ),
         ],
-        request: Content::Json(schema::<settle::SettleRequest>),
-        response: Content::Json(schema::<settle::SettleResponse>),
-        handler: |call| Box::pin(leases::settle(call)),
+        request: Content::Json(schema::<settle_json::SettleRequest>),
+        response: Content::Json(schema::<settle_json::SettleResponse>),
+        handler: |call| Box::pin(settle::settle(call)),
     },
     Route {
         id: "events",
@@ -216,6 +219,35 @@ pub(super) static ROUTES: &[Route] = &[
         request: Content::None,
         response: Content::Json(schema::<task_json::Task>),
         handler: |call| Box::pin(tasks::get(call)),
+    },
+    Route {
+        id: "signal",
+        target: Target::TaskVerb("signal"),
+        rpc: Some(of_method("Tasks", "signal_task")),
+        description: "Appends a signal to the step log of an unfinished task. Needs `Produce`.",
+        query: &[],
+        headers: &[],
+        request: Content::Json(schema::<step_json::SignalRequest>),
+        response: Content::Json(schema::<setup::Empty>),
+        handler: |call| Box::pin(steps::signal(call)),
+    },
+    Route {
+        id: "readSteps",
+        target: Target::TaskVerb("steps"),
+        rpc: Some(of_method("Tasks", "read_steps")),
+        description: "Returns a page of a task's step log. Needs `Consume` or `ReadPayload`.",
+        query: &[
+            number("after", steps::NUMBER, "Return the entries after this position; 0 by default."),
+            number("value_bytes_max", steps::NUMBER, "If above 0, cut longer values to this size."),
+            text(
+                "subscription",
+                "The subscription to ask; by default the oldest one that has the task.",
+            ),
+        ],
+        headers: &[],
+        request: Content::None,
+        response: Content::Json(schema::<step_json::StepsResponse>),
+        handler: |call| Box::pin(steps::read(call)),
     },
     Route {
         id: "getResults",

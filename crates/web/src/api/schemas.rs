@@ -104,7 +104,7 @@ async fn convert_payloads(call: Call, conversion: Conversion) -> Result<Response
     }
     let mut inputs = Vec::with_capacity(count);
     for (index, ConvertInput { text, base64 }) in payloads.into_iter().enumerate() {
-        inputs.push(Payload { text, base64 }.into_bytes("payloads", index)?);
+        inputs.push(Payload { text, base64 }.into_bytes(format_args!("payloads[{index}]"))?);
     }
     let found = fetch(&call, Which::SchemaId(schema_id), schema_version).await?;
     let caller = Caller::identify(&call.backend.access, &call.credentials);

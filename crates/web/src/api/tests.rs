@@ -2,7 +2,7 @@
 
 use super::json::payload::Payload;
 use super::url::{Query, Target, decode_path};
-use super::{events, leases, openapi, publish};
+use super::{events, openapi, publish, settle};
 use crate::body::parse_json;
 use axum::http::{HeaderMap, HeaderName, HeaderValue};
 use bytes::Bytes;
@@ -29,7 +29,9 @@ fn is_ok_or_invalid<T>(result: Result<T, Fault>) -> bool {
 const BATCH: &str =
     r#"{"messages":[{"text":"a","key":"k","attributes":{"a":"b"}},{"base64":"/w=="}]}"#;
 const SETTLE: &str = r#"{"ack":["r",{"receipt":"r","result":{"text":"a"}}],"park":[{"receipt":"r"}],
-    "nack":[{"receipt":"r","delay_ms":1,"error":{"type":"E"}}],"extend":[{"receipt":"r"}]}"#;
+    "nack":[{"receipt":"r","delay_ms":1,"error":{"type":"E"}}],"extend":[{"receipt":"r"}],
+    "emit":[{"receipt":"r","index":0,"chunks":["a",{"b":1}]}],
+    "record":[{"receipt":"r","index":0,"name":"a","spawn":{"topic":"","messages":[{"text":""}]}}]}"#;
 
 proptest! {
     #[test]
@@ -40,6 +42,9 @@ proptest! {
             prop_assert_eq!(Target::parse(&path), (Target::Topic("pull"), name.as_str()));
             let path = decode_path(&format!("/v1/tasks{joined}"))?.into_owned();
             prop_assert_eq!(Target::parse(&path), (Target::Task, name.as_str()));
+            let path = decode_path(&format!("/v1/tasks{joined}@1:steps"))?.into_owned();
+            let id = format!("{name}@1");
+            prop_assert_eq!(Target::parse(&path), (Target::TaskVerb("steps"), id.as_str()));
         }
     }
 
@@ -99,7 +104,7 @@ proptest! {
         });
         let batch =
             parse_json(&batch).and_then(|batch| publish::from_batch(batch, &HeaderMap::new()));
-        let settle = parse_json(&settle).and_then(|request| leases::settlements(request, false));
+        let settle = parse_json(&settle).and_then(|request| settle::settlements(request, false));
         prop_assert!(!edits.is_empty() || (batch.is_ok() && settle.is_ok()));
         prop_assert!(is_ok_or_invalid(batch) && is_ok_or_invalid(settle));
     }

@@ -1,5 +1,6 @@
-//! Parses the path and the query of a request.
+//! Parses the path, the query and the option headers of a request.
 
+use axum::http::HeaderMap;
 use danube_core::Fault;
 use percent_encoding::percent_decode_str;
 use std::borrow::Cow;
@@ -13,6 +14,8 @@ pub(super) enum Target<'a> {
     Topic(&'a str),
     /// The route for a single task, with a path of the form `/v1/tasks/NAMESPACE/TOPIC@OFFSET`.
     Task,
+    /// A route with the path of a task and `:VERB`. Holds the verb.
+    TaskVerb(&'a str),
     Fixed(&'a str),
 }
 
@@ -25,7 +28,11 @@ impl Target<'_> {
         {
             return (Target::Topic(verb), name);
         }
-        name_after(path, "/v1/tasks").map_or((Target::Fixed(path), ""), |id| (Target::Task, id))
+        let Some(rest) = name_after(path, "/v1/tasks") else { return (Target::Fixed(path), "") };
+        match rest.rsplit_once(':') {
+            Some((id, verb)) if id.contains('@') => (Target::TaskVerb(verb), id),
+            _ => (Target::Task, rest),
+        }
     }
 }
 
@@ -110,4 +117,13 @@ pub(super) fn parse_number(
             range.end()
         ))
     })
+}
+
+/// Parses a header that is `true`, `false` or absent.
+pub(super) fn flag(headers: &HeaderMap, name: &str) -> Result<bool, Fault> {
+    match headers.get(name).map(|value| value.as_bytes()) {
+        Some(b"true") => Ok(true),
+        Some(b"false") | None => Ok(false),
+        Some(_) => Err(Fault::invalid(format!("header `{name}` must be `true` or `false`"))),
+    }
 }

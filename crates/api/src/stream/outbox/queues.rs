@@ -239,7 +239,7 @@ impl OutboxState {
             warning,
             knows_yes_or_no: true,
             knows_withdraw: true,
-            knows_steps: false,
+            knows_steps: true,
             key_seed: key_seed.map(|seed| seed.to_vec()).unwrap_or_default(),
         };
         self.ready.joined.push(response);

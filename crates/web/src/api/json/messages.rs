@@ -4,12 +4,13 @@
 use super::error::Error;
 use super::payload::{Base64, Payload, require_one_payload};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use danube_core::Delivery;
-use danube_core::task::attribute::{ANSWER, CHECKPOINT};
+use danube_core::task::attribute::{ANSWER, CHECKPOINT, STEPS};
+use danube_core::{Delivery, Fault};
 use danube_wire::proto::stream;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use std::fmt::Display;
 
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct PublishResponse {
@@ -51,6 +52,29 @@ pub(crate) struct NewMessage {
     /// The registry id of the schema that the payload is encoded with.
     pub schema_id: Option<u64>,
     pub schema_version: Option<u32>,
+}
+
+impl NewMessage {
+    /// Decodes the messages of a request. An error names one as an item of `list`.
+    pub(crate) fn parse_all(
+        messages: Vec<NewMessage>,
+        list: impl Display,
+    ) -> Result<Vec<stream::Message>, Fault> {
+        let mut parsed = Vec::with_capacity(messages.len());
+        for (index, message) in messages.into_iter().enumerate() {
+            let NewMessage { text, base64, key, attributes, schema_id, schema_version } = message;
+            let payload = Payload { text, base64 }.into_bytes(format_args!("{list}[{index}]"))?;
+            parsed.push(stream::Message {
+                payload: payload.into(),
+                routing_key: key,
+                attributes: attributes.unwrap_or_default(),
+                schema_id,
+                schema_version,
+                ..stream::Message::default()
+            });
+        }
+        Ok(parsed)
+    }
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -153,6 +177,9 @@ pub(crate) struct LeasedMessage {
     /// The answer as a boolean, if it is one, as it always is after a yes-or-no question.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub approved: Option<bool>,
+    /// The number of entries in the task's step log. Absent if it has none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub steps: Option<u32>,
     /// A key for the task's side effects. It is the same in every attempt and retry, and differs
     /// between tasks. Only a pull returns it.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -167,8 +194,9 @@ pub(crate) struct LeasedMessage {
 }
 
 impl LeasedMessage {
-    /// Builds the JSON form of a leased message. A task's saved checkpoint, and the answer that it
-    /// was resumed with, move from the message's attributes to fields of their own.
+    /// Builds the JSON form of a leased message. A task's saved checkpoint, the answer that it was
+    /// resumed with and the length of its step log move from the message's attributes to fields of
+    /// their own.
     pub(crate) fn new(
         mut message: Message,
         receipt: String,
@@ -177,6 +205,7 @@ impl LeasedMessage {
     ) -> LeasedMessage {
         let checkpoint = message.attributes.remove(CHECKPOINT);
         let answer = message.attributes.remove(ANSWER);
+        let steps = message.attributes.remove(STEPS).and_then(|len| len.parse().ok());
         let decoded = answer.as_ref().and_then(|text| BASE64_STANDARD.decode(text).ok());
         let approved = decoded.as_deref().and_then(danube_core::task::answer::decode);
         LeasedMessage {
@@ -187,6 +216,7 @@ impl LeasedMessage {
             checkpoint,
             answer,
             approved,
+            steps,
             idempotency_key: None,
             is_last_attempt: None,
             runs_alone: None,

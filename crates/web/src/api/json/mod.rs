@@ -6,4 +6,5 @@ pub(super) mod error;
 pub(super) mod messages;
 pub(super) mod payload;
 pub(super) mod settle;
+pub(super) mod steps;
 pub(super) mod tasks;

@@ -6,6 +6,7 @@ use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::borrow::Cow;
+use std::fmt::Display;
 
 #[derive(Default)]
 pub(crate) struct Base64(pub Vec<u8>);
@@ -57,13 +58,13 @@ impl Payload {
     }
 
     /// Returns the bytes of a request's payload, which must have exactly one of `text` and
-    /// `base64`. An error names the payload as `list[index]`.
-    pub(crate) fn into_bytes(self, list: &str, index: usize) -> Result<Vec<u8>, Fault> {
+    /// `base64`. An error names the payload as `place`.
+    pub(crate) fn into_bytes(self, place: impl Display) -> Result<Vec<u8>, Fault> {
         match (self.text, self.base64) {
             (Some(text), None) => Ok(text.into_bytes()),
             (None, Some(Base64(bytes))) => Ok(bytes),
             _ => Err(Fault::invalid(format!(
-                "`{list}[{index}]`: a payload needs exactly one of `text` and `base64`"
+                "`{place}`: a payload needs exactly one of `text` and `base64`"
             ))),
         }
     }

@@ -1,11 +1,15 @@
 //! The JSON bodies of the HTTP route `/v1/settle`, which acks, nacks, extends or parks (suspends)
-//! leased messages.
+//! leased messages, and appends their steps and output.
 
-use super::payload::{Base64, require_one_payload};
+use super::messages::NewMessage;
+use super::payload::{Base64, Payload, require_one_payload};
+use danube_core::Fault;
+use danube_wire::proto::stream::TaskResult;
 use schemars::JsonSchema;
 use serde::de::value::MapAccessDeserializer;
 use serde::de::{self, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
+use serde_json::value::RawValue;
 use std::fmt;
 
 /// A request to ack, nack or park (suspend until resumed) leased messages, or to extend their
@@ -22,6 +26,59 @@ pub(crate) struct SettleRequest {
     pub standby: Option<Vec<String>>,
     /// The receipts of leases to renew and take off standby, before their tasks run.
     pub start: Option<Vec<String>>,
+    /// Records to append to the output of tasks, after the extensions.
+    pub emit: Option<Vec<Emit>>,
+    /// Entries to append to the step logs of tasks. A task's entries and output are stored
+    /// atomically with its ack, nack or park.
+    pub record: Option<Vec<Record>>,
+}
+
+/// A record of a task's output.
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields, expecting = "an object with `receipt` and `index`")]
+pub(crate) struct Emit {
+    pub receipt: String,
+    /// The number of records that this delivery has emitted before. A repeat is confirmed without a
+    /// second write, and a gap is refused.
+    pub index: u32,
+    /// At most 256 bytes; `main` by default.
+    pub part: Option<String>,
+    /// If true, readers discard what they have of the part before they take `chunks`.
+    pub begin: Option<bool>,
+    /// Any JSON values, of at most 256 KiB together.
+    #[schemars(with = "Option<Vec<serde_json::Value>>")]
+    pub chunks: Option<Vec<Box<RawValue>>>,
+}
+
+/// An entry of a task's step log. The broker interprets neither names nor values.
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields, expecting = "an object with `receipt`, `index` and `name`")]
+pub(crate) struct Record {
+    pub receipt: String,
+    /// The number of entries that workers have recorded for the task before. A repeat is confirmed
+    /// without a second write, and a gap is refused.
+    pub index: u32,
+    /// 1 to 256 bytes.
+    pub name: String,
+    pub value: Option<NewResult>,
+    /// A retry of the task keeps only the workers' entries before the first failure.
+    pub is_failure: Option<bool>,
+    /// What the worker has recorded, such as `sleep`, for the timeline. At most 32 bytes.
+    pub tag: Option<String>,
+    /// How long the step has run, in milliseconds.
+    pub ran_ms: Option<u64>,
+    /// Children that the broker publishes once the entry is durable. Excludes `value`.
+    pub spawn: Option<Spawn>,
+}
+
+/// The children of a task. The worker needs `Produce` on their topic.
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields, expecting = "an object with `topic` and `messages`")]
+pub(crate) struct Spawn {
+    /// A missing topic is created as a task queue.
+    pub topic: String,
+    /// 1 to 1,000 messages, of at most 1 MiB together.
+    pub messages: Vec<NewMessage>,
 }
 
 /// An acknowledgement, which finishes a leased message: either the delivery's receipt, or an object
@@ -66,7 +123,7 @@ pub(crate) struct AckWithResult {
     pub result: Option<NewResult>,
 }
 
-/// The return value of a task, of at most 1 MiB.
+/// The value of a task's result, of a step or of a signal, of at most 1 MiB.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, expecting = "an object with `text` or `base64`")]
 #[schemars(transform = require_one_payload)]
@@ -74,6 +131,15 @@ pub(crate) struct NewResult {
     pub text: Option<String>,
     pub base64: Option<Base64>,
     pub content_type: Option<String>,
+}
+
+impl NewResult {
+    /// Decodes the value. An error names it as `place`.
+    pub(crate) fn parse(self, place: impl fmt::Display) -> Result<TaskResult, Fault> {
+        let NewResult { text, base64, content_type } = self;
+        let payload = Payload { text, base64 }.into_bytes(place)?;
+        Ok(TaskResult { payload, content_type: content_type.unwrap_or_default() })
+    }
 }
 
 /// A negative acknowledgement, which reports that a delivery attempt has failed.
@@ -126,6 +192,11 @@ pub(crate) struct Park {
     /// If true, the task can be resumed only with yes or no, and its next delivery has `approved`.
     /// Without a `default_answer`, a timeout means no.
     pub yes_or_no: Option<bool>,
+    /// The number of entries of the step log that the worker has seen. If set, any later signal
+    /// ends the park, and the task gets no answer. Excludes `default_answer` and `yes_or_no`.
+    pub seen: Option<u32>,
+    /// With `seen`, this number of later outcomes of children ends the park too, unless it is 0.
+    pub outcomes: Option<u32>,
 }
 
 #[derive(Default, Serialize, JsonSchema)]
@@ -134,6 +205,20 @@ pub(crate) struct SettleResponse {
     /// ended.
     pub stale: Vec<String>,
     pub extended: Vec<Extended>,
+    /// The tasks whose steps or output were refused. Absent if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub refused: Vec<Refused>,
+}
+
+/// Why the steps or the output of a task were not appended. Nothing else that the request asks for
+/// that task has happened either, and the lease continues.
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct Refused {
+    pub receipt: String,
+    /// `StepTooLarge`, `StepLogFull`, `OutputTooLarge`, `IndexGap`, `PermissionDenied`, `Invalid`
+    /// or `Unsupported`, which are permanent, or `Busy`: send it again after a delay.
+    pub r#type: String,
+    pub message: String,
 }
 
 #[derive(Serialize, JsonSchema)]

@@ -71,6 +71,12 @@ pub(crate) struct Task {
     events: Vec<TaskEvent>,
     /// Whether the task is parked with a yes-or-no question.
     yes_or_no: bool,
+    /// The number of entries in the task's step log. Absent if it has none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    steps: Option<u32>,
+    /// The number of records in the task's output. Absent if it has none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    output_records: Option<u32>,
 }
 
 impl From<proto::Task> for Task {
@@ -102,26 +108,31 @@ impl From<proto::Task> for Task {
             retry_of: task.retry_of,
             duplicate_of: Some(task.duplicate_of).filter(|id| !id.is_empty()),
             error: task.error.map(TaskError::from),
-            result: task.result.map(|result| TaskResult {
-                payload: Payload::of(result.payload),
-                content_type: result.content_type,
-            }),
+            result: task.result.map(|result| TaskResult::new(result.payload, result.content_type)),
             history: task.history.into_iter().map(Attempt::from).collect(),
             events: task.events.into_iter().map(TaskEvent::from).collect(),
             yes_or_no: task.yes_or_no,
+            steps: Some(task.steps).filter(|len| *len > 0),
+            output_records: Some(task.output_records).filter(|len| *len > 0),
         }
     }
 }
 
 #[derive(Serialize, JsonSchema)]
-struct TaskResult {
+pub(super) struct TaskResult {
     #[serde(flatten)]
     payload: Payload,
     content_type: String,
 }
 
+impl TaskResult {
+    pub(super) fn new(payload: Vec<u8>, content_type: String) -> TaskResult {
+        TaskResult { payload: Payload::of(payload), content_type }
+    }
+}
+
 #[derive(Serialize, JsonSchema)]
-struct TaskError {
+pub(super) struct TaskError {
     /// The error type that the worker reported. Empty if no worker reported one, as after a
     /// timeout.
     r#type: String,

@@ -1,0 +1,152 @@
+//! Admits the steps and the output of one settlement request, on both protocols.
+//!
+//! Invariant: an entry that is refused here still reaches the topic, as a refusal. The topic then
+//! skips everything else that the request asks for its task.
+
+mod spawn;
+
+use crate::new_message::PUBLISHED_MAX;
+use danube_broker_access::AccessControl;
+use danube_broker_access::guard::StreamAuthorization;
+use danube_broker_access::shares::{Permit, Resource};
+use danube_broker_node::CatalogClient;
+use danube_broker_registry::Schemas;
+use danube_broker_topics::Topics;
+use danube_broker_topics::topic::{self, ClientDisposition};
+use danube_core::delivery::task_log::RefusalKind;
+use danube_core::{Fault, FaultKind};
+use danube_wire::proto::stream::{Output, Step};
+use danube_wire::unary::Message as _;
+use serde_json::value::RawValue;
+
+/// What a worker appends to one of its task's logs.
+pub(crate) enum Entry {
+    Step(Step),
+    Output(Output),
+}
+
+impl Entry {
+    /// Returns the number of published messages as which the entry counts.
+    fn weight(&self) -> u64 {
+        match self {
+            Entry::Step(Step { spawn: Some(spawn), .. }) => {
+                spawn.messages.len().clamp(1, PUBLISHED_MAX) as u64
+            }
+            Entry::Step(_) | Entry::Output(_) => 1,
+        }
+    }
+
+    fn encoded_len(&self) -> usize {
+        match self {
+            Entry::Step(step) => step.encoded_len(),
+            Entry::Output(output) => output.encoded_len(),
+        }
+    }
+}
+
+/// The worker that sends entries, and the parts of the broker that check them.
+pub(crate) struct EntryAdmission<'a> {
+    pub catalog: &'a CatalogClient,
+    pub topics: &'a Topics,
+    pub access: &'a AccessControl,
+    pub schemas: &'a Schemas,
+    pub auth: &'a StreamAuthorization,
+}
+
+/// The entries of a request, as their topic takes them.
+#[derive(Default)]
+pub(crate) struct AdmittedEntries {
+    /// One for each entry, in order.
+    pub dispositions: Vec<ClientDisposition>,
+    /// Keep it until the topic has answered.
+    pub memory: Option<Permit>,
+}
+
+impl EntryAdmission<'_> {
+    pub(crate) async fn admit(&self, entries: Vec<Entry>) -> AdmittedEntries {
+        let memory = match self.charge(&entries) {
+            Ok(memory) => Some(memory),
+            Err(fault) => {
+                let dispositions = vec![refusal(fault); entries.len()];
+                return AdmittedEntries { dispositions, memory: None };
+            }
+        };
+        let principal = self.auth.principal();
+        let mut dispositions = Vec::with_capacity(entries.len());
+        for entry in entries {
+            dispositions.push(match entry {
+                Entry::Step(step) if step.spawn.is_some() => self.spawn(step, &principal).await,
+                Entry::Step(step) => topic::record(step, &principal),
+                Entry::Output(output) => with_json_lines(output).map_or_else(refusal, topic::emit),
+            });
+        }
+        AdmittedEntries { dispositions, memory }
+    }
+
+    /// Charges all entries at once. One by one, the first could use up the quota in every try, and
+    /// a task's entries are stored only together.
+    fn charge(&self, entries: &[Entry]) -> Result<Permit, Fault> {
+        let len = entries.iter().map(Entry::encoded_len).sum::<usize>() as u64;
+        let memory =
+            self.access.shares().try_take(Resource::PublishBytes, &self.auth.holder(), len)?;
+        self.auth.publish(self.access, entries.iter().map(Entry::weight).sum())?;
+        Ok(memory)
+    }
+
+    async fn spawn(&self, mut step: Step, principal: &str) -> ClientDisposition {
+        // A step that is malformed or too large must not create its children's topic.
+        if let refused @ ClientDisposition::Refuse(..) = topic::record(step.clone(), principal) {
+            return refused;
+        }
+        if let Some(spawn) = &mut step.spawn
+            && let Err(Fault { kind, message }) = self.admit_children(spawn).await
+        {
+            return refusal(Fault::new(kind, format!("step {:?}: {message}", step.name)));
+        }
+        topic::record(step, principal)
+    }
+}
+
+/// Checks that each chunk is a JSON text, and puts it on one line, so that a server-sent event can
+/// carry it. In JSON, a line break is always insignificant whitespace.
+fn with_json_lines(mut output: Output) -> Result<Output, Fault> {
+    for (index, chunk) in output.chunks.iter_mut().enumerate() {
+        serde_json::from_str::<&RawValue>(chunk)
+            .map_err(|error| Fault::invalid(format!("chunk {index} is not JSON: {error}")))?;
+        if chunk.contains(['\r', '\n']) {
+            *chunk = chunk.replace(['\r', '\n'], " ");
+        }
+    }
+    Ok(output)
+}
+
+fn refusal(Fault { kind, message }: Fault) -> ClientDisposition {
+    let kind = match kind {
+        FaultKind::Unauthenticated | FaultKind::Denied => RefusalKind::PermissionDenied,
+        FaultKind::Exhausted | FaultKind::Retry | FaultKind::Internal => RefusalKind::Busy,
+        FaultKind::Unsupported => RefusalKind::Unsupported,
+        FaultKind::Invalid
+        | FaultKind::NotFound
+        | FaultKind::AlreadyExists
+        | FaultKind::Precondition => RefusalKind::Invalid,
+    };
+    topic::refuse(kind, message)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn checked(chunk: &str) -> Option<String> {
+        let output = Output { chunks: vec![chunk.to_owned()], ..Output::default() };
+        with_json_lines(output).ok()?.chunks.pop()
+    }
+
+    #[test]
+    fn a_chunk_is_one_json_value_on_one_line() {
+        assert_eq!(checked("{\r\n\"a\\n\": 1e400}").as_deref(), Some("{  \"a\\n\": 1e400}"));
+        for malformed in ["", "a", "1,2", "1],\"part\":[2", "\"a\nb\""] {
+            assert_eq!(checked(malformed), None, "{malformed}");
+        }
+    }
+}

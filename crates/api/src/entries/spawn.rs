@@ -1,0 +1,92 @@
+//! Checks the children of a spawn when it is recorded, as their publish would.
+//!
+//! The broker publishes them later, when their worker can no longer be told of a mistake. Their
+//! topic may be on another broker, so the checks use only the catalog.
+
+use super::EntryAdmission;
+use crate::new_message::{check_message, to_stored};
+use danube_broker_registry::{EnforcedSchema, TaggedPayload};
+use danube_broker_telemetry::Clock;
+use danube_catalog::access::Permission;
+use danube_catalog::settings::Limit;
+use danube_core::{Delivery, Fault, Intent, TopicName};
+use danube_wire::limit::MESSAGE_LEN_MAX;
+use danube_wire::proto::stream::{Message, Spawn};
+
+impl EntryAdmission<'_> {
+    /// Authorizes and validates `spawn`, and creates its topic if that is missing. Gives it the
+    /// topic's full name, and tags its messages with the schema that the topic enforces.
+    pub(super) async fn admit_children(&self, spawn: &mut Spawn) -> Result<(), Fault> {
+        let name = TopicName::parse(&spawn.topic)?;
+        self.auth.allow(self.access, Permission::Produce, &name)?;
+        self.catalog.view().check_publishable(&name)?;
+        self.catalog.catch_up_if_missing(&name).await;
+        if self.is_missing(&name) {
+            check_each(&mut spawn.messages, |message| check(&name, message, MESSAGE_LEN_MAX))?;
+            let created = self.topics.create(&name, Delivery::Reliable, Some(Intent::TaskQueue));
+            // Loading the new topic fails if another broker has become its owner.
+            if let Err(fault) = created.await
+                && self.is_missing(&name)
+            {
+                return Err(fault);
+            }
+        }
+        spawn.topic = name.to_string();
+        self.check_rules(&name, &mut spawn.messages)
+    }
+
+    fn is_missing(&self, name: &TopicName) -> bool {
+        self.catalog.view().partitions(name).is_empty()
+    }
+
+    /// Applies the rules of the topic's first partition, which the others share.
+    fn check_rules(&self, name: &TopicName, messages: &mut [Message]) -> Result<(), Fault> {
+        let view = self.catalog.view();
+        let partitions = view.partitions(name);
+        let first = partitions.first().and_then(|first| Some((first, view.topic(first)?)));
+        let (partition, topic) =
+            first.ok_or_else(|| Fault::retry(format!("topic `{name}` has just been deleted")))?;
+        if topic.delivery == Delivery::NonReliable {
+            return Err(Fault::precondition(format!(
+                "topic `{name}` stores no messages, because it is NonReliable; use a task_queue"
+            )));
+        }
+        let settings = self.catalog.settings(&view, partition, topic);
+        let len_max = settings.limit(Limit::MaxMessageSize).value;
+        let schema = EnforcedSchema::of(self.schemas, &view, topic);
+        check_each(messages, |message| {
+            if let Some(schema) = &schema {
+                tag(message, schema);
+                let tagged = TaggedPayload {
+                    schema_id: message.schema_id,
+                    schema_version: message.schema_version,
+                    payload: &message.payload,
+                };
+                schema.check(self.schemas, name, tagged)?;
+            }
+            check(name, message, len_max)
+        })
+    }
+}
+
+fn tag(message: &mut Message, schema: &EnforcedSchema) {
+    if let Some((id, version)) = schema.latest_version().filter(|_| message.schema_id.is_none()) {
+        message.schema_id = Some(id);
+        message.schema_version.get_or_insert(version);
+    }
+}
+
+fn check(name: &TopicName, message: &Message, len_max: u32) -> Result<(), Fault> {
+    check_message(name, &to_stored(message.clone(), Clock::wall().0), len_max)
+}
+
+/// Returns the first error of `check`, with the number of its message.
+fn check_each(
+    messages: &mut [Message],
+    check: impl Fn(&mut Message) -> Result<(), Fault>,
+) -> Result<(), Fault> {
+    messages.iter_mut().enumerate().try_for_each(|(child, message)| {
+        check(message)
+            .map_err(|fault| Fault::new(fault.kind, format!("child {child}: {}", fault.message)))
+    })
+}

@@ -1,0 +1,34 @@
+//! Converts and checks a client's message without its topic, for a publish or a spawn.
+
+use danube_broker_topics::topic::parse_task;
+use danube_core::{Fault, TopicName};
+use danube_wire::limit::check_message_len;
+use danube_wire::proto::danube::StreamMessage;
+use danube_wire::proto::stream::Message;
+
+/// Maximum number of messages of one publish.
+pub(crate) const PUBLISHED_MAX: usize = 1_000;
+
+/// Converts a message, leaving out any producer name.
+pub(crate) fn to_stored(message: Message, now: u64) -> StreamMessage {
+    StreamMessage {
+        payload: message.payload,
+        publish_time: if message.publish_time == 0 { now } else { message.publish_time },
+        attributes: message.attributes,
+        schema_id: message.schema_id,
+        schema_version: message.schema_version,
+        routing_key: message.routing_key,
+        ..StreamMessage::default()
+    }
+}
+
+/// Checks the size and the task attributes of a message for the topic `name`, which need not exist.
+pub(crate) fn check_message(
+    name: &TopicName,
+    message: &StreamMessage,
+    len_max: u32,
+) -> Result<(), Fault> {
+    check_message_len(name, message, len_max)?;
+    let attributes = message.attributes.iter();
+    parse_task(name, attributes.map(|(name, value)| (name.as_str(), value.as_str()))).map(drop)
+}

@@ -1,0 +1,38 @@
+//! Handles the HTTP routes `:signal` and `:steps`, which append to a task's step log and read it.
+
+use super::call::Call;
+use super::json::steps::{SignalRequest, StepsResponse};
+use super::response::json_response;
+use super::setup::Empty;
+use axum::response::Response;
+use danube_core::Fault;
+use danube_wire::proto::task as proto;
+use std::ops::RangeInclusive;
+
+pub(super) const NUMBER: RangeInclusive<u64> = 0..=u32::MAX as u64;
+
+pub(super) async fn signal(call: Call) -> Result<Response, Fault> {
+    let SignalRequest { name, value, id, subscription } = call.body.json()?;
+    let value = value.map(|value| value.parse("value")).transpose()?.unwrap_or_default();
+    let request = proto::SignalTaskRequest {
+        task: call.name,
+        subscription: subscription.unwrap_or_default(),
+        name,
+        value: value.payload,
+        content_type: value.content_type,
+        id: id.unwrap_or_default(),
+    };
+    call.backend.tasks.signal_task(&call.credentials, request).await?;
+    Ok(json_response(&Empty {}))
+}
+
+pub(super) async fn read(call: Call) -> Result<Response, Fault> {
+    let request = proto::ReadStepsRequest {
+        task: call.name,
+        subscription: call.query.text("subscription"),
+        after: call.query.number("after", NUMBER)? as u32,
+        value_bytes_max: call.query.number("value_bytes_max", NUMBER)? as u32,
+    };
+    let page = call.backend.tasks.read_steps(&call.credentials, request).await?;
+    Ok(json_response(&StepsResponse::from(page)))
+}
