@@ -212,7 +212,7 @@ class SecuredCluster(unittest.TestCase):
         self.api.call(f"/topics{foreign}:create")
         self.assertEqual(spawn(foreign), [missing], "the refusal does not reveal whether the topic exists")
         denial = ("service_account:parent", f"/{QUEUES}/Settle", "permission_denied")
-        wait_until(lambda: any((entry[0], entry[2], entry[4]) == denial and foreign in entry[3] for entry in self.audit_entries()))
+        wait_until(lambda: any(entry[0:5:2] == denial and foreign in entry[3] for entry in self.audit_entries()))
         self.assertEqual((spawn(self.topic), self.api.task(task)["state"]), (None, "done"))
 
     def test_children_steps_output_and_signals_count_against_the_publish_quota(self) -> None:

@@ -124,8 +124,9 @@ class Recording(StepsCase):
         self.assertEqual([(each["receipt"], each["type"]) for each in settled.pop("refused")], [(bad["receipt"], "IndexGap")])
         self.assertEqual(settled, {"stale": [], "extended": []})
         untouched, done = self.api.task(bad["id"]), self.api.task(good["id"])
-        self.assertEqual([untouched.get(key) for key in ("state", "status", "steps", "output_records")], ["running", "", None, None])
-        self.assertEqual([done[key] for key in ("state", "steps", "output_records")], ["done", 1, 1])
+        keys = ("state", "status", "steps", "output_records")
+        self.assertEqual([untouched.get(key) for key in keys], ["running", "", None, None])
+        self.assertEqual([done[key] for key in keys], ["done", "", 1, 1])
         self.assertEqual(names(self.api, good["id"]), ["s0"])
         apply(self.api, ack=[bad["receipt"]])
 
@@ -185,8 +186,8 @@ class Recording(StepsCase):
         self.assertEqual(read(self.api, lease["id"])["len"], 0)
 
         apply(self.api, record=[spawn(lease, 0, typed, fine, fine), spawn(lease, 1, missing, fine)], ack=[lease["receipt"]])
-        entries = read(self.api, lease["id"])["entries"]
-        self.assertEqual([(each["kind"], each["topic"], each["count"]) for each in entries], [("spawn", typed, 2), ("spawn", missing, 1)])
+        spawns = [(each["kind"], each["topic"], each["count"]) for each in read(self.api, lease["id"])["entries"]]
+        self.assertEqual(spawns, [("spawn", typed, 2), ("spawn", missing, 1)])
         self.assertEqual(self.api.get(f"/topics{missing}:probe").status_code, 200)
 
     def test_an_oversized_entry_is_refused_for_good(self) -> None:
@@ -303,8 +304,8 @@ class Durability(StepsCase):
         running, parked, done = (take(api, self.topic) for _ in range(3))
         api.call(f"/tasks{running['id']}:signal", name="go")
         leases = (running, parked, done)
-        entries = {"record": [step(lease, 0, text="kept") for lease in leases], "emit": [chunks(lease, 0, "a") for lease in leases]}
-        apply(api, **entries, park=[wait(parked, 1)], ack=[done["receipt"]])
+        steps = [step(lease, 0, text="kept") for lease in leases]
+        apply(api, record=steps, emit=[chunks(lease, 0, "a") for lease in leases], park=[wait(parked, 1)], ack=[done["receipt"]])
         before = [read(api, lease["id"])["entries"] for lease in leases]
         disrupt()
         wait_until(lambda: api.get(f"/tasks{running['id']}:steps").ok)
@@ -323,7 +324,8 @@ class Durability(StepsCase):
         with Broker.cluster() as brokers:
             brokers[0].ctl("topics", "create", self.topic, "--intent", "task_queue")
             (partition,) = brokers[0].ctl_json("topics", "describe", self.topic)["partitions"]
-            listed = next(line for line in brokers[0].ctl("brokers", "list").splitlines() if line.startswith(partition["broker_id"]))
+            lines = brokers[0].ctl("brokers", "list").splitlines()
+            listed = next(line for line in lines if line.startswith(partition["broker_id"]))
             owner = next(broker for broker in brokers if f"{broker.grpc} " in listed)
             with Api(next(broker for broker in brokers if broker is not owner)) as api:
                 self.check_survival(api, owner.kill)
