@@ -325,6 +325,7 @@ impl Parts {
         reconcile::start(&topics, mover.as_ref());
         topics.start_unloading();
         topics.start_expiring();
+        topics.start_sweeping_steps();
         topics.start_audit_writer(audit_queue);
         status.start_metrics_history();
         if let Some(membership) = &membership {

@@ -15,6 +15,8 @@ pub mod reconcile;
 mod results_mark;
 pub mod scan;
 pub mod serving_thread;
+mod step_hold;
+mod step_retry;
 mod sync;
 pub mod task_events;
 pub mod task_logs;

@@ -1,12 +1,13 @@
 //! Parks a task until it receives human input, and lets a parked or blocked task run again.
 
 use super::list::check_exists;
+use super::steps::parse_subscription;
 use crate::tasks::deps::TaskDeps;
 use danube_broker_access::guard::Caller;
 use danube_broker_topics::topic::{self, ClientDisposition, ClientSettlement};
 use danube_catalog::time_limits::check_duration;
+use danube_core::Fault;
 use danube_core::task::TaskId;
-use danube_core::{Fault, SubscriptionName};
 use danube_wire::proto::queue::Park;
 use danube_wire::proto::task as proto;
 
@@ -47,6 +48,13 @@ pub(super) async fn unblock(
     caller: Caller,
     request: proto::UnblockTaskRequest,
 ) -> Result<proto::Changed, Fault> {
+    let id: TaskId = request.task.parse()?;
+    let only = parse_subscription(&request.subscription)?;
+    check_exists(deps, &id).await?;
+    let topic = deps.topics.get(&id.topic).await?;
+    let budget = deps.access.shares().read_budget(caller.holder());
+    deps.topics.inherit_steps(&topic, id.offset, &budget).await?;
+    deps.topics.cut_blocked_steps(&topic, id.offset, only.as_ref(), request.from_start).await?;
     let disposition = ClientDisposition::Unblock { by: caller.principal().into() };
     apply_disposition(deps, &request.task, &request.subscription, disposition, "is not blocked")
         .await
@@ -60,10 +68,7 @@ async fn apply_disposition(
     why_not: &str,
 ) -> Result<proto::Changed, Fault> {
     let id: TaskId = task.parse()?;
-    let only = Some(subscription)
-        .filter(|name| !name.is_empty())
-        .map(SubscriptionName::parse)
-        .transpose()?;
+    let only = parse_subscription(subscription)?;
     check_exists(deps, &id).await?;
     let changed = deps
         .topics

@@ -27,12 +27,16 @@ pub(super) async fn signal(
     deps.catalog.view().check_publishable(&task.topic)?;
     deleted::check_not_expired(deps, &task).await?;
     let shares = deps.access.shares();
-    let _memory = shares.try_take(Resource::PublishBytes, &caller.holder(), value.len() as u64)?;
+    let holder = caller.holder();
+    let _memory = shares.try_take(Resource::PublishBytes, &holder, value.len() as u64)?;
     caller.clone().into_stream_authorization().publish(&deps.access, 1)?;
     let principal = caller.principal();
     let retry = last_retry(deps, caller, &task, subscription).await?;
     let topic = deps.topics.get(&task.topic).await?;
     topic.admit_signal()?;
+    for offset in retry.iter().chain([&task]).map(|id| id.offset) {
+        deps.topics.inherit_steps(&topic, offset, &shares.read_budget(holder.clone())).await?;
+    }
     let signal = StepEntry { name, value, content_type, id, principal, ..StepEntry::default() };
     let Some(retry) = retry else {
         topic.signal(task.offset, only, signal).await?;
@@ -99,6 +103,7 @@ pub(super) async fn read(
     if !is_forwarded {
         budget = budget.for_large_response();
     }
+    deps.topics.inherit_steps(&topic, task.offset, &budget).await?;
     let query = LogQuery { task: task.offset, subscription, follow: None };
     let logs = deps.topics.task_logs(&topic, query, &budget).await?;
     let Some(head) = logs.heads.steps else {
@@ -133,6 +138,6 @@ fn shown(paged: PagedEntry<StoredStep>, value_bytes_max: u32) -> StepEntry {
     entry
 }
 
-fn parse_subscription(name: &str) -> Result<Option<SubscriptionName>, Fault> {
+pub(super) fn parse_subscription(name: &str) -> Result<Option<SubscriptionName>, Fault> {
     Some(name).filter(|name| !name.is_empty()).map(SubscriptionName::parse).transpose()
 }

@@ -87,9 +87,18 @@ impl DeliveryEngine {
         if self.check_author(task, None).is_err() {
             return EventOutcome::Stale;
         }
-        let Some(steps) = rewrite.commit(self.task_log(task)) else {
+        // A worker relies on the entries that it has read.
+        let is_in_use = rewrite.is_cut() && self.lease(task).is_some();
+        let Some(mut steps) = rewrite.commit(self.task_log(task)).filter(|_| !is_in_use) else {
             return EventOutcome::Unchanged;
         };
+        if rewrite.is_cut() {
+            let spawns = self.progress.tasks().logs.spawns();
+            let cut = spawns.filter(|(id, spawn)| spawn.task == task && !rewrite.has_pending(*id));
+            steps.extend(cut.map(|(id, spawn)| {
+                TaskStep::Spawning(id, Some(PendingSpawn { is_detached: true, ..*spawn }))
+            }));
+        }
         steps.into_iter().for_each(|step| self.record(step.into(), out));
         if rewrite.changes_entries() {
             self.end_wait(task, Arc::default(), Arc::default(), out);

@@ -252,6 +252,13 @@ impl TopicLog {
         state.progress.iter().map(|(id, tracked)| (*id, tracked.progress.clone())).collect()
     }
 
+    /// Passes each of [`subscriptions`](Self::subscriptions) to `visit` without copying it. The
+    /// topic is locked meanwhile, so `visit` must not use the log.
+    pub fn visit_subscriptions(&self, mut visit: impl FnMut(SubscriptionId, &Progress)) {
+        let state = self.topic.state.lock();
+        state.progress.iter().for_each(|(id, tracked)| visit(*id, &tracked.progress));
+    }
+
     /// Returns the stored cursor and acks of subscription `id`, which started at offset `start`.
     pub fn subscription(&self, id: SubscriptionId, start: Offset) -> Progress {
         self.topic.state.lock().subscription(id, start)

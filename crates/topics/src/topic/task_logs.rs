@@ -45,11 +45,14 @@ pub(crate) enum OutsideEntries {
 pub(crate) enum LogCall {
     Append { entries: OutsideEntries, reply: Reply<bool> },
     Replace { subscription: SubscriptionId, rewrite: Box<LogRewrite>, reply: Reply<bool> },
+    Fence { from: Offset, reply: Reply<bool> },
 }
 
 impl LogCall {
     pub(super) fn fail(self, fault: Fault) {
-        let (LogCall::Append { reply, .. } | LogCall::Replace { reply, .. }) = self;
+        let (LogCall::Append { reply, .. }
+        | LogCall::Replace { reply, .. }
+        | LogCall::Fence { reply, .. }) = self;
         let _ = reply.send(Err(fault));
     }
 }
@@ -189,6 +192,12 @@ impl TopicHandle {
             rewrite.add_record(offset, &roles);
         }
         self.call_logs(|reply| LogCall::Replace { subscription, rewrite, reply }).await
+    }
+
+    /// Makes the actor refuse new heads for step records below `from`, which are to be deleted.
+    /// Returns once the heads that it has accepted are journaled.
+    pub(crate) async fn fence_steps(&self, from: Offset) -> Result<(), Fault> {
+        self.call_logs(|reply| LogCall::Fence { from, reply }).await.map(drop)
     }
 
     /// Writes records to this steps or output topic, and passes the offset of the first to `done`.

@@ -64,7 +64,8 @@ impl Topics {
         let name = ProducerName::parse(&name)?;
         let holder = Holder::Namespace(handle.identity().name.namespace());
         let first = handle.publish(&holder, producer, name, &copies.records).await?;
-        self.record_retries(&handle, first, &copies.records, &copies.principal).await;
-        Ok(CopiesStored { first_offset: Some(first.0), has_expired_steps: false })
+        let has_expired_steps =
+            self.record_retries(&handle, first, &copies.records, &copies.principal).await;
+        Ok(CopiesStored { first_offset: Some(first.0), has_expired_steps })
     }
 }

@@ -1,6 +1,8 @@
-//! What makes a retry the same task: its idempotency key, and the link from the task that failed.
+//! What makes a retry the same task: its idempotency key, its steps, and the link from the task
+//! that failed.
 
 use super::Topics;
+use super::step_rewrites::Inheritance;
 use crate::topic::{ClientDisposition, ClientSettlement, TopicHandle};
 use bytes::Bytes;
 use danube_catalog::{Companion, RESULTS_LEVEL};
@@ -19,24 +21,35 @@ impl Topics {
     /// Takes the tasks that `records` retry off the topic's list of failed tasks, and records the
     /// links in its history, with the principal `by`. The records were stored from the offset
     /// `first` on. An error is only logged, because the caller would publish them again.
+    ///
+    /// The retries also get their steps. Returns whether those of any have expired.
     pub async fn record_retries(
         &self,
         topic: &TopicHandle,
         first: Offset,
         records: &[Bytes],
         by: &str,
-    ) {
+    ) -> bool {
         let name = &topic.identity().name;
         let view = self.deps.catalog.view();
         let mut retries = Vec::new();
+        let mut has_expired_steps = false;
         for (offset, stored) in (first.0..).map(Offset).zip(records) {
-            let failed = Record::parse(Bytes::clone(stored)).ok().and_then(|copy| copy.retry_of());
+            let Ok(copy) = Record::parse(Bytes::clone(stored)) else { continue };
+            match self.inherit_as(topic, offset, &copy).await {
+                Ok(inheritance) => has_expired_steps |= inheritance == Inheritance::Expired,
+                Err(fault) => tracing::warn!(
+                    topic = %name, %offset, %fault,
+                    "cannot copy the steps of a retry yet; it gets them when it reads them"
+                ),
+            }
+            let failed = copy.retry_of();
             // A link always leads to a later offset, so no chain of retries is a cycle.
             let own = failed.filter(|task| task.id.topic == *name && task.id.offset < offset);
             retries.extend(own.map(|task| (task, offset)));
         }
         if retries.is_empty() || !view.accepts_level(RESULTS_LEVEL) {
-            return;
+            return has_expired_steps;
         }
         let has_history = view.runs_tasks(name);
         // An open history gets the link in the write that the call waits for.
@@ -59,5 +72,6 @@ impl Topics {
             }
         });
         join_all(marks).await;
+        has_expired_steps
     }
 }

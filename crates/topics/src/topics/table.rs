@@ -74,6 +74,11 @@ impl<H: Handle> Table<H> {
         self.serving(id)
     }
 
+    /// Returns whether the topic is loaded, loading or unloading.
+    pub(crate) fn contains(&self, id: TopicId) -> bool {
+        self.topics.read().by_id.contains_key(&id)
+    }
+
     /// Returns the topics that are loaded, loading or unloading.
     pub(crate) fn ids(&self) -> Vec<TopicId> {
         self.topics.read().by_id.keys().copied().collect()

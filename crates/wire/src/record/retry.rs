@@ -2,7 +2,7 @@
 //!
 //! A retry goes to every subscription of its topic, but a checkpoint, an answer and a step log
 //! belong to the one in which the task failed. They are therefore stored under names of their own,
-//! and become the usual attributes in a delivery to that subscription.
+//! and the first two become the usual attributes in a delivery to that subscription.
 
 use super::encode::message_len;
 use super::header::{
@@ -70,10 +70,12 @@ pub fn keep_saved_state(
     }
 }
 
-/// Adds the `location` of a failed task's step log to `copy`. Call it after [`keep_saved_state`].
-pub fn keep_steps(copy: &mut StreamMessage, location: String) {
+/// Gives `copy` the `location` of its failed task's step log, in place of one that it has inherited.
+/// Call it after [`keep_saved_state`].
+pub fn keep_steps(copy: &mut StreamMessage, location: Option<String>) {
     if !copy.attributes.contains_key(POISON_POLICY) {
-        copy.attributes.insert(ORIGINAL_STEPS.into(), location);
+        copy.attributes.remove(ORIGINAL_STEPS);
+        copy.attributes.extend(location.map(|location| (ORIGINAL_STEPS.into(), location)));
     }
 }
 
@@ -180,13 +182,15 @@ impl Record {
         subscription: &SubscriptionName,
         saved: Option<&SavedTaskState>,
     ) -> Record {
-        if self.attribute(ORIGINAL_CHECKPOINT).or(self.attribute(ORIGINAL_ANSWER)).is_none() {
+        let inherited = [ORIGINAL_CHECKPOINT, ORIGINAL_ANSWER, ORIGINAL_STEPS];
+        if inherited.iter().all(|name| self.attribute(name).is_none()) {
             return self.clone();
         }
         let is_own = self.attribute(REPLAYED_SUBSCRIPTION) == Some(subscription.as_str());
         let mut message = StreamMessage::decode(self.bytes.slice(self.body as usize..))
             .expect("parse rejects records that cannot be decoded");
         let attributes = &mut message.attributes;
+        attributes.remove(ORIGINAL_STEPS);
         if let Some(checkpoint) = attributes.remove(ORIGINAL_CHECKPOINT)
             && is_own
             && saved.is_none_or(|saved| saved.checkpoint.is_empty())

@@ -273,6 +273,11 @@ impl LogDraft {
         self.added[kind as usize].record = Some(record);
     }
 
+    /// Returns the offset of the draft's record for the step log, once it is placed.
+    pub fn step_record(&self) -> Option<Offset> {
+        self.added[LogKind::Steps as usize].record
+    }
+
     /// Returns the journal steps that make the entries part of the logs. Returns `None` if the logs
     /// have changed since the draft began, or if a record has not been placed.
     pub fn commit(&self, current: Option<&TaskLog>) -> Option<Vec<TaskStep>> {

@@ -185,9 +185,16 @@ pub struct TaskLog {
     pub retry_base: u32,
     /// Set if the task's last park was a wait. It means nothing once that park has ended.
     pub wait: Option<LogWait>,
+    /// Whether the step log has been [rewritten](LogRewrite), if only to nothing.
+    pub is_rewritten: bool,
 }
 
 impl TaskLog {
+    /// Returns whether the task can still get the steps of a task that it retries.
+    pub fn may_inherit(&self) -> bool {
+        self.steps.is_none() && !self.is_rewritten
+    }
+
     pub fn heads(&self) -> LogHeads {
         LogHeads {
             steps: self.steps.as_ref().map(Chain::head),
@@ -230,7 +237,7 @@ pub struct PendingSpawn {
     pub index: u32,
     pub position: u32,
     pub record: Offset,
-    /// Whether a seek has ended the log that has the entry, so that the task may have another.
+    /// Whether a seek or a retry has ended the log that has the entry, so that the task may have another.
     pub is_detached: bool,
 }
 

@@ -33,6 +33,10 @@ impl LogRewrite {
         self.task
     }
 
+    pub fn first_record(&self) -> Option<Offset> {
+        self.chain.map(|chain| chain.oldest)
+    }
+
     /// Returns the links of the next record.
     pub fn links(&self) -> RecordLinks {
         RecordLinks::after(self.chain.as_ref())
@@ -64,14 +68,25 @@ impl LogRewrite {
         self.chain.map(|chain| chain.len) != self.expected.map(|head| head.len)
     }
 
+    /// Returns whether the new log lacks entries of the one that it replaces.
+    pub(in crate::delivery) fn is_cut(&self) -> bool {
+        self.expected.is_some() && self.changes_entries()
+    }
+
+    pub(in crate::delivery) fn has_pending(&self, spawn: SpawnId) -> bool {
+        self.unconfirmed.values().any(|(id, _)| *id == spawn)
+    }
+
     /// Returns the journal steps that give the task the new log, or `None` if its head is not the
-    /// expected one.
+    /// expected one. A task without steps takes a log only once.
     pub fn commit(&self, current: Option<&TaskLog>) -> Option<Vec<TaskStep>> {
         let before = current.copied().unwrap_or_default();
-        if before.heads().steps != self.expected {
+        if before.heads().steps != self.expected
+            || (self.expected.is_none() && !before.may_inherit())
+        {
             return None;
         }
-        let log = TaskLog { steps: self.chain, counts: self.counts, ..before };
+        let log = TaskLog { steps: self.chain, counts: self.counts, is_rewritten: true, ..before };
         let spawns =
             self.unconfirmed.values().map(|(id, spawn)| TaskStep::Spawning(*id, Some(*spawn)));
         Some(spawns.chain([TaskStep::Logged(self.task, Box::new(log))]).collect())

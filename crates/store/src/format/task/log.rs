@@ -38,7 +38,7 @@ fn chain(input: &mut ByteReader<'_>) -> Option<Chain> {
 }
 
 pub(super) fn put_log(out: &mut Vec<u8>, log: &TaskLog) {
-    let TaskLog { steps, output, counts, emitted, retry_base, wait } = *log;
+    let TaskLog { steps, output, counts, emitted, retry_base, wait, is_rewritten } = *log;
     let StepCounts {
         recorded,
         signals,
@@ -56,6 +56,7 @@ pub(super) fn put_log(out: &mut Vec<u8>, log: &TaskLog) {
     );
     put_counts(out, [emitted.attempt, emitted.epoch, emitted.records, retry_base]);
     put_optional(out, wait.map(|wait| [wait.outcomes]), put_counts);
+    out.push(is_rewritten.into());
 }
 
 pub(super) fn task_log(input: &mut ByteReader<'_>) -> Option<TaskLog> {
@@ -74,6 +75,7 @@ pub(super) fn task_log(input: &mut ByteReader<'_>) -> Option<TaskLog> {
         emitted: Emitted { attempt: input.u32()?, epoch: input.u32()?, records: input.u32()? },
         retry_base: input.u32()?,
         wait: optional(input, |input| Some(LogWait { outcomes: input.u32()? }))?,
+        is_rewritten: input.flag()?,
     })
 }
 
@@ -123,6 +125,7 @@ mod tests {
             emitted: Emitted { attempt: 18, epoch: 19, records: 20 },
             retry_base: 21,
             wait: Some(LogWait { outcomes: 22 }),
+            is_rewritten: true,
         };
         let id = SpawnId { producer: 1, first_sequence: 2 };
         let task = Offset(3);

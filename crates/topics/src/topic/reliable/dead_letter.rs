@@ -10,12 +10,14 @@
 
 use super::outbox::{DeadLetterOutbox, RemoteCopy};
 use super::{Completion, Completions};
+use crate::step_retry;
 use crate::topic::TopicDeps;
 use crate::topic::{TopicHandle, TopicIdentity};
 use bytes::Bytes;
 use danube_catalog::change::{Change, CreateTopic};
 use danube_catalog::{is_audit_topic, is_companion_topic};
 use danube_core::delivery::records::{EndReason, SavedTaskState, TaskStep};
+use danube_core::delivery::task_log::TaskLog;
 use danube_core::delivery::{ProgressRecord, ProgressStep};
 use danube_core::{
     Delivery, Fault, FaultKind, Offset, ProducerId, SubscriptionId, SubscriptionName, TopicId,
@@ -47,6 +49,7 @@ pub(super) struct PendingDeadLetter {
     pub(super) target: Option<TopicName>,
     pub(super) body: Record,
     pub(super) saved: Option<SavedTaskState>,
+    pub(super) log: Option<Box<TaskLog>>,
 }
 
 impl PendingDeadLetter {
@@ -187,6 +190,10 @@ impl PendingDeadLetter {
         let broker_url = deps.broker_url.as_str();
         let mut message = self.body.to_message(&topic.name, broker_url, self.offset, None);
         retry::keep_saved_state(&mut message, &self.name, self.saved.as_ref(), MESSAGE_LEN_MAX);
+        if let Some(log) = self.log.as_deref().filter(|log| !log.may_inherit()) {
+            let location = log.heads().steps.map(|head| step_retry::location(topic.id, head));
+            retry::keep_steps(&mut message, location);
+        }
         let attributes = &mut message.attributes;
         if let Some((_, record)) = deps.catalog.view().topic_by_id(topic.id) {
             let seed = KeySeed::new(topic.id, record.created_at);

@@ -172,11 +172,19 @@ impl ReliableTopic {
 
     fn commit_draft(&mut self, now: Tick, draft: Draft) -> EventOutcome {
         let Draft { subscription, log, .. } = draft;
+        if self.is_fenced(log.step_record()) {
+            return EventOutcome::Unchanged;
+        }
         if subscription == SubscriptionId::SIGNALS {
             return self.commit_unclaimed(log.task(), |current| log.commit(current));
         }
         let outcome = self.with_id(now, subscription, |sub, turn| sub.commit_entries(turn, log));
         outcome.unwrap_or(EventOutcome::Stale)
+    }
+
+    /// Returns whether a step record has waited for its head for so long that it may be deleted.
+    fn is_fenced(&self, record: Option<Offset>) -> bool {
+        self.logs.as_ref().zip(record).is_some_and(|(staging, record)| record < staging.steps_from)
     }
 
     pub(super) fn replace_log(
@@ -186,6 +194,9 @@ impl ReliableTopic {
         rewrite: Box<LogRewrite>,
         reply: Reply<bool>,
     ) {
+        if self.is_fenced(rewrite.first_record()) {
+            return drop(reply.send(Err(changed_meanwhile())));
+        }
         let outcome = if subscription == SubscriptionId::SIGNALS {
             Some(self.commit_unclaimed(rewrite.task(), |current| rewrite.commit(current)))
         } else {
@@ -195,7 +206,7 @@ impl ReliableTopic {
         self.reply_when_journaled(reply, outcome == Some(EventOutcome::Applied));
     }
 
-    fn reply_when_journaled(&mut self, reply: Reply<bool>, has_changed: bool) {
+    pub(super) fn reply_when_journaled(&mut self, reply: Reply<bool>, has_changed: bool) {
         let done = move |result: Result<_, _>| drop(reply.send(result.map(|_| has_changed)));
         self.progress.waiting.push(JournalWaiter::Settled(Box::new(done), Few::new()));
     }

@@ -95,6 +95,8 @@ pub(super) struct LogStaging {
     /// The progress of [`SubscriptionId::SIGNALS`].
     unclaimed: Progress,
     has_had_unclaimed: bool,
+    /// No new head may lead to a step record below this.
+    steps_from: Offset,
 }
 
 impl LogStaging {
@@ -126,6 +128,11 @@ impl ReliableTopic {
             LogCall::Append { entries, reply } => self.stage(Request::Append { entries, reply }),
             LogCall::Replace { subscription, rewrite, reply } => {
                 self.replace_log(now, subscription, rewrite, reply)
+            }
+            LogCall::Fence { from, reply } => {
+                let staging = self.staging();
+                staging.steps_from = staging.steps_from.max(from);
+                self.reply_when_journaled(reply, false);
             }
         }
     }

@@ -1,10 +1,12 @@
 //! Performs the effects that a subscription's engine returns.
 
 use super::{EFFECTS, ReliableSubscription, Turn, tasks};
+use crate::step_retry::inherited_head;
 use crate::topic::reliable::Completion;
 use crate::topic::reliable::dead_letter::PendingDeadLetter;
 use crate::topic::settlement::JournalWaiter;
 use danube_broker_telemetry::Clock;
+use danube_core::delivery::task_log::TaskLog;
 use danube_core::delivery::{DeliveryNotice, EngineEffect, ProgressRecord, ProgressStep};
 use danube_core::{ConsumerId, Fault, Offset, WallMs};
 use danube_wire::record::Record;
@@ -100,7 +102,13 @@ impl ReliableSubscription {
         {
             timer.on_first_delivery(turn.log, offset, body);
         }
-        let continued = body.is_retry().then(|| body.continued_in(&self.name, saved));
+        let continued = body.is_retry().then(|| {
+            let continued = body.continued_in(&self.name, saved);
+            // The worker's first read gives the task the steps that it has yet to inherit.
+            let awaits_steps = inherited_head(body, turn.topic.id, &self.name).is_some()
+                && self.engine.task_log(offset).is_none_or(TaskLog::may_inherit);
+            if awaits_steps { continued.with_steps(1) } else { continued }
+        });
         let body = continued.as_ref().unwrap_or(body);
         let mut record = saved.map_or_else(
             || body.clone(),
@@ -154,6 +162,7 @@ impl ReliableSubscription {
             target: self.policy.dead_letter_topic.clone(),
             body: body.clone(),
             saved: self.engine.progress().tasks().saved.get(&offset).cloned(),
+            log: self.engine.task_log(offset).copied().map(Box::new),
         });
     }
 

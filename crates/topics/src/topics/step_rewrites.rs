@@ -1,0 +1,178 @@
+//! Gives a task a new step log that is made from an old one: for a retry, or to copy it forward.
+
+use super::Topics;
+use crate::scan;
+use crate::step_retry::{inherited_head, keep_for_retry};
+use crate::task_logs::LogReader;
+use crate::topic::{TaskSelector, TopicHandle};
+use danube_broker_access::shares::ReadBudget;
+use danube_catalog::{Companion, Subscription};
+use danube_core::delivery::TaskPhase;
+use danube_core::delivery::task_log::{LogHead, TaskLog};
+use danube_core::{Fault, Offset, SubscriptionId, SubscriptionName, TopicId};
+use danube_store::{ReadLimit, TopicLog};
+use danube_wire::record::Record;
+use danube_wire::task_log::StoredStep;
+use tokio::sync::SemaphorePermit;
+
+/// Maximum number of step logs that a broker holds in memory to rewrite them.
+pub(super) const REWRITES_MAX: usize = 4;
+
+/// What has become of the steps that a message was to inherit.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Inheritance {
+    /// It has them, or there are none.
+    Complete,
+    Expired,
+}
+
+/// Returns whether a task is unfinished in a subscription, and has never had steps there.
+fn may_inherit(queue: &TopicLog, subscription: &Subscription, task: Offset) -> bool {
+    queue.read_subscription(subscription.id, subscription.start, |progress| {
+        !progress.is_finished(task)
+            && progress.tasks().logs.get(task).is_none_or(TaskLog::may_inherit)
+    })
+}
+
+impl Topics {
+    /// Gives a task the steps of the task that it retries, unless it has them. That normally follows
+    /// its publish, but a crash or a quick worker can come between. So call this before reading a
+    /// task's steps or signalling it.
+    ///
+    /// # Errors
+    /// That of a read or a write.
+    pub async fn inherit_steps(
+        &self,
+        queue: &TopicHandle,
+        task: Offset,
+        budget: &ReadBudget,
+    ) -> Result<(), Fault> {
+        let view = self.deps.catalog.view();
+        let identity = queue.identity();
+        let topic = view.topic(&identity.name);
+        let Some(topic) = topic.filter(|_| view.companion(identity.id, Companion::Steps).is_some())
+        else {
+            return Ok(());
+        };
+        let log = self.log_of(&identity.name, topic)?;
+        if !topic.subscriptions.values().any(|subscription| may_inherit(&log, subscription, task)) {
+            return Ok(());
+        }
+        let limit = ReadLimit { records_max: 1, bytes_max: 1 };
+        let batch = scan::read_within(&log, task, limit, budget).await?;
+        let found = batch.records.into_iter().find(|(offset, _)| *offset == task);
+        match found.and_then(|(_, stored)| Record::parse(stored).ok()) {
+            Some(message) => self.inherit_as(queue, task, &message).await.map(drop),
+            None => Ok(()),
+        }
+    }
+
+    /// Like [`inherit_steps`](Self::inherit_steps), given the task's message.
+    pub(super) async fn inherit_as(
+        &self,
+        queue: &TopicHandle,
+        task: Offset,
+        message: &Record,
+    ) -> Result<Inheritance, Fault> {
+        let view = self.deps.catalog.view();
+        let identity = queue.identity();
+        let Some(topic) = view.topic(&identity.name) else { return Ok(Inheritance::Complete) };
+        let found = topic.subscriptions.iter().find_map(|(name, subscription)| {
+            Some((subscription, inherited_head(message, identity.id, name)?))
+        });
+        let Some((subscription, head)) = found else { return Ok(Inheritance::Complete) };
+        let _turn = self.rewrite_turn().await;
+        let mut log = self.read_whole_log(identity.id, head).await?;
+        let inheritance = if log.is_some() { Inheritance::Complete } else { Inheritance::Expired };
+        if may_inherit(&self.log_of(&identity.name, topic)?, subscription, task) {
+            log.iter_mut().for_each(keep_for_retry);
+            queue.replace_steps(subscription.id, task, None, log.unwrap_or_default()).await?;
+        }
+        Ok(inheritance)
+    }
+
+    /// Cuts the step log of a blocked task as for a retry, or empties it to begin `from_start`. Does
+    /// nothing where the task is not blocked.
+    ///
+    /// # Errors
+    /// `Retry` if the log changes meanwhile, or the error of a read or a write.
+    pub async fn cut_blocked_steps(
+        &self,
+        queue: &TopicHandle,
+        task: Offset,
+        only: Option<&SubscriptionName>,
+        from_start: bool,
+    ) -> Result<(), Fault> {
+        let id = queue.identity().id;
+        let view = self.deps.catalog.view();
+        let topic = view.topic(&queue.identity().name);
+        let Some(topic) = topic.filter(|_| view.companion(id, Companion::Steps).is_some()) else {
+            return Ok(());
+        };
+        for found in queue.inspect_tasks(TaskSelector::At(vec![task])).await?.tasks {
+            let is_blocked =
+                matches!(found.status.phase, TaskPhase::Blocked | TaskPhase::Exhausted);
+            let name = found.subscription.filter(|name| only.is_none_or(|only| only == name));
+            let subscription = name.and_then(|name| topic.subscriptions.get(&name));
+            let head = found.status.log.and_then(|log| log.heads().steps);
+            let Some((subscription, head)) = subscription.zip(head).filter(|_| is_blocked) else {
+                continue;
+            };
+            let cut = |log: &mut Vec<StoredStep>| {
+                if from_start {
+                    log.clear()
+                } else {
+                    keep_for_retry(log)
+                }
+                log.len() < head.len as usize
+            };
+            if !self.rewrite_steps(queue, subscription.id, task, head, cut).await? {
+                return Err(Fault::retry("the task's step log has just changed; try again"));
+            }
+        }
+        Ok(())
+    }
+
+    /// Passes a task's log to `edit`, and writes it anew if that returns true. Returns false if the
+    /// log no longer ends at `head`.
+    pub(super) async fn rewrite_steps(
+        &self,
+        queue: &TopicHandle,
+        subscription: SubscriptionId,
+        task: Offset,
+        head: LogHead,
+        edit: impl FnOnce(&mut Vec<StoredStep>) -> bool,
+    ) -> Result<bool, Fault> {
+        let _turn = self.rewrite_turn().await;
+        let Some(mut log) = self.read_whole_log(queue.identity().id, head).await? else {
+            return Ok(false);
+        };
+        if !edit(&mut log) {
+            return Ok(true);
+        }
+        queue.replace_steps(subscription, task, Some(head), log).await
+    }
+
+    async fn rewrite_turn(&self) -> SemaphorePermit<'_> {
+        self.step_rewrites.acquire().await.expect("the semaphore is never closed")
+    }
+
+    /// Returns all entries of a step log, or `None` if any has expired.
+    async fn read_whole_log(
+        &self,
+        queue: TopicId,
+        head: LogHead,
+    ) -> Result<Option<Vec<StoredStep>>, Fault> {
+        let Some(log) = self.companion_log(queue, Companion::Steps).await? else { return Ok(None) };
+        let mut reader = LogReader::new(&log, None);
+        let mut entries = Vec::new();
+        while entries.len() < head.len as usize {
+            let page = reader.page::<StoredStep>(head, entries.len() as u32).await?;
+            if page.has_gap || page.entries.is_empty() {
+                return Ok(None);
+            }
+            entries.extend(page.entries.into_iter().map(|paged| paged.entry));
+        }
+        Ok(Some(entries))
+    }
+}

@@ -1,0 +1,174 @@
+//! Deletes the step records that no task needs any longer, by the rules of [`crate::step_hold`].
+//!
+//! The sweep reads the logs of a queue and of its steps topic, so an idle queue stays unloaded until
+//! one of its step logs is worth copying.
+
+use super::Topics;
+use crate::scan;
+use crate::step_hold::{Hold, LogExtent, MARKS_PER_PERIOD, Mark, should_copy_forward};
+use danube_broker_telemetry::Clock;
+use danube_catalog::{Catalog, Companion, Topic, finished_kept_ms};
+use danube_core::delivery::task_log::Chain;
+use danube_core::task::QueuePolicy;
+use danube_core::{Fault, Offset, Position, SubscriptionId, TopicId, WalSyncMode, WallMs};
+use danube_store::TopicLog;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::oneshot;
+use tokio::time::{Instant, sleep, timeout};
+
+const TICK: Duration = Duration::from_secs(1);
+/// A queue is swept at least once in this many ticks, and more often if it keeps little.
+const TICKS_BETWEEN_SWEEPS: u64 = 60;
+/// How long a sweep begins further copies for one queue, so that the others get their turn.
+const COPY_TIME: Duration = Duration::from_secs(10);
+/// How long one queue may hold up the sweep, for example while its uploads fail.
+const SWEEP_TIMEOUT: Duration = Duration::from_secs(30);
+/// The size of a record without its entries, roughly.
+const RECORD_OVERHEAD: u64 = 64;
+
+/// A queue and its steps topic, both of which this broker has.
+struct SweptQueue<'a> {
+    topic: &'a Topic,
+    queue: TopicLog,
+    steps: TopicLog,
+    kept_ms: u64,
+}
+
+/// The step log of an unfinished task.
+struct HeldLog {
+    subscription: SubscriptionId,
+    task: Offset,
+    chain: Chain,
+}
+
+impl SweptQueue<'_> {
+    /// Returns the lowest record that a task or a spawn needs, or else the end of the steps topic.
+    fn floor(&self) -> Offset {
+        let mut floor = self.steps.end();
+        self.queue.visit_subscriptions(|_, progress| {
+            floor = floor.min(progress.tasks().logs.oldest_record().unwrap_or(floor));
+        });
+        floor
+    }
+
+    fn hold(&self) -> Hold {
+        let marks = self.steps.read_entries(SubscriptionId::STEP_HOLD, |entries| {
+            entries.values().map(Mark::of).collect()
+        });
+        Hold { start: self.steps.subscription(SubscriptionId::PURGED, Offset(0)).cursor(), marks }
+    }
+
+    /// Returns the logs that begin before `end`, oldest first.
+    fn logs_before(&self, end: Offset) -> Vec<HeldLog> {
+        let mut found = Vec::new();
+        self.queue.visit_subscriptions(|subscription, progress| {
+            found.extend(progress.tasks().logs.iter().filter_map(|(task, log)| {
+                let chain = log.steps.filter(|chain| chain.oldest < end)?;
+                Some(HeldLog { subscription, task, chain })
+            }));
+        });
+        found.sort_unstable_by_key(|log| log.chain.oldest);
+        found
+    }
+}
+
+impl Topics {
+    /// Starts the task that trims the steps topics. It ends when `self` is dropped.
+    pub fn start_sweeping_steps(self: &Arc<Topics>) {
+        let topics = Arc::downgrade(self);
+        tokio::spawn(async move {
+            for tick in 0.. {
+                sleep(TICK).await;
+                let Some(topics) = topics.upgrade() else { return };
+                topics.sweep_steps(tick).await;
+            }
+        });
+    }
+
+    async fn sweep_steps(&self, tick: u64) {
+        let queues: Vec<_> = self.deps.catalog.view().queues_with_steps().collect();
+        for id in queues {
+            tokio::task::consume_budget().await;
+            let view = self.deps.catalog.view();
+            let Some(swept) = self.queue_to_sweep(&view, id, tick) else { continue };
+            let sweep = async {
+                self.advance_hold(&swept).await?;
+                self.copy_old_logs(&swept).await
+            };
+            let timed_out = |_| Err(Fault::retry("the log does not respond"));
+            if let Err(fault) = timeout(SWEEP_TIMEOUT, sweep).await.unwrap_or_else(timed_out) {
+                tracing::debug!(queue = %id, %fault, "cannot trim the steps of a queue yet");
+            }
+        }
+    }
+
+    /// Returns a queue if its turn has come, and this broker has all that it has stored.
+    fn queue_to_sweep<'a>(
+        &self,
+        view: &'a Catalog,
+        id: TopicId,
+        tick: u64,
+    ) -> Option<SweptQueue<'a>> {
+        let is_here = |topic: &Topic| {
+            topic.owner == self.deps.catalog.node()
+                && topic.moving_to.is_none()
+                && topic.failover.is_none()
+        };
+        let (name, topic) = view.topic_by_id(id).filter(|(_, topic)| is_here(topic))?;
+        let kept_ms = finished_kept_ms(&QueuePolicy::parse(&topic.overrides.queue).ok()?);
+        let interval = (kept_ms / MARKS_PER_PERIOD / 1_000).clamp(1, TICKS_BETWEEN_SWEEPS);
+        if !(tick + u64::from(id.0)).is_multiple_of(interval) {
+            return None;
+        }
+        let steps = view.companion(id, Companion::Steps).filter(|steps| is_here(steps))?;
+        let queue = self.log_of(name, topic).ok().filter(|log| log.damage().is_none())?;
+        let steps = self.log_of(&Companion::Steps.topic(id), steps).ok()?;
+        Some(SweptQueue { topic, queue, steps, kept_ms })
+    }
+
+    async fn advance_hold(&self, swept: &SweptQueue<'_>) -> Result<(), Fault> {
+        let before = swept.hold();
+        let advance = || {
+            let floor = swept.floor();
+            before.advance(Mark { at: Clock::wall(), floor }, swept.kept_ms)
+        };
+        let mut after = advance();
+        // An actor may be about to journal a head for records that it has written long ago.
+        if after.start > before.start && self.table.contains(swept.topic.id) {
+            let Some(queue) = self.if_loaded(swept.topic.id) else { return Ok(()) };
+            let fence = after.start;
+            queue.fence_steps(fence).await?;
+            after = advance();
+            after.start = after.start.min(fence);
+        }
+        let changes = after.changes_since(&before);
+        if changes.is_empty() {
+            return Ok(());
+        }
+        let (tx, recorded) = oneshot::channel();
+        swept.steps.record(changes, WalSyncMode::OsCacheFlush, |result| drop(tx.send(result)));
+        let recorded = recorded.await.map_err(|_| Fault::retry("the log is closing"))?;
+        recorded.map_err(|error| Fault::new(error.kind(), error.to_string()))
+    }
+
+    async fn copy_old_logs(&self, swept: &SweptQueue<'_>) -> Result<(), Fault> {
+        let kept_from = WallMs(Clock::wall().0.saturating_sub(swept.kept_ms));
+        let old_end = scan::locate(&swept.steps, Position::Time(kept_from)).await?;
+        let old = swept.logs_before(old_end);
+        let extents = old.iter().map(|HeldLog { chain, .. }| LogExtent {
+            first: chain.oldest,
+            bytes: u64::from(chain.bytes) + RECORD_OVERHEAD * u64::from(chain.records),
+        });
+        if !should_copy_forward(extents, old_end, |held| swept.steps.bytes_in(held)) {
+            return Ok(());
+        }
+        let Some(queue) = self.get_by_id(swept.topic.id).await? else { return Ok(()) };
+        let deadline = Instant::now() + COPY_TIME;
+        for log in old.into_iter().take_while(|_| Instant::now() < deadline) {
+            let head = log.chain.head();
+            self.rewrite_steps(&queue, log.subscription, log.task, head, |_| true).await?;
+        }
+        Ok(())
+    }
+}
