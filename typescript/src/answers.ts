@@ -28,7 +28,9 @@ const FORMS: Record<string, (answer: Fields) => boolean> = {
   schedule: (answer) => "next" in answer,
   schema: (answer) => "schema_id" in answer && "subject" in answer,
   settle: ({ stale }) => Array.isArray(stale),
+  steps: ({ entries, len }) => isListOf(entries) && typeof len === "number",
   tasks: ({ tasks, gaps }) => isListOf(tasks) && Array.isArray(gaps),
+  token: ({ token }) => typeof token === "string",
 };
 
 /** A proxy has refused a request for its size, so no broker has seen it. */
@@ -52,7 +54,8 @@ export class Foreign extends Unavailable {
 /** Returns the JSON of a broker's successful response, or nothing for an event stream. Throws `Foreign` for any other. */
 export async function answerOf(path: string, response: Response): Promise<unknown> {
   const route = /(\w+)(\?|$)/.exec(path)?.[1] ?? "";
-  if (route === "events") {
+  if (route === "output" && response.status === 204 && hasHeadersOfBroker(response)) return undefined;
+  if (route === "events" || route === "output") {
     if (response.headers.get("content-type")?.includes("text/event-stream") || isHandMade(response)) return undefined;
     await response.body?.cancel();
     throw foreign(response);

@@ -13,7 +13,7 @@ import type { Actions } from "./wire.js";
 import type { Worker } from "./worker.js";
 
 /** How an attempt is to be settled. `park` overrides the outcome. A failure has been reported already. */
-export type Verdict = Outcome & { park?: Actions["park"] | undefined };
+export type Verdict = Outcome & { park?: Actions["park"] | undefined; record?: Actions["ack"]["record"] | undefined };
 
 /**
  * Calls a handler. Resolves to nothing if the attempt was interrupted, because the interrupter settles it.
@@ -25,7 +25,9 @@ export function attempt(worker: Worker, ctx: Context, logger: Logger): Promise<V
     let hasEnded = false;
     const end = (outcome: Outcome) => {
       hasEnded = true;
-      resolve(ctx.cancelled ? undefined : { ...outcome, park: ctx.parked && parkFields(ctx.parked) });
+      const park = ctx.parked && parkFields(ctx.parked);
+      const record = park || outcome.failure ? undefined : ctx.entriesWithAck();
+      resolve(ctx.cancelled ? undefined : { ...outcome, park, record });
     };
     const fail = (error: unknown) => {
       const failure = failureOf(error);
@@ -33,6 +35,8 @@ export function attempt(worker: Worker, ctx: Context, logger: Logger): Promise<V
       end({ failure });
     };
     onStrayError(ctx, (error) => {
+      // The signal of a handler that was left at a wait has stopped its other work.
+      if (ctx.parked?.wait && [error, (Object(error) as Error).cause].includes(ctx.parked)) return;
       if (hasEnded || ctx.cancelled || ctx.parked) logLateError(logger, ctx, error);
       if (hasEnded) return;
       fail(error);
@@ -47,7 +51,8 @@ export function interrupt(ctx: Context, reason: Error): void {
   runAsTask(ctx, () => ctx.abort(reason));
 }
 
-function parkFields({ reason, timeoutMs, defaultAnswer, yesOrNo }: Parked): Actions["park"] {
+function parkFields({ reason, timeoutMs, defaultAnswer, yesOrNo, wait }: Parked): Actions["park"] {
+  if (wait) return { reason, timeout_ms: timeoutMs, ...wait };
   // An older broker refuses the field, so it is sent only if it is needed.
   const question = yesOrNo && { yes_or_no: true };
   return { reason, timeout_ms: timeoutMs, default_answer: toBase64(defaultAnswer), ...question };

@@ -11,12 +11,14 @@ export class BatchSize {
   #shrunkUntil = 0;
 
   /** Removes and returns the first items that fit into one request, and at least one. */
-  take<T extends { json: string }>(items: T[]): T[] {
+  take<T extends { json: string; count?: number }>(items: T[]): T[] {
     const limit = performance.now() < this.#shrunkUntil ? this.#characters : BATCH_CHARACTERS_MAX;
     let characters = 0;
-    const end = items.findIndex(({ json }, index) => {
+    let total = 0;
+    const end = items.findIndex(({ json, count = 1 }, index) => {
       characters += json.length;
-      return index === BATCH_MAX || (index > 0 && characters > limit);
+      total += count;
+      return index > 0 && (total > BATCH_MAX || characters > limit);
     });
     return items.splice(0, end < 0 ? items.length : end);
   }

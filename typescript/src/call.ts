@@ -16,7 +16,8 @@ const FLUSH_MS = 2_000;
 
 /** Calls a handler as the current task, within its span, Sentry scope and middleware. */
 export function callHandler(worker: Worker, ctx: Context): Promise<unknown> {
-  const handle = () => handlerMiddleware.run(ctx, () => worker(ctx));
+  const inMiddleware = () => handlerMiddleware.run(ctx, () => ctx.leavable(() => worker(ctx)));
+  const handle = () => ctx.drive(worker.subscription, handlerMiddleware.isEmpty ? () => worker(ctx) : inMiddleware);
   const inScope = () => (sentry ? sentry.inScope(ctx, handle) : handle());
   return runAsTask(ctx, async () => {
     const sdk = registeredSdk();

@@ -5,7 +5,6 @@
 import type { Duplex } from "node:stream";
 import type { Verdict } from "./attempt.js";
 import { encode, exceeds, receivedBytes } from "./codec.js";
-import type { Delivery } from "./context.js";
 import * as errors from "./errors.js";
 import { failureOf } from "./outcome.js";
 import { MESSAGE_LEN_MAX } from "./publisher.js";
@@ -16,7 +15,7 @@ import type { Worker } from "./worker.js";
 export const CHANNEL_DESCRIPTOR = 3;
 
 /** What a child's context may call on its lease, which the supervisor holds. Arguments and results are JSON. */
-export type LeaseMethod = Exclude<keyof Delivery, "message">;
+export type LeaseMethod = "report" | "append" | "countOwnWait";
 
 export interface SentError {
   name: string;

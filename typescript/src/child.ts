@@ -15,9 +15,10 @@ import {
   unpackError,
 } from "./channel.js";
 import { clientOf, type Command, loggerOf, parseCommand } from "./command.js";
-import { Context, type Delivery } from "./context.js";
+import { Context } from "./context.js";
 import { LeaseLost } from "./errors.js";
 import { killGroup, type Launcher } from "./launch.js";
+import type { Lease } from "./lease.js";
 import { loadWorkers } from "./load.js";
 import { isRequest } from "./requests.js";
 import { SIGNALS } from "./run.js";
@@ -56,9 +57,14 @@ async function run({ worker: index, message, schemaError }: Message<"run">): Pro
   if (schemaError) message.decoded = { ...message.decoded, error: unpackError(schemaError) };
   const remote =
     <M extends LeaseMethod>(method: M) =>
-    (...args: Parameters<Delivery[M]>) =>
-      call(ctx, method, args) as ReturnType<Delivery[M]>;
-  const ctx: Context = new Context(client, { message, report: remote("report") });
+    (...args: Parameters<Lease[M]>) =>
+      call(ctx, method, args) as ReturnType<Lease[M]>;
+  const ctx: Context = new Context(client, {
+    message,
+    report: remote("report"),
+    append: remote("append"),
+    countOwnWait: remote("countOwnWait"),
+  });
   running = ctx;
   // The write is synchronous, so the supervisor gets it even if the handler crashes at once.
   channel.send({ type: "taken" });

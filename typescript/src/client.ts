@@ -38,6 +38,8 @@ import { waitForTask } from "./scheduler.js";
 import { sending } from "./sending.js";
 import { type SubscribeOptions, Subscription } from "./subscription.js";
 import { hasEnded, infoOf, resultOf, type TaskInfo, type TaskState } from "./task.js";
+import { type OutputEvent, output, type OutputOptions, outputUrl, type OutputUrlOptions } from "./task-output.js";
+import { readSteps, sendSignal, type SignalOptions, type StepEntry } from "./task-steps.js";
 import type { Logger, Settings, Token } from "./transport.js";
 import { cancelTree, fullRoot, listTasks } from "./trees.js";
 import type { Worker } from "./worker.js";
@@ -132,6 +134,7 @@ export class Client implements AsyncDisposable {
     const id = parseTaskId(task);
     const timeoutMs = timeout === undefined ? Infinity : millis(timeout);
     const found = await waitForTask(
+      id.partition,
       timeoutMs ? results.watch(id, subscription, { timeoutMs, signal }) : results.check(id, subscription, { signal }),
     );
     if (!hasEnded(found)) throw new TimeoutError(`task ${found.id} has not ended`);
@@ -146,7 +149,7 @@ export class Client implements AsyncDisposable {
     const { timeout, replyTopic, resultType, signal, ...given } = options;
     const send = (final: Options) =>
       request(this.#backend, topic, data, { ...final, timeout, replyTopic, resultType, signal });
-    return waitForTask(sending("request", topic, data, given, send));
+    return waitForTask(topic, sending("request", topic, data, given, send));
   }
 
   /** Publishes a message to a topic of any kind, and returns its id. `key` is the routing key. */
@@ -189,6 +192,28 @@ export class Client implements AsyncDisposable {
   async resume(task: string, answer?: unknown): Promise<void> {
     const { id, partition } = parseTaskId(task);
     await this.#backend.transport.call(topicPath(partition, "resume"), { task: id, answer: toBase64(bounded(answer)) });
+  }
+
+  /** Sends a signal for `ctx.wait`, at any time until the task ends. The task ignores one with a repeated `id`. */
+  async signal(task: string, name: string, value?: unknown, options: SignalOptions = {}): Promise<void> {
+    await sendSignal(this.#backend.transport, task, name, value, options);
+  }
+
+  /** Returns the entries of a task's step log. Throws `ResultExpired` if they are no longer kept. */
+  async steps(task: string, options: Optional<{ subscription: string }> = {}): Promise<StepEntry[]> {
+    checkNames(options, ["subscription"]);
+    return readSteps(this.#backend.transport, task, options.subscription ?? this.#subscriptions.of(task));
+  }
+
+  /** Follows what a task emits, up to the event `end`. After an outage it continues without a gap or a repeat. */
+  output<Chunk = unknown>(task: string, options: OutputOptions = {}): AsyncGenerator<OutputEvent<Chunk>, void> {
+    const subscription = options.subscription ?? this.#subscriptions.of(task);
+    return output(this.#backend.transport, task, { ...options, subscription });
+  }
+
+  /** Returns a URL at which a browser's `EventSource` can follow this task's output, and nothing else. */
+  async outputUrl(task: string, options: OutputUrlOptions = {}): Promise<string> {
+    return outputUrl(this.#backend.transport, task, { ...options, baseUrl: options.baseUrl ?? this.#settings.urls[0] });
   }
 
   /** Returns a task's state, attempts and result. */

@@ -42,6 +42,10 @@ export function exceeds(body: Body, max: number): boolean {
   return 3 * (body.text ?? body.base64 ?? "").length > max && bytesOf(body).length > max;
 }
 
+export function byteLength(text: string): number {
+  return hasBuffer ? Buffer.byteLength(text) : encoder.encode(text).length;
+}
+
 export function textOf(body: Body, charset = "utf-8"): string {
   return (
     (charset === "utf-8" ? body.text : undefined) ?? new TextDecoder(charset, { fatal: true }).decode(bytesOf(body))
@@ -168,6 +172,11 @@ export function decode(body: Body, contentType: string, readInteger: IntegerRead
     throw new InvalidPayload(`the payload is not valid ${contentType}: ${asError(error).message}`);
   }
   return bytesOf(body);
+}
+
+/** Returns the value of an entry of a step log, which is `null` if it has none. */
+export function decodeEntry(value: Content | undefined, readInteger: IntegerReader): unknown {
+  return value && (value.content_type || value.text || value.base64) ? decode(value, value.content_type, readInteger) : null;
 }
 
 /** Returns JSON if it is valid, else text, else bytes. */

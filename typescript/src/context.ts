@@ -1,26 +1,42 @@
 // What a handler sees of its task.
 
 import type { Client } from "./client.js";
-import { bytesOf, decode, dropStaleLabel, encode, shortened, toBase64 } from "./codec.js";
+import { bytesOf, type DataType, decode, dropStaleLabel, encode, shortened, toBase64 } from "./codec.js";
 import { runAsTask } from "./current.js";
 import { type Duration, millis } from "./duration.js";
-import { Parked, Refused } from "./errors.js";
+import { type ChildFailed, Parked, Refused, StepRefused } from "./errors.js";
 import type { IntegerReader } from "./json.js";
 import { StoredMessage } from "./message.js";
+import { topicName } from "./names.js";
 import { checkNames, type Optional, type Options, PREFIX } from "./options.js";
-import type { DataAnd, Named, Target, TaskId } from "./queue.js";
+import { type DataAnd, type Given, type Named, nameOf, resolve, type Target, type TaskId } from "./queue.js";
 import type { RequestOptions } from "./requests.js";
-import type { Stored } from "./wire.js";
+import { brokerHost, type StepHost } from "./step-host.js";
+import { StepRun } from "./step-run.js";
+import { type Child, type JoinOptions, type Signal, type StepOptions, Steps, type WaitOptions } from "./steps.js";
+import { type Entries, type NewMessage, REASON_LEN_MAX, type Refusal, type Stored } from "./wire.js";
 
 const CHECKPOINT_LEN_MAX = 64 << 10;
-export const REASON_LEN_MAX = 1024;
 
 export type ParkOptions = Optional<{ checkpoint: unknown; timeout: Duration; default: unknown; yesOrNo: boolean }>;
 
 export interface Delivery {
   message: Stored & { attempt: number; is_last_attempt?: boolean };
   report(progress: Optional<{ status: string; checkpoint: string }>): Promise<void>;
+  /** @internal */
+  append?(entries: Entries): Promise<Refusal | undefined>;
+  /** @internal */
+  countOwnWait?(change: number): Promise<void>;
+  /** @internal */
+  host?: StepHost;
 }
+
+/** The results of children, each with the type `Also` as an alternative. */
+type Results<Children extends readonly Child[], Also = never> = {
+  -readonly [Index in keyof Children]: (Children[Index] extends Child<infer R> ? R : never) | Also;
+};
+/** The options of a join that throws the first failure. */
+type Throwing<R> = JoinOptions<R> & { returnErrors?: false | undefined };
 
 const ANCESTORS_LEN_MAX = 1024;
 /** A handler may pass on all its attributes, but these describe only its own task. */
@@ -41,6 +57,14 @@ export class Context<T = unknown> extends StoredMessage<T> {
   readonly #readInteger: IntegerReader;
   #checkpoint: string | undefined;
   #abort: AbortController | undefined;
+  /** Created by the first durable call. */
+  #steps: Steps | undefined;
+  #subscription = "";
+  /** The calls of `progress`, `submit` and `request` that are under way. */
+  #calls = 0;
+  /** Ends the innermost `leavable`. */
+  #leave: ((parked: Parked) => void) | undefined;
+  #isLeft = false;
 
   constructor(client: Client, delivery: Delivery, readInteger: IntegerReader = client.backend.transport.readInteger) {
     super(delivery.message, readInteger);
@@ -55,13 +79,16 @@ export class Context<T = unknown> extends StoredMessage<T> {
     return this.#client;
   }
 
-  /** Aborted with `LeaseLost` or `TimeoutError` when the attempt has ended without the handler. */
+  /**
+   * Aborted with `LeaseLost` or `TimeoutError` when the attempt has ended without the handler, and with `Parked` when
+   * the handler is left at a `sleep`, `wait` or `join`.
+   */
   get signal(): AbortSignal {
     return (this.#abort ??= new AbortController()).signal;
   }
 
   get cancelled(): boolean {
-    return this.#abort?.signal.aborted ?? false;
+    return !!this.#abort?.signal.aborted && !this.#isLeft;
   }
 
   /** Whether a failure now ends the task. It does for a request, which is never retried. */
@@ -107,7 +134,7 @@ export class Context<T = unknown> extends StoredMessage<T> {
 
   /** Reports a status, and saves up to 64 KiB for the next attempt. Resolves once that is as durable as the task. */
   progress(status?: string | number, options: { checkpoint?: unknown } = {}): Promise<void> {
-    return handled(this.#report(status, options));
+    return handled(this.#counted(() => this.#report(status, options)));
   }
 
   /**
@@ -118,6 +145,8 @@ export class Context<T = unknown> extends StoredMessage<T> {
    */
   park(reason: string, options: ParkOptions = {}): Promise<never> {
     checkNames(options, ["checkpoint", "timeout", "default", "yesOrNo"]);
+    this.#steps?.checkOutsideStep("park");
+    if (this.parked?.wait) return this.#never();
     const yesOrNo = !!options.yesOrNo;
     const fallback = yesOrNo ? (options.default ?? false) : options.default;
     if (yesOrNo && typeof fallback !== "boolean")
@@ -144,8 +173,9 @@ export class Context<T = unknown> extends StoredMessage<T> {
   submit(topic: string, data?: unknown, options?: Options): Promise<string>;
   submit<T, R>(topic: string | Target<T, R>, ...rest: DataAnd<T, Options>): Promise<TaskId<R>>;
   submit(target: Named, data?: unknown, options: Options = {}): Promise<string> {
-    return sendChild(this, this.#below(data, options), (below) =>
-      this.client.submit<unknown, unknown>(target, data, below),
+    const child = this.#below(data, options);
+    return this.#counted(() =>
+      sendChild(this, child, (below) => this.client.submit<unknown, unknown>(target, data, below)),
     );
   }
 
@@ -154,12 +184,238 @@ export class Context<T = unknown> extends StoredMessage<T> {
   request<T, R>(topic: string | Target<T, R>, ...rest: DataAnd<T, RequestOptions<R>>): Promise<R>;
   request(target: Named, data?: unknown, options: RequestOptions = {}): Promise<unknown> {
     const child = this.#below(data, { ...options, signal: options.signal ?? this.signal });
-    return sendChild(this, child, (below) => this.client.request<unknown, unknown>(target, data, below));
+    return this.#counted(() =>
+      sendChild(this, child, (below) => this.client.request<unknown, unknown>(target, data, below)),
+    );
+  }
+
+  /**
+   * Runs `fn` and records its value, or returns the value that an earlier delivery has recorded. The value is encoded
+   * and decoded like a result, also the first time. A `PermanentError` is recorded too, and thrown as `StepFailed`.
+   */
+  step<R>(name: string, fn: () => unknown, options: StepOptions<R> & { resultType: DataType<R> }): Promise<R>;
+  step<R>(name: string, fn: () => R | PromiseLike<R>, options?: StepOptions<R>): Promise<R>;
+  step<R>(name: string, fn: () => unknown, options: StepOptions<R> = {}): Promise<R> {
+    return this.#durable((steps) => steps.step(name, fn, options));
+  }
+
+  /** A key for the side effects of the running step, which is the same whenever that step runs. */
+  get stepKey(): string {
+    const step = this.#steps?.current;
+    if (step === undefined) throw new StepRefused("stepKey", "Invalid", "only the function of a step has a key");
+    const hash = process.getBuiltinModule("node:crypto").createHash("sha256");
+    return hash.update(`${this.idempotencyKey}:${step}`).digest("hex").slice(0, 32);
+  }
+
+  /**
+   * Waits without a worker. Like `wait` and `join`, it leaves the handler where it is, so no `catch` or `finally` runs.
+   * The handler is later called again from the top.
+   */
+  sleep(name: string, duration: Duration): Promise<void> {
+    return this.#durable((steps) => steps.sleep(name, duration));
+  }
+
+  /** Returns the value of the next signal with this name. After `timeout`, returns `default` or throws `WaitTimeout`. */
+  wait<V = unknown, D = V>(name: string, options: WaitOptions<V> & { default: D }): Promise<V | D>;
+  wait<V = unknown>(name: string, options?: WaitOptions<V>): Promise<V>;
+  wait(name: string, options: WaitOptions = {}): Promise<unknown> {
+    return this.#durable((steps) => steps.wait([name], options, ({ value }) => value));
+  }
+
+  /** Like `wait`, but returns the name and the value of the earliest of several signals. */
+  waitAny<V = unknown, Name extends string = string, D = undefined | null>(
+    names: readonly Name[],
+    options: WaitOptions<V> & { default: D },
+  ): Promise<Signal<V, Name> | D>;
+  waitAny<V = unknown, Name extends string = string>(
+    names: readonly Name[],
+    options?: WaitOptions<V>,
+  ): Promise<Signal<V, Name>>;
+  waitAny(names: readonly string[], options: WaitOptions = {}): Promise<unknown> {
+    return this.#durable((steps) => steps.wait(names, options, (signal) => signal));
+  }
+
+  /** Has the broker submit a child once, however often the handler runs. */
+  spawn<R = unknown>(name: string, topic: string, data?: unknown, options?: Options): Promise<Child<R>>;
+  spawn<T, R>(name: string, topic: string | Target<T, R>, ...rest: DataAnd<T, Options>): Promise<Child<R>>;
+  spawn(name: string, target: Named, data?: unknown, options: Options = {}): Promise<Child | undefined> {
+    return this.#durable(async (steps) => (await this.#spawn(steps, name, target, [data], options))[0]);
+  }
+
+  /** Like `spawn`, with one child for each item. */
+  spawnMany<R = unknown>(name: string, topic: string, items: Iterable<unknown>, options?: Options): Promise<Child<R>[]>;
+  spawnMany<T, R>(
+    name: string,
+    topic: string | Target<T, R>,
+    items: Iterable<Given<T>>,
+    options?: Options,
+  ): Promise<Child<R>[]>;
+  spawnMany(name: string, target: Named, items: Iterable<unknown>, options: Options = {}): Promise<Child[]> {
+    return this.#durable((steps) => {
+      if (typeof items === "string")
+        throw new TypeError("`spawnMany` takes an array of items; for one child, use `spawn`");
+      return this.#spawn(steps, name, target, [...items], options);
+    });
+  }
+
+  /** Waits until all these children have ended. Throws the first `ChildFailed`, or returns each with `returnErrors`. */
+  join<R>(child: Child, options: Throwing<R> & { resultType: DataType<R> }): Promise<R>;
+  join<R>(child: Child, options: JoinOptions<R> & { resultType: DataType<R> }): Promise<R | ChildFailed>;
+  join<R>(children: readonly Child[], options: Throwing<R> & { resultType: DataType<R> }): Promise<R[]>;
+  join<R>(
+    children: readonly Child[],
+    options: JoinOptions<R> & { resultType: DataType<R> },
+  ): Promise<(R | ChildFailed)[]>;
+  join<R>(child: Child<R>, options?: Throwing<R>): Promise<R>;
+  join<R>(child: Child<R>, options: JoinOptions<R>): Promise<R | ChildFailed>;
+  join<C extends readonly Child[] | []>(children: C, options?: Throwing<unknown>): Promise<Results<C>>;
+  join<C extends readonly Child[] | []>(children: C, options: JoinOptions): Promise<Results<C, ChildFailed>>;
+  join(children: Child | readonly Child[], options: JoinOptions = {}): Promise<unknown> {
+    return this.#durable(async (steps) => {
+      const results = await steps.join([children].flat(), options);
+      return Array.isArray(children) ? results : results[0];
+    });
+  }
+
+  /** Submits a task atomically with this task's ack. Nothing is submitted if the attempt fails or parks. */
+  submitWithAck(topic: string, data?: unknown, options?: Options): Promise<void>;
+  submitWithAck<T>(topic: string | Target<T, unknown>, ...rest: DataAnd<T, Options>): Promise<void>;
+  submitWithAck(target: Named, data?: unknown, options: Options = {}): Promise<void> {
+    return this.#durable((steps) =>
+      steps.submitWithAck(topicName(nameOf(target)), () => this.#encodeChildren(steps, target, [data], options)),
+    );
+  }
+
+  /** Adds a JSON value to the task's output, and resolves once it is buffered. The default `part` is the step, or "main". */
+  emit(chunk: unknown, options: Optional<{ part: string }> = {}): Promise<void> {
+    if (this.#isLeft) return this.#never();
+    const emit = async () => {
+      this.#abort?.signal.throwIfAborted();
+      await this.#ownSteps().emit(chunk, options);
+    };
+    return handled(emit());
+  }
+
+  /**
+   * Runs a handler with its middleware. Ends after its steps and output are stored, with `Parked` if it waits.
+   * @internal
+   */
+  async drive<R>(subscription: string, work: () => Promise<R>): Promise<R> {
+    this.#subscription = subscription;
+    try {
+      return await this.leavable(work);
+    } finally {
+      if (this.#steps) await this.#finishSteps(this.#steps);
+    }
+  }
+
+  /**
+   * Runs `work`, but rejects with `Parked` as soon as that is left at a wait.
+   * @internal
+   */
+  leavable<R>(work: () => Promise<R>): Promise<R> {
+    const outer = this.#leave;
+    return new Promise((resolve, reject) => {
+      const leave = (error: Error) => {
+        this.#leave = outer;
+        reject(error);
+      };
+      this.#leave = leave;
+      work().then((value) => {
+        if (this.#leave === leave) this.#leave = outer;
+        resolve(value);
+      }, leave);
+    });
+  }
+
+  /** @internal */
+  get namedCalls(): ReadonlySet<string> {
+    return this.#steps?.names.taken ?? new Set();
+  }
+
+  /** @internal */
+  countOwnWait(change: number): void {
+    // The attempt of a child process may have ended.
+    this.#delivery.countOwnWait?.(change).catch(() => undefined);
+  }
+
+  /** @internal */
+  entriesWithAck(): Entries["record"] | undefined {
+    const entries = this.#steps?.entriesWithAck();
+    return entries?.length ? entries : undefined;
   }
 
   /** @internal */
   abort(reason: Error): void {
     (this.#abort ??= new AbortController()).abort(reason);
+  }
+
+  #ownSteps(): Steps {
+    if (this.#steps) return this.#steps;
+    const run = new StepRun(this.#delivery.host ?? brokerHost(this.client, this.#delivery, this.#subscription), {
+      signal: this.signal,
+      hasLog: !!this.#delivery.message.steps,
+      isBusy: () => this.#calls > 0,
+      leave: (parked) => {
+        if (!this.#leave) return false;
+        this.#leave((this.parked ??= parked));
+        return true;
+      },
+    });
+    return (this.#steps = new Steps(run, this.#readInteger));
+  }
+
+  #durable<R>(call: (steps: Steps) => Promise<R>): Promise<R> {
+    const steps = this.#ownSteps();
+    // A step that is still running gets the error for its misuse.
+    if (steps.run.hasEnded && steps.current === undefined) return this.#never();
+    const checked = async () => {
+      // The handler has caught what `park` has thrown.
+      if (this.parked) throw this.parked;
+      return call(steps);
+    };
+    return handled(checked());
+  }
+
+  /** Stops a branch that has outlived its handler. If it is a middleware, the attempt must not wait for it. */
+  #never(): Promise<never> {
+    if (this.parked) this.#leave?.(this.parked);
+    return new Promise(() => undefined);
+  }
+
+  /** Keeps the task from parking during a call, after which its branch may have another step. */
+  async #counted<R>(call: () => Promise<R>): Promise<R> {
+    if (this.#isLeft) return this.#never();
+    this.#calls++;
+    try {
+      return await call();
+    } finally {
+      this.#calls--;
+      this.#steps?.run.notify();
+    }
+  }
+
+  async #finishSteps(steps: Steps): Promise<void> {
+    try {
+      await steps.finish();
+    } catch (error) {
+      this.parked = undefined;
+      throw error;
+    }
+    if (!this.parked?.wait) return;
+    this.#isLeft = true;
+    this.abort(this.parked);
+  }
+
+  #spawn(steps: Steps, name: string, target: Named, items: unknown[], options: Options): Promise<Child[]> {
+    const encodeFrom = (from: number) => this.#encodeChildren(steps, target, items.slice(from), options);
+    return steps.spawn(name, topicName(nameOf(target)), items.length, encodeFrom);
+  }
+
+  #encodeChildren({ run }: Steps, target: Named, items: unknown[], options: Options): Promise<NewMessage[]> {
+    const encodeChild = async (data: unknown) =>
+      run.host.encodeChild({ topic: resolve(target, data, options), data, options }, this.#below(data, options));
+    return runAsTask(this, () => Promise.all(items.map(encodeChild)));
   }
 
   async #report(status: string | number | undefined, options: { checkpoint?: unknown }): Promise<void> {

@@ -42,3 +42,21 @@ export function isInTimer(): boolean {
 export function logFields({ id, attempt }: { id: string; attempt: number }): { taskId: string; taskAttempt: number } {
   return { taskId: id, taskAttempt: attempt };
 }
+
+export interface CurrentStep {
+  owner: object;
+  name: string;
+  isRunning: boolean;
+}
+
+/** Costs nothing until the first step runs. */
+const steps = hooks && new hooks.AsyncLocalStorage<CurrentStep>();
+
+export function runAsStep<T>(step: CurrentStep, work: () => T): T {
+  return steps ? steps.run(step, work) : work();
+}
+
+/** Returns the step whose function has started the running code. */
+export function currentStep(): CurrentStep | undefined {
+  return steps?.getStore();
+}

@@ -57,8 +57,7 @@ export class Encoder {
   /** Returns the message's id once it is stored. */
   send(topic: string, draft: Draft, options: SendOptions, limits: Limits = {}): Promise<string> {
     const route = this.#route(topic, options.schema);
-    const isPlain = !route.waiting.length && performance.now() < route.refreshAt && !applies(route.schema, draft);
-    const stored = isPlain
+    const stored = isPlain(route, draft)
       ? this.publisher.send(topic, unmarked(draft.message), options, limits)
       : this.#enqueue(route, draft, options, limits);
     return stored.catch((error: unknown) => {
@@ -66,6 +65,21 @@ export class Encoder {
       if (error instanceof Refused) route.refreshAt = 0;
       throw error;
     });
+  }
+
+  /** Returns the message that `send` would publish. */
+  async encode(topic: string, draft: Draft, subject: string | undefined): Promise<NewMessage> {
+    const route = this.#route(topic, subject);
+    if (isPlain(route, draft)) return unmarked(draft.message);
+    let encoded = draft.message;
+    const sent = this.transport.defer<string>(`the encoding of a task for ${topic}`);
+    const send = (message: NewMessage) => {
+      encoded = message;
+      sent.resolve("");
+    };
+    if (route.waiting.push({ ...draft, send, sent }) === 1) void this.#drain(route);
+    await sent.promise;
+    return encoded;
   }
 
   /** Returns false also if this client may not read the topic's setting. */
@@ -192,6 +206,10 @@ export class Encoder {
     }
     return unmarked(message);
   }
+}
+
+function isPlain(route: Route, draft: Draft): boolean {
+  return !route.waiting.length && performance.now() < route.refreshAt && !applies(route.schema, draft);
 }
 
 /** Workers expect JSON on a queue that does not enforce its schema, unless the task names a subject. */

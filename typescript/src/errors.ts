@@ -88,9 +88,71 @@ export class ResultExpired extends DanubeError {
   override name = "ResultExpired";
 }
 
+/** The function of a step has thrown a `PermanentError`, or its value cannot be stored. That is recorded. */
+export class StepFailed extends PermanentError {
+  override name = "StepFailed";
+
+  constructor(
+    readonly step: string,
+    readonly type: string,
+    /** The message of the recorded error. */
+    readonly reason: string,
+    cause?: unknown,
+  ) {
+    super(`step ${JSON.stringify(step)} failed: ${type}: ${reason}`, cause === undefined ? undefined : { cause });
+  }
+}
+
+/** Nothing was recorded, because of a limit, a permission, an old broker or a misuse. `type` says which. */
+export class StepRefused extends PermanentError {
+  override name = "StepRefused";
+
+  constructor(
+    readonly step: string,
+    readonly type: string,
+    message: string,
+  ) {
+    super(`step ${JSON.stringify(step)} was refused: ${type}: ${message}`);
+  }
+}
+
+/** No signal has come in time for a wait without a default. */
+export class WaitTimeout extends PermanentError {
+  override name = "WaitTimeout";
+
+  constructor(readonly step: string) {
+    super(`the wait for ${JSON.stringify(step)} has timed out`);
+  }
+}
+
+/** A joined child has ended without a result. Like a `PermanentError`, it fails the parent without a retry. */
+export class ChildFailed extends TaskFailed {
+  override name = "ChildFailed";
+
+  constructor(
+    message: string,
+    readonly step: string,
+    task: string,
+    state: string,
+    cause: TaskError,
+  ) {
+    super(message, task, state, cause);
+  }
+}
+
+/** A chunk, or the whole output of the task, is above its limit. */
+export class OutputTooLarge extends PermanentError {
+  override name = "OutputTooLarge";
+}
+
 /** Thrown by `ctx.park` to leave the handler. The task is parked even if the handler catches it. */
 export class Parked extends Error {
   override name = "Parked";
+  /**
+   * Set if the task waits for its step log.
+   * @internal
+   */
+  wait: { seen: number; outcomes: number } | undefined;
 
   constructor(
     readonly reason: string,
@@ -100,6 +162,11 @@ export class Parked extends Error {
   ) {
     super(reason);
   }
+}
+
+export function isPermanent(thrown: unknown): boolean {
+  if (thrown instanceof AggregateError) return (thrown.errors as unknown[]).some(isPermanent);
+  return thrown instanceof PermanentError || thrown instanceof ChildFailed;
 }
 
 export function asError(thrown: unknown): Error {

@@ -62,7 +62,7 @@ export async function* events<T>(
 }
 
 /** Yields the fields of each complete event, until the connection ends for any reason. */
-async function* fieldsOf(
+export async function* fieldsOf(
   response: Response,
   signals: (AbortSignal | undefined)[],
 ): AsyncGenerator<Record<string, string>> {

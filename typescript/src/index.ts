@@ -9,18 +9,23 @@ export { Context, type ParkOptions } from "./context.js";
 export { currentTask } from "./current.js";
 export type { Duration, Time } from "./duration.js";
 export {
+  ChildFailed,
   DanubeError,
   InvalidPayload,
   LeaseLost,
   NoResponder,
+  OutputTooLarge,
   Parked,
   PermanentError,
   Refused,
   RequestFailed,
   ResponderLost,
   ResultExpired,
+  StepFailed,
+  StepRefused,
   TaskFailed,
   TimeoutError,
+  WaitTimeout,
 } from "./errors.js";
 export type { TaskError } from "./errors.js";
 export type { EventsOptions } from "./events.js";
@@ -32,8 +37,11 @@ export type { RequestOptions } from "./requests.js";
 export { Retry, type RetryOptions } from "./retry.js";
 export { run } from "./run.js";
 export { reportToSentry, type SentrySdk } from "./sentry.js";
+export type { Child, JoinOptions, Signal, StepOptions, WaitOptions } from "./steps.js";
 export { Message, type SubscribeOptions, Subscription } from "./subscription.js";
 export type { Attempt, TaskEvent, TaskInfo, TaskState } from "./task.js";
+export type { OutputEvent, OutputOptions, OutputUrlOptions } from "./task-output.js";
+export type { SignalOptions, StepEntry } from "./task-steps.js";
 export type { Logger } from "./transport.js";
 export { worker } from "./worker.js";
 export type { Worker, WorkerOptions } from "./worker.js";

@@ -2,20 +2,29 @@
 //
 // Invariant: a lease is given up only when the broker calls it stale, or after its last confirmed deadline.
 
-import { after } from "./async.js";
-import { LeaseLost } from "./errors.js";
+import { after, backoffMs, sleep } from "./async.js";
+import { DanubeError, LeaseLost, StepRefused } from "./errors.js";
 import type { Settler } from "./settler.js";
-import type { Actions, Leased } from "./wire.js";
+import type { Actions, Entries, Leased, Refusal } from "./wire.js";
 
 /** A worker learns of a cancellation only from a renewal, so long leases are renewed this often too. */
 const RENEWAL_MS_MAX = 2_000;
 const RENEWAL_MS_MIN = 10;
+
+class EntriesRefused extends DanubeError {
+  constructor(readonly refusal: Refusal) {
+    super(refusal.message);
+  }
+}
 
 export class Lease {
   hasEnded = false;
   /** Called if the lease is lost before `finish`. */
   onLost: ((error: LeaseLost) => void) | undefined;
   onEnded: (() => void) | undefined;
+  /** The handler's waits for tasks of its own queue. */
+  ownWaits = 0;
+  onOwnWait: ((lease: Lease) => void) | undefined;
   #isRenewed = true;
   #cancelTimer: (() => void) | undefined;
   #last: Promise<unknown> = Promise.resolve();
@@ -40,6 +49,24 @@ export class Lease {
     fields.checkpoint = checkpoint ?? fields.checkpoint;
     this.#unsent ??= { fields, isApplied: this.#send("extend", fields) };
     if (!(await this.#unsent.isApplied)) throw this.#lostError();
+  }
+
+  /** Appends to the task's step log and output, or returns why nothing was appended. Throws `LeaseLost`. */
+  async append(entries: Entries): Promise<Refusal | undefined> {
+    if (!this.message.receipt) return { type: "Unsupported", message: "the topic stores nothing" };
+    try {
+      if (!this.#finished && (await this.#sendUntilAdmitted("append", entries))) return undefined;
+    } catch (error) {
+      if (error instanceof EntriesRefused) return error.refusal;
+      throw error;
+    }
+    throw this.#lostError();
+  }
+
+  countOwnWait(change: number): Promise<void> {
+    this.ownWaits += change;
+    this.onOwnWait?.(this);
+    return Promise.resolve();
   }
 
   /** On standby, the worker's death uses no attempt. Returns false if the delivery has ended, or is ending. */
@@ -67,14 +94,17 @@ export class Lease {
   finish<A extends keyof Actions>(action: A, fields: Actions[A]): Promise<boolean> {
     this.onLost = undefined;
     this.stopRenewing();
-    return (this.#finished ??= this.#send(action, fields).then(
+    const usesLog = "record" in fields || "seen" in fields;
+    return (this.#finished ??= (usesLog ? this.#sendUntilAdmitted(action, fields) : this.#send(action, fields)).then(
       (isApplied) => {
         this.end();
         return isApplied;
       },
       (error: unknown) => {
         this.#finished = undefined;
-        throw error;
+        if (!(error instanceof EntriesRefused)) throw error;
+        const { record, reason = action } = fields as Partial<Entries & { reason: string }>;
+        throw new StepRefused(record?.[0]?.name ?? reason, error.refusal.type, error.message);
       },
     ));
   }
@@ -101,11 +131,24 @@ export class Lease {
     return new LeaseLost(`task ${this.message.id} was cancelled or parked, or its lease ran out`);
   }
 
+  /** Repeats a settlement while the broker is busy. Renewals are sent in between. */
+  async #sendUntilAdmitted<A extends keyof Actions>(action: A, fields: Actions[A]): Promise<boolean> {
+    for (let failures = 0; ; failures++) {
+      try {
+        return await this.#send(action, fields);
+      } catch (error) {
+        if (!(error instanceof EntriesRefused && error.refusal.type === "Busy")) throw error;
+      }
+      await sleep(backoffMs(failures));
+    }
+  }
+
   #send<A extends keyof Actions>(action: A, fields: Actions[A]): Promise<boolean> {
     const send = async () => {
       if (this.#unsent?.fields === fields) this.#unsent = undefined;
       if (!this.message.receipt) return !this.hasEnded;
-      const { isStale, leaseMs } = await this.settler.send(this, action, fields);
+      const { isStale, leaseMs, refusal } = await this.settler.send(this, action, fields);
+      if (refusal && !isStale) throw new EntriesRefused(refusal);
       if (isStale) this.end();
       else if (leaseMs && !this.hasEnded) this.#granted(leaseMs);
       return !isStale;

@@ -45,3 +45,8 @@ export function parseTaskId(task: unknown): TaskId {
 export function topicPath(topic: string, action: string): string {
   return `/v1/topics${topicName(topic).split("/").map(encodeURIComponent).join("/")}:${action}`;
 }
+
+export function taskPath(task: string, action: string): string {
+  const { partition, offset } = parseTaskId(task);
+  return `/v1/tasks${partition.split("/").map(encodeURIComponent).join("/")}@${offset}:${action}`;
+}

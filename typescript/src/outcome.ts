@@ -1,7 +1,7 @@
 // Converts whatever leaves a handler to a stored result or an error, in the forms of the Python package.
 
 import { encode, exceeds, shortened } from "./codec.js";
-import { PermanentError, type TaskError } from "./errors.js";
+import { isPermanent, type TaskError } from "./errors.js";
 import { Retry } from "./retry.js";
 import type { Actions, Content, Failure } from "./wire.js";
 
@@ -58,7 +58,7 @@ export function failureOf(thrown: unknown): Failure {
       type: shortened((isUnnamed ? thrown.constructor.name : error.name) || "Error", 256),
       message: shortened(messageOf(thrown), 4096),
       traceback: shortened(stacksOf(error).join("\nCaused by: "), 16_384),
-      permanent: errors.some((each) => each instanceof PermanentError),
+      permanent: isPermanent(thrown),
       ...(retries.length > 0 && {
         delayMs: Math.max(...retries.map(({ delay }) => (delay === undefined ? 0 : Math.round(1000 * delay) || 1))),
         isRetry: retries.length === errors.length,

@@ -12,13 +12,14 @@ import { Consumer } from "./consumer.js";
 import { Context } from "./context.js";
 import { logFields } from "./current.js";
 import { millis } from "./duration.js";
-import { asError, Refused, TimeoutError } from "./errors.js";
+import { asError, Refused, StepRefused, TimeoutError } from "./errors.js";
 import type { Executor } from "./executor.js";
 import type { Lease } from "./lease.js";
 import { uniqueName } from "./names.js";
 import { failureOf, nackOf, REFUSALS, refusedResult, storedFailure, storedResult } from "./outcome.js";
+import { OwnWaits } from "./own-waits.js";
 import { type Feed, type Intake, Puller, type Receiver, type Source } from "./puller.js";
-import { isRequest, type Outcome, reply, REPLY_AS_RESULT } from "./requests.js";
+import { isRequest, reply, REPLY_AS_RESULT } from "./requests.js";
 import { addWorker, capacity, removeWorker, ScheduledTask, type ScheduledWorker, update } from "./scheduler.js";
 import { type Answer, type Call, OVERDUE_MAX } from "./slots.js";
 import type { Logger } from "./transport.js";
@@ -40,6 +41,7 @@ export class Runner implements Intake, Receiver, ScheduledWorker {
   readonly #timeoutMs: number;
   #running = 0;
   #isInterrupted = false;
+  readonly #ownWaits: OwnWaits;
 
   constructor(
     private readonly client: Client,
@@ -55,6 +57,7 @@ export class Runner implements Intake, Receiver, ScheduledWorker {
     this.#logger = backend.transport.logger;
     this.concurrency = executor ? Math.min(executor.size, worker.options.concurrency ?? Infinity) : concurrency;
     this.#timeoutMs = timeoutMs ?? Infinity;
+    this.#ownWaits = new OwnWaits(this.concurrency, this.#logger);
     const name = uniqueName();
     const target = { topic: worker.topic, subscription, consumer: name, type: "shared" };
     this.#fallback = new Consumer(backend.transport, backend.settler, target, this);
@@ -140,6 +143,7 @@ export class Runner implements Intake, Receiver, ScheduledWorker {
   async #run(task: ScheduledTask): Promise<void> {
     const { ctx, lease } = task;
     this.#running++;
+    lease.onOwnWait = this.#ownWaits.update;
     lease.onLost = (error) => {
       this.#logger.warn(error.message, logFields(ctx));
       interrupt(ctx, error);
@@ -147,6 +151,8 @@ export class Runner implements Intake, Receiver, ScheduledWorker {
     const verdict = await (this.executor ? this.#runInChild(this.executor, ctx, lease) : this.#runHere(task));
     if (verdict) void this.#settle(ctx, lease, verdict);
     this.#running--;
+    lease.onOwnWait = undefined;
+    if (lease.ownWaits) this.#ownWaits.remove(lease);
     update().handlerEnded(task);
     this.#feed.changed.notify();
   }
@@ -199,7 +205,7 @@ export class Runner implements Intake, Receiver, ScheduledWorker {
   async #settle(ctx: Context, lease: Lease, verdict: Verdict): Promise<void> {
     lease.onLost = undefined;
     try {
-      if (!(await (verdict.park ? this.#park(ctx, lease, verdict.park) : this.#complete(lease, verdict)))) {
+      if (!(await this.#finish(ctx, lease, verdict))) {
         this.#logger.warn(
           `the lease of task ${lease.message.id} ended before its outcome was confirmed; it may run again`,
           logFields(ctx),
@@ -211,32 +217,38 @@ export class Runner implements Intake, Receiver, ScheduledWorker {
     }
   }
 
-  #park(ctx: Context, lease: Lease, fields: Actions["park"]): Promise<boolean> {
-    return lease.finish("park", fields).catch((error: unknown) => {
+  /** Fails the attempt if its park, or the entries of its ack, are refused. */
+  #finish(ctx: Context, lease: Lease, verdict: Verdict): Promise<boolean> {
+    const { park, record } = verdict;
+    const finished = park ? lease.finish("park", park) : this.#complete(lease, verdict);
+    if (!park && !record) return finished;
+    return finished.catch((error: unknown) => {
+      if (!park && !(error instanceof StepRefused)) throw error;
       const failure = failureOf(error);
       reportFailure(this.#logger, ctx, failure, error);
       return this.#complete(lease, { failure });
     });
   }
 
-  async #complete(lease: Lease, outcome: Outcome): Promise<boolean> {
+  async #complete(lease: Lease, outcome: Verdict): Promise<boolean> {
     const { attributes } = lease.message;
-    const { value, failure } = outcome;
+    const { value, failure, record } = outcome;
+    const entries = record ? { record } : {};
     // A failed request is acknowledged too, because its caller decides about a retry.
     if (isRequest(attributes)) await reply(this.backend, lease.message, outcome);
     else if (failure) return lease.finish("nack", nackOf(failure));
     const isStored = this.worker.storeResult || REPLY_AS_RESULT in attributes;
-    if (!isStored || (!failure && value == null)) return lease.finish("ack", {});
-    return this.#ack(lease, failure ? storedFailure(failure) : storedResult(value)).catch((error: unknown) => {
-      if (error instanceof TooLarge) return this.#ack(lease, refusedResult(error));
+    if (!isStored || (!failure && value == null)) return lease.finish("ack", entries);
+    return this.#ack(lease, failure ? storedFailure(failure) : storedResult(value), entries).catch((error: unknown) => {
+      if (error instanceof TooLarge) return this.#ack(lease, refusedResult(error), entries);
       throw error;
     });
   }
 
-  #ack(lease: Lease, result: Content): Promise<boolean> {
+  #ack(lease: Lease, result: Content, entries: Actions["ack"]): Promise<boolean> {
     const { id } = lease.message;
     if (REFUSALS.has(result.content_type))
       this.#logger.warn(`task ${id} is done, but ${JSON.stringify(result.text)}`, logFields(lease.message));
-    return lease.finish("ack", { result });
+    return lease.finish("ack", { ...entries, result });
   }
 }

@@ -4,6 +4,7 @@ import { after, Deferred, nextTurn } from "./async.js";
 import type { Context } from "./context.js";
 import { currentTask } from "./current.js";
 import type { Lease } from "./lease.js";
+import { baseName } from "./names.js";
 import { type Call, type Effect, Slots } from "./slots.js";
 
 export interface ScheduledWorker {
@@ -74,8 +75,13 @@ export function removeWorker(worker: ScheduledWorker): void {
 }
 
 /** Waits for something that another task must do first. Inside a handler, that task may run meanwhile. */
-export async function waitForTask<T>(waiting: Promise<T>): Promise<T> {
+export async function waitForTask<T>(topic: string, waiting: Promise<T>): Promise<T> {
   const ctx = currentTask();
+  if (ctx && baseName(ctx.topic) === baseName(topic)) {
+    ctx.countOwnWait(1);
+    const uncount = () => ctx.countOwnWait(-1);
+    waiting.then(uncount, uncount);
+  }
   const task = ctx && tasks.get(ctx);
   if (!task) return waiting;
   update().beginWait(task, performance.now());

@@ -30,7 +30,8 @@ function traced<T>({ method, topic, options, attributes }: Submission, send: Sen
   if (!sdk) return "traceparent" in given ? send(given) : ifItFits({ ...inherited(), ...given }, given, send);
   return inSendSpan(sdk, topic, given, async (span, withContext) => {
     const result = await ifItFits(withContext, given, send);
-    if (method !== "request") span.setAttribute("messaging.message.id", String(result));
+    // A spawned child has no id yet.
+    if (method !== "request" && result !== undefined) span.setAttribute("messaging.message.id", String(result));
     return result;
   });
 }

@@ -3,7 +3,6 @@
 import type { Backend } from "./backend.js";
 import { checkDataType, type DataType, shortened } from "./codec.js";
 import { Consumer } from "./consumer.js";
-import { REASON_LEN_MAX } from "./context.js";
 import { type Duration, millis, type Time, unixMs } from "./duration.js";
 import { DanubeError, TimeoutError } from "./errors.js";
 import type { IntegerReader } from "./json.js";
@@ -12,6 +11,7 @@ import { StoredMessage } from "./message.js";
 import { uniqueName } from "./names.js";
 import { checkNames, checkWhole, choice, type Optional } from "./options.js";
 import type { Feed, Receiver } from "./puller.js";
+import { REASON_LEN_MAX } from "./wire.js";
 import { LEASES_MAX } from "./worker.js";
 
 export type SubscribeOptions<T = unknown> = Optional<{

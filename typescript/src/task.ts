@@ -73,7 +73,7 @@ export function hasEnded(task: Task): boolean {
 
 export function infoOf(task: Task, readInteger: IntegerReader): TaskInfo {
   const { id, subscription, detail, worker, attempts, status, root, parent } = task;
-  const stored = storedError(task);
+  const stored = storedError(task.result);
   const time = (unixMs: number) => (unixMs ? new Date(unixMs) : undefined);
   const events = (task.events ?? []).map((past) => ({ ...past, at: new Date(past.at), started: time(past.started) }));
   return {
@@ -115,16 +115,15 @@ export function resultOf(task: Task, readInteger: IntegerReader): unknown {
       `the result of task ${id} is no longer kept; ${detail || "raise the queue's `keep_finished`"}`,
     );
   if (!result) return null;
-  const error = storedError(task);
+  const error = storedError(result);
   if (!error) return decode(result, result.content_type, readInteger);
   const reason = REFUSALS.has(result.content_type) ? error.message : `the request failed: ${reasonOf(error)}`;
   throw new TaskFailed(`task ${id} is done, but ${reason}`, id, state, error);
 }
 
 /** Returns the error that a worker stored in place of a result. */
-function storedError({ result }: Task): TaskError | undefined {
-  if (result?.content_type === REQUEST_FAILED)
-    return (valueOrBytes(result, Number) as { error?: TaskError } | null)?.error;
+export function storedError(result: Content | undefined): TaskError | undefined {
+  if (result?.content_type === REQUEST_FAILED) return (valueOrBytes(result, Number) as { error?: TaskError } | null)?.error;
   const type = result && REFUSALS.get(result.content_type);
   return type ? { type, message: result.text ?? "", traceback: "" } : undefined;
 }

@@ -2,20 +2,20 @@
 
 import type { Client, ScheduleOptions } from "./client.js";
 import { convert, decode, encode, encodeLabelled, toBase64 } from "./codec.js";
-import { bounded, checkpointOf, Context, type Delivery } from "./context.js";
-import { LeaseLost, NoResponder } from "./errors.js";
-import { type IntegerReader, integerReader } from "./json.js";
+import { bounded, checkpointOf, Context } from "./context.js";
+import { type Duration, millis } from "./duration.js";
+import { asError, LeaseLost, NoResponder } from "./errors.js";
+import { type IntegerReader, integerReader, parseJson } from "./json.js";
 import { topicName } from "./names.js";
 import { type Attributes, attributesOf, checkNames, type Optional, type Options } from "./options.js";
 import { type DataAnd, type Named, nameOf, resolve, type Target, type TaskId } from "./queue.js";
 import type { RequestOptions } from "./requests.js";
+import { Simulation, type TestTask } from "./simulation.js";
+import type { Submitted } from "./step-host.js";
+import { type StepEntry, stepEntryOf } from "./task-steps.js";
+import type { Worker } from "./worker.js";
 
-/** A task that the handler submitted or requested. */
-export interface Submitted {
-  topic: string;
-  data: unknown;
-  options: Options;
-}
+export type { Submitted };
 
 export type TestContextOptions = Optional<{
   id: string;
@@ -28,8 +28,12 @@ export type TestContextOptions = Optional<{
   cancelled: boolean;
   /** As the option of a `Client`. */
   bigints: boolean;
-  /** The result of `ctx.request`, or its error, by topic. */
+  /** The result of a request or a child, or its error, by topic. */
   replies: Record<string, unknown>;
+  /** The value of each signal that is there from the start. */
+  signals: Record<string, unknown>;
+  /** They run the children that have no entry in `replies`. */
+  workers: readonly Worker[];
   /** Becomes `ctx.client`. */
   client: Partial<Client> | Partial<CallsByName>;
 }>;
@@ -41,12 +45,18 @@ interface CallsByName {
   schedule(topic: string, name: string, data: unknown, options: ScheduleOptions): Promise<void>;
 }
 
-/** Encodes and decodes `data` as a delivery would, and records the handler's calls in `statuses` and `submitted`. */
+/**
+ * Encodes and decodes `data` as a delivery would, and records the handler's calls. Sleeps, waits and children take
+ * virtual time, whether the handler is called directly or through `run`.
+ */
 export class TestContext<T = unknown> extends Context<T> {
-  readonly statuses: string[] = [];
-  readonly submitted: Submitted[] = [];
+  readonly statuses: string[];
+  /** Also has the spawned children, and the tasks of `submitWithAck`. */
+  readonly submitted: Submitted[];
   readonly #replies: Map<string, unknown>;
   readonly #readInteger: IntegerReader;
+  readonly #simulation: Simulation;
+  readonly #task: TestTask;
 
   constructor(data?: T, options: TestContextOptions = {}) {
     checkNames(options, [
@@ -60,51 +70,107 @@ export class TestContext<T = unknown> extends Context<T> {
       "cancelled",
       "bigints",
       "replies",
+      "signals",
+      "workers",
       "client",
     ]);
-    const { id = "/default/test@0", attempt = 1, checkpoint, answer, replies = {} } = options;
+    const { id = "/default/test@0", attempt = 1, checkpoint, answer, signals = {}, workers = [] } = options;
     const attributes = { ...options.attributes };
+    const client = options.client as Client;
+    const replies = new Map(Object.entries(options.replies ?? {}).map(([topic, reply]) => [topicName(topic), reply]));
+    const stub = (ctx: Context, task: TestTask) => this.#stub(ctx, task);
     const readInteger = integerReader(options.bigints, console);
-    const delivery: Delivery = {
-      message: {
-        id,
-        attempt,
-        is_last_attempt: options.isLastAttempt ?? false,
-        idempotency_key: options.idempotencyKey ?? `test:${id}`,
-        attributes,
-        publish_time: Date.now(),
-        ...encodeLabelled(data, attributes),
-        ...(checkpoint !== undefined && { checkpoint: toBase64(checkpointOf(checkpoint)) }),
-        ...(answer !== undefined && { answer: toBase64(bounded(answer)) }),
-      },
-      report: ({ status }) => {
-        if (status !== undefined) this.statuses.push(status);
-        return Promise.resolve();
-      },
-    };
-    super(options.client as Client, delivery, readInteger);
+    const simulation = new Simulation({ client, readInteger, workers, replies, stub });
+    const task = simulation.newTask({
+      id,
+      attempt,
+      is_last_attempt: options.isLastAttempt ?? false,
+      idempotency_key: options.idempotencyKey ?? `test:${id}`,
+      attributes,
+      publish_time: Date.now(),
+      ...encodeLabelled(data, attributes),
+      ...(checkpoint !== undefined && { checkpoint: toBase64(checkpointOf(checkpoint)) }),
+      ...(answer !== undefined && { answer: toBase64(bounded(answer)) }),
+    });
+    super(client, simulation.deliveryOf(task), readInteger);
     this.#readInteger = readInteger;
-    this.#replies = new Map(Object.entries(replies).map(([topic, reply]) => [topicName(topic), reply]));
+    this.statuses = task.statuses;
+    this.submitted = task.submitted;
+    this.#replies = replies;
+    this.#simulation = simulation;
+    this.#task = task;
+    for (const [name, value] of Object.entries(signals)) this.sendSignal(name, value);
     if (options.cancelled) this.abort(new LeaseLost(`task ${id} was cancelled`));
+  }
+
+  /** The virtual time that has passed, in seconds. */
+  get elapsed(): number {
+    return (this.#simulation.now - this.#simulation.began) / 1000;
+  }
+
+  get steps(): StepEntry[] {
+    return this.#task.log.entries.map((entry) => stepEntryOf(entry, this.#readInteger));
+  }
+
+  /** The chunks of each part, as a reader has them. */
+  get output(): Record<string, unknown[]> {
+    const parse = (chunk: string) => parseJson(chunk, this.#readInteger);
+    return Object.fromEntries([...this.#task.log.output].map(([part, chunks]) => [part, chunks.map(parse)]));
+  }
+
+  /** How often `run` has called the handler. */
+  get deliveries(): number {
+    return this.#task.deliveries;
+  }
+
+  /** Sends a signal to the task, now or `after` some virtual time. */
+  sendSignal(name: string, value?: unknown, options: Optional<{ after: Duration; id: string }> = {}): void {
+    checkNames(options, ["after", "id"]);
+    const entry = { kind: "signal", name, value: encode(value), id: options.id ?? "", is_failure: false };
+    this.#simulation.after(millis(options.after ?? 0), () => this.#task.log.add(entry));
+  }
+
+  /**
+   * Runs a handler to its end, and calls it again from the top after each wait. With `replay` it does so after every
+   * entry too, which shows what the handler does outside its steps.
+   *
+   * Throws what the handler throws; the next call is then the next attempt. Throws `Parked` if the task needs a signal
+   * that was not sent.
+   */
+  async run<R>(
+    handler: (ctx: Context<T>) => R | PromiseLike<R>,
+    options: Optional<{ replay: boolean }> = {},
+  ): Promise<R> {
+    checkNames(options, ["replay"]);
+    return this.#simulation.run(this.#task, handler, options.replay ?? false);
   }
 
   override submit(topic: string, data?: unknown, options?: Options): Promise<string>;
   override submit<T, R>(topic: string | Target<T, R>, ...rest: DataAnd<T, Options>): Promise<TaskId<R>>;
-  override async submit(target: Named, data?: unknown, options: Options = {}): Promise<string> {
-    const topic = resolve(target, data, options);
-    encodeLabelled(data, attributesOf(options));
-    return Promise.resolve(`${topicName(topic)}@${this.submitted.push({ topic, data, options }) - 1}`);
+  override submit(target: Named, data?: unknown, options: Options = {}): Promise<string> {
+    return note(this.submitted, target, data, options);
+  }
+
+  /** A handler that is called directly has no ack, so the task is listed at once. */
+  override submitWithAck(topic: string, data?: unknown, options?: Options): Promise<void>;
+  override submitWithAck<T>(topic: string | Target<T, unknown>, ...rest: DataAnd<T, Options>): Promise<void>;
+  override async submitWithAck(target: Named, data?: unknown, options: Options = {}): Promise<void> {
+    await note(this.submitted, target, data, options);
   }
 
   override request<R = unknown>(topic: string, data?: unknown, options?: RequestOptions<R>): Promise<R>;
   override request<T, R>(topic: string | Target<T, R>, ...rest: DataAnd<T, RequestOptions<R>>): Promise<R>;
-  override async request<R>(target: Named, data?: unknown, given: RequestOptions<R> = {}): Promise<R> {
+  override request<R>(target: Named, data?: unknown, given: RequestOptions<R> = {}): Promise<R> {
+    return this.#request(this, target, data, given);
+  }
+
+  async #request<R>(ctx: Context, target: Named, data: unknown, given: RequestOptions<R>): Promise<R> {
     const topic = nameOf(target);
-    const { resultType, signal = this.signal, ...options } = given;
+    const { resultType, signal = ctx.signal, ...options } = given;
     delete options.timeout;
     delete options.replyTopic;
     signal.throwIfAborted();
-    await this.submit<unknown, unknown>(target, data, options);
+    await ctx.submit<unknown, unknown>(target, data, options);
     if (!this.#replies.has(topicName(topic)))
       throw new NoResponder(`the test context has no entry for "${topic}" in \`replies\``);
     const reply = this.#replies.get(topicName(topic));
@@ -112,4 +178,20 @@ export class TestContext<T = unknown> extends Context<T> {
     const content = encode(reply);
     return convert(decode(content, content.content_type, this.#readInteger), resultType);
   }
+
+  /** Each delivery has a context of its own, so that a branch of an earlier one cannot act in it. */
+  #stub(ctx: Context, task: TestTask): void {
+    Object.assign(ctx, {
+      submit: (target: Named, data?: unknown, options: Options = {}) => note(task.submitted, target, data, options),
+      request: (target: Named, data?: unknown, given: RequestOptions = {}) => this.#request(ctx, target, data, given),
+    });
+    if (this.cancelled) ctx.abort(asError(this.signal.reason));
+  }
+}
+
+/** Checks a task as a client would, lists it, and returns an id. */
+async function note(submitted: Submitted[], target: Named, data: unknown, options: Options): Promise<string> {
+  const topic = resolve(target, data, options);
+  encodeLabelled(data, attributesOf(options));
+  return Promise.resolve(`${topicName(topic)}@${submitted.push({ topic, data, options }) - 1}`);
 }

@@ -3,6 +3,8 @@
 import type { TaskError } from "./errors.js";
 import type { Attributes } from "./options.js";
 
+export const REASON_LEN_MAX = 1024;
+
 export interface Body {
   text?: string;
   base64?: string;
@@ -42,6 +44,8 @@ export interface Stored extends NewMessage {
   checkpoint?: string;
   answer?: string;
   idempotency_key?: string;
+  /** The length of the step log, if it has entries. */
+  steps?: number;
 }
 
 export interface Leased extends Stored {
@@ -61,12 +65,81 @@ export interface Failure extends TaskError {
   isRetry?: boolean;
 }
 
+/** A worker's entry for the step log. */
+export interface NewStep {
+  tag: string;
+  name: string;
+  value?: Content;
+  is_failure?: boolean;
+  ran_ms?: number;
+  spawn?: { topic: string; messages: NewMessage[] };
+}
+
+export interface NewOutput {
+  part: string;
+  begin: boolean;
+  /** JSON texts, which are sent as values. */
+  chunks: string[];
+}
+
+export type Indexed<T> = T & { index: number };
+
+/** What a task appends in one request. */
+export interface Entries {
+  emit: Indexed<NewOutput>[];
+  record: Indexed<NewStep>[];
+}
+
+/** Why nothing that a request asks for a task has happened. */
+export interface Refusal {
+  type: string;
+  message: string;
+}
+
+/** What ends a park for the step log: a signal after position `seen`, or that many later outcomes. */
+export interface StepWait {
+  seen: number;
+  outcomes: number;
+}
+
+/** Which of the optional fields an entry has depends on its kind. */
+export interface LogEntry {
+  position: number;
+  kind: string;
+  at: number;
+  name: string;
+  is_failure: boolean;
+  index?: number;
+  value?: Content;
+  tag?: string;
+  ran_ms?: number;
+  attempt?: number;
+  id?: string;
+  principal?: string;
+  topic?: string;
+  count?: number;
+  children?: string[];
+  child?: number;
+  task?: string;
+  state?: string;
+  error?: TaskError;
+}
+
+export interface LogPage {
+  entries: LogEntry[];
+  len: number;
+  now: number;
+  is_expired: boolean;
+}
+
 /** The fields of each kind of settlement, without the receipt. */
 export interface Actions {
-  ack: { result?: Content | undefined };
+  /** `record` is stored atomically with the ack. */
+  ack: { result?: Content | undefined; record?: Indexed<NewStep>[] };
   nack: { reason: string; delay_ms?: number; error?: Failure };
   extend: { lease_ms: number; status?: string | undefined; checkpoint?: string | undefined };
-  park: { reason: string; timeout_ms: number; default_answer: string; yes_or_no?: boolean };
+  park: { reason: string; timeout_ms: number } & ({ default_answer: string; yes_or_no?: boolean } | StepWait);
+  append: Entries;
   start: object;
   standby: object;
 }

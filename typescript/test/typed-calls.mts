@@ -1,5 +1,6 @@
 // Right and wrong calls, for the compiler. It reports a `@ts-expect-error` that is not needed.
 
+import type { Child, ChildFailed, Signal } from "danube-tasks";
 import { Client, type Context, Queue, Retry, run, type TaskId, type Worker, worker } from "danube-tasks";
 import { TestContext } from "danube-tasks/testing";
 
@@ -62,6 +63,41 @@ await client.request(parsed, "1");
 await client.schedule(send, "daily", {}, { every: "1d" });
 // @ts-expect-error
 await new TestContext().submit(send, 1);
+
+const agent = worker("agents", async (ctx: Context<Email>) => {
+  is<string>()(await ctx.step("sync", () => ctx.data.to));
+  is<number[]>()(await ctx.step("async", async () => [1]));
+  const date = await ctx.step("date", () => "", { resultType: (text) => new Date(String(text)) });
+  is<Date>()(date);
+  const approved = await ctx.wait<boolean>("approval", { timeout: "3d", default: false });
+  is<boolean>()(approved);
+  const count = await ctx.wait("count", { valueType: Number, timeout: 1, default: null });
+  is<number | null>()(count);
+  const vote = await ctx.waitAny(["yes", "no"], { valueType: String });
+  is<Signal<string, "yes" | "no">>()(vote);
+  const child = await ctx.spawn("one", emails, ctx.data);
+  is<Child<Receipt>>()(child);
+  const sent = await ctx.join(child);
+  is<Receipt>()(sent);
+  const many = await ctx.join(await ctx.spawnMany("many", send, [ctx.data]));
+  is<Receipt[]>()(many);
+  const mixed = await ctx.join([child, await ctx.spawn("tick", tick)], { returnErrors: true });
+  is<[Receipt | ChildFailed, number | ChildFailed]>()(mixed);
+  const texts = await ctx.join(await ctx.spawnMany("named", "jobs", [1]), { resultType: String });
+  is<string[]>()(texts);
+  // @ts-expect-error
+  await ctx.spawn("wrong", emails, 1);
+  // @ts-expect-error
+  await ctx.spawnMany("wrong", send, [1]);
+  // @ts-expect-error
+  await ctx.submitWithAck(emails, 1);
+  // @ts-expect-error
+  await ctx.join(ctx.spawn("unawaited", tick));
+  return sent;
+});
+const tested = await new TestContext({ to: "a" }, { workers: [send, tick] }).run(agent, { replay: true });
+is<Receipt>()(tested);
+for await (const { data } of client.output<string>(task, { signal: AbortSignal.timeout(1) })) is<string[]>()(data);
 
 // As in earlier releases.
 const plain = await client.submit("emails", 1);

@@ -1,0 +1,190 @@
+// Decides from a task's step log what a call returns, or what it waits for. It has no clock and does no I/O.
+//
+// The tags, names and values of the entries are those of the Python package, so either can continue the other's task.
+
+import { decode, JSON_TYPE } from "./codec.js";
+import type { LogEntry, LogPage, NewStep, StepWait } from "./wire.js";
+
+export type Tag = "step" | "sleep" | "timer" | "wait" | "spawn" | "join" | "submit";
+
+/** A worker's entry. One that this run has written has no time until it is read back. */
+export type Recorded = Pick<LogEntry, "value" | "is_failure" | "count"> & { index: number; at?: number };
+
+/** The value of a `wait` entry. Signals of one name are numbered from 1. */
+export type WaitEnd = { signal: string; number: number } | { timed_out: true };
+
+/** What a blocked call waits for. */
+export interface Need {
+  step: string;
+  signals?: readonly string[];
+  /** The number of missing outcomes. */
+  children?: number;
+  deadline?: number | undefined;
+}
+
+export type Decision<T> = { value: T; need?: undefined } | { need: Need };
+
+/** A child's place in the log. */
+export interface ChildPlace {
+  name: string;
+  number: number;
+}
+
+/** The broker refuses a park with a much longer timeout. The handler parks again for the rest. */
+const PARK_MS_MAX = 365 * 86_400_000;
+
+export class StepLog {
+  /** The position of the last entry that was read. */
+  seen = 0;
+  /** The index of the workers' next entry. */
+  nextIndex = 0;
+  /** The broker's time at the last read. */
+  #now = 0;
+  readonly #recorded = new Map<string, Recorded>();
+  readonly #signals = new Map<string, LogEntry[]>();
+  readonly #signalIds = new Set<string>();
+  readonly #takenSignals = new Set<string>();
+  readonly #outcomes = new Map<string, LogEntry>();
+
+  addPage({ entries, now }: LogPage): void {
+    this.#now = now;
+    for (const entry of entries) {
+      this.seen = entry.position;
+      if (entry.kind === "signal") this.#addSignal(entry);
+      else if (entry.kind === "outcome") this.#outcomes.set(keyOf(entry.index, entry.child), entry);
+      else if (entry.kind === "step" || entry.kind === "spawn") this.#add(entry.tag, entry.name, entry as Recorded);
+    }
+  }
+
+  /** Adds the entry that the broker has confirmed at `nextIndex`. */
+  addWritten({ tag, name, value, is_failure = false, spawn }: NewStep): void {
+    const entry = { index: this.nextIndex, is_failure, ...(value && { value }) };
+    this.#add(tag, name, { ...entry, count: spawn?.messages.length ?? 0 });
+  }
+
+  find(tag: Tag, name: string): Recorded | undefined {
+    return this.#recorded.get(keyOf(tag, name));
+  }
+
+  signal(name: string, number: number): LogEntry | undefined {
+    return this.#signals.get(name)?.[number - 1];
+  }
+
+  /** Ends a recorded sleep once its time has come. */
+  decideSleep(step: string): Decision<undefined> {
+    const deadline = this.#deadline("sleep", step);
+    return this.#hasPassed(deadline) ? { value: undefined } : { need: { step, deadline } };
+  }
+
+  /** Takes the earliest signal that no other wait has taken, if it came in time. */
+  decideWait(step: string, signals: readonly string[]): Decision<WaitEnd> {
+    const deadline = this.#deadline("timer", step);
+    const [first] = signals
+      .flatMap((name) => this.#firstFree(name))
+      .sort((a, b) => a.entry.position - b.entry.position);
+    if (first && first.entry.at <= (deadline ?? Infinity)) {
+      this.#takenSignals.add(keyOf(first.entry.name, first.number));
+      return { value: { signal: first.entry.name, number: first.number } };
+    }
+    return this.#hasPassed(deadline) ? { value: { timed_out: true } } : { need: { step, signals, deadline } };
+  }
+
+  /** Returns the children's outcomes, once each has one. */
+  decideJoin(children: readonly ChildPlace[]): Decision<LogEntry[]> {
+    const keys = children.map(({ name, number }) => keyOf(this.find("spawn", name)?.index, number));
+    const missing = keys.map((key) => !this.#outcomes.has(key));
+    const first = children[missing.indexOf(true)];
+    if (!first) return { value: keys.flatMap((key) => this.#outcomes.get(key) ?? []) };
+    return { need: { step: first.name, children: new Set(keys.filter((_, index) => missing[index])).size } };
+  }
+
+  /** Merges the needs of all branches into a park that ends as soon as one of them may be met. */
+  park(needs: readonly Need[]): { reason: string; timeoutMs: number; wait: StepWait } {
+    const deadline = least(needs.map((need) => need.deadline));
+    return {
+      reason: reasonOf(needs),
+      timeoutMs: deadline === undefined ? 0 : Math.min(PARK_MS_MAX, Math.max(1, deadline - this.#now)),
+      wait: { seen: this.seen, outcomes: least(needs.map(({ children }) => children)) ?? 0 },
+    };
+  }
+
+  #add(tag: string | undefined, name: string, entry: Recorded): void {
+    this.#recorded.set(keyOf(tag, name), entry);
+    this.nextIndex = Math.max(this.nextIndex, entry.index + 1);
+    if (tag !== "wait") return;
+    const end = fieldsOf(entry);
+    this.#takenSignals.add(keyOf(end.signal, end.number));
+  }
+
+  #addSignal(entry: LogEntry): void {
+    const key = keyOf(entry.name, entry.id);
+    if (entry.id && this.#signalIds.has(key)) return;
+    this.#signalIds.add(key);
+    const earlier = this.#signals.get(entry.name);
+    if (earlier) earlier.push(entry);
+    else this.#signals.set(entry.name, [entry]);
+  }
+
+  #firstFree(name: string): { entry: LogEntry; number: number }[] {
+    let number = 1;
+    while (this.#takenSignals.has(keyOf(name, number))) number++;
+    const entry = this.signal(name, number);
+    return entry ? [{ entry, number }] : [];
+  }
+
+  /** Returns nothing for a timer that has not been read back, since all that was read came before it. */
+  #deadline(tag: "sleep" | "timer", step: string): number | undefined {
+    const entry = this.find(tag, step);
+    return entry?.at === undefined ? undefined : entry.at + (Number(fieldsOf(entry).ms) || 0);
+  }
+
+  #hasPassed(deadline: number | undefined): boolean {
+    return deadline !== undefined && deadline <= this.#now;
+  }
+}
+
+/** Numbers the uses of each name in one run of a handler. */
+export class StepNames {
+  readonly #uses = new Map<string, number>();
+  /** Each call's tag and numbered name, such as `step "plan"`. */
+  readonly taken = new Set<string>();
+
+  next(tag: Tag, name: string): string {
+    for (let use = (this.#uses.get(keyOf(tag, name)) ?? 0) + 1; ; use++) {
+      const numbered = use === 1 ? name : `${name}#${use}`;
+      const call = `${tag} ${JSON.stringify(numbered)}`;
+      if (this.taken.has(call)) continue;
+      this.taken.add(call);
+      this.#uses.set(keyOf(tag, name), use);
+      return numbered;
+    }
+  }
+}
+
+/** Returns the fields of a value that a library has recorded for itself. */
+export function fieldsOf({ value }: Pick<Recorded, "value">): Record<string, unknown> {
+  try {
+    return Object(value && decode(value, JSON_TYPE, Number)) as Record<string, unknown>;
+  } catch {
+    // A worker on the HTTP API may use the same tag in another way.
+    return {};
+  }
+}
+
+/** The console offers a form for the signals that it finds in this text. */
+function reasonOf(needs: readonly Need[]): string {
+  const signals = new Set(needs.flatMap((need) => need.signals ?? []));
+  if (signals.size) return `waiting for signal ${[...signals].map((name) => JSON.stringify(name)).join(" or ")}`;
+  const { step, children } = needs.find((need) => need.children) ?? needs[0] ?? {};
+  if (!children) return `sleeping in ${JSON.stringify(step)}`;
+  return `waiting for ${children} ${children === 1 ? "child" : "children"} of ${JSON.stringify(step)}`;
+}
+
+function least(numbers: (number | undefined)[]): number | undefined {
+  const given = numbers.filter((number) => number !== undefined);
+  return given.length ? given.reduce((a, b) => Math.min(a, b)) : undefined;
+}
+
+function keyOf(first: unknown, second: unknown): string {
+  return JSON.stringify([first, second]);
+}
