@@ -176,7 +176,9 @@ export function decode(body: Body, contentType: string, readInteger: IntegerRead
 
 /** Returns the value of an entry of a step log, which is `null` if it has none. */
 export function decodeEntry(value: Content | undefined, readInteger: IntegerReader): unknown {
-  return value && (value.content_type || value.text || value.base64) ? decode(value, value.content_type, readInteger) : null;
+  return value && (value.content_type || value.text || value.base64)
+    ? decode(value, value.content_type, readInteger)
+    : null;
 }
 
 /** Returns JSON if it is valid, else text, else bytes. */

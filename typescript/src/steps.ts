@@ -63,7 +63,10 @@ export class Steps {
   readonly #withAck = new Map<string, NewMessage[]>();
   #hasFinished = false;
 
-  constructor(readonly run: StepRun, private readonly readInteger: IntegerReader) {}
+  constructor(
+    readonly run: StepRun,
+    private readonly readInteger: IntegerReader,
+  ) {}
 
   /** The numbered name of the step whose function is running here. */
   get current(): string | undefined {
@@ -225,15 +228,15 @@ export class Steps {
     }
   }
 
-#typed<R>(step: string, value: Content | undefined, type: DataType<R> | undefined): R {
-  try {
-    return convert(decodeEntry(value, this.readInteger), type);
-  } catch (error) {
-    throw new InvalidPayload(`step ${JSON.stringify(step)}: ${asError(error).message}`, {
-      cause: asError(error).cause,
-    });
+  #typed<R>(step: string, value: Content | undefined, type: DataType<R> | undefined): R {
+    try {
+      return convert(decodeEntry(value, this.readInteger), type);
+    } catch (error) {
+      throw new InvalidPayload(`step ${JSON.stringify(step)}: ${asError(error).message}`, {
+        cause: asError(error).cause,
+      });
+    }
   }
-}
 
   async #execute(name: string, fn: () => unknown): Promise<{ entry: NewStep; cause: unknown }> {
     const step: CurrentStep = { owner: this, name, isRunning: true };

@@ -83,7 +83,12 @@ export async function* output<Chunk>(
         after = id;
         const kind = KINDS.find((known) => known === event);
         if (!kind) continue;
-        const { part = "", chunks = [], state = "", error_type = "" } = parseJson(data, transport.readInteger) as EventData<Chunk>;
+        const {
+          part = "",
+          chunks = [],
+          state = "",
+          error_type = "",
+        } = parseJson(data, transport.readInteger) as EventData<Chunk>;
         yield { id, kind, part, data: chunks, state, errorType: error_type };
         if (kind === "end") return;
       }

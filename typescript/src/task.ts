@@ -123,7 +123,8 @@ export function resultOf(task: Task, readInteger: IntegerReader): unknown {
 
 /** Returns the error that a worker stored in place of a result. */
 export function storedError(result: Content | undefined): TaskError | undefined {
-  if (result?.content_type === REQUEST_FAILED) return (valueOrBytes(result, Number) as { error?: TaskError } | null)?.error;
+  if (result?.content_type === REQUEST_FAILED)
+    return (valueOrBytes(result, Number) as { error?: TaskError } | null)?.error;
   const type = result && REFUSALS.get(result.content_type);
   return type ? { type, message: result.text ?? "", traceback: "" } : undefined;
 }

@@ -131,18 +131,18 @@ export class TestContext<T = unknown> extends Context<T> {
   }
 
   /**
-   * Runs a handler to its end, and calls it again from the top after each wait. With `replay` it does so after every
+   * Runs a worker or a handler to its end, and calls it again from the top after each wait. With `replay` it does so after every
    * entry too, which shows what the handler does outside its steps.
    *
    * Throws what the handler throws; the next call is then the next attempt. Throws `Parked` if the task needs a signal
    * that was not sent.
    */
   async run<R>(
-    handler: (ctx: Context<T>) => R | PromiseLike<R>,
+    worker: (ctx: Context<T>) => R | PromiseLike<R>,
     options: Optional<{ replay: boolean }> = {},
   ): Promise<R> {
     checkNames(options, ["replay"]);
-    return this.#simulation.run(this.#task, handler, options.replay ?? false);
+    return this.#simulation.run(this.#task, worker, options.replay ?? false);
   }
 
   override submit(topic: string, data?: unknown, options?: Options): Promise<string>;

@@ -40,15 +40,19 @@ function declaredNames(file) {
 test("the classes, members and arguments of Python exist in camel case", () => {
   const missing = ["index", "testing"].flatMap((module) => {
     const declared = new Set(declaredNames(`${DIST}/${module}.d.ts`));
-    // `arguments` is reserved in JavaScript.
+    // `arguments` is reserved in JavaScript, and a context's `signal` is its `AbortSignal`.
     const translated = (name) =>
-      name.replace(/_(.)/g, (_, next) => next.toUpperCase()).replace("(arguments)", "(args)");
+      name
+        .replace(/_(.)/g, (_, next) => next.toUpperCase())
+        .replace("(arguments)", "(args)")
+        .replace("TestContext.signal", "TestContext.sendSignal");
     return expected[module].filter((name) => !declared.has(translated(name)));
   });
   assert.ok(expected.index.includes("Client.submit(dedup_window)"));
   // Python refuses these options too, and here no handler runs in a thread.
   const refused = ["delay", "at", "schema"].map((option) => `Client.schedule(${option})`);
-  assert.deepEqual(missing, [...refused, "Worker.is_blocking"]);
+  const blocking = ["", "(worker)", "(replay)"].map((argument) => `TestContext.run_sync${argument}`);
+  assert.deepEqual(missing, [...refused, "Worker.is_blocking", ...blocking]);
 });
 
 test("a worker shows its handler, its options and their defaults", () => {

@@ -5,7 +5,7 @@ import json
 import re
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
+from typing import Any, ParamSpecArgs, ParamSpecKwargs
 
 import danube_tasks
 from danube_tasks import testing
@@ -16,6 +16,9 @@ CONSTRUCTED = ("Client", "TestContext")
 
 def arguments(path: str, function: Any) -> Iterator[str]:
     for name, parameter in inspect.signature(function).parameters.items():
+        # A step passes these on to its function. In TypeScript that is a closure.
+        if isinstance(parameter.annotation, ParamSpecArgs | ParamSpecKwargs):
+            continue
         if parameter.kind is parameter.VAR_KEYWORD:
             yield from (f"{path}({key})" for key in parameter.annotation.__args__[0].__annotations__)
         elif name != "self":
