@@ -316,13 +316,18 @@ export class Context<T = unknown> extends StoredMessage<T> {
   leavable<R>(work: () => Promise<R>): Promise<R> {
     const outer = this.#leave;
     return new Promise((resolve, reject) => {
-      const leave = (error: Error) => {
+      const end = () => {
+        if (this.#leave !== leave) return;
         this.#leave = outer;
+        this.#steps?.run.dropWaiters();
+      };
+      const leave = (error: Error) => {
+        end();
         reject(error);
       };
       this.#leave = leave;
       work().then((value) => {
-        if (this.#leave === leave) this.#leave = outer;
+        end();
         resolve(value);
       }, leave);
     });

@@ -106,6 +106,11 @@ export class StepRun {
     return decided.promise;
   }
 
+  /** Forgets the calls that the handler has left behind, so that they cannot park the task while middleware runs. */
+  dropWaiters(): void {
+    this.#waiters.clear();
+  }
+
   /** Notes that a call of the owner has ended. */
   notify(): void {
     this.#changed.notify();
@@ -173,7 +178,7 @@ export class StepRun {
     await this.#read();
     if (this.hasEnded) return;
     for (const waiter of this.#waiters) waiter.retry();
-    if (idleAt !== this.#starts || !this.#isIdle()) return;
+    if (idleAt !== this.#starts || !this.#isIdle() || !this.#waiters.size) return;
     const { reason, timeoutMs, wait } = this.log.park([...this.#waiters].map(({ need }) => need));
     const parked = new Parked(shortened(reason, REASON_LEN_MAX), timeoutMs, new Uint8Array());
     parked.wait = wait;

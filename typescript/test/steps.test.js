@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
 import { aroundHandler, aroundSubmit, worker } from "danube-tasks";
 import { connect, range, sharedBroker, until, untilState } from "./support.js";
 
@@ -150,6 +151,14 @@ test("middleware sees each child once, and a wait as `Parked`", async (t) => {
   await until(async () => (await client.steps(task)).some(({ kind }) => kind === "spawned"));
   await client.working(worker("tagged", (ctx) => ctx.attributes.tag));
   assert.deepEqual([await client.result(task), seen], ["1", ["child", "Parked"]]);
+});
+
+test("a wait that has lost a race does not park the task while a middleware runs", async (t) => {
+  const client = connect(t, broker);
+  const slow = aroundHandler((_, next) => next().then(() => sleep(100)));
+  t.after(() => slow.remove());
+  const task = await start(client, "race", (ctx) => Promise.race([ctx.wait("never"), ctx.step("a", () => 1)]));
+  assert.equal(await client.result(task, { timeout: 60 }), 1);
 });
 
 test("an old broker is named as the cause", async (t) => {
