@@ -6,6 +6,7 @@
 // The print macros panic if stdout or stderr cannot be written.
 #![cfg_attr(not(test), warn(clippy::print_stdout, clippy::print_stderr))]
 
+pub mod children;
 mod discovery;
 pub mod dispatch;
 mod entries;

@@ -179,7 +179,9 @@ impl Broker {
             &parts.access,
             parts.push_policy.clone(),
         );
-        for task in [webhooks, danube_broker_api::schedules::run(parts.queues.clone())] {
+        let schedules = danube_broker_api::schedules::run(parts.queues.clone());
+        let children = danube_broker_api::children::run(&parts.queues, parts.task_deps.clone());
+        for task in [webhooks, schedules, children] {
             let stopping = parts.stopping.clone();
             servers.spawn(async move { _ = stopping.run_until_cancelled(task).await });
         }

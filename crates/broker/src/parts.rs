@@ -221,6 +221,7 @@ impl Parts {
             topics: topics.clone(),
             gateway: gateway.clone(),
             searches: Default::default(),
+            children: Default::default(),
             peer_budget: membership
                 .as_ref()
                 .map(|membership| membership.guard.budget().clone())

@@ -4,6 +4,7 @@
 //! first partition. The handler reaches each partition through [`Partitions`] and combines the
 //! results, so its code is the same wherever the partitions are.
 
+mod children;
 mod descendants;
 mod describe;
 mod local;
@@ -25,7 +26,7 @@ use danube_wire::status::{from_status, to_status};
 use danube_wire::unary::{Message, decode};
 use futures::stream::BoxStream;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock, Weak};
 use tonic::Status;
 
 /// Maximum number of partitions that one call works on concurrently.
@@ -36,6 +37,7 @@ type PerPartition<T> = Result<Vec<(TopicName, T)>, Fault>;
 /// The same results, one at a time.
 type PartitionStream<'a, T> = BoxStream<'a, Result<(TopicName, T), Fault>>;
 
+pub use children::ChildCalls;
 pub use descendants::DescendantSearches;
 
 /// Reads and changes partitions on any broker. The caller is responsible for authorization.
@@ -47,6 +49,7 @@ pub struct Partitions {
     pub gateway: Arc<Gateway>,
     pub push_policy: Arc<PushPolicy>,
     pub searches: DescendantSearches,
+    pub children: OnceLock<Weak<dyn ChildCalls>>,
     /// Counts the results that a call collects from the partitions' owners.
     pub peer_budget: PeerBudget,
 }

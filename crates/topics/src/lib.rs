@@ -15,6 +15,7 @@ pub mod reconcile;
 mod results_mark;
 pub mod scan;
 pub mod serving_thread;
+pub mod spawn_board;
 mod step_hold;
 mod step_retry;
 mod sync;

@@ -26,6 +26,7 @@ mod task_logs;
 pub(crate) mod tests;
 
 use crate::cluster_hooks::{BrokerLease, RemoteTopics};
+use crate::spawn_board::SpawnBoard;
 use crate::topic::{
     AttachedClients, CompletionTasks, ReadyQueue, TopicDeps, TopicHandle, TopicRouter,
     VolatileOffsets, last_firings,
@@ -204,6 +205,7 @@ impl Topics {
                 route: topics.clone(),
                 ready_queue: ReadyQueue::start(config.clock),
                 completions: CompletionTasks::start(),
+                spawn_board: SpawnBoard::default(),
             }),
             table: Table::new(),
             volatile: Mutex::default(),
@@ -226,6 +228,10 @@ impl Topics {
     /// Makes each publish to a reliable topic pass `limit`. Only the first call has an effect.
     pub fn set_publish_limit(&self, limit: Arc<dyn crate::topic::PublishLimit>) {
         self.deps.publish_limit.get_or_init(|| limit);
+    }
+
+    pub fn spawn_board(&self) -> &SpawnBoard {
+        &self.deps.spawn_board
     }
 
     /// Returns the id of the named topic, or `NotFound`.

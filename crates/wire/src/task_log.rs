@@ -30,6 +30,9 @@ pub struct StoredStep {
     pub producer: u64,
     #[prost(uint64, tag = "4")]
     pub first_sequence: u64,
+    /// The number of partitions that a spawn's topic had when the spawn was recorded.
+    #[prost(uint32, tag = "5")]
+    pub partitions: u32,
 }
 
 impl StoredStep {
@@ -185,7 +188,7 @@ mod tests {
             ..StepEntry::default()
         };
         let messages = vec![Bytes::from_static(b"\x1a\x01q")];
-        let spawn = StoredStep { entry, messages, producer: 1, first_sequence: 2 };
+        let spawn = StoredStep { entry, messages, producer: 1, first_sequence: 2, partitions: 3 };
         let output = Output { index: 1, part: "p".into(), begin: true, chunks: vec!["1".into()] };
         let mut event = TaskEvent::default();
         let heads = LogHeads {

@@ -42,6 +42,8 @@ pub struct Caller {
     pub peer: Option<Peer>,
     /// The id of the client's own connection, even if another broker forwarded the call.
     pub connection: Option<Connection>,
+    /// Set for a broker's own call that counts against a tenant's shares.
+    pays: Option<Box<Holder>>,
 }
 
 impl Caller {
@@ -61,7 +63,13 @@ impl Caller {
             unresponsive_brokers: context.unresponsive_brokers.clone(),
             peer: context.peer.clone(),
             connection: forwarded.map(Connection).or(context.peer.as_ref().map(Peer::connection)),
+            pays: None,
         }
+    }
+
+    /// Returns the caller of a call that a broker makes for `holder`. It has every permission.
+    pub fn broker_for(holder: Holder) -> Caller {
+        Caller { pays: Some(Box::new(holder)), ..Caller::default() }
     }
 
     /// Returns the caller of a call that is authorized elsewhere, to count it against its shares.
@@ -96,7 +104,10 @@ impl Caller {
 
     /// Returns the holder against whose shares the call counts.
     pub fn holder(&self) -> Holder {
-        Holder::admitted(self.token(), self.address)
+        self.pays
+            .as_deref()
+            .cloned()
+            .unwrap_or_else(|| Holder::admitted(self.token(), self.address))
     }
 
     /// Returns whether a response may reveal to the caller that `topic` exists.

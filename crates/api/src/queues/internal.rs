@@ -1,13 +1,17 @@
-//! The calls that a broker makes for its own webhooks and schedules.
+//! The calls that a broker makes for its own webhooks and schedules, and for tasks' children.
 
 use super::deps::QueueDeps;
-use super::{Message, Pull, Pulled, QueueService, Settle, Settled, publish, pull, settle};
+use super::{
+    Message, Published, Pull, Pulled, QueueService, Settle, Settled, publish, pull, settle,
+};
 use danube_broker_access::guard::{CallContext, Caller};
+use danube_broker_access::shares::Holder;
 use danube_broker_topics::LeaseIssuer;
 use danube_broker_topics::topic::{ClientDisposition, ScheduleMark, TopicHandle};
 use danube_core::delivery::LeaseReceipt;
 use danube_core::{Fault, SubscriptionName, TopicName};
 use futures::future::BoxFuture;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// The [`QueueService`] without routing and authorization. Each call names one partition, which
@@ -56,6 +60,18 @@ impl InternalCalls {
             let leases = leases.collect();
             self.0.topics.settle_leases(issuer, leases).await.map(drop)
         })
+    }
+
+    /// Stores messages under their sequence numbers, so that a repeat returns the same ids. Those
+    /// with consecutive numbers are one batch.
+    pub(crate) async fn publish_numbered(
+        &self,
+        holder: &Holder,
+        partition: &TopicName,
+        producer: &str,
+        messages: BTreeMap<u64, Message>,
+    ) -> Result<Published, Fault> {
+        publish::store_numbered(&self.0, holder, partition, producer, messages).await
     }
 
     /// Stores scheduled messages in the same log record as the marks of their schedules. Returns

@@ -120,7 +120,7 @@ async fn store(
     deps: &QueueDeps,
     holder: &Holder,
     topic: &TopicHandle,
-    sequence: Option<Sequence>,
+    sequence: Option<Sequence<'_>>,
     retried_by: Option<&str>,
     messages: &[StreamMessage],
 ) -> Result<Published, Fault> {
@@ -132,8 +132,8 @@ async fn store(
     let offsets: Vec<Result<Offset, Fault>> = match sequence {
         _ if records.is_empty() => Vec::new(),
         Some(sequence) if identity.delivery == Delivery::Reliable => {
-            let positions: Vec<u64> =
-                (0..indexes.len() as u64).filter(|at| indexes[*at as usize].is_ok()).collect();
+            let admitted = (0..indexes.len()).filter(|at| indexes[*at].is_ok());
+            let positions: Vec<u64> = admitted.map(|at| sequence.position(at)).collect();
             Box::pin(sequence.store(holder, topic, &positions, &records)).await
         }
         _ => {
@@ -171,6 +171,23 @@ async fn store(
         Some(Err(fault)) if offsets.iter().all(Result::is_err) => Err(fault.clone()),
         _ => Ok(results),
     }
+}
+
+/// See [`InternalCalls::publish_numbered`](super::InternalCalls::publish_numbered).
+pub(super) async fn store_numbered(
+    deps: &QueueDeps,
+    holder: &Holder,
+    partition: &TopicName,
+    producer: &str,
+    messages: BTreeMap<u64, Message>,
+) -> Result<Published, Fault> {
+    let topic = deps.topics.get(partition).await?;
+    let now = Clock::wall().0;
+    let numbers: Vec<u64> = messages.keys().copied().collect();
+    let messages: Vec<_> = messages.into_values().map(|message| to_stored(message, now)).collect();
+    let sequence = Some(Sequence::of_broker(producer, &numbers));
+    let stored = store(deps, holder, &topic, sequence, None, &messages).await;
+    Ok(stored.unwrap_or_else(|fault| vec![Err(fault); messages.len()]))
 }
 
 /// A scheduled message that its topic has refused.

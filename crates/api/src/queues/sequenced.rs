@@ -44,15 +44,28 @@ impl ProducerSequence {
 
 /// A [`ProducerSequence`] with the id under which the log knows the producer.
 #[derive(Clone, Copy)]
-pub(super) struct Sequence {
+pub(super) struct Sequence<'a> {
     producer: ProducerId,
     first: u64,
+    /// The position of each message, if it is not its index in the request.
+    positions: &'a [u64],
 }
 
-impl Sequence {
-    pub(super) fn of(sequence: &ProducerSequence, principal: &str) -> Sequence {
+impl<'a> Sequence<'a> {
+    pub(super) fn of(sequence: &ProducerSequence, principal: &str) -> Sequence<'a> {
         let producer = ProducerId::streamless(principal, &sequence.producer);
-        Sequence { producer, first: sequence.first }
+        Sequence { producer, first: sequence.first, positions: &[] }
+    }
+
+    /// Returns the sequence of a broker's producer, whose messages have these ascending numbers.
+    pub(super) fn of_broker(producer: &str, numbers: &'a [u64]) -> Sequence<'a> {
+        // A client's principal is empty, or has a kind.
+        let producer = ProducerId::streamless("broker", producer);
+        Sequence { producer, first: 0, positions: numbers }
+    }
+
+    pub(super) fn position(&self, index: usize) -> u64 {
+        self.positions.get(index).copied().unwrap_or(index as u64)
     }
 
     /// Stores `records`, which are the messages at the ascending `positions` of the request, with

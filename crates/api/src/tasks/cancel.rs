@@ -12,7 +12,7 @@ use crate::tasks::deps::TaskDeps;
 use danube_broker_access::guard::Caller;
 use danube_broker_telemetry::Clock;
 use danube_catalog::change::CancelTree;
-use danube_catalog::{OUTCOMES_LEVEL, TASK_EVENTS_LEVEL, Topic};
+use danube_catalog::{OUTCOMES_LEVEL, TASK_EVENTS_LEVEL, Tombstone, Topic};
 use danube_core::task::TaskId;
 use danube_core::{Fault, Position, TopicName, WallMs};
 use danube_wire::proto::task as proto;
@@ -56,6 +56,18 @@ pub(crate) async fn call(
         }
     }
     Ok(proto::CancelTasksResponse { interrupted })
+}
+
+/// Cancels the tree `root` on `topic`, with the reason and the author of another tombstone.
+pub(crate) async fn repeat_on(
+    deps: &TaskDeps,
+    topic: &TopicName,
+    root: &str,
+    Tombstone { reason, by, .. }: &Tombstone,
+) -> Result<(), Fault> {
+    let cancellation =
+        Cancellation { reason: reason.clone(), by: by.clone(), covers_namespace: false };
+    cancellation.apply(deps, topic, root.to_owned()).await.map(drop)
 }
 
 /// What the tombstones of one call have in common.

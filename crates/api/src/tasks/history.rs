@@ -90,6 +90,12 @@ pub(super) async fn rows(
         let retry = history.retries.first().and_then(|event| event.retry_offset);
         let mut row = with_history(row, history);
         outcome.explain(name, &mut row);
+        if row.state == "parked"
+            && let Some(obstacle) = deps.topics.spawn_board().obstacle(topic.id, offset)
+        {
+            let separator = if row.detail.is_empty() { "" } else { "; " };
+            row.detail = format!("{}{separator}{obstacle}", row.detail);
+        }
         let queued = if row.retry_of.is_empty() && messages.contains_key(&offset) {
             log.stored_at(offset, WallMs(row.published))
         } else if row.retry_of.is_empty() {

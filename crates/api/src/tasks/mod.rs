@@ -32,6 +32,7 @@ use danube_wire::proto::task::tasks_server::{Tasks, TasksServer};
 use danube_wire::unary::Message;
 pub use deps::TaskDeps;
 use released::ResultsClient;
+use results::Awaited;
 use std::sync::Arc;
 
 #[derive(Clone)]
@@ -178,6 +179,16 @@ async fn find_results(
         response.tasks.iter_mut().for_each(outcome::unknown_as_done);
     }
     Ok(response)
+}
+
+/// Like `GetResults` at the owner, with exact states, except that a blocked task ends no wait.
+pub(crate) async fn wait_for_ends(
+    deps: &TaskDeps,
+    caller: Caller,
+    request: proto::GetResultsRequest,
+) -> Result<proto::GetResultsResponse, Fault> {
+    let find = move |request| retries::results_when(deps, caller, request, Awaited::Finished);
+    deleted::results_or(deps, request, find).await
 }
 
 impl Tasks for TaskService {

@@ -30,6 +30,13 @@ pub(super) const OFFSETS_MAX: usize = 1_000;
 /// The longest wait of one call. It is below the timeout of a forwarded call.
 pub(super) const WAIT_MAX: Duration = Duration::from_secs(5);
 
+/// The tasks that end the wait of a call.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Awaited {
+    FinishedOrBlocked,
+    Finished,
+}
+
 /// Returns the tasks at the offsets of `request`, without following their retries. `pinned` names
 /// the subscriptions of single tasks.
 pub(super) async fn look_up(
@@ -37,6 +44,7 @@ pub(super) async fn look_up(
     caller: Caller,
     request: &GetResultsRequest,
     pinned: &BTreeMap<Offset, SubscriptionName>,
+    awaited: Awaited,
 ) -> Result<GetResultsResponse, Fault> {
     let name = TopicName::parse(&request.topic)?;
     let named = Some(&request.subscription).filter(|name| !name.is_empty());
@@ -58,8 +66,9 @@ pub(super) async fn look_up(
     let changed = Arc::new(Notify::new());
     // An answer is a task's input, like its payload, which other producers may not read.
     let shows_answers = caller.check(&deps.access, Permission::ReadPayload, &name).is_ok();
+    let holder = caller.holder();
     let auth = caller.into_stream_authorization();
-    let read_budget = || deps.access.shares().read_budget(auth.holder());
+    let read_budget = || deps.access.shares().read_budget(holder.clone());
     let mut watcher = None;
     let deleted = || Fault::not_found(format!("topic `{name}` was deleted"));
     loop {
@@ -82,13 +91,13 @@ pub(super) async fn look_up(
         if waits {
             // Its memory is free again before the wait.
             let budget = read_budget();
-            keep_outcomes(&view, &name, topic, &log, &mut tasks, &budget).await?;
+            keep_outcomes(&view, &name, topic, &log, &mut tasks, awaited, &budget).await?;
         }
         if waits && tasks.is_empty() && unknown.is_empty() {
             if watcher.is_none() {
                 auth.allow(&deps.access, Permission::Produce, &name)?;
                 let shares = deps.access.shares();
-                watcher = Some(shares.try_take(Resource::Watchers, &auth.holder(), 1)?);
+                watcher = Some(shares.try_take(Resource::Watchers, &holder, 1)?);
             }
             let expiry = next_expiry.map(instant_of).filter(|expiry| *expiry < deadline);
             let has_changed = tokio::select! {
@@ -153,8 +162,13 @@ async fn keep_outcomes(
     topic: &Topic,
     log: &TopicLog,
     tasks: &mut Vec<InspectedTask>,
+    awaited: Awaited,
     budget: &ReadBudget,
 ) -> Result<(), Fault> {
+    if awaited == Awaited::Finished {
+        tasks
+            .retain(|task| !matches!(task.status.phase, TaskPhase::Blocked | TaskPhase::Exhausted));
+    }
     let may_be_cancelled = !topic.cancelled.is_empty() || FeatureMark::Trees.is_in(log);
     if !may_be_cancelled || tasks.iter().any(|task| has_outcome(topic, task)) {
         tasks.retain(|task| has_outcome(topic, task));

@@ -5,7 +5,7 @@
 //!
 //! Invariant: a link leads to a later offset of the same partition, so every chain ends.
 
-use super::results::{WAIT_MAX, look_up};
+use super::results::{Awaited, WAIT_MAX, look_up};
 use crate::tasks::deps::TaskDeps;
 use danube_broker_access::guard::Caller;
 use danube_core::task::TaskId;
@@ -41,10 +41,19 @@ pub(super) async fn first_failed_task(
 pub(super) async fn results(
     deps: &TaskDeps,
     caller: Caller,
+    request: GetResultsRequest,
+) -> Result<GetResultsResponse, Fault> {
+    results_when(deps, caller, request, Awaited::FinishedOrBlocked).await
+}
+
+pub(super) async fn results_when(
+    deps: &TaskDeps,
+    caller: Caller,
     mut request: GetResultsRequest,
+    awaited: Awaited,
 ) -> Result<GetResultsResponse, Fault> {
     let deadline = Instant::now() + WAIT_MAX.min(Duration::from_millis(request.wait_ms));
-    let mut response = look_up(deps, caller.clone(), &request, &BTreeMap::new()).await?;
+    let mut response = look_up(deps, caller.clone(), &request, &BTreeMap::new(), awaited).await?;
     if request.ignores_retries || response.tasks.iter().all(|task| task.retried_as.is_empty()) {
         return Ok(response);
     }
@@ -56,7 +65,8 @@ pub(super) async fn results(
         request.wait_ms = 0;
         while !retries.is_empty() {
             request.offsets = retries;
-            let found = look_up(deps, caller.clone(), &request, &chains.subscriptions).await?;
+            let found =
+                look_up(deps, caller.clone(), &request, &chains.subscriptions, awaited).await?;
             retries = chains.advance(&found.tasks);
         }
         if waits {
@@ -64,7 +74,7 @@ pub(super) async fn results(
             request.wait_ms = (left.as_millis() as u64).max(1);
         }
         request.offsets = chains.ends.values().map(|end| end.0).collect();
-        response = look_up(deps, caller.clone(), &request, &chains.subscriptions).await?;
+        response = look_up(deps, caller.clone(), &request, &chains.subscriptions, awaited).await?;
         retries = chains.advance(&response.tasks);
     }
     Ok(chains.rename(response))

@@ -59,6 +59,12 @@ impl Partitions {
             Operation::FindDescendants(request) => {
                 self.find_local_descendants(name, request).await?.encode_to_vec()
             }
+            Operation::PublishChildren(request) => {
+                self.child_calls()?.publish(name, request).await?.encode_to_vec()
+            }
+            Operation::WatchChildren(request) => {
+                self.child_calls()?.watch(name, request).await?.encode_to_vec()
+            }
             Operation::ApplyCancellation(root) => {
                 topics.get(name).await?.interrupted(root.clone()).await?.encode_to_vec()
             }

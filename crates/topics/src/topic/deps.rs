@@ -2,6 +2,7 @@
 
 use super::{CompletionTasks, PublishPacing, ReadyQueue, TopicHandle, VolatileOffsets};
 use crate::cluster_hooks::BrokerLease;
+use crate::spawn_board::SpawnBoard;
 use danube_broker_access::AccessControl;
 use danube_broker_access::shares::{Account, Holder, Resource};
 use danube_broker_access::token_ref::{TokenRef, is_revoked};
@@ -71,6 +72,7 @@ pub(crate) struct TopicDeps {
     pub(crate) route: Weak<dyn TopicRouter>,
     pub(crate) ready_queue: ReadyQueue,
     pub(crate) completions: CompletionTasks,
+    pub(crate) spawn_board: SpawnBoard,
 }
 
 impl TopicDeps {

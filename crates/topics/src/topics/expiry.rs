@@ -184,6 +184,17 @@ impl Topics {
                 && !self.has_named_dormant_consumer(topic.id)
                 && !self.has_backlog(name, topic)
                 && !self.has_messages_without_subscription(topic)
+                && !self.has_pending_spawns(topic)
+        })
+    }
+
+    /// Returns whether children are still to be published. Their parents may have finished.
+    fn has_pending_spawns(&self, topic: &catalog::Topic) -> bool {
+        let log = self.deps.store.topic(topic.id, topic.epoch);
+        topic.subscriptions.values().any(|record| {
+            log.read_subscription(record.id, record.start, |progress| {
+                progress.tasks().logs.spawns().next().is_some()
+            })
         })
     }
 

@@ -6,6 +6,7 @@
 use super::plan::Draft;
 use super::{Batch, Planned};
 use crate::Few;
+use crate::spawn_board::SpawnNews;
 use crate::topic::message::Reply;
 use crate::topic::reliable::ReliableTopic;
 use crate::topic::reliable::subscription::{ReliableSubscription, Turn};
@@ -178,7 +179,9 @@ impl ReliableTopic {
         if subscription == SubscriptionId::SIGNALS {
             return self.commit_unclaimed(log.task(), |current| log.commit(current));
         }
+        let first_step = self.progress.steps.len();
         let outcome = self.with_id(now, subscription, |sub, turn| sub.commit_entries(turn, log));
+        self.deps.spawn_board.post_spawns(self.topic.id, &self.progress.steps[first_step..]);
         outcome.unwrap_or(EventOutcome::Stale)
     }
 
@@ -200,8 +203,18 @@ impl ReliableTopic {
         let outcome = if subscription == SubscriptionId::SIGNALS {
             Some(self.commit_unclaimed(rewrite.task(), |current| rewrite.commit(current)))
         } else {
+            let task = rewrite.task();
+            let first_step = self.progress.steps.len();
             let event = EngineEvent::LogRewritten(rewrite);
-            self.with_id(now, subscription, |sub, turn| sub.step(turn, event))
+            let outcome = self.with_id(now, subscription, |sub, turn| sub.step(turn, event));
+            let board = &self.deps.spawn_board;
+            board.post_spawns(self.topic.id, &self.progress.steps[first_step..]);
+            let sub = self.subscriptions.get_by_id(subscription);
+            let log = sub.and_then(|sub| sub.engine.task_log(task));
+            if log.is_some_and(|log| log.counts.open_children() > 0) {
+                board.post(self.topic.id, SpawnNews::Rewritten { subscription, task });
+            }
+            outcome
         };
         self.reply_when_journaled(reply, outcome == Some(EventOutcome::Applied));
     }

@@ -14,7 +14,7 @@ use danube_core::delivery::task_log::{
     LogDraft, LogKind, LogRefusal, LogVersion, RefusalKind, SpawnId,
 };
 use danube_core::delivery::{EngineEvent, NoDraft};
-use danube_core::{Fault, FaultKind, Offset, SubscriptionId, SubscriptionName, Tick};
+use danube_core::{Fault, FaultKind, Offset, SubscriptionId, SubscriptionName, Tick, TopicName};
 use danube_wire::proto::stream::{Output, TaskError};
 use danube_wire::proto::task::StepEntry;
 use danube_wire::task_log::{LogRecord, StoredStep, kind};
@@ -220,6 +220,8 @@ impl ReliableTopic {
                     let id = self.next_spawn_id(step.entry.count);
                     step.producer = id.producer;
                     step.first_sequence = id.first_sequence;
+                    step.partitions = TopicName::parse(&step.entry.topic)
+                        .map_or(0, |name| self.deps.catalog.view().partitions(&name).len() as u32);
                 }
                 Ok(draft.add_step(step)?)
             }

@@ -1,0 +1,115 @@
+//! Publishes the children that tasks spawn, and appends their outcomes to the tasks' step logs. See
+//! `docs/design/steps.md`.
+//!
+//! Each partition with pending spawns or open children has one supervisor, on its owner. `lanes`,
+//! `watches` and `outcome` make its decisions, and have no I/O.
+//!
+//! Invariant: a supervisor knows nothing that its successor cannot read from the queue's logs.
+
+mod cancel;
+mod family;
+mod lanes;
+mod outcome;
+mod owner;
+mod publish;
+mod supervisor;
+mod watch;
+mod watches;
+
+use crate::queues::QueueService;
+use crate::tasks::TaskDeps;
+use danube_broker_cluster::ChildCalls;
+use danube_broker_node::{AffectedTopics, TopicChanges};
+use danube_broker_topics::spawn_board::SpawnNews;
+use danube_catalog::Companion;
+use danube_core::TopicId;
+use family::Family;
+use futures::future::BoxFuture;
+use owner::ChildOwner;
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+use tokio::task::{JoinError, JoinSet};
+
+/// Keeps a supervisor running for each of this broker's partitions that needs one, and answers the
+/// supervisors of all brokers. Dropping the future stops both.
+pub fn run(queues: &QueueService, deps: Arc<TaskDeps>) -> BoxFuture<'static, ()> {
+    let owner = ChildOwner { queues: queues.internal(), tasks: Arc::clone(&deps) };
+    let owner: Arc<dyn ChildCalls> = Arc::new(owner);
+    deps.partitions.children.get_or_init(|| Arc::downgrade(&owner));
+    Box::pin(async move {
+        let _owner = owner;
+        let mut changes = TopicChanges::new(deps.catalog.clone());
+        let mut all =
+            Supervisors { deps: Arc::clone(&deps), inboxes: HashMap::new(), tasks: JoinSet::new() };
+        loop {
+            tokio::select! {
+                change = changes.next_change() => match change {
+                    Some(change) => all.on_change(change),
+                    None => return,
+                },
+                news = deps.topics.spawn_board().take_news() => all.on_news(news),
+                Some(ended) = all.tasks.join_next() => all.on_ended(ended),
+            }
+        }
+    })
+}
+
+/// A supervisor that has ended, and the news that it has not read.
+struct Ended {
+    queue: TopicId,
+    inbox: UnboundedReceiver<Vec<SpawnNews>>,
+}
+
+struct Supervisors {
+    deps: Arc<TaskDeps>,
+    inboxes: HashMap<TopicId, UnboundedSender<Vec<SpawnNews>>>,
+    tasks: JoinSet<Ended>,
+}
+
+impl Supervisors {
+    fn on_change(&mut self, AffectedTopics { view, ids }: AffectedTopics) {
+        if view.accepts_level(danube_catalog::STEPS_LEVEL) {
+            let has_steps = |id: &TopicId| view.companion(*id, Companion::Steps).is_some();
+            ids.into_iter().filter(has_steps).for_each(|id| self.start(id, Family::has_work));
+        }
+    }
+
+    fn on_news(&mut self, news: BTreeMap<TopicId, Vec<SpawnNews>>) {
+        for (queue, news) in news {
+            self.start(queue, |_| true);
+            if let Some(inbox) = self.inboxes.get(&queue) {
+                // The receiver outlives its supervisor.
+                let _ = inbox.send(news);
+            }
+        }
+    }
+
+    fn on_ended(&mut self, ended: Result<Ended, JoinError>) {
+        match ended {
+            Ok(Ended { queue, inbox }) => {
+                self.inboxes.remove(&queue);
+                self.start(queue, |family| !inbox.is_empty() || family.has_work());
+            }
+            Err(error) => {
+                tracing::error!(%error, "the supervisor of a queue's children has failed");
+                self.inboxes.retain(|_, inbox| !inbox.is_closed());
+            }
+        }
+    }
+
+    /// Starts the supervisor of `queue`, unless it has one or belongs to another broker.
+    fn start(&mut self, queue: TopicId, is_needed: impl FnOnce(&Family) -> bool) {
+        if self.inboxes.contains_key(&queue) {
+            return;
+        }
+        let Some(family) = Family::of(&self.deps, queue).filter(is_needed) else { return };
+        #[expect(clippy::disallowed_methods, reason = "the queue's saved state limits its spawns")]
+        let (sender, mut inbox) = unbounded_channel();
+        self.inboxes.insert(queue, sender);
+        self.tasks.spawn(async move {
+            supervisor::run(Arc::new(family), &mut inbox).await;
+            Ended { queue, inbox }
+        });
+    }
+}

@@ -1,0 +1,73 @@
+//! Answers a supervisor's calls at the owner of its children's partition.
+//!
+//! They are not authorized again, and use no quota: both happened when the spawn was recorded. They
+//! count against the shares of the parents' namespace.
+
+use crate::queues::{InternalCalls, Message};
+use crate::tasks::{self, TaskDeps};
+use danube_broker_access::guard::Caller;
+use danube_broker_access::shares::Holder;
+use danube_broker_cluster::ChildCalls;
+use danube_core::{Fault, FaultKind, TopicName};
+use danube_wire::peer::{PublishChildren, PublishedChild, PublishedChildren, WatchChildren};
+use danube_wire::proto::task::{GetResultsRequest, GetResultsResponse};
+use danube_wire::unary::Message as _;
+use futures::future::BoxFuture;
+use std::sync::Arc;
+
+pub(super) struct ChildOwner {
+    pub queues: InternalCalls,
+    pub tasks: Arc<TaskDeps>,
+}
+
+fn holder_of(parents: &str) -> Result<Holder, Fault> {
+    Ok(Holder::Namespace(TopicName::parse(parents)?.namespace()))
+}
+
+impl ChildCalls for ChildOwner {
+    fn publish<'a>(
+        &'a self,
+        partition: &'a TopicName,
+        request: &'a PublishChildren,
+    ) -> BoxFuture<'a, Result<PublishedChildren, Fault>> {
+        Box::pin(async move {
+            let holder = holder_of(&request.parents)?;
+            let numbered = request.children.iter().map(|(sequence, encoded)| {
+                let message = Message::decode(encoded.clone());
+                Ok((*sequence, message.map_err(|_| Fault::invalid("a child is malformed"))?))
+            });
+            let numbered = numbered.collect::<Result<_, Fault>>()?;
+            let published =
+                self.queues.publish_numbered(&holder, partition, &request.producer, numbered);
+            let children = published.await?.into_iter().map(|result| match result {
+                Ok(id) => Ok(PublishedChild { offset: Some(id.offset.0), refusal: String::new() }),
+                Err(fault) if is_permanent(&fault) => {
+                    Ok(PublishedChild { offset: None, refusal: fault.message })
+                }
+                Err(fault) => Err(fault),
+            });
+            Ok(PublishedChildren { children: children.collect::<Result<_, _>>()? })
+        })
+    }
+
+    fn watch<'a>(
+        &'a self,
+        partition: &'a TopicName,
+        request: &'a WatchChildren,
+    ) -> BoxFuture<'a, Result<GetResultsResponse, Fault>> {
+        Box::pin(async move {
+            let caller = Caller::broker_for(holder_of(&request.parents)?);
+            let request = GetResultsRequest {
+                topic: partition.to_string(),
+                offsets: request.offsets.clone(),
+                wait_ms: u64::MAX,
+                ..GetResultsRequest::default()
+            };
+            tasks::wait_for_ends(&self.tasks, caller, request).await
+        })
+    }
+}
+
+fn is_permanent(fault: &Fault) -> bool {
+    matches!(fault.kind, FaultKind::Invalid | FaultKind::Precondition | FaultKind::Denied)
+}

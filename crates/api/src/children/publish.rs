@@ -1,0 +1,223 @@
+//! Reads pending spawns, publishes their children, and confirms them.
+
+use super::family::{Family, Lineage};
+use super::lanes::{self, Round, Spawn};
+use super::{cancel, outcome};
+use bytes::Bytes;
+use danube_broker_access::shares::Resource;
+use danube_broker_topics::owner_down;
+use danube_core::delivery::task_log::PendingSpawn;
+use danube_core::task::TaskId;
+use danube_core::{Delivery, Fault, Offset, TopicName};
+use danube_wire::peer::PublishChildren;
+use danube_wire::proto::stream::Message;
+use danube_wire::proto::task::StepEntry;
+use danube_wire::task_log::StoredStep;
+use danube_wire::unary::Message as _;
+use futures::future::join_all;
+use std::collections::BTreeMap;
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+
+/// The size at which a round takes no further spawn.
+const ROUND_BYTES: u64 = 1 << 20;
+const PUBLISH_TIMEOUT: Duration = Duration::from_secs(20);
+const CONFIRM_RETRY_DELAY: Duration = Duration::from_millis(200);
+/// The type of the error of children that were not published, because their tree is cancelled.
+const CANCELLED: &str = "Cancelled";
+
+/// A spawn of a round, and its `spawned` entry as far as it is known.
+struct Prepared {
+    spawn: Spawn,
+    lineage: Lineage,
+    spawned: StepEntry,
+    /// A partition of its target, which may have its children from an earlier try too.
+    partition: Option<TopicName>,
+}
+
+/// A child in the request to one partition.
+struct Outgoing {
+    /// The index of its spawn in the round, and its own in that spawn.
+    spawn: usize,
+    number: usize,
+    message: Bytes,
+}
+
+/// The children of a round by their partitions and sequence numbers.
+type Requests = BTreeMap<TopicName, BTreeMap<u64, Outgoing>>;
+
+fn pending(family: &Family, spawn: &Spawn) -> Option<PendingSpawn> {
+    family.find(spawn.parent.subscription, |logs| logs.spawn(spawn.id).copied())
+}
+
+async fn read_entry(family: &Family, spawn: PendingSpawn) -> Result<StoredStep, Fault> {
+    let budget = family.read_budget();
+    let after = spawn.position.saturating_sub(1);
+    let page = family.deps.topics.read_steps(family.id, spawn.head(), after, &budget).await?;
+    let found = page.entries.into_iter().find(|paged| paged.position == spawn.position);
+    found.map(|paged| paged.entry).ok_or_else(|| {
+        Fault::internal(format!("a spawn of task `{}` is missing", family.task_id(spawn.task)))
+    })
+}
+
+/// Returns the target of each spawn that is pending. That is durable, and so safe to act on.
+pub(super) async fn read_targets(
+    family: &Family,
+    spawns: Vec<Spawn>,
+) -> Result<Vec<(Spawn, Option<TopicName>)>, Fault> {
+    family.barrier().await?;
+    let mut targets = Vec::with_capacity(spawns.len());
+    for spawn in spawns {
+        let target = match pending(family, &spawn) {
+            Some(found) => Some(TopicName::parse(&read_entry(family, found).await?.entry.topic)?),
+            None => None,
+        };
+        targets.push((spawn, target));
+    }
+    Ok(targets)
+}
+
+/// Publishes and confirms the first spawns of a round, and returns them.
+pub(super) async fn run_round(family: &Family, round: &Round) -> Result<Vec<Spawn>, Fault> {
+    let mut memory = family.account(Resource::RequestBytes).empty_permit();
+    let mut requests = Requests::new();
+    let mut prepared: Vec<Prepared> = Vec::new();
+    let mut handled = Vec::new();
+    for spawn in &round.spawns {
+        // A retry of its task can bring a spawn a second time.
+        let is_repeat = prepared.last().is_some_and(|last| last.spawn.id == spawn.id);
+        if let Some(found) = pending(family, spawn).filter(|_| !is_repeat) {
+            let lineage = family.lineage(found.task).await?;
+            let stored = read_entry(family, found).await?;
+            let (one, bytes) =
+                prepare(family, *spawn, stored, lineage, prepared.len(), &mut requests)?;
+            memory.try_grow(bytes)?;
+            prepared.push(one);
+        }
+        handled.push(*spawn);
+        if memory.amount() >= ROUND_BYTES {
+            break;
+        }
+    }
+    let producer = format!("{}/{}", family.id, round.lane.producer);
+    let calls = requests.iter().map(|(name, children)| send(family, name, &producer, children));
+    for ((partition, children), results) in requests.iter().zip(join_all(calls).await) {
+        for (child, result) in children.values().zip(results?) {
+            let spawned = &mut prepared[child.spawn].spawned;
+            match result {
+                Ok(offset) => {
+                    let id = TaskId { topic: partition.clone(), offset };
+                    spawned.children[child.number] = id.to_string();
+                }
+                Err(refusal) => {
+                    spawned.error.get_or_insert_with(|| outcome::error("Refused", &refusal));
+                }
+            }
+        }
+    }
+    drop((requests, memory));
+    pass_on_cancellations(family, &prepared).await?;
+    for one in &prepared {
+        if let Some(error) = one.spawned.error.as_ref().filter(|error| error.r#type != CANCELLED) {
+            let parent = &one.lineage.parent;
+            tracing::warn!(parent, "children of a task were refused: {}", error.message);
+        }
+    }
+    confirm(family, &prepared).await;
+    // A parent that was cancelled meanwhile is never watched.
+    pass_on_cancellations(family, &prepared).await.map(|()| handled)
+}
+
+async fn pass_on_cancellations(family: &Family, prepared: &[Prepared]) -> Result<(), Fault> {
+    for Prepared { lineage, partition, .. } in prepared {
+        if let Some(partition) = partition {
+            cancel::pass_on(family, lineage, partition).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Adds the children of the round's spawn number `index` to `requests`. Returns their size too.
+fn prepare(
+    family: &Family,
+    spawn: Spawn,
+    stored: StoredStep,
+    lineage: Lineage,
+    index: usize,
+    requests: &mut Requests,
+) -> Result<(Prepared, u64), Fault> {
+    let StoredStep { entry, messages, partitions: recorded, .. } = stored;
+    let target = TopicName::parse(&entry.topic)?;
+    let view = family.deps.catalog.view();
+    let mut partitions = view.partitions(&target);
+    partitions.retain(|name| view.topic(name).is_some_and(|t| t.delivery == Delivery::Reliable));
+    if recorded > 0 {
+        // A repeat must be split in the same way, even if the topic has grown.
+        partitions.truncate(recorded as usize);
+    }
+    let children = vec![String::new(); messages.len()];
+    let mut spawned = StepEntry { name: entry.name, children, ..StepEntry::default() };
+    if partitions.is_empty() {
+        let why = format!("topic `{target}` was deleted");
+        spawned.error = Some(outcome::error("QueueDeleted", &why));
+    } else if let Some(tombstone) = cancel::of_parent(family, &lineage) {
+        spawned.error = Some(outcome::error(CANCELLED, &tombstone.reason));
+    }
+    let mut bytes = 0;
+    if spawned.error.is_none() {
+        let decoded: Result<Vec<_>, _> = messages.into_iter().map(Message::decode).collect();
+        let decoded = decoded.map_err(|_| Fault::internal("a stored child is malformed"))?;
+        let placements = lanes::place(spawn.id, &decoded, partitions.len());
+        for (number, (mut child, placed)) in decoded.into_iter().zip(placements).enumerate() {
+            lineage.add_to(&mut child);
+            let message = Bytes::from(child.encode_to_vec());
+            bytes += message.len() as u64;
+            let request = requests.entry(partitions[placed.partition].clone()).or_default();
+            request.insert(placed.sequence, Outgoing { spawn: index, number, message });
+        }
+    }
+    let partition = partitions.into_iter().next();
+    Ok((Prepared { spawn, lineage, spawned, partition }, bytes))
+}
+
+/// Returns for each child its offset, or why it is refused for good.
+async fn send(
+    family: &Family,
+    partition: &TopicName,
+    producer: &str,
+    children: &BTreeMap<u64, Outgoing>,
+) -> Result<Vec<Result<Offset, String>>, Fault> {
+    if let Some(fault) = owner_down(&family.deps.catalog.view(), partition) {
+        return Err(fault);
+    }
+    let request = PublishChildren {
+        parents: family.name.to_string(),
+        producer: producer.to_owned(),
+        children: children.iter().map(|(number, child)| (*number, child.message.clone())).collect(),
+    };
+    let call = family.deps.partitions.publish_children(partition, request);
+    let timed_out = |_| Fault::retry(format!("topic `{partition}` does not respond"));
+    let published = timeout(PUBLISH_TIMEOUT, call).await.map_err(timed_out)??.children;
+    if published.len() != children.len() {
+        return Err(Fault::internal("a partition has returned too few results"));
+    }
+    Ok(published.into_iter().map(|one| one.offset.map(Offset).ok_or(one.refusal)).collect())
+}
+
+/// Confirms spawns in their order. It does not give up, because the next round would push their
+/// offsets out of the targets' memory.
+async fn confirm(family: &Family, prepared: &[Prepared]) {
+    let mut unconfirmed = Vec::from_iter(prepared);
+    while !unconfirmed.is_empty() {
+        if let Ok(queue) = family.handle().await {
+            let calls = unconfirmed.iter().map(|Prepared { spawn, spawned, .. }| {
+                queue.confirm_spawn(spawn.parent.subscription, spawn.id, spawned.clone())
+            });
+            let mut results = join_all(calls).await.into_iter();
+            unconfirmed.retain(|_| results.next().is_none_or(|result| result.is_err()));
+        }
+        if !unconfirmed.is_empty() {
+            sleep(CONFIRM_RETRY_DELAY).await;
+        }
+    }
+}

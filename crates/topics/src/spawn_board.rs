@@ -1,0 +1,93 @@
+//! What the actors of queues and the supervisors of their tasks' children tell each other.
+//!
+//! News is only a hint. A supervisor checks it against the queue's log, and begins with a scan of
+//! that log.
+
+use danube_core::delivery::records::TaskStep;
+use danube_core::delivery::task_log::{PendingSpawn, SpawnId};
+use danube_core::delivery::{ProgressRecord, ProgressStep};
+use danube_core::{Offset, SubscriptionId, TopicId, TopicName};
+use parking_lot::Mutex;
+use std::collections::{BTreeMap, BTreeSet};
+use tokio::sync::Notify;
+
+/// A change to a queue that may not be durable yet.
+#[derive(Debug, Clone, Copy)]
+pub enum SpawnNews {
+    Spawn {
+        subscription: SubscriptionId,
+        id: SpawnId,
+        spawn: PendingSpawn,
+    },
+    /// A task with open children has another step log.
+    Rewritten {
+        subscription: SubscriptionId,
+        task: Offset,
+    },
+}
+
+/// Why the children of some tasks cannot be published or watched.
+pub struct Obstacle {
+    pub reason: String,
+    pub tasks: BTreeSet<Offset>,
+}
+
+/// The work of a supervisor that an [`Obstacle`] holds up.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Obstructed {
+    Publish { producer: u64, target: TopicName },
+    Watch { partition: TopicName },
+}
+
+#[derive(Default)]
+pub struct SpawnBoard {
+    /// In the order of the commits. Its one reader never waits for anything else.
+    news: Mutex<BTreeMap<TopicId, Vec<SpawnNews>>>,
+    posted: Notify,
+    obstacles: Mutex<BTreeMap<TopicId, BTreeMap<Obstructed, Obstacle>>>,
+}
+
+impl SpawnBoard {
+    pub(crate) fn post(&self, queue: TopicId, news: SpawnNews) {
+        self.news.lock().entry(queue).or_default().push(news);
+        self.posted.notify_one();
+    }
+
+    /// Posts the spawns that `records` make pending.
+    pub(crate) fn post_spawns(&self, queue: TopicId, records: &[ProgressRecord]) {
+        for record in records {
+            if let ProgressStep::Task(step) = &record.step
+                && let TaskStep::Spawning(id, Some(spawn)) = **step
+            {
+                self.post(queue, SpawnNews::Spawn { subscription: record.subscription, id, spawn });
+            }
+        }
+    }
+
+    /// Waits for news, and takes it. Cancelling the wait loses none.
+    pub async fn take_news(&self) -> BTreeMap<TopicId, Vec<SpawnNews>> {
+        self.posted.notified().await;
+        std::mem::take(&mut *self.news.lock())
+    }
+
+    pub fn set_obstacle(&self, queue: TopicId, work: Obstructed, obstacle: Obstacle) {
+        self.obstacles.lock().entry(queue).or_default().insert(work, obstacle);
+    }
+
+    /// Keeps those obstacles of `queue` whose work still fails.
+    pub fn retain_obstacles(&self, queue: TopicId, is_failing: impl Fn(&Obstructed) -> bool) {
+        let mut all = self.obstacles.lock();
+        let Some(obstacles) = all.get_mut(&queue) else { return };
+        obstacles.retain(|work, _| is_failing(work));
+        if obstacles.is_empty() {
+            all.remove(&queue);
+        }
+    }
+
+    /// Returns why the children of a task are held up, if they are.
+    pub fn obstacle(&self, queue: TopicId, task: Offset) -> Option<String> {
+        let all = self.obstacles.lock();
+        let found = all.get(&queue)?.values().find(|obstacle| obstacle.tasks.contains(&task))?;
+        Some(found.reason.clone())
+    }
+}
