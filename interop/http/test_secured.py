@@ -11,6 +11,7 @@ from brokers import TIMEOUT_S, Broker, wait_until
 from google.protobuf import descriptor_pool, json_format, message_factory
 from grpc_reflection.v1alpha.proto_reflection_descriptor_database import ProtoReflectionDescriptorDatabase
 from harness import Api, events
+from parents import Parent, echo
 
 PERMISSIONS = ["Lookup", "Produce", "Consume", "ReadPayload", "ManageTopic"]
 STATUSES = dict(INVALID_ARGUMENT=400, UNAUTHENTICATED=401, PERMISSION_DENIED=403, FAILED_PRECONDITION=409, RESOURCE_EXHAUSTED=429)
@@ -175,6 +176,22 @@ class SecuredCluster(unittest.TestCase):
                 with Api(self.gateway, token) as api:
                     response = api.request("POST" if sent else "GET", route, json=sent)
                 self.assertEqual((response.status_code, client.call(method, fields, token)[0]), (status, status), route)
+
+    def test_children_follow_moves_of_either_side_and_outlast_their_workers_token(self) -> None:
+        target = f"{self.topic}-children"
+        self.gateway.ctl("topics", "create", target, "--intent", "task_queue", "--partitions", "2")
+        with Api(self.gateway, self.gateway.grant("spawner", "Produce,Consume")) as worker:
+            parent = Parent(worker, self.topic)
+            parent.spawn(target, "a", "b", "c", "d")
+            parent.park(4)
+        self.gateway.ctl("security", "tokens", "revoke", "--subject", "spawner", "--yes")
+        parent.api = self.api
+        for moved in (self.topic, f"{target}-part-0"):
+            self.gateway.ctl("topics", "unload", moved)
+        echo(self.api, self.api.pull_all(target, 4))
+        parent.receive()
+        self.assertEqual(parent.results(4), ["a", "b", "c", "d"])
+        self.assertEqual([len(self.gateway.payloads(f"{target}-part-{part}")) for part in range(2)], [2, 2])
 
     def test_the_size_of_the_log_needs_a_cluster_wide_binding(self) -> None:
         self.api.publish(self.topic)

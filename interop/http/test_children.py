@@ -1,0 +1,156 @@
+"""The broker publishes each child once, and gives its parent one outcome for it."""
+
+import unittest
+
+from brokers import wait_until
+from harness import BrokerCase
+from parents import Parent, echo, fail, settle
+
+PARENT = "x-danube-parent-msg-id"
+ROOT = "x-danube-root-msg-id"
+DEDUP_KEY = "x-danube-dedup-key"
+
+
+class Children(BrokerCase):
+    def setUp(self) -> None:
+        super().setUp()
+        self.target = f"{self.topic}-children"
+
+    def hold_up(self, topic: str) -> None:
+        """Uses up a topic's publish rate for far longer than a test takes."""
+        self.broker.ctl("topics", "create", topic, "--intent", "task_queue")
+        self.broker.ctl("topics", "configure", topic, "--limit", "max_publish_rate=1")
+        self.api.call(f"/topics{topic}:batch", messages=[{"text": "filler"}] * 1000)
+        self.broker.ctl("topics", "purge", topic, "--yes")
+
+    def release(self, topic: str) -> None:
+        self.broker.ctl("topics", "configure", topic, "--limit", "max_publish_rate=0")
+
+    def test_a_parent_of_many_children_is_delivered_twice(self) -> None:
+        self.broker.ctl("topics", "create", self.target, "--intent", "task_queue", "--partitions", "3")
+        parent = Parent(self.api, self.topic, {f"Danube-Attr-{ROOT}": "tree"})
+        texts = [str(number) for number in range(300)]
+        parent.spawn(self.target, *texts)
+        parent.park(len(texts))
+        children = self.api.pull_all(self.target, len(texts))
+        self.assertEqual({(child["attributes"][PARENT], child["attributes"][ROOT]) for child in children}, {(parent.id, "tree")})
+        echo(self.api, children[1:])
+        parent.outcomes(len(texts) - 1)
+        self.assertEqual(self.api.task(parent.id)["state"], "parked")
+        echo(self.api, children[:1])
+        parent.receive()
+        self.assertEqual(parent.results(len(texts)), texts)
+        ids = {child["text"]: child["id"] for child in children}
+        self.assertEqual(parent.children(), [ids[text] for text in texts])
+        self.assertEqual([outcome["task"] for outcome in parent.outcomes(len(texts))], parent.children())
+        self.assertEqual(len({child.partition("@")[0] for child in ids.values()}), 3)
+
+    def test_every_way_to_end_is_an_outcome(self) -> None:
+        job = {"attributes": {DEDUP_KEY: "job"}}
+        purged, deleted = f"{self.topic}-purged", f"{self.topic}-deleted"
+        parent = Parent(self.api, self.topic, {f"Danube-Attr-{DEDUP_KEY}": "parent"})
+        parent.spawn(self.target, "fails", "cancelled", {"text": "original", **job}, {"text": "duplicate", **job})
+        parent.spawn(f"{self.topic}-idle", {"text": "late", "attributes": {"x-danube-expires-at-ms": "1"}})
+        parent.spawn(purged, "purged")
+        parent.spawn(deleted, "deleted")
+        parent.children()
+        fails, cancelled, original = self.api.pull_all(self.target, 3)
+        fail(self.api, fails)
+        self.api.call(f"/topics{self.target}:cancel", root=cancelled["id"])
+        echo(self.api, [original])
+        self.broker.ctl("topics", "purge", purged, "--yes")
+        self.broker.ctl("topics", "delete", deleted, "--yes")
+        self.assertEqual(
+            parent.results(7),
+            [
+                "dead_lettered NoPaper",
+                "cancelled Cancelled",
+                "original",
+                "original",
+                "discarded NotStartedInTime",
+                "discarded Purged",
+                "discarded QueueDeleted",
+            ],
+        )
+
+    def test_a_blocked_child_is_pending(self) -> None:
+        self.api.pull(self.target, wait_ms=0)
+        self.broker.ctl("topics", "set-failure-policy", self.target, "--subscription", "workers", "--poison-policy", "block")
+        parent = Parent(self.api, self.topic)
+        parent.spawn(self.target, "blocked", "sibling")
+        blocked, sibling = self.api.pull_all(self.target, 2)
+        fail(self.api, blocked)
+        echo(self.api, [sibling])
+        self.assertEqual(parent.results(1), ["sibling"])
+        self.broker.ctl("tasks", "retry", blocked["id"])
+        echo(self.api, self.api.pull_all(self.target, 1))
+        self.assertEqual(parent.results(2), ["blocked", "sibling"])
+
+    def test_a_retried_child_reaches_its_retried_parent(self) -> None:
+        parent = Parent(self.api, self.topic)
+        parent.spawn(self.target, "good", "bad")
+        good, bad = self.api.pull_all(self.target, 2)
+        echo(self.api, [good])
+        fail(self.api, bad)
+        self.assertEqual(parent.results(2), ["good", "dead_lettered NoPaper"])
+        fail(self.api, parent.message)
+        wait_until(lambda: self.api.task(parent.id)["state"] == "dead_lettered")
+        self.broker.ctl("tasks", "retry", bad["id"])
+        parent.id = self.broker.ctl_json("tasks", "retry", parent.id)["new_task"]
+        echo(self.api, self.api.pull_all(self.target, 1))
+        self.assertEqual(parent.results(2), ["good", "bad"])
+        self.assertEqual(self.broker.payloads(self.target), [b"good", b"bad", b"bad"])
+
+    def test_an_unavailable_target_holds_up_only_its_own_spawns(self) -> None:
+        other = f"{self.topic}-other"
+        self.hold_up(self.target)
+        acked, cancelled, waiting = (Parent(self.api, self.topic) for _ in range(3))
+        settle(self.api, record=[acked.entry(self.target, "after the ack")], ack=[acked.message["receipt"]])
+        cancelled.spawn(self.target, "never")
+        waiting.spawn(self.target, "fits", "x" * 5_000)
+        waiting.spawn(other, "elsewhere")
+        waiting.park(3)
+        echo(self.api, self.api.pull_all(other, 1))
+        self.assertEqual(waiting.results(1), ["elsewhere"])
+        wait_until(lambda: "joining; its children cannot be published yet" in self.api.task(waiting.id)["detail"])
+        self.api.call(f"{self.path}:cancel", root=cancelled.id)
+
+        # This limit is newer than the spawn, so only the publish can refuse the child.
+        self.broker.ctl("topics", "configure", self.target, "--limit", "max_message_size=4096")
+        self.release(self.target)
+        children = self.api.pull_all(self.target, 2)
+        self.assertEqual([child["text"] for child in children], ["after the ack", "fits"])
+        echo(self.api, children)
+        waiting.receive()
+        self.assertEqual(waiting.results(3), ["fits", "refused Refused", "elsewhere"])
+
+    def test_a_cancellation_reaches_children_in_any_namespace(self) -> None:
+        self.broker.ctl("namespaces", "create", "abroad")
+        parent = Parent(self.api, self.topic)
+        parent.spawn(self.target, "near")
+        parent.spawn("/abroad/jobs", "done", "far")
+        near, _, far = parent.children()
+        echo(self.api, self.api.pull_all("/abroad/jobs", 1))
+        parent.outcomes(1)
+        self.api.call(f"{self.path}:cancel", root=parent.id)
+        self.assertEqual(self.api.task(near)["state"], "cancelled")
+        wait_until(lambda: self.api.task(far)["state"] == "cancelled")
+
+    def test_a_killed_broker_continues_without_a_client_and_doubles_no_child(self) -> None:
+        self.broker.ctl("topics", "create", self.target, "--intent", "task_queue", "--partitions", "2")
+        parent = Parent(self.api, self.topic)
+        texts = [str(number) for number in range(200)]
+        settle(self.api, record=[parent.entry(self.target, *texts[at : at + 2]) for at in range(0, len(texts), 2)])
+        self.broker.restart()
+        self.broker.ctl("topics", "configure", self.target, "--partitions", "3")
+        children = self.api.pull_all(self.target, len(texts))
+        echo(self.api, children[:100])
+        self.broker.restart()
+        echo(self.api, children[100:])
+        self.assertEqual(parent.results(len(texts)), texts)
+        stored = [payload for part in range(3) for payload in self.broker.payloads(f"{self.target}-part-{part}")]
+        self.assertEqual(len(stored), len(texts))
+
+
+if __name__ == "__main__":
+    unittest.main()
