@@ -45,6 +45,31 @@ fn write(store: &Store, messages: std::ops::Range<u64>) {
 }
 
 #[test]
+fn a_staged_append_waits_for_nothing_and_a_later_write_of_another_topic_covers_it() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let store = open(dir.path());
+    let mut reader = store.wal_reader();
+    let entries = topic(&store, 1);
+    entries.set_persistence(Persistence::Tier);
+    put(&topic(&store, 2), "the first write creates the file");
+    let syncs = store.stats().syncs;
+
+    let (tx, rx) = mpsc::sync_channel(1);
+    let done = move |result| tx.send(result).expect("the receiver is alive");
+    entries.append_staged(&["staged".into()], &mut crate::PendingAppends::default(), done);
+    assert_eq!(super::wait(&rx).map(|appended| appended.first), Ok(Offset(0)));
+    assert_eq!(all(&entries), [(0, b"staged".to_vec())]);
+    assert_eq!(store.stats().syncs, syncs);
+
+    super::append(&topic(&store, 2), "head", WalSyncMode::FsyncBatch).expect("appends");
+    store.wait_idle();
+    assert_eq!(store.stats().syncs, syncs + 1);
+    let chunk = reader.next_chunk(0, ID, usize::MAX).expect("reads a chunk").expect("has frames");
+    let find = |text: &[u8]| chunk.bytes.windows(text.len()).position(|window| window == text);
+    assert!(find(b"staged").is_some_and(|staged| Some(staged) < find(b"head")));
+}
+
+#[test]
 fn a_log_is_rebuilt_from_a_snapshot_and_later_chunks() {
     let source_dir = tempfile::tempdir().expect("a directory");
     let target_dir = tempfile::tempdir().expect("a directory");

@@ -11,17 +11,28 @@ use std::path::Path;
 
 /// Builds the topics of a standalone broker, with a real catalog and log in `dir`.
 pub(crate) async fn standalone(dir: &Path) -> Arc<Topics> {
-    let meta = Meta::open(MetaOptions::new(dir.join("raft"))).await.expect("opens");
-    let clock = Clock::start();
     let incarnation = Incarnation(1);
     let store = Store::open(StoreOptions::new(dir.join("wal"), incarnation), &mut |_| {});
+    on_store(standalone_catalog(dir).await, store.expect("opens"), incarnation)
+}
+
+pub(crate) async fn standalone_catalog(dir: &Path) -> CatalogClient {
+    let meta = Meta::open(MetaOptions::new(dir.join("raft"))).await.expect("opens");
     let defaults = BrokerDefaults {
         limits: std::iter::empty::<(danube_catalog::settings::Limit, u32)>().collect(),
         max_unacked_messages: 64,
         max_unacked_messages_native: 2_048,
         message_len_max: danube_wire::limit::MESSAGE_LEN_MAX,
     };
-    let catalog = CatalogClient::new(meta, false, defaults);
+    CatalogClient::new(meta, false, defaults)
+}
+
+pub(crate) fn on_store(
+    catalog: CatalogClient,
+    store: Store,
+    incarnation: Incarnation,
+) -> Arc<Topics> {
+    let clock = Clock::start();
     let security = SecurityOptions::default();
     let access =
         Arc::new(AccessControl::new(catalog.clone(), clock, security, Audit::new().0, None));
@@ -29,7 +40,7 @@ pub(crate) async fn standalone(dir: &Path) -> Arc<Topics> {
     Topics::new(TopicsConfig {
         schemas: Arc::new(Schemas::new(catalog.clone(), Arc::clone(&access), clock)),
         catalog,
-        store: Arc::new(store.expect("opens")),
+        store: Arc::new(store),
         availability: Arc::new(Availability::new(Arc::clone(&storage))),
         storage,
         metrics: Arc::new(Metrics::new(&MetricsOptions::default())),

@@ -237,7 +237,7 @@ pub struct PendingSpawn {
     pub index: u32,
     pub position: u32,
     pub record: Offset,
-    /// Whether a seek or a retry has ended the log that has the entry, so that the task may have another.
+    /// Whether a seek or a retry has ended the log that has the entry. The task may have another.
     pub is_detached: bool,
 }
 

@@ -9,6 +9,7 @@ mod discards;
 mod evicting;
 mod failures;
 mod leases;
+mod logs;
 mod modes;
 mod pulls;
 mod robust;

@@ -7,6 +7,8 @@
 
 mod commit;
 mod plan;
+#[cfg(test)]
+mod tests;
 mod unclaimed;
 
 pub(super) use commit::StagedEntries;

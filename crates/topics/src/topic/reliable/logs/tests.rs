@@ -1,0 +1,411 @@
+//! Tests of the logs of tasks through a queue's actor, on a disk that fails on demand.
+
+use crate::task_logs::{Follow, LogQuery, TaskLogs};
+use crate::topic::{
+    ClientDisposition, ClientSettlement, PullOrigin, PulledMessage, SettlementOutcome, TopicHandle,
+    emit, park, record,
+};
+use crate::topics::tests::{on_store, standalone_catalog};
+use crate::{Few, IfMissing, Topics};
+use danube_broker_access::shares::{Holder, ReadBudget};
+use danube_broker_node::CatalogClient;
+use danube_catalog::Companion;
+use danube_core::delivery::{PullDemand, TaskPhase};
+use danube_core::task::attribute;
+use danube_core::{
+    Delivery, Fault, FaultKind, Incarnation, Intent, Offset, ProducerId, SubscriptionName,
+    TopicName,
+};
+use danube_store::disk::{Disk, DiskFile, OsDisk};
+use danube_store::{Store, StoreOptions};
+use danube_wire::proto::danube::StreamMessage;
+use danube_wire::proto::queue::Park;
+use danube_wire::proto::stream::{Message, Output, Spawn, Step, StepWait};
+use danube_wire::proto::task::StepEntry;
+use futures::future::join_all;
+use parking_lot::Mutex;
+use std::io::{self, IoSlice};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::Notify;
+use tokio::time::timeout;
+
+/// Reached only if something hangs.
+const TIMEOUT: Duration = Duration::from_secs(60);
+/// The name of the step at which the disk fails.
+const MARKER: &str = "the marked step";
+
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum Failure {
+    #[default]
+    None,
+    /// Of the writes that contain [`MARKER`].
+    OfMarker,
+    /// Of all writes after the next one that does, as if the process had died there.
+    AfterMarker,
+    All,
+}
+
+#[derive(Clone, Default)]
+struct FailingDisk(Arc<Mutex<Failure>>);
+
+struct FailingFile {
+    file: Arc<dyn DiskFile>,
+    disk: FailingDisk,
+}
+
+impl Disk for FailingDisk {
+    fn create(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
+        Ok(Arc::new(FailingFile { file: OsDisk.create(path)?, disk: self.clone() }))
+    }
+
+    fn open(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
+        Ok(Arc::new(FailingFile { file: OsDisk.open(path)?, disk: self.clone() }))
+    }
+
+    fn remove(&self, path: &Path) -> io::Result<()> {
+        OsDisk.remove(path)
+    }
+
+    fn list(&self, dir: &Path) -> io::Result<Vec<PathBuf>> {
+        OsDisk.list(dir)
+    }
+
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        OsDisk.rename(from, to)
+    }
+
+    fn sync_dir(&self, dir: &Path) -> io::Result<()> {
+        OsDisk.sync_dir(dir)
+    }
+
+    fn make_dir(&self, dir: &Path) -> io::Result<()> {
+        OsDisk.make_dir(dir)
+    }
+
+    /// Takes no lock, because a closed store may live on in a finished task.
+    fn lock(&self, _: &Path) -> io::Result<Box<dyn Send + Sync>> {
+        Ok(Box::new(()))
+    }
+}
+
+impl DiskFile for FailingFile {
+    fn read_at(&self, at: u64, buffer: &mut [u8]) -> io::Result<usize> {
+        self.file.read_at(at, buffer)
+    }
+
+    fn write_at(&self, at: u64, slices: &mut [IoSlice<'_>]) -> io::Result<()> {
+        let has_marker = || {
+            let mut windows = slices.iter().flat_map(|slice| slice.windows(MARKER.len()));
+            windows.any(|window| window == MARKER.as_bytes())
+        };
+        let mut failure = self.disk.0.lock();
+        match *failure {
+            Failure::OfMarker if has_marker() => return Err(io::Error::other("a bad sector")),
+            Failure::AfterMarker if has_marker() => *failure = Failure::All,
+            Failure::All => return Err(io::Error::other("a dead disk")),
+            _ => {}
+        }
+        drop(failure);
+        self.file.write_at(at, slices)
+    }
+
+    fn sync_data(&self) -> io::Result<()> {
+        self.file.sync_data()
+    }
+
+    fn set_len(&self, len: u64) -> io::Result<()> {
+        self.file.set_len(len)
+    }
+
+    fn preallocate(&self, len: u64) -> io::Result<()> {
+        self.file.preallocate(len)
+    }
+
+    fn len(&self) -> io::Result<u64> {
+        self.file.len()
+    }
+}
+
+/// A standalone broker with one queue.
+struct Broker {
+    topics: Arc<Topics>,
+    queue: TopicHandle,
+    disk: FailingDisk,
+    starts: u32,
+    dir: tempfile::TempDir,
+}
+
+fn queue_name() -> TopicName {
+    TopicName::parse("/default/jobs").unwrap()
+}
+
+fn workers() -> SubscriptionName {
+    SubscriptionName::parse("workers").unwrap()
+}
+
+fn start(dir: &Path, catalog: CatalogClient, disk: &FailingDisk, starts: u32) -> Arc<Topics> {
+    let incarnation = Incarnation(starts);
+    let options =
+        StoreOptions { file_bytes_max: 8 << 20, ..StoreOptions::new(dir.join("wal"), incarnation) };
+    let store = Store::open_on(Arc::new(disk.clone()), options, &mut |_| {}).unwrap();
+    on_store(catalog, store, incarnation)
+}
+
+impl Broker {
+    async fn with_tasks(count: usize) -> Broker {
+        let dir = tempfile::tempdir().unwrap();
+        let disk = FailingDisk::default();
+        let topics = start(dir.path(), standalone_catalog(dir.path()).await, &disk, 1);
+        let intent = Some(Intent::TaskQueue);
+        let queue = topics.create(&queue_name(), Delivery::Reliable, intent).await.unwrap();
+        let task = danube_wire::record::encode(ProducerId(1), &StreamMessage::default());
+        queue.publish_anonymously(&Holder::Operator, &vec![task; count]).await.unwrap();
+        Broker { topics, queue, disk, starts: 1, dir }
+    }
+
+    async fn restart(&mut self) {
+        self.topics.stop_all().await;
+        // It cannot close cleanly on a dead disk.
+        let _ = self.topics.deps.store.close();
+        self.disk = FailingDisk::default();
+        self.starts += 1;
+        let catalog = self.topics.deps.catalog.clone();
+        self.topics = start(self.dir.path(), catalog, &self.disk, self.starts);
+        self.queue = self.topics.get(&queue_name()).await.unwrap();
+    }
+
+    async fn pull(&self) -> PulledMessage {
+        let name = queue_name();
+        let subscription = workers();
+        self.topics.prepare_pull(&name, &subscription, IfMissing::CreateAtEarliest).await.unwrap();
+        let origin =
+            PullOrigin { holder: Holder::Operator, token: None, worker: None, puller: None };
+        let demand =
+            PullDemand { messages: 1, bytes: 1, lease_ms: 600_000, ..PullDemand::default() };
+        let pulled = self.topics.pull(&origin, &name, &subscription, demand, true);
+        timeout(TIMEOUT, pulled).await.unwrap().unwrap().remove(0)
+    }
+
+    async fn try_settle(
+        &self,
+        settlements: Vec<ClientSettlement>,
+    ) -> Result<Few<SettlementOutcome>, Fault> {
+        self.queue.settle(workers(), settlements).await
+    }
+
+    /// Returns `ok`, `stale` or the type of the refusal for each disposition.
+    async fn settle(&self, task: &PulledMessage, all: Vec<ClientDisposition>) -> Vec<String> {
+        let outcomes = self.try_settle(all.into_iter().map(|one| of(task, one)).collect()).await;
+        outcomes.unwrap().into_iter().map(describe).collect()
+    }
+
+    fn budget(&self) -> ReadBudget {
+        self.topics.deps.access.shares().read_budget(Holder::Operator)
+    }
+
+    async fn follow(&self, task: u64, follow: Option<Follow>) -> TaskLogs {
+        let query = LogQuery { task: Offset(task), subscription: None, follow };
+        self.topics.task_logs(&self.queue, query, &self.budget()).await.unwrap()
+    }
+
+    async fn logs(&self, task: u64) -> TaskLogs {
+        self.follow(task, None).await
+    }
+
+    /// Returns the names in one page of a task's step log.
+    async fn names(&self, task: u64, after: u32) -> Vec<String> {
+        let Some(head) = self.logs(task).await.heads.steps else { return Vec::new() };
+        let queue = self.queue.identity().id;
+        let page = self.topics.read_steps(queue, head, after, &self.budget()).await.unwrap();
+        assert!(!page.has_gap);
+        assert!(
+            (after + 1..).zip(&page.entries).all(|(at, paged)| paged.entry.entry.position == at)
+        );
+        page.entries.into_iter().map(|paged| paged.entry.entry.name).collect()
+    }
+
+    async fn signal(&self, task: u64, name: &str) -> Result<(), FaultKind> {
+        let signal = StepEntry { name: name.into(), ..StepEntry::default() };
+        self.queue.signal(Offset(task), None, signal).await.map_err(|fault| fault.kind)
+    }
+
+    async fn is_parked(&self, task: u64) -> bool {
+        matches!(self.logs(task).await.phase, TaskPhase::Parked(_))
+    }
+}
+
+fn of(task: &PulledMessage, disposition: ClientDisposition) -> ClientSettlement {
+    let attempt = Some(task.receipt.attempt_id());
+    ClientSettlement { attempt, ..ClientSettlement::of(task.receipt.offset, disposition) }
+}
+
+fn describe(outcome: SettlementOutcome) -> String {
+    match outcome.refusal {
+        Some(refusal) => refusal.r#type,
+        None if outcome.stale.is_empty() => "ok".into(),
+        None => "stale".into(),
+    }
+}
+
+fn sized_step(index: u32, name: &str, len: usize) -> ClientDisposition {
+    record(Step { index, name: name.into(), value: vec![7; len], ..Step::default() }, "")
+}
+
+fn step(index: u32, name: &str) -> ClientDisposition {
+    sized_step(index, name, 1)
+}
+
+fn chunk(index: u32) -> ClientDisposition {
+    emit(Output { index, chunks: vec![index.to_string()], ..Output::default() })
+}
+
+fn wait(seen: u32, outcomes: u32) -> ClientDisposition {
+    park(Park { wait: Some(StepWait { seen, outcomes }), ..Park::default() }, "")
+}
+
+fn complete() -> ClientDisposition {
+    ClientDisposition::Complete(Box::default())
+}
+
+#[tokio::test]
+async fn entries_are_atomic_with_their_ack_and_outlast_their_task() {
+    let mut broker = Broker::with_tasks(2).await;
+    let first = broker.pull().await;
+    let second = broker.pull().await;
+    assert_eq!(first.record.attribute(attribute::STEPS), None);
+
+    // A refusal takes its task out of a range, and leaves the other one in it.
+    let both = ClientSettlement { end: Offset(2), ..of(&first, ClientDisposition::Ack) };
+    let request = vec![of(&first, step(0, "a")), of(&first, step(2, "c")), both];
+    let outcomes = broker.try_settle(request).await.unwrap();
+    assert_eq!(Vec::from_iter(outcomes.into_iter().map(describe)), ["IndexGap"; 3]);
+    assert!(broker.logs(0).await.heads.is_empty());
+    assert_eq!(broker.settle(&second, vec![step(0, "late"), complete()]).await, ["stale"; 2]);
+    let too_large = vec![sized_step(0, "a", (1 << 20) + 1), complete()];
+    assert_eq!(broker.settle(&first, too_large).await, ["StepTooLarge"; 2]);
+
+    let wake = Arc::new(Notify::new());
+    broker.follow(0, Some(Follow { wake: Arc::downgrade(&wake), output_len: 0 })).await;
+    assert_eq!(broker.settle(&first, vec![chunk(0), step(0, "a")]).await, ["ok"; 2]);
+    timeout(TIMEOUT, wake.notified()).await.unwrap();
+    let last = vec![chunk(0), chunk(1), step(0, "repeat"), step(1, "b"), complete()];
+    assert_eq!(broker.settle(&first, last).await, ["ok"; 5]);
+
+    broker.restart().await;
+    assert_eq!(broker.names(0, 0).await, ["a", "b"]);
+    let logs = broker.logs(0).await;
+    assert_eq!(logs.last_event.unwrap().state, "done");
+    let queue = broker.queue.identity().id;
+    let head = logs.heads.output.unwrap();
+    let output = broker.topics.read_output(queue, head, 0, &broker.budget()).await.unwrap();
+    let chunks = output.entries.into_iter().flat_map(|paged| paged.entry.chunks);
+    assert_eq!(Vec::from_iter(chunks), ["0", "1"]);
+    assert_eq!(broker.signal(0, "go").await, Err(FaultKind::Precondition));
+    assert_eq!(broker.signal(2, "go").await, Err(FaultKind::NotFound));
+    broker.topics.stop_all().await;
+}
+
+#[tokio::test]
+async fn a_failed_append_or_a_crash_before_the_commit_changes_nothing() {
+    let mut broker = Broker::with_tasks(1).await;
+    let task = broker.pull().await;
+    assert_eq!(broker.settle(&task, vec![step(0, "a")]).await, ["ok"]);
+
+    *broker.disk.0.lock() = Failure::OfMarker;
+    assert_eq!(broker.settle(&task, vec![step(1, MARKER), complete()]).await, ["Busy"; 2]);
+    assert_eq!(broker.signal(0, MARKER).await, Err(FaultKind::Retry));
+    *broker.disk.0.lock() = Failure::None;
+    assert_eq!(broker.settle(&task, vec![step(1, "b")]).await, ["ok"]);
+
+    *broker.disk.0.lock() = Failure::AfterMarker;
+    let request = vec![of(&task, step(2, MARKER)), of(&task, complete())];
+    assert!(broker.try_settle(request).await.is_err());
+    broker.restart().await;
+    let queue = broker.queue.identity().id;
+    let steps = broker.topics.companion_log(queue, Companion::Steps).await.unwrap().unwrap();
+    assert_eq!(steps.count(), 3, "the record was written, and no head leads to it");
+    assert_eq!(broker.names(0, 0).await, ["a", "b"]);
+    assert_eq!(broker.settle(&task, vec![step(2, "c"), complete()]).await, ["ok"; 2]);
+    assert_eq!(broker.names(0, 0).await, ["a", "b", "c"]);
+    broker.topics.stop_all().await;
+}
+
+#[tokio::test]
+async fn an_early_signal_is_kept_and_a_wait_counts_only_unseen_outcomes() {
+    let mut broker = Broker::with_tasks(1).await;
+    broker.signal(0, "early").await.unwrap();
+    broker.restart().await;
+    assert_eq!(broker.names(0, 0).await, ["early"]);
+    let task = broker.pull().await;
+    assert_eq!(task.record.attribute(attribute::STEPS), Some("1"));
+    broker.settle(&task, vec![wait(0, 0)]).await;
+    let task = broker.pull().await;
+
+    let children = Spawn { topic: "/default/jobs".into(), messages: vec![Message::default(); 3] };
+    let spawn = record(Step { name: "ask".into(), spawn: Some(children), ..Step::default() }, "");
+    assert_eq!(broker.settle(&task, vec![spawn]).await, ["ok"]);
+    let subscription = task.receipt.subscription;
+    let add_outcome = async |broker: &Broker| {
+        let known = broker.logs(0).await.log.unwrap().version();
+        for is_new in [true, false] {
+            let outcomes = vec![StepEntry::default()];
+            let added = broker.queue.append_outcomes(subscription, Offset(0), known, outcomes);
+            assert_eq!(added.await, Ok(is_new));
+        }
+    };
+    add_outcome(&broker).await;
+    add_outcome(&broker).await;
+    // The worker has seen the first outcome, and the second came just before its park.
+    broker.settle(&task, vec![wait(3, 2)]).await;
+    broker.restart().await;
+    assert!(broker.is_parked(0).await);
+    add_outcome(&broker).await;
+    let task = broker.pull().await;
+    assert_eq!(task.record.attribute(attribute::STEPS), Some("5"));
+
+    broker.settle(&task, vec![wait(5, 0)]).await;
+    assert!(broker.is_parked(0).await);
+    broker.signal(0, "late").await.unwrap();
+    assert_eq!(broker.pull().await.receipt.attempt, 1);
+    broker.topics.stop_all().await;
+}
+
+#[tokio::test]
+async fn pipelined_entries_keep_their_order_and_pages_begin_anywhere() {
+    let broker = Broker::with_tasks(2).await;
+    let tasks = [broker.pull().await, broker.pull().await];
+    let mut responses = Vec::new();
+    for index in 0..70 {
+        for task in &tasks {
+            let (reply, response) = tokio::sync::oneshot::channel();
+            let done = Box::new(move |outcomes| drop(reply.send(outcomes)));
+            let request = vec![of(task, step(index, &index.to_string()))];
+            broker.queue.settle_then(workers(), request, done).await.unwrap();
+            responses.push(response);
+        }
+    }
+    for response in timeout(TIMEOUT, join_all(responses)).await.unwrap() {
+        assert_eq!(describe(response.unwrap().unwrap().remove(0)), "ok");
+    }
+    for after in 0..=70 {
+        let expected = Vec::from_iter((after..70).map(|index| index.to_string()));
+        assert_eq!(broker.names(1, after).await, expected);
+    }
+
+    let large = |index| sized_step(index, "large", 1 << 20);
+    broker.settle(&tasks[0], vec![large(70), large(71), large(72)]).await;
+    assert_eq!(broker.names(0, 69).await, ["69", "large", "large"]);
+    assert_eq!(broker.names(0, 72).await, ["large"]);
+
+    // The records of the two tasks alternate, so this deletes the first ten of each.
+    let queue = broker.queue.identity().id;
+    let steps = broker.topics.get(&Companion::Steps.topic(queue)).await.unwrap();
+    steps.purge(Offset(20)).await.unwrap();
+    let head = broker.logs(1).await.heads.steps.unwrap();
+    let page = broker.topics.read_steps(queue, head, 0, &broker.budget()).await.unwrap();
+    assert!(page.has_gap);
+    assert!(page.entries.iter().map(|paged| paged.position).eq(11..=70));
+    broker.topics.stop_all().await;
+}
