@@ -228,6 +228,7 @@ impl Parts {
                 .unwrap_or_default(),
         });
         let task_deps = Arc::new(TaskDeps {
+            stopping: stopping.clone(),
             partitions: partitions.clone(),
             catalog: catalog.clone(),
             topics: topics.clone(),

@@ -23,5 +23,5 @@ pub use cluster::{CLUSTER_SECRET_LEN_MIN, ClusterSecret, ClusterSecretError};
 pub use rustls::pki_types::{CertificateDer, ServerName};
 pub use token::{
     COMPACT_TOKEN_HEADER, COMPACT_TOKEN_PREFIX, IssuedToken, SECRET_LEN_MIN, TOKEN_LEN_MAX,
-    TokenClaims, TokenError, TokenKey, TokenKeyError,
+    TaskScope, TokenClaims, TokenError, TokenKey, TokenKeyError,
 };

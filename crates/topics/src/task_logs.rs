@@ -46,6 +46,8 @@ pub struct TaskLogs {
     pub last_event: Option<TaskEvent>,
     /// Whether the task has finished, and the history no longer has its end.
     pub is_expired: bool,
+    /// When an unread task expires, for which no follower is woken.
+    pub next_expiry: Option<WallMs>,
 }
 
 pub struct PagedEntry<T> {
@@ -62,12 +64,14 @@ pub struct LogPage<T> {
     /// Whether the first entry that was asked for has expired. The page then begins with the oldest
     /// one that is kept, if any is.
     pub has_gap: bool,
+    /// The record of the entry before the first one, even if that record has expired.
+    pub preceding_record: Option<Offset>,
 }
 
 impl<T> LogPage<T> {
     /// Returns the page after the position `after` of a log that is no longer kept.
     pub(crate) fn expired(head: LogHead, after: u32) -> LogPage<T> {
-        LogPage { entries: Vec::new(), has_gap: after < head.len }
+        LogPage { entries: Vec::new(), has_gap: after < head.len, preceding_record: None }
     }
 }
 
@@ -111,6 +115,13 @@ impl<'a> LogReader<'a> {
         let end = self.search(last, is_beyond).await?;
         let records = self.walk_back(end, start).await?;
         let has_gap = records.last().is_some_and(|oldest| oldest.link.first > wanted);
+        let preceding = records.last().and_then(|oldest| {
+            if oldest.link.first < wanted {
+                Some(oldest.link)
+            } else {
+                oldest.record.links.previous
+            }
+        });
         let mut entries = Vec::new();
         let mut bytes = 0;
         for FoundRecord { link, record } in records.into_iter().rev() {
@@ -125,7 +136,7 @@ impl<'a> LogReader<'a> {
                 }
             }
         }
-        Ok(LogPage { entries, has_gap })
+        Ok(LogPage { entries, has_gap, preceding_record: preceding.map(|link| link.record) })
     }
 
     /// Returns the last record up to `current` that is not late, or else the oldest that is kept.

@@ -12,11 +12,13 @@ mod changes;
 mod context;
 mod resource;
 mod stream_authorization;
+mod task_token;
 mod transport;
 
 pub use caller::{Caller, UnresponsiveBrokers};
 pub use context::{CallContext, find_header};
 pub use stream_authorization::StreamAuthorization;
+pub use task_token::{OutputReader, has_task_token_for};
 pub use transport::CallHead;
 
 use crate::audit::Audit;
@@ -34,12 +36,14 @@ use danube_broker_telemetry::Clock;
 use danube_catalog::Catalog;
 use danube_catalog::access::{self, Access, Permission, Resource};
 use danube_core::edge::EDGE_HEADER;
+use danube_core::task::TaskId;
 use danube_core::{Fault, FaultKind, TopicName};
 use danube_keys::{AuditEntry, PeerAuthError, TokenClaims};
 use danube_wire::peer::{CLIENT_ADDRESS, FORWARDED};
 use danube_wire::status::{code_name, code_of};
 pub use resource::{AuthResource, AuthorizableRequest, resource_of_receipt};
 use std::sync::Arc;
+use task_token::TokenReaders;
 
 /// Access rule of the unary publish RPC, which counts against the publish quota.
 const SEND: Access = access::of_method("ProducerService", "send_message");
@@ -63,6 +67,7 @@ pub struct AccessControl {
     quotas: Arc<Quotas>,
     shares: Shares,
     workers: Workers,
+    token_readers: TokenReaders,
     audit: Audit,
     /// Verifies calls that another broker has forwarded. `None` on a standalone broker.
     brokers: Option<Arc<BrokerAuth>>,
@@ -73,7 +78,8 @@ pub struct AccessControl {
 pub struct Admitted {
     /// The caller's verified token; `None` if authentication is off.
     pub claims: Option<TokenClaims>,
-    /// The audit entry to write when the call completes; only for administrative calls.
+    /// The audit entry to write when the call completes; only for administrative calls, and
+    /// those that issue a task token or cancel with one.
     entry: Option<AuditEntry>,
 }
 
@@ -84,6 +90,7 @@ pub struct AuthRequest<'a> {
     peer: Option<&'a Peer>,
     resource: Result<AuthResource, Fault>,
     secondary_topic: Result<Option<(Permission, TopicName)>, Fault>,
+    single_task: Option<TaskId>,
 }
 
 impl AuthRequest<'_> {
@@ -99,6 +106,7 @@ impl AuthRequest<'_> {
             peer: context.peer.as_ref(),
             resource: request.resource(&control.catalog.view()),
             secondary_topic: request.secondary_topic(),
+            single_task: request.single_task(),
         })
     }
 
@@ -111,6 +119,7 @@ impl AuthRequest<'_> {
             peer: request.extensions.get(),
             resource: Ok(AuthResource::Cluster),
             secondary_topic: Ok(None),
+            single_task: None,
         })
     }
 }
@@ -125,18 +134,21 @@ pub async fn admit(
     access: &'static Access,
     auth_request: Option<AuthRequest<'_>>,
 ) -> Result<Admitted, Fault> {
-    let Some(AuthRequest { headers, peer, resource, secondary_topic }) = auth_request else {
+    let Some(AuthRequest { headers, peer, resource, secondary_topic, single_task }) = auth_request
+    else {
         return Ok(Admitted::default());
     };
-    let claims = control.identify(headers, peer);
+    let claims = control.authenticate(headers, peer);
     let view = control.catalog.view();
     // A listing is filtered by its handler, whatever its request type maps to.
     let named = resource.as_ref().ok().filter(|_| access.resource != Resource::Each);
     let target = named.unwrap_or(&AuthResource::Unknown);
     let allowed = claims.as_ref().map_err(Fault::clone).and_then(|claims| {
-        let Some(claims) = claims.as_ref().filter(|_| access.resource != Resource::Caller) else {
+        let Some(claims) = claims else { return Ok(()) };
+        task_token::check_scope(&view, claims, access, single_task.as_ref())?;
+        if access.resource == Resource::Caller {
             return Ok(());
-        };
+        }
         let reads_usable_schema = SCHEMA_READS.contains(access)
             && control.may(&view, claims, access.permission, &AuthResource::Unknown)
             && control.may(&view, claims, Permission::Lookup, target);
@@ -162,6 +174,11 @@ pub async fn admit(
     let claims = claims.unwrap_or_default();
     let entry = || entry(control, access.call, claims.as_ref(), origin(headers, peer), target);
     match allowed {
+        Ok(()) if task_token::is_audited(claims.as_ref(), access) => {
+            let on = single_task.map(|task| format!("task `{task}`")).unwrap_or_default();
+            let entry = Some(AuditEntry { on, ..entry() });
+            Ok(Admitted { claims, entry })
+        }
         Ok(()) => {
             let entry = access.is_administration().then(entry);
             Ok(Admitted { claims, entry })
@@ -305,6 +322,17 @@ pub fn is_authenticated(control: &AccessControl, context: &CallContext) -> bool 
     control.identify(&context.headers, context.peer.as_ref()).is_ok()
 }
 
+/// Like [`is_authenticated`], but also accepts a task token.
+pub fn has_valid_token(control: &AccessControl, context: &CallContext) -> bool {
+    control.authenticate(&context.headers, context.peer.as_ref()).is_ok()
+}
+
+/// Returns the holder against whose shares a call counts that is authorized elsewhere.
+pub fn holder_of(control: &AccessControl, context: &CallContext) -> shares::Holder {
+    let claims = control.authenticate(&context.headers, context.peer.as_ref());
+    Caller::of(context, claims.unwrap_or_default()).holder()
+}
+
 /// Returns whether the caller has `permission` on `topic`. This is a check before forwarding; the
 /// topic's owner authorizes the call again.
 pub fn may_forward(
@@ -367,7 +395,18 @@ impl AccessControl {
             }));
         }
         let workers = Workers::new(shares.pool(shares::Resource::WorkerBytes).clone(), clock);
-        AccessControl { catalog, clock, security, quotas, shares, workers, audit, brokers }
+        let token_readers = TokenReaders::default();
+        AccessControl {
+            catalog,
+            clock,
+            security,
+            quotas,
+            shares,
+            workers,
+            token_readers,
+            audit,
+            brokers,
+        }
     }
 
     /// Returns the workers that use this broker.
@@ -387,12 +426,24 @@ impl AccessControl {
         &self.shares
     }
 
+    /// Like [`authenticate`](Self::authenticate), but refuses a task token.
+    fn identify(
+        &self,
+        headers: &HeaderMap,
+        peer: Option<&Peer>,
+    ) -> Result<Option<TokenClaims>, Fault> {
+        match self.authenticate(headers, peer)? {
+            Some(claims) if claims.scope.is_some() => Err(task_token::not_for_this_call()),
+            claims => Ok(claims),
+        }
+    }
+
     /// Verifies the call's token and counts the connection against its principal's quota. Returns
-    /// `None` if authentication is off.
+    /// `None` if authentication is off. The caller must enforce the scope of a task token.
     ///
     /// # Errors
     /// `Unauthenticated` with the reason, or `Exhausted` over the connection quota or share.
-    fn identify(
+    fn authenticate(
         &self,
         headers: &HeaderMap,
         peer: Option<&Peer>,

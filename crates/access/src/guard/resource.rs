@@ -146,6 +146,11 @@ pub trait AuthorizableRequest {
     fn routing_topic(&self, _: &Catalog) -> Option<TopicName> {
         None
     }
+
+    /// Returns the task that the request is limited to, if its RPC issues or accepts task tokens.
+    fn single_task(&self) -> Option<TaskId> {
+        None
+    }
 }
 
 fn topic(name: &str) -> Result<AuthResource, Fault> {
@@ -241,6 +246,45 @@ impl AuthorizableRequest for PullSource {
             PullSource::Topic(name) => name.resource(view),
             PullSource::Pattern(_) => Ok(AuthResource::Unknown),
         }
+    }
+}
+
+impl AuthorizableRequest for task::CancelTasksRequest {
+    fn resource(&self, _: &Catalog) -> Result<AuthResource, Fault> {
+        topic(&self.topic)
+    }
+
+    fn single_task(&self) -> Option<TaskId> {
+        let task: TaskId = self.root.parse().ok()?;
+        let topic = TopicName::parse(&self.topic).ok()?;
+        // Each padded spelling of the id would get a tombstone of its own.
+        let is_padded = self.root.len() > task.to_string().len();
+        (!is_padded && (topic == task.topic || topic == task.topic.base())).then_some(task)
+    }
+}
+
+impl AuthorizableRequest for task::ReadOutputRequest {
+    fn resource(&self, _: &Catalog) -> Result<AuthResource, Fault> {
+        task_topic(&self.task)
+    }
+
+    fn single_task(&self) -> Option<TaskId> {
+        self.task.parse().ok()
+    }
+}
+
+impl AuthorizableRequest for task::IssueTaskTokenRequest {
+    fn resource(&self, _: &Catalog) -> Result<AuthResource, Fault> {
+        task_topic(&self.task)
+    }
+
+    fn secondary_topic(&self) -> Result<Option<(Permission, TopicName)>, Fault> {
+        let task: TaskId = self.task.parse()?;
+        Ok(self.may_cancel.then_some((Permission::Consume, task.topic)))
+    }
+
+    fn single_task(&self) -> Option<TaskId> {
+        self.task.parse().ok()
     }
 }
 
@@ -341,7 +385,6 @@ resources! {
     queue::ExportRequest: |req, _| topic(req.partition.as_ref().map_or("", |of| &of.topic));
     task::ListTasksRequest: |_req, _| Ok(AuthResource::Unknown);
     task::GetDepthRequest: |_req, _| Ok(AuthResource::Unknown);
-    task::CancelTasksRequest: |req, _| topic(&req.topic);
     task::CreateQueueRequest: |req, _| topic(&req.topic);
     task::ParkTaskRequest: |req, _| task_topic(&req.task);
     task::UnblockTaskRequest: |req, _| task_topic(&req.task);

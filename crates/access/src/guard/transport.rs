@@ -35,7 +35,7 @@ impl AccessControl {
         }
         let key = self.security.tokens.as_ref();
         let key = key.ok_or_else(|| super::refused("this broker has no key for tokens"))?;
-        let claims = key.verify(token, now);
+        let claims = key.verify_scoped(token, now);
         let claims =
             claims.map_err(|why| super::refused(&format!("the token is refused: {why}")))?;
         let holder = Holder::Principal(claims.principal.clone());
@@ -71,7 +71,9 @@ impl AccessControl {
     /// administer the cluster.
     pub(crate) fn is_administrator(&self, claims: Option<&TokenClaims>) -> bool {
         let Some(claims) = claims else { return self.security.tokens.is_none() };
-        self.may(&self.catalog.view(), claims, Permission::ManageCluster, &AuthResource::Cluster)
+        let view = self.catalog.view();
+        claims.scope.is_none()
+            && self.may(&view, claims, Permission::ManageCluster, &AuthResource::Cluster)
     }
 
     /// Counts the connection against the quota and the share of the principal of `claims`.
@@ -100,7 +102,7 @@ impl AccessControl {
         let peer = context.peer.as_ref();
         let topic = head.topic.and_then(|name| TopicName::parse(name).ok());
         let target = topic.map_or(AuthResource::Unknown, AuthResource::Topic);
-        let claims = self.identify(&context.headers, peer);
+        let claims = self.authenticate(&context.headers, peer);
         let allowed = match &claims {
             Ok(Some(claims)) => self.authorize_head(&self.catalog.view(), claims, head, &target),
             Ok(None) => Ok(()),
@@ -120,6 +122,7 @@ impl AccessControl {
         head: CallHead<'_>,
         target: &AuthResource,
     ) -> Result<(), Fault> {
+        super::task_token::check_call(claims, head.call)?;
         let has = |permission| self.may(view, claims, permission, &AuthResource::Unknown);
         match CALLS.iter().find(|access| access.call == head.call) {
             Some(access) if access.resource == Resource::Caller => Ok(()),

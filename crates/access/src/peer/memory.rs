@@ -174,6 +174,7 @@ mod tests {
             principal: principal.clone(),
             issued_at: Some(WallMs(issued_at)),
             expires_at: WallMs(u64::MAX),
+            scope: None,
         };
         let shares = Shares::new(&SharedLimits::default());
         let identity = Identity::new(&shares, Holder::Principal(principal), Some(claims));

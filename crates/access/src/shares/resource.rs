@@ -114,6 +114,12 @@ resources! {
         unit: Count,
         default: 14_000,
     }
+    OutputReaders {
+        key: "output_readers",
+        description: "readers of the output of tasks",
+        unit: Count,
+        default: 10_000,
+    }
     AttachedConsumers {
         key: "attached_consumers",
         description: "attached consumers",

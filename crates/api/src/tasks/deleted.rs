@@ -11,7 +11,7 @@ use danube_wire::proto::task::{
     GetResultsRequest, GetResultsResponse, ListTasksRequest, ListTasksResponse, Task,
 };
 
-fn row(id: &TaskId) -> Task {
+pub(super) fn row(id: &TaskId) -> Task {
     let mut task = Task { id: id.to_string(), ..Task::default() };
     let why = "its queue was deleted, so how it ended is not known";
     outcome::set_unknown(&mut task, "QueueDeleted", why);

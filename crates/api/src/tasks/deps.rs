@@ -5,6 +5,7 @@ use danube_broker_cluster::Partitions;
 use danube_broker_node::CatalogClient;
 use danube_broker_topics::Topics;
 use std::sync::Arc;
+use tokio_util::sync::CancellationToken;
 
 /// The handles and settings that the handlers of the task service share.
 pub struct TaskDeps {
@@ -12,4 +13,5 @@ pub struct TaskDeps {
     pub topics: Arc<Topics>,
     pub partitions: Arc<Partitions>,
     pub access: Arc<AccessControl>,
+    pub stopping: CancellationToken,
 }

@@ -11,6 +11,7 @@ mod history;
 mod key_search;
 mod list;
 mod outcome;
+mod output;
 mod park;
 mod probe;
 mod released;
@@ -20,6 +21,7 @@ mod row;
 mod schedule;
 mod spans;
 mod steps;
+mod token;
 mod unsubscribed;
 
 use crate::dispatch::{CallFuture, Dispatcher, Method, decode_message};
@@ -31,6 +33,7 @@ use danube_wire::proto::task as proto;
 use danube_wire::proto::task::tasks_server::{Tasks, TasksServer};
 use danube_wire::unary::Message;
 pub use deps::TaskDeps;
+use output::Origin;
 use released::ResultsClient;
 use results::Awaited;
 use std::sync::Arc;
@@ -113,6 +116,48 @@ impl TaskService {
         const METHOD: Method = Method::of("Tasks", "read_steps");
         let handler =
             |caller, request| steps::read(&self.deps, caller, request, context.is_forwarded());
+        Box::pin(self.at_owner_of_logs(&METHOD, context, request, handler))
+    }
+
+    /// Returns the next events of a task's output, and can wait for them.
+    pub fn read_output<'a>(
+        &'a self,
+        context: &'a CallContext,
+        request: proto::ReadOutputRequest,
+    ) -> CallFuture<'a, proto::ReadOutputResponse> {
+        self.read_output_as(Origin::Call, context, request)
+    }
+
+    /// Like [`read_output`](Self::read_output), for a caller that counts itself as a reader and
+    /// reserves the memory of its pages.
+    pub fn read_output_for_stream<'a>(
+        &'a self,
+        context: &'a CallContext,
+        request: proto::ReadOutputRequest,
+    ) -> CallFuture<'a, proto::ReadOutputResponse> {
+        self.read_output_as(Origin::Stream, context, request)
+    }
+
+    fn read_output_as<'a>(
+        &'a self,
+        origin: Origin,
+        context: &'a CallContext,
+        request: proto::ReadOutputRequest,
+    ) -> CallFuture<'a, proto::ReadOutputResponse> {
+        const METHOD: Method = Method::of("Tasks", "read_output");
+        let handler =
+            move |caller, request| output::read(&self.deps, context, caller, request, origin);
+        Box::pin(self.at_owner_of_logs(&METHOD, context, request, handler))
+    }
+
+    /// Issues a token for the output of one task.
+    pub fn issue_task_token<'a>(
+        &'a self,
+        context: &'a CallContext,
+        request: proto::IssueTaskTokenRequest,
+    ) -> CallFuture<'a, proto::IssueTaskTokenResponse> {
+        const METHOD: Method = Method::of("Tasks", "issue_task_token");
+        let handler = |caller, request| token::issue(&self.deps, caller, request);
         Box::pin(self.at_owner_of_logs(&METHOD, context, request, handler))
     }
 
@@ -211,6 +256,8 @@ impl Tasks for TaskService {
     );
     adapter!(signal_task, proto::SignalTaskRequest => proto::SignalTaskResponse);
     adapter!(read_steps, proto::ReadStepsRequest => proto::ReadStepsResponse);
+    adapter!(read_output, proto::ReadOutputRequest => proto::ReadOutputResponse);
+    adapter!(issue_task_token, proto::IssueTaskTokenRequest => proto::IssueTaskTokenResponse);
     adapter!(probe_task, proto::ProbeTaskRequest => proto::ProbeTaskResponse);
     adapter!(set_schedule, proto::SetScheduleRequest => proto::SetScheduleResponse);
     adapter!(list_schedules, proto::ListSchedulesRequest => proto::ListSchedulesResponse);

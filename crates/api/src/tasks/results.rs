@@ -185,15 +185,24 @@ async fn keep_outcomes(
     Ok(())
 }
 
-/// Returns the instant just after `at`, or one beyond the end of any wait.
-fn instant_of(at: WallMs) -> Instant {
+/// Returns the instant just after `at`, or after [`WAIT_MAX`] if that is earlier.
+pub(super) fn instant_of(at: WallMs) -> Instant {
     let left = Duration::from_millis(at.0.saturating_sub(Clock::wall().0));
     Instant::now() + left.min(WAIT_MAX) + Duration::from_millis(1)
 }
 
 fn has_outcome(topic: &Topic, task: &InspectedTask) -> bool {
-    let policy = task.subscription.as_ref().and_then(|name| topic.failure_policy(name));
-    match task.status.phase {
+    is_outcome(topic, task.subscription.as_ref(), &task.status.phase)
+}
+
+/// Returns whether a task in this phase is finished, or stays blocked.
+pub(super) fn is_outcome(
+    topic: &Topic,
+    subscription: Option<&SubscriptionName>,
+    phase: &TaskPhase,
+) -> bool {
+    let policy = subscription.and_then(|name| topic.failure_policy(name));
+    match phase {
         TaskPhase::Finished(_) | TaskPhase::Exhausted => true,
         // Otherwise the task is about to become a dead letter.
         TaskPhase::Blocked => {

@@ -7,7 +7,7 @@ use super::{
 };
 use bytes::Bytes;
 use danube_broker_access::budget::ForwardBudget;
-use danube_broker_access::guard::{self, CallContext, Caller};
+use danube_broker_access::guard::{self, CallContext};
 use danube_broker_telemetry::Clock;
 use danube_broker_topics::in_doubt;
 use danube_catalog::Catalog;
@@ -146,8 +146,8 @@ impl Routing<'_> {
             let len = *len.get_or_insert_with(|| self.call.request().to_wire().encoded().len());
             let is_client = is_client_method(self.access.call);
             let limit = hold::limit(arrived.elapsed(), stranded_for, is_client);
-            let holder = holder
-                .get_or_insert_with(|| Caller::identify(&gateway.access, self.context).holder());
+            let holder =
+                holder.get_or_insert_with(|| guard::holder_of(&gateway.access, self.context));
             wait_for_retry(gateway, holder, arrived + limit, len, &why).await?;
         }
     }
@@ -156,8 +156,7 @@ impl Routing<'_> {
     fn unknown_topic(&self) -> Option<TopicName> {
         let view = self.gateway.catalog.view();
         guard::topic_of(self.call.request(), &view).filter(|name| {
-            view.topic(name).is_none()
-                && guard::is_authenticated(&self.gateway.access, self.context)
+            view.topic(name).is_none() && guard::has_valid_token(&self.gateway.access, self.context)
         })
     }
 
@@ -180,7 +179,10 @@ impl Routing<'_> {
                 let has = |permission| {
                     guard::may_forward(&gateway.access, view, context, permission, &named)
                 };
-                has(access.permission) || guard::alternative_permission(access).is_some_and(has)
+                let request = self.call.request();
+                has(access.permission)
+                    || guard::alternative_permission(access).is_some_and(has)
+                    || guard::has_task_token_for(&gateway.access, view, context, access, request)
             })
         };
         (route == TopicRoute::Local || is_authorized()).then_some((name, route))

@@ -84,6 +84,7 @@ fn parse(content: &[u8]) -> Option<TokenClaims> {
         principal: Principal { kind, name },
         issued_at: Some(time(*issued_at)),
         expires_at: time(*expires_at),
+        scope: None,
     })
 }
 

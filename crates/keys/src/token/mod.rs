@@ -7,6 +7,7 @@
 
 mod compact;
 mod hmac;
+mod task;
 #[cfg(test)]
 mod tests;
 
@@ -20,6 +21,7 @@ use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey, Header, Validation};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::sync::Arc;
+pub use task::TaskScope;
 use zeroize::Zeroizing;
 
 /// Minimum length of the token secret in bytes: the output size of HMAC-SHA256. A shorter secret is
@@ -79,6 +81,8 @@ pub struct TokenClaims {
     pub issued_at: Option<WallMs>,
     /// The time from which the token is rejected as expired.
     pub expires_at: WallMs,
+    /// Set for a task token, whose other claims are those of its issuer.
+    pub scope: Option<Arc<TaskScope>>,
 }
 
 /// A newly issued token with its claims.
@@ -98,6 +102,7 @@ impl TokenClaims {
             principal,
             issued_at: Some(WallMs(now.0 / 1_000 * 1_000)),
             expires_at: WallMs(expires_s.saturating_mul(1_000)),
+            scope: None,
         }
     }
 }
@@ -294,14 +299,21 @@ impl TokenKey {
             ErrorKind::InvalidSignature | ErrorKind::InvalidAlgorithm => TokenError::Signature,
             _ => TokenError::Malformed,
         })?;
-        let JwtPayload { sub, principal_name, principal_type, iss, aud, exp, nbf, iat } =
-            claims.claims;
-        if !ISSUERS.contains(&iss.as_str()) {
+        let payload = claims.claims;
+        if !ISSUERS.contains(&payload.iss.as_str()) {
             return Err(TokenError::Issuer);
         }
-        if aud.is_some_and(|audience| !audience.includes_danube()) {
+        if payload.aud.as_ref().is_some_and(|audience| !audience.includes_danube()) {
             return Err(TokenError::Audience);
         }
+        payload.into_claims(now)
+    }
+}
+
+impl JwtPayload {
+    /// Checks the times and the names. The caller checks the issuer and the audience.
+    fn into_claims(self, now: WallMs) -> Result<TokenClaims, TokenError> {
+        let JwtPayload { sub, principal_name, principal_type, exp, nbf, iat, .. } = self;
         let expires_at = exp.to_ms()?;
         let not_before = nbf.map(NumericDate::to_ms).transpose()?;
         let issued_at = iat.map(NumericDate::to_ms).transpose()?;
@@ -314,6 +326,7 @@ impl TokenKey {
             principal: Principal { kind, name: name(&principal_name)? },
             issued_at,
             expires_at,
+            scope: None,
         })
     }
 }

@@ -4,7 +4,7 @@ use super::Topics;
 use crate::history_search::{DELETED_SUBSCRIPTION, Detail, HistorySearch, TaskHistory};
 use crate::scan;
 use crate::task_logs::{LogPage, LogQuery, LogReader, TaskLogs};
-use crate::topic::{InspectedTask, TaskSelector, TopicHandle};
+use crate::topic::{InspectedTask, TaskInspection, TaskSelector, TopicHandle};
 use danube_broker_access::shares::ReadBudget;
 use danube_broker_telemetry::Clock;
 use danube_catalog::Companion;
@@ -41,8 +41,9 @@ impl Topics {
             Some(follow) => TaskSelector::Follow(vec![task], follow.wake),
             None => TaskSelector::At(vec![task]),
         };
-        let candidates = queue.inspect_tasks(selector).await?.tasks.into_iter();
-        let found = candidates
+        let TaskInspection { tasks, next_expiry, .. } = queue.inspect_tasks(selector).await?;
+        let found = tasks
+            .into_iter()
             .filter(|found| wanted.is_none() || found.subscription == wanted)
             .min_by_key(|found| found.status.rank);
         let Some(InspectedTask { subscription, status, .. }) = found else {
@@ -77,6 +78,7 @@ impl Topics {
             log: status.log,
             is_expired: is_finished && history.is_truncated && last_event.is_none(),
             last_event,
+            next_expiry,
         })
     }
 

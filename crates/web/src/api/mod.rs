@@ -4,10 +4,12 @@
 mod call;
 mod consumers;
 mod depth;
+mod event_stream;
 mod events;
 mod json;
 mod leases;
 mod openapi;
+mod output;
 mod publish;
 mod response;
 mod routes;

@@ -71,6 +71,9 @@ fn operation(route: &Route, generator: &mut SchemaGenerator) -> Value {
         "parameters": parameters,
         "responses": {"200": success, "4XX": error, "5XX": error},
     });
+    if route.target == Target::TaskVerb("output") {
+        operation["responses"]["204"] = json!({"description": "The reader has the event `end`."});
+    }
     if let Some(content) = content(&route.request, generator) {
         let is_required = !matches!(route.request, Content::Bytes);
         operation["requestBody"] = json!({"required": is_required, "content": content});

@@ -1,10 +1,13 @@
 //! The table of the HTTP API's routes, with each route's parameters, body types and handler.
 
 use super::call::Call;
-use super::json::{messages, settle as settle_json, steps as step_json, tasks as task_json};
+use super::json::{
+    messages, output as output_json, settle as settle_json, steps as step_json, tasks as task_json,
+};
 use super::url::Target;
 use super::{
-    consumers, depth, events, leases, openapi, publish, schemas, settle, setup, steps, tasks,
+    consumers, depth, events, leases, openapi, output, publish, schemas, settle, setup, steps,
+    tasks,
 };
 use axum::response::Response;
 use danube_catalog::access::{Access, of_method};
@@ -248,6 +251,48 @@ pub(super) static ROUTES: &[Route] = &[
         request: Content::None,
         response: Content::Json(schema::<step_json::StepsResponse>),
         handler: |call| Box::pin(steps::read(call)),
+    },
+    Route {
+        id: "readOutput",
+        target: Target::TaskVerb("output"),
+        rpc: Some(of_method("Tasks", "read_output")),
+        description: "Follows a task's output until the event `end`. Needs `Produce`, or a task \
+                      token.",
+        query: &[
+            text("after", "The id of the last event received; by default none."),
+            text(
+                "subscription",
+                "The subscription to ask; by default the oldest one that has the task.",
+            ),
+            text("access_token", "The token, for a client that cannot set headers."),
+        ],
+        headers: &[text("Last-Event-ID", "Overrides `after`.")],
+        request: Content::None,
+        response: Content::Events(schema::<output_json::EventData>),
+        handler: |call| Box::pin(output::follow(call)),
+    },
+    Route {
+        id: "issueTaskToken",
+        target: Target::TaskVerb("token"),
+        rpc: Some(of_method("Tasks", "issue_task_token")),
+        description: "Issues a token for the output of one task. Needs `Produce`.",
+        query: &[],
+        headers: &[],
+        request: Content::Json(schema::<output_json::TokenRequest>),
+        response: Content::Json(schema::<output_json::TokenResponse>),
+        handler: |call| Box::pin(output::issue_token(call)),
+    },
+    Route {
+        id: "cancelTask",
+        target: Target::TaskVerb("cancel"),
+        rpc: Some(of_method("Tasks", "cancel_tasks")),
+        description: "Cancels a task with its descendants. Needs `Consume`, or a task token with \
+                      `may_cancel`.",
+        query: &[],
+        headers: &[],
+        request: Content::Json(schema::<task_json::CancelTaskRequest>),
+        response: Content::Json(schema::<task_json::CancelResponse>),
+        handler: |call| Box::pin(tasks::cancel_one(call)),
     },
     Route {
         id: "getResults",

@@ -118,8 +118,22 @@ pub(super) async fn list(call: Call) -> Result<Response, Fault> {
 
 pub(super) async fn cancel(call: Call) -> Result<Response, Fault> {
     let json::CancelRequest { root, reason } = call.body.json()?;
-    let request =
-        proto::CancelTasksRequest { topic: call.name, root, reason: reason.unwrap_or_default() };
+    cancel_tree(&call, call.name.clone(), root, reason).await
+}
+
+pub(super) async fn cancel_one(call: Call) -> Result<Response, Fault> {
+    let json::CancelTaskRequest { reason } = call.body.json()?;
+    let id: TaskId = call.name.parse()?;
+    cancel_tree(&call, id.topic.to_string(), id.to_string(), reason).await
+}
+
+async fn cancel_tree(
+    call: &Call,
+    topic: String,
+    root: String,
+    reason: Option<String>,
+) -> Result<Response, Fault> {
+    let request = proto::CancelTasksRequest { topic, root, reason: reason.unwrap_or_default() };
     let interrupted =
         call.backend.tasks.cancel_tasks(&call.credentials, request).await?.interrupted;
     Ok(json_response(&json::CancelResponse { interrupted }))

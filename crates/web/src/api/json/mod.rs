@@ -4,6 +4,7 @@
 
 pub(super) mod error;
 pub(super) mod messages;
+pub(super) mod output;
 pub(super) mod payload;
 pub(super) mod settle;
 pub(super) mod steps;

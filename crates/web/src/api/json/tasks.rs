@@ -238,6 +238,12 @@ pub(crate) struct CancelRequest {
     pub reason: Option<String>,
 }
 
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct CancelTaskRequest {
+    pub reason: Option<String>,
+}
+
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct CancelResponse {
     /// The number of in-flight deliveries that the cancellation revoked from consumers.

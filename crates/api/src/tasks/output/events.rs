@@ -1,0 +1,236 @@
+//! Turns the records of a task's output into events, and decides where a reader continues. It does
+//! no I/O.
+//!
+//! An event's id has the position of its record in the task's output, and the record's offset. No
+//! offset is used twice, so the id of a record that a failover has lost matches no later one.
+
+use danube_broker_topics::task_logs::{LogPage, PagedEntry};
+use danube_core::delivery::task_log::LogHead;
+use danube_core::{Fault, Offset};
+use danube_wire::proto::stream::Output;
+use danube_wire::proto::task::OutputEvent;
+use std::fmt;
+use std::str::FromStr;
+
+const DEFAULT_PART: &str = "main";
+
+/// The last event that a reader has.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum EventId {
+    /// The reader has no event yet.
+    Start,
+    /// The `begin` of a record whose chunks are still to come.
+    Begin {
+        position: u32,
+        record: Offset,
+    },
+    /// The last event of a record.
+    Record {
+        position: u32,
+        record: Offset,
+    },
+    /// A `gap` that skips this many records from the start.
+    Gap {
+        skipped: u32,
+    },
+    End,
+}
+
+impl fmt::Display for EventId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            EventId::Start => Ok(()),
+            EventId::Begin { position, record } => write!(f, "{position}-{record}-begin"),
+            EventId::Record { position, record } => write!(f, "{position}-{record}"),
+            EventId::Gap { skipped } => write!(f, "{skipped}-gap"),
+            EventId::End => f.write_str("end"),
+        }
+    }
+}
+
+impl FromStr for EventId {
+    type Err = Fault;
+
+    fn from_str(text: &str) -> Result<EventId, Fault> {
+        EventId::parse(text).ok_or_else(|| {
+            Fault::invalid(
+                "`after` or `Last-Event-ID` is not the id of an event of a task's output",
+            )
+        })
+    }
+}
+
+/// What follows the last event of a reader.
+#[derive(Debug, PartialEq)]
+pub(super) enum Next {
+    /// The reader has the whole output so far.
+    Nothing,
+    /// The output no longer has the reader's position.
+    Lost,
+    /// The records of this log after [`EventId::records_read`].
+    Page(LogHead),
+}
+
+impl EventId {
+    fn parse(text: &str) -> Option<EventId> {
+        let Some((position, rest)) = text.split_once('-') else {
+            return match text {
+                "" => Some(EventId::Start),
+                "end" => Some(EventId::End),
+                _ => None,
+            };
+        };
+        let position: u32 = position.parse().ok()?;
+        if rest == "gap" {
+            return Some(EventId::Gap { skipped: position });
+        }
+        let begun = rest.strip_suffix("-begin");
+        let record = Offset(begun.unwrap_or(rest).parse().ok().filter(|_| position > 0)?);
+        Some(match begun {
+            Some(_) => EventId::Begin { position, record },
+            None => EventId::Record { position, record },
+        })
+    }
+
+    /// Returns the number of records of which the reader needs nothing more.
+    pub(super) fn records_read(self) -> u32 {
+        match self {
+            EventId::Start | EventId::End => 0,
+            EventId::Begin { position, .. } => position - 1,
+            EventId::Record { position, .. } | EventId::Gap { skipped: position } => position,
+        }
+    }
+
+    /// Decides how a reader continues in the output that ends at `head`. `is_forgotten` says that
+    /// the broker no longer knows whether the task had output.
+    pub(super) fn next(self, head: Option<LogHead>, is_forgotten: bool) -> Next {
+        if let Some(head) = head.filter(|head| self.records_read() < head.len) {
+            return Next::Page(head);
+        }
+        let has_all = match self {
+            EventId::Start => !is_forgotten,
+            EventId::Begin { .. } => false,
+            EventId::Record { position, record } => {
+                head == Some(LogHead { last: record, len: position })
+            }
+            EventId::Gap { skipped } => skipped == head.map_or(0, |head| head.len),
+            EventId::End => true,
+        };
+        if has_all { Next::Nothing } else { Next::Lost }
+    }
+
+    /// Returns whether a page without a gap continues the output that the reader has seen.
+    fn is_continued_by(self, page: &LogPage<Output>) -> bool {
+        match self {
+            EventId::Begin { record, .. } => {
+                page.entries.first().is_some_and(|first| first.record == record)
+            }
+            EventId::Record { record, .. } => page.preceding_record == Some(record),
+            EventId::Start | EventId::Gap { .. } | EventId::End => true,
+        }
+    }
+}
+
+fn event(id: EventId, kind: &str) -> OutputEvent {
+    OutputEvent { id: id.to_string(), kind: kind.to_owned(), ..OutputEvent::default() }
+}
+
+/// Returns the event after which a reader gets the output from its start again.
+pub(super) fn lost() -> OutputEvent {
+    event(EventId::Gap { skipped: 0 }, "gap")
+}
+
+pub(super) fn end(state: String, error_type: String) -> OutputEvent {
+    OutputEvent { state, error_type, ..event(EventId::End, "end") }
+}
+
+/// Returns the events of the page that was read for the reader at `after`. There is at least one.
+pub(super) fn of_page(after: EventId, head: LogHead, page: LogPage<Output>) -> Vec<OutputEvent> {
+    let mut events = Vec::with_capacity(page.entries.len());
+    if page.has_gap {
+        let skipped = page.entries.first().map_or(head.len, |first| first.position - 1);
+        events.push(event(EventId::Gap { skipped }, "gap"));
+    } else if !after.is_continued_by(&page) {
+        return vec![lost()];
+    }
+    for PagedEntry { position, record, entry } in page.entries {
+        let Output { part, begin, chunks, .. } = entry;
+        let part = if part.is_empty() { DEFAULT_PART.to_owned() } else { part };
+        let begun = EventId::Begin { position, record };
+        let whole = EventId::Record { position, record };
+        if begin && chunks.is_empty() {
+            events.push(OutputEvent { part, ..event(whole, "begin") });
+            continue;
+        }
+        if begin && after != begun {
+            events.push(OutputEvent { part: part.clone(), ..event(begun, "begin") });
+        }
+        events.push(OutputEvent { part, chunks, ..event(whole, "chunks") });
+    }
+    events
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Follows an output whose records have these offsets, and of which `expired` are gone. Each
+    /// record begins a part and has a chunk. Takes one event of each response.
+    fn follow(after: &str, records: &[u64], expired: usize) -> Vec<String> {
+        let len = records.len() as u32;
+        let head = records.last().map(|last| LogHead { last: Offset(*last), len });
+        let mut after: EventId = after.parse().unwrap();
+        let mut ids = Vec::new();
+        loop {
+            let read = after.records_read() as usize;
+            let entries = (1..).zip(records).skip(read.max(expired)).map(|(position, record)| {
+                let entry = Output { begin: true, chunks: vec!["1".into()], ..Output::default() };
+                PagedEntry { position, record: Offset(*record), entry }
+            });
+            let first = match after.next(head, false) {
+                Next::Nothing => return ids,
+                Next::Lost => lost(),
+                Next::Page(head) => {
+                    let page = LogPage {
+                        entries: entries.collect(),
+                        has_gap: read < expired,
+                        preceding_record: records[..read].last().copied().map(Offset),
+                    };
+                    of_page(after, head, page).remove(0)
+                }
+            };
+            after = first.id.parse().unwrap();
+            ids.push(first.id);
+        }
+    }
+
+    #[test]
+    fn a_reader_resumes_after_any_event() {
+        assert_eq!(follow("", &[4, 9], 0), ["1-4-begin", "1-4", "2-9-begin", "2-9"]);
+    }
+
+    #[test]
+    fn a_lost_position_gives_a_gap_and_the_output_from_its_start() {
+        let again = ["0-gap", "1-4-begin", "1-4", "2-70-begin", "2-70"];
+        for lost in ["1-3", "1-3-begin", "2-9", "2-9-begin", "3-11", "3-11-begin", "3-gap"] {
+            assert_eq!(follow(lost, &[4, 70], 0), again, "{lost}");
+        }
+        assert_eq!(follow("1-4", &[], 0), ["0-gap"]);
+    }
+
+    #[test]
+    fn expired_records_give_one_gap_unless_the_reader_has_them() {
+        assert_eq!(follow("", &[4, 9], 1), ["1-gap", "2-9-begin", "2-9"]);
+        assert_eq!(follow("1-4", &[4, 9], 1), ["2-9-begin", "2-9"]);
+        assert_eq!(follow("1-4", &[4, 9], 2), ["2-gap"]);
+        assert_eq!(EventId::Start.next(None, true), Next::Lost);
+        assert_eq!(EventId::Gap { skipped: 0 }.next(None, true), Next::Nothing);
+    }
+
+    #[test]
+    fn other_text_is_no_id() {
+        for text in ["1", "-", "0-1", "0-1-begin", "1-x", "1-2-3", "4294967296-1", "gap"] {
+            assert!(text.parse::<EventId>().is_err(), "{text}");
+        }
+    }
+}

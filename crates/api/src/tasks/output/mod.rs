@@ -1,0 +1,216 @@
+//! Reads the output of a task on the owner of its queue, and waits for more.
+//!
+//! Invariant: `end` follows all output, because the output's head is read after the task was seen
+//! to have ended.
+
+mod events;
+
+use super::steps::parse_subscription;
+use super::{deleted, results};
+use crate::tasks::deps::TaskDeps;
+use danube_broker_access::guard::{CallContext, Caller, OutputReader, StreamAuthorization};
+use danube_broker_access::shares::ReadBudget;
+use danube_broker_topics::task_logs::{Follow, LogQuery, TaskLogs};
+use danube_catalog::access::Permission;
+use danube_core::delivery::TaskPhase;
+use danube_core::task::{TaskId, has_ended};
+use danube_core::{Fault, SubscriptionName};
+use danube_wire::proto::task::{
+    GetResultsRequest, OutputEvent, ReadOutputRequest, ReadOutputResponse, Task,
+};
+use events::{EventId, Next};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::Notify;
+use tokio::time::{Instant, timeout_at};
+
+/// The longest that one call waits for an event.
+const WAIT_MS_MAX: u64 = 60_000;
+
+/// Who makes a call.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Origin {
+    /// A client, or a broker that forwards the call. It counts as a reader while it waits.
+    Call,
+    /// An event stream of this broker, which counts as a reader itself and paces its own reads.
+    Stream,
+}
+
+pub(super) async fn read(
+    deps: &TaskDeps,
+    context: &CallContext,
+    caller: Caller,
+    request: ReadOutputRequest,
+    origin: Origin,
+) -> Result<ReadOutputResponse, Fault> {
+    let ReadOutputRequest { task, subscription, after, wait_ms } = request;
+    if wait_ms > WAIT_MS_MAX {
+        return Err(Fault::invalid(format!(
+            "`wait_ms` is {wait_ms}; at most {WAIT_MS_MAX} is allowed"
+        )));
+    }
+    let read = Read {
+        deps,
+        context,
+        caller,
+        origin,
+        task: task.parse()?,
+        subscription: parse_subscription(&subscription)?,
+        after: after.parse()?,
+        deadline: Instant::now() + Duration::from_millis(wait_ms),
+        changed: Arc::new(Notify::new()),
+    };
+    if read.after == EventId::End {
+        return Ok(ReadOutputResponse { events: Vec::new(), has_ended: true });
+    }
+    let events = match read.follow().await {
+        Err(_) if deleted::is_expired(deps, &read.task).await => {
+            vec![end_of(deleted::row(&read.task))]
+        }
+        events => events?,
+    };
+    Ok(ReadOutputResponse { events, has_ended: false })
+}
+
+/// One call in progress.
+struct Read<'a> {
+    deps: &'a TaskDeps,
+    context: &'a CallContext,
+    caller: Caller,
+    origin: Origin,
+    task: TaskId,
+    subscription: Option<SubscriptionName>,
+    after: EventId,
+    deadline: Instant,
+    changed: Arc<Notify>,
+}
+
+/// What a call holds from its first wait.
+struct Waiting {
+    auth: StreamAuthorization,
+    _reader: Option<OutputReader>,
+}
+
+impl Read<'_> {
+    /// Returns the next events, or none at the deadline.
+    async fn follow(&self) -> Result<Vec<OutputEvent>, Fault> {
+        let mut end = None;
+        let mut waiting = None;
+        loop {
+            deleted::check_not_expired(self.deps, &self.task).await?;
+            let (logs, events) = self.read_available().await?;
+            if !events.is_empty() {
+                return Ok(events);
+            }
+            if let Some(end) = end {
+                return Ok(vec![end]);
+            }
+            // Only the results tell that a task has ended which no subscription has read.
+            if !matches!(logs.phase, TaskPhase::Running { .. }) {
+                end = Box::pin(self.find_end(&logs)).await?;
+            }
+            if end.is_some() {
+                continue;
+            }
+            if self.deadline <= Instant::now() {
+                return Ok(Vec::new());
+            }
+            let held = waiting.take().map_or_else(|| self.begin_waiting(), Ok)?;
+            if !self.wait(&held.auth, &logs).await? {
+                return Ok(Vec::new());
+            }
+            waiting = Some(held);
+        }
+    }
+
+    /// Returns the events that are ready, and asks to be woken when the task changes.
+    async fn read_available(&self) -> Result<(TaskLogs, Vec<OutputEvent>), Fault> {
+        let topics = &self.deps.topics;
+        let topic = topics.get(&self.task.topic).await?;
+        let budget = self.read_budget();
+        let position = self.after.records_read();
+        let query = LogQuery {
+            task: self.task.offset,
+            subscription: self.subscription.clone(),
+            follow: Some(Follow { wake: Arc::downgrade(&self.changed), output_len: position }),
+        };
+        let logs = topics.task_logs(&topic, query, &budget).await?;
+        let events = match self.after.next(logs.heads.output, logs.is_expired) {
+            Next::Nothing => Vec::new(),
+            Next::Lost => vec![events::lost()],
+            Next::Page(head) => {
+                let page = topics.read_output(topic.identity().id, head, position, &budget).await?;
+                events::of_page(self.after, head, page)
+            }
+        };
+        Ok((logs, events))
+    }
+
+    fn read_budget(&self) -> ReadBudget {
+        let budget = self.deps.access.shares().read_budget(self.caller.holder());
+        // The broker that has forwarded a call holds its response.
+        if self.origin == Origin::Call && !self.context.is_forwarded() {
+            budget.for_large_response()
+        } else {
+            budget
+        }
+    }
+
+    /// Returns the event `end` if the task is finished, or blocked for good.
+    async fn find_end(&self, logs: &TaskLogs) -> Result<Option<OutputEvent>, Fault> {
+        let view = self.deps.catalog.view();
+        let Some(topic) = view.topic(&self.task.topic) else { return Ok(None) };
+        let mut subscriptions = topic.subscriptions.iter();
+        let followed = subscriptions.find(|(_, record)| Some(record.id) == logs.subscription);
+        let subscription = followed.map(|(name, _)| name.clone());
+        let stays_blocked = results::is_outcome(topic, subscription.as_ref(), &logs.phase);
+        let request = GetResultsRequest {
+            topic: self.task.topic.to_string(),
+            offsets: vec![self.task.offset.0],
+            subscription: subscription.map(|name| name.to_string()).unwrap_or_default(),
+            ..GetResultsRequest::default()
+        };
+        let pinned = BTreeMap::new();
+        let mut found = results::look_up(
+            self.deps,
+            self.caller.clone(),
+            &request,
+            &pinned,
+            results::Awaited::FinishedOrBlocked,
+        )
+        .await?;
+        let is_over = |row: &Task| match row.state.as_str() {
+            "blocked" => stays_blocked,
+            state => has_ended(state),
+        };
+        Ok(found.tasks.pop().filter(is_over).map(end_of))
+    }
+
+    fn begin_waiting(&self) -> Result<Waiting, Fault> {
+        let access = &self.deps.access;
+        let auth = self.caller.clone().into_stream_authorization();
+        auth.allow(access, Permission::Produce, &self.task.topic)?;
+        let reader = (self.origin == Origin::Call).then(|| access.add_output_reader(self.context));
+        Ok(Waiting { auth, _reader: reader.transpose()? })
+    }
+
+    /// Returns `true` when the task may have changed, and `false` at the deadline.
+    async fn wait(&self, auth: &StreamAuthorization, logs: &TaskLogs) -> Result<bool, Fault> {
+        let expiry = logs.next_expiry.map(results::instant_of).filter(|at| *at < self.deadline);
+        tokio::select! {
+            biased;
+            fault = auth.ended(&self.deps.access) => Err(fault),
+            notified = timeout_at(expiry.unwrap_or(self.deadline), self.changed.notified()) => {
+                Ok(notified.is_ok() || expiry.is_some())
+            }
+            () = self.deps.stopping.cancelled() => {
+                Err(Fault::retry("the broker is stopping; try again"))
+            }
+        }
+    }
+}
+
+fn end_of(task: Task) -> OutputEvent {
+    events::end(task.state, task.error.map(|error| error.r#type).unwrap_or_default())
+}
