@@ -54,7 +54,7 @@ export class Foreign extends Unavailable {
 /** Returns the JSON of a broker's successful response, or nothing for an event stream. Throws `Foreign` for any other. */
 export async function answerOf(path: string, response: Response): Promise<unknown> {
   const route = /(\w+)(\?|$)/.exec(path)?.[1] ?? "";
-  if (route === "output" && response.status === 204 && hasHeadersOfBroker(response)) return undefined;
+  if (route === "output" && response.status === 204 && isUncached(response)) return undefined;
   if (route === "events" || route === "output") {
     if (response.headers.get("content-type")?.includes("text/event-stream") || isHandMade(response)) return undefined;
     await response.body?.cancel();
@@ -103,8 +103,12 @@ function isHandMade({ headers, url }: Response): boolean {
   return !url && [...headers.keys()].every((name) => name === "content-type");
 }
 
-function hasHeadersOfBroker({ headers }: Response): boolean {
-  return !!headers.get("x-content-type-options") && !!headers.get("cache-control")?.includes("no-store");
+function hasHeadersOfBroker(response: Response): boolean {
+  return !!response.headers.get("x-content-type-options") && isUncached(response);
+}
+
+function isUncached({ headers }: Response): boolean {
+  return !!headers.get("cache-control")?.includes("no-store");
 }
 
 function serverOf({ headers }: Response): string {
