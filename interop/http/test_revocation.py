@@ -1,5 +1,6 @@
 """What a token still holds after its calls have ended. `test_shares.py` covers what the calls themselves hold."""
 
+import time
 import unittest
 from functools import partial
 from typing import Any
@@ -15,6 +16,8 @@ from harness import Api, ok
 LEASE_MS = 900_000
 #: Below the time for which a subscription and the list of workers remember a pull.
 PROMPT_S = 25
+#: How long a lease waits for its worker after a restart.
+RECONNECT_GRACE_S = 15
 #: `SubscriptionType.SHARED` of the native protocol.
 SHARED = 0
 #: `SubscriptionType` of the compatible API.
@@ -191,14 +194,14 @@ class AfterRestart(unittest.TestCase):
         leaver.create_exclusive_producer(volatile, is_reliable=False)
         for topic in (stored, volatile):
             leaver.subscribe(topic, "limited", COMPATIBLE_SHARED)
-        ids = [tenant.api.publish(tenant.queue, payload) for payload in (b"pulled", b"streamed")]
+        pulled, streamed = (tenant.api.publish(tenant.queue, payload) for payload in (b"pulled", b"streamed"))
         tenant.api.pull(tenant.queue, lease_ms=60_000)
         session = Session(tenant)
         worker = field(1, 1) + field(2, "workers") + field(3, "worker") + field(4, SHARED) + field(8, 1)
         session.send(field(4, worker) + field(5, field(1, 1) + field(2, tenant.queue)), credit(1, 1))
         session.read_until(b"streamed")
 
-        # Only `stored` is loaded before the revocation.
+        grace_end = time.monotonic() + RECONNECT_GRACE_S
         broker.restart()
         connect(self, broker, "leaver", tenant.token).send(stored, producer)
         stayer = connect(self, broker, "stayer", broker.admin_token())
@@ -209,8 +212,12 @@ class AfterRestart(unittest.TestCase):
             wait_until(partial(stayer.finds_place, topic, "limited", COMPATIBLE_SHARED), "the consumer's place is free")
         stayer.create_exclusive_producer(stored, is_reliable=True)
         # A lease that had run out would have counted as an attempt.
-        released = [message for _ in ids for message in admin.pull(tenant.queue, lease_ms=LEASE_MS)]
-        self.assertCountEqual([(message["id"], message["attempt"]) for message in released], [(task, 1) for task in ids])
+        released = admin.pull(tenant.queue, lease_ms=LEASE_MS)
+        may_have_run_out = time.monotonic() >= grace_end
+        released += admin.pull(tenant.queue, lease_ms=LEASE_MS)
+        attempts = {message["id"]: message["attempt"] for message in released}
+        self.assertEqual(attempts[pulled], 1)
+        self.assertIn(attempts[streamed], (1, 2) if may_have_run_out else (1,))
 
     def test_a_long_lease_still_belongs_to_the_token_that_last_took_or_extended_it(self) -> None:
         broker = self.enterContext(Broker(secured=True))
