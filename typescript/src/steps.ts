@@ -110,6 +110,7 @@ export class Steps {
     return this.#named("wait", [...signals].sort(byCodePoints).join("|"), async (step) => {
       const found = this.run.log.find("wait", step);
       const end = found ? (fieldsOf(found) as WaitEnd) : await this.#awaitSignal(step, signals, ms);
+      if (!found) await this.#recordWait(step, end, "default" in options);
       if (!("signal" in end)) {
         if ("default" in options) return options.default;
         throw new WaitTimeout(step);
@@ -263,9 +264,15 @@ export class Steps {
     const early = decide();
     if (early.need && ms !== undefined && !log.find("timer", step))
       await this.run.record({ tag: "timer", name: step, value: encode({ ms }) });
-    const end = early.need ? await this.run.until(decide) : early.value;
-    await this.run.record({ tag: "wait", name: step, value: encode(end) });
-    return end;
+    return early.need ? this.run.until(decide) : early.value;
+  }
+
+  async #recordWait(step: string, end: WaitEnd, hasDefault: boolean): Promise<void> {
+    if ("signal" in end || hasDefault) return this.run.record({ tag: "wait", name: step, value: encode(end) });
+    // A retry of the task cuts its log at the failure. It keeps `expired`, which voids the timer, and so waits again.
+    await this.run.writer.record({ tag: "expired", name: step, value: encode({}) });
+    const value = encode({ ...end, type: "WaitTimeout", message: new WaitTimeout(step).message });
+    await this.run.record({ tag: "wait", name: step, value, is_failure: true });
   }
 
   /** Marks where a retry of the task cuts the log, so that it sees a retry of the child. */

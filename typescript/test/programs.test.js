@@ -18,7 +18,9 @@ writeFileSync(
 );
 
 test("the typed calls and the examples in the docs compile strictly, and these print what they show", async (t) => {
-  const guides = ["typescript", "bullmq", "production"].map((name) => `../docs/clients/${name}.md`);
+  const guides = ["clients/typescript", "clients/bullmq", "clients/production", "tasks/steps"].map(
+    (name) => `../docs/${name}.md`,
+  );
   const pages = ["README.md", ...guides, "../README.md", "../docs/quick-start.md"]
     .map((page) => readFileSync(source(page), "utf8"))
     .join("");

@@ -91,6 +91,11 @@ const handlers = {
     return [answer, raised.step, await ctx.wait("answer")];
   },
 
+  async ask_again(ctx) {
+    await run(ctx, "ask");
+    return ctx.wait("answer", { timeout: existsSync(ctx.data.patience) ? "1d" : "1ms" });
+  },
+
   async supervise(ctx) {
     const children = await ctx.spawnMany("work", QUEUE, [{ do: "echo", value: 1 }, { do: "fail" }, { do: "hang" }]);
     const outcomes = await ctx.join(children, { returnErrors: true });

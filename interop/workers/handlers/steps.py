@@ -96,6 +96,11 @@ async def time_out(ctx):
     return [answer, raised, await ctx.wait("answer")]
 
 
+async def ask_again(ctx):
+    await run(ctx, "ask")
+    return await ctx.wait("answer", timeout="1d" if os.path.exists(ctx.data["patience"]) else "1ms")
+
+
 async def supervise(ctx):
     children = await ctx.spawn_many("work", QUEUE, [{"do": "echo", "value": 1}, {"do": "fail"}, {"do": "hang"}])
     outcomes = await ctx.join(children, return_errors=True)

@@ -21,6 +21,7 @@ async def a_handler_continues_from_its_log(lab):
         _retries_count_from_the_last_step,
         _an_early_signal_is_kept_and_a_repeated_one_is_ignored,
         _a_timeout_is_recorded,
+        _a_retry_repeats_a_wait_that_has_failed,
         _a_failed_or_cancelled_child_ends_the_join,
         _a_permanent_error_is_recorded,
         _misuse_is_refused,
@@ -221,6 +222,21 @@ async def _a_timeout_is_recorded(lab):
     await lab.client.signal(task, "answer", "late")
     await lab.client.signal(task, "go")
     lab.test.assertEqual(await _result(lab, task), ["silence", "other", "late"])
+
+
+async def _a_retry_repeats_a_wait_that_has_failed(lab):
+    task = await _submit(lab, "ask_again", patience=str(lab.directory / "patience"))
+    with lab.test.assertRaisesRegex(TaskFailed, "WaitTimeout"):
+        await _result(lab, task)
+    failure = (await lab.client.steps(task))[-1]
+    lab.test.assertEqual((failure.tag, failure.is_failure, failure.value["type"]), ("wait", True, "WaitTimeout"))
+    lab.open_gate("patience")
+    await lab.broker.ctl("tasks", "retry", task)
+    retry = (await lab.client.get(task)).retried_as
+    await _parks(lab, retry, 'waiting for signal "answer"')
+    await lab.client.signal(retry, "answer", 42)
+    lab.test.assertEqual((await _result(lab, task), _ran(lab, retry)), (42, []))
+    lab.test.assertEqual([tag for tag, _ in await _recorded(lab, retry)], ["step", "timer", "expired", "timer", "wait"])
 
 
 async def _a_failed_or_cancelled_child_ends_the_join(lab):

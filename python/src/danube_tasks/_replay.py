@@ -57,7 +57,9 @@ class Replay:
             self.next_index = max(self.next_index, entry.index + 1)
             if entry.position or (entry.tag, entry.name) not in self._recorded:
                 self._recorded[entry.tag, entry.name] = entry
-            if entry.tag == "wait":
+            if entry.tag == "expired":
+                self._recorded.pop(("timer", entry.name), None)
+            elif entry.tag == "wait":
                 with suppress(ValueError, KeyError, TypeError):
                     value = json.loads(entry.value)
                     self._taken.add(SignalKey(value["signal"], value["number"]))

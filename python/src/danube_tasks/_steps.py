@@ -85,16 +85,14 @@ class Steps:
         with self._call("wait", name):
             name = await self._number("wait", name)
             if not self._replay.find("wait", name):
-                await self._record(_json_step("wait", name, await self._await_signal(name, signals, timeout_ms)))
+                await self._record_wait(name, await self._await_signal(name, signals, timeout_ms), may_time_out)
         ended = json.loads(self._replay.find("wait", name).value)
         if "signal" in ended:
             entry = self._replay.signal(SignalKey(ended["signal"], ended["number"]))
             return Signal(entry.name, _decoded(entry, kind, f'the signal for "{name}" does not fit its type'))
         if may_time_out:
             return None
-        timeout = WaitTimeout(f'the wait "{name}" has timed out')
-        timeout.step = name
-        raise timeout
+        raise _timeout_of(name)
 
     async def spawn(self, name: str, topic: str, items: Sequence[Any], expected: Expected, build: Build) -> list[Child[Any]]:
         children: list[Child[Any]] = []
@@ -244,6 +242,15 @@ class Steps:
                 await self._record(_json_step("timer", name, {"ms": timeout_ms}))
             await self._branches.until(need)
 
+    async def _record_wait(self, name: str, ended: dict[str, Any], may_time_out: bool) -> None:
+        step = _json_step("wait", name, ended)
+        if "timed_out" in ended and not may_time_out:
+            # A retry of the task cuts its log at the failure. It keeps `expired`, which voids the timer, and so waits again.
+            await self.log.record(_json_step("expired", name, {}))
+            step = _json_step("wait", name, {**ended, "type": "WaitTimeout", "message": str(_timeout_of(name))})
+            step.is_failure = True
+        await self._record(step)
+
     async def _record_failed_join(self, name: str, kind: str, message: str) -> None:
         """Marks the place at which a retry of the task cuts its log."""
         with self._lock:
@@ -257,6 +264,12 @@ def _check_name(name: object) -> None:
         raise TypeError(f"a step, a signal or a part is named by text, not by a {type(name).__name__}")
     if not 0 < len(name.encode()) <= NAME_LEN_MAX:
         raise StepRefused(name[:NAME_LEN_MAX], "Invalid", f"a name has 1 to {NAME_LEN_MAX} bytes")
+
+
+def _timeout_of(name: str) -> WaitTimeout:
+    timeout = WaitTimeout(f'the wait "{name}" has timed out')
+    timeout.step = name
+    return timeout
 
 
 def _value_step(name: str, value: Any) -> Any:
