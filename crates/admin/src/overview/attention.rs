@@ -88,10 +88,11 @@ pub(super) fn keep_most_urgent(items: &mut Vec<Attention>) {
     items.truncate(ATTENTION_ITEMS_MAX);
 }
 
-/// Returns an item if tasks of the partition wait for an answer. It leaves out their questions,
-/// which need `ReadPayload`.
+/// Returns an item if tasks of the partition wait for an answer or a signal. It leaves out their
+/// questions, which need `ReadPayload`.
 fn parked_tasks(part: &PartitionSnapshot<'_>) -> Option<Attention> {
-    let count: u64 = part.depths.iter().map(|one| one.depth.parked).sum();
+    let depths = part.depths.iter().map(|one| one.depth);
+    let count: u64 = depths.map(|depth| depth.parked.saturating_sub(depth.self_resuming)).sum();
     let why = match count {
         0 => return None,
         1 => "1 parked task is waiting for an answer".to_owned(),

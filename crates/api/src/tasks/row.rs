@@ -4,6 +4,7 @@ use danube_broker_topics::task_events;
 use danube_broker_topics::topic::InspectedTask;
 use danube_catalog::{Catalog, Tombstone};
 use danube_core::delivery::records::EndReason;
+use danube_core::delivery::task_log::Awaited;
 use danube_core::delivery::{TaskDeliveryStatus, TaskPhase};
 use danube_core::task::{KEY_LEN_MAX, TaskId, attribute, has_ended, lineage};
 use danube_core::{TopicName, WallMs};
@@ -52,6 +53,10 @@ pub(super) fn with_state(
     inspected: InspectedTask,
 ) -> proto::Task {
     let TaskDeliveryStatus { phase, attempts, failure, saved, notes, log, .. } = inspected.status;
+    let awaited = match (&phase, &log) {
+        (TaskPhase::Parked(park), Some(log)) => log.awaited(park),
+        _ => None,
+    };
     let heads = log.map(|log| log.heads()).unwrap_or_default();
     let id = TaskId { topic: topic.clone(), offset: inspected.offset }.to_string();
     let published = WallMs(message.published);
@@ -120,6 +125,7 @@ pub(super) fn with_state(
         is_retried,
         events: task_events::of(&notes, tombstone.filter(|_| state == "cancelled"), now),
         yes_or_no: state == "parked" && saved.is_yes_or_no,
+        awaits: awaited.filter(|_| state == "parked").map_or("", Awaited::as_str).to_owned(),
         ..message
     }
 }

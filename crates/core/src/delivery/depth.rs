@@ -9,6 +9,7 @@
 
 use super::slot::{SlotId, SlotState};
 use super::survey::{Survey, SurveyedTask};
+use super::task_log::Awaited;
 use super::{DeliveryEngine, EngineEffect};
 use crate::ids::{Offset, Tick, WallMs};
 use std::iter::Sum;
@@ -30,6 +31,8 @@ pub struct Depth {
     pub paused: u64,
     /// The part of `delayed` that waits for a retry.
     pub retrying: u64,
+    /// The part of `parked` that waits only for a time or for children.
+    pub self_resuming: u64,
     /// The part of `ready` whose subscription has no consumer and no running message.
     pub unattended: u64,
     /// The longest time for which one of the ready messages has been ready.
@@ -64,6 +67,7 @@ impl Add for Depth {
             blocked: self.blocked + other.blocked,
             paused: self.paused + other.paused,
             retrying: self.retrying + other.retrying,
+            self_resuming: self.self_resuming + other.self_resuming,
             unattended: self.unattended + other.unattended,
             oldest_ready_ms: self.oldest_ready_ms.max(other.oldest_ready_ms),
             is_estimate: self.is_estimate || other.is_estimate,
@@ -93,7 +97,7 @@ enum State {
     Running,
     NotDue,
     Retrying,
-    Parked,
+    Parked(Option<Awaited>),
     Blocked,
     /// Cancelled or expired, which the subscription notices when it reads the message.
     Ended,
@@ -200,8 +204,8 @@ impl DeliveryEngine {
             return State::Ended;
         }
         let park = self.progress.tasks().parked(offset);
-        if park.is_some_and(|park| park.until.is_none_or(|until| wall < until)) {
-            return State::Parked;
+        if let Some(park) = park.filter(|park| park.until.is_none_or(|until| wall < until)) {
+            return State::Parked(self.task_log(offset).and_then(|log| log.awaited(park)));
         }
         let delay_ms = self.progress.attempts(offset).map_or(0, |attempts| attempts.delay_ms);
         let restored_at = self.wall(self.restored_retry_at(now, offset, delay_ms));
@@ -252,7 +256,10 @@ impl Tally<'_> {
                 depth.delayed += 1;
                 depth.retrying += 1;
             }
-            State::Parked => depth.parked += 1,
+            State::Parked(awaited) => {
+                depth.parked += 1;
+                depth.self_resuming += u64::from(awaited.is_some_and(Awaited::is_self_resuming));
+            }
             State::Blocked => depth.blocked += 1,
             State::Ended => self.omitted += 1,
         }

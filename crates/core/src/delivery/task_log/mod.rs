@@ -6,10 +6,12 @@
 //!
 //! Invariant: a record belongs to a log only once a journaled [`TaskLog`] leads to it.
 
+mod awaited;
 mod chain;
 mod draft;
 mod rewrite;
 
+pub use awaited::{Awaited, SIGNAL_REASON};
 pub use chain::{Chain, Link, LogHead, RecordLinks};
 pub use draft::{LogDraft, LogRefusal, RefusalKind};
 pub use rewrite::LogRewrite;

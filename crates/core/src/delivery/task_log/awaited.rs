@@ -1,0 +1,48 @@
+//! What a task that waits for its step log is waiting for, as operators are shown it.
+
+use super::TaskLog;
+use crate::delivery::records::ParkState;
+
+/// How the worker libraries begin the reason of a wait for signals. Their names follow as JSON
+/// strings, separated by ` or `.
+pub const SIGNAL_REASON: &str = "waiting for signal ";
+
+/// What is expected to end a wait.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Awaited {
+    Signal,
+    Children,
+    Time,
+}
+
+impl Awaited {
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Awaited::Signal => "signal",
+            Awaited::Children => "children",
+            Awaited::Time => "time",
+        }
+    }
+
+    /// Returns whether the task continues without anything from a person or a client.
+    pub fn is_self_resuming(self) -> bool {
+        self != Awaited::Signal
+    }
+}
+
+impl TaskLog {
+    /// Returns what the task waits for in its current `park`, or `None` if that is an answer.
+    pub fn awaited(&self, park: &ParkState) -> Option<Awaited> {
+        let wait = self.wait?;
+        // Any signal ends any wait, so only the reason tells a sleep from a wait with a timeout.
+        Some(if park.reason.starts_with(SIGNAL_REASON) {
+            Awaited::Signal
+        } else if wait.outcomes > 0 {
+            Awaited::Children
+        } else if park.until.is_some() {
+            Awaited::Time
+        } else {
+            Awaited::Signal
+        })
+    }
+}
