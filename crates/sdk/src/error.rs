@@ -185,6 +185,15 @@ pub enum Error {
         /// The encoder's or decoder's error message.
         why: String,
     },
+    /// The broker has refused a step or output of a task, and stored nothing of it. A handler that
+    /// returns this error fails its task for good.
+    #[error("a step or output of task `{task}` was refused: {source}")]
+    StepRefused {
+        /// The task's id.
+        task: String,
+        /// The reason, of a kind such as `StepTooLarge`, `StepLogFull` or `IndexGap`.
+        source: TaskError,
+    },
 }
 
 impl Error {

@@ -40,7 +40,7 @@
 //!   limit of delivery attempts. The library extends its lease (ack deadline) while it is buffered,
 //!   and returns it to the broker when the consumer closes.
 //! - Every call completes or fails within the timeouts of its [`Client`]. Only waiting for a
-//!   message, as in [`Consumer::next`], has no timeout.
+//!   message or output, as in [`Consumer::next`] and [`Client::output`], has no timeout.
 //! - Memory use is bounded: by the broker's flow-control window for producers, and by the prefetch
 //!   limits for consumers.
 
@@ -77,8 +77,8 @@ pub use session::consumer::{Ack, Extension, Message};
 pub use session::producer::{Receipt, Receipts};
 pub use task_error::TaskError;
 pub use tasks::{
-    Outcome, Park, Schedule, Task, TaskAttempt, TaskEvent, TaskInfo, TaskResult, Worker,
-    WorkerBuilder,
+    Outcome, OutputEvent, Park, Schedule, Step, StepEntry, StepLog, Task, TaskAttempt, TaskEvent,
+    TaskInfo, TaskResult, TaskToken, Worker, WorkerBuilder,
 };
 pub use typed::{TypedConsumer, TypedMessage, TypedProducer};
 

@@ -3,6 +3,7 @@
 
 mod commands;
 pub mod results;
+pub mod steps;
 mod workers;
 
 use crate::harness::{Node, Run, danube, danube_ok};

@@ -208,7 +208,7 @@ impl Client {
     }
 }
 
-fn parse_id(text: &str) -> Result<TaskId, Error> {
+pub(super) fn parse_id(text: &str) -> Result<TaskId, Error> {
     qualified(text)
         .parse::<TaskId>()
         .map_err(|fault| Error::refused(fault.kind, "task id", fault.message))

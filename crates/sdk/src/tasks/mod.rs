@@ -5,15 +5,20 @@
 //! submitted before the first worker starts are retained.
 
 mod finite;
+mod log_writer;
 mod lookup;
 mod options;
+mod output;
 mod passed_on;
 mod request;
 mod result;
+mod steps;
 mod worker;
 
 pub use lookup::{TaskAttempt, TaskEvent, TaskInfo};
+pub use output::{OutputEvent, TaskToken};
 pub use result::TaskResult;
+pub use steps::{Step, StepEntry, StepLog};
 pub use worker::{Outcome, Park, Task, Worker, WorkerBuilder};
 
 use crate::message::millis;

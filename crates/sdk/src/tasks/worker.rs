@@ -3,8 +3,10 @@
 //! Invariant: a handler runs only as long as its lease is held. Reconnects and broker restarts do
 //! not interrupt it.
 
+use super::log_writer::LogWriter;
 use super::passed_on;
 use super::result::TaskResult;
+use super::steps::{Step, StepLog};
 use crate::message::millis;
 use crate::names::qualified;
 use crate::session::consumer::{Admission, Intake, TaskCommand, TaskLease, WorkerLeases};
@@ -17,6 +19,7 @@ use danube_core::text::truncate;
 use danube_wire::proto::stream as proto;
 use futures::FutureExt;
 use parking_lot::Mutex;
+use serde::Serialize;
 use std::error::Error as StdError;
 use std::ops::Deref;
 use std::panic::AssertUnwindSafe;
@@ -66,8 +69,24 @@ impl Park {
         Park(proto::Park { yes_or_no: true, ..Park::new(question).0 })
     }
 
+    /// Suspends the task until its step log has a signal after the first [`seen`](StepLog::seen)
+    /// entries, which may be at once. The task gets no answer. For a reason of the form
+    /// `waiting for signal "a" or "b"`, the console offers to send these signals.
+    pub fn for_steps(reason: impl Into<String>, seen: u32) -> Park {
+        let wait = Some(proto::StepWait { seen, outcomes: 0 });
+        Park(proto::Park { wait, ..Park::new(reason).0 })
+    }
+
+    /// Like [`for_steps`](Self::for_steps), but this number of further outcomes of children also
+    /// ends the wait.
+    pub fn for_children(reason: impl Into<String>, seen: u32, outcomes: u32) -> Park {
+        let wait = Some(proto::StepWait { seen, outcomes });
+        Park(proto::Park { wait, ..Park::new(reason).0 })
+    }
+
     /// Sets a timeout for the suspension. If the task has not been resumed after `limit`, it
-    /// resumes automatically with `default` as its answer.
+    /// resumes automatically with `default` as its answer. For a wait on the step log, `default`
+    /// must be empty.
     #[must_use]
     pub fn at_most(self, limit: Duration, default: impl Into<Vec<u8>>) -> Park {
         Park(proto::Park {
@@ -83,7 +102,15 @@ impl Park {
 pub struct Task {
     lease: Arc<TaskLease>,
     client: Client,
-    result: Arc<Mutex<Option<TaskResult>>>,
+    state: Arc<TaskState>,
+}
+
+/// What the clones of a [`Task`] share.
+#[derive(Debug)]
+struct TaskState {
+    subscription: Arc<str>,
+    result: Mutex<Option<TaskResult>>,
+    writer: tokio::sync::Mutex<LogWriter>,
 }
 
 impl Deref for Task {
@@ -140,7 +167,59 @@ impl Task {
     /// 1 MiB is not stored: the task is not retried, and [`Client::result`] returns the error
     /// `ResultTooLarge`. The result of a request is sent as its reply instead.
     pub fn set_result(&self, result: TaskResult) {
-        *self.result.lock() = Some(result);
+        *self.state.result.lock() = Some(result);
+    }
+
+    /// Reads the task's step log as it was at this delivery or later. If it was empty then, this
+    /// makes no call, and [`StepLog::now_ms`] is 0.
+    ///
+    /// # Errors
+    /// See [`Client::steps`].
+    pub async fn steps(&self) -> Result<StepLog, Error> {
+        if self.attribute(attribute::STEPS).is_none()
+            && !self.state.writer.lock().await.has_recorded
+        {
+            return Ok(StepLog::default());
+        }
+        self.client.read_steps(self.id(), &self.state.subscription).await
+    }
+
+    /// Appends `step` to the task's step log, and returns once it is as durable as the task.
+    /// `index` is the number of steps [recorded before](StepLog::next_index), in all attempts. An
+    /// index that the log already has is confirmed without a write.
+    ///
+    /// # Errors
+    /// Returns [`Error::LeaseLost`] or [`Error::StepRefused`].
+    pub async fn record(&self, index: u32, step: Step) -> Result<(), Error> {
+        self.state.writer.lock().await.record(&self.lease, index, step).await
+    }
+
+    /// Like [`record`](Self::record), but the step is stored atomically with the task's ack, and
+    /// not at all if the handler fails or parks. With a [spawn](Step::spawn), that is an atomic ack
+    /// and publish. If the broker refuses the step, the task fails for good.
+    ///
+    /// # Errors
+    /// Returns [`Error::StepRefused`] if these steps exceed 2 MiB together.
+    pub async fn record_with_ack(&self, index: u32, step: Step) -> Result<(), Error> {
+        self.state.writer.lock().await.record_with_ack(&self.lease, index, step)
+    }
+
+    /// Appends `chunks`, of at most 256 KiB as JSON, to a part of the task's output, and returns
+    /// once they are stored. A delivery's first call for a part replaces what it had before. Each
+    /// call is one record, so pass all chunks that are ready.
+    ///
+    /// # Errors
+    /// Returns [`Error::LeaseLost`], [`Error::StepRefused`] or [`Error::Payload`].
+    pub async fn emit<T: Serialize>(&self, part: &str, chunks: &[T]) -> Result<(), Error> {
+        let encode = |chunk: &T| {
+            serde_json::to_string(chunk).map_err(|error| Error::Payload {
+                of: "a task's output".to_owned(),
+                doing: "written",
+                why: error.to_string(),
+            })
+        };
+        let chunks = chunks.iter().map(encode).collect::<Result<_, _>>()?;
+        self.state.writer.lock().await.emit(&self.lease, part, chunks).await
     }
 
     /// Returns a key for this task's side effects, such as a payment. It is the same in every
@@ -203,7 +282,9 @@ impl Task {
     /// requesting client decides whether to retry.
     async fn finish(&self, outcome: Result<Outcome, TaskError>) -> Result<(), Error> {
         let caller = self.caller();
-        let result = self.result.lock().take();
+        let result = self.state.result.lock().take();
+        let has_succeeded = outcome.is_ok();
+        let mut writer = self.state.writer.lock().await;
         let command = match (outcome, caller) {
             (Ok(Outcome::Park(Park(park))), _)
                 if park.default_answer.len() > CHECKPOINT_LEN_MAX =>
@@ -248,7 +329,13 @@ impl Task {
                 TaskCommand::Ack
             }
         };
-        self.lease.send(&command).await.map(drop)
+        let command = if has_succeeded { writer.add_steps(command) } else { command };
+        match self.lease.send(&command).await {
+            Err(Error::StepRefused { source, .. }) => {
+                self.lease.send(&TaskCommand::Nack(source)).await.map(drop)
+            }
+            sent => sent.map(drop),
+        }
     }
 
     /// Publishes a reply. If it is refused, for example for its size, publishes that error instead.
@@ -289,6 +376,7 @@ fn too_large(what: &str, len: usize, max: usize) -> String {
 pub struct WorkerBuilder {
     client: Client,
     topic: String,
+    subscription: Arc<str>,
     consumer: ConsumerBuilder,
     concurrency: u32,
     retry: Option<proto::RetryPolicy>,
@@ -330,6 +418,7 @@ impl Client {
         WorkerBuilder {
             client: self.clone(),
             topic: qualified(topic).into_owned(),
+            subscription: subscription.into(),
             consumer: self.consumer(topic, subscription),
             concurrency: 1,
             retry: None,
@@ -389,14 +478,19 @@ impl WorkerBuilder {
     where
         F: Future<Output = Result<Outcome, Failure>> + Send + 'static,
     {
-        let WorkerBuilder { client, topic, consumer, concurrency, retry, timeout } = self;
+        let WorkerBuilder { client, topic, subscription, consumer, concurrency, retry, timeout } =
+            self;
         client.create_queue(&topic).await?;
         let busy = Arc::new(RwLock::new(()));
         let shared = Arc::clone(&busy);
         let work = Arc::new(work);
         let leases = WorkerLeases::new(Intake::new(concurrency), move |lease, admission| {
-            let task =
-                Task { lease: Arc::new(lease), client: client.clone(), result: Arc::default() };
+            let state = Arc::new(TaskState {
+                subscription: Arc::clone(&subscription),
+                result: Mutex::default(),
+                writer: tokio::sync::Mutex::default(),
+            });
+            let task = Task { lease: Arc::new(lease), client: client.clone(), state };
             let work = Arc::clone(&work);
             let span =
                 tracing::info_span!(parent: None, "task", id = task.id(), attempt = task.attempt());

@@ -15,7 +15,8 @@ use crate::error::Error;
 use crate::task_error::TaskError;
 use danube_core::FaultKind;
 use danube_wire::proto::stream::{
-    Extension, Left, Nack, Park, Refusal, Report, Settle, Settled, TaskResult,
+    EmitOutput, Extension, Left, Nack, Output, Park, RecordStep, Refusal, Report, Settle, Settled,
+    Step, TaskResult,
 };
 use danube_wire::stream::{Delivered, Deliveries};
 use parking_lot::Mutex;
@@ -66,6 +67,27 @@ pub(crate) enum TaskCommand {
     SetStandby(bool),
     Report(Report),
     Park(Park),
+    Emit(Output),
+    Record(Box<Entries>),
+}
+
+/// Steps that are stored atomically with each other, and with an ack if there is one.
+pub(crate) struct Entries {
+    pub(crate) steps: Vec<Step>,
+    /// An upper bound of the encoded size of `steps`.
+    pub(crate) len: usize,
+    pub(crate) acks: bool,
+    pub(crate) result: Option<TaskResult>,
+}
+
+impl TaskCommand {
+    fn uses_logs(&self) -> bool {
+        match self {
+            TaskCommand::Emit(_) | TaskCommand::Record(_) => true,
+            TaskCommand::Park(park) => park.wait.is_some(),
+            _ => false,
+        }
+    }
 }
 
 impl WorkerLeases {
@@ -213,7 +235,7 @@ impl TaskLease {
     ///
     /// # Errors
     /// Fails if the lease is lost, or if the broker repeatedly rejects a checkpoint or a park
-    /// command.
+    /// command, or if it refuses the command's steps or output.
     pub(crate) async fn send(&self, command: &TaskCommand) -> Result<Option<Duration>, Error> {
         // Retry a few rejections: the topic may have just stopped, or the rejection may concern
         // another task whose command was sent in the same request.
@@ -223,6 +245,9 @@ impl TaskLease {
         } else {
             u64::MAX
         };
+        if !self.message.is_leased && command.uses_logs() {
+            return Err(self.refused("Unsupported", "its topic stores nothing; use a task_queue"));
+        }
         if !self.message.is_leased {
             return Ok(None);
         }
@@ -240,11 +265,20 @@ impl TaskLease {
                 match self.send_once(&queue, command).await {
                     Err(Error::NotSettled { .. }) if refusals_left > 0 => refusals_left -= 1,
                     Err(Error::LeaseLost { .. }) => {}
+                    // A refusal also skips the task's other commands in the same request.
+                    Err(Error::StepRefused { source, .. })
+                        if source.kind() == "Busy" || !command.uses_logs() => {}
                     result => return result,
                 }
             }
             let _ = tokio::time::timeout(RETRY_INTERVAL, self.lost()).await;
         }
+    }
+
+    /// Returns a permanent refusal of this task's steps or output.
+    pub(crate) fn refused(&self, kind: &str, why: &str) -> Error {
+        let task = format!("{}@{}", self.message.topic(), self.message.offset);
+        Error::StepRefused { task, source: TaskError::new(kind, why).permanent() }
     }
 
     async fn send_once(
@@ -256,6 +290,29 @@ impl TaskLease {
         let deliveries = DeliveryRanges::one(delivery);
         let range = Some(delivery);
         let ticket = match command {
+            _ if command.uses_logs() && !queue.knows_steps => {
+                let why = "the broker has no steps; upgrade it, and in a cluster run \
+                           `danube ctl cluster finalize-upgrade`";
+                return Err(self.refused("Unsupported", why));
+            }
+            TaskCommand::Emit(output) => {
+                let emit = EmitOutput { range, output: Some(output.clone()) };
+                let chunks = output.chunks.iter().map(|chunk| chunk.len() + 4);
+                let len = output.part.len() + chunks.sum::<usize>();
+                queue.send_task_data(deliveries, len, |settle| settle.emits.push(emit)).await
+            }
+            TaskCommand::Record(entries) => {
+                let add = |settle: &mut Settle| {
+                    let record = |step: &Step| RecordStep { range, step: Some(step.clone()) };
+                    settle.records.extend(entries.steps.iter().map(record));
+                    settle.acks.extend(entries.acks.then_some(delivery));
+                    settle
+                        .results
+                        .extend(entries.result.clone().map(|result| (delivery.first, result)));
+                };
+                let result_len = entries.result.as_ref().map_or(0, |result| result.payload.len());
+                queue.send_task_data(deliveries, entries.len + result_len, add).await
+            }
             TaskCommand::Ack => queue.ack(deliveries),
             TaskCommand::Extend => queue.extend(delivery, self.length),
             TaskCommand::SetStandby(true) => {

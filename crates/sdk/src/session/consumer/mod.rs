@@ -17,7 +17,7 @@ mod slots;
 mod supervisor;
 
 pub(crate) use dispatcher::{Admission, Intake, Waiting};
-pub(crate) use leases::{TaskCommand, TaskLease, WorkerLeases};
+pub(crate) use leases::{Entries, TaskCommand, TaskLease, WorkerLeases};
 pub use message::Message;
 pub(crate) use ranges::DeliveryRanges;
 pub(crate) use session_consumer::{DeliveryQueue, SessionConsumer};

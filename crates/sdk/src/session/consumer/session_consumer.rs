@@ -122,6 +122,8 @@ pub(crate) struct DeliveryQueue {
     consumer: Arc<SessionConsumer>,
     /// False if the broker would take a yes-or-no question for a plain park.
     pub(super) knows_yes_or_no: bool,
+    /// False if the broker would ignore steps, output and a wait for the step log.
+    pub(super) knows_steps: bool,
 }
 
 impl ConsumerOutput {
@@ -380,7 +382,9 @@ impl SessionConsumer {
         self: &Arc<SessionConsumer>,
         joined: Joined,
     ) -> Option<Arc<DeliveryQueue>> {
-        let Joined { queue: number, topic, warning, knows_yes_or_no, key_seed, .. } = joined;
+        let Joined {
+            queue: number, topic, warning, knows_yes_or_no, knows_steps, key_seed, ..
+        } = joined;
         if let Some(leases) = self.supervisor.leases() {
             let consumer = Arc::clone(self);
             let send = Box::new(move |flow| consumer.send_flow(flow));
@@ -399,8 +403,14 @@ impl SessionConsumer {
         (number > 0).then(|| {
             self.outgoing.lock().queues.insert(number, QueueSettlements::default());
             let consumer = Arc::clone(self);
-            let queue =
-                Arc::new(DeliveryQueue { number, topic, key_seed, consumer, knows_yes_or_no });
+            let queue = Arc::new(DeliveryQueue {
+                number,
+                topic,
+                key_seed,
+                consumer,
+                knows_yes_or_no,
+                knows_steps,
+            });
             self.supervisor.leases().inspect(|leases| leases.joined(&queue));
             queue
         })

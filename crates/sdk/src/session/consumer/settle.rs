@@ -7,6 +7,7 @@
 use super::ranges::{DeliveryRanges, first_common};
 use super::session_consumer::SessionConsumer;
 use crate::error::Error;
+use crate::task_error::TaskError;
 use danube_wire::proto::stream::Settled;
 use parking_lot::Mutex;
 use smallvec::SmallVec;
@@ -21,7 +22,7 @@ use std::time::Duration;
 pub(crate) enum SettleOutcome {
     /// The broker applied the whole request and reported nothing else.
     Confirmed,
-    /// A response that reports a failure, stale deliveries or granted lease extensions.
+    /// A response that reports a failure, a refusal, stale deliveries or granted lease extensions.
     Settled(Arc<Settled>),
     /// The consumer left the topic or disconnected before the broker responded, so it no longer
     /// holds the messages. The text gives the reason.
@@ -30,7 +31,11 @@ pub(crate) enum SettleOutcome {
 
 impl From<Settled> for SettleOutcome {
     fn from(settled: Settled) -> SettleOutcome {
-        if settled.failure.is_empty() && settled.stale.is_empty() && settled.extended.is_empty() {
+        if settled.failure.is_empty()
+            && settled.stale.is_empty()
+            && settled.extended.is_empty()
+            && settled.refused.is_empty()
+        {
             return SettleOutcome::Confirmed;
         }
         SettleOutcome::Settled(Arc::new(settled))
@@ -124,6 +129,19 @@ impl SettleTicket {
         Error::LeaseLost { topic: self.topic.to_string(), offset, why }
     }
 
+    /// Returns the error of a request that the broker has skipped, because it has refused a step or
+    /// output of the same task.
+    fn refusal(&self, settled: &Settled) -> Option<Error> {
+        let refusal = settled.refused.iter().find(|refusal| {
+            let mut ranges = self.deliveries.iter();
+            ranges.any(|range| refusal.offset.wrapping_sub(range.first) < u64::from(range.count))
+        })?;
+        Some(Error::StepRefused {
+            task: format!("{}@{}", self.topic, refusal.offset),
+            source: TaskError::new(&refusal.r#type, &refusal.message).permanent(),
+        })
+    }
+
     /// Polls for the broker's response to an ack, nack or lease extension. Fails if the broker
     /// could not persist it, or if the consumer no longer holds one of this caller's messages.
     fn poll(&mut self, context: &Context<'_>) -> Poll<Result<Option<Arc<Settled>>, Error>> {
@@ -149,7 +167,7 @@ impl SettleTicket {
                     self.deliveries.iter().find_map(|d| first_common(d, stale))
                 });
                 match stale.next() {
-                    None => Ok(Some(settled)),
+                    None => self.refusal(&settled).map_or(Ok(Some(Arc::clone(&settled))), Err),
                     Some(offset) => Err(self.lost(
                         Some(offset),
                         "its lease expired, it was already settled, or the subscription's \

@@ -1,0 +1,112 @@
+//! Sends the steps and the output of one delivery of a task.
+//!
+//! Invariant: one of these commands is in flight at a time, so a refusal concerns that command.
+
+use super::steps::Step;
+use crate::Error;
+use crate::session::consumer::{Entries, TaskCommand, TaskLease};
+use danube_core::delivery::task_log::{ENTRY_NAME_LEN_MAX, OUTPUT_RECORD_BYTES_MAX};
+use danube_wire::proto::stream as proto;
+use std::collections::BTreeSet;
+
+/// The size of the steps of one request, which keeps it below what a broker accepts.
+const REQUEST_LEN: usize = 2 << 20;
+
+#[derive(Debug, Default)]
+pub(super) struct LogWriter {
+    /// Whether this delivery has sent a step.
+    pub(super) has_recorded: bool,
+    /// The steps to store with the ack, and their size.
+    with_ack: Vec<proto::Step>,
+    with_ack_len: usize,
+    /// The number of records of output that the broker has confirmed, and their parts.
+    emitted: u32,
+    begun: BTreeSet<String>,
+    /// The record in flight. If its caller is dropped, the broker may or may not have it.
+    unconfirmed: Option<proto::Output>,
+}
+
+impl LogWriter {
+    pub(super) async fn record(
+        &mut self,
+        lease: &TaskLease,
+        index: u32,
+        step: Step,
+    ) -> Result<(), Error> {
+        let len = step.size();
+        check_len(lease, len)?;
+        self.has_recorded = true;
+        let entries =
+            Entries { steps: vec![step.into_proto(index)], len, acks: false, result: None };
+        lease.send(&TaskCommand::Record(Box::new(entries))).await.map(drop)
+    }
+
+    pub(super) fn record_with_ack(
+        &mut self,
+        lease: &TaskLease,
+        index: u32,
+        step: Step,
+    ) -> Result<(), Error> {
+        let len = self.with_ack_len + step.size();
+        check_len(lease, len)?;
+        self.with_ack_len = len;
+        self.with_ack.push(step.into_proto(index));
+        Ok(())
+    }
+
+    /// Returns `command`, with the waiting steps if it is an ack.
+    pub(super) fn add_steps(&mut self, command: TaskCommand) -> TaskCommand {
+        let result = match command {
+            TaskCommand::Ack if !self.with_ack.is_empty() => None,
+            TaskCommand::AckWithResult(result) if !self.with_ack.is_empty() => Some(result),
+            other => return other,
+        };
+        let steps = std::mem::take(&mut self.with_ack);
+        TaskCommand::Record(Box::new(Entries { steps, len: self.with_ack_len, acks: true, result }))
+    }
+
+    pub(super) async fn emit(
+        &mut self,
+        lease: &TaskLease,
+        part: &str,
+        chunks: Vec<String>,
+    ) -> Result<(), Error> {
+        if part.len() > ENTRY_NAME_LEN_MAX {
+            let why = format!("the name of a part has at most {ENTRY_NAME_LEN_MAX} bytes");
+            return Err(lease.refused("Invalid", &why));
+        }
+        let len: usize = chunks.iter().map(String::len).sum();
+        if len > OUTPUT_RECORD_BYTES_MAX {
+            let why = format!(
+                "the chunks have {len} bytes; at most {OUTPUT_RECORD_BYTES_MAX} are allowed"
+            );
+            return Err(lease.refused("OutputTooLarge", &why));
+        }
+        self.confirm(lease).await?;
+        let part = if part.is_empty() { "main" } else { part };
+        let begin = !self.begun.contains(part);
+        self.unconfirmed =
+            Some(proto::Output { index: self.emitted, part: part.to_owned(), begin, chunks });
+        self.confirm(lease).await
+    }
+
+    /// Sends the unconfirmed record, if there is one. Its index makes a repeat harmless.
+    async fn confirm(&mut self, lease: &TaskLease) -> Result<(), Error> {
+        let Some(output) = self.unconfirmed.clone() else { return Ok(()) };
+        let part = output.part.clone();
+        let sent = lease.send(&TaskCommand::Emit(output)).await;
+        self.unconfirmed = None;
+        sent?;
+        self.emitted += 1;
+        self.begun.insert(part);
+        Ok(())
+    }
+}
+
+fn check_len(lease: &TaskLease, len: usize) -> Result<(), Error> {
+    if len <= REQUEST_LEN {
+        return Ok(());
+    }
+    let why = format!("it has about {len} bytes; a step may have 1 MiB, and those of an ack 2 MiB");
+    Err(lease.refused("StepTooLarge", &why))
+}

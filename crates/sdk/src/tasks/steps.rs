@@ -1,0 +1,250 @@
+//! The step log of a task: the entries that a worker records, reading them, and signals.
+
+use super::lookup::parse_id;
+use super::proto;
+use super::result::TaskResult;
+use crate::message::millis;
+use crate::names::{qualified, unique_name};
+use crate::task_error::TaskError;
+use crate::{Client, Error, NewMessage};
+use danube_wire::proto::stream;
+use std::fmt::Display;
+use std::time::Duration;
+
+/// An upper bound of what the encoding adds to a step or a message, in bytes.
+const OVERHEAD: usize = 48;
+
+/// An entry for a task's step log. See [`Task::record`](crate::Task::record).
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Step(stream::Step);
+
+impl Step {
+    /// Creates a step that has produced `value`, of at most 1 MiB.
+    pub fn new(name: impl Into<String>, value: TaskResult) -> Step {
+        let stream::TaskResult { payload, content_type } = value.into_proto();
+        Step(stream::Step { name: name.into(), value: payload, content_type, ..Default::default() })
+    }
+
+    /// Creates a step whose `children`, 1 to 1,000 of at most 1 MiB together, the broker publishes
+    /// to `topic` once it is stored. The broker appends the outcome of each to the log.
+    pub fn spawn(
+        name: impl Into<String>,
+        topic: &str,
+        children: impl IntoIterator<Item = NewMessage>,
+    ) -> Step {
+        let messages = children.into_iter().map(child).collect();
+        let spawn = stream::Spawn { topic: qualified(topic).into_owned(), messages };
+        Step(stream::Step { name: name.into(), spawn: Some(spawn), ..Default::default() })
+    }
+
+    /// Marks the step as a failure. A retry of the task keeps only the steps before the first one.
+    #[must_use]
+    pub fn failure(self) -> Step {
+        Step(stream::Step { is_failure: true, ..self.0 })
+    }
+
+    /// Says what is recorded, such as `sleep`, in at most 32 bytes.
+    #[must_use]
+    pub fn tag(self, tag: impl Into<String>) -> Step {
+        Step(stream::Step { tag: tag.into(), ..self.0 })
+    }
+
+    /// Sets how long the step has run, for the task's timeline.
+    #[must_use]
+    pub fn ran(self, time: Duration) -> Step {
+        Step(stream::Step { ran_ms: millis(time), ..self.0 })
+    }
+
+    /// Returns an upper bound of the encoded size.
+    pub(super) fn size(&self) -> usize {
+        let step = &self.0;
+        let children = step.spawn.iter().flat_map(|spawn| &spawn.messages).map(|message| {
+            let attributes = message.attributes.iter();
+            let attributes = attributes.map(|(name, value)| name.len() + value.len() + 8);
+            let key = message.routing_key.as_ref().map_or(0, String::len);
+            OVERHEAD + message.payload.len() + key + attributes.sum::<usize>()
+        });
+        let topic = step.spawn.as_ref().map_or(0, |spawn| spawn.topic.len());
+        let names = step.name.len() + step.tag.len() + step.content_type.len() + topic;
+        OVERHEAD + names + step.value.len() + children.sum::<usize>()
+    }
+
+    pub(super) fn into_proto(self, index: u32) -> stream::Step {
+        stream::Step { index, ..self.0 }
+    }
+}
+
+fn child(mut message: NewMessage) -> stream::Message {
+    message.join_current_trace();
+    let publish_time = message.to_wire().publish_time.0;
+    let (payload, routing_key, attributes) = message.into_parts();
+    let attributes = attributes.into_iter().collect();
+    stream::Message { payload, publish_time, routing_key, attributes, ..Default::default() }
+}
+
+/// The step log of a task.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub struct StepLog {
+    /// All entries, oldest first.
+    pub entries: Vec<StepEntry>,
+    /// The time at which the log was read, by the clock that stamps its entries and ends parks.
+    pub now_ms: u64,
+}
+
+impl StepLog {
+    /// Returns the index for the next [`Step`] that a worker records.
+    pub fn next_index(&self) -> u32 {
+        self.entries.iter().filter(|entry| entry.kind == "step" || entry.kind == "spawn").count()
+            as u32
+    }
+
+    /// Returns the number of entries, for [`Park::for_steps`](crate::Park::for_steps).
+    pub fn seen(&self) -> u32 {
+        self.entries.len() as u32
+    }
+
+    /// Returns the entries of one kind and name.
+    pub fn named<'a>(
+        &'a self,
+        kind: &'a str,
+        name: &'a str,
+    ) -> impl Iterator<Item = &'a StepEntry> {
+        self.entries.iter().filter(move |entry| entry.kind == kind && entry.name == name)
+    }
+}
+
+/// An entry of a [`StepLog`]. A field that its kind does not have is empty or 0.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct StepEntry {
+    /// From a worker: `step` or `spawn`. From a client: `signal`. From the broker: `spawned`, when
+    /// it has published the children of a spawn, and one `outcome` for each of them.
+    pub kind: String,
+    /// The name. That of a `spawned` or an `outcome` is the name of its spawn.
+    pub name: String,
+    /// The index of a step or a spawn, or of the spawn that the entry belongs to.
+    pub index: u32,
+    /// The time, in milliseconds since the Unix epoch.
+    pub at_ms: u64,
+    /// The value of a step or a signal, or the result of a child.
+    pub value: TaskResult,
+    /// Whether it is a [failure](Step::failure), or the outcome of a child that is not `done`.
+    pub is_failure: bool,
+    /// See [`Step::tag`].
+    pub tag: String,
+    /// See [`Step::ran`].
+    pub ran_ms: u64,
+    /// The id of a signal. Ignore a signal with the name and the id of an earlier one.
+    pub id: String,
+    /// Who has sent a signal.
+    pub principal: String,
+    /// The number of children of a spawn.
+    pub count: u32,
+    /// The ids of the children in a `spawned`, in order. That of a refused child is empty.
+    pub children: Vec<String>,
+    /// The number of an outcome's child in its spawn, from 0.
+    pub child: u32,
+    /// The id of that child.
+    pub task: String,
+    /// Its finished state, or `refused`.
+    pub state: String,
+    /// Why it has not succeeded.
+    pub error: Option<TaskError>,
+}
+
+impl StepEntry {
+    fn from_proto(entry: proto::StepEntry) -> StepEntry {
+        let value = stream::TaskResult { payload: entry.value, content_type: entry.content_type };
+        StepEntry {
+            kind: entry.kind,
+            name: entry.name,
+            index: entry.index,
+            at_ms: entry.at,
+            value: TaskResult::from_proto(value),
+            is_failure: entry.is_failure,
+            tag: entry.tag,
+            ran_ms: entry.ran_ms,
+            id: entry.id,
+            principal: entry.principal,
+            count: entry.count,
+            children: entry.children,
+            child: entry.child,
+            task: entry.task,
+            state: entry.state,
+            error: entry.error.map(TaskError::from_proto),
+        }
+    }
+}
+
+impl Client {
+    /// Reads the step log of a task. Needs the permission `Consume` or `ReadPayload`.
+    ///
+    /// # Errors
+    /// Returns [`Error::ResultExpired`] if the log is no longer kept, or fails if there is no such
+    /// task.
+    pub async fn steps(&self, task: impl Display) -> Result<StepLog, Error> {
+        self.read_steps(task.to_string(), "").await
+    }
+
+    pub(super) async fn read_steps(
+        &self,
+        task: String,
+        subscription: &str,
+    ) -> Result<StepLog, Error> {
+        let id = parse_id(&task)?;
+        let mut log = StepLog::default();
+        loop {
+            let request = proto::ReadStepsRequest {
+                task: id.to_string(),
+                subscription: subscription.to_owned(),
+                after: log.seen(),
+                ..Default::default()
+            };
+            let page = self
+                .call_with_retry(id.topic.as_str(), request, |mut tasks, request| async move {
+                    tasks.read_steps(request).await
+                })
+                .await?;
+            if page.is_expired {
+                return Err(Error::ResultExpired { task: id.to_string() });
+            }
+            let is_last = page.entries.last().is_none_or(|last| last.position >= page.len);
+            log.now_ms = page.now;
+            log.entries.extend(page.entries.into_iter().map(StepEntry::from_proto));
+            if is_last {
+                return Ok(log);
+            }
+        }
+    }
+
+    /// Appends a signal to the step log of a task, and ends its [wait](crate::Park::for_steps).
+    /// Handlers ignore a signal with the name and the `id` of an earlier one. Without an id, the
+    /// signal gets a random one, so that a resend by this call is harmless.
+    ///
+    /// # Errors
+    /// Fails if the task has ended, or its log has no room for signals.
+    pub async fn signal(
+        &self,
+        task: impl Display,
+        name: &str,
+        value: TaskResult,
+        id: Option<&str>,
+    ) -> Result<(), Error> {
+        let task = parse_id(&task.to_string())?;
+        let stream::TaskResult { payload, content_type } = value.into_proto();
+        let request = proto::SignalTaskRequest {
+            task: task.to_string(),
+            name: name.to_owned(),
+            value: payload,
+            content_type,
+            id: id.map_or_else(unique_name, str::to_owned),
+            ..Default::default()
+        };
+        self.call_with_retry(task.topic.as_str(), request, |mut tasks, request| async move {
+            tasks.signal_task(request).await
+        })
+        .await
+        .map(drop)
+    }
+}
