@@ -29,9 +29,13 @@ pub fn line(text: impl AsRef<str>) -> Result<(), Failure> {
 
 /// Writes a line to stdout without escaping ANSI sequences. `text` must not contain untrusted data.
 pub fn styled_line(text: impl AsRef<str>) -> Result<(), Failure> {
+    write(&format!("{}\n", text.as_ref()))
+}
+
+/// Writes `text` to stdout as it is. The caller must have escaped untrusted data.
+pub(crate) fn write(text: &str) -> Result<(), Failure> {
     let mut stdout = std::io::stdout().lock();
-    let written =
-        stdout.write_all(format!("{}\n", text.as_ref()).as_bytes()).and_then(|()| stdout.flush());
+    let written = stdout.write_all(text.as_bytes()).and_then(|()| stdout.flush());
     written.map_err(|error| match error.kind() {
         ErrorKind::BrokenPipe => Failure::pipe_closed(),
         _ => Failure::refused(format!("stdout cannot be written: {error}")),

@@ -16,6 +16,115 @@
   history.replaceState(null, "", address);
 })();
 
+// Follows the output of a task. Its section outlasts the updates of the live section around it.
+const output = (function () {
+  const RETRY_MS = 3000;
+  let section = null;
+  let source = null;
+  let timer = null;
+  let hasEnded = false;
+  // The scroll position, or null while the end is in view.
+  let scrolledTo = null;
+
+  const parts = () => section.querySelector(".parts");
+  const scroll = () => (parts().scrollTop = scrolledTo ?? parts().scrollHeight);
+  const noteScroll = () => {
+    const { scrollTop, scrollHeight, clientHeight } = parts();
+    scrolledTo = scrollTop + clientHeight >= scrollHeight - 8 ? null : scrollTop;
+  };
+  const setProblem = (text) => Object.assign(section.querySelector(".problem"), { textContent: text, hidden: !text });
+
+  const textOf = ({ name, heading }) => {
+    let part = [...parts().children].find((child) => child.dataset.part === name);
+    if (!part) {
+      part = parts().appendChild(document.createElement("div"));
+      part.dataset.part = name;
+      part.appendChild(document.createElement("h3")).textContent = heading;
+      part.appendChild(document.createElement("pre")).appendChild(document.createElement("samp"));
+    }
+    return part.querySelector("samp");
+  };
+
+  // Drops the oldest text once there is twice as much as the server would render.
+  const trim = () => {
+    const limit = Number(section.dataset.limit);
+    let excess = parts().textContent.length - limit;
+    if (excess <= limit) return;
+    section.querySelector(".partial").hidden = false;
+    while (parts().firstChild.textContent.length <= excess) {
+      excess -= parts().firstChild.textContent.length;
+      parts().firstChild.remove();
+    }
+    const text = parts().querySelector("samp");
+    text.textContent = text.textContent.slice(excess);
+  };
+
+  const apply = (update) => {
+    noteScroll();
+    setProblem("");
+    if (update.is_partial) {
+      parts().replaceChildren();
+      section.querySelector(".partial").hidden = false;
+    }
+    for (const part of update.parts) {
+      const text = textOf(part);
+      if (part.begins) text.replaceChildren();
+      text.append(part.text);
+      text.normalize();
+    }
+    trim();
+    scroll();
+    section.dataset.after = update.after;
+    if (update.has_ended) {
+      hasEnded = true;
+      stop();
+    }
+  };
+
+  const stop = () => {
+    clearTimeout(timer);
+    if (source) source.close();
+    source = null;
+  };
+
+  const start = () => {
+    if (!section || source || hasEnded || document.hidden) return;
+    source = new EventSource(`${section.dataset.stream}&after=${encodeURIComponent(section.dataset.after ?? "")}`);
+    source.addEventListener("output", (event) => apply(JSON.parse(event.data)));
+    source.addEventListener("retry", (event) => setProblem(event.data));
+    source.addEventListener("over", (event) => {
+      setProblem(event.data);
+      stop();
+    });
+    // The browser would reconnect to the same address, and so repeat text.
+    source.addEventListener("error", () => {
+      stop();
+      timer = setTimeout(start, RETRY_MS);
+    });
+  };
+
+  // Runs `render`, which may replace the section with an empty one, and puts the filled one back.
+  const keep = (render) => {
+    if (section) noteScroll();
+    render();
+    const fresh = document.querySelector("#live #output");
+    // The output of a blocked task has ended, but continues if the task is retried.
+    const isRetried = hasEnded && fresh?.dataset.state !== "blocked";
+    if (section && fresh?.dataset.stream === section.dataset.stream && !isRetried) {
+      fresh.replaceWith(section);
+    } else {
+      stop();
+      section = fresh;
+      hasEnded = false;
+      scrolledTo = null;
+      start();
+    }
+    if (section) scroll();
+  };
+
+  return { start, stop, keep };
+})();
+
 (function live() {
   const part = document.getElementById("live");
   const pulse = document.getElementById("pulse");
@@ -34,7 +143,9 @@
     const active = document.activeElement;
     const selection = document.getSelection();
     const hasSelection = selection && !selection.isCollapsed && part.contains(selection.anchorNode);
-    const hasInput = [...part.querySelectorAll("input")].some((input) => input.value !== input.defaultValue);
+    const hasInput =
+      [...part.querySelectorAll("input")].some((input) => input.value !== input.defaultValue) ||
+      [...part.querySelectorAll("select")].some((select) => select.selectedIndex > 0 && !select.selectedOptions[0].defaultSelected);
     // A row must not move away under the pointer just before its button is clicked.
     const isPointedAt = part.querySelector("td button:hover") !== null;
     return hasSelection || hasInput || isPointedAt || (active && active !== document.body && part.contains(active));
@@ -42,7 +153,7 @@
 
   const show = (markup) => {
     const open = [...part.querySelectorAll("details[open][id]")].map((details) => details.id);
-    part.innerHTML = markup;
+    output.keep(() => (part.innerHTML = markup));
     const counts = document.querySelectorAll(".tabs .count");
     part.querySelectorAll("#tab-counts span").forEach((count, index) => {
       counts[index].textContent = count.textContent;
@@ -64,6 +175,7 @@
 
   const start = () => {
     if (source) return;
+    output.start();
     source = new EventSource(part.dataset.live);
     source.addEventListener("open", () => setStatus("Live", "on"));
     source.addEventListener("same", update);
@@ -80,6 +192,7 @@
   };
 
   const stop = () => {
+    output.stop();
     if (source) source.close();
     source = null;
   };
@@ -87,5 +200,6 @@
   // Close the stream while the tab is hidden, so that it puts no load on the broker.
   document.addEventListener("visibilitychange", () => (document.hidden ? stop() : start()));
   window.addEventListener("pagehide", stop);
+  output.keep(() => {});
   if (!document.hidden) start();
 })();

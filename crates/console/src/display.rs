@@ -140,7 +140,7 @@ pub(crate) fn describe_status(code: &str) -> StatusDescription {
         "parked" => (
             StatusLevel::Info,
             "Parked",
-            "The remaining tasks are parked. Resume or cancel them on the Tasks page.",
+            "The remaining tasks are parked. The Tasks page shows what each is waiting for.",
         ),
         "awaiting_answer" => {
             (StatusLevel::Warn, "Awaiting an answer", "Answer the parked tasks on the Tasks page.")

@@ -4,6 +4,10 @@
 //! streams is limited. A stream ends when the browser disconnects or the broker stops, and nothing
 //! runs without one.
 
+mod output;
+
+pub(crate) use output::stream_output;
+
 use crate::problem::ConsoleError;
 use crate::request::PageRequest;
 use crate::state::ConsoleState;
@@ -11,7 +15,7 @@ use axum::response::IntoResponse;
 use axum::response::Response;
 use axum::response::sse::{Event, KeepAlive, Sse};
 use danube_ops::Permission;
-use futures::stream;
+use futures::{Stream, stream};
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
@@ -45,12 +49,7 @@ pub(crate) async fn stream_updates(
     if page.live.is_none() && !page.is_final {
         return Err(ConsoleError::not_found("this page has no live updates"));
     }
-    let principal =
-        shared.principal().filter(|_| !shared.has_cluster_permission(Permission::ManageCluster));
-    let permit = shared.viewers.admit(principal).map_err(|why| {
-        ConsoleError::busy(format!("live updates are unavailable: {why}"))
-            .with_remedy("reload the page to see current data")
-    })?;
+    let permit = admit(&shared)?;
     let viewer = Viewer {
         shared,
         request,
@@ -59,10 +58,21 @@ pub(crate) async fn stream_updates(
         interval: REFRESH_INTERVAL,
         _permit: permit,
     };
-    let events = stream::unfold(viewer, Viewer::next);
-    Ok(Sse::new(events)
-        .keep_alive(KeepAlive::new().interval(Duration::from_secs(15)))
-        .into_response())
+    Ok(respond(stream::unfold(viewer, Viewer::next)))
+}
+
+/// Counts a stream against the limit on viewers until the permit is dropped.
+fn admit(shared: &ConsoleState) -> Result<Box<dyn Send + Sync>, ConsoleError> {
+    let principal =
+        shared.principal().filter(|_| !shared.has_cluster_permission(Permission::ManageCluster));
+    shared.viewers.admit(principal).map_err(|why| {
+        ConsoleError::busy(format!("live updates are unavailable: {why}"))
+            .with_remedy("reload the page to see current data")
+    })
+}
+
+fn respond(events: impl Stream<Item = Result<Event, Infallible>> + Send + 'static) -> Response {
+    Sse::new(events).keep_alive(KeepAlive::new().interval(Duration::from_secs(15))).into_response()
 }
 
 impl Viewer {

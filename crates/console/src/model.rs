@@ -616,7 +616,13 @@ pub(crate) struct Task {
     pub(crate) retry_of: Option<String>,
     #[serde(default)]
     pub(crate) yes_or_no: bool,
+    pub(crate) awaits: Option<String>,
+    #[serde(default)]
+    pub(crate) signals: Vec<String>,
+    #[serde(default)]
+    pub(crate) output_records: u32,
     /// Only `tasks get` returns this field and the following ones.
+    pub(crate) steps: Option<TaskSteps>,
     pub(crate) result: Option<TaskResult>,
     #[serde(default)]
     pub(crate) history: Vec<TaskAttempt>,
@@ -627,6 +633,20 @@ pub(crate) struct Task {
 }
 
 impl Task {
+    /// Returns whether the task cannot continue without an answer or a signal.
+    pub(crate) fn needs_input(&self) -> bool {
+        danube_ops::tasks::needs_input(&self.state, self.awaits.as_deref())
+    }
+
+    /// Returns whether the task is parked with a question.
+    pub(crate) fn needs_answer(&self) -> bool {
+        self.needs_input() && self.awaits.is_none()
+    }
+
+    pub(crate) fn needs_signal(&self) -> bool {
+        self.needs_input() && self.awaits.is_some()
+    }
+
     /// Returns the topic partition that holds the task.
     pub(crate) fn topic(&self) -> &str {
         self.id.rsplit_once('@').unwrap_or_default().0
@@ -679,6 +699,58 @@ pub(crate) struct TaskAttempt {
     pub(crate) started: Option<u64>,
     pub(crate) ended: Option<u64>,
     pub(crate) error: Option<TaskError>,
+}
+
+#[derive(Debug, Clone, Deserialize)]
+pub(crate) struct TaskSteps {
+    pub(crate) entries: Vec<TaskStep>,
+    pub(crate) omitted: u64,
+    pub(crate) gap: Option<String>,
+}
+
+#[derive(Debug, Clone, Deserialize)]
+pub(crate) struct TaskStep {
+    pub(crate) kind: String,
+    pub(crate) name: String,
+    pub(crate) at: u64,
+    pub(crate) duration_ms: Option<u64>,
+    pub(crate) is_failure: bool,
+    pub(crate) detail: Option<String>,
+    pub(crate) value: Option<TaskResult>,
+    pub(crate) principal: Option<String>,
+    pub(crate) children: Option<TaskChildren>,
+}
+
+#[derive(Debug, Clone, Deserialize)]
+pub(crate) struct TaskChildren {
+    pub(crate) topic: String,
+    pub(crate) count: u64,
+    pub(crate) states: BTreeMap<String, u64>,
+    pub(crate) listed: Vec<TaskChild>,
+}
+
+#[derive(Debug, Clone, Deserialize)]
+pub(crate) struct TaskChild {
+    pub(crate) task: Option<String>,
+    pub(crate) state: String,
+    pub(crate) detail: Option<String>,
+    pub(crate) value: Option<TaskResult>,
+}
+
+#[derive(Debug, Clone, Deserialize)]
+pub(crate) struct TaskOutput {
+    pub(crate) parts: Vec<OutputPart>,
+    pub(crate) has_gap: bool,
+    pub(crate) is_truncated: bool,
+    pub(crate) last_event: String,
+    pub(crate) has_ended: bool,
+}
+
+#[derive(Debug, Clone, Deserialize)]
+pub(crate) struct OutputPart {
+    pub(crate) name: String,
+    pub(crate) begins: bool,
+    pub(crate) text: String,
 }
 
 /// A park, an answer, a cancellation or a retry.

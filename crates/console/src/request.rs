@@ -21,6 +21,8 @@ pub(crate) struct PageRequest {
     pub(crate) query: Pairs,
     pub(crate) form: Pairs,
     pub(crate) headers: HeaderMap,
+    /// Whether only the live section of the page is needed.
+    pub(crate) is_update: bool,
 }
 
 impl PageRequest {

@@ -152,9 +152,13 @@ async fn get(shared: &Arc<ConsoleState>, request: &PageRequest) -> Result<Respon
         Some((first, [name])) if first == "assets" => {
             crate::assets::find(name).ok_or_else(|| ConsoleError::not_found("file not found"))
         }
+        Some((first, [second])) if first == "live" && second == "output" => {
+            live::stream_output(Arc::clone(shared), request).await
+        }
         Some((first, rest)) if first == "live" => {
             let target = request.target.strip_prefix("/live").unwrap_or_default().to_owned();
-            let page = PageRequest { parts: rest.to_vec(), target, ..request.clone() };
+            let page =
+                PageRequest { parts: rest.to_vec(), target, is_update: true, ..request.clone() };
             live::stream_updates(Arc::clone(shared), page).await
         }
         Some((first, [])) if first == "sign-in" && shared.requires_sign_in => {

@@ -136,7 +136,8 @@ fn qualify_names(shared: &ConsoleState, arguments: &mut Map<String, Value>) {
 /// Returns `arguments` with message content (payloads, keys, attributes and task answers) redacted,
 /// for logging. Users without the `ReadPayload` permission may be able to read the broker's log.
 fn without_message_content(arguments: &Map<String, Value>) -> Map<String, Value> {
-    const CONTENT: [&str; 6] = ["message", "payload", "key", "attribute", "answer", "default"];
+    const CONTENT: [&str; 7] =
+        ["message", "payload", "key", "attribute", "answer", "default", "value"];
     let mut arguments = arguments.clone();
     for (_, value) in arguments.iter_mut().filter(|(name, _)| CONTENT.contains(&name.as_str())) {
         *value = "<omitted>".into();

@@ -63,10 +63,12 @@ const TOOL_NAMES: &[ToolName] = &[
     (("tasks", "list"), "list_tasks", &[]),
     (("tasks", "depth"), "get_queue_depth", &[]),
     (("tasks", "get"), "get_task", &[]),
+    (("tasks", "output"), "get_task_output", &[]),
     (("tasks", "tree"), "get_task_tree", &[]),
     (("tasks", "cancel"), "cancel_task_tree", &[]),
     (("tasks", "park"), "park_task", &[]),
     (("tasks", "resume"), "resume_task", &[]),
+    (("tasks", "signal"), "signal_task", &[]),
     (("tasks", "schedule"), "set_schedule", &[]),
     (("tasks", "schedules"), "list_schedules", &[]),
     (("tasks", "unschedule"), "delete_schedule", &[]),
@@ -172,8 +174,16 @@ const DESTRUCTIVE_ARGUMENTS: &[&str] =
     &["prune", "prune_allow", "replace", "force", "disable", "keep"];
 
 /// The verbs of operations that only add something. Any other change may overwrite or remove.
-const ADDITIVE_VERBS: &[&str] =
-    &["create", "create-subscription", "publish", "branch", "submit", "retry", "register"];
+const ADDITIVE_VERBS: &[&str] = &[
+    "create",
+    "create-subscription",
+    "publish",
+    "branch",
+    "submit",
+    "retry",
+    "register",
+    "signal",
+];
 
 /// The name of the confirmation argument, followed by its short alias.
 const CONFIRM: [&str; 2] = ["confirm_destructive", "confirm"];
@@ -342,7 +352,7 @@ impl Tool {
     /// Returns whether the tool's result can contain text from producers or workers.
     pub fn returns_payloads(&self) -> bool {
         self.op.spec.access.permission == Permission::ReadPayload
-            || matches!(self.op.spec.path, ("tasks", "submit" | "result"))
+            || matches!(self.op.spec.path, ("tasks", "submit" | "result" | "output"))
     }
 
     /// Returns whether the tool has an entry in [`TOOL_NAMES`].

@@ -5,6 +5,7 @@
 
 mod confirm;
 mod context;
+mod follow;
 mod tokens;
 mod watch;
 
@@ -239,6 +240,12 @@ pub(crate) async fn run(arguments: Arguments) -> Result<(), Failure> {
     };
     let call = danube_ops::find(&matches).map_err(|error| Failure::usage(error.to_string()))?;
     let session = user_session(&common.broker(explicit_flags)?.target()?);
+    if let Some(reader) = follow::requested(&matches) {
+        if watch.is_some() || file.is_some() {
+            return Err(Failure::usage("--follow cannot be used with --watch or --output-file"));
+        }
+        return follow::run(reader, &session, format).await;
+    }
     if let Some(seconds) = watch {
         return watch::run(&matches, &session, format, seconds).await;
     }

@@ -191,6 +191,12 @@ fn clean(error: ErrorData) -> ErrorData {
 }
 
 fn too_long(data: &Value, len: usize, max: usize) -> OpError {
+    if data["parts"].is_array() {
+        return OpError::refused(format!(
+            "the output takes {len} bytes; at most {max} are allowed"
+        ))
+        .help("pass `tail` to get its end; the operator can raise --max-answer-bytes");
+    }
     if let Some(task) = data["task"].as_str() {
         let message =
             format!("the result of `{task}` takes {len} bytes; at most {max} are allowed");
@@ -275,9 +281,9 @@ impl ServerHandler for Server {
         context: RequestContext<RoleServer>,
     ) -> Result<(), ErrorData> {
         let result = self.task_result(&context, &request.task_id).await?;
-        if let Some(answer) = tasks::answer(tasks::content(&result)?, &request.input_responses)? {
-            let arguments = json!({"task": request.task_id, "answer": answer});
-            self.call_for_task(&context, "resume_task", arguments).await?;
+        let outcome = tasks::content(&result)?;
+        if let Some(answer) = tasks::answer(&request.task_id, outcome, &request.input_responses)? {
+            self.call_for_task(&context, answer.tool, answer.arguments).await?;
         }
         Ok(())
     }

@@ -39,7 +39,7 @@ pub(super) fn detailed(mut result: CallToolResult) -> Result<DetailedTask, Error
     let malformed = |error: serde_json::Error| ErrorData::internal_error(error.to_string(), None);
     let payload = match outcome["state"].as_str() {
         Some("cancelled") => TaskPayload::Cancelled,
-        Some("parked") => {
+        Some("parked") if takes_input(&outcome) => {
             let request = serde_json::from_value(question(&outcome)).map_err(malformed)?;
             TaskPayload::InputRequired {
                 input_requests: [(question_key(&outcome), request)].into(),
@@ -58,10 +58,27 @@ pub(super) fn detailed(mut result: CallToolResult) -> Result<DetailedTask, Error
     Ok(DetailedTask::new(handle(&outcome), payload))
 }
 
+/// Returns whether the task waits for an answer, or for a signal whose name is known.
+fn takes_input(outcome: &Value) -> bool {
+    outcome["state"] == "parked" && (outcome["awaits"].is_null() || !signals(outcome).is_empty())
+}
+
+fn signals(outcome: &Value) -> &[Value] {
+    outcome["signals"].as_array().map_or(&[], Vec::as_slice)
+}
+
 fn question(outcome: &Value) -> Value {
     let message = outcome["detail"].as_str().unwrap_or("The task is waiting for an answer");
-    let properties = json!({"answer": {"type": answer_type(outcome)}});
-    let schema = json!({"type": "object", "properties": properties, "required": ["answer"]});
+    let mut properties = json!({"answer": {"type": answer_type(outcome)}});
+    let mut required = vec!["answer"];
+    if !signals(outcome).is_empty() {
+        properties["answer"]["description"] = "The signal's value: yes, no or JSON".into();
+    }
+    if signals(outcome).len() > 1 {
+        properties["signal"] = json!({"type": "string", "enum": signals(outcome)});
+        required.push("signal");
+    }
+    let schema = json!({"type": "object", "properties": properties, "required": required});
     let params = json!({"mode": "form", "message": message, "requestedSchema": schema});
     json!({"method": "elicitation/create", "params": params})
 }
@@ -76,21 +93,40 @@ fn question_key(outcome: &Value) -> String {
     format!("parked-{}", outcome["since"])
 }
 
+/// The call of a tool that passes a client's answer to its task.
+#[derive(Debug)]
+pub(super) struct Answer {
+    pub(super) tool: &'static str,
+    pub(super) arguments: Value,
+}
+
 /// Returns the answer to the task's open question, or `None` if `responses` declines or omits it.
 pub(super) fn answer(
+    task: &str,
     outcome: &Value,
     responses: &InputResponses,
-) -> Result<Option<String>, ErrorData> {
-    let response = responses.get(&question_key(outcome));
-    let accepted =
-        response.filter(|response| outcome["state"] == "parked" && response["action"] == "accept");
-    let Some(response) = accepted else { return Ok(None) };
-    match &response["content"]["answer"] {
-        Value::String(text) => Ok(Some(text.clone())),
-        Value::Bool(is_yes) if outcome["yes_or_no"] == true => Ok(Some(is_yes.to_string())),
-        _ => Err(ErrorData::invalid_params(
-            format!("the response has no {} `content.answer`", answer_type(outcome)),
-            None,
-        )),
-    }
+) -> Result<Option<Answer>, ErrorData> {
+    let key = question_key(outcome);
+    let accepted = responses
+        .get(&key)
+        .filter(|response| takes_input(outcome) && response["action"] == "accept");
+    let Some(content) = accepted.map(|response| &response["content"]) else { return Ok(None) };
+    let missing =
+        |what: &str| ErrorData::invalid_params(format!("the response has no {what}"), None);
+    let text = match &content["answer"] {
+        Value::String(text) => text.clone(),
+        Value::Bool(is_yes) if outcome["yes_or_no"] == true => is_yes.to_string(),
+        _ => return Err(missing(&format!("{} `content.answer`", answer_type(outcome)))),
+    };
+    let name = match signals(outcome) {
+        [] => {
+            let arguments = json!({"task": task, "answer": text});
+            return Ok(Some(Answer { tool: "resume_task", arguments }));
+        }
+        [name] => name,
+        names if names.contains(&content["signal"]) => &content["signal"],
+        _ => return Err(missing("`content.signal` that the task waits for")),
+    };
+    let arguments = json!({"task": task, "name": name, "value": text, "id": key});
+    Ok(Some(Answer { tool: "signal_task", arguments }))
 }

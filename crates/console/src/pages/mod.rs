@@ -28,6 +28,8 @@ mod topic;
 mod topics;
 mod workers;
 
+pub(crate) use tasks::output::OutputQuery;
+
 use crate::form::FULL_FORM_FIELD;
 use crate::layout::{ConsolePage, Tab};
 use crate::links::base_topic;

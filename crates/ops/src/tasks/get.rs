@@ -2,12 +2,14 @@
 
 use super::events::{Event, events_table};
 use super::history::{Attempt, TaskError, TaskResult, attempts_table};
+use super::steps::{self, Steps};
 use super::{Task, TaskArg, find_one};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
 use crate::session::Session;
 use crate::view::{duration, one_line, time};
 use danube_catalog::access::{self, Effect};
+use danube_core::text::shell_word;
 use danube_wire::proto::task as wire;
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -17,11 +19,19 @@ const SHOWN_RESULT_LEN_MAX: usize = 8 << 10;
 const UNRECORDED: &str =
     "none kept; a queue records its workers' successes once it has a result or `keep_finished`";
 
-/// Show one task, finished or not: its state, progress, attempts, events, and result or error
+/// Show one task, finished or not: its state, progress, steps, attempts, events, result or error
 #[derive(Debug, clap::Args)]
 pub struct Get {
     #[command(flatten)]
     task: TaskArg,
+    /// Number of steps to show, from the end
+    #[arg(
+        long,
+        value_name = "N",
+        default_value_t = steps::SHOWN_BY_DEFAULT,
+        value_parser = clap::value_parser!(u32).range(0..=10_000)
+    )]
+    steps: u32,
 }
 
 impl Operation for Get {
@@ -34,8 +44,16 @@ impl Operation for Get {
     };
 
     async fn run(self, session: &Session) -> Result<TaskDetails, OpError> {
-        let tasks = find_one(session, &self.task.id()?).await?;
-        Ok(TaskDetails { tasks: tasks.into_iter().map(DetailedTask::from).collect() })
+        let mut tasks = Vec::new();
+        for task in find_one(session, &self.task.id()?).await? {
+            let steps = if task.steps > 0 && self.steps > 0 {
+                Some(steps::read(session, &task, self.steps).await)
+            } else {
+                None
+            };
+            tasks.push(DetailedTask { steps, ..DetailedTask::from(task) });
+        }
+        Ok(TaskDetails { tasks })
     }
 }
 
@@ -54,6 +72,8 @@ struct DetailedTask {
     history: Vec<Attempt>,
     /// Its parks, answers, cancellation and retries, oldest first.
     events: Vec<Event>,
+    /// What it has recorded, waited for and spawned. Null if it has no step log.
+    steps: Option<Steps>,
     /// Whether the task has finished and its result or error is no longer kept.
     is_expired: bool,
 }
@@ -67,6 +87,7 @@ impl From<wire::Task> for DetailedTask {
                 .map(|result| TaskResult::from(result).truncated(SHOWN_RESULT_LEN_MAX)),
             history: task.history.drain(..).map(Attempt::from).collect(),
             events: task.events.drain(..).map(Event::from).collect(),
+            steps: None,
             is_expired: task.is_expired,
             task: task.into(),
         }
@@ -79,8 +100,16 @@ impl Output for TaskDetails {
     }
 }
 
+fn signal_command(task: &Task) -> String {
+    let name = match task.wait.signals.as_slice() {
+        [name] if !name.starts_with('-') => shell_word(name),
+        _ => "NAME".into(),
+    };
+    format!("danube ctl tasks signal {} {name} VALUE", task.id)
+}
+
 fn lines(detailed: &DetailedTask) -> String {
-    let DetailedTask { task, result, history, events, is_expired } = detailed;
+    let DetailedTask { task, result, history, events, steps, is_expired } = detailed;
     let shown = |result: &TaskResult| {
         if result.is_truncated {
             format!("{}… (see danube ctl tasks result {})", result.payload, task.id)
@@ -99,6 +128,7 @@ fn lines(detailed: &DetailedTask) -> String {
         ("state", Some(task.state.clone())),
         ("detail", task.detail.clone()),
         ("answers", task.yes_or_no.then(|| "yes or no".to_owned())),
+        ("to continue", task.wait.is_for_signal().then(|| signal_command(task))),
         ("duplicate of", task.duplicate_of.clone()),
         ("worker", task.worker.clone()),
         ("attempts", (task.attempts > 0).then(|| task.attempts.to_string())),
@@ -109,6 +139,10 @@ fn lines(detailed: &DetailedTask) -> String {
         (
             "checkpoint",
             (task.checkpoint_bytes > 0).then(|| format!("{} bytes", task.checkpoint_bytes)),
+        ),
+        (
+            "output",
+            (task.output_records > 0).then(|| format!("see danube ctl tasks output {}", task.id)),
         ),
         ("root", task.root.clone()),
         ("parent", task.parent.clone()),
@@ -133,6 +167,10 @@ fn lines(detailed: &DetailedTask) -> String {
     if let Some(traceback) = task.error.as_ref().and_then(|error| error.traceback.as_ref()) {
         lines.push("traceback".to_owned());
         lines.extend(traceback.lines().map(|line| format!("  | {}", one_line(line))));
+    }
+    if let Some(steps) = steps {
+        lines.push("steps".to_owned());
+        lines.extend(steps.lines());
     }
     if !history.is_empty() {
         lines.extend(["history".to_owned(), attempts_table(history).render_indented()]);

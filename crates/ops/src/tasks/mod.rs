@@ -6,31 +6,38 @@ mod events;
 mod get;
 mod history;
 mod list;
+mod output;
 mod park;
 mod result;
 mod resume;
 mod retry;
 mod schedule;
 mod schedules;
+mod signal;
+mod steps;
 mod submit;
 mod timing;
 mod tree;
 mod unschedule;
+mod wait;
 
 pub use cancel::Cancel;
 pub use danube_core::task::{FAILED_STATES, STATES, TaskId, has_ended, result_error_type};
 pub use depth::GetDepth;
 pub use get::Get;
 pub use list::List;
+pub use output::{GetOutput, TaskOutput, Transcript};
 pub use park::Park;
 pub use result::GetResult;
 pub use resume::Resume;
 pub use retry::Retry;
 pub use schedule::Schedule;
 pub use schedules::Schedules;
+pub use signal::Signal;
 pub use submit::Submit;
 pub use tree::Tree;
 pub use unschedule::Unschedule;
+pub use wait::needs_input;
 
 use crate::args::{topic_name, topic_pattern};
 use crate::channel::{self, call};
@@ -44,6 +51,8 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use std::collections::BTreeMap;
 use timing::Span;
+use tonic::{Code, Status};
+use wait::Wait;
 
 /// The task that an operation acts on.
 #[derive(Debug, clap::Args)]
@@ -134,11 +143,17 @@ pub struct Task {
     retry_of: Option<String>,
     /// Whether it is parked with a question that takes only yes or no.
     yes_or_no: bool,
+    #[serde(flatten)]
+    wait: Wait,
+    /// Number of records in its output, which `tasks output` shows.
+    output_records: u32,
 }
 
 impl From<wire::Task> for Task {
     fn from(task: wire::Task) -> Task {
         Task {
+            wait: Wait::of(&task),
+            output_records: task.output_records,
             id: task.id,
             subscription: text(task.subscription),
             state: task.state,
@@ -275,6 +290,15 @@ async fn find_one(session: &Session, id: &TaskId) -> Result<Vec<wire::Task>, OpE
 fn no_such_task(id: &TaskId) -> OpError {
     let message = format!("there is no task `{id}`; see danube ctl tasks list");
     OpError { not_found: true, ..OpError::refused(message) }
+}
+
+/// Converts the failure of a call for a task's steps or output, which an earlier release lacks.
+fn log_error(context: &str, status: &Status) -> OpError {
+    let error = channel::error(context, status);
+    if status.code() != Code::Unimplemented {
+        return error;
+    }
+    error.help("upgrade the broker, and in a cluster run `danube ctl cluster finalize-upgrade`")
 }
 
 /// Expands a root such as `jobs@17` to the ID of that task, unless a tree has that very name.

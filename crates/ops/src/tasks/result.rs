@@ -1,6 +1,7 @@
 //! `tasks result`: fetches or awaits the result of a task.
 
 use super::history::{TaskError, TaskResult, at, text};
+use super::wait::{Wait, needs_input};
 use super::{TaskArg, no_such_task};
 use crate::channel::{self, call};
 use crate::error::OpError;
@@ -39,7 +40,7 @@ pub(super) struct WaitArg {
     /// Wait up to this long for the task's result, such as 30s
     #[arg(long, value_name = "DURATION")]
     wait: Option<String>,
-    /// Stop waiting if the task is parked and needs an answer
+    /// Stop waiting if the task is parked and needs an answer or a signal
     #[arg(long)]
     stop_if_parked: bool,
 }
@@ -85,8 +86,9 @@ impl WaitArg {
             let left = limit.saturating_sub(started.elapsed());
             match response.map(|found| found.tasks.into_iter().next()) {
                 Ok(Some(task)) => {
-                    let needs_answer = self.stop_if_parked && task.state == "parked";
-                    if is_final(&task.state) || needs_answer || left.is_zero() {
+                    let awaits = Wait::of(&task).awaits;
+                    let stops = self.stop_if_parked && needs_input(&task.state, awaits.as_deref());
+                    if is_final(&task.state) || stops || left.is_zero() {
                         return Ok(task.into());
                     }
                     request.wait_ms = left.min(POLL).as_millis() as u64 + 1;
@@ -127,6 +129,8 @@ pub struct TaskOutcome {
     detail: Option<String>,
     /// Whether that question takes only yes or no.
     yes_or_no: bool,
+    #[serde(flatten)]
+    wait: Wait,
     /// The latest progress status that the worker reported.
     status: Option<String>,
     published: Option<u64>,
@@ -168,6 +172,7 @@ impl TaskOutcome {
 impl From<wire::Task> for TaskOutcome {
     fn from(task: wire::Task) -> TaskOutcome {
         TaskOutcome {
+            wait: Wait::of(&task),
             task: task.id,
             retried_as: text(task.retried_as),
             is_finished: is_final(&task.state),

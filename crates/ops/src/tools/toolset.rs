@@ -44,7 +44,7 @@ impl Toolset {
                 "Runs tasks on a Danube broker; only the toolset `tasks` is offered. submit_task \
                  returns a task ID. Call get_task_result with `wait` and `stop_if_parked` until \
                  `is_finished` is true. A parked task has its question in `detail`; answer it with \
-                 resume_task."
+                 resume_task, or with signal_task if `awaits` is `signal`."
             }
         }
     }

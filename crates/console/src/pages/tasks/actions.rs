@@ -27,7 +27,7 @@ pub(super) fn buttons(shared: &ConsoleState, task: &Task, here: &str) -> Markup 
     let retry = || button(shared, expect_op(("tasks", "retry")), &selector(task), here, "Retry");
     let is_unfinished = !has_ended(&task.state);
     html! {
-        @if task.state == "parked" { (answer("yes", "Approve")) (answer("no", "Reject")) }
+        @if task.needs_answer() { (answer("yes", "Approve")) (answer("no", "Reject")) }
         @else if task.is_retried { (chip(StatusLevel::Info, "retried as a new task")) }
         @else if task.state == "dead_lettered" { (retry()) }
         @else if let Some(subscription) = &task.subscription {
@@ -36,7 +36,7 @@ pub(super) fn buttons(shared: &ConsoleState, task: &Task, here: &str) -> Markup 
                     task.topic(), &["subscriptions", subscription]
                 )) { "Resolve" }
             }
-            @if is_unfinished {
+            @if is_unfinished && task.state != "parked" {
                 (form::link(expect_op(("tasks", "park")), &selector(task), here, "Park …"))
             }
         }
@@ -66,5 +66,51 @@ pub(super) fn answer_form(shared: &ConsoleState, task: &Task, here: &str) -> Mar
             button.action type="submit" disabled[shared.access != Access::On] { "Resume" }
         }
         p.hint { "Approve answers " code { "yes" } ", and Reject answers " code { "no" } "." }
+    }
+}
+
+/// Renders a link to the form that sends any signal to `task`.
+pub(super) fn signal_link(task: &Task, here: &str) -> Markup {
+    let mut fields = selector(task);
+    fields.extend(task.signals.first().map(|name| ("name", name.as_str())));
+    form::link(expect_op(("tasks", "signal")), &fields, here, "Signal …")
+}
+
+/// Renders the form that sends one of the signals that a task waits for.
+pub(super) fn signal_form(shared: &ConsoleState, task: &Task, here: &str) -> Markup {
+    // A second click, or a second person, must not answer the task's next wait.
+    let id = format!("parked-{}", task.since.unwrap_or_default());
+    html! {
+        form.search method="post" action=(form::path(expect_op(("tasks", "signal")))) {
+            (form::csrf_field(shared))
+            input type="hidden" name=(form::FULL_FORM_FIELD) value="yes";
+            input type="hidden" name="then" value=(here);
+            @for (name, value) in selector(task).into_iter().chain([("id", id.as_str())]) {
+                input type="hidden" name={ "arg." (name) } value=(value);
+            }
+            div {
+                label {
+                    "Signal" br;
+                    @if task.signals.is_empty() {
+                        input type="text" name="arg.name" required autocomplete="off";
+                    } @else {
+                        select name="arg.name" {
+                            @for name in &task.signals { option value=(name) { (name) } }
+                        }
+                    }
+                }
+            }
+            div {
+                label {
+                    "Value" br; input type="text" name="arg.value" size="40" autocomplete="off"
+                    autocapitalize="none" spellcheck="false";
+                }
+            }
+            button.action type="submit" disabled[shared.access != Access::On] { "Send" }
+        }
+        p.hint {
+            "The value is " code { "yes" } ", " code { "no" } ", empty, or JSON such as "
+            code { "\"later\"" } " or " code { "{\"limit\": 5}" } "."
+        }
     }
 }

@@ -1,8 +1,8 @@
 //! The page of one task: its state, payload, result or error, and timeline.
 
 use super::navigation::{SECTION, Scope, key_path, list_path, tree_path};
-use super::status::{short_detail, state_chip};
-use super::{actions, timeline};
+use super::status::{short_detail, task_chip};
+use super::{actions, output, timeline};
 use crate::admin::OpResult;
 use crate::display::{bytes, time};
 use crate::layout::ConsolePage;
@@ -11,6 +11,7 @@ use crate::model::{Message, ReplayPreview, Task, TaskDetails};
 use crate::pages::{messages, topic};
 use crate::payload::PayloadView;
 use crate::problem::ConsoleError;
+use crate::request::PageRequest;
 use crate::state::ConsoleState;
 use axum::http::StatusCode;
 use danube_ops::tasks::{has_ended, result_error_type};
@@ -18,12 +19,20 @@ use danube_ops::view::duration;
 use maud::{Markup, html};
 use serde_json::json;
 
-pub(super) async fn show(shared: &ConsoleState, id: &str) -> Result<ConsolePage, ConsoleError> {
+pub(super) async fn show(
+    shared: &ConsoleState,
+    request: &PageRequest,
+    id: &str,
+) -> Result<ConsolePage, ConsoleError> {
     let OpResult::<TaskDetails> { data, command } =
         shared.admin.read(("tasks", "get"), json!({"task": id})).await.map_err(explain_id)?;
     let first =
         data.tasks.first().ok_or_else(|| ConsoleError::not_found("there is no such task"))?;
     let payload = payload(shared, first).await?;
+    let output = match data.tasks.iter().find(|task| task.output_records > 0) {
+        Some(task) => output::render(shared, task, request.is_update).await,
+        None => Markup::default(),
+    };
     let content = html! {
         @for task in &data.tasks { (summary(shared, task)) (outcome(task)) }
         div.columns {
@@ -36,7 +45,7 @@ pub(super) async fn show(shared: &ConsoleState, id: &str) -> Result<ConsolePage,
                 }
                 (timeline::render(task))
             } }
-            div { (payload) }
+            div { (output) (payload) }
         }
     };
     let queue = base_topic(first.topic());
@@ -54,7 +63,7 @@ pub(super) async fn show(shared: &ConsoleState, id: &str) -> Result<ConsolePage,
         return Ok(ConsolePage { body: content, is_final: true, ..page });
     }
     // Without JavaScript, a reload would discard an answer that is being typed.
-    let skips_reload = data.tasks.iter().any(|task| task.state == "parked");
+    let skips_reload = data.tasks.iter().any(Task::needs_input);
     Ok(ConsolePage { live: Some(content), skips_reload, ..page })
 }
 
@@ -75,7 +84,7 @@ pub(in crate::pages) async fn question(shared: &ConsoleState, id: &str) -> Optio
         .read::<TaskDetails>(("tasks", "get"), json!({"task": shared.qualify(id)}))
         .await
         .ok()?;
-    let task = found.data.tasks.iter().find(|task| task.state == "parked")?;
+    let task = found.data.tasks.iter().find(|task| task.needs_answer())?;
     let payload = payload(shared, task).await.ok()?;
     Some(html! { @if let Some(question) = &task.detail { p.notice.warn { (question) } } (payload) })
 }
@@ -126,7 +135,7 @@ fn summary(shared: &ConsoleState, task: &Task) -> Markup {
     let here = task_path(&task.id);
     let until = match task.state.as_str() {
         "running" => "Lease expires",
-        "parked" => "Times out",
+        "parked" if task.awaits.as_deref() != Some("time") => "Times out",
         _ => "Due",
     };
     let keys = [
@@ -137,7 +146,7 @@ fn summary(shared: &ConsoleState, task: &Task) -> Markup {
     html! {
         div.why {
             p.because {
-                (state_chip(&task.state)) @if let Some(detail) = short_detail(task) { " " (detail) }
+                (task_chip(task)) @if let Some(detail) = short_detail(task) { " " (detail) }
             }
             dl.facts {
                 @if let Some(name) = &task.subscription {
@@ -173,11 +182,15 @@ fn summary(shared: &ConsoleState, task: &Task) -> Markup {
             }
             div.actions {
                 (actions::buttons(shared, task, &here))
+                @if task.steps.is_some() && !task.needs_signal() && !has_ended(&task.state) {
+                    (actions::signal_link(task, &here))
+                }
                 a.action href=(tree_path(task.root.as_ref().unwrap_or(&task.id))) { "Tree" }
             }
-            @if task.state == "parked" && !task.yes_or_no {
+            @if task.needs_answer() && !task.yes_or_no {
                 (actions::answer_form(shared, task, &here))
             }
+            @if task.needs_signal() { (actions::signal_form(shared, task, &here)) }
         }
     }
 }

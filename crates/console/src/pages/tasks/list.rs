@@ -3,7 +3,7 @@
 use super::actions;
 use super::counts::{self, TabCounts};
 use super::navigation::{SECTION, Scope, key_path, list_path, tabs, tree_path};
-use super::status::{short_detail, state_chip};
+use super::status::{short_detail, task_chip};
 use crate::admin::{OpResult, expect_op};
 use crate::broker_names::BrokerNames;
 use crate::display::{count, number, sentence, table_time};
@@ -193,7 +193,7 @@ fn row(shared: &ConsoleState, task: &Task, here: &str) -> Markup {
                 @if let Some(subscription) = &task.subscription { span.under { (subscription) } }
             }
             td.chips data-label="State" {
-                (state_chip(&task.state))
+                (task_chip(task))
                 @if let Some(detail) = short_detail(task) { span.under { (detail) } }
                 @if let (Some(until), None) = (task.until, &task.worker) {
                     span.under { "until " (table_time(until)) }
@@ -215,6 +215,7 @@ fn row(shared: &ConsoleState, task: &Task, here: &str) -> Markup {
             }
             (durations(task))
             td.doing data-label="Actions" {
+                @if task.needs_signal() { (actions::signal_link(task, here)) }
                 (actions::buttons(shared, task, here))
                 @if let Some(root) = &task.root { a.action href=(tree_path(root)) { "Tree" } }
             }

@@ -6,8 +6,10 @@ mod counts;
 pub(super) mod detail;
 mod list;
 mod navigation;
+pub(super) mod output;
 pub(super) mod schedules;
 mod status;
+mod steps;
 mod timeline;
 mod tree;
 
@@ -33,9 +35,9 @@ pub(super) async fn show(
         return list::show(shared, request, scope).await;
     };
     match queue {
-        _ if id.contains('@') => detail::show(shared, &shared.qualify(id)).await,
+        _ if id.contains('@') => detail::show(shared, request, &shared.qualify(id)).await,
         Some(queue) if id.parse::<u64>().is_ok() => {
-            detail::show(shared, &format!("{}@{id}", shared.qualify(queue))).await
+            detail::show(shared, request, &format!("{}@{id}", shared.qualify(queue))).await
         }
         _ => tree::show(shared, id, None).await,
     }

@@ -17,6 +17,14 @@ pub(super) fn short_detail(task: &Task) -> Option<Markup> {
     })
 }
 
+/// Renders the state of `task`. A task that sleeps or waits for its children needs no attention.
+pub(super) fn task_chip(task: &Task) -> Markup {
+    if task.state == "parked" && !task.needs_input() {
+        return chip(StatusLevel::Info, &label(&task.state));
+    }
+    state_chip(&task.state)
+}
+
 pub(super) fn state_chip(state: &str) -> Markup {
     chip(level(state), &label(state))
 }
@@ -29,7 +37,7 @@ pub(super) fn level(state: &str) -> StatusLevel {
     match state {
         "running" | "done" => StatusLevel::Good,
         "parked" | "retrying" | "discarded" => StatusLevel::Warn,
-        "blocked" | "dead_lettered" | "dropped" => StatusLevel::Bad,
+        "blocked" | "dead_lettered" | "dropped" | "refused" => StatusLevel::Bad,
         _ => StatusLevel::Info,
     }
 }

@@ -1,7 +1,8 @@
-//! The timeline of a task: its submission, attempts, events, last progress report and state.
+//! The timeline of a task: its submission, steps, attempts, events, last progress report and state.
 
 use super::status::label;
-use crate::display::{capitalize, time};
+use super::steps;
+use crate::display::{capitalize, sentence, time};
 use crate::links::task_path;
 use crate::model::{Task, TaskAttempt, TaskEvent};
 use danube_ops::view::duration;
@@ -17,7 +18,7 @@ pub(super) fn render(task: &Task) -> Markup {
     let submitted = if task.retry_of.is_some() { "First submitted" } else { "Submitted" };
     let mut events =
         vec![Event { at: task.published, description: html! { strong { (submitted) } } }];
-    let mut past = Vec::new();
+    let mut past = recorded_steps(task);
     for event in &task.events {
         past.extend(run_before(event));
         past.push(happened(event));
@@ -25,6 +26,9 @@ pub(super) fn render(task: &Task) -> Markup {
     past.extend(task.history.iter().map(|ended| attempt(task, ended)));
     past.sort_by_key(|event| event.at);
     events.extend(past);
+    if let Some(omitted) = task.steps.as_ref().map(|log| log.omitted).filter(|steps| *steps > 0) {
+        events.insert(1, Event { at: None, description: steps::omitted(task, omitted) });
+    }
     let state = html! {
         strong { (capitalize(&label(&task.state))) }
         @if let ("running", Some(worker)) = (task.state.as_str(), &task.worker) {
@@ -53,7 +57,17 @@ pub(super) fn render(task: &Task) -> Markup {
         ol.timeline { @for event in &events {
             li { (event.description) @if let Some(at) = event.at { span.under { (time(at)) } } }
         } }
+        @if let Some(gap) = task.steps.as_ref().and_then(|log| log.gap.as_ref()) {
+            p.quiet { (sentence(&gap.replace('`', ""))) }
+        }
     }
+}
+
+fn recorded_steps(task: &Task) -> Vec<Event> {
+    let entries = task.steps.iter().flat_map(|log| &log.entries);
+    entries
+        .map(|step| Event { at: Some(step.at), description: steps::describe(task, step) })
+        .collect()
 }
 
 fn attempt(task: &Task, attempt: &TaskAttempt) -> Event {

@@ -2,7 +2,7 @@
 
 use super::bars::{Axis, legend};
 use super::navigation::{SECTION, Scope, tree_path};
-use super::status::{label, level, short_detail, state_chip};
+use super::status::{label, level, short_detail, task_chip};
 use super::{actions, list};
 use crate::admin::{OpResult, expect_op};
 use crate::display::{chip, count, number, time};
@@ -149,7 +149,7 @@ fn table(
                         span.under { (name) }
                     }
                 }
-                td.chips { (state_chip(&task.state)) }
+                td.chips { (task_chip(task)) }
                 (list::durations(task))
                 td.spans {
                     @if let Some(axis) = axis { (axis.bar(&task.spans)) }
@@ -164,14 +164,19 @@ fn table(
 /// Most tasks have neither, so that a long tree takes one line for each.
 fn remarks(shared: &ConsoleState, task: &Task, here: &str) -> Markup {
     let is_usual = matches!(task.state.as_str(), "waiting" | "running" | "done");
-    let needs_action =
-        matches!(task.state.as_str(), "parked" | "blocked" | "dead_lettered") && !task.is_retried;
+    let needs_action = task.needs_input()
+        || (matches!(task.state.as_str(), "blocked" | "dead_lettered") && !task.is_retried);
     let progress = task.status.as_ref().filter(|_| task.state == "running");
     html! {
         @if let Some(failed) = &task.retry_of { span.remark { "retry of " (failed) } }
         @if task.attempts > 1 { span.remark { (task.attempts) " attempts" } }
         @if let Some(progress) = progress { span.remark { (progress) } }
         @if let Some(detail) = short_detail(task).filter(|_| !is_usual) { span.remark { (detail) } }
-        @if needs_action { div.actions { (actions::buttons(shared, task, here)) } }
+        @if needs_action {
+            div.actions {
+                @if task.needs_signal() { (actions::signal_link(task, here)) }
+                (actions::buttons(shared, task, here))
+            }
+        }
     }
 }

@@ -2,7 +2,7 @@
 
 use super::Mcp;
 use crate::tasks::results::worker;
-use crate::tasks::start;
+use crate::tasks::{start, steps};
 use crate::wire::within;
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -12,9 +12,9 @@ async fn an_agent_submits_answers_awaits_and_cancels_with_a_small_toolset() {
     let (node, client) = start().await;
     let _worker = worker(&client).await;
     let mut mcp = Mcp::start(&node, &["--toolset", "tasks"]);
-    assert_eq!(mcp.names("tools/list", "tools").len(), 14);
+    assert_eq!(mcp.names("tools/list", "tools").len(), 16);
     let len = mcp.request("tools/list", json!({})).to_string().len();
-    assert!(len < 15_000, "{len}");
+    assert!(len < 18_000, "{len}");
     assert_eq!(mcp.call("create_topic", &json!({"name": "t"}))["code"], -32602);
 
     let task = mcp.ok("submit_task", &json!({"topic": "jobs", "message": "ask"}))["task"].take();
@@ -117,4 +117,34 @@ async fn a_task_handle_outlives_its_server_and_is_answered_or_cancelled() {
     mcp.request("tasks/cancel", task.clone());
     assert_eq!(poll(&mut mcp, &task).await["status"], "cancelled");
     assert_eq!(mcp.request("tasks/get", json!({"taskId": "jobs@99"}))["code"], -32602);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_task_with_steps_asks_only_for_its_signal() {
+    let (node, client) = start().await;
+    let _worker = steps::worker(&client).await;
+    let mut mcp = Mcp::without_handshake(&node, &["--toolset", "tasks"]);
+    let handle = submit(&mut mcp, "parent");
+    let task = &handle["taskId"];
+    let parked = poll(&mut mcp, &handle).await;
+    let (key, question) =
+        parked["inputRequests"].as_object().and_then(|all| all.iter().next()).expect("a question");
+    assert_eq!(question["params"]["message"], r#"waiting for signal "approval""#);
+
+    let signal = json!({"task": task, "name": "other", "value": [1, "no"]});
+    let mut read_only = Mcp::without_handshake(&node, &["--read-only"]);
+    assert_eq!(read_only.call("signal_task", &signal)["code"], -32602);
+    let output = read_only.call("get_task_output", &json!({"task": task}));
+    assert!(output.to_string().contains("untrusted"), "{output}");
+    assert_eq!(output["structuredContent"]["parts"][0]["name"], "main");
+
+    let responses = json!({key: {"action": "accept", "content": {"answer": "no"}}});
+    mcp.request("tasks/update", json!({"taskId": task, "inputResponses": responses}));
+    let done = poll(&mut mcp, &handle).await;
+    assert_eq!(done["result"]["structuredContent"]["result"]["payload"], "false", "{done}");
+
+    let unread = mcp.ok("submit_task", &json!({"topic": "idle", "message": "x"}))["task"].take();
+    mcp.ok("signal_task", &json!({"task": unread, "name": "other", "value": [1, "no"]}));
+    let log = client.steps("idle@0").await.expect("kept");
+    assert_eq!(log.entries[0].value.payload(), r#"[1,"no"]"#);
 }

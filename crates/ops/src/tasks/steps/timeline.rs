@@ -1,0 +1,335 @@
+//! Turns the entries of a step log into a timeline, in which a fan-out is one row. It does no I/O.
+
+use crate::tasks::history::{TaskError, TaskResult, text};
+use crate::view::{Table, duration, one_line, time};
+use danube_core::text::excerpt;
+use danube_wire::proto::stream;
+use danube_wire::proto::task::{ReadStepsResponse, StepEntry};
+use danube_wire::task_log::kind;
+use schemars::JsonSchema;
+use serde::Serialize;
+use serde_json::Value;
+use std::collections::{BTreeMap, HashMap};
+
+/// Maximum number of children that are listed for one spawn.
+const LISTED_CHILDREN_MAX: usize = 5;
+/// Number of bytes of a child's error that are shown.
+const ERROR_LEN: usize = 200;
+/// The tags with which the worker libraries record something other than a plain step or spawn.
+const TAGS: [&str; 5] = ["sleep", "timer", "wait", "join", "submit"];
+/// The state of a child whose outcome the log does not have.
+const PENDING: &str = "pending";
+/// The state of a child whose outcome may be among the entries that were not read.
+const UNKNOWN: &str = "unknown";
+
+/// The timeline of a task's step log.
+#[derive(Debug, Default, Serialize, JsonSchema)]
+pub(in crate::tasks) struct Steps {
+    /// The number of entries in the log, including one for each child's outcome.
+    len: u32,
+    /// The last steps, oldest first.
+    entries: Vec<Step>,
+    /// The number of steps before `entries`.
+    omitted: usize,
+    /// Why a part of the log is missing, if one is.
+    gap: Option<String>,
+}
+
+#[derive(Debug, Serialize, JsonSchema)]
+struct Step {
+    /// step, sleep, timer (the start of a wait with a timeout), wait (its end), signal, spawn, join
+    /// (of a failed child) or submit (children published with the ack).
+    kind: String,
+    name: String,
+    /// When it was recorded.
+    at: u64,
+    /// How long a step has run, or the length of a sleep or a timeout.
+    duration_ms: Option<u64>,
+    attempt: Option<u32>,
+    is_failure: bool,
+    /// The error of a failure, or how a wait has ended.
+    detail: Option<String>,
+    /// The beginning of a step's result or a signal's value.
+    value: Option<TaskResult>,
+    /// Who has sent a signal.
+    principal: Option<String>,
+    children: Option<Children>,
+}
+
+#[derive(Debug, Serialize, JsonSchema)]
+struct Children {
+    topic: String,
+    count: usize,
+    /// Their number in each finished state, `refused`, `pending`, or `unknown` after a gap.
+    states: BTreeMap<String, usize>,
+    /// A few of them: failed ones first, then unfinished ones.
+    listed: Vec<Child>,
+    /// The number of entries that the fan-out was split into.
+    #[serde(skip)]
+    pieces: u32,
+}
+
+#[derive(Debug, Default, Serialize, JsonSchema)]
+pub(super) struct Child {
+    /// Null if the child is not published yet, or was refused.
+    pub(super) task: Option<String>,
+    pub(super) state: String,
+    /// The error of a failed child.
+    detail: Option<String>,
+    /// The beginning of its result.
+    value: Option<TaskResult>,
+    #[serde(skip)]
+    has_outcome: bool,
+}
+
+/// Where the children of a `spawn` entry are.
+#[derive(Debug, Clone, Copy)]
+struct Piece {
+    row: usize,
+    first: usize,
+}
+
+/// [`Steps`] while the log is read.
+#[derive(Debug, Default)]
+pub(super) struct Timeline {
+    len: u32,
+    entries_read: u32,
+    is_expired: bool,
+    rows: Vec<Step>,
+    /// The `spawn` entries by their index, and the rows of fan-outs by their name.
+    pieces: HashMap<u32, Piece>,
+    fan_outs: HashMap<String, usize>,
+}
+
+impl Timeline {
+    pub(super) fn new(len: u32) -> Timeline {
+        Timeline { len, ..Timeline::default() }
+    }
+
+    pub(super) fn add(&mut self, page: ReadStepsResponse) {
+        self.is_expired = page.is_expired;
+        if !page.is_expired {
+            self.len = page.len;
+        }
+        for entry in page.entries {
+            self.entries_read += 1;
+            match entry.kind.as_str() {
+                kind::SPAWN => self.add_spawn(entry),
+                kind::SPAWNED => {
+                    for (child, id) in self.children(entry.index).iter_mut().zip(entry.children) {
+                        child.task = text(id);
+                    }
+                }
+                kind::OUTCOME => {
+                    if let Some(child) = self.children(entry.index).get_mut(entry.child as usize) {
+                        *child = Child::ended(entry);
+                    }
+                }
+                _ => self.rows.push(Step::from(entry)),
+            }
+        }
+    }
+
+    fn add_spawn(&mut self, entry: StepEntry) {
+        let index = entry.index;
+        let count = entry.count as usize;
+        let topic = entry.topic.clone();
+        let row = self.continued_row(&entry).unwrap_or_else(|| {
+            self.fan_outs.insert(entry.name.clone(), self.rows.len());
+            self.rows.push(Step::from(entry));
+            self.rows.len() - 1
+        });
+        let children = self.rows[row].children.get_or_insert_with(|| Children {
+            topic,
+            count: 0,
+            states: BTreeMap::new(),
+            listed: Vec::new(),
+            pieces: 0,
+        });
+        self.pieces.insert(index, Piece { row, first: children.count });
+        children.pieces += 1;
+        children.count += count;
+        children.listed.resize_with(children.count, Child::default);
+    }
+
+    /// Returns the row of the fan-out `NAME` if `entry` is its next piece, such as `NAME/2`.
+    fn continued_row(&self, entry: &StepEntry) -> Option<usize> {
+        let (name, number) = entry.name.rsplit_once('/')?;
+        let row = *self.fan_outs.get(name)?;
+        let children = self.rows[row].children.as_ref()?;
+        (children.topic == entry.topic && number.parse() == Ok(children.pieces + 1)).then_some(row)
+    }
+
+    /// Returns the children from the first one of the `spawn` entry with this index.
+    fn children(&mut self, index: u32) -> &mut [Child] {
+        let Some(piece) = self.pieces.get(&index) else { return &mut [] };
+        match &mut self.rows[piece.row].children {
+            Some(children) => &mut children.listed[piece.first..],
+            None => &mut [],
+        }
+    }
+
+    /// Keeps the last `shown` rows. `failure` says why the log was not read to its end.
+    pub(super) fn finish(mut self, shown: usize, failure: Option<String>) -> Steps {
+        let unread = self.len.saturating_sub(self.entries_read);
+        let omitted = self.rows.len().saturating_sub(shown);
+        let mut entries = self.rows.split_off(omitted);
+        for children in entries.iter_mut().filter_map(|step| step.children.as_mut()) {
+            children.summarize(if unread == 0 { PENDING } else { UNKNOWN });
+        }
+        let gap = if self.is_expired {
+            Some("the steps have expired; the queue's `keep_finished` keeps them".to_owned())
+        } else if failure.is_none() && unread > 0 {
+            let len = self.len;
+            Some(format!("the log is large, and {unread} of its {len} entries were not read"))
+        } else {
+            failure
+        };
+        Steps { len: self.len, entries, omitted, gap }
+    }
+}
+
+impl From<StepEntry> for Step {
+    fn from(mut entry: StepEntry) -> Step {
+        let is_tagged = entry.kind != kind::SIGNAL && TAGS.contains(&entry.tag.as_str());
+        let kind = if is_tagged { entry.tag.clone() } else { entry.kind.clone() };
+        let json: Value = serde_json::from_slice(&entry.value).unwrap_or_default();
+        let length_ms = json["ms"].as_u64().filter(|_| kind == "sleep" || kind == "timer");
+        let detail = if kind == "wait" && json["timed_out"] == true {
+            Some("timed out".to_owned())
+        } else if entry.is_failure {
+            let error = json["type"].as_str().zip(json["message"].as_str());
+            error.map(|(kind, message)| format!("{kind}: {message}"))
+        } else if let Some(ms) = length_ms {
+            Some(format!("until {}", time(entry.at.saturating_add(ms))))
+        } else if kind == "wait" && json["signal"].is_string() {
+            Some(format!("took signal {}", json["signal"]))
+        } else {
+            None
+        };
+        Step {
+            value: take_value(&mut entry).filter(|_| detail.is_none()),
+            duration_ms: length_ms.or((kind == kind::STEP).then_some(entry.ran_ms)),
+            principal: text(entry.principal).filter(|_| kind == kind::SIGNAL),
+            attempt: Some(entry.attempt).filter(|attempt| *attempt > 0),
+            kind,
+            name: entry.name,
+            at: entry.at,
+            is_failure: entry.is_failure,
+            detail,
+            children: None,
+        }
+    }
+}
+
+fn take_value(entry: &mut StepEntry) -> Option<TaskResult> {
+    let payload = Some(std::mem::take(&mut entry.value)).filter(|value| !value.is_empty())?;
+    let content_type = std::mem::take(&mut entry.content_type);
+    let mut value = TaskResult::from(stream::TaskResult { payload, content_type });
+    value.is_truncated = entry.cut_from > 0;
+    value.bytes = value.bytes.max(entry.cut_from as usize);
+    Some(value)
+}
+
+impl Child {
+    fn ended(mut outcome: StepEntry) -> Child {
+        Child {
+            value: take_value(&mut outcome),
+            task: text(outcome.task),
+            state: outcome.state,
+            detail: outcome
+                .error
+                .map(|error| excerpt(&TaskError::from(error).summary(), ERROR_LEN)),
+            has_outcome: true,
+        }
+    }
+
+    fn line(&self) -> String {
+        let line = format!("{} {}", self.task.as_deref().unwrap_or("-"), self.state);
+        if self.detail.is_none() && self.value.is_none() {
+            return line;
+        }
+        format!("{line}: {}", content(self.detail.as_deref(), self.value.as_ref()))
+    }
+}
+
+impl Children {
+    /// Counts the children, and keeps the notable ones. `open_state` stands for no outcome.
+    fn summarize(&mut self, open_state: &str) {
+        for child in &mut self.listed {
+            if !child.has_outcome {
+                open_state.clone_into(&mut child.state);
+            }
+            *self.states.entry(child.state.clone()).or_default() += 1;
+        }
+        self.listed.sort_by_key(|child| (child.state == "done", !child.has_outcome));
+        self.listed.truncate(LISTED_CHILDREN_MAX);
+    }
+
+    fn summary(&self) -> String {
+        let states = self.states.iter().map(|(state, count)| format!("{count} {state}"));
+        format!("{} on {}: {}", self.count, self.topic, states.collect::<Vec<_>>().join(", "))
+    }
+}
+
+impl Steps {
+    /// Returns the listed children without an outcome, those of the latest spawn first.
+    pub(super) fn unfinished_children(&mut self) -> std::vec::IntoIter<&mut Child> {
+        let spawns = self.entries.iter_mut().rev().filter_map(|step| step.children.as_mut());
+        let children = spawns.flat_map(|children| &mut children.listed);
+        children.filter(|child| !child.has_outcome).collect::<Vec<_>>().into_iter()
+    }
+
+    /// Renders the timeline as indented lines.
+    pub(in crate::tasks) fn lines(&self) -> Vec<String> {
+        let mut lines = Vec::new();
+        if self.omitted > 0 {
+            lines.push(format!("  … {} earlier; --steps N shows the last N", self.omitted));
+        }
+        if !self.entries.is_empty() {
+            let mut table = Table::new(&["TIME", "KIND", "NAME", "DURATION", "VALUE"]);
+            self.entries.iter().for_each(|step| step.add_rows(&mut table));
+            lines.push(table.render_indented());
+        }
+        lines.extend(self.gap.iter().map(|gap| format!("  {}", one_line(gap))));
+        lines
+    }
+}
+
+impl Step {
+    fn add_rows(&self, table: &mut Table) {
+        let content = match &self.children {
+            Some(children) => children.summary(),
+            None => content(self.detail.as_deref(), self.value.as_ref()),
+        };
+        let failed = if self.is_failure { "failed: " } else { "" };
+        let sender = self.principal.as_ref().map(|name| format!(" (from {name})"));
+        table.row([
+            time(self.at),
+            self.kind.clone(),
+            self.name.clone(),
+            self.duration_ms.map_or_else(|| "-".to_owned(), duration),
+            format!("{failed}{content}{}", sender.unwrap_or_default()),
+        ]);
+        let Some(children) = &self.children else { return };
+        let mut below = |text: String| {
+            table.row(std::iter::repeat_n(String::new(), 4).chain([format!("  {text}")]));
+        };
+        children.listed.iter().for_each(|child| below(child.line()));
+        if children.count > children.listed.len() {
+            below(format!("… and {} more", children.count - children.listed.len()));
+        }
+    }
+}
+
+fn content(detail: Option<&str>, value: Option<&TaskResult>) -> String {
+    match (detail, value) {
+        (Some(detail), _) => detail.to_owned(),
+        (None, None) => "-".to_owned(),
+        (None, Some(value)) if value.encoding != "text" => format!("binary, {} bytes", value.bytes),
+        (None, Some(value)) if value.is_truncated => {
+            format!("{}… ({} bytes)", value.payload, value.bytes)
+        }
+        (None, Some(value)) => value.payload.clone(),
+    }
+}
