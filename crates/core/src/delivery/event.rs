@@ -323,7 +323,7 @@ pub struct ParkOptions {
     pub default: Arc<[u8]>,
     /// Whether the [answer](crate::task::answer) must be yes or no.
     pub is_yes_or_no: bool,
-    /// Set if the task waits for its step log, and gets no answer. Only its worker can ask for that.
+    /// Set if the task waits for its step log, and gets no answer. Only its worker can set it.
     pub wait: Option<StepWait>,
 }
 

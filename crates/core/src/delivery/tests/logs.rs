@@ -93,8 +93,9 @@ impl Queue {
 
     /// Returns the task's lease, which may be new.
     fn pull(&mut self) -> Option<AttemptId> {
-        for messages in [0, 1] {
-            let demand = PullDemand { messages, bytes: 1, ..PullDemand::default() };
+        // A pull may only begin to read the task, or its body.
+        for _ in 0..3 {
+            let demand = PullDemand { messages: 1, bytes: 1, ..PullDemand::default() };
             self.send(EngineEvent::Pulled(demand));
         }
         self.holder()
@@ -405,7 +406,8 @@ proptest! {
                 }
                 (Action::Commit, holder) => if let Some((draft, role)) = staged.take() {
                     let is_stale = draft.author().is_some() && draft.author() != holder;
-                    let expected = if is_stale { EventOutcome::Stale } else { EventOutcome::Applied };
+                    let expected =
+                        if is_stale { EventOutcome::Stale } else { EventOutcome::Applied };
                     prop_assert_eq!(queue.commit(draft), expected);
                     entries.extend((!is_stale).then_some(role));
                 },
