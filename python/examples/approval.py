@@ -1,17 +1,16 @@
-"""A LangGraph run as a task. Where the graph calls `interrupt` the task is parked, and holds no worker until a person answers.
+"""A LangGraph run as a task. Where the graph calls `interrupt` the task waits for a signal, and holds no worker until then.
 
-The graph's state travels as the task's checkpoint, so any worker can go on with it. Needs `pip install langgraph`.
+The graph runs from its start on each delivery, and its nodes get the recorded values of their steps. Needs `pip install langgraph`.
 """
 
 import asyncio
-from datetime import timedelta
 from typing import TypedDict
 
 from langgraph.checkpoint.memory import InMemorySaver
 from langgraph.graph import START, StateGraph
 from langgraph.types import Command, interrupt
 
-from danube_tasks import Client, Context, worker
+from danube_tasks import Client, Context, current_task, worker
 from danube_tasks.testing import local_broker
 
 
@@ -21,17 +20,21 @@ class Refund(TypedDict, total=False):
     approved: bool
 
 
-def assess(state: Refund) -> Refund:
-    print(f"assessing order {state['order']}")
-    return {"amount": 120}
+def estimate(order: int) -> int:
+    print(f"assessing order {order}")
+    return 120
+
+
+async def assess(state: Refund) -> Refund:
+    return {"amount": await current_task().step("assess", estimate, state["order"])}
 
 
 def approve(state: Refund) -> Refund:
     return {"approved": interrupt(f"refund {state['amount']} EUR for order {state['order']}?") is True}
 
 
-def pay(state: Refund) -> Refund:
-    print(f"paid {state['amount']} EUR" if state["approved"] else "declined")
+async def pay(state: Refund) -> Refund:
+    await current_task().step("pay", print, f"paid {state['amount']} EUR" if state["approved"] else "declined")
     return {}
 
 
@@ -40,18 +43,12 @@ GRAPH = StateGraph(Refund).add_sequence([assess, approve, pay]).add_edge(START, 
 
 @worker("refunds", concurrency=4)
 async def refund(ctx: Context) -> None:
-    saver = InMemorySaver()
-    graph, config = GRAPH.compile(checkpointer=saver), {"configurable": {"thread_id": ctx.id, "checkpoint_ns": ""}}
-    start = ctx.data
-    if ctx.resumed:
-        state, metadata = saver.serde.loads_typed(("msgpack", ctx.checkpoint))
-        saver.put(config, state, metadata, state["channel_versions"])
-        start = Command(resume=ctx.answer)
-    result = await graph.ainvoke(start, config)
-    for question in result.get("__interrupt__", []):
-        saved = saver.get_tuple(config)
-        _, checkpoint = saver.serde.dumps_typed([saved.checkpoint, saved.metadata])
-        await ctx.park(question.value, checkpoint=checkpoint, timeout=timedelta(days=3), yes_or_no=True)
+    graph, config = GRAPH.compile(checkpointer=InMemorySaver()), {"configurable": {"thread_id": ctx.id}}
+    state = await graph.ainvoke(ctx.data, config)
+    while questions := state.get("__interrupt__"):
+        await ctx.step("ask", print, "a person is asked:", questions[0].value)
+        answer = await ctx.wait("approval", timeout="3d", default=False)
+        state = await graph.ainvoke(Command(resume={questions[0].id: answer}), config)
 
 
 async def work_until(client: Client, task: str, state: str) -> None:
@@ -67,8 +64,7 @@ async def main() -> None:
         print("the worker is gone, and the broker crashes")
         await broker.kill()
         await broker.start()
-        print("a person is asked:", (await client.get(task)).detail)
-        await broker.ctl("tasks", "resume", task, "--answer", "yes")
+        await client.signal(task, "approval", True)
         await work_until(client, task, "done")
 
 

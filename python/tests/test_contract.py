@@ -25,7 +25,7 @@ class Examples(unittest.TestCase):
         return ran.stdout.splitlines()
 
     def test_approval(self):
-        between = ["the worker is gone, and the broker crashes", "a person is asked: refund 120 EUR for order 7?"]
+        between = ["a person is asked: refund 120 EUR for order 7?", "the worker is gone, and the broker crashes"]
         self.assertEqual(self.lines("approval.py"), ["assessing order 7", *between, "paid 120 EUR"])
 
     def test_tool(self):
