@@ -83,6 +83,11 @@ class Replay:
         self.used.add((tag, name))
         return is_new
 
+    def release(self, tag: str, name: str) -> None:
+        """Forgets that this run has used the name."""
+        self._uses.pop((tag, name), None)
+        self.used.discard((tag, name))
+
     def find(self, tag: str, name: str) -> Any:
         """Returns a recorded entry, or None."""
         return self._recorded.get((tag, name))

@@ -70,6 +70,11 @@ class Steps:
             raise StepFailed(name, failure["type"], failure["message"]) from cause
         return _decoded(entry, kind, f'the value of step "{name}" does not fit the return annotation of its function')
 
+    def release(self, name: str) -> None:
+        """Gives the name of a step that has failed without a record to the next step that asks for it."""
+        with self._lock:
+            self._replay.release("step", name)
+
     async def sleep(self, name: str, duration_ms: int) -> None:
         with self._call("sleep", name):
             name = await self._number("sleep", name)

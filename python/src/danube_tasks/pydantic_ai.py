@@ -1,0 +1,188 @@
+"""Makes the model and tool calls of a Pydantic AI agent durable steps. Needs `pip install danube-tasks[pydantic-ai]`."""
+
+import asyncio
+from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Mapping
+from contextlib import suppress
+from contextvars import ContextVar
+from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta
+from typing import Any
+
+try:
+    from pydantic import JsonValue
+    from pydantic_ai.agent import EventStreamHandler
+    from pydantic_ai.capabilities import WrapRunHandler
+    from pydantic_ai.durable_exec import (
+        JSON_CODEC,
+        BaseDurabilityCapability,
+        DurabilityEngineSpec,
+        DurableOperationBackend,
+        ExternalEventError,
+        ExternalEventWaiter,
+        conversation_id_from_run_id,
+        replay_scope,
+    )
+    from pydantic_ai.messages import AgentStreamEvent, PartDeltaEvent, PartStartEvent, TextPart, TextPartDelta, ToolCallPart
+    from pydantic_ai.models import Model
+    from pydantic_ai.run import AgentRunResult
+    from pydantic_ai.tools import AgentDepsT, DeferredToolRequests, DeferredToolResults, RunContext, ToolDenied
+except ImportError as error:
+    raise ImportError(f"{error}; install danube-tasks[pydantic-ai]") from error
+
+from ._agent_steps import AgentSteps, StepBackend, is_in_step
+from ._current import current_task
+from ._duration import Duration, millis
+from ._outcome import Parked
+from ._step_errors import OutputTooLarge, WaitTimeout
+
+__all__ = ["DanubeDurability"]
+
+_run_id: ContextVar[str | None] = ContextVar("danube_agent_run", default=None)
+
+
+@dataclass(init=False)
+class DanubeDurability(BaseDurabilityCapability[AgentDepsT]):
+    """Records each model call and each tool call of an agent as a step of the running task. Outside a task it does nothing."""
+
+    engine_spec = DurabilityEngineSpec(
+        engine_name="Danube",
+        durable_unit_noun="step",
+        durable_container_noun="task",
+        codec=JSON_CODEC,
+        # A replay then connects to an MCP server only if it has a call left to make.
+        toolset_lifecycles={"function": "enter-always", "mcp": "enter-in-durable-unit", "dynamic": "enter-never"},
+        unsupported_runtime_toolset_kinds=frozenset({"function", "mcp", "dynamic"}),
+        control_flow_error_types=(Parked,),
+        _suspends_by_ending_run=True,
+    )
+    _records_wrapper_toolset_leaves = True
+
+    def __init__(
+        self,
+        *,
+        stream: bool = False,
+        approval_timeout: Duration | None = None,
+        models: Mapping[str, Model] | None = None,
+        event_stream_handler: EventStreamHandler[AgentDepsT] | None = None,
+        name: str | None = None,
+    ) -> None:
+        """With `stream`, `agent.run` also streams the model's text to the task's output.
+
+        With `approval_timeout`, a tool call that needs approval waits that long for a signal. The other options are those of
+        every durable engine of Pydantic AI."""
+        super().__init__(models=models, event_stream_handler=event_stream_handler, name=name)
+        self._streams = stream
+        self._approval_timeout = None if approval_timeout is None else timedelta(milliseconds=millis(approval_timeout))
+
+    @property
+    def in_durable_context(self) -> bool:
+        return current_task() is not None
+
+    @property
+    def in_durable_unit(self) -> bool:
+        return is_in_step() or super().in_durable_unit
+
+    @property
+    def has_wrap_run_event_stream(self) -> bool:
+        # Pydantic AI streams its model calls if a capability wants the events.
+        return super().has_wrap_run_event_stream or (self._streams and self.in_durable_context)
+
+    def get_durable_operation_backend(self) -> DurableOperationBackend[Any]:
+        return StepBackend()
+
+    async def _get_default_run_id_for_inputs(self, get_inputs: Callable[[], Mapping[str, Any]]) -> str | None:
+        # The public `get_default_run_id` does not get the prompt, which tells concurrent runs apart.
+        steps = AgentSteps.here()
+        return steps.begin_run(self.name, lambda: get_inputs()["prompt"]) if steps else None
+
+    def get_default_conversation_id(self, run_id: str) -> str | None:
+        return conversation_id_from_run_id(run_id) if AgentSteps.here() else None
+
+    async def get_run_start_time(self, run_id: str) -> datetime | None:
+        async def now() -> str:
+            return datetime.now(UTC).isoformat()
+
+        steps = AgentSteps.here()
+        return datetime.fromisoformat(await steps.step(steps.name(run_id, "start"), now)) if steps else None
+
+    async def wrap_run(self, ctx: RunContext[AgentDepsT], *, handler: WrapRunHandler) -> AgentRunResult[Any]:
+        if not AgentSteps.here():
+            return await super().wrap_run(ctx, handler=handler)
+        token = _run_id.set(ctx.run_id)
+        try:
+            with replay_scope():
+                return await super().wrap_run(ctx, handler=handler)
+        finally:
+            _run_id.reset(token)
+
+    def external_event_waiter(self) -> ExternalEventWaiter | None:
+        steps = AgentSteps.here()
+        return _SignalWaiter(steps, _run_id.get()) if steps else None
+
+    async def handle_deferred_tool_calls(
+        self, ctx: RunContext[AgentDepsT], *, requests: DeferredToolRequests
+    ) -> DeferredToolResults | None:
+        steps = AgentSteps.here()
+        if not (steps and requests.approvals) or self._approval_timeout is None:
+            return None
+        decisions = await asyncio.gather(*(self._approval(steps, ctx, requests, call) for call in requests.approvals))
+        ids = [call.tool_call_id for call in requests.approvals]
+        return requests.build_results(approvals=dict(zip(ids, decisions, strict=True)))
+
+    async def _approval(
+        self, steps: AgentSteps, ctx: RunContext[AgentDepsT], requests: DeferredToolRequests, call: ToolCallPart
+    ) -> bool | ToolDenied:
+        # Each call has a signal of its own, so that a repeated answer cannot approve the next call.
+        signal = steps.take(steps.name(ctx.run_id, ctx.run_step, f"approve {call.tool_name}", call.tool_call_id))
+
+        async def ask() -> dict[str, Any]:
+            arguments = requests.validated_args.get(call.tool_call_id) or call.args_as_dict()
+            question = {"signal": signal, "tool": call.tool_name, "args": arguments}
+            await _emit(question)
+            return question
+
+        await steps.step(f"{signal}/ask", ask)
+        answer = await steps.task.wait(signal, timeout=self._approval_timeout, default="No approval has arrived in time.")
+        return ToolDenied(answer) if isinstance(answer, str) and answer else answer is True
+
+    def _model_stream_event_handler(self) -> EventStreamHandler[AgentDepsT]:
+        handler = super()._model_stream_event_handler()
+
+        async def emit_text(ctx: RunContext[AgentDepsT], events: AsyncIterable[AgentStreamEvent]) -> None:
+            emitting = _emitting_text(events)
+            if handler:
+                await handler(ctx, emitting)
+            async for _ in emitting:
+                pass
+
+        return emit_text
+
+
+class _SignalWaiter(ExternalEventWaiter):
+    """Waits for an external event as a signal. The resume token is the signal's name."""
+
+    def __init__(self, steps: AgentSteps, run_id: str | None) -> None:
+        self._steps, self._run_id = steps, run_id
+
+    async def wait(self, name: str, *, ask: Callable[[str], Awaitable[JsonValue]], timeout: timedelta | None) -> JsonValue:
+        signal = self._steps.take(self._steps.name(self._run_id, name))
+        answer: JsonValue = await self._steps.step(f"{signal}/ask", lambda: ask(signal))
+        try:
+            return await self._steps.task.wait(signal, timeout=timeout) if answer is None else answer
+        except WaitTimeout:
+            raise ExternalEventError(f"No signal has arrived within {timeout}.") from None
+
+
+async def _emitting_text(events: AsyncIterable[AgentStreamEvent]) -> AsyncIterator[AgentStreamEvent]:
+    async for event in events:
+        match event:
+            case PartStartEvent(part=TextPart(content=text)) | PartDeltaEvent(delta=TextPartDelta(content_delta=text)) if text:
+                await _emit(text)
+        yield event
+
+
+async def _emit(chunk: Any) -> None:
+    """Drops what exceeds the limits of the output, since the step's value has it too."""
+    if task := current_task():
+        with suppress(OutputTooLarge):
+            await task.emit(chunk)
