@@ -301,7 +301,7 @@ killed = handler_of(durable(killed_model, fatal, Tool(double, requires_approval=
 
 class RealWorkers(Case):
     async def test_a_run_outlives_its_worker_and_waits_for_approval(self) -> None:
-        await self.queue("max_redelivery_count: 5")
+        await self.queue("ack_timeout_ms: 2000, max_redelivery_count: 50")
         task = await self.client.submit(JOBS, "go")
         paths = os.pathsep.join([str(Path(__file__).parent), *sys.path])
         environment = {**os.environ, "TOOL_KILLS": "1", "PYTHONPATH": paths}
@@ -309,12 +309,17 @@ class RealWorkers(Case):
         first = await asyncio.to_thread(subprocess.run, command, env=environment, capture_output=True, timeout=120)
         self.assertEqual(first.returncode, -signal.SIGKILL, first.stderr)
         self.assertEqual([entry.name for entry in await self.client.steps(task)], ["a/1/model"])
+        # A repeat of the first model call would change the result.
+        killed_model.rounds = ([call("fatal", "x", n=7)],)
         async with self.client.working(killed), asyncio.timeout(120):
-            text = ""
+            await self.until(task, "parked")
+            (question,) = [entry.value for entry in await self.client.steps(task) if entry.name.endswith("/ask")]
+            await self.client.signal(task, question["signal"], True)
+            parts = {}
             async for event in self.client.output(task):
-                if event.kind == "chunks" and event.part.endswith("/ask"):
-                    await self.until(task, "parked")
-                    await self.client.signal(task, event.data[0]["signal"], True)
+                if event.kind == "begin":
+                    parts[event.part] = []
                 elif event.kind == "chunks":
-                    text += "".join(event.data)
-            self.assertEqual((await self.client.result(task), text, killed_model.requests), ("go 1 4", "go 1 4", 1))
+                    parts[event.part] += event.data
+            self.assertEqual(await self.client.result(task), "go 1 4")
+        self.assertEqual(("".join(parts["a/2/model"]), parts["a/1/approve double/y/ask"]), ("go 1 4", [question]))
