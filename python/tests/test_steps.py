@@ -122,6 +122,17 @@ class WithoutBroker(unittest.IsolatedAsyncioTestCase):
         with self.assertRaisesRegex(WaitTimeout, '"go"'):
             await self.run_handler(handler, ctx)
 
+    async def test_a_replay_does_not_restart_a_wait_that_has_failed(self) -> None:
+        @worker("impatient")
+        async def handler(ctx: Context) -> Any:
+            return await ctx.wait("go", timeout=5)
+
+        ctx = TestContext()
+        with self.assertRaises(WaitTimeout):
+            await ctx.run(handler, replay=True)
+        entries = [(entry.tag, entry.is_failure) for entry in ctx.steps]
+        self.assertEqual((entries, ctx.elapsed), ([("timer", False), ("timer", False), ("wait", True)], 5))
+
     async def test_a_test_can_continue_after_a_park_and_after_an_error(self) -> None:
         async def handler(ctx: Context) -> Any:
             await ctx.step("once", self.calls.append, ctx.attempt)

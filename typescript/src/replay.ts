@@ -5,7 +5,7 @@
 import { decode, JSON_TYPE } from "./codec.js";
 import type { LogEntry, LogPage, NewStep, StepWait } from "./wire.js";
 
-export type Tag = "step" | "sleep" | "timer" | "expired" | "wait" | "spawn" | "join" | "submit";
+export type Tag = "step" | "sleep" | "timer" | "wait" | "spawn" | "join" | "submit";
 
 /** A worker's entry. One that this run has written has no time until it is read back. */
 export type Recorded = Pick<LogEntry, "value" | "is_failure" | "count"> & { index: number; at?: number };
@@ -111,7 +111,7 @@ export class StepLog {
   #add(tag: string | undefined, name: string, entry: Recorded): void {
     this.#recorded.set(keyOf(tag, name), entry);
     this.nextIndex = Math.max(this.nextIndex, entry.index + 1);
-    if (tag === "expired") this.#recorded.delete(keyOf("timer", name));
+    if (tag === "timer" && fieldsOf(entry).expired) this.#recorded.delete(keyOf("timer", name));
     if (tag !== "wait") return;
     const end = fieldsOf(entry);
     this.#takenSignals.add(keyOf(end.signal, end.number));

@@ -269,8 +269,8 @@ export class Steps {
 
   async #recordWait(step: string, end: WaitEnd, hasDefault: boolean): Promise<void> {
     if ("signal" in end || hasDefault) return this.run.record({ tag: "wait", name: step, value: encode(end) });
-    // A retry of the task cuts its log at the failure. It keeps `expired`, which voids the timer, and so waits again.
-    await this.run.writer.record({ tag: "expired", name: step, value: encode({}) });
+    // A retry of the task cuts its log at the failure. It keeps this entry, which voids the timer, and waits again.
+    await this.run.writer.record({ tag: "timer", name: step, value: encode({ expired: true }) });
     const value = encode({ ...end, type: "WaitTimeout", message: new WaitTimeout(step).message });
     await this.run.record({ tag: "wait", name: step, value, is_failure: true });
   }

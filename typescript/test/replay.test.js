@@ -163,3 +163,11 @@ test("a full log is a permanent error that names the step", async () => {
   const ctx = new TestContext();
   await assert.rejects(ctx.spawnMany("all", "parts", range(10_000)), { step: "all/10", type: "StepLogFull" });
 });
+
+test("a replay does not restart a wait that has failed", async () => {
+  const ctx = new TestContext(null);
+  const running = ctx.run((ctx) => ctx.wait("go", { timeout: 5 }), { replay: true });
+  await assert.rejects(running, { name: "WaitTimeout" });
+  const entries = ctx.steps.map(({ tag, isFailure }) => `${tag} ${isFailure}`);
+  assert.deepEqual([entries, ctx.elapsed], [["timer false", "timer false", "wait true"], 5]);
+});

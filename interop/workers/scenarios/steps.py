@@ -236,7 +236,8 @@ async def _a_retry_repeats_a_wait_that_has_failed(lab):
     await _parks(lab, retry, 'waiting for signal "answer"')
     await lab.client.signal(retry, "answer", 42)
     lab.test.assertEqual((await _result(lab, task), _ran(lab, retry)), (42, []))
-    lab.test.assertEqual([tag for tag, _ in await _recorded(lab, retry)], ["step", "timer", "expired", "timer", "wait"])
+    timers = [entry.value for entry in await lab.client.steps(retry) if entry.tag == "timer"]
+    lab.test.assertEqual(timers, [{"ms": 1}, {"expired": True}, {"ms": 86_400_000}])
 
 
 async def _a_failed_or_cancelled_child_ends_the_join(lab):

@@ -57,8 +57,10 @@ class Replay:
             self.next_index = max(self.next_index, entry.index + 1)
             if entry.position or (entry.tag, entry.name) not in self._recorded:
                 self._recorded[entry.tag, entry.name] = entry
-            if entry.tag == "expired":
-                self._recorded.pop(("timer", entry.name), None)
+            if entry.tag == "timer":
+                with suppress(ValueError, KeyError, TypeError):
+                    if json.loads(entry.value)["expired"]:
+                        del self._recorded["timer", entry.name]
             elif entry.tag == "wait":
                 with suppress(ValueError, KeyError, TypeError):
                     value = json.loads(entry.value)

@@ -250,8 +250,8 @@ class Steps:
     async def _record_wait(self, name: str, ended: dict[str, Any], may_time_out: bool) -> None:
         step = _json_step("wait", name, ended)
         if "timed_out" in ended and not may_time_out:
-            # A retry of the task cuts its log at the failure. It keeps `expired`, which voids the timer, and so waits again.
-            await self.log.record(_json_step("expired", name, {}))
+            # A retry of the task cuts its log at the failure. It keeps this entry, which voids the timer, and so waits again.
+            await self.log.record(_json_step("timer", name, {"expired": True}))
             step = _json_step("wait", name, {**ended, "type": "WaitTimeout", "message": str(_timeout_of(name))})
             step.is_failure = True
         await self._record(step)
