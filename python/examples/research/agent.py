@@ -1,0 +1,34 @@
+"""A research agent. Run it with `danube-tasks worker agent.py`."""
+
+import model
+from danube_tasks import Context, worker
+
+
+async def generate(ctx: Context[str], instruction: str, material: list[str]) -> str:
+    """Streams the model's answer to the page, as the part of the output that has the running step's name."""
+    text = ""
+    async for word in model.stream(instruction, material):
+        await ctx.emit(word)
+        text += word
+    return text
+
+
+@worker("search", concurrency=8, retries=3, timeout="1 min")
+async def search(ctx: Context[str]) -> str:
+    return await model.search(ctx.data)
+
+
+@worker("research", concurrency=8, retries=5, backoff=0.1)
+async def research(ctx: Context[str]) -> str | None:
+    plan = await ctx.step("plan", generate, ctx, "plan", [ctx.data])
+    findings = await ctx.join(await ctx.spawn_many("ask", search, plan.splitlines()))
+
+    # These are steps so that a replay does not show them again.
+    await ctx.step("findings", ctx.emit, "\n".join(findings))
+    await ctx.step("question", ctx.emit, f"Write a report from these {len(findings)} findings?")
+
+    # Silence means no, and so does any answer but `true`. To wait for days, raise the queue's `keep_output` too,
+    # or the page loses the question after an hour.
+    if await ctx.wait("approval", timeout="30 min", default=False) is not True:
+        return None
+    return await ctx.step("report", generate, ctx, "report", findings)
