@@ -161,6 +161,9 @@ pub const SOAK: Suite = Suite {
         Step::new(Test, "workers", "crashing, hanging and forking handlers", soak::workers)
             .setup(workers::setup)
             .needs(BINARY),
+        Step::new(Test, "steps", "agents whose workers and brokers are killed", soak::steps)
+            .setup(workers::setup)
+            .needs(BINARY),
         Step::new(Test, "lakehouse", "killed and competing exporters", soak::lakehouse)
             .setup(interop::setup_lakehouse)
             .needs(BOTH_BINARIES),

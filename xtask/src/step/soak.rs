@@ -15,6 +15,7 @@ const LOST_MACHINE_ROUNDS: u32 = 100;
 const STORAGE_ROUNDS: u32 = 80;
 const EDGE_ROUNDS: u32 = 200;
 const WORKER_ROUNDS: u32 = 200;
+const AGENT_ROUNDS: u32 = 1_000;
 const LAKEHOUSE_ROUNDS: u32 = 200;
 /// How often the library tests are repeated, each time with another seed.
 const PROPERTY_PASSES: u64 = 5;
@@ -64,6 +65,10 @@ pub fn edge(workspace: &Workspace) -> Result<()> {
 
 pub fn workers(workspace: &Workspace) -> Result<()> {
     workers::run_rounds(workspace, WORKER_ROUNDS)
+}
+
+pub fn steps(workspace: &Workspace) -> Result<()> {
+    workers::run_agents(workspace, AGENT_ROUNDS)
 }
 
 pub fn lakehouse(workspace: &Workspace) -> Result<()> {

@@ -24,6 +24,16 @@ pub fn run_rounds(workspace: &Workspace, rounds: u32) -> Result<()> {
     run_scenarios(workspace, &shell)
 }
 
+/// Runs this many agents on a cluster whose workers and brokers are killed.
+pub fn run_agents(workspace: &Workspace, rounds: u32) -> Result<()> {
+    let shell = suite_shell(workspace)?;
+    interop::set_default_rounds(&shell, rounds);
+    let paths = ["python/src", "interop/common"].map(|path| workspace.root.join(path));
+    shell.set_var("PYTHONPATH", std::env::join_paths(paths)?);
+    let python = interop::tasks_python(workspace)?;
+    Ok(cmd!(shell, "{python} -m agents").run()?)
+}
+
 fn suite_shell(workspace: &Workspace) -> Result<Shell> {
     let node = tools::node(workspace)?;
     let shell = package_shell(workspace, &node)?;

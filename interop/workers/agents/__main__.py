@@ -1,0 +1,192 @@
+"""Plays DANUBE_TEST_ROUNDS rounds. DANUBE_TEST_SEED repeats their plans and faults, but not their timing.
+
+A round is one run of an agent, with at least one fault between its submit and its approval. Rounds overlap in waves. A wave must
+finish after its last fault, because another restart could wake a stranded parent and so hide it.
+"""
+
+import asyncio
+import json
+import logging
+import os
+import random
+import shutil
+import sys
+import tempfile
+import time
+from collections import Counter
+from contextlib import ExitStack, suppress
+from pathlib import Path
+from typing import BinaryIO
+
+from danube_tasks import Client, DanubeError
+from lab import PATIENCE_S, ROUNDS, until
+
+from .checks import Record, Round, violations
+from .readers import read_as_browser, read_with_client
+from .site import AGENTS, PARTITIONS, Site
+
+SEED = os.environ.get("DANUBE_TEST_SEED") or str(random.randrange(1 << 32))
+DEFAULT_ROUNDS = 100
+ROUNDS_PER_FAULT = 3
+ROUNDS_PER_WAVE = 30
+# The longest pause before a round begins, and before its hint.
+STAGGER_S = 0.5
+HINT_DELAY_S = 3
+# The approval follows a fault so late that later ones strike the last steps.
+APPROVAL_DELAY_S = 2
+# A failover skips so many offsets.
+FAILOVER_OFFSETS = 1 << 32
+
+
+class Soak:
+    def __init__(self, site: Site, client: Client, records: BinaryIO) -> None:
+        self.site, self.client, self.counts = site, client, site.counts
+        self.rounds: list[Round] = []
+        self._records = records
+        self._unread = b""
+        self._awaiting_fault: list[asyncio.Event] = []
+
+    async def play_wave(self, size: int) -> None:
+        first = len(self.rounds)
+        with suppress(TimeoutError):
+            async with asyncio.timeout(None) as limit, asyncio.TaskGroup() as group:
+                for count in range(1, size + 1):
+                    dice = random.Random(f"{SEED} {len(self.rounds)}")
+                    await asyncio.sleep(dice.uniform(0, STAGGER_S))
+                    played = await self._submit(dice)
+                    self._awaiting_fault.append(asyncio.Event())
+                    group.create_task(self._follow(played, self._awaiting_fault[-1], dice))
+                    if count % ROUNDS_PER_FAULT == 0 or count == size:
+                        await asyncio.sleep(dice.uniform(0, STAGGER_S))
+                        await self.site.strike()
+                        while self._awaiting_fault:
+                            self._awaiting_fault.pop().set()
+                await self.site.recover()
+                limit.reschedule(asyncio.get_running_loop().time() + PATIENCE_S)
+        await self.check(self.rounds[first:])
+        assert not limit.expired(), "a signal or a reader has not finished"
+
+    async def check(self, rounds: list[Round]) -> None:
+        self._read_records()
+        found = []
+        for played in rounds:
+            if violated := list(violations(played)):
+                found += [f"round {played.number}, {played.task}: {violation}" for violation in violated]
+                found.append(await self._describe(played.task))
+        assert not found, "\n".join(found)
+
+    async def drain(self) -> None:
+        """Waits until every task has run, so that a doubled one has left its record."""
+        async with asyncio.timeout(PATIENCE_S):
+            for queue in PARTITIONS:
+                while await self.client.tasks(queue):
+                    await asyncio.sleep(0.2)
+
+    def count(self) -> None:
+        last_offsets: Counter[str] = Counter()
+        for played in self.rounds:
+            runs = Counter(record.name for record in played.records if record.what == "ran")
+            self.counts["steps"] += len(runs)
+            self.counts["runs of steps that were not recorded"] += runs.total() - len(runs)
+            self.counts["deliveries of agents"] += len(played.recorded("task", "agent"))
+            self.counts["children"] += played.children
+            self.counts["readers"] += len(played.readers)
+            begun = [event.part for event in played.readers["late"] if event.kind == "begin"]
+            self.counts["parts that began again"] += len(begun) - len(set(begun))
+            for partition, _, offset in (record.task.partition("@") for record in played.records):
+                last_offsets[partition] = max(last_offsets[partition], int(offset))
+        self.counts["failovers of partitions"] = sum(offset // FAILOVER_OFFSETS for offset in last_offsets.values())
+
+    async def _submit(self, dice: random.Random) -> Round:
+        played = Round(len(self.rounds), children=dice.choice([1, 3, 3, 8, 20]))
+        self.rounds.append(played)
+        plan = {
+            "round": played.number,
+            "children": played.children,
+            "steps": dice.randrange(6),
+            "words": dice.randrange(1, 12),
+            "pause_ms": dice.choice([0, 5, 30, 100]),
+            "sleep_ms": dice.choice([1, 100, 1000]),
+        }
+        played.task = await self.client.submit(AGENTS, plan)
+        return played
+
+    async def _follow(self, played: Round, has_struck: asyncio.Event, dice: random.Random) -> None:
+        async def send(name: str, delay_s: float) -> None:
+            await asyncio.sleep(delay_s)
+            played.signals[name] = f"{name} {played.number}"
+            await self.client.signal(played.task, name, played.signals[name])
+
+        async def approve(delay_s: float) -> None:
+            await has_struck.wait()
+            await send("approval", delay_s)
+
+        async def send_unless_ended(sending: asyncio.Task[None]) -> None:
+            # The response can be lost, and the repeat find that the signal has let the task finish.
+            try:
+                await sending
+            except DanubeError:
+                if (await self.client.get(played.task)).state != "done":
+                    raise
+                self.counts["signals repeated after the end"] += 1
+
+        async def finish() -> None:
+            played.result = await self.client.result(played.task)
+
+        addresses = [broker.http for broker in self.site.brokers]
+        played.readers = {"client": [], "browser": []}
+        await asyncio.gather(
+            send_unless_ended(asyncio.create_task(send("hint", dice.uniform(0, HINT_DELAY_S)))),
+            send_unless_ended(asyncio.create_task(approve(dice.uniform(0, APPROVAL_DELAY_S)))),
+            read_with_client(self.client, played.task, played.readers["client"], dice),
+            read_as_browser(addresses, played.task, played.readers["browser"], dice),
+            finish(),
+        )
+        await read_with_client(self.client, played.task, played.readers.setdefault("late", []), dice)
+        with suppress(TimeoutError):
+            await until(lambda: self._read_records() or played.recorded("task", "successor"))
+
+    def _read_records(self) -> None:
+        *lines, self._unread = (self._unread + self._records.read()).split(b"\n")
+        for fields in map(json.loads, lines):
+            record = Record(fields["what"], fields["task"], fields["delivery"], fields["name"], fields["value"])
+            self.rounds[fields["round"]].records.append(record)
+
+    async def _describe(self, task: str) -> str:
+        try:
+            return str(await asyncio.to_thread(self.site.brokers[0].ctl, "tasks", "get", task))
+        except AssertionError as error:
+            return str(error)
+
+
+async def play(site: Site, records: BinaryIO, rounds: int) -> None:
+    began = time.monotonic()
+    async with Client(site.brokers[0].url, timeout=PATIENCE_S) as client:
+        soak = Soak(site, client, records)
+        while left := rounds - len(soak.rounds):
+            await soak.play_wave(min(left, ROUNDS_PER_WAVE))
+            print(f"{len(soak.rounds)} rounds in {time.monotonic() - began:.0f} s", flush=True)
+        await soak.drain()
+        await soak.check(soak.rounds)
+        soak.count()
+
+
+def main() -> None:
+    logging.getLogger("danube_tasks").setLevel(logging.CRITICAL)
+    directory = Path(tempfile.mkdtemp(prefix="danube-agents-"))
+    counts: Counter[str] = Counter()
+    print(f"DANUBE_TEST_SEED={SEED}", flush=True)
+    try:
+        with ExitStack() as stack:
+            records = stack.enter_context((directory / "records").open("a+b", buffering=0))
+            site = Site(stack, directory, random.Random(SEED), counts)
+            asyncio.run(play(site, records, ROUNDS or DEFAULT_ROUNDS))
+    except BaseException:
+        print(f"DANUBE_TEST_SEED={SEED} has failed. The records and logs are in {directory}", file=sys.stderr)
+        raise
+    finally:
+        print(*(f"{count:8} {name}" for name, count in sorted(counts.items())), sep="\n", flush=True)
+    shutil.rmtree(directory)
+
+
+main()
