@@ -4,6 +4,7 @@
 //! without HISTORIES it runs until it is stopped. A failure prints its seed. To reproduce it, pass
 //! that seed, 1 for HISTORIES and the same OPERATIONS.
 
+use danube_sim::engine::{run, run_logs};
 use std::process::ExitCode;
 use std::time::Instant;
 
@@ -19,7 +20,7 @@ fn main() -> ExitCode {
     let mut restarts = 0;
     let mut refetched = 0;
     for seed in first..first.saturating_add(histories) {
-        match danube_sim::engine::run(seed, operations, None) {
+        match run_logs(seed, operations, None).and_then(|_| run(seed, operations, None)) {
             Ok(report) => {
                 steps += report.steps;
                 deliveries += report.deliveries;

@@ -21,9 +21,18 @@ pub(super) enum Mode {
     Streams,
     /// A random history of workers and pulls. Sends and reads complete at once.
     Tasks,
+    /// A random history of task logs, which has its own model in place of the ledger. Sends and
+    /// reads complete at once.
+    Logs,
     /// A scripted test, which may be too large for the ledger. Sends and reads complete at once,
     /// only the invariants that need no ledger are checked, and a violation panics.
     Script,
+}
+
+impl Mode {
+    fn has_ledger(self) -> bool {
+        matches!(self, Mode::Streams | Mode::Tasks)
+    }
 }
 
 /// The engine under test in its simulated environment.
@@ -71,7 +80,7 @@ impl Driver {
         if mutant == Some(Mutant::DelaysFillTheWindow) {
             config.delayed_max = 0;
         }
-        let with_ledger = if mode == Mode::Script { &[] } else { invariants::WITH_LEDGER };
+        let with_ledger = if mode.has_ledger() { invariants::WITH_LEDGER } else { &[] };
         let mut invariants = [invariants::WITHOUT_LEDGER, with_ledger].concat();
         invariants.retain(|(name, _)| mutant.is_none_or(|mutant| mutant.invariant() == *name));
         let mut driver = Driver {
@@ -95,15 +104,17 @@ impl Driver {
 
     /// Passes `events` to the engine in one step, and returns the outcome of the last one.
     pub(super) fn step(&mut self, events: Vec<EngineEvent>) -> EventOutcome {
-        let has_ledger = self.mode != Mode::Script;
+        let has_ledger = self.mode.has_ledger();
         self.env.report.steps += 1;
         if has_ledger {
+            self.ledger.begin_step(&self.env, &events);
+        }
+        if self.mode != Mode::Script {
             if self.trace.len() == TRACE_LEN_MAX {
                 self.trace.pop_front();
             }
             let restarts = self.env.report.restarts;
             let events = events.clone();
-            self.ledger.begin_step(&self.env, &events);
             self.trace.push_back(TracedStep { wall: self.env.wall, restarts, events });
         }
         let is_timer = events.contains(&EngineEvent::Deadline);
@@ -169,7 +180,7 @@ impl Driver {
         }
     }
 
-    fn fail(&mut self, invariant: &'static str, detail: String) {
+    pub(super) fn fail(&mut self, invariant: &'static str, detail: String) {
         assert!(self.mode != Mode::Script, "`{invariant}` is violated: {detail}");
         let trace = self.trace.iter().map(TracedStep::describe).collect();
         let step = self.env.report.steps;

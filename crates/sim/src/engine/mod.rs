@@ -8,6 +8,7 @@ mod driver;
 mod environment;
 mod invariants;
 mod ledger;
+mod logs;
 mod mutant;
 mod operations;
 mod tasks;
@@ -15,6 +16,7 @@ mod workload;
 
 pub use driver::Driver;
 pub use environment::{BODY_LEN, Environment, Receipt, Record};
+pub use logs::{LogBug, run_logs};
 pub use mutant::Mutant;
 pub use tasks::{LEASE_MS, RETRY_MS, task_config};
 

@@ -5,6 +5,7 @@
 
 mod delays;
 mod expiry;
+mod logs;
 mod mutants;
 mod seeds;
 mod tasks;

@@ -1,0 +1,47 @@
+//! Bugs that are planted around the engine, to show that the checks of the logs detect them.
+
+pub(super) const WAKE_UPS: &str = "a task waits exactly until its log has news";
+pub(super) const LEASES: &str = "only the current lease records";
+pub(super) const INDEXES: &str = "each index is recorded once";
+pub(super) const RETRIES: &str = "retries count from the last step";
+pub(super) const ENTRIES: &str = "a log has exactly its committed entries";
+pub(super) const SPAWNS: &str = "a spawn is pending until it is confirmed";
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LogBug {
+    /// A park claims to have seen every entry.
+    WaitSeesEverything,
+    /// A request of any delivery counts as the holder's.
+    AnyLeaseRecords,
+    /// A repeated request gets the next index.
+    RepeatIsNew,
+    /// Steps are committed without their attempt.
+    StepHasNoAuthor,
+    /// A commit is confirmed before it is durable.
+    ConfirmedTooEarly,
+    /// An ack ends the pending spawns of its task.
+    AckDropsSpawns,
+}
+
+impl LogBug {
+    pub const ALL: [LogBug; 6] = [
+        LogBug::WaitSeesEverything,
+        LogBug::AnyLeaseRecords,
+        LogBug::RepeatIsNew,
+        LogBug::StepHasNoAuthor,
+        LogBug::ConfirmedTooEarly,
+        LogBug::AckDropsSpawns,
+    ];
+
+    /// Returns the name of the invariant that must detect the bug.
+    pub fn invariant(self) -> &'static str {
+        match self {
+            LogBug::WaitSeesEverything => WAKE_UPS,
+            LogBug::AnyLeaseRecords => LEASES,
+            LogBug::RepeatIsNew => INDEXES,
+            LogBug::StepHasNoAuthor => RETRIES,
+            LogBug::ConfirmedTooEarly => ENTRIES,
+            LogBug::AckDropsSpawns => SPAWNS,
+        }
+    }
+}
