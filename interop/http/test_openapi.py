@@ -19,12 +19,12 @@ class OpenApi(BrokerCase):
         command += ["--phases", "examples,coverage,fuzzing", "--max-examples", "25", "--generation-deterministic"]
         # A schema cannot say which receipts, names and cron expressions are valid.
         command += ["--checks", "all", "--exclude-checks", "positive_data_acceptance"]
-        # Its response never ends.
-        command += ["--exclude-operation-id", "events"]
+        # Their responses need not end.
+        command += ["--exclude-operation-id", "events", "--exclude-operation-id", "readOutput"]
         # Like any HTTP server, the broker ignores headers that it does not know.
         (self.broker.home / "schemathesis.toml").write_text("generation.allow-extra-parameters = false")
         environment = {"PYTHONPATH": str(Path(__file__).parent), "SCHEMATHESIS_HOOKS": "schemathesis_hooks"}
         run = subprocess.run(command, cwd=self.broker.home, env=environment, capture_output=True, text=True, timeout=900)
         self.assertEqual(run.returncode, 0, run.stdout + run.stderr)
-        self.assertIn("Tested: 22", run.stdout)
+        self.assertIn("Tested: 24", run.stdout)
         self.assertNotIn("panicked", self.broker.log.read_text())

@@ -100,6 +100,9 @@ class SecuredCluster(unittest.TestCase):
             ("Produce", f"{path}:resume", {"task": task}, f"{TASKS}/ResumeTask", {"task": task}),
             ("Produce", f"/tasks{task}:signal", {"name": "go"}, f"{TASKS}/SignalTask", {"task": task, "name": "go"}),
             ("Consume|ReadPayload", f"/tasks{task}:steps", None, f"{TASKS}/ReadSteps", {"task": task}),
+            ("Produce", f"/tasks{task}:output", None, f"{TASKS}/ReadOutput", {"task": task}),
+            ("Produce", f"/tasks{task}:token", {}, f"{TASKS}/IssueTaskToken", {"task": task}),
+            ("Consume", f"/tasks{task}:cancel", {}, f"{TASKS}/CancelTasks", topic | {"root": task}),
             ("ManageTopic Produce", f"{path}:schedule", schedule, f"{TASKS}/SetSchedule", topic | schedule),
             ("ManageTopic", f"{path}:schedules", None, f"{TASKS}/ListSchedules", topic),
             ("Lookup", f"{path}:depth", None, f"{TASKS}/GetDepth", topic),
@@ -268,6 +271,25 @@ class SecuredCluster(unittest.TestCase):
         self.assertEqual((refused.status_code, refused.headers["WWW-Authenticate"]), (401, "Bearer"))
         for text in [refused.text, str(self.audit_entries()), *(broker.log.read_text() for broker in self.brokers)]:
             self.assertNotIn(token, text)
+
+    def test_a_task_token_works_at_any_broker_and_its_stream_outlasts_a_move(self) -> None:
+        task = self.api.publish(self.topic)
+        receipt = self.api.pull(self.topic, lease_ms=600_000)[0]["receipt"]
+        token = self.api.call(f"/tasks{task}:token", may_cancel=True)["token"]
+        holders = [self.enterContext(Api(broker, token)) for broker in self.brokers]
+        streams = [events(self.enterContext(holder.get(f"/tasks{task}:output", stream=True))) for holder in holders]
+        for index in range(2):
+            emit = [{"receipt": receipt, "index": index, "chunks": [index]}]
+            wait_until(lambda emit=emit: self.api.post("/settle", json={"emit": emit}).json() == {"stale": [], "extended": []})
+            self.assertEqual([json.loads(next(stream)["data"])["chunks"] for stream in streams], [[index]] * 3)
+            if index == 0:
+                self.gateway.ctl("topics", "unload", self.topic)
+        client = Grpc(self, self.gateway)
+        self.assertEqual(client.call(f"{TASKS}/ReadOutput", {"task": task}, token)[0], 200)
+        self.assertEqual(client.call(f"{CONTROL}/Overview", {}, token)[0], 401)
+        holders[0].call(f"/tasks{task}:cancel")
+        self.assertEqual([[event["event"] for event in stream] for stream in streams], [["end"]] * 3)
+        wait_until(lambda: not any(broker.metric('danube_limit_used{limit="output_readers"}') for broker in self.brokers))
 
     def test_a_forwarded_pull_whose_caller_has_left_takes_nothing(self) -> None:
         self.api.abandon_pull(self.topic)

@@ -4,7 +4,7 @@ from collections.abc import Callable
 from typing import Any
 
 from brokers import Broker, wait_until
-from harness import Api, BrokerCase, ok
+from harness import Api, BrokerCase, events, ok
 
 KIB = 1 << 10
 MIB = 1 << 20
@@ -328,4 +328,11 @@ class Durability(StepsCase):
             listed = next(line for line in lines if line.startswith(partition["broker_id"]))
             owner = next(broker for broker in brokers if f"{broker.grpc} " in listed)
             with Api(next(broker for broker in brokers if broker is not owner)) as api:
+                api.publish(self.topic)
+                chat = take(api, self.topic)
+                stream = events(self.enterContext(api.get(f"/tasks{chat['id']}:output", stream=True)))
+                apply(api, emit=[chunks(chat, 0, "before")])
+                self.assertIn("before", next(stream)["data"])
                 self.check_survival(api, owner.kill)
+                apply(api, emit=[chunks(chat, 1, "after")], ack=[chat["receipt"]])
+                self.assertEqual([event["data"] for event in stream], ['{"part":"main","chunks":["after"]}', '{"state":"done"}'])
