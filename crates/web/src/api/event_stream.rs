@@ -205,8 +205,10 @@ impl<C: Cursor> Follower<C> {
         if !C::OUTLASTS_OUTAGES || !is_transient(&fault) || is_stopping {
             return Err(fault);
         }
+        // The first repeat is immediate, since it often finds the new owner or the final error.
+        let delay = BACKOFF * self.failures.min(10);
         self.failures = self.failures.saturating_add(1);
-        Ok(BACKOFF * self.failures.min(10))
+        Ok(delay)
     }
 
     /// Returns `None` if a keep-alive comment is due first.
