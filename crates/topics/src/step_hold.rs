@@ -1,8 +1,9 @@
 //! Decides how much of a queue's step records may be deleted, and which logs to copy forward.
 //!
-//! The *floor* is the lowest offset that an unfinished task or a pending spawn needs. A *mark* notes
-//! the floor at one time. Every task that was unfinished then, or has begun since, lies above it. So
-//! once a mark is older than the time for which finished tasks are kept, all below it may go.
+//! The *floor* is the lowest offset that an unfinished task or a pending spawn needs. A *mark*
+//! notes the floor at one time. Every task that was unfinished then, or has begun since, lies above
+//! it. So once a mark is older than the time for which finished tasks are kept, all below it may
+//! go.
 //!
 //! Invariant: whatever the marks and the clock say, nothing at or above the floor is released.
 

@@ -31,8 +31,8 @@ pub(crate) fn inherited_head(
 /// Reduces a log to the workers' entries before the first failure, all signals, and what is known
 /// of the children of the spawns that remain.
 ///
-/// The outcome of a child that has failed is dropped, so that the parent sees a retry of that child.
-/// A child that was refused has no id, and cannot be retried.
+/// The outcome of a child that has failed is dropped, so that the parent sees a retry of that
+/// child. A child that was refused has no id, and cannot be retried.
 pub(crate) fn keep_for_retry(log: &mut Vec<StoredStep>) {
     let is_from_worker =
         |step: &StoredStep| matches!(step.role(), EntryRole::Step | EntryRole::Spawn { .. });

@@ -63,7 +63,8 @@ impl SuffixRecovery {
         left: &mut LeftMessages<'_>,
         from: Offset,
     ) -> Result<(), Fault> {
-        // Results, steps and output are void without the queue's progress, which the successor lacks too.
+        // Results, steps and output are void without the queue's progress, which the successor
+        // lacks too.
         if is_companion_topic(left.name) {
             return Ok(());
         }

@@ -35,9 +35,9 @@ fn may_inherit(queue: &TopicLog, subscription: &Subscription, task: Offset) -> b
 }
 
 impl Topics {
-    /// Gives a task the steps of the task that it retries, unless it has them. That normally follows
-    /// its publish, but a crash or a quick worker can come between. So call this before reading a
-    /// task's steps or signalling it.
+    /// Gives a task the steps of the task that it retries, unless it has them. That normally
+    /// follows its publish, but a crash or a quick worker can come between. So call this before
+    /// reading a task's steps or signalling it.
     ///
     /// # Errors
     /// That of a read or a write.
@@ -91,8 +91,8 @@ impl Topics {
         Ok(inheritance)
     }
 
-    /// Cuts the step log of a blocked task as for a retry, or empties it to begin `from_start`. Does
-    /// nothing where the task is not blocked.
+    /// Cuts the step log of a blocked task as for a retry, or empties it to begin `from_start`.
+    /// Does nothing where the task is not blocked.
     ///
     /// # Errors
     /// `Retry` if the log changes meanwhile, or the error of a read or a write.

@@ -1,7 +1,7 @@
 //! Deletes the step records that no task needs any longer, by the rules of [`crate::step_hold`].
 //!
-//! The sweep reads the logs of a queue and of its steps topic, so an idle queue stays unloaded until
-//! one of its step logs is worth copying.
+//! The sweep reads the logs of a queue and of its steps topic, so an idle queue stays unloaded
+//! until one of its step logs is worth copying.
 
 use super::Topics;
 use crate::scan;

@@ -70,8 +70,8 @@ pub fn keep_saved_state(
     }
 }
 
-/// Gives `copy` the `location` of its failed task's step log, in place of one that it has inherited.
-/// Call it after [`keep_saved_state`].
+/// Gives `copy` the `location` of its failed task's step log, in place of one that it has
+/// inherited. Call it after [`keep_saved_state`].
 pub fn keep_steps(copy: &mut StreamMessage, location: Option<String>) {
     if !copy.attributes.contains_key(POISON_POLICY) {
         copy.attributes.remove(ORIGINAL_STEPS);
