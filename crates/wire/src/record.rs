@@ -295,6 +295,12 @@ impl Record {
         &self.bytes
     }
 
+    /// Returns a copy in a buffer of its own. A clone keeps all of the original's buffer in memory.
+    #[must_use]
+    pub fn copied(&self) -> Record {
+        Record { bytes: Bytes::copy_from_slice(&self.bytes), ..*self }
+    }
+
     /// Decodes the record into a complete `StreamMessage`. Used for peeking, dead-lettering and
     /// tests; normal deliveries avoid decoding.
     pub fn to_message(

@@ -507,6 +507,17 @@ impl ConsumerQueue {
         is_untaken
     }
 
+    /// Gives the queued deliveries with these tickets buffers of their own. Returns the ticket of
+    /// the newest entry.
+    pub(super) fn copy_records(&self, tickets: &std::ops::Range<u64>) -> Option<u64> {
+        let mut queue = self.shared.queue.lock();
+        let selected = queue.items.iter_mut().filter(|(ticket, _)| tickets.contains(ticket));
+        for delivery in selected.filter_map(|(_, delivery)| delivery.as_mut()) {
+            delivery.record = delivery.record.copied();
+        }
+        queue.items.back().map(|(ticket, _)| *ticket)
+    }
+
     /// Returns whether the first delivery is ready to send and has not been taken.
     pub(super) fn awaits_credit(&self) -> bool {
         let mut queue = self.shared.queue.lock();

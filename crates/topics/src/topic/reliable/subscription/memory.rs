@@ -96,6 +96,10 @@ impl ReliableSubscription {
             self.step(turn, EngineEvent::BodiesReclaimed);
         }
         self.memory.permit.shrink_to(self.engine.held_bytes());
+        if self.bodies.copy_waiting(self.streams.values()) {
+            // A turn leads to another call, even if the topic is otherwise idle.
+            turn.signals.wake();
+        }
     }
 }
 
