@@ -12,7 +12,7 @@ use super::dispatcher::{Dispatcher, FetchDemand};
 use super::records::EndReason;
 use super::slot::SlotId;
 use super::{DeliveryEngine, DeliveryNotice, EngineEffect, FetchedMessage, ProgressStep};
-use crate::ids::{Offset, Tick};
+use crate::ids::{ConsumerId, Offset, Tick};
 use std::sync::Arc;
 
 /// Maximum number of messages per fetch from the log.
@@ -91,7 +91,6 @@ impl ReadAhead {
 impl DeliveryEngine {
     /// Requests the next log read if there are unread messages and the read-ahead limit allows it.
     pub(super) fn fetch(&mut self, now: Tick, out: &mut Vec<EngineEffect>) {
-        let lookahead_max = self.config.lookahead_max.max(1);
         let capacity = self.fetch_capacity();
         let is_waiting = self.reader.pending.is_some() || self.reader.retry.is_some();
         if capacity == 0 || is_waiting || self.tail <= self.reader.next {
@@ -102,16 +101,40 @@ impl DeliveryEngine {
         }
         let from = self.progress.first_unfinished(self.reader.next);
         let left = self.tail.0.saturating_sub(from.0);
-        let batch_len_min = FETCH_LEN_MIN.min(lookahead_max.div_ceil(2));
-        if left == 0
-            || (capacity < batch_len_min && u64::from(capacity) < left)
-            || !self.should_fetch()
-        {
+        if left == 0 || self.is_too_small_to_fetch(capacity, left) || !self.should_fetch() {
             return;
         }
         let max = u32::try_from(left).map_or(capacity, |left| left.min(capacity));
         self.reader.pending = Some(PendingFetch { from, requested_at: now, is_stale: false });
         out.push(EngineEffect::Fetch { from, max });
+    }
+
+    fn fetch_len_min(&self) -> u32 {
+        FETCH_LEN_MIN.min(self.config.lookahead_max.max(1).div_ceil(2))
+    }
+
+    fn is_too_small_to_fetch(&self, capacity: u32, unread: u64) -> bool {
+        capacity < self.fetch_len_min() && u64::from(capacity) < unread
+    }
+
+    /// Returns whether the key filters of the disconnected consumers `absent` keep a connected one
+    /// from its messages: reading has stopped, mostly for messages of disconnected consumers, and
+    /// would resume without those that only `absent` accept.
+    pub fn is_stalled_by(&self, absent: &[ConsumerId]) -> bool {
+        let Dispatcher::PerKey(dispatcher) = &self.dispatcher else { return false };
+        let unread = self.tail.0.saturating_sub(self.progress.first_unfinished(self.reader.next).0);
+        let capacity = self.lookahead_capacity();
+        let is_stalled = !self.config.is_paused
+            && self.is_too_small_to_fetch(capacity, unread)
+            && matches!(dispatcher.fetch_demand(0), FetchDemand::Starving);
+        // Otherwise the backlog of connected consumers is the cause, and reading resumes by itself.
+        let half = self.config.lookahead_max as usize / 2;
+        if !is_stalled || dispatcher.count_unowned(&self.slots, |_| true) <= half {
+            return false;
+        }
+        let freed =
+            dispatcher.count_unowned(&self.slots, |key| !self.members.others_accept(absent, key));
+        freed + capacity as usize >= self.fetch_len_min() as usize
     }
 
     /// Returns how many more messages may be read from the log before the read-ahead limit is

@@ -242,6 +242,11 @@ impl ConsumerSet {
         self.open_by_position.values().copied()
     }
 
+    /// Returns whether an attached consumer other than those of `excluded` accepts `key`.
+    pub(super) fn others_accept(&self, excluded: &[ConsumerId], key: &str) -> bool {
+        self.by_id.iter().any(|(id, member)| !excluded.contains(id) && member.accepts(key))
+    }
+
     /// Returns the number of attached consumers, with or without a stream.
     pub fn len(&self) -> usize {
         self.by_id.len()

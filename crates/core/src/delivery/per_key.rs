@@ -265,6 +265,17 @@ impl PerKeyDispatcher {
         self.owned_len + self.unassigned_len
     }
 
+    /// Returns the number of messages that no connected consumer can receive, among the keys that
+    /// `selects` accepts.
+    pub fn count_unowned(&self, slots: &Slots, selects: impl Fn(&str) -> bool) -> usize {
+        let next = |id: &SlotId| Some(slots.get(*id).next).filter(|next| *next != NIL);
+        self.queues
+            .iter()
+            .filter(|queue| queue.head_state == HeadState::Unowned && selects(&queue.key))
+            .map(|queue| std::iter::successors(Some(queue.head), next).count())
+            .sum()
+    }
+
     pub fn can_dispatch(&self, slots: &Slots) -> bool {
         let can_send = |(key, _)| {
             let head = self.queues[key as usize].head;

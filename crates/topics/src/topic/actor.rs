@@ -196,6 +196,7 @@ impl TopicActor {
     fn measure(&mut self, now: Tick) {
         match self.measure_at {
             Some(at) if at <= now => {
+                self.end_stalling_filters(now);
                 let totals = self.dispatch.measure(now);
                 self.shared.metrics.consumers(totals.consumers);
                 let span_ms = MEASURE_DELAY_MS + now.0.saturating_sub(at.0);
@@ -348,6 +349,14 @@ impl TopicActor {
         for consumer in self.consumers.values_mut().filter(|consumer| has_lost_token(consumer)) {
             consumer.token = None;
             consumer.is_released = true;
+        }
+    }
+
+    fn end_stalling_filters(&mut self, now: Tick) {
+        let released = self.consumers.iter().filter(|(_, consumer)| consumer.is_released);
+        let revoked: Vec<ConsumerId> = released.map(|(id, _)| *id).collect();
+        if !revoked.is_empty() {
+            self.dispatch.end_stalling_filters(now, &revoked);
         }
     }
 

@@ -141,6 +141,9 @@ pub(super) trait Dispatch: Send {
         consumers: &HashSet<ConsumerId>,
     );
 
+    /// Ends the key filters of `revoked` consumers where they stall other consumers.
+    fn end_stalling_filters(&mut self, _now: Tick, _revoked: &[ConsumerId]) {}
+
     /// Removes a subscription and ends its consumers' streams with `fault`.
     fn remove(&mut self, subscription: &SubscriptionName, fault: &Fault);
 

@@ -64,6 +64,23 @@ fn plain_deliveries_allocate_no_optional_state() {
     assert!(engine.dedup_expiries.allocated_mut().is_none());
 }
 
+#[test]
+fn absent_consumers_stall_others_only_if_their_messages_stop_the_reading() {
+    let stalls = |commands: &str| {
+        let mut runner = ScriptRunner::new("keyshared 5,30000,1000,60000,block lookahead=8");
+        let setup = "join a filters=a;join b filters=b;join c filters=c;close a;close c";
+        setup.split(';').chain(commands.split(';')).for_each(|command| runner.run(command));
+        runner.subscription.is_stalled_by(&[consumer("a")])
+    };
+    assert!(stalls("publish a*8 b"));
+    assert!(stalls("publish a*4 c*4 b"));
+    assert!(!stalls("publish a*8"), "nothing is unread");
+    assert!(!stalls("publish a*7 b"), "the other key still fits");
+    assert!(!stalls("publish a*8 b;close b"), "no consumer waits");
+    assert!(!stalls("publish a*4 b*20"), "the connected consumer is behind");
+    assert!(!stalls("publish a c*7 b*20"), "another absent consumer is the cause");
+}
+
 struct ScriptRunner {
     subscription: DeliveryEngine,
     now: Tick,

@@ -665,6 +665,10 @@ impl Dispatch for ReliableTopic {
         self.on_task_call(now, call, name);
     }
 
+    fn end_stalling_filters(&mut self, now: Tick, revoked: &[ConsumerId]) {
+        self.with_each(now, |sub, turn| sub.end_stalling_filters(turn, revoked));
+    }
+
     fn release_revoked(
         &mut self,
         now: Tick,

@@ -2,9 +2,8 @@
 //!
 //! Their messages are released without counting an attempt, because no task has failed.
 //!
-//! The key filters of their consumers stay, as after any disconnection. A filter without a stream
-//! takes no message from another consumer, and removing it could only discard messages as
-//! unmatched.
+//! The key filters of their consumers stay, as after any disconnection, because a consumer may
+//! return with a new token. They end early if the messages that they hold stall another consumer.
 
 use super::workers::is_pulled;
 use super::{ReliableSubscription, Turn};
@@ -46,6 +45,28 @@ impl ReliableSubscription {
         offsets.extend(kept.map(|(offset, _)| *offset));
         self.release_leases(turn, offsets);
         self.replace_revoked_payer(turn, view, namespace);
+    }
+
+    /// Makes the timeouts of the absent consumers among `revoked` due, if their key filters stall
+    /// another consumer.
+    pub(in crate::topic::reliable) fn end_stalling_filters(
+        &mut self,
+        turn: &Turn<'_>,
+        revoked: &[ConsumerId],
+    ) {
+        let absent: Vec<_> =
+            revoked.iter().copied().filter(|id| self.absent.contains_key(id)).collect();
+        if absent.is_empty() || !self.engine.is_stalled_by(&absent) {
+            return;
+        }
+        tracing::warn!(
+            topic = %turn.topic.name,
+            subscription = %self.name,
+            "skipping the messages held for consumers with revoked tokens, which stall other keys"
+        );
+        for consumer in absent {
+            self.absent.insert(consumer, turn.now);
+        }
     }
 
     /// Releases only the leases of revoked tokens, except those of open streams.
