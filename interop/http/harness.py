@@ -37,6 +37,11 @@ class Api(requests.Session):
     def task(self, task_id: str, **query: Any) -> Any:
         return ok(self.get(f"/tasks{task_id}", params=query))
 
+    def has_topic(self, topic: str) -> bool:
+        status = self.post(f"/topics{topic}:results", json={"offsets": [0]}).status_code
+        assert status in (200, 404), status
+        return status == 200
+
     def pull_all(self, topic: str, count: int) -> list[Any]:
         """Pulls exactly `count` messages, with leases that outlast a test."""
         messages: list[Any] = []

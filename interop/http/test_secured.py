@@ -228,7 +228,7 @@ class SecuredCluster(unittest.TestCase):
 
         foreign = f"{self.topic}-foreign"
         (missing,) = spawn(foreign)
-        self.assertEqual((missing["type"], self.api.get(f"/topics{foreign}:probe").status_code), ("PermissionDenied", 404))
+        self.assertEqual((missing["type"], self.api.has_topic(foreign)), ("PermissionDenied", False))
         self.api.call(f"/topics{foreign}:create")
         self.assertEqual(spawn(foreign), [missing], "the refusal does not reveal whether the topic exists")
         denial = ("service_account:parent", f"/{QUEUES}/Settle", "permission_denied")

@@ -153,7 +153,7 @@ class Recording(StepsCase):
             "needs `seen`": {"park": [{"receipt": lease["receipt"], "outcomes": 1}]},
         }.items():
             self.assert_error(self.api.post("/settle", json=lists | {"ack": ack}), 400, text)
-        for fields in ({"name": ""}, {"name": "n" * 257}, {"id": "i" * 257}, {"value": {}}, {"subscription": "a b"}):
+        for fields in ({"name": ""}, {"name": "n" * 257}, {"id": "i" * 257}, {"value": {}}, {"subscription": "s" * 256}):
             self.assertEqual(self.signal(lease["id"], **fields).status_code, 400, fields)
         for missing in (f"{self.topic}@1", f"{self.topic}-missing@0"):
             self.assertEqual((self.signal(missing).status_code, self.api.get(f"/tasks{missing}:steps").status_code), (404, 404))
@@ -182,13 +182,13 @@ class Recording(StepsCase):
         self.assertEqual(refusal(self.api, record=[spawn(lease, 0, missing)])[0], "Invalid")
         self.assertIn(refusal(self.api, record=[spawn(lease, 0, missing, *[fine] * 1001)])[0], ("Invalid", "StepTooLarge"))
         self.assert_refused("StepTooLarge", "ask", record=[spawn(lease, 0, missing, *[{"text": "x" * 600 * KIB}] * 2)])
-        self.assertEqual(self.api.get(f"/topics{missing}:probe").status_code, 404)
+        self.assertFalse(self.api.has_topic(missing))
         self.assertEqual(read(self.api, lease["id"])["len"], 0)
 
         apply(self.api, record=[spawn(lease, 0, typed, fine, fine), spawn(lease, 1, missing, fine)], ack=[lease["receipt"]])
         spawns = [(each["kind"], each["topic"], each["count"]) for each in read(self.api, lease["id"])["entries"]]
         self.assertEqual(spawns, [("spawn", typed, 2), ("spawn", missing, 1)])
-        self.assertEqual(self.api.get(f"/topics{missing}:probe").status_code, 200)
+        self.assertTrue(self.api.has_topic(missing))
 
     def test_an_oversized_entry_is_refused_for_good(self) -> None:
         lease = self.start()
@@ -207,6 +207,13 @@ class Recording(StepsCase):
         while page := read(self.api, lease["id"], after=len(found))["entries"]:
             found += [entry["name"] for entry in page]
         self.assertEqual(found, [f"s{index}" for index in range(10_000)])
+
+    def test_a_task_with_full_output_can_continue(self) -> None:
+        lease = self.start()
+        for first in range(0, 100_000, 10_000):
+            apply(self.api, emit=[chunks(lease, index) for index in range(first, first + 10_000)])
+        self.assert_refused("OutputTooLarge", "100000 records", emit=[chunks(lease, 100_000)])
+        apply(self.api, record=[step(lease, 0)], ack=[lease["receipt"]])
 
     def test_signals_leave_half_of_the_bytes_to_the_worker(self) -> None:
         lease = self.start()
@@ -308,9 +315,11 @@ class Durability(StepsCase):
         apply(api, record=steps, emit=[chunks(lease, 0, "a") for lease in leases], park=[wait(parked, 1)], ack=[done["receipt"]])
         before = [read(api, lease["id"])["entries"] for lease in leases]
         disrupt()
-        wait_until(lambda: api.get(f"/tasks{running['id']}:steps").ok)
+        wait_until(lambda: all(api.get(f"/tasks{lease['id']}:steps").ok for lease in leases))
         self.assertEqual([read(api, lease["id"])["entries"] for lease in leases], before)
-        apply(api, record=[step(running, 0, "again"), step(running, 1)], emit=[chunks(running, 0, "a"), chunks(running, 1, "b")])
+        more = {"record": [step(running, 0, "again"), step(running, 1)], "emit": [chunks(running, 0), chunks(running, 1)]}
+        # The topic of the output may still be failing over.
+        wait_until(lambda: api.post("/settle", json=more).json() == {"stale": [], "extended": []})
         self.assertEqual((names(api, running["id"]), api.task(running["id"])["output_records"]), (["go", "s0", "s1"], 2))
         self.assertEqual(api.task(parked["id"])["state"], "parked")
         api.call(f"/tasks{parked['id']}:signal", name="go")
