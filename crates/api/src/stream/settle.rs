@@ -166,8 +166,8 @@ fn parse_settlements(
     for proto::Extension { range, by_ms } in request.extensions {
         add(range, false, ClientDisposition::Extend { by_ms });
     }
-    for proto::Park { range, reason, timeout_ms, default_answer, yes_or_no, wait } in request.parks
-    {
+    for parked in request.parks {
+        let proto::Park { range, reason, timeout_ms, default_answer, yes_or_no, wait } = parked;
         let options = Park { reason, timeout_ms, default_answer, yes_or_no, wait };
         add(range, true, park(options, &auth.principal()));
     }
@@ -179,7 +179,7 @@ fn parse_settlements(
     (ranges, settlements)
 }
 
-/// Adds the outcome of settling `range` (stale offsets, an extended lease, a refusal) to the response.
+/// Adds the outcome of settling `range` (stale offsets, an extension, a refusal) to the response.
 fn add_outcome(settled: &mut proto::Settled, range: proto::Range, outcome: SettlementOutcome) {
     for offset in outcome.stale {
         match settled.stale.last_mut() {

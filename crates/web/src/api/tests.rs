@@ -31,7 +31,8 @@ const BATCH: &str =
 const SETTLE: &str = r#"{"ack":["r",{"receipt":"r","result":{"text":"a"}}],"park":[{"receipt":"r"}],
     "nack":[{"receipt":"r","delay_ms":1,"error":{"type":"E"}}],"extend":[{"receipt":"r"}],
     "emit":[{"receipt":"r","index":0,"chunks":["a",{"b":1}]}],
-    "record":[{"receipt":"r","index":0,"name":"a","spawn":{"topic":"","messages":[{"text":""}]}}]}"#;
+    "record":[{"receipt":"r","index":0,"name":"a",
+    "spawn":{"topic":"","messages":[{"text":""}]}}]}"#;
 
 proptest! {
     #[test]
