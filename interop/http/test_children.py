@@ -101,6 +101,13 @@ class Children(BrokerCase):
         self.assertEqual(parent.results(2), ["good", "bad"])
         self.assertEqual(self.broker.payloads(self.target), [b"good", b"bad", b"bad"])
 
+    def test_spawns_pass_a_rate_limit_that_they_exceed_together(self) -> None:
+        self.broker.ctl("topics", "create", self.target, "--intent", "task_queue")
+        self.broker.ctl("topics", "configure", self.target, "--limit", "max_publish_rate=100")
+        parent = Parent(self.api, self.topic)
+        settle(self.api, record=[parent.entry(self.target, *["child"] * count) for count in (120, 1)])
+        self.assertEqual(parent.children(), [f"{self.target}@{offset}" for offset in range(121)])
+
     def test_an_unavailable_target_holds_up_only_its_own_spawns(self) -> None:
         other = f"{self.topic}-other"
         self.hold_up(self.target)

@@ -56,7 +56,7 @@ impl PublishAdmission {
         state.producers.set_limit(self.topic.limit(Limit::MaxProducersPerTopic));
     }
 
-    /// Admits `count` messages from a producer and charges them to the topic's rate limit.
+    /// Admits `count` new messages from a producer and charges them to the topic's rate limit.
     ///
     /// # Errors
     /// [`PublishAdmitError`] if the topic is closed, the producer may not publish, or the rate
@@ -78,6 +78,7 @@ impl PublishAdmission {
                 state.rate.take(count);
                 Ok(())
             }
+            _ if count == 0 => Ok(()),
             ms => Err(PublishAdmitError::Rejected(self.rate_limit_fault(ms))),
         }
     }

@@ -228,7 +228,11 @@ impl TopicHandle {
         let pinned = self.clone();
         let shared = &pinned.0;
         let now = Clock::tick(batch.arrived);
-        let count = batch.batch.len() as u64;
+        // A request of several batches is repeated whole. If its stored batches used up the rate
+        // limit each time, the others would never be admitted.
+        let is_repeat = batch.producer == ANONYMOUS
+            && batch.batch.origin().is_some_and(|origin| log.is_repeat(origin));
+        let count = if is_repeat { 0 } else { batch.batch.len() as u64 };
         // Take the token before admission, so that closing the topic waits for every admitted
         // write.
         let write = shared.topic.writes.token();

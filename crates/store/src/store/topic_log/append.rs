@@ -17,7 +17,7 @@ use crate::shared::{
 };
 use bytes::{BufMut, Bytes};
 use danube_core::delivery::progress::ProgressRecord;
-use danube_core::sequence::OpenedProducer;
+use danube_core::sequence::{BatchOrigin, OpenedProducer};
 use danube_core::{ProducerId, WalSyncMode};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
@@ -150,6 +150,13 @@ impl TopicLog {
     /// Returns the current epoch of the idempotent `producer`, or `None` if it must be opened.
     pub fn producer_epoch(&self, producer: ProducerId) -> Option<u32> {
         self.topic.state.lock().sequences.epoch(producer)
+    }
+
+    /// Returns whether a batch begins with a sequence number that its producer has already passed.
+    /// Such a batch is not stored.
+    pub fn is_repeat(&self, origin: &BatchOrigin) -> bool {
+        let last = self.topic.state.lock().sequences.last(origin.producer);
+        last.is_some_and(|(sequence, _)| origin.first_sequence <= sequence)
     }
 
     /// Starts a new epoch for the idempotent `producer`, which fences its earlier epochs. It runs
