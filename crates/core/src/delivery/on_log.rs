@@ -42,6 +42,15 @@ impl DeliveryEngine {
         Ok(LogDraft::new(task, self.task_log(task), author))
     }
 
+    /// Begins the draft that confirms a pending spawn, unless the log with its entry has ended.
+    ///
+    /// A task that is being dead-lettered takes it too. That can last, and later spawns wait for
+    /// this one.
+    pub fn draft_confirmation(&self, spawn: &PendingSpawn) -> Option<LogDraft> {
+        let has_ended = spawn.is_detached || self.progress.is_finished(spawn.task);
+        (!has_ended).then(|| LogDraft::new(spawn.task, self.task_log(spawn.task), None))
+    }
+
     fn check_author(&self, task: Offset, author: Option<AttemptId>) -> Result<(), NoDraft> {
         let slot = self.slots.find(task);
         let state = slot.map(|id| self.slots.get(id).state());
@@ -66,8 +75,10 @@ impl DeliveryEngine {
         out: &mut Vec<EngineEffect>,
     ) -> EventOutcome {
         let task = draft.task();
-        if self.check_author(task, draft.author()).is_err() {
-            return EventOutcome::Stale;
+        match self.check_author(task, draft.author()) {
+            Ok(()) => {}
+            Err(NoDraft::DeadLettering) if draft.confirmed_spawn().is_some() => {}
+            Err(_) => return EventOutcome::Stale,
         }
         let Some(steps) = draft.commit(self.task_log(task)) else { return EventOutcome::Unchanged };
         steps.into_iter().for_each(|step| self.record(step.into(), out));

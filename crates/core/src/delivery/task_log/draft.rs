@@ -82,7 +82,7 @@ pub struct LogDraft {
     /// By [`LogKind`].
     added: [Addition; 2],
     spawns: Vec<NewSpawn>,
-    confirmed: Vec<SpawnId>,
+    confirmed: Option<SpawnId>,
     /// Who has sent the signal, and which, for the task's events.
     pub(in crate::delivery) principal: Arc<str>,
     pub(in crate::delivery) detail: Arc<str>,
@@ -103,7 +103,7 @@ impl LogDraft {
             emitted: if is_same_delivery { log.emitted.records } else { 0 },
             added: Default::default(),
             spawns: Vec::new(),
-            confirmed: Vec::new(),
+            confirmed: None,
             principal: Arc::default(),
             detail: Arc::default(),
         }
@@ -120,6 +120,10 @@ impl LogDraft {
     /// Returns the version of the step log without the draft's entries.
     pub fn version(&self) -> LogVersion {
         self.base.unwrap_or_default().version()
+    }
+
+    pub fn confirmed_spawn(&self) -> Option<SpawnId> {
+        self.confirmed
     }
 
     pub(in crate::delivery) fn has_signal(&self) -> bool {
@@ -249,10 +253,11 @@ impl LogDraft {
         Ok(())
     }
 
-    /// Adds the entry that confirms a pending spawn. The spawn has reserved its place.
+    /// Adds the entry that confirms a pending spawn, which has reserved its place. A draft confirms
+    /// at most one.
     pub fn add_spawned(&mut self, id: SpawnId, index: u32, bytes: u32) {
         self.push(EntryRole::Spawned { index }, bytes);
-        self.confirmed.push(id);
+        self.confirmed = Some(id);
     }
 
     /// Adds the outcome of a child, in the place that its spawn has reserved. The caller keeps it
@@ -300,7 +305,7 @@ impl LogDraft {
                     PendingSpawn { task: self.task, index, position, record, is_detached: false };
                 journal.push(TaskStep::Spawning(id, Some(spawn)));
             }
-            journal.extend(self.confirmed.iter().map(|id| TaskStep::Spawning(*id, None)));
+            journal.extend(self.confirmed.map(|id| TaskStep::Spawning(id, None)));
         }
         if output.entries > 0 {
             let author = self.author?;

@@ -29,7 +29,11 @@ struct Queue {
 
 impl Queue {
     fn new() -> Queue {
-        let mut config = config("shared 1,1000,0,0,block");
+        Queue::with_policy("1,1000,0,0,block")
+    }
+
+    fn with_policy(policy: &str) -> Queue {
+        let mut config = config(&format!("shared {policy}"));
         config.records_end_reasons = true;
         config.outcome_records = OutcomeRecords::All;
         Queue {
@@ -297,6 +301,21 @@ fn a_log_ends_with_its_task_and_a_pending_spawn_only_by_a_cancellation_or_a_fres
         queue.send(EngineEvent::Seek { to: TASK });
     };
     assert_eq!(after(ack_and_seek, true), Some(true));
+}
+
+#[test]
+fn a_spawn_is_confirmed_while_its_task_is_being_dead_lettered() {
+    let mut queue = Queue::with_policy("0,1000,0,0,dlq");
+    let lease = queue.lease();
+    queue.record(lease, spawn(2));
+    queue.nack(lease);
+    assert_eq!(queue.engine.draft_log(TASK, None), Err(NoDraft::DeadLettering));
+    let pending = *queue.journaled.tasks().logs.spawn(SPAWN).expect("it is pending");
+    let mut draft = queue.engine.draft_confirmation(&pending).expect("the task has not ended");
+    draft.add_spawned(SPAWN, 0, 1);
+    assert_eq!(queue.commit(draft), EventOutcome::Applied);
+    assert_eq!(queue.journaled.tasks().logs.spawn(SPAWN), None);
+    assert_eq!(queue.log().counts.unconfirmed, 0);
 }
 
 #[test]

@@ -12,7 +12,7 @@ use crate::topic::reliable::ReliableTopic;
 use crate::topic::reliable::subscription::{ReliableSubscription, Turn};
 use crate::topic::settlement::JournalWaiter;
 use crate::topic::{ClientSettlement, SettlementOutcome};
-use danube_core::delivery::task_log::{LogKind, LogRefusal, LogRewrite, RefusalKind};
+use danube_core::delivery::task_log::{LogKind, LogRefusal, LogRewrite, RefusalKind, SpawnId};
 use danube_core::delivery::{AttemptId, EngineEvent, EventOutcome};
 use danube_core::{Fault, Offset, SubscriptionId, SubscriptionName, Tick};
 use std::collections::BTreeMap;
@@ -179,10 +179,28 @@ impl ReliableTopic {
         if subscription == SubscriptionId::SIGNALS {
             return self.commit_unclaimed(log.task(), |current| log.commit(current));
         }
+        let task = log.task();
+        let confirmed = log.confirmed_spawn();
         let first_step = self.progress.steps.len();
         let outcome = self.with_id(now, subscription, |sub, turn| sub.commit_entries(turn, log));
         self.deps.spawn_board.post_spawns(self.topic.id, &self.progress.steps[first_step..]);
-        outcome.unwrap_or(EventOutcome::Stale)
+        let outcome = outcome.unwrap_or(EventOutcome::Stale);
+        // The task has ended during the write, and the supervisor does not confirm a spawn twice.
+        if let Some(id) = confirmed.filter(|_| outcome == EventOutcome::Stale) {
+            let progress = self.progress_of(subscription);
+            match progress.and_then(|progress| progress.tasks().logs.spawn(id).copied()) {
+                Some(spawn) if spawn.task == task => self.end_spawn(now, subscription, id),
+                // A retry has taken the spawn over.
+                Some(_) => return EventOutcome::Unchanged,
+                None => {}
+            }
+        }
+        outcome
+    }
+
+    /// Ends a pending spawn whose task has no log that could confirm it.
+    pub(super) fn end_spawn(&mut self, now: Tick, subscription: SubscriptionId, id: SpawnId) {
+        self.with_id(now, subscription, |sub, turn| sub.step(turn, EngineEvent::SpawnEnded(id)));
     }
 
     /// Returns whether a step record has waited for its head for so long that it may be deleted.

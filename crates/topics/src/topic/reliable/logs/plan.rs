@@ -10,10 +10,10 @@ use crate::topic::{ClientDisposition, ClientSettlement};
 use bytes::Bytes;
 use danube_broker_telemetry::Clock;
 use danube_catalog::STEPS_LEVEL;
+use danube_core::delivery::NoDraft;
 use danube_core::delivery::task_log::{
     LogDraft, LogKind, LogRefusal, LogVersion, RefusalKind, SpawnId,
 };
-use danube_core::delivery::{EngineEvent, NoDraft};
 use danube_core::{Fault, FaultKind, Offset, SubscriptionId, SubscriptionName, Tick, TopicName};
 use danube_wire::proto::stream::{Output, TaskError};
 use danube_wire::proto::task::StepEntry;
@@ -165,7 +165,11 @@ impl ReliableTopic {
         let mut staged = StagedEntries::default();
         let mut drafts = BTreeMap::new();
         let stores_logs = self.stores_logs();
-        for settlement in request.settlements.iter_mut().filter(|one| one.uses_logs()) {
+        let mut entries =
+            Vec::from_iter(request.settlements.iter_mut().filter(|one| one.uses_logs()));
+        // Spawns must be numbered in the order of their commits, which is that of their deliveries.
+        entries.sort_by_key(|settlement| Delivery::of(settlement));
+        for settlement in entries {
             let delivery = Delivery::of(settlement);
             if staged.excluded.contains_key(&delivery) {
                 continue;
@@ -281,7 +285,7 @@ impl ReliableTopic {
                 Ok(drafts)
             }
             OutsideEntries::Spawned { subscription, id, entry } => {
-                Ok(Vec::from_iter(self.plan_spawned(now, subscription, id, *entry)?))
+                Ok(Vec::from_iter(self.plan_spawned(now, subscription, id, *entry)))
             }
             OutsideEntries::Outcomes { subscription, task, known, entries } => {
                 Ok(Vec::from_iter(self.plan_outcomes(subscription, task, known, entries)?))
@@ -325,8 +329,8 @@ impl ReliableTopic {
         Ok(drafts)
     }
 
-    /// Begins a draft of the broker's own entries. Returns `None` if the task has ended.
-    fn draft_for_broker(
+    /// Begins a draft of outcomes. Returns `None` if the task has ended.
+    fn draft_outcomes(
         &self,
         subscription: SubscriptionId,
         task: Offset,
@@ -345,23 +349,20 @@ impl ReliableTopic {
         subscription: SubscriptionId,
         id: SpawnId,
         entry: StepEntry,
-    ) -> Result<Option<Draft>, Fault> {
+    ) -> Option<Draft> {
         let progress = self.progress_of(subscription);
-        let spawn = progress.and_then(|progress| progress.tasks().logs.spawn(id).copied());
-        let Some(spawn) = spawn else { return Ok(None) };
-        let draft =
-            if spawn.is_detached { None } else { self.draft_for_broker(subscription, spawn.task)? };
-        let Some(mut draft) = draft else {
-            self.with_id(now, subscription, |sub, turn| {
-                sub.step(turn, EngineEvent::SpawnEnded(id))
-            });
-            return Ok(None);
+        let spawn = *progress?.tasks().logs.spawn(id)?;
+        let sub = self.subscriptions.get_by_id(subscription)?;
+        let Some(log) = sub.engine.draft_confirmation(&spawn) else {
+            self.end_spawn(now, subscription, id);
+            return None;
         };
+        let mut draft = Draft::new(subscription, log);
         let entry = StepEntry { at: Clock::wall().0, index: spawn.index, ..entry };
         let (encoded, bytes) = encode(&StoredStep::of(entry));
         draft.log.add_spawned(id, spawn.index, bytes);
         draft.push(LogKind::Steps, encoded);
-        Ok(Some(draft))
+        Some(draft)
     }
 
     fn plan_outcomes(
@@ -371,7 +372,7 @@ impl ReliableTopic {
         known: LogVersion,
         entries: Vec<StepEntry>,
     ) -> Result<Option<Draft>, Fault> {
-        let draft = self.draft_for_broker(subscription, task)?;
+        let draft = self.draft_outcomes(subscription, task)?;
         let Some(mut draft) = draft.filter(|draft| draft.log.version() == known) else {
             return Ok(None);
         };

@@ -1,5 +1,7 @@
 //! Tests of the logs of tasks through a queue's actor, on a disk that fails on demand.
 
+use crate::spawn_board::SpawnNews;
+use crate::step_retry;
 use crate::task_logs::{Follow, LogQuery, TaskLogs};
 use crate::topic::{
     ClientDisposition, ClientSettlement, PullOrigin, PulledMessage, SettlementOutcome, TopicHandle,
@@ -10,6 +12,7 @@ use crate::{Few, IfMissing, Topics};
 use danube_broker_access::shares::{Holder, ReadBudget};
 use danube_broker_node::CatalogClient;
 use danube_catalog::Companion;
+use danube_core::delivery::task_log::{PendingSpawn, SpawnId};
 use danube_core::delivery::{PullDemand, TaskPhase};
 use danube_core::task::attribute;
 use danube_core::{
@@ -22,6 +25,8 @@ use danube_wire::proto::danube::StreamMessage;
 use danube_wire::proto::queue::Park;
 use danube_wire::proto::stream::{Message, Output, Spawn, Step, StepWait};
 use danube_wire::proto::task::StepEntry;
+use danube_wire::record::header::{ORIGINAL_STEPS, REPLAYED_SUBSCRIPTION};
+use danube_wire::task_log::StoredStep;
 use futures::future::join_all;
 use parking_lot::Mutex;
 use std::io::{self, IoSlice};
@@ -231,6 +236,14 @@ impl Broker {
         self.queue.signal(Offset(task), None, signal).await.map_err(|fault| fault.kind)
     }
 
+    /// Returns the journaled pending spawns of the subscription that has delivered `task`.
+    fn spawns(&self, task: &PulledMessage) -> Vec<(SpawnId, PendingSpawn)> {
+        let queue = self.queue.identity();
+        let log = self.topics.deps.store.topic(queue.id, queue.epoch);
+        let progress = log.subscription(task.receipt.subscription, Offset(0));
+        progress.tasks().logs.spawns().map(|(id, spawn)| (id, *spawn)).collect()
+    }
+
     async fn is_parked(&self, task: u64) -> bool {
         matches!(self.logs(task).await.phase, TaskPhase::Parked(_))
     }
@@ -255,6 +268,12 @@ fn sized_step(index: u32, name: &str, len: usize) -> ClientDisposition {
 
 fn step(index: u32, name: &str) -> ClientDisposition {
     sized_step(index, name, 1)
+}
+
+fn spawn(children: usize) -> ClientDisposition {
+    let messages = vec![Message::default(); children];
+    let spawn = Some(Spawn { topic: "/default/jobs".into(), messages });
+    record(Step { name: "ask".into(), spawn, ..Step::default() }, "")
 }
 
 fn chunk(index: u32) -> ClientDisposition {
@@ -343,9 +362,7 @@ async fn an_early_signal_is_kept_and_a_wait_counts_only_unseen_outcomes() {
     broker.settle(&task, vec![wait(0, 0)]).await;
     let task = broker.pull().await;
 
-    let children = Spawn { topic: "/default/jobs".into(), messages: vec![Message::default(); 3] };
-    let spawn = record(Step { name: "ask".into(), spawn: Some(children), ..Step::default() }, "");
-    assert_eq!(broker.settle(&task, vec![spawn]).await, ["ok"]);
+    assert_eq!(broker.settle(&task, vec![spawn(3)]).await, ["ok"]);
     let subscription = task.receipt.subscription;
     let add_outcome = async |broker: &Broker| {
         let known = broker.logs(0).await.log.unwrap().version();
@@ -407,5 +424,89 @@ async fn pipelined_entries_keep_their_order_and_pages_begin_anywhere() {
     let page = broker.topics.read_steps(queue, head, 0, &broker.budget()).await.unwrap();
     assert!(page.has_gap);
     assert!(page.entries.iter().map(|paged| paged.position).eq(11..=70));
+    broker.topics.stop_all().await;
+}
+
+#[tokio::test]
+async fn spawns_are_posted_in_order_and_end_even_if_an_ack_overtakes_their_confirmation() {
+    let broker = Broker::with_tasks(2).await;
+    let first = broker.pull().await;
+    let second = broker.pull().await;
+    broker.try_settle(vec![of(&second, spawn(1)), of(&first, spawn(1))]).await.unwrap();
+    let news = timeout(TIMEOUT, broker.topics.spawn_board().take_news()).await.unwrap();
+    let id_of = |news| match news {
+        SpawnNews::Spawn { id, .. } => id,
+        SpawnNews::Rewritten { .. } => panic!("no log was rewritten"),
+    };
+    let posted = Vec::from_iter(news.into_values().flatten().map(id_of));
+    assert!(posted.len() == 2 && posted.is_sorted(), "{posted:?}");
+
+    // The step makes the ack wait, and share a batch with the confirmation.
+    let (stepped, acked, confirmed) = tokio::join!(
+        broker.settle(&second, vec![step(1, "a")]),
+        broker.settle(&first, vec![complete()]),
+        broker.queue.confirm_spawn(first.receipt.subscription, posted[0], StepEntry::default()),
+    );
+    assert_eq!([stepped, acked], [["ok"]; 2]);
+    assert_eq!(confirmed, Ok(()));
+    assert_eq!(Vec::from_iter(broker.spawns(&first).into_iter().map(|(id, _)| id)), posted[1..]);
+    broker.topics.stop_all().await;
+}
+
+#[tokio::test]
+async fn a_spawn_that_is_cut_from_its_log_stays_pending_and_is_confirmed_in_no_other() {
+    let broker = Broker::with_tasks(1).await;
+    let task = broker.pull().await;
+    let subscription = task.receipt.subscription;
+    broker.settle(&task, vec![spawn(1)]).await;
+    let [(id, pending)] = broker.spawns(&task)[..] else { panic!("one spawn is pending") };
+    let cut = || broker.queue.replace_steps(subscription, Offset(0), Some(pending.head()), vec![]);
+    assert_eq!(cut().await, Ok(false), "its worker relies on the entry");
+
+    broker.settle(&task, vec![wait(1, 0)]).await;
+    assert_eq!(cut().await, Ok(true));
+    assert_eq!(broker.spawns(&task), [(id, PendingSpawn { is_detached: true, ..pending })]);
+    broker.queue.confirm_spawn(subscription, id, StepEntry::default()).await.unwrap();
+    assert_eq!(broker.spawns(&task), []);
+    assert!(broker.logs(0).await.heads.is_empty());
+    broker.topics.stop_all().await;
+}
+
+#[tokio::test]
+async fn no_new_head_leads_to_a_record_below_the_fence() {
+    let broker = Broker::with_tasks(1).await;
+    let task = broker.pull().await;
+    broker.queue.fence_steps(Offset(2)).await.unwrap();
+    assert_eq!(broker.settle(&task, vec![step(0, "a"), complete()]).await, ["Busy"; 2]);
+    let log = vec![StoredStep::of(StepEntry::default())];
+    let replaced = broker.queue.replace_steps(task.receipt.subscription, Offset(0), None, log);
+    assert_eq!(replaced.await.map_err(|fault| fault.kind), Err(FaultKind::Retry));
+    assert_eq!(broker.settle(&task, vec![step(0, "b")]).await, ["ok"]);
+    assert_eq!(broker.names(0, 0).await, ["b"]);
+    broker.topics.stop_all().await;
+}
+
+#[tokio::test]
+async fn a_retry_inherits_once_even_if_a_crash_follows_its_publish() {
+    let mut broker = Broker::with_tasks(1).await;
+    let failed = broker.pull().await;
+    broker.settle(&failed, vec![step(0, "a"), complete()]).await;
+    let head = broker.logs(0).await.heads.steps.unwrap();
+    let attributes = [
+        (ORIGINAL_STEPS.to_owned(), step_retry::location(broker.queue.identity().id, head)),
+        (REPLAYED_SUBSCRIPTION.to_owned(), workers().to_string()),
+    ];
+    let retry = StreamMessage { attributes: attributes.into(), ..StreamMessage::default() };
+    let retry = danube_wire::record::encode_trusted(ProducerId(1), &retry);
+    broker.queue.publish_anonymously(&Holder::Operator, &[retry]).await.unwrap();
+    broker.restart().await;
+
+    let task = broker.pull().await;
+    assert_eq!(task.record.attribute(attribute::STEPS), Some("1"));
+    broker.topics.inherit_steps(&broker.queue, Offset(1), &broker.budget()).await.unwrap();
+    assert_eq!(broker.settle(&task, vec![step(1, "b")]).await, ["ok"]);
+    broker.restart().await;
+    broker.topics.inherit_steps(&broker.queue, Offset(1), &broker.budget()).await.unwrap();
+    assert_eq!(broker.names(1, 0).await, ["a", "b"]);
     broker.topics.stop_all().await;
 }
