@@ -18,7 +18,7 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import BinaryIO
 
-from danube_tasks import Client, DanubeError
+from danube_tasks import Client, Refused
 from lab import PATIENCE_S, ROUNDS, until
 
 from .checks import Record, Round, violations
@@ -28,14 +28,14 @@ from .site import AGENTS, PARTITIONS, Site
 SEED = os.environ.get("DANUBE_TEST_SEED") or str(random.randrange(1 << 32))
 DEFAULT_ROUNDS = 100
 ROUNDS_PER_FAULT = 3
-ROUNDS_PER_WAVE = 30
+ROUNDS_PER_WAVE = 60
+# After a death the worker's tasks run alone, so a wave can take long to finish.
+WAVE_LIMIT_S = 2 * PATIENCE_S
 # The longest pause before a round begins, and before its hint.
-STAGGER_S = 0.5
+STAGGER_S = 0.3
 HINT_DELAY_S = 3
 # The approval follows a fault so late that later ones strike the last steps.
 APPROVAL_DELAY_S = 2
-# A failover skips so many offsets.
-FAILOVER_OFFSETS = 1 << 32
 
 
 class Soak:
@@ -62,7 +62,7 @@ class Soak:
                         while self._awaiting_fault:
                             self._awaiting_fault.pop().set()
                 await self.site.recover()
-                limit.reschedule(asyncio.get_running_loop().time() + PATIENCE_S)
+                limit.reschedule(asyncio.get_running_loop().time() + WAVE_LIMIT_S)
         await self.check(self.rounds[first:])
         assert not limit.expired(), "a signal or a reader has not finished"
 
@@ -83,7 +83,6 @@ class Soak:
                     await asyncio.sleep(0.2)
 
     def count(self) -> None:
-        last_offsets: Counter[str] = Counter()
         for played in self.rounds:
             runs = Counter(record.name for record in played.records if record.what == "ran")
             self.counts["steps"] += len(runs)
@@ -93,9 +92,6 @@ class Soak:
             self.counts["readers"] += len(played.readers)
             begun = [event.part for event in played.readers["late"] if event.kind == "begin"]
             self.counts["parts that began again"] += len(begun) - len(set(begun))
-            for partition, _, offset in (record.task.partition("@") for record in played.records):
-                last_offsets[partition] = max(last_offsets[partition], int(offset))
-        self.counts["failovers of partitions"] = sum(offset // FAILOVER_OFFSETS for offset in last_offsets.values())
 
     async def _submit(self, dice: random.Random) -> Round:
         played = Round(len(self.rounds), children=dice.choice([1, 3, 3, 8, 20]))
@@ -115,20 +111,16 @@ class Soak:
         async def send(name: str, delay_s: float) -> None:
             await asyncio.sleep(delay_s)
             played.signals[name] = f"{name} {played.number}"
-            await self.client.signal(played.task, name, played.signals[name])
+            try:
+                await self.client.signal(played.task, name, played.signals[name])
+            except Refused:
+                # The response can be lost, and the repeat find that the signal has let the task finish.
+                if (await self.client.get(played.task)).state != "done":
+                    raise
 
         async def approve(delay_s: float) -> None:
             await has_struck.wait()
             await send("approval", delay_s)
-
-        async def send_unless_ended(sending: asyncio.Task[None]) -> None:
-            # The response can be lost, and the repeat find that the signal has let the task finish.
-            try:
-                await sending
-            except DanubeError:
-                if (await self.client.get(played.task)).state != "done":
-                    raise
-                self.counts["signals repeated after the end"] += 1
 
         async def finish() -> None:
             played.result = await self.client.result(played.task)
@@ -136,8 +128,8 @@ class Soak:
         addresses = [broker.http for broker in self.site.brokers]
         played.readers = {"client": [], "browser": []}
         await asyncio.gather(
-            send_unless_ended(asyncio.create_task(send("hint", dice.uniform(0, HINT_DELAY_S)))),
-            send_unless_ended(asyncio.create_task(approve(dice.uniform(0, APPROVAL_DELAY_S)))),
+            send("hint", dice.uniform(0, HINT_DELAY_S)),
+            approve(dice.uniform(0, APPROVAL_DELAY_S)),
             read_with_client(self.client, played.task, played.readers["client"], dice),
             read_as_browser(addresses, played.task, played.readers["browser"], dice),
             finish(),

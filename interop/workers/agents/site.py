@@ -5,13 +5,14 @@ import os
 import random
 import shutil
 import signal
+import time
 from collections import Counter
 from collections.abc import Awaitable, Callable
 from contextlib import ExitStack
 from pathlib import Path
 
-from brokers import Broker, Process
-from lab import Package
+from brokers import Broker, Process, wait_until
+from lab import PATIENCE_S, POLL_S, Package
 from stalls import SHORT_LEASE_S
 
 QUEUE = "/default/soak"
@@ -80,24 +81,29 @@ class Site:
         self._freeze(await self._worker(), "workers frozen")
 
     async def _restart_broker(self) -> None:
-        broker = await self._owner()
+        broker = await self._owner(self._partition())
         self._kill(broker, "brokers killed and restarted at once")
-        self._recover([broker], lambda: _start_later([broker], 0))
+        self._recover([broker], lambda: _start_brokers([broker]))
 
     async def _fail_over(self) -> None:
-        broker = await self._owner()
-        self._kill(broker, "brokers killed and left down")
-        delay_s = self.dice.uniform(1, 3)
-        self._recover([broker], lambda: _start_later([broker], delay_s))
+        async def return_after_failover() -> None:
+            survivor = next(other for other in self.brokers if other is not broker)
+            await asyncio.to_thread(wait_until, lambda: self._ask_owner(survivor, partition) is not broker, "a failover")
+            await _start_brokers([broker])
+
+        partition = self._partition()
+        broker = await self._owner(partition)
+        self._kill(broker, "brokers killed and left down until a failover")
+        self._recover([broker], return_after_failover)
 
     async def _freeze_broker(self) -> None:
-        self._freeze(await self._owner(), "brokers frozen")
+        self._freeze(await self._owner(self._partition()), "brokers frozen")
 
     async def _kill_all_brokers(self) -> None:
         await self._until(lambda: self._down.isdisjoint(self.brokers))
         for broker in self.brokers:
             self._kill(broker, "brokers killed together")
-        self._recover(list(self.brokers), lambda: _start_later(self.brokers, 0))
+        self._recover(list(self.brokers), lambda: _start_brokers(self.brokers))
 
     async def _move(self) -> None:
         await self._until(lambda: self._down.isdisjoint(self.brokers))
@@ -113,11 +119,21 @@ class Site:
         queue = self.dice.choice(list(PARTITIONS))
         return f"{queue}-part-{self.dice.randrange(PARTITIONS[queue])}"
 
-    async def _owner(self) -> Broker:
-        """Returns the owner of a random partition, once all brokers run."""
+    async def _owner(self, partition: str) -> Broker:
+        """Returns the owner of a partition, once all brokers run."""
         await self._until(lambda: self._down.isdisjoint(self.brokers))
-        described = await asyncio.to_thread(self.brokers[0].ctl_json, "topics", "describe", self._partition())
-        return self._by_id[described["broker_id"]]
+        return await asyncio.to_thread(self._ask_owner, self.brokers[0], partition)
+
+    def _ask_owner(self, broker: Broker, partition: str) -> Broker:
+        deadline = time.monotonic() + PATIENCE_S
+        while True:
+            try:
+                return self._by_id[broker.ctl_json("topics", "describe", partition)["broker_id"]]
+            except (AssertionError, KeyError):
+                # It has no owner during a failover.
+                if time.monotonic() > deadline:
+                    raise
+            time.sleep(POLL_S)
 
     async def _worker(self) -> Process:
         worker = self.dice.choice(list(self.workers))
@@ -172,8 +188,7 @@ def _check_running(process: Process) -> None:
     assert process.process.poll() is None, f"a process has ended by itself:\n{process.output()[-4000:]}"
 
 
-async def _start_later(brokers: list[Broker], delay_s: float) -> None:
-    await asyncio.sleep(delay_s)
+async def _start_brokers(brokers: list[Broker]) -> None:
     for broker in brokers:
         broker.launch()
     for broker in brokers:
