@@ -9,6 +9,7 @@ from typing import Any, Generic, TypeVar
 from danube_tasks import InvalidPayload, Queue, TaskId
 from danube_tasks._codec import encode
 from danube_tasks._queue import resolve
+from danube_tasks._steps import _value_step
 from danube_tasks._task_id import expected_of
 from fastapi import FastAPI
 from fastapi.testclient import TestClient
@@ -43,6 +44,10 @@ class Standard(Sample, ser_json_inf_nan="null"):
     pass
 
 
+class Exact(Sample, ser_json_inf_nan="constants"):
+    pass
+
+
 class Blanked(Sample):
     @field_serializer("value", when_used="json")
     def blank(self, value: Any) -> None:
@@ -54,13 +59,23 @@ def check(kind: Any, data: Any) -> None:
 
 
 class Models(unittest.TestCase):
-    def test_nan_in_an_untyped_field_arrives_unless_the_model_says_otherwise(self) -> None:
+    def test_nan_in_an_untyped_field_is_null_by_a_queues_name_and_refused_by_its_type(self) -> None:
+        sample = Sample(value=[math.nan])
+        with self.assertRaisesRegex(InvalidPayload, "would arrive as None.*ser_json_inf_nan"):
+            check(list[Sample], [sample])
+        resolve("queue", sample, {})
+        self.assertEqual(encode(sample)[0], b'{"value": [null], "parts": []}')
+        for kind in (Standard, Blanked, Exact):
+            check(kind, kind(value=[math.nan, None]))
+        self.assertEqual(encode(Exact(value=math.nan))[0], b'{"value": NaN, "parts": []}')
+
+    def test_nan_in_an_untyped_field_of_a_step_is_kept_unless_the_model_says_otherwise(self) -> None:
         sample = Sample(value={"a": [math.nan, None]}, parts=[Sample(value=-math.inf)])
         sample.parts[0].parent = sample
         expected = b'{"value": {"a": [NaN, null]}, "parts": [{"value": -Infinity, "parts": []}]}'
-        self.assertEqual(encode(sample)[0], expected)
+        self.assertEqual(_value_step("a", sample).value, expected)
         for kind in (Standard, Blanked):
-            self.assertIsNone(json.loads(encode(kind(value=math.nan))[0])["value"])
+            self.assertIsNone(json.loads(_value_step("a", kind(value=math.nan)).value)["value"])
 
     def test_a_typed_id_is_a_parameter_of_a_fastapi_route(self) -> None:
         app = FastAPI()

@@ -1,19 +1,41 @@
-"""Keeps the NaN and infinities that Pydantic writes as null where a field's type is `Any`."""
+"""Handles the NaN and infinities that Pydantic writes as null where a field's type is `Any`."""
 
 import dataclasses
 import math
 from collections import abc, deque
-from typing import Any
+from contextlib import contextmanager
+from contextvars import ContextVar
+from typing import Any, Literal
+
+from ._errors import InvalidPayload
+
+# Null is the default, because earlier TypeScript packages cannot parse these floats.
+_treatment: ContextVar[Literal["null", "keep", "refuse"]] = ContextVar("non_finite", default="null")
+
+
+@contextmanager
+def non_finite(treatment: Literal["keep", "refuse"]) -> abc.Iterator[None]:
+    token = _treatment.set(treatment)
+    try:
+        yield
+    finally:
+        _treatment.reset(token)
 
 
 def with_non_finite(dumped: Any, model: Any, options: dict[str, Any]) -> Any:
-    """Returns a model's JSON form with these floats restored. Its own serializers and `ser_json_inf_nan` still decide."""
-    if not hasattr(model, "__pydantic_serializer__") or not _has_non_finite(model, set()):
+    """Returns a model's JSON form with these floats treated. Its own serializers and `ser_json_inf_nan` still decide."""
+    if _treatment.get() == "null" or not hasattr(model, "__pydantic_serializer__") or not _has_non_finite(model, set()):
         return dumped
     # The setting cannot be given to a single call. Pickling is the public way to get a serializer's arguments.
     build, (schema, config, *rest) = model.__pydantic_serializer__.__reduce__()
     serializer = build(schema, {"ser_json_inf_nan": "constants", **(config or {})}, *rest)
-    return _restored(dumped, serializer.to_python(model, **options))
+    restored = _restored(dumped, serializer.to_python(model, **options))
+    if _treatment.get() == "refuse" and restored != dumped:
+        raise InvalidPayload(
+            f"a NaN or an infinity in a {type(model).__name__} would arrive as None; "
+            'declare the field as a float, or set the model\'s ser_json_inf_nan to "constants" or "null"'
+        )
+    return restored
 
 
 def _has_non_finite(value: Any, seen: set[int]) -> bool:

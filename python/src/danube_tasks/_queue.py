@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any, Generic, NoReturn, Protocol, TypeAlias, T
 
 from ._codec import content_type_of, decode, encode_labelled
 from ._errors import InvalidPayload, Refused
+from ._floats import non_finite
 from ._intact import check_intact
 from ._message import Options, topic_name
 from ._task_id import UNTYPED, Expected, R_co
@@ -130,7 +131,9 @@ def check_arrival(data: Any, kind: Any, attributes: Mapping[str, str], path: str
     # A dict becomes a Protobuf message by the topic's schema, which checks it.
     if not hasattr(kind, "FromString"):
         labelled = dict(attributes)
-        arrived = decode(encode_labelled(data, labelled), content_type_of(labelled), kind)
+        with non_finite("refuse"):
+            payload = encode_labelled(data, labelled)
+        arrived = decode(payload, content_type_of(labelled), kind)
         # Bytes that the application has labelled stand for the value that they encode.
         if not is_binary:
             check_intact(data, arrived, kind, path)

@@ -12,6 +12,7 @@ from . import _children
 from ._branches import Branches
 from ._codec import JSON, encode
 from ._errors import InvalidPayload, PermanentError
+from ._floats import non_finite
 from ._io import on_io
 from ._outcome import Failure, Parked, of_exception
 from ._output import encode_chunk
@@ -279,7 +280,8 @@ def _timeout_of(name: str) -> WaitTimeout:
 
 def _value_step(name: str, value: Any) -> Any:
     try:
-        payload, content_type = encode(value)
+        with non_finite("keep"):
+            payload, content_type = encode(value)
     except PermanentError:
         raise
     except Exception as error:
