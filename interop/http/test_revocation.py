@@ -61,7 +61,8 @@ class CompatibleClient:
 class Revocation(unittest.TestCase):
     @classmethod
     def setUpClass(cls) -> None:
-        cls.broker = cls.enterClassContext(Broker(secured=True, config={"bootstrap_namespaces": ["native", "places", "filters"]}))
+        namespaces = ["native", "places", "filters", "stalled"]
+        cls.broker = cls.enterClassContext(Broker(secured=True, config={"bootstrap_namespaces": namespaces}))
         cls.admin = cls.enterClassContext(Api(cls.broker, cls.broker.admin_token()))
 
     def caller(self, name: str) -> Api:
@@ -173,6 +174,22 @@ class Revocation(unittest.TestCase):
         self.assertIn(b"for us", next(messages))
         stayer.subscribe(topic, "regions", COMPATIBLE_KEY_SHARED, "us", "eu")
         self.assertIn(b"for eu", next(messages))
+
+    def test_key_filters_end_when_their_messages_stall_another_consumer(self) -> None:
+        leaver, stayer = self.leaver_and_stayer("stalled")
+        topic = "/stalled/orders"
+        leaver.create_exclusive_producer(topic, is_reliable=True)
+        leaver.subscribe(topic, "regions", COMPATIBLE_KEY_SHARED, "eu")
+        self.revoke("stalled")
+        wait_until(lambda: stayer.finds_place(topic, "regions", COMPATIBLE_KEY_SHARED, "us"), "the topic has released the token")
+        # More than the subscription reads ahead.
+        for _ in range(66):
+            self.admin.call(f"/topics{topic}:batch", messages=[{"text": "", "key": "eu"}] * 1_000)
+        self.admin.publish(topic, b"for us", {"Danube-Key": "us"})
+        consumer = stayer.subscribe(topic, "regions", COMPATIBLE_KEY_SHARED, "us")
+        messages = stayer.channel.unary_stream("/danube.ConsumerService/ReceiveMessages")(consumer, TIMEOUT_S, stayer.metadata)
+        self.addCleanup(messages.cancel)
+        self.assertIn(b"for us", next(messages))
 
 
 def connect(test: unittest.TestCase, broker: Broker, name: str, token: str) -> CompatibleClient:
