@@ -37,6 +37,9 @@ fn main() -> Result<(), Box<dyn Error>> {
 
     let mut config = prost_build::Config::new();
     config.service_generator(Box::new(services::Generator));
+    // Most settlements have neither.
+    config.boxed(".danube.queue.v1.Settlement.record");
+    config.boxed(".danube.queue.v1.Settlement.emit");
     for name in HANDWRITTEN {
         config.extern_path(
             format!(".danube.stream.v1.{name}"),
@@ -59,8 +62,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         .message_attribute(".danube.stream.v1.Message", "#[derive(Eq, Hash)]")
         .message_attribute(".danube.stream.v1.Spawn", "#[derive(Eq, Hash)]")
         .message_attribute(".danube.stream.v1.Step", "#[derive(Eq, Hash)]")
-        // This path also covers the message's `oneof`.
-        .type_attribute(".danube.queue.v1.Settlement", "#[derive(Eq, Hash)]")
+        .message_attribute(".danube.queue.v1.Settlement", "#[derive(Eq, Hash)]")
         .build_client(false)
         .build_server(false)
         .emit_rerun_if_changed(false)

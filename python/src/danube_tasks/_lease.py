@@ -147,15 +147,15 @@ class Lease:
         pause_s = AGAIN_S
         while True:
             try:
-                settled = await self._ask(add, len(settlement))
+                settled, refusal = await self._ask(add, len(settlement))
             except _Unsendable as unsendable:
                 return unsendable.refusal
             if settled is None or settled.stale:
                 raise LeaseLost(f"the attempt of task {self.topic}@{self.offset} has ended")
-            if not settled.refused:
+            if refusal is None:
                 return Refusal("", "")
-            if settled.refused[0].type != "Busy":
-                return Refusal(settled.refused[0].type, settled.refused[0].message)
+            if refusal.type != "Busy":
+                return Refusal(refusal.type, refusal.message)
             await asyncio.sleep(pause_s)
             pause_s = min(2 * pause_s, 1.0)
 
@@ -163,9 +163,9 @@ class Lease:
         """Notes that the handler begins (1) or ends (-1) a wait for a task of its own queue."""
         self._leases.count_own_wait(self, change)
 
-    async def _ask(self, add: Callable[[Any], object], size: int) -> Any:
-        """Returns the broker's answer, or None if the lease has ended."""
-        refusals, answered = 0, None
+    async def _ask(self, add: Callable[[Any], object], size: int) -> tuple[Any, Any]:
+        """Returns the broker's answer, or None if the lease has ended, and its refusal of steps or output, if any."""
+        refusals, answered = 0, (None, None)
         while self._length_ms and not self.is_lost:
             if queue := self._queue():
                 if refusal := queue.session.limit.refusal(size):
@@ -175,7 +175,7 @@ class Lease:
                 if settled := await asyncio.shield(answer):
                     if not settled.failure:
                         self._granted(settled)
-                        answered = settled
+                        answered = settled, queue.session.refusals.get(answer)
                         break
                     # One may be of a topic that has just stopped.
                     if size and (refusals := refusals + 1) == 3:

@@ -9,6 +9,7 @@ import itertools
 from collections import deque
 from collections.abc import Callable
 from typing import Any, Protocol
+from weakref import WeakKeyDictionary
 
 from ._errors import Away, DanubeError
 from ._grpc import SESSION_BROKER
@@ -45,6 +46,8 @@ class Session:
         self.receivers: dict[int, Receiver] = {}
         self.accounts: dict[int, Account] = {}
         self.settling: dict[int, asyncio.Future[Any]] = {}
+        # By the answer of a settlement: why its steps or output were not stored.
+        self.refusals: WeakKeyDictionary[asyncio.Future[Any], Any] = WeakKeyDictionary()
         self._queues: dict[int, Queue] = {}
         self._frames: deque[Any] = deque()
         self._frame_len = 0
@@ -123,6 +126,9 @@ class Session:
         for demand in frame.demands:
             if account := self.accounts.get(demand.consumer):
                 account.demanded()
+        for refusals in frame.settle_refusals:
+            if answer := self.settling.get(refusals.id):
+                self.refusals[answer] = refusals.refused[0]
         for settled in frame.settled:
             if settled.stale and not settled.has_left and (queue := self._queues.get(settled.queue)):
                 queue.receiver.revoked(queue, settled.stale)

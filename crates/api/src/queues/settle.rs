@@ -273,8 +273,8 @@ pub(super) async fn at_owner(
 
 fn take_entry(settlement: &mut Settlement) -> Option<Entry> {
     match &mut settlement.action {
-        Action::Record(step) => Some(Entry::Step(std::mem::take(step))),
-        Action::Emit(output) => Some(Entry::Output(std::mem::take(output))),
+        Action::Record(step) => Some(Entry::Step(std::mem::take(&mut **step))),
+        Action::Emit(output) => Some(Entry::Output(std::mem::take(&mut **output))),
         _ => None,
     }
 }

@@ -9,10 +9,9 @@ use danube_core::name::ConsumerName;
 use danube_core::{
     Delivery, Fault, Offset, Position, SubscriptionName, SubscriptionType, TopicId, TopicName,
 };
-pub use danube_wire::proto::queue::settlement::Action;
 pub use danube_wire::proto::queue::{Ack, Extend, Nack, Park};
-use danube_wire::proto::stream::AppendRefusal;
 pub use danube_wire::proto::stream::Message;
+use danube_wire::proto::stream::{AppendRefusal, Output, Step};
 use danube_wire::record::idempotency::KeySeed;
 
 /// Stores messages in a topic or a partition.
@@ -194,6 +193,17 @@ pub struct Settle(pub Vec<Settlement>);
 pub struct Settlement {
     pub receipt: LeaseReceipt,
     pub action: Action,
+}
+
+/// What a [`Settlement`] does.
+#[derive(Debug, Clone, PartialEq)]
+pub enum Action {
+    Ack(Ack),
+    Nack(Nack),
+    Extend(Extend),
+    Park(Park),
+    Record(Box<Step>),
+    Emit(Box<Output>),
 }
 
 /// The outcome of a [`Settlement`].

@@ -2,9 +2,9 @@
 //! gRPC clients and for calls that are forwarded to another broker.
 
 use super::types::{
-    Attach, Attached, Count, Lease, MessageId, MissingTopic, Page, ProducerSequence, Publish,
-    Published, Pull, PullCreates, PullSource, Pulled, Read, Receive, Received, Settle, Settled,
-    Settlement, Stored,
+    Action, Attach, Attached, Count, Lease, MessageId, MissingTopic, Page, ProducerSequence,
+    Publish, Published, Pull, PullCreates, PullSource, Pulled, Read, Receive, Received, Settle,
+    Settled, Settlement, Stored,
 };
 use crate::dispatch::decode_message;
 use crate::retry_policy;
@@ -16,6 +16,7 @@ use danube_core::{Delivery, Fault, Offset, Position, SubscriptionName, TopicId, 
 use danube_wire::convert::{
     stream_position, stream_subscription_type, to_stream_position, to_stream_subscription_type,
 };
+use danube_wire::proto::queue::settlement;
 use danube_wire::proto::{queue as proto, stream};
 use danube_wire::record::idempotency::KeySeed;
 use danube_wire::status::{code_of, kind_of};
@@ -208,22 +209,46 @@ pub(super) fn decode_pulled(response: Response<Bytes>) -> Result<Pulled, Fault> 
 }
 
 pub(super) fn parse_settle(request: proto::SettleRequest) -> Result<Settle, Fault> {
-    let parse = |proto::Settlement { receipt, action }| {
-        let no_action = || {
-            Fault::invalid("a settlement needs `ack`, `nack`, `extend`, `park`, `record` or `emit`")
-        };
-        Ok(Settlement { receipt: receipt.parse()?, action: action.ok_or_else(no_action)? })
+    request.settlements.into_iter().map(parse_settlement).collect::<Result<_, Fault>>().map(Settle)
+}
+
+fn parse_settlement(settlement: proto::Settlement) -> Result<Settlement, Fault> {
+    let proto::Settlement { receipt, action, record, emit } = settlement;
+    let receipt = receipt.parse()?;
+    let action = match (action, record, emit) {
+        (Some(settlement::Action::Ack(ack)), None, None) => Action::Ack(ack),
+        (Some(settlement::Action::Nack(nack)), None, None) => Action::Nack(nack),
+        (Some(settlement::Action::Extend(extend)), None, None) => Action::Extend(extend),
+        (Some(settlement::Action::Park(park)), None, None) => Action::Park(park),
+        (None, Some(step), None) => Action::Record(step),
+        (None, None, Some(output)) => Action::Emit(output),
+        _ => {
+            return Err(Fault::invalid(
+                "a settlement needs exactly one of `ack`, `nack`, `extend`, `park`, `record` and \
+                 `emit`",
+            ));
+        }
     };
-    request.settlements.into_iter().map(parse).collect::<Result<_, Fault>>().map(Settle)
+    Ok(Settlement { receipt, action })
+}
+
+fn encode_settlement(Settlement { receipt, action }: &Settlement) -> proto::Settlement {
+    let mut encoded = proto::Settlement { receipt: receipt.to_string(), ..Default::default() };
+    match action.clone() {
+        Action::Ack(ack) => encoded.action = Some(settlement::Action::Ack(ack)),
+        Action::Nack(nack) => encoded.action = Some(settlement::Action::Nack(nack)),
+        Action::Extend(extend) => encoded.action = Some(settlement::Action::Extend(extend)),
+        Action::Park(park) => encoded.action = Some(settlement::Action::Park(park)),
+        Action::Record(step) => encoded.record = Some(step),
+        Action::Emit(output) => encoded.emit = Some(output),
+    }
+    encoded
 }
 
 impl RoutedRequest for Settle {
     fn to_wire(&self) -> Box<dyn Outgoing> {
-        let encode = |settlement: &Settlement| proto::Settlement {
-            receipt: settlement.receipt.to_string(),
-            action: Some(settlement.action.clone()),
-        };
-        Box::new(proto::SettleRequest { settlements: self.0.iter().map(encode).collect() })
+        let settlements = self.0.iter().map(encode_settlement).collect();
+        Box::new(proto::SettleRequest { settlements })
     }
 }
 
@@ -406,7 +431,7 @@ pub(super) fn decode_counts(response: Response<Bytes>) -> Result<Depth, Fault> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::queues::{Ack, Action, Message};
+    use crate::queues::{Ack, Message};
     use danube_catalog::change::RetryPolicy;
     use danube_core::{SubscriptionType, WallMs};
     use danube_wire::unary::decode;
@@ -492,9 +517,27 @@ mod tests {
     }
 
     #[test]
+    fn a_settlement_has_exactly_one_action() {
+        for given in 0..8_u8 {
+            let settlement = proto::Settlement {
+                receipt: RECEIPT.to_owned(),
+                action: (given & 1 > 0).then(|| settlement::Action::Ack(Ack::default())),
+                record: (given & 2 > 0).then(Box::default),
+                emit: (given & 4 > 0).then(Box::default),
+            };
+            assert_eq!(parse_settlement(settlement).is_ok(), given.is_power_of_two(), "{given}");
+        }
+    }
+
+    #[test]
     fn forwarded_settlements_and_reads_arrive_unchanged() {
-        let action = Action::Ack(Ack { result: None, may_be_late: true, may_be_superseded: true });
-        let settle = Settle(vec![Settlement { receipt: RECEIPT.parse().unwrap(), action }]);
+        let actions = [
+            Action::Ack(Ack { result: None, may_be_late: true, may_be_superseded: true }),
+            Action::Record(Box::default()),
+            Action::Emit(Box::default()),
+        ];
+        let receipt = RECEIPT.parse().unwrap();
+        let settle = Settle(actions.map(|action| Settlement { receipt, action }).into());
         assert_eq!(parse_settle(decode(settle.to_wire().encoded()).unwrap()), Ok(settle));
         let refusal = stream::AppendRefusal { r#type: "Busy".into(), ..Default::default() };
         let refused = Settled { refusal: Some(Box::new(refusal)), ..Settled::default() };

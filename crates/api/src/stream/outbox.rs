@@ -245,7 +245,7 @@ impl Outbox {
 
     /// Queues a settlement response that needs no round trip to the topic.
     pub(super) fn settled(&self, settled: proto::Settled) {
-        self.update_and_wake(|state| state.settled(settled));
+        self.update_and_wake(|state| state.settled(settled, Vec::new()));
     }
 
     /// Closes a consumer once all its pending settlements have a response.
@@ -329,12 +329,19 @@ impl OutboxState {
         self.ready.producers_closed.extend(closed);
     }
 
-    fn settled(&mut self, settled: proto::Settled) {
-        let proto::Settled { id, stale, extended, failure, refused, .. } = &settled;
+    /// Queues a settlement's response and its refusals together, so that they share a frame.
+    fn settled(&mut self, settled: proto::Settled, refused: Vec<proto::AppendRefusal>) {
+        let proto::Settled { queue, id, stale, extended, failure, .. } = &settled;
         let has_news = !(stale.is_empty() && extended.is_empty() && refused.is_empty());
         if *id > 0 || has_news || !failure.is_empty() {
             self.text_bytes += size_of_val(stale.as_slice()) + size_of_val(extended.as_slice());
-            self.text_bytes += refused.iter().map(|refusal| refusal.message.len()).sum::<usize>();
+            if !refused.is_empty() {
+                let size =
+                    |refusal: &proto::AppendRefusal| size_of_val(refusal) + refusal.message.len();
+                self.text_bytes += refused.iter().map(size).sum::<usize>();
+                let refusals = proto::SettleRefusals { queue: *queue, id: *id, refused };
+                self.ready.settle_refusals.push(refusals);
+            }
             self.ready.settled.push(settled);
         }
     }
@@ -412,8 +419,12 @@ mod tests {
         let settlements = [1, 2].map(|id| PendingSettlement::register(&outbox, 3, 9, id));
         outbox.close_consumer(3);
         let [first, second] = settlements;
-        first.complete(proto::Settled { queue: 9, id: 1, ..Default::default() });
-        assert_eq!(take_responses(&outbox).consumers_closed, []);
+        let refused = vec![proto::AppendRefusal::default()];
+        first.complete(proto::Settled { queue: 9, id: 1, ..Default::default() }, refused.clone());
+        let frame = take_responses(&outbox);
+        assert_eq!(frame.settled.len(), 1);
+        assert_eq!(frame.settle_refusals, [proto::SettleRefusals { queue: 9, id: 1, refused }]);
+        assert_eq!(frame.consumers_closed, []);
         drop(second);
         let frame = take_responses(&outbox);
         assert_eq!(frame.consumers_closed, [proto::ConsumerClosed { consumer: 3 }]);

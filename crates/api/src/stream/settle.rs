@@ -58,17 +58,19 @@ pub(super) async fn settle(
     let done = move |outcomes: Result<Few<SettlementOutcome>, Fault>| {
         drop(memory);
         let mut settled = proto::Settled { queue, id, ..Default::default() };
+        let mut refused = Vec::new();
         match outcomes {
             Ok(outcomes) => {
-                for (range, outcome) in ranges.into_iter().zip(outcomes) {
+                for (range, mut outcome) in ranges.into_iter().zip(outcomes) {
+                    refused.extend(outcome.refusal.take().map(|refusal| *refusal));
                     add_outcome(&mut settled, range, outcome);
                 }
-                settled.refused.sort_by_key(|refusal| refusal.offset);
-                settled.refused.dedup_by_key(|refusal| refusal.offset);
+                refused.sort_by_key(|refusal| refusal.offset);
+                refused.dedup_by_key(|refusal| refusal.offset);
             }
             Err(fault) => settled.failure = fault.message,
         }
-        pending.complete(settled);
+        pending.complete(settled, refused);
     };
     let settled =
         attachment.topic.settle_then(attachment.subscription.clone(), settlements, Box::new(done));
@@ -179,7 +181,7 @@ fn parse_settlements(
     (ranges, settlements)
 }
 
-/// Adds the outcome of settling `range` (stale offsets, an extension, a refusal) to the response.
+/// Adds the outcome of settling `range` (stale offsets, an extension) to the response.
 fn add_outcome(settled: &mut proto::Settled, range: proto::Range, outcome: SettlementOutcome) {
     for offset in outcome.stale {
         match settled.stale.last_mut() {
@@ -195,7 +197,6 @@ fn add_outcome(settled: &mut proto::Settled, range: proto::Range, outcome: Settl
     if let Some(by_ms) = outcome.held_ms {
         settled.extended.push(proto::Extension { range: Some(range), by_ms });
     }
-    settled.refused.extend(outcome.refusal.map(|refusal| *refusal));
 }
 
 /// Splits `range` so that each offset with a value is a range of its own, and passes each part to

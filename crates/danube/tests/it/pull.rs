@@ -54,6 +54,7 @@ impl Puller {
         let settlement = |message: &Leased| Settlement {
             receipt: message.receipt.clone(),
             action: Some(action.clone()),
+            ..Default::default()
         };
         let request = SettleRequest { settlements: messages.iter().map(settlement).collect() };
         let response = within("a settlement", self.0.clone().settle(request)).await?.into_inner();

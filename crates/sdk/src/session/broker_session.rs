@@ -392,10 +392,14 @@ impl BrokerSession {
         {
             queue.delivered(queue_deliveries, now);
         }
+        let mut refusals = rest.settle_refusals;
         for (queue, settled) in
             self.with_recipients(rest.settled, |state, item| state.queues.get(&item.queue))
         {
-            queue.settled(settled);
+            let own =
+                refusals.iter().position(|it| (it.queue, it.id) == (settled.queue, settled.id));
+            let refused = own.map(|at| refusals.swap_remove(at).refused).unwrap_or_default();
+            queue.settled(settled, refused);
         }
         for withdrawn in rest.withdrawn {
             self.consumer(withdrawn.consumer).inspect(|consumer| consumer.withdrawn());

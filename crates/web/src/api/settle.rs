@@ -82,11 +82,11 @@ pub(super) fn settlements(
             begin: begin.unwrap_or(false),
             chunks: chunks.collect(),
         };
-        add(receipt, Action::Emit(output));
+        add(receipt, Action::Emit(Box::new(output)));
     }
     for (position, mut record) in request.record.unwrap_or_default().into_iter().enumerate() {
         let receipt = std::mem::take(&mut record.receipt);
-        add(receipt, Action::Record(step(record, position)?));
+        add(receipt, Action::Record(Box::new(step(record, position)?)));
     }
     for (index, ack) in request.ack.unwrap_or_default().into_iter().enumerate() {
         let (receipt, result) = match ack {

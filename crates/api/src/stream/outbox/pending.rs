@@ -90,6 +90,7 @@ pub(in crate::stream) struct PendingSettlement {
     /// The queue number and the request ID of the settlement.
     request: (u32, u64),
     settled: Option<proto::Settled>,
+    refused: Vec<proto::AppendRefusal>,
 }
 
 impl PendingSettlement {
@@ -111,12 +112,18 @@ impl PendingSettlement {
             consumer,
             request: (queue, id),
             settled: None,
+            refused: Vec::new(),
         }
     }
 
     /// Queues the settlement's response for the client.
-    pub(in crate::stream) fn complete(mut self, settled: proto::Settled) {
+    pub(in crate::stream) fn complete(
+        mut self,
+        settled: proto::Settled,
+        refused: Vec<proto::AppendRefusal>,
+    ) {
         self.settled = Some(settled);
+        self.refused = refused;
     }
 }
 
@@ -132,9 +139,10 @@ impl Drop for PendingSettlement {
                 ..Default::default()
             }
         });
+        let refused = std::mem::take(&mut self.refused);
         self.outbox.update_and_wake(|state| {
             state.pending -= 1;
-            state.settled(settled);
+            state.settled(settled, refused);
             if let Some(consumer) = state.consumers.get_mut(&self.consumer) {
                 consumer.pending -= 1;
                 if consumer.pending == 0 && consumer.is_closing {

@@ -34,7 +34,8 @@ pub async fn generated_clients(url: &str) -> Result<(), StdError> {
         ..Default::default()
     };
     let mut frames = clients.streams.session(futures::stream::iter([frame])).await?.into_inner();
-    let expected = Settled { queue: 4, id: 9, has_left: true, ..Default::default() };
+    let (stale, extended, failure) = Default::default();
+    let expected = Settled { queue: 4, id: 9, stale, extended, failure, has_left: true };
     assert_eq!(frames.message().await?.ok_or("no frame")?.settled, [expected]);
     Ok(())
 }

@@ -80,7 +80,7 @@ impl ReceiveDriver {
         self.consumer.collect(Instant::now(), &mut frame);
         let [settle] = &frame.rest.settles[..] else { panic!("expected exactly one settlement") };
         assert_eq!(settle.acks.len(), 1, "one range");
-        self.queue.settled(Settled { queue: 1, id: settle.id, ..Settled::default() });
+        self.queue.settled(Settled { queue: 1, id: settle.id, ..Settled::default() }, Vec::new());
         payload_bytes
     }
 }

@@ -18,7 +18,8 @@ use crate::error::SessionFailure;
 use crate::message::millis;
 use crate::session::broker_session::{BrokerSession, ByNumber, ReadySender, SendUrgency};
 use danube_wire::proto::stream::{
-    CloseConsumer, Credit, Extension, Join, Joined, Left, Nack, Settle, Settled, Watch, Withdraw,
+    AppendRefusal, CloseConsumer, Credit, Extension, Join, Joined, Left, Nack, Settle, Settled,
+    Watch, Withdraw,
 };
 use danube_wire::record::idempotency::KeySeed;
 use danube_wire::stream::{ClientFrame, Deliveries};
@@ -476,7 +477,11 @@ impl DeliveryQueue {
         }
     }
 
-    pub(crate) fn settled(self: &Arc<DeliveryQueue>, settled: Settled) {
+    pub(crate) fn settled(
+        self: &Arc<DeliveryQueue>,
+        settled: Settled,
+        refused: Vec<AppendRefusal>,
+    ) {
         if !settled.failure.is_empty() {
             let who = self.consumer.supervisor.describe(&self.topic);
             let reason = &settled.failure;
@@ -495,7 +500,7 @@ impl DeliveryQueue {
             completed
         });
         if let Some(InFlightSettlement { reply, .. }) = completed {
-            reply.resolve(settled.into());
+            reply.resolve(SettleOutcome::new(settled, refused));
         }
     }
 

@@ -8,7 +8,7 @@ use super::ranges::{DeliveryRanges, first_common};
 use super::session_consumer::SessionConsumer;
 use crate::error::Error;
 use crate::task_error::TaskError;
-use danube_wire::proto::stream::Settled;
+use danube_wire::proto::stream::{AppendRefusal, Settled};
 use parking_lot::Mutex;
 use smallvec::SmallVec;
 use std::future::Future;
@@ -23,22 +23,29 @@ pub(crate) enum SettleOutcome {
     /// The broker applied the whole request and reported nothing else.
     Confirmed,
     /// A response that reports a failure, a refusal, stale deliveries or granted lease extensions.
-    Settled(Arc<Settled>),
+    Settled(Arc<SettleResponse>),
     /// The consumer left the topic or disconnected before the broker responded, so it no longer
     /// holds the messages. The text gives the reason.
     Lost(&'static str),
 }
 
-impl From<Settled> for SettleOutcome {
-    fn from(settled: Settled) -> SettleOutcome {
+/// The broker's response to one settlement request.
+#[derive(Debug)]
+pub(crate) struct SettleResponse {
+    settled: Settled,
+    refused: Vec<AppendRefusal>,
+}
+
+impl SettleOutcome {
+    pub(super) fn new(settled: Settled, refused: Vec<AppendRefusal>) -> SettleOutcome {
         if settled.failure.is_empty()
             && settled.stale.is_empty()
             && settled.extended.is_empty()
-            && settled.refused.is_empty()
+            && refused.is_empty()
         {
             return SettleOutcome::Confirmed;
         }
-        SettleOutcome::Settled(Arc::new(settled))
+        SettleOutcome::Settled(Arc::new(SettleResponse { settled, refused }))
     }
 }
 
@@ -131,8 +138,8 @@ impl SettleTicket {
 
     /// Returns the error of a request that the broker has skipped, because it has refused a step or
     /// output of the same task.
-    fn refusal(&self, settled: &Settled) -> Option<Error> {
-        let refusal = settled.refused.iter().find(|refusal| {
+    fn refusal(&self, refused: &[AppendRefusal]) -> Option<Error> {
+        let refusal = refused.iter().find(|refusal| {
             let mut ranges = self.deliveries.iter();
             ranges.any(|range| refusal.offset.wrapping_sub(range.first) < u64::from(range.count))
         })?;
@@ -144,7 +151,7 @@ impl SettleTicket {
 
     /// Polls for the broker's response to an ack, nack or lease extension. Fails if the broker
     /// could not persist it, or if the consumer no longer holds one of this caller's messages.
-    fn poll(&mut self, context: &Context<'_>) -> Poll<Result<Option<Arc<Settled>>, Error>> {
+    fn poll(&mut self, context: &Context<'_>) -> Poll<Result<Option<Arc<SettleResponse>>, Error>> {
         let outcome = match &self.source {
             ReplySource::Local(Ok(())) => return Poll::Ready(Ok(None)),
             ReplySource::Local(Err(why)) => return Poll::Ready(Err(self.lost(None, why))),
@@ -156,18 +163,20 @@ impl SettleTicket {
         Poll::Ready(match outcome {
             SettleOutcome::Confirmed => Ok(None),
             SettleOutcome::Lost(why) => Err(self.lost(None, why)),
-            SettleOutcome::Settled(settled) if !settled.failure.is_empty() => {
+            SettleOutcome::Settled(response) if !response.settled.failure.is_empty() => {
                 Err(Error::NotSettled {
                     topic: self.topic.to_string(),
-                    reason: settled.failure.clone(),
+                    reason: response.settled.failure.clone(),
                 })
             }
-            SettleOutcome::Settled(settled) => {
-                let mut stale = settled.stale.iter().filter_map(|stale| {
+            SettleOutcome::Settled(response) => {
+                let mut stale = response.settled.stale.iter().filter_map(|stale| {
                     self.deliveries.iter().find_map(|d| first_common(d, stale))
                 });
                 match stale.next() {
-                    None => self.refusal(&settled).map_or(Ok(Some(Arc::clone(&settled))), Err),
+                    None => {
+                        self.refusal(&response.refused).map_or(Ok(Some(Arc::clone(&response))), Err)
+                    }
                     Some(offset) => Err(self.lost(
                         Some(offset),
                         "its lease expired, it was already settled, or the subscription's \
@@ -240,8 +249,8 @@ impl Future for Extension {
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let ticket = &mut self.get_mut().0;
         ticket.poll(context).map(|reply| {
-            let settled = reply?;
-            let granted = settled.iter().flat_map(|settled| &settled.extended).find(|extended| {
+            let response = reply?;
+            let granted = response.iter().flat_map(|it| &it.settled.extended).find(|extended| {
                 let range = extended.range.as_ref();
                 range
                     .is_some_and(|r| ticket.deliveries.iter().any(|d| first_common(d, r).is_some()))

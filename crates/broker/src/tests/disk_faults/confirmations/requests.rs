@@ -140,8 +140,11 @@ async fn pull(parts: &Parts, topic: &TopicName) -> Response {
 }
 
 async fn settle(parts: &Parts, receipt: LeaseReceipt, settlement: Settlement) -> Response {
-    let settlements =
-        vec![queue::Settlement { receipt: receipt.to_string(), action: Some(settlement.action()) }];
+    let settlements = vec![queue::Settlement {
+        receipt: receipt.to_string(),
+        action: Some(settlement.action()),
+        ..Default::default()
+    }];
     Queues::settle(&parts.queues, Request::new(SettleRequest { settlements })).await.ok()?;
     // Each receipt is settled in only one way, so a stale one reports that this has happened.
     Some(match settlement {
