@@ -107,8 +107,11 @@ fn run_before(park: &TaskEvent) -> Option<Event> {
 }
 
 fn happened(event: &TaskEvent) -> Event {
+    // The broker itself ends a wait for children.
+    let is_woken = event.kind == "answered" && event.principal.is_none() && event.detail.is_none();
+    let name = if is_woken { "resumed" } else { &event.kind };
     let description = html! {
-        strong { (capitalize(&event.kind.replace('_', " "))) }
+        strong { (capitalize(&name.replace('_', " "))) }
         @if let Some(principal) = &event.principal { " by " (principal) }
         @if let Some(detail) = &event.detail {
             p { @match event.kind.as_str() {
