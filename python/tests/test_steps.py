@@ -1,6 +1,7 @@
 """Steps, waits, children and output. The rules that both packages share are in interop/workers/scenarios/steps.py."""
 
 import asyncio
+import inspect
 import itertools
 import os
 import pickle
@@ -226,6 +227,60 @@ class WithoutBroker(unittest.IsolatedAsyncioTestCase):
             await self.run_handler(handler, TestContext(workers=[child]))
         with self.assertRaisesRegex(LookupError, "/default/child; add it to `workers` or `replies`"):
             await self.run_handler(handler)
+
+    async def test_the_retries_of_a_child_count_from_its_last_step(self) -> None:
+        @worker("child", retries=1)
+        def child(ctx: SyncContext) -> None:
+            if ctx.attempt == 2:
+                ctx.step("progress", int)
+            self.calls.append(ctx.is_last_attempt)
+            raise ValueError
+
+        async def handler(ctx: Context) -> None:
+            await ctx.join(await ctx.spawn("one", child), return_errors=True)
+
+        await self.run_handler(handler, TestContext(workers=[child]))
+        self.assertEqual(self.calls, [False, False, True])
+
+    async def test_concurrent_branches_cannot_share_a_name_even_by_turns(self) -> None:
+        async def shared(ctx: Context) -> None:
+            saved = asyncio.Event()
+
+            async def late() -> None:
+                await ctx.step("fetch", saved.wait)
+                await ctx.step("save", str, "late")
+
+            async def early() -> None:
+                await ctx.step("save", str, "early")
+                saved.set()
+
+            await asyncio.gather(late(), early())
+
+        async def rounds(ctx: Context) -> Any:
+            async def twice(name: str, number: int) -> int:
+                return await ctx.step(name, int, number) + await ctx.step(name, int, number)
+
+            found = [await asyncio.gather(twice("a", number), twice("b", -number)) for number in (1, 2)]
+            return [*found, await twice("a", 3)]
+
+        with self.assertRaisesRegex(StepRefused, '"save" was refused: Invalid: two concurrent branches'):
+            await self.run_handler(shared)
+        self.assertEqual(await self.run_handler(rounds), [[2, -2], [4, -4], 6])
+
+    async def test_more_plain_steps_run_at_once_than_the_default_executor_has_threads(self) -> None:
+        barrier = threading.Barrier(33, timeout=PATIENCE_S)
+
+        async def handler(ctx: Context) -> Any:
+            return await asyncio.gather(*(ctx.step(f"step {number}", barrier.wait) for number in range(33)))
+
+        self.assertCountEqual(await self.run_handler(handler), range(33))
+
+    async def test_a_context_can_be_inspected_outside_a_step(self) -> None:
+        ctx = TestContext("a")
+        self.assertEqual(dict(inspect.getmembers(ctx))["data"], "a")
+        self.assertIsInstance(mock.create_autospec(ctx), TestContext)
+        with self.assertRaisesRegex(RuntimeError, "only inside a step"):
+            self.calls.append(ctx.step_key)
 
     async def test_a_value_has_its_annotated_type_in_every_run(self) -> None:
         class Planner:

@@ -9,6 +9,8 @@ import threading
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
+from typing import Any, NamedTuple
+from weakref import WeakKeyDictionary
 
 from ._errors import LeaseLost
 from ._io import Promise, log
@@ -27,10 +29,22 @@ _POLL_S = 1.0
 
 def current_branch() -> int:
     """Identifies the running asyncio task, or else the thread."""
+    task = _current_task()
+    return id(task) if task else threading.get_ident()
+
+
+def _current_task() -> asyncio.Task[Any] | None:
     try:
-        return id(asyncio.current_task())
+        return asyncio.current_task()
     except RuntimeError:
-        return threading.get_ident()
+        return None
+
+
+class _Use(NamedTuple):
+    """When a branch made its first call, which identifies it, and when it used a name. Both are counts of changes."""
+
+    began: int
+    at: int
 
 
 @dataclass(slots=True, eq=False)
@@ -49,6 +63,8 @@ class Branches:
         # The branches that are expected to make calls after the park, for example in a `finally`.
         self._unwinding = {main}
         self._open: set[tuple[str, str]] = set()
+        self._began: WeakKeyDictionary[asyncio.Task[Any], int] = WeakKeyDictionary()
+        self._last_uses: dict[tuple[str, str], _Use] = {}
         # The number of open calls that do not wait, and a counter of its changes.
         self.running = 0
         self._changes = 0
@@ -62,10 +78,11 @@ class Branches:
                 self._unwinding.add(branch)
                 log.warning('task %s parked before a branch reached "%s"; move its slow work into a step', self._task, name)
             self._check()
+            # A thread of a pool is not a branch, since it also runs later ones.
+            task = None if branch == self._main else _current_task()
+            use = _Use(self._began.setdefault(task, self._changes), self._changes) if task else None
             if is_exclusive:
-                if (tag, name) in self._open:
-                    raise StepRefused(name, "Invalid", "two calls with this name run at the same time; give each its own name")
-                self._open.add((tag, name))
+                self._claim(tag, name, use)
             self._has_others = self._has_others or branch != self._main
             self._count(+1)
 
@@ -73,6 +90,11 @@ class Branches:
         with self._lock:
             self._open.discard((tag, name))
             self._count(-1)
+
+    def release(self, tag: str, name: str) -> None:
+        """Lets any branch use the name next."""
+        with self._lock:
+            self._last_uses.pop((tag, name), None)
 
     def raise_if_parked(self) -> None:
         if self._park:
@@ -104,6 +126,17 @@ class Branches:
             self._wake_first()
         while waits_for_steps and self.running:
             await _pause(QUIET_S / _QUIET_STEPS)
+
+    def _claim(self, tag: str, name: str, use: _Use | None) -> None:
+        """Refuses a name whose number would depend on timing, since a replay could then give one call the value of another."""
+        if (tag, name) in self._open:
+            raise StepRefused(name, "Invalid", "two calls with this name run at the same time; give each its own name")
+        if use:
+            last = self._last_uses.get((tag, name))
+            if last and last.began != use.began and use.began < last.at:
+                raise StepRefused(name, "Invalid", "two concurrent branches use this name; give each its own name")
+            self._last_uses[tag, name] = use
+        self._open.add((tag, name))
 
     async def _take_turn(self, waiter: _Waiter) -> bool:
         """Returns whether the waiter still needs something."""

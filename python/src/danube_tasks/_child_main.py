@@ -124,7 +124,7 @@ class ChildProgram:
     def _accept(self, start: Start) -> Job:
         lease = RemoteLease(start.lease, partial(self._forward, start.number))
         job = Job(Context(self._client, cast(Lease, lease)), start.is_request, start.store_result)
-        job.ctx.is_last_attempt = start.is_last_attempt
+        job.ctx.is_last_attempt, job.ctx._is_request = start.is_last_attempt, job.is_request
         self._current = start.number, job
         self._apply_interrupt()
         return job

@@ -3,6 +3,7 @@
 import base64
 import hashlib
 import struct
+import weakref
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any, Generic, Literal, NoReturn, ParamSpec, Unpack, overload
@@ -53,11 +54,22 @@ _OWN_ATTRIBUTES = (
 )
 
 
+class _OutsideStep(RuntimeError, AttributeError):
+    """Tools that read every attribute of a context, such as `unittest.mock`, expect an `AttributeError`."""
+
+
+def _renew_retries(context: "weakref.ref[Context[Any]]") -> None:
+    """Retries count from the last attempt that has recorded a step. If the first attempt is the last, there are none."""
+    if (ctx := context()) and ctx.attempt > 1 and not ctx._is_request:
+        ctx.is_last_attempt = False
+
+
 class Context(Generic[T]):
     """A task in a worker's hands. With the annotation `Context[T]`, `data` is a `T`."""
 
     _schema: Schema | None = None
     _has_timed_out = False
+    _is_request = False
     # Set only in the process that holds the lease.
     _ticket: "Ticket | None" = None
     _trace_context: Any = None
@@ -210,7 +222,7 @@ class Context(Generic[T]):
         """A key for the side effects of the running step: the same whenever that step runs, and another for any other."""
         name = self._steps.current if self._steps else None
         if name is None:
-            raise RuntimeError("`step_key` exists only inside a step; elsewhere use `idempotency_key`")
+            raise _OutsideStep("`step_key` exists only inside a step; elsewhere use `idempotency_key`")
         return hashlib.sha256(f"{self.idempotency_key}:{name}".encode()).hexdigest()[:32]
 
     async def sleep(self, name: str, duration: Duration) -> None:
@@ -309,8 +321,12 @@ class Context(Generic[T]):
     def _durable(self) -> Steps:
         if self.cancelled:
             raise LeaseLost(f"task {self.id} was cancelled, exceeded its time limit, or lost its lease")
+        if self._steps:
+            return self._steps
+        # Without a cycle, a finished task's payload and log are freed at once.
+        created = Steps(self.id, self._step_store(), self._main_branch, partial(_renew_retries, weakref.ref(self)))
         # Threads of one handler may get here at the same time.
-        steps: Steps = self._steps or vars(self).setdefault("_steps", Steps(self.id, self._step_store(), self._main_branch))
+        steps: Steps = vars(self).setdefault("_steps", created)
         return steps
 
     def _step_store(self) -> StepStore:

@@ -125,7 +125,7 @@ class Runner:
     def _delivered(self, lease: Lease) -> None:
         ctx: Context[Any] = Context(self._client, lease)
         as_result = _REPLY_AS_RESULT in ctx.attributes
-        is_request = as_result or _has_reply_topic(ctx)
+        is_request = ctx._is_request = as_result or _has_reply_topic(ctx)
         ctx.is_last_attempt = is_request or lease.is_last_attempt(self._worker.retries)
         job = Job(ctx, is_request, as_result or self._worker.store_result)
         ticket = ctx._ticket = Ticket(lease.account.place, lease.runs_alone, lease.is_stored, job)

@@ -3,7 +3,9 @@
 import asyncio
 import inspect
 from collections.abc import Awaitable, Callable, Coroutine
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from contextvars import copy_context
 from functools import partial
 from typing import Any, Self, get_args, get_origin
 from weakref import WeakKeyDictionary
@@ -11,7 +13,12 @@ from weakref import WeakKeyDictionary
 from ._hints import resolve
 from ._io import is_blocking, unblocked
 
+# The threads for the `def` steps of an event loop. Its default executor has only four more than there are cores.
+STEP_THREADS = 1_024
+
 _return_types: WeakKeyDictionary[Any, Any] = WeakKeyDictionary()
+# By loop, so that a forked process does not count on its parent's threads.
+_executors: WeakKeyDictionary[asyncio.AbstractEventLoop, ThreadPoolExecutor] = WeakKeyDictionary()
 
 
 async def call_step_function(function: Callable[..., Any], arguments: tuple[Any, ...], named: dict[str, Any]) -> Any:
@@ -21,8 +28,15 @@ async def call_step_function(function: Callable[..., Any], arguments: tuple[Any,
     if inspect.iscoroutinefunction(function):
         value = function(*arguments, **named)
     else:
-        value = await asyncio.to_thread(_call_on_thread, partial(function, *arguments, **named))
+        value = await _on_thread(partial(function, *arguments, **named))
     return await _awaited(value)
+
+
+async def _on_thread(call: Callable[[], Any]) -> Any:
+    loop = asyncio.get_running_loop()
+    if loop not in _executors:
+        _executors[loop] = ThreadPoolExecutor(STEP_THREADS, "step")
+    return await loop.run_in_executor(_executors[loop], copy_context().run, _call_on_thread, call)
 
 
 def _call_on_thread(call: Callable[[], Any]) -> Any:

@@ -8,7 +8,7 @@ import math
 import os
 import threading
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Any, NamedTuple
 
@@ -41,10 +41,11 @@ class _RefusedOutput(NamedTuple):
 class StepLog:
     """The public methods may be called from any thread. `lock` guards `replay` and the output."""
 
-    def __init__(self, task: str, store: StepStore) -> None:
+    def __init__(self, task: str, store: StepStore, on_record: Callable[[], None]) -> None:
         self.replay, self.lock = Replay(), threading.Lock()
         self.is_loaded = not store.has_entries
         self._task, self._store, self._io = task, store, io_thread()
+        self._on_record = on_record
         self._process = os.getpid()
         self._reading = asyncio.Lock()
         self._pending: deque[_Pending] = deque()
@@ -191,6 +192,8 @@ class StepLog:
 
     def _stored(self, records: int, entries: Sequence[_Pending]) -> None:
         self._output_index += records
+        if entries:
+            self._on_record()
         with self.lock:
             for pending in entries:
                 self.replay.add(entry_for(pending.step))

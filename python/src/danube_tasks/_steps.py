@@ -13,7 +13,7 @@ from ._branches import Branches
 from ._codec import JSON, encode
 from ._errors import InvalidPayload, PermanentError
 from ._floats import non_finite
-from ._io import on_io
+from ._io import log, on_io
 from ._outcome import Failure, Parked, of_exception
 from ._output import encode_chunk
 from ._registry import TopicSchema
@@ -44,12 +44,15 @@ _running: ContextVar[_Running | None] = ContextVar("danube_step", default=None)
 
 
 class Steps:
-    def __init__(self, task: str, store: StepStore, main_branch: int) -> None:
-        self.log = StepLog(task, store)
+    def __init__(self, task: str, store: StepStore, main_branch: int, on_record: Callable[[], None]) -> None:
+        self.log = StepLog(task, store, on_record)
+        self._task = task
         self._store, self._replay, self._lock = store, self.log.replay, self.log.lock
         self._branches = Branches(task, self.log, main_branch)
         self._with_ack: dict[str, list[Any]] = {}
         self._with_ack_len = 0
+        # The steps that have failed without a record, as an ordered set.
+        self._unrecorded: dict[str, None] = {}
 
     @property
     def current(self) -> str | None:
@@ -73,8 +76,10 @@ class Steps:
 
     def release(self, name: str) -> None:
         """Gives the name of a step that has failed without a record to the next step that asks for it."""
+        self._branches.release("step", name)
         with self._lock:
             self._replay.release("step", name)
+            self._unrecorded.pop(name, None)
 
     async def sleep(self, name: str, duration_ms: int) -> None:
         with self._call("sleep", name):
@@ -161,16 +166,21 @@ class Steps:
         await self.log.emit(part, encode_chunk(chunk))
 
     async def end(self, error: BaseException | None) -> None:
-        """Call it when the handler has ended. Flushes the output, and raises a park that the handler has caught."""
+        """Call it when the handler has ended. Waits for running steps, flushes the output, and raises a park that was caught."""
         is_interrupted = isinstance(error, asyncio.CancelledError | KeyboardInterrupt)
         try:
-            await self._branches.end(waits_for_steps=isinstance(error, Parked))
+            await self._branches.end(waits_for_steps=isinstance(error, Exception | BaseExceptionGroup | Parked | None))
             if not is_interrupted:
                 await self.log.drain(has_running_calls=self._branches.running > 0)
         finally:
             self.log.close()
-        if not is_interrupted:
+        if is_interrupted:
+            return
+        try:
             self._branches.raise_if_parked()
+        except Parked:
+            self._warn_of_caught_error()
+            raise
 
     def entries_for_ack(self) -> bytes:
         """Returns the part of a `Settle` that goes with the ack. Call it after `end`."""
@@ -192,6 +202,13 @@ class Steps:
             yield
         finally:
             self._branches.leave(tag, name)
+
+    def _warn_of_caught_error(self) -> None:
+        with self._lock:
+            name = next(iter(self._unrecorded), None)
+        if name:
+            text = 'task %s caught an unrecorded error of step "%s", which runs again at each delivery; catch it inside the step'
+            log.warning(text, self._task, name)
 
     def _check_supported(self, name: str) -> None:
         if self._store.unsupported:
@@ -220,6 +237,8 @@ class Steps:
         except Exception as error:
             failure = of_exception(error)
             if not (isinstance(failure, Failure) and failure.is_permanent):
+                with self._lock:
+                    self._unrecorded[name] = None
                 raise
             step, cause = _failure_step("step", name, failure.type, failure.message), error
         finally:

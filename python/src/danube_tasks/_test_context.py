@@ -265,15 +265,14 @@ class TestContext(Context[Any]):
 
     async def _run_attempts(self, worker: Worker, replay: bool) -> Outcome:
         """Runs a child with the retries that its worker declares. A failed assertion fails the test instead."""
-        attempts = 1 + (worker.retries or 0)
+        retries = worker.retries or 0
         while True:
-            attempts -= 1
-            self.is_last_attempt = not attempts
+            self.is_last_attempt = self.attempt + self._has_failed - self._store.retry_base > retries
             try:
                 return of_return(await self.run(worker, replay=replay), False, worker.store_result)
             except AssertionError:
                 raise
             except (Exception, Parked) as error:
                 outcome = of_exception(error)
-                if not attempts or isinstance(outcome, Parked) or outcome.is_permanent:
+                if self.attempt - self._store.retry_base > retries or isinstance(outcome, Parked) or outcome.is_permanent:
                     return outcome

@@ -33,6 +33,8 @@ class MemoryStore:
         self.range: dict[str, int] = {}
         self.restarts = False
         self.attempt = 1
+        # The attempts before the last one that has recorded a step. They do not count against the retries.
+        self.retry_base = 0
         self.began = self.now = int(1000 * time.time())
         self.entries: list[Any] = []
         self.output: dict[str, list[Any]] = {}
@@ -97,7 +99,7 @@ class MemoryStore:
 
     def _record(self, step: Any) -> None:
         entry = entry_for(step)
-        entry.attempt = self.attempt
+        entry.attempt, self.retry_base = self.attempt, self.attempt - 1
         self._add(entry)
         if messages := step.spawn.messages:
             ids = [f"{entry.topic}@{next(self._child_offsets)}" for _ in messages]
