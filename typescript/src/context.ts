@@ -10,7 +10,7 @@ import { StoredMessage } from "./message.js";
 import { topicName } from "./names.js";
 import { checkNames, type Optional, type Options, PREFIX } from "./options.js";
 import { type DataAnd, type Given, type Named, nameOf, resolve, type Target, type TaskId } from "./queue.js";
-import type { RequestOptions } from "./requests.js";
+import { isRequest, type RequestOptions } from "./requests.js";
 import { brokerHost, type StepHost } from "./step-host.js";
 import { StepRun } from "./step-run.js";
 import { type Child, type JoinOptions, type Signal, type StepOptions, Steps, type WaitOptions } from "./steps.js";
@@ -93,6 +93,8 @@ export class Context<T = unknown> extends StoredMessage<T> {
 
   /** Whether a failure now ends the task. It does for a request, which is never retried. */
   get isLastAttempt(): boolean {
+    // Retries count from the last attempt that has recorded a step. If the first attempt is the last, there are none.
+    if (this.#steps?.run.writer.hasRecorded && this.attempt > 1 && !isRequest(this.attributes)) return false;
     return this.#delivery.message.is_last_attempt ?? false;
   }
 
@@ -408,6 +410,7 @@ export class Context<T = unknown> extends StoredMessage<T> {
       throw error;
     }
     if (!this.parked?.wait) return;
+    steps.warnOfCaughtError();
     this.#isLeft = true;
     this.abort(this.parked);
   }

@@ -13,6 +13,8 @@ export class SimulatedTask {
   readonly output = new Map<string, string[]>();
   /** The number of the workers' entries. */
   recorded = 0;
+  /** The attempts before the last one that has recorded a step. They do not count against the retries. */
+  retryBase = 0;
   /** When the task can run. It is infinite while it waits without a timeout. */
   readyAt = 0;
   /** The entries that are reserved for the children. */
@@ -44,6 +46,7 @@ export class SimulatedTask {
       this.add({ ...step, kind: spawn ? "spawn" : "step", is_failure, attempt, ...children });
       this.#reserved += spawn ? 1 + spawn.messages.length : 0;
       this.recorded++;
+      this.retryBase = attempt - 1;
     }
     return undefined;
   }

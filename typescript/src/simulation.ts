@@ -187,8 +187,9 @@ export class Simulation {
       return value;
     };
     const retries = worker?.retries ?? 0;
-    const isLastAttempt = child.message.attempt > retries;
-    child.message = { ...child.message, is_last_attempt: isLastAttempt };
+    const { attempt } = child.message;
+    const isLastAttempt = () => attempt - child.log.retryBase > retries;
+    child.message = { ...child.message, is_last_attempt: isLastAttempt() };
     try {
       const ending = await this.#deliver(child, worker ?? reply);
       if (ending.parked) child.log.park(ending.parked);
@@ -196,7 +197,7 @@ export class Simulation {
         this.#end(child, { state: "done", value: storedResult(worker?.storeResult === false ? null : ending.value) });
     } catch (error) {
       const failure = failureOf(error);
-      if (failure.permanent || isLastAttempt) this.#end(child, { state: "dead_lettered", error: failure });
+      if (failure.permanent || isLastAttempt()) this.#end(child, { state: "dead_lettered", error: failure });
       else child.log.readyAt = this.now + (failure.delayMs ?? 0);
     }
   }

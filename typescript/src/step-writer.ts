@@ -25,6 +25,7 @@ interface WaitingStep {
 export class StepWriter {
   /** Set once a request has failed that may have been stored. The next index is unknown from then on. */
   failure: Error | undefined;
+  hasRecorded = false;
   readonly #steps: WaitingStep[] = [];
   readonly #output = new OutputBuffer();
   readonly #changed = new Condition();
@@ -118,6 +119,7 @@ export class StepWriter {
     if (!refusal) {
       this.#outputIndex += outputs.length;
       for (const { step, written } of steps) {
+        this.hasRecorded = true;
         this.log.addWritten(step);
         written.resolve(undefined);
       }

@@ -61,6 +61,8 @@ export class Steps {
   readonly #inUse = new Set<string>();
   readonly #recordedJoins = new Map<string, Promise<void>>();
   readonly #withAck = new Map<string, NewMessage[]>();
+  /** The first step that has failed without a record. */
+  #unrecorded: string | undefined;
   #hasFinished = false;
 
   constructor(
@@ -201,6 +203,15 @@ export class Steps {
     }
   }
 
+  /** Call it when the task waits. */
+  warnOfCaughtError(): void {
+    if (this.#unrecorded === undefined) return;
+    this.run.host.warn(
+      `caught an unrecorded error of step ${JSON.stringify(this.#unrecorded)}, which runs again at each delivery; ` +
+        "catch it inside the step",
+    );
+  }
+
   /** Throws inside a step, whose function a replay does not run. */
   checkOutsideStep(name: string): void {
     const outer = this.current;
@@ -247,7 +258,10 @@ export class Steps {
     try {
       stored = storedValue(await runAsStep(step, fn));
     } catch (error) {
-      if (!isPermanent(error)) throw error;
+      if (!isPermanent(error)) {
+        this.#unrecorded ??= name;
+        throw error;
+      }
       stored = storedFailure(failureOf(error));
       cause = error;
     } finally {

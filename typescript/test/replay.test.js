@@ -153,6 +153,18 @@ test("children are retried, and a failed one is a permanent error of the join", 
   await assert.rejects(ctx.join(ctx.spawn("c", flaky)), TypeError);
 });
 
+test("the retries of a child count from its last step", async () => {
+  const seen = [];
+  const child = worker("child", { retries: 1 }, async (ctx) => {
+    if (ctx.attempt === 2) await ctx.step("progress", () => 1);
+    seen.push(ctx.isLastAttempt);
+    throw new Error("again");
+  });
+  const ctx = new TestContext(null, { workers: [child] });
+  await ctx.join(await ctx.spawn("one", child), { returnErrors: true });
+  assert.deepEqual(seen, [false, false, true]);
+});
+
 test("a replay finds a handler whose calls depend on something unrecorded", async () => {
   let runs = 0;
   const handler = (ctx) => ctx.step(`step-${runs++}`, () => 1);
