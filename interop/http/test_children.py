@@ -73,6 +73,15 @@ class Children(BrokerCase):
             ],
         )
 
+    def test_a_child_whose_worker_dies_wakes_its_parent(self) -> None:
+        parent = Parent(self.api, self.topic)
+        parent.spawn(self.target, "killed")
+        parent.park(1)
+        parent.children()
+        self.assertEqual(len(self.api.pull(self.target, lease_ms=100, retries=0)), 1)
+        parent.receive()
+        self.assertEqual([outcome["state"] for outcome in parent.outcomes(1)], ["dead_lettered"])
+
     def test_a_blocked_child_is_pending(self) -> None:
         self.api.pull(self.target, wait_ms=0)
         self.broker.ctl("topics", "set-failure-policy", self.target, "--subscription", "workers", "--poison-policy", "block")

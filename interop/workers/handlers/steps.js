@@ -73,6 +73,35 @@ const handlers = {
     return ctx.attempt;
   },
 
+  async progress_in_the_last_attempt(ctx) {
+    if (!ctx.isLastAttempt) throw new Error("not yet");
+    await run(ctx, "progress");
+    return [ctx.attempt, ctx.isLastAttempt];
+  },
+
+  fail_beside_a_step(ctx) {
+    const flaky = () => (ctx.attempt === 1 ? Promise.reject(new Error("beside a running step")) : ctx.attempt);
+    return Promise.all([ctx.step("slow", () => sleep(200, ctx.attempt)), ctx.step("flaky", flaky)]);
+  },
+
+  async catch_unrecorded(ctx) {
+    const flaky = () => {
+      record("ran", ctx, { step: "flaky" });
+      throw new RangeError("it is down");
+    };
+    await errorOf(ctx.step("flaky", flaky), RangeError);
+    await ctx.wait("go");
+  },
+
+  async race(ctx) {
+    const child = await ctx.spawn("child", QUEUE, { do: "hang" });
+    const joined = ctx.join(child, { returnErrors: true }).then(() => true);
+    const winner = await Promise.race([joined, ctx.sleep("deadline", "1ms").then(() => false)]);
+    const isInTime = await ctx.step("in time", () => winner);
+    await ctx.wait("go");
+    return isInTime;
+  },
+
   async large(ctx) {
     const text = "x".repeat(2 << 20);
     await ctx.step("measure", () => text.length);

@@ -75,6 +75,53 @@ async def progress_in_each_attempt(ctx):
     return ctx.attempt
 
 
+async def progress_in_the_last_attempt(ctx):
+    if not ctx.is_last_attempt:
+        raise ValueError("not yet")
+    await run(ctx, "progress")
+    return [ctx.attempt, ctx.is_last_attempt]
+
+
+async def fail_beside_a_step(ctx):
+    began = asyncio.Event()
+
+    async def slow():
+        began.set()
+        await asyncio.sleep(0.2)
+        return ctx.attempt
+
+    async def flaky():
+        if ctx.attempt == 1:
+            await began.wait()
+            raise ValueError("beside a running step")
+        return ctx.attempt
+
+    return await asyncio.gather(ctx.step("slow", slow), ctx.step("flaky", flaky))
+
+
+async def catch_unrecorded(ctx):
+    async def flaky():
+        record("ran", ctx, step="flaky")
+        raise ValueError("it is down")
+
+    with suppress(ValueError):
+        await ctx.step("flaky", flaky)
+    await ctx.wait("go")
+
+
+async def race(ctx):
+    child = await ctx.spawn("child", QUEUE, {"do": "hang"})
+    joined = asyncio.create_task(ctx.join(child, return_errors=True))
+    deadline = asyncio.create_task(ctx.sleep("deadline", "1ms"))
+    done, pending = await asyncio.wait([joined, deadline], return_when=asyncio.FIRST_COMPLETED)
+    for branch in pending:
+        branch.cancel()
+    await asyncio.gather(*done)
+    is_in_time = await ctx.step("in time", lambda: joined in done)
+    await ctx.wait("go")
+    return is_in_time
+
+
 async def large(ctx):
     text = "x" * (2 << 20)
     await ctx.step("measure", lambda: len(text))

@@ -10,7 +10,7 @@ from lab import PATIENCE_S, POLL_S, ROUNDS
 
 async def a_handler_continues_from_its_log(lab):
     begun = await _begin_in_python(lab)
-    await lab.worker("steps")
+    process = await lab.worker("steps")
     await _check_all(
         lab,
         *_IN_ANY_PROCESS,
@@ -25,7 +25,10 @@ async def a_handler_continues_from_its_log(lab):
         _a_failed_or_cancelled_child_ends_the_join,
         _a_permanent_error_is_recorded,
         _misuse_is_refused,
+        _a_caught_error_is_not_recorded,
+        _a_step_keeps_the_winner_of_a_race,
     )
+    await process.prints('caught an unrecorded error of step "flaky", which runs again at each delivery')
     await lab.client.signal(begun, "approval", True)
     lab.test.assertEqual((await _result(lab, begun), _ran(lab, begun)), ("xy", ["write"]))
 
@@ -200,6 +203,31 @@ async def _retries_count_from_the_last_step(lab):
     lab.test.assertEqual(await _result(lab, await _submit(lab, "progress_in_each_attempt")), 5)
 
 
+async def _a_recorded_step_makes_the_last_attempt_the_first(lab):
+    lab.test.assertEqual(await _result(lab, await _submit(lab, "progress_in_the_last_attempt")), [3, False])
+
+
+async def _a_failed_attempt_records_the_steps_of_its_other_branches(lab):
+    lab.test.assertEqual(await _result(lab, await _submit(lab, "fail_beside_a_step")), [1, 2])
+
+
+async def _a_caught_error_is_not_recorded(lab):
+    task = await _submit(lab, "catch_unrecorded")
+    await _parks(lab, task, 'waiting for signal "go"')
+    await lab.client.signal(task, "go")
+    await _result(lab, task)
+    lab.test.assertEqual(_ran(lab, task), ["flaky", "flaky"])
+
+
+async def _a_step_keeps_the_winner_of_a_race(lab):
+    task = await _submit(lab, "race")
+    await _parks(lab, task, 'waiting for signal "go"')
+    await lab.client.cancel((await _entry(lab, task, "spawned")).children[0])
+    await _entry(lab, task, "outcome")
+    await lab.client.signal(task, "go")
+    lab.test.assertIs(await _result(lab, task), False)
+
+
 async def _only_values_are_stored_and_a_large_one_fails_at_once(lab):
     task = await _submit(lab, "large")
     with lab.test.assertRaisesRegex(TaskFailed, 'step "huge" failed: StepTooLarge'):
@@ -304,5 +332,7 @@ _IN_ANY_PROCESS = (
     _only_values_are_stored_and_a_large_one_fails_at_once,
     _concurrent_branches_park_together_after_their_steps,
     _a_caught_park_records_nothing,
+    _a_recorded_step_makes_the_last_attempt_the_first,
+    _a_failed_attempt_records_the_steps_of_its_other_branches,
     _only_a_successful_attempt_submits_with_its_ack,
 )
