@@ -295,6 +295,17 @@ class Signals(StepsCase):
         ok(self.signal(task, "one", subscription="b"))
         self.assertEqual([read(self.api, task, subscription=name)["len"] for name in ("a", "b")], [1, 2])
 
+    def test_the_copies_of_a_signal_are_limited(self) -> None:
+        self.create_topic()
+        for number in range(17):
+            self.api.call(f"{self.path}:subscribe", subscription=f"s{number}")
+        task = self.api.publish(self.topic)
+        value = {"text": "x" * MIB}
+        self.assert_error(self.signal(task, value=value), 400, "17 subscriptions")
+        ok(self.signal(task, value=value, subscription="s0"))
+        ok(self.signal(task))
+        self.assertEqual([read(self.api, task, subscription=name)["len"] for name in ("s0", "s1")], [2, 1])
+
     def test_signals_count_against_the_rate_of_their_topic(self) -> None:
         self.create_topic()
         self.broker.ctl("topics", "configure", self.topic, "--limit", "max_publish_rate=1")

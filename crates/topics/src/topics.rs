@@ -18,6 +18,7 @@ mod leases;
 mod pull;
 mod retries;
 mod revocation;
+mod rewrite_turns;
 mod step_rewrites;
 mod step_sweep;
 mod table;
@@ -66,7 +67,7 @@ pub use pull::IfMissing;
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::sync::{Arc, Weak};
 use table::{Handle, Table, Unavailable};
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 /// Maximum number of producer and consumer ids remembered for a "close" response to their next
@@ -93,8 +94,7 @@ pub struct Topics {
     suspended: Mutex<HashSet<TopicId>>,
     /// What searches have learned about the history logs, by the id of each history topic.
     history_indexes: Mutex<HashMap<TopicId, history::EpochIndex>>,
-    /// Bounds the step logs that are in memory to be rewritten.
-    step_rewrites: Semaphore,
+    rewrite_turns: rewrite_turns::RewriteTurns,
     surveys: depth::Surveys,
     availability: Arc<Availability>,
     remote: Option<Arc<dyn RemoteTopics>>,
@@ -218,7 +218,7 @@ impl Topics {
             availability: config.availability,
             remote: config.remote,
             history_indexes: Mutex::default(),
-            step_rewrites: Semaphore::new(step_rewrites::REWRITES_MAX),
+            rewrite_turns: rewrite_turns::RewriteTurns::new(),
             surveys: Default::default(),
             auto_create_topics: config.auto_create_topics,
             default_intent: config.default_intent,

@@ -9,6 +9,7 @@ use super::{TopicDeps, TopicHandle, log_entries};
 use crate::serving_thread::submit_appends;
 use crate::task_logs::{LogReader, PAGE_BYTES_MAX};
 use bytes::Bytes;
+use danube_broker_access::shares::Holder;
 use danube_broker_telemetry::Clock;
 use danube_catalog::Companion;
 use danube_core::delivery::task_log::{
@@ -270,7 +271,9 @@ impl TopicHandle {
     async fn count_outcomes(&self, head: LogHead, mut after: u32) -> Result<u32, Fault> {
         let topic = self.0.deps.open_log_topic(self.0.topic.id, LogKind::Steps).await?;
         let Some(log) = &topic.0.log else { return Ok(0) };
-        let mut reader = LogReader::new(log, None);
+        let holder = Holder::Namespace(self.0.topic.name.namespace());
+        let budget = self.0.deps.access.shares().read_budget(holder);
+        let mut reader = LogReader::new(log, Some(&budget));
         let mut count = 0;
         loop {
             let page = reader.page::<StoredStep>(head, after).await?;

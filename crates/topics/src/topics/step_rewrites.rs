@@ -13,10 +13,6 @@ use danube_core::{Fault, Offset, SubscriptionId, SubscriptionName, TopicId};
 use danube_store::{ReadLimit, TopicLog};
 use danube_wire::record::Record;
 use danube_wire::task_log::StoredStep;
-use tokio::sync::SemaphorePermit;
-
-/// Maximum number of step logs that a broker holds in memory to rewrite them.
-pub(super) const REWRITES_MAX: usize = 4;
 
 /// What has become of the steps that a message was to inherit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -61,10 +57,18 @@ impl Topics {
         let limit = ReadLimit { records_max: 1, bytes_max: 1 };
         let batch = scan::read_within(&log, task, limit, budget).await?;
         let found = batch.records.into_iter().find(|(offset, _)| *offset == task);
-        match found.and_then(|(_, stored)| Record::parse(stored).ok()) {
-            Some(message) => self.inherit_as(queue, task, &message).await.map(drop),
-            None => Ok(()),
+        let Some(message) = found.and_then(|(_, stored)| Record::parse(stored).ok()) else {
+            return Ok(());
+        };
+        // Only one subscription inherits, so any other passes the check above at every call.
+        let is_due = topic.subscriptions.iter().any(|(name, subscription)| {
+            inherited_head(&message, identity.id, name).is_some()
+                && may_inherit(&log, subscription, task)
+        });
+        if is_due {
+            self.inherit_as(queue, task, &message).await?;
         }
+        Ok(())
     }
 
     /// Like [`inherit_steps`](Self::inherit_steps), given the task's message.
@@ -81,10 +85,16 @@ impl Topics {
             Some((subscription, inherited_head(message, identity.id, name)?))
         });
         let Some((subscription, head)) = found else { return Ok(Inheritance::Complete) };
-        let _turn = self.rewrite_turn().await;
+        let queue_log = self.log_of(&identity.name, topic)?;
+        let is_due = || may_inherit(&queue_log, subscription, task);
+        let _turn = self.rewrite_turns.take(identity.name.namespace()).await;
+        // Another call may have made the copy while this one waited.
+        if !is_due() {
+            return self.past_inheritance(identity.id, head).await;
+        }
         let mut log = self.read_whole_log(identity.id, head).await?;
         let inheritance = if log.is_some() { Inheritance::Complete } else { Inheritance::Expired };
-        if may_inherit(&self.log_of(&identity.name, topic)?, subscription, task) {
+        if is_due() {
             log.iter_mut().for_each(keep_for_retry);
             queue.replace_steps(subscription.id, task, None, log.unwrap_or_default()).await?;
         }
@@ -143,7 +153,7 @@ impl Topics {
         head: LogHead,
         edit: impl FnOnce(&mut Vec<StoredStep>) -> bool,
     ) -> Result<bool, Fault> {
-        let _turn = self.rewrite_turn().await;
+        let _turn = self.rewrite_turns.take(queue.identity().name.namespace()).await;
         let Some(mut log) = self.read_whole_log(queue.identity().id, head).await? else {
             return Ok(false);
         };
@@ -153,8 +163,13 @@ impl Topics {
         queue.replace_steps(subscription, task, Some(head), log).await
     }
 
-    async fn rewrite_turn(&self) -> SemaphorePermit<'_> {
-        self.step_rewrites.acquire().await.expect("the semaphore is never closed")
+    /// Tells from its first page whether a log that another call has copied was still kept.
+    async fn past_inheritance(&self, queue: TopicId, head: LogHead) -> Result<Inheritance, Fault> {
+        let Some(log) = self.companion_log(queue, Companion::Steps).await? else {
+            return Ok(Inheritance::Expired);
+        };
+        let page = LogReader::new(&log, None).page::<StoredStep>(head, 0).await?;
+        Ok(if page.has_gap { Inheritance::Expired } else { Inheritance::Complete })
     }
 
     /// Returns all entries of a step log, or `None` if any has expired.

@@ -22,6 +22,9 @@ use danube_wire::unary::Message;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
+/// Maximum size of the copies of one signal in all subscriptions, in bytes.
+const SIGNAL_COPIES_BYTES_MAX: usize = 16 << 20;
+
 const NOT_FINALIZED: &str = "the cluster cannot store steps or output yet; once all brokers run \
                              this version, run: danube ctl cluster finalize-upgrade";
 
@@ -321,6 +324,14 @@ impl ReliableTopic {
             }
         }
         let (encoded, bytes) = encode(signal);
+        if drafts.len().saturating_mul(encoded.len()) > SIGNAL_COPIES_BYTES_MAX {
+            return Err(Fault::invalid(format!(
+                "the signal has {bytes} bytes for each of {} subscriptions, and at most {} MiB are \
+                 allowed together; name a subscription, or send a smaller value",
+                drafts.len(),
+                SIGNAL_COPIES_BYTES_MAX >> 20
+            )));
+        }
         for draft in &mut drafts {
             let added = draft.log.add_signal(&signal.entry.name, &signal.entry.principal, bytes);
             added.map_err(|refusal| Fault::precondition(format!("`{id}`: {}", refusal.message)))?;
