@@ -473,6 +473,24 @@ class WithBroker(Case):
             with SyncClient(self.broker.url, timeout=PATIENCE_S) as client:
                 await soon(asyncio.to_thread(use, client))
 
+    async def test_a_chunk_is_sent_without_a_flush_both_soon_after_another_and_after_a_pause(self) -> None:
+        was_read = asyncio.Semaphore(0)
+
+        @worker("jobs")
+        async def job(ctx: Context) -> None:
+            for number, pause_s in enumerate((0, 0, 0.2, 0)):
+                await asyncio.sleep(pause_s)
+                await ctx.emit(number)
+                await was_read.acquire()
+
+        records = []
+        async with self.client.working(job), asyncio.timeout(PATIENCE_S):
+            async for event in self.client.output(await self.client.submit(job)):
+                if event.data:
+                    records.append(event.data)
+                    was_read.release()
+        self.assertEqual(records, [[0], [1], [2], [3]])
+
     async def test_steps_and_output_survive_a_crash_of_the_broker(self) -> None:
         ran = []
 

@@ -172,7 +172,8 @@ class Lease:
                     raise _Unsendable(Refusal("StepTooLarge", refusal))
                 settle, answer = queue.settle(size)
                 add(settle)
-                if settled := await asyncio.shield(answer):
+                # Only a settlement without a size shares its answer, which a cancellation must not reach.
+                if settled := await (answer if size else asyncio.shield(answer)):
                     if not settled.failure:
                         self._granted(settled)
                         answered = settled, queue.session.refusals.get(answer)

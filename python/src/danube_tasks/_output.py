@@ -1,6 +1,7 @@
 """Collects the chunks that a delivery emits, and cuts them into records. It does no I/O and reads no clock."""
 
 import json
+from json.encoder import encode_basestring_ascii
 from typing import Any, NamedTuple, NoReturn
 
 from ._step_errors import OutputTooLarge
@@ -24,7 +25,7 @@ class OutputRecord(NamedTuple):
 
 def encode_chunk(chunk: Any) -> str:
     """Returns JSON text that a browser can read. It is ASCII, so its length is its size."""
-    text = to_json(chunk).decode()
+    text = encode_basestring_ascii(chunk) if type(chunk) is str else to_json(chunk).decode()
     if len(text) > RECORD_LEN_MAX:
         raise OutputTooLarge(f"a chunk has {len(text)} bytes as JSON, and at most {RECORD_LEN_MAX} are allowed; split it")
     if not isinstance(chunk, str) and ("NaN" in text or "Infinity" in text):
@@ -53,6 +54,10 @@ class OutputBuffer:
         """Empties the buffer. The first record of each part replaces what earlier deliveries have emitted of it."""
         records: list[OutputRecord] = []
         for part, chunks in self._parts.items():
+            if self.size <= RECORD_LEN_MAX:
+                records.append(OutputRecord(part, part not in self._begun, chunks))
+                self._begun.add(part)
+                continue
             room = 0
             for chunk in chunks:
                 if len(chunk) + _CHUNK_COST > room:

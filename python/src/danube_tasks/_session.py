@@ -97,7 +97,8 @@ class Session:
         for listener in list(self.listeners.values()):
             listener(error)
         for answer in self.settling.values():
-            answer.set_result(None)
+            if not answer.cancelled():
+                answer.set_result(None)
 
     def _write(self) -> None:
         self._stream.send(self._frames.popleft().SerializeToString())
@@ -132,7 +133,7 @@ class Session:
         for settled in frame.settled:
             if settled.stale and not settled.has_left and (queue := self._queues.get(settled.queue)):
                 queue.receiver.revoked(queue, settled.stale)
-            if answer := self.settling.pop(settled.id, None):
+            if (answer := self.settling.pop(settled.id, None)) and not answer.cancelled():
                 answer.set_result(None if settled.has_left else settled)
         for left in frame.left:
             self._queues.pop(left.queue, None)

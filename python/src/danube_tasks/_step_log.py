@@ -24,6 +24,8 @@ from ._wire import Settle, StepEntry
 ENTRY_LEN_MAX = 1 << 20
 # The number of entries after which a request takes no more.
 _BATCH_LEN = 256
+# Output is due at multiples of this time, in seconds, so that the records of many tasks share a frame and a sync.
+_TICK_S = 0.005
 
 
 class _Pending(NamedTuple):
@@ -55,6 +57,8 @@ class StepLog:
         self._output = OutputBuffer()
         self._output_index = 0
         self._has_emitted = False
+        # Whether the I/O thread will look at the output without being woken. It does so for as long as chunks keep coming.
+        self._is_output_watched = False
         self._output_due = -math.inf
         self._output_timer: asyncio.TimerHandle | None = None
         self._refused_output: _RefusedOutput | None = None
@@ -79,13 +83,13 @@ class StepLog:
                 raise OutputTooLarge(f'the output of "{refused.part}" was refused: {refused.refusal.message}')
             raise StepRefused(refused.part, *refused.refusal)
         with self.lock:
-            was_empty = not self._output.size
+            was_watched, self._is_output_watched = self._is_output_watched, True
             self._output.add(part, chunk)
             is_full = self._output.size >= BUFFER_LEN_MAX
         self._has_emitted = True
         if is_full:
             await self.flush()
-        elif was_empty:
+        elif not was_watched:
             self._io.post(self._wake)
 
     async def flush(self) -> None:
@@ -126,11 +130,18 @@ class StepLog:
     def _wake(self) -> None:
         if self._is_sending:
             return
-        if self._pending or (self._output.size and self._io.loop.time() >= self._output_due):
+        if self._pending or (self._is_output_watched and self._poll_output()):
             self._is_sending = True
             spawn(self._send_next())
-        elif self._output.size and not self._output_timer:
-            self._output_timer = self._io.loop.call_at(self._output_due, self._output_is_due)
+
+    def _poll_output(self) -> bool:
+        """Returns whether there is output to send now. Before it is due, it sets the timer."""
+        if self._io.loop.time() < self._output_due:
+            self._output_timer = self._output_timer or self._io.loop.call_at(self._output_due, self._output_is_due)
+            return False
+        with self.lock:
+            self._is_output_watched = self._output.size > 0
+            return self._is_output_watched
 
     def _output_is_due(self) -> None:
         self._output_timer = None
@@ -140,7 +151,7 @@ class StepLog:
         with self.lock:
             records = self._output.take()
         if records:
-            self._output_due = self._io.loop.time() + INTERVAL_S
+            self._output_due = math.ceil((self._io.loop.time() + INTERVAL_S) / _TICK_S) * _TICK_S
         batch = self._next_batch()
         try:
             await self._send(records, [pending for pending in batch if pending.step is not None])
@@ -170,8 +181,8 @@ class StepLog:
         if not records and not entries:
             return
         settle = Settle()
-        for index, record in enumerate(records, self._output_index):
-            settle.emits.add(range=self._store.range, output={"index": index, **record._asdict()})
+        for index, (part, begin, chunks) in enumerate(records, self._output_index):
+            settle.emits.add(range=self._store.range, output={"index": index, "part": part, "begin": begin, "chunks": chunks})
         for index, pending in enumerate(entries, self.replay.next_index):
             pending.step.index = index
             settle.records.add(range=self._store.range, step=pending.step)

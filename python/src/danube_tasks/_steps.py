@@ -4,7 +4,6 @@ import asyncio
 import json
 import time
 from collections.abc import Awaitable, Callable, Iterator, Sequence
-from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Any, NamedTuple
 
@@ -41,6 +40,21 @@ class _Running(NamedTuple):
 
 
 _running: ContextVar[_Running | None] = ContextVar("danube_step", default=None)
+
+
+class _Call:
+    """Leaves a call that `Branches.enter` has begun."""
+
+    __slots__ = ("_branches", "_name", "_tag")
+
+    def __init__(self, branches: Branches, tag: str, name: str) -> None:
+        self._branches, self._tag, self._name = branches, tag, name
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, *_: object) -> None:
+        self._branches.leave(self._tag, self._name)
 
 
 class Steps:
@@ -191,17 +205,13 @@ class Steps:
                 settle.records.add(range=self._store.range, step=step)
         return bytes(settle.SerializeToString())
 
-    @contextmanager
-    def _call(self, tag: str, name: str, is_exclusive: bool = True) -> Iterator[None]:
+    def _call(self, tag: str, name: str, is_exclusive: bool = True) -> _Call:
         if is_exclusive:
             _check_name(name)
         self._check_supported(name)
         self.check_outside_step(name)
         self._branches.enter(tag, name, is_exclusive)
-        try:
-            yield
-        finally:
-            self._branches.leave(tag, name)
+        return _Call(self._branches, tag, name)
 
     def _warn_of_caught_error(self) -> None:
         with self._lock:
