@@ -77,6 +77,7 @@ class Input(unittest.TestCase):
             self.assertRaisesRegex(ValueError, "not a duration", millis, bad)
         for ambiguous in ("1M", "P1M", "2 months", "1y"):
             self.assertRaisesRegex(ValueError, "ambiguous.*months", millis, ambiguous)
+        self.assertRaisesRegex(TypeError, "is a time, not a duration", millis, datetime(2030, 1, 1))
 
     def test_options_are_sent_in_the_form_that_brokers_store(self) -> None:
         for options, stored in (

@@ -30,6 +30,8 @@ export interface ChildPlace {
   number: number;
 }
 
+export const ENTRIES_MAX = 10_000;
+export const SPAWN_CHILDREN_MAX = 1_000;
 /** The broker refuses a park with a much longer timeout. The handler parks again for the rest. */
 const PARK_MS_MAX = 365 * 86_400_000;
 
@@ -40,6 +42,7 @@ export class StepLog {
   nextIndex = 0;
   /** The broker's time at the last read. */
   #now = 0;
+  #children = 0;
   readonly #recorded = new Map<string, Recorded>();
   readonly #signals = new Map<string, LogEntry[]>();
   readonly #signalIds = new Set<string>();
@@ -95,7 +98,14 @@ export class StepLog {
     const missing = keys.map((key) => !this.#outcomes.has(key));
     const first = children[missing.indexOf(true)];
     if (!first) return { value: keys.flatMap((key) => this.#outcomes.get(key) ?? []) };
-    return { need: { step: first.name, children: new Set(keys.filter((_, index) => missing[index])).size } };
+    const count = new Set(keys.filter((_, index) => missing[index])).size;
+    return { need: { step: this.#spawnOf(first.name), children: count } };
+  }
+
+  /** Returns an upper bound. A child takes one entry, and a spawn two. */
+  roomForChildren(): number {
+    const free = Math.max(0, ENTRIES_MAX - this.nextIndex - this.#children);
+    return Math.max(0, free - 2 * Math.ceil(free / (SPAWN_CHILDREN_MAX + 2)));
   }
 
   /** Merges the needs of all branches into a park that ends as soon as one of them may be met. */
@@ -110,7 +120,10 @@ export class StepLog {
 
   #add(tag: string | undefined, name: string, entry: Recorded): void {
     this.#recorded.set(keyOf(tag, name), entry);
-    this.nextIndex = Math.max(this.nextIndex, entry.index + 1);
+    if (entry.index >= this.nextIndex) {
+      this.#children += entry.count ?? 0;
+      this.nextIndex = entry.index + 1;
+    }
     if (tag === "timer" && fieldsOf(entry).expired) this.#recorded.delete(keyOf("timer", name));
     if (tag !== "wait") return;
     const end = fieldsOf(entry);
@@ -124,6 +137,12 @@ export class StepLog {
     const earlier = this.#signals.get(entry.name);
     if (earlier) earlier.push(entry);
     else this.#signals.set(entry.name, [entry]);
+  }
+
+  /** Returns the name that the handler has given, also for the further entries of a large fan-out. */
+  #spawnOf(entry: string): string {
+    const name = entry.replace(/\/\d+$/, "");
+    return this.find("spawn", name) ? name : entry;
   }
 
   #firstFree(name: string): { entry: LogEntry; number: number }[] {

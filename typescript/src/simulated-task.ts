@@ -2,9 +2,9 @@
 
 import { exceeds } from "./codec.js";
 import type { Parked } from "./errors.js";
+import { ENTRIES_MAX } from "./replay.js";
 import type { Entries, Indexed, LogEntry, LogPage, NewStep, Refusal } from "./wire.js";
 
-const ENTRIES_MAX = 10_000;
 const ENTRY_LEN_MAX = 1 << 20;
 
 export class SimulatedTask {

@@ -19,7 +19,7 @@ import type { IntegerReader } from "./json.js";
 import { checkNames, checkText, type Optional } from "./options.js";
 import { failureOf, reasonOf } from "./outcome.js";
 import { RECORD_LEN_MAX } from "./output-buffer.js";
-import { fieldsOf, StepNames, type Tag, type WaitEnd } from "./replay.js";
+import { fieldsOf, SPAWN_CHILDREN_MAX, StepNames, type Tag, type WaitEnd } from "./replay.js";
 import type { StepRun } from "./step-run.js";
 import { REQUEST_LEN_MAX } from "./step-writer.js";
 import { storedError } from "./task.js";
@@ -29,7 +29,6 @@ import type { Content, Indexed, LogEntry, NewMessage, NewStep } from "./wire.js"
 const NAME_LEN_MAX = 200;
 const PART_LEN_MAX = 256;
 const VALUE_LEN_MAX = 1 << 20;
-const SPAWN_CHILDREN_MAX = 1_000;
 const SUBMIT_WITH_ACK = "submit_with_ack";
 
 /** A task that `spawn` has started, and that returns an `R`. Pass it to `join`. */
@@ -111,7 +110,7 @@ export class Steps {
     const ms = options.timeout === undefined ? undefined : millis(options.timeout);
     return this.#named("wait", [...signals].sort(byCodePoints).join("|"), async (step) => {
       const found = this.run.log.find("wait", step);
-      const end = found ? (fieldsOf(found) as WaitEnd) : await this.#awaitSignal(step, signals, ms);
+      const end = found ? (fieldsOf(found) as WaitEnd) : await this.#awaitSignal(step, signals, ms, options.valueType);
       if (!found) await this.#recordWait(step, end, "default" in options);
       if (!("signal" in end)) {
         if ("default" in options) return options.default;
@@ -125,6 +124,7 @@ export class Steps {
   /** Records the children that the log does not have yet, in as many entries as they need. */
   spawn(name: string, topic: string, count: number, encodeFrom: ChildEncoder): Promise<Child[]> {
     return this.#named("spawn", name, async (step) => {
+      if (count > 1 && !this.run.log.find("spawn", step)) this.#checkRoom(step, count);
       const children: Child[] = [];
       let batches: NewMessage[][] | undefined;
       for (let part = 1; ; part++) {
@@ -272,7 +272,35 @@ export class Steps {
     return { entry, cause };
   }
 
-  async #awaitSignal(step: string, signals: string[], ms: number | undefined): Promise<WaitEnd> {
+  /** The broker would refuse only the last entries of a large fan-out, after the children of the others have started. */
+  #checkRoom(step: string, children: number): void {
+    const room = this.run.log.roomForChildren();
+    if (children <= room) return;
+    const advice = "give each child several items, or let children spawn the rest";
+    throw new StepRefused(step, "StepLogFull", `the log has room for ${room} children, not ${children}; ${advice}`);
+  }
+
+  /** Skips signals that do not fit. Once recorded, one would fail the task and each of its retries. */
+  async #awaitSignal(
+    step: string,
+    signals: string[],
+    ms: number | undefined,
+    type: DataType<unknown> | undefined,
+  ): Promise<WaitEnd> {
+    for (;;) {
+      const end = await this.#awaitAnyValue(step, signals, ms);
+      if (!("signal" in end)) return end;
+      try {
+        convert(decodeEntry(this.run.log.signal(end.signal, end.number)?.value, this.readInteger), type);
+        return end;
+      } catch (error) {
+        const reason = asError(error).message;
+        this.run.host.warn(`skips a signal ${JSON.stringify(end.signal)} that does not fit its type: ${reason}`);
+      }
+    }
+  }
+
+  async #awaitAnyValue(step: string, signals: string[], ms: number | undefined): Promise<WaitEnd> {
     const { log } = this.run;
     const decide = () => log.decideWait(step, signals);
     const early = decide();

@@ -165,6 +165,22 @@ const handlers = {
     return run(ctx, "keep", answer).catch(() => answer);
   },
 
+  async typed_wait(ctx) {
+    const valueType = (value) => {
+      if (!Number.isInteger(value)) throw new TypeError("not an integer");
+      return value;
+    };
+    return [
+      await ctx.wait("limit", { timeout: "1d", valueType }),
+      await ctx.wait("limit", { timeout: 0, default: 0, valueType }),
+    ];
+  },
+
+  async unanswered_fan_out(ctx) {
+    const children = await ctx.spawnMany("ask", `${QUEUE}-unserved`, Array(1001).fill(0));
+    await ctx.join(children.slice(1000));
+  },
+
   async misuse(ctx) {
     const refusal = async (call) => (await errorOf(call, StepRefused, StepFailed, OutputTooLarge))?.toString();
     return {
@@ -172,6 +188,7 @@ const handlers = {
       nested: await refusal(ctx.step("outer", () => run(ctx, "inner"))),
       wait: await refusal(ctx.step("waits", () => ctx.wait("inner"))),
       name: await refusal(run(ctx, "")),
+      fan_out: await refusal(ctx.spawnMany("ask", PARTS, Array(9_990).fill(0))),
       chunk: await refusal(ctx.emit("x".repeat(257 << 10))),
     };
   },

@@ -197,6 +197,15 @@ async def swallow(ctx):
     return answer
 
 
+async def typed_wait(ctx):
+    return [await ctx.wait("limit", timeout="1d", value_type=int), await ctx.wait("limit", timeout=0, default=0, value_type=int)]
+
+
+async def unanswered_fan_out(ctx):
+    children = await ctx.spawn_many("ask", f"{QUEUE}-unserved", range(1001))
+    await ctx.join(children[1000:])
+
+
 async def misuse(ctx):
     async def refusal(call):
         try:
@@ -210,6 +219,7 @@ async def misuse(ctx):
         "nested": await refusal(ctx.step("outer", lambda: run(ctx, "inner"))),
         "wait": await refusal(ctx.step("waits", lambda: ctx.wait("inner"))),
         "name": await refusal(run(ctx, "")),
+        "fan_out": await refusal(ctx.spawn_many("ask", PARTS, range(9_990))),
         "chunk": await refusal(ctx.emit("x" * (257 << 10))),
     }
 

@@ -20,6 +20,8 @@ async def a_handler_continues_from_its_log(lab):
         _steps_are_matched_by_name,
         _retries_count_from_the_last_step,
         _an_early_signal_is_kept_and_a_repeated_one_is_ignored,
+        _a_signal_of_the_wrong_type_is_skipped,
+        _a_park_names_a_large_fan_out_as_the_handler_does,
         _a_timeout_is_recorded,
         _a_retry_repeats_a_wait_that_has_failed,
         _a_failed_or_cancelled_child_ends_the_join,
@@ -28,6 +30,7 @@ async def a_handler_continues_from_its_log(lab):
         _a_caught_error_is_not_recorded,
         _a_step_keeps_the_winner_of_a_race,
     )
+    await process.prints('skips a signal "limit" that does not fit its type')
     await process.prints('caught an unrecorded error of step "flaky", which runs again at each delivery')
     await lab.client.signal(begun, "approval", True)
     lab.test.assertEqual((await _result(lab, begun), _ran(lab, begun)), ("xy", ["write"]))
@@ -244,6 +247,17 @@ async def _an_early_signal_is_kept_and_a_repeated_one_is_ignored(lab):
     lab.test.assertEqual(await _recorded(lab, task), [("wait", "veto|vote"), ("wait", "vote"), ("wait", "vote#2")])
 
 
+async def _a_signal_of_the_wrong_type_is_skipped(lab):
+    task = await _submit(lab, "typed_wait")
+    for value in ("plenty", None, 5):
+        await lab.client.signal(task, "limit", value)
+    lab.test.assertEqual(await _result(lab, task), [5, 0])
+
+
+async def _a_park_names_a_large_fan_out_as_the_handler_does(lab):
+    await _parks(lab, await _submit(lab, "unanswered_fan_out"), 'waiting for 1 child of "ask"')
+
+
 async def _a_timeout_is_recorded(lab):
     task = await _submit(lab, "time_out")
     await _parks(lab, task, 'waiting for signal "go"')
@@ -308,7 +322,10 @@ async def _a_caught_park_records_nothing(lab):
 
 
 async def _misuse_is_refused(lab):
-    found = await _result(lab, await _submit(lab, "misuse"))
+    task = await _submit(lab, "misuse")
+    found = await _result(lab, task)
+    lab.test.assertRegex(found["fan_out"], r"StepLogFull: the log has room for 997\d children, not 9990;")
+    lab.test.assertNotIn(("spawn", "ask"), await _recorded(lab, task))
     lab.test.assertIsNone(found["twins"][0])
     lab.test.assertRegex(found["twins"][1], '^StepRefused: step "twin" was refused: Invalid: ')
     lab.test.assertRegex(found["nested"], '^StepFailed: step "outer" failed: StepRefused: step "inner" was refused: Invalid: ')

@@ -8,13 +8,13 @@ from ._errors import DanubeError, InvalidPayload, Refused
 from ._message import Options, attributes_of
 from ._publisher import new_message, set_encoded
 from ._registry import TopicSchema
+from ._replay import CHILDREN_PER_ENTRY_MAX
 from ._sending import sending
 from ._step_errors import ChildFailed
 from ._step_log import ENTRY_LEN_MAX
 from ._step_types import Child, decode_value
 from ._wire import Step
 
-CHILDREN_PER_ENTRY_MAX = 1_000
 # Room for an entry's name and topic, and for what is stored with each message.
 _ENTRY_COST = 4 << 10
 _MESSAGE_COST = 16

@@ -3,7 +3,7 @@
 import math
 import re
 from contextlib import suppress
-from datetime import timedelta
+from datetime import date, timedelta
 from fractions import Fraction
 
 Duration = float | timedelta | str
@@ -30,6 +30,8 @@ def millis(duration: Duration) -> int:
     if isinstance(duration, str):
         return _parse(duration)
     value = duration.total_seconds() if isinstance(duration, timedelta) else duration
+    if isinstance(value, date):
+        raise TypeError(f"{duration!r} is a time, not a duration; subtract the current time from it")
     if not math.isfinite(value):
         raise ValueError(f"{duration!r} is not a duration")
     return max(0, math.ceil(1000 * value))

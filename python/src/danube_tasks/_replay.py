@@ -1,6 +1,7 @@
 """Decides what each call of a handler gets from its task's step log. It does no I/O and reads no clock."""
 
 import json
+import math
 from collections import Counter
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
@@ -9,6 +10,8 @@ from typing import Any, NamedTuple
 from ._outcome import Parked, StepWait
 from ._step_types import Child
 
+CHILDREN_PER_ENTRY_MAX = 1_000
+LOG_ENTRIES = 10_000
 _REASON_LEN = 1_000
 
 
@@ -37,6 +40,7 @@ class Replay:
         self.next_index = 0
         # The tags and numbered names that this run has used.
         self.used: set[tuple[str, str]] = set()
+        self._children = 0
         self._uses: Counter[tuple[str, str]] = Counter()
         self._recorded: dict[tuple[str, str], Any] = {}
         self._outcomes: dict[tuple[int, int], Any] = {}
@@ -54,7 +58,9 @@ class Replay:
         elif entry.kind == "outcome":
             self._outcomes[entry.index, entry.child] = entry
         elif entry.kind in ("step", "spawn"):
-            self.next_index = max(self.next_index, entry.index + 1)
+            if entry.index >= self.next_index:
+                self._children += entry.count
+                self.next_index = entry.index + 1
             if entry.position or (entry.tag, entry.name) not in self._recorded:
                 self._recorded[entry.tag, entry.name] = entry
             if entry.tag == "timer":
@@ -118,7 +124,12 @@ class Replay:
 
     def need_of_join(self, children: Sequence[Child[Any]]) -> Need | None:
         missing = [child for child in dict.fromkeys(children) if self.outcome(child) is None]
-        return Need(missing[0].name, children=len(missing)) if missing else None
+        return Need(self._spawn_of(missing[0].name), children=len(missing)) if missing else None
+
+    def room_for_children(self) -> int:
+        """Returns an upper bound. A child takes one entry, and a spawn two."""
+        free = max(0, LOG_ENTRIES - self.next_index - self._children)
+        return max(0, free - 2 * math.ceil(free / (CHILDREN_PER_ENTRY_MAX + 2)))
 
     def outcome(self, child: Child[Any]) -> Any:
         """Returns the outcome of a child, or None."""
@@ -129,6 +140,11 @@ class Replay:
         timeout_ms = min((need.wake_in_ms for need in needs if need.wake_in_ms), default=0)
         outcomes = min((need.children for need in needs if need.children), default=0)
         return Parked(_reason(needs), timeout_ms, b"", wait=StepWait(self.seen, outcomes))
+
+    def _spawn_of(self, entry: str) -> str:
+        """Returns the name that the handler has given, also for the further entries of a large fan-out."""
+        name, _, piece = entry.rpartition("/")
+        return name if piece.isdecimal() and self.find("spawn", name) else entry
 
     def _left_ms(self, timer: Any) -> int:
         length_ms: int = json.loads(timer.value)["ms"]

@@ -110,7 +110,7 @@ class Steps:
         with self._call("wait", name):
             name = await self._number("wait", name)
             if not self._replay.find("wait", name):
-                await self._record_wait(name, await self._await_signal(name, signals, timeout_ms), may_time_out)
+                await self._record_wait(name, await self._await_signal(name, signals, timeout_ms, kind), may_time_out)
         ended = json.loads(self._replay.find("wait", name).value)
         if "signal" in ended:
             entry = self._replay.signal(SignalKey(ended["signal"], ended["number"]))
@@ -123,6 +123,8 @@ class Steps:
         children: list[Child[Any]] = []
         with self._call("spawn", name):
             piece = name = await self._number("spawn", name)
+            if len(items) > 1 and not self._replay.find("spawn", name):
+                self._check_room(name, len(items))
             pieces = 1
             unrecorded: Iterator[Any] | None = None
             while items or self._replay.find("spawn", piece):
@@ -220,6 +222,12 @@ class Steps:
             text = 'task %s caught an unrecorded error of step "%s", which runs again at each delivery; catch it inside the step'
             log.warning(text, self._task, name)
 
+    def _check_room(self, name: str, children: int) -> None:
+        """The broker would refuse only the last entries of a large fan-out, after the children of the others have started."""
+        if children > (room := self._replay.room_for_children()):
+            advice = "give each child several items, or let children spawn the rest"
+            raise StepRefused(name, "StepLogFull", f"the log has room for {room} children, not {children}; {advice}")
+
     def _check_supported(self, name: str) -> None:
         if self._store.unsupported:
             raise StepRefused(name, "Unsupported", self._store.unsupported)
@@ -265,7 +273,18 @@ class Steps:
             await self._record(step)
         return cause
 
-    async def _await_signal(self, name: str, signals: Sequence[str], timeout_ms: int | None) -> dict[str, Any]:
+    async def _await_signal(self, name: str, signals: Sequence[str], timeout_ms: int | None, kind: Any) -> dict[str, Any]:
+        """Skips signals that do not fit. Once recorded, one would fail the task and each of its retries."""
+        while "signal" in (ended := await self._await_any_value(name, signals, timeout_ms)):
+            entry = self._replay.signal(SignalKey(ended["signal"], ended["number"]))
+            try:
+                decode_value(entry.value, entry.content_type, kind)
+                break
+            except InvalidPayload as error:
+                log.warning('task %s skips a signal "%s" that does not fit its type: %s', self._task, entry.name, error)
+        return ended
+
+    async def _await_any_value(self, name: str, signals: Sequence[str], timeout_ms: int | None) -> dict[str, Any]:
         def need() -> Need | None:
             return self._replay.need_of_wait(name, signals)
 

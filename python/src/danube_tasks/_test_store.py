@@ -9,11 +9,11 @@ from typing import Any, NamedTuple
 from ._json import loads
 from ._lease import Refusal
 from ._outcome import Parked, StepWait
+from ._replay import LOG_ENTRIES
 from ._step_log import entry_for
 from ._wire import ReadStepsResponse, StepEntry
 
 # The broker's limits.
-_LOG_ENTRIES = 10_000
 _LOG_LEN = 64 << 20
 
 
@@ -56,8 +56,8 @@ class MemoryStore:
         # A spawn reserves room for its confirmation and for the outcomes.
         reserved = self._reserved + sum(2 + len(step.spawn.messages) if step.HasField("spawn") else 1 for step in steps)
         size = self._size + sum(step.ByteSize() for step in steps)
-        if reserved > _LOG_ENTRIES or size > _LOG_LEN:
-            return Refusal("StepLogFull", f"a step log holds {_LOG_ENTRIES} entries and {_LOG_LEN} bytes")
+        if reserved > LOG_ENTRIES or size > _LOG_LEN:
+            return Refusal("StepLogFull", f"a step log holds {LOG_ENTRIES} entries and {_LOG_LEN} bytes")
         self._reserved, self._size = reserved, size
         for output in (emitted.output for emitted in settle.emits):
             if output.begin:
