@@ -55,7 +55,8 @@ class Commands(BrokerCase):
         self.assertEqual((task["awaits"], row["name"], row["children"]["count"]), ("children", "ask", 2_003))
         self.assertEqual(row["children"]["states"], {"dead_lettered": 1, "done": 1, "pending": 2_001})
         listed = [(child["task"], child["state"], child["detail"]) for child in row["children"]["listed"]]
-        self.assertEqual(listed[:2], [(failed["id"], "dead_lettered", "NoPaper: the tray is empty"), (running["id"], "running", None)])
+        self.assertEqual(listed[0], (failed["id"], "dead_lettered", "NoPaper: the tray is empty"))
+        self.assertEqual(listed[1], (running["id"], "running", None))
         self.assertIn("… and 1998 more", self.broker.ctl("tasks", "get", parent.id))
 
     def test_of_a_large_log_only_the_start_and_the_end_are_read(self) -> None:
@@ -70,8 +71,8 @@ class Commands(BrokerCase):
 
     def test_only_a_wait_for_a_signal_needs_attention(self) -> None:
         sleeper, parent, asker = self.start(), self.start(), self.start()
-        parks = [wait(sleeper, 0, timeout_ms=600_000), wait(parent, 0, outcomes=1), wait(asker, 0, reason=SIGNALS, timeout_ms=600_000)]
-        apply(self.api, park=parks)
+        parks = [wait(sleeper, 0, timeout_ms=600_000), wait(parent, 0, outcomes=1)]
+        apply(self.api, park=[*parks, wait(asker, 0, reason=SIGNALS, timeout_ms=600_000)])
         self.assertEqual([self.get(lease["id"])["awaits"] for lease in (sleeper, parent, asker)], ["time", "children", "signal"])
 
         def reasons() -> list[str]:
@@ -87,7 +88,8 @@ class Commands(BrokerCase):
                 self.broker.ctl("tasks", "signal", task, "approval", value)
         for words in (["no", "--id", "click-1"], ["-5"], []):
             self.broker.ctl("tasks", "signal", task, "approval", *words)
-        sent = [(entry["value"]["text"], entry["value"]["content_type"], entry["id"]) for entry in read(self.api, task)["entries"]]
+        entries = read(self.api, task)["entries"]
+        sent = [(entry["value"]["text"], entry["value"]["content_type"], entry["id"]) for entry in entries]
         self.assertEqual(sent, [("false", "application/json", "click-1"), ("-5", "application/json", ""), ("", "", "")])
 
     def test_followed_output_marks_a_replaced_part(self) -> None:
