@@ -8,7 +8,11 @@ import type { LogEntry, LogPage, NewStep, StepWait } from "./wire.js";
 export type Tag = "step" | "sleep" | "timer" | "wait" | "spawn" | "join" | "submit";
 
 /** A worker's entry. One that this run has written has no time until it is read back. */
-export type Recorded = Pick<LogEntry, "value" | "is_failure" | "count"> & { index: number; at?: number };
+export type Recorded = Pick<LogEntry, "value" | "is_failure" | "count"> & {
+  index: number;
+  at?: number;
+  position?: number;
+};
 
 /** The value of a `wait` entry. Signals of one name are numbered from 1. */
 export type WaitEnd = { signal: string; number: number } | { timed_out: true };
@@ -32,6 +36,14 @@ export interface ChildPlace {
 
 export const ENTRIES_MAX = 10_000;
 export const SPAWN_CHILDREN_MAX = 1_000;
+
+/** When a call has ended: the number of the workers' entries up to then, and for ties a time and a position. */
+export type Moment = readonly [entries: number, at: number, position: number];
+
+export function compareMoments(a: Moment, b: Moment): number {
+  return a[0] - b[0] || a[1] - b[1] || a[2] - b[2];
+}
+
 /** The broker refuses a park with a much longer timeout. The handler parks again for the rest. */
 const PARK_MS_MAX = 365 * 86_400_000;
 
@@ -48,14 +60,22 @@ export class StepLog {
   readonly #signalIds = new Set<string>();
   readonly #takenSignals = new Set<string>();
   readonly #outcomes = new Map<string, LogEntry>();
+  readonly #outcomeEnds = new Map<LogEntry, Moment>();
+  /** The times of the workers' entries that were read. They never decrease. */
+  readonly #times: number[] = [];
 
   addPage({ entries, now }: LogPage): void {
-    this.#now = now;
+    this.#now = Math.max(this.#now, now);
     for (const entry of entries) {
+      // Two reads can overlap.
+      if (entry.position <= this.seen) continue;
       this.seen = entry.position;
       if (entry.kind === "signal") this.#addSignal(entry);
-      else if (entry.kind === "outcome") this.#outcomes.set(keyOf(entry.index, entry.child), entry);
-      else if (entry.kind === "step" || entry.kind === "spawn") this.#add(entry.tag, entry.name, entry as Recorded);
+      else if (entry.kind === "outcome") this.#addOutcome(entry);
+      else if (entry.kind === "step" || entry.kind === "spawn") {
+        this.#add(entry.tag, entry.name, entry as Recorded);
+        this.#times.push(Math.max(entry.at, this.#times.at(-1) ?? 0));
+      }
     }
   }
 
@@ -71,6 +91,31 @@ export class StepLog {
 
   signal(name: string, number: number): LogEntry | undefined {
     return this.#signals.get(name)?.[number - 1];
+  }
+
+  /** Returns when an entry was recorded, or the beginning if there is none. */
+  endOf(tag: Tag, name: string): Moment {
+    return [(this.find(tag, name)?.index ?? -1) + 1, 0, 0];
+  }
+
+  /** A sleep ends before the entries that have its deadline as their time. */
+  endOfSleep(step: string): Moment {
+    const deadline = this.#deadline("sleep", step) ?? 0;
+    let [entries] = this.endOf("sleep", step);
+    while ((this.#times[entries] ?? Infinity) < deadline) entries++;
+    return [entries, deadline, this.find("sleep", step)?.position ?? 0];
+  }
+
+  /** `failed` names the entry that the join has recorded, if any. */
+  endOfJoin(outcomes: readonly LogEntry[], failed: string | undefined): Moment {
+    const recorded: Moment = failed === undefined ? [0, 0, 0] : this.endOf("join", failed);
+    const ends = outcomes.map((outcome) => this.#outcomeEnds.get(outcome) ?? recorded);
+    return ends.reduce((a, b) => (compareMoments(a, b) < 0 ? b : a), recorded);
+  }
+
+  /** Whether that many of the workers' entries were read, with all that came before them. */
+  hasRead(entries: number): boolean {
+    return entries <= this.#times.length;
   }
 
   /** Ends a recorded sleep once its time has come. */
@@ -128,6 +173,11 @@ export class StepLog {
     if (tag !== "wait") return;
     const end = fieldsOf(entry);
     this.#takenSignals.add(keyOf(end.signal, end.number));
+  }
+
+  #addOutcome(entry: LogEntry): void {
+    this.#outcomes.set(keyOf(entry.index, entry.child), entry);
+    this.#outcomeEnds.set(entry, [this.#times.length, entry.at, entry.position]);
   }
 
   #addSignal(entry: LogEntry): void {

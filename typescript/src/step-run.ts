@@ -5,11 +5,12 @@
 
 import { Condition, Deferred, nextTurn } from "./async.js";
 import { shortened } from "./codec.js";
-import { asError, Parked, Refused, StepRefused } from "./errors.js";
-import { type Decision, type Need, StepLog } from "./replay.js";
+import { asError, LeaseLost, Parked, Refused, StepRefused } from "./errors.js";
+import { type Decision, type Moment, type Need, StepLog } from "./replay.js";
 import type { StepHost } from "./step-host.js";
 import { StepWriter } from "./step-writer.js";
-import { type NewStep, REASON_LEN_MAX } from "./wire.js";
+import { Turns } from "./turns.js";
+import { type LogPage, type NewStep, REASON_LEN_MAX } from "./wire.js";
 
 /** How often the log is read for a waiting branch while another one is running. */
 const POLL_MS = 1_000;
@@ -45,6 +46,7 @@ export class StepRun {
   hasEnded = false;
   readonly #changed = new Condition();
   readonly #waiters = new Set<Waiter>();
+  readonly #turns = new Turns((end) => this.#catchUp(end));
   /** The calls that neither wait nor have ended. */
   #running = 0;
   /** Counts the calls that have begun or continued. */
@@ -104,6 +106,29 @@ export class StepRun {
     this.#stop();
     void this.#watch();
     return decided.promise;
+  }
+
+  /** Blocks a call that has ended until those that have ended before it have returned. */
+  async takeTurn(step: string, end: Moment): Promise<void> {
+    const isAlone = this.#running === 1 && !this.#waiters.size;
+    if (isAlone && !this.log.hasRead(end[0])) return;
+    await this.#turns.take(end).catch((error: unknown) => {
+      throw this.#explain(step, error);
+    });
+  }
+
+  /** Does the same for a sleep. An entry that is being written may have a time before its end. */
+  async takeTurnAfterSleep(step: string): Promise<void> {
+    if (!this.log.hasRead(this.log.endOfSleep(step)[0] + 1)) {
+      await this.#turns.hold(async () => {
+        await this.writer.lastWrite?.catch(() => undefined);
+        if (this.log.hasRead(this.log.nextIndex)) return;
+        await this.#refresh().catch((error: unknown) => {
+          throw this.#explain(step, error);
+        });
+      });
+    }
+    await this.takeTurn(step, this.log.endOfSleep(step));
   }
 
   /** Forgets the calls that the handler has left behind, so that they cannot park the task while middleware runs. */
@@ -175,9 +200,8 @@ export class StepRun {
     // A park needs a read that has begun after the last write, because only a read tells the time of a timer.
     const idleAt = this.#isIdle() ? this.#starts : undefined;
     this.#check();
-    await this.#read();
+    await this.#refresh();
     if (this.hasEnded) return;
-    for (const waiter of this.#waiters) waiter.retry();
     if (idleAt !== this.#starts || !this.#isIdle() || !this.#waiters.size) return;
     const { reason, timeoutMs, wait } = this.log.park([...this.#waiters].map(({ need }) => need));
     const parked = new Parked(shortened(reason, REASON_LEN_MAX), timeoutMs, new Uint8Array());
@@ -187,12 +211,30 @@ export class StepRun {
     else throw parked;
   }
 
+  /** A sleep or a join may have ended before an entry that this run has written. A wait ends with an entry of its own. */
+  #catchUp([entries]: Moment): Promise<void> | undefined {
+    if (this.hasEnded || this.log.hasRead(entries)) return undefined;
+    const mayHaveEnded = [...this.#waiters].some(({ need }) => !need.signals);
+    return mayHaveEnded ? this.#refresh() : undefined;
+  }
+
+  async #refresh(): Promise<void> {
+    await this.#read();
+    if (!this.hasEnded) for (const waiter of this.#waiters) waiter.retry();
+  }
+
+  /** Adds all pages at once, because a decision on a part of the log could run a recorded step again. */
   async #read(): Promise<void> {
-    for (;;) {
-      const page = await this.host.read(this.log.seen, this.owner.signal);
-      this.log.addPage(page);
-      if (this.log.seen >= page.len || !page.entries.length) return;
+    const pages: LogPage[] = [];
+    for (let seen = this.log.seen; ;) {
+      const page = await this.host.read(seen, this.owner.signal);
+      pages.push(page);
+      seen = page.entries.at(-1)?.position ?? seen;
+      if (page.is_expired || (seen < page.len && !page.entries.length))
+        throw (this.#readFailure = new LeaseLost("the step log of the task is no longer kept"));
+      if (seen >= page.len) break;
     }
+    for (const page of pages) this.log.addPage(page);
   }
 
   /** Returns the error of a call for which the log could not be read. */

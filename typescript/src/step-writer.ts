@@ -26,6 +26,8 @@ export class StepWriter {
   /** Set once a request has failed that may have been stored. The next index is unknown from then on. */
   failure: Error | undefined;
   hasRecorded = false;
+  /** Settles once all entries that were handed in so far are stored or refused. */
+  lastWrite: Promise<undefined> | undefined;
   readonly #steps: WaitingStep[] = [];
   readonly #output = new OutputBuffer();
   readonly #changed = new Condition();
@@ -46,7 +48,7 @@ export class StepWriter {
     const written = new Deferred<undefined>();
     this.#steps.push({ step, length: byteLength(JSON.stringify(step)), written });
     void this.#drain();
-    return written.promise;
+    return (this.lastWrite = written.promise);
   }
 
   /** Buffers a chunk at once, and then waits while the buffer is full. */

@@ -60,8 +60,10 @@ export class Steps {
   readonly #inUse = new Set<string>();
   readonly #recordedJoins = new Map<string, Promise<void>>();
   readonly #withAck = new Map<string, NewMessage[]>();
-  /** The first step that has failed without a record. */
-  #unrecorded: string | undefined;
+  /** The numbered names of the steps that have failed without a record. */
+  readonly #unrecorded = new Set<string>();
+  /** The last call of each step's name, until it is recorded. */
+  readonly #lastSteps = new Map<string, { numbered: string; fn: () => unknown }>();
   #hasFinished = false;
 
   constructor(
@@ -78,14 +80,25 @@ export class Steps {
   step<R>(name: string, fn: () => unknown, options: StepOptions<R>): Promise<R> {
     checkNames(options, ["resultType"]);
     if (typeof fn !== "function") throw new TypeError("a step takes a function: write ctx.step(name, () => ...)");
-    return this.#named("step", name, async (step) => {
+    // Only the same function is another try. Another one may be for the next item of a loop, which needs its own key.
+    const number = () => {
+      const last = this.#lastSteps.get(name);
+      const isRetry = last?.fn === fn && this.#unrecorded.delete(last.numbered);
+      const numbered = isRetry ? last.numbered : this.names.next("step", name);
+      this.#lastSteps.set(name, { numbered, fn });
+      return numbered;
+    };
+    const work = async (step: string): Promise<R> => {
       const found = this.run.log.find("step", step);
       const { entry, cause } = found ? { entry: found, cause: undefined } : await this.#execute(step, fn);
+      this.#lastSteps.delete(name);
+      await this.run.takeTurn(step, this.run.log.endOf("step", step));
       if (!entry.is_failure) return this.#typed(step, entry.value, options.resultType);
       // The first run gets the same class as a replay, so that both take the same branch.
       const { type, message } = fieldsOf(entry);
       throw new StepFailed(step, String(type), String(message), cause);
-    });
+    };
+    return this.#named("step", name, work, number);
   }
 
   sleep(name: string, duration: Duration): Promise<void> {
@@ -94,6 +107,7 @@ export class Steps {
     return this.#named("sleep", name, async (step) => {
       if (!log.find("sleep", step)) await this.run.record({ tag: "sleep", name: step, value: encode({ ms }) });
       await this.run.until(() => log.decideSleep(step));
+      await this.run.takeTurnAfterSleep(step);
     });
   }
 
@@ -112,6 +126,7 @@ export class Steps {
       const found = this.run.log.find("wait", step);
       const end = found ? (fieldsOf(found) as WaitEnd) : await this.#awaitSignal(step, signals, ms, options.valueType);
       if (!found) await this.#recordWait(step, end, "default" in options);
+      await this.run.takeTurn(step, this.run.log.endOf("wait", step));
       if (!("signal" in end)) {
         if ("default" in options) return options.default;
         throw new WaitTimeout(step);
@@ -130,7 +145,7 @@ export class Steps {
       for (let part = 1; ; part++) {
         const entry = part === 1 ? step : `${step}/${part}`;
         let size = this.run.log.find("spawn", entry)?.count;
-        if (size === undefined && children.length >= count) return children;
+        if (size === undefined && children.length >= count) break;
         if (part > 1 && this.names.next("spawn", entry) !== entry)
           throw new StepRefused(step, "Invalid", `another spawn has the name ${JSON.stringify(entry)}`);
         if (size === undefined) {
@@ -141,6 +156,8 @@ export class Steps {
         }
         for (let number = 0; number < size; number++) children.push({ name: entry, number });
       }
+      await this.run.takeTurn(step, this.run.log.endOf("spawn", children.at(-1)?.name ?? step));
+      return children;
     });
   }
 
@@ -155,6 +172,7 @@ export class Steps {
       const failures = outcomes.map(failureOfChild);
       const first = failures.find((failure) => failure);
       if (first) await this.#recordJoin(first);
+      await this.run.takeTurn(children[0]?.name ?? "join", log.endOfJoin(outcomes, first?.step));
       if (first && !options.returnErrors) throw first;
       return outcomes.map(({ name, value }, index) => failures[index] ?? this.#typed(name, value, options.resultType));
     });
@@ -205,9 +223,10 @@ export class Steps {
 
   /** Call it when the task waits. */
   warnOfCaughtError(): void {
-    if (this.#unrecorded === undefined) return;
+    const [step] = this.#unrecorded;
+    if (step === undefined) return;
     this.run.host.warn(
-      `caught an unrecorded error of step ${JSON.stringify(this.#unrecorded)}, which runs again at each delivery; ` +
+      `caught an unrecorded error of step ${JSON.stringify(step)}, which runs again at each delivery; ` +
         "catch it inside the step",
     );
   }
@@ -224,14 +243,19 @@ export class Steps {
     return this.run.call(name, work);
   }
 
-  async #named<T>(tag: Tag, name: string, work: (numbered: string) => Promise<T>): Promise<T> {
+  async #named<T>(
+    tag: Tag,
+    name: string,
+    work: (numbered: string) => Promise<T>,
+    number = () => this.names.next(tag, name),
+  ): Promise<T> {
     checkName(name);
     this.checkOutsideStep(name);
     const key = `${tag} ${name}`;
     // Their numbers would depend on timing.
     if (this.#inUse.has(key))
       throw new StepRefused(name, "Invalid", "two calls use it at the same time; give each a name");
-    const numbered = this.names.next(tag, name);
+    const numbered = number();
     this.#inUse.add(key);
     try {
       return await this.run.call(numbered, () => work(numbered));
@@ -259,7 +283,7 @@ export class Steps {
       stored = storedValue(await runAsStep(step, fn));
     } catch (error) {
       if (!isPermanent(error)) {
-        this.#unrecorded ??= name;
+        this.#unrecorded.add(name);
         throw error;
       }
       stored = storedFailure(failureOf(error));

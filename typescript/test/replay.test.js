@@ -183,3 +183,59 @@ test("a replay does not restart a wait that has failed", async () => {
   const entries = ctx.steps.map(({ tag, isFailure }) => `${tag} ${isFailure}`);
   assert.deepEqual([entries, ctx.elapsed], [["timer false", "timer false", "wait true"], 5]);
 });
+
+const race = (calls) => Promise.race(Object.entries(calls).map(([name, call]) => call.then(() => name)));
+
+test("each kind of call keeps its win of a race", async () => {
+  const child = worker("child", (ctx) => ctx.sleep("work", ctx.data));
+  for (const first of ["join", "wait", "sleep"]) {
+    const after = (name) => (name === first ? "1h" : "2h");
+    const winners = new Set();
+    const ctx = new TestContext(null, { workers: [child] });
+    ctx.sendSignal("go", null, { after: after("wait") });
+    await ctx.run(async (ctx) => {
+      const one = await ctx.spawn("one", child, after("join"));
+      winners.add(await race({ join: ctx.join(one), wait: ctx.wait("go"), sleep: ctx.sleep("nap", after("sleep")) }));
+      await ctx.sleep("later", "1d");
+    });
+    assert.deepEqual([...winners], [first]);
+  }
+});
+
+test("branches that take turns keep their values, and unused entries hold back nothing", async () => {
+  const seen = [];
+  await new TestContext().run(async (ctx) => {
+    if (!seen.length) await ctx.step("removed", () => 1);
+    const save = async (name, gate) => {
+      await ctx.step(name, () => gate);
+      return ctx.step("save", () => name);
+    };
+    let open;
+    const slow = save("slow", new Promise((resolve) => (open = resolve)));
+    const fast = save("fast").finally(open);
+    seen.push([await race({ slow, fast }), await slow, await fast]);
+    await ctx.sleep("later", 1);
+  });
+  assert.deepEqual(seen, Array(2).fill(["fast", "slow", "fast"]));
+});
+
+test("only another try of the same function gets the number of a failed step", async () => {
+  const tries = [];
+  const ctx = new TestContext();
+  const result = await ctx.run(async (ctx) => {
+    const sent = [];
+    for (const item of ["flaky", "bad", "good"]) {
+      const send = () => (tries.push(item) === 1 || item === "bad" ? Promise.reject(new Error("down")) : item);
+      const attempt = () => ctx.step("send", send);
+      const value = await attempt()
+        .catch(attempt)
+        .catch(() => "skipped");
+      sent.push(value);
+    }
+    await ctx.sleep("later", 1);
+    return sent;
+  });
+  assert.deepEqual(result, ["flaky", "skipped", "good"]);
+  assert.deepEqual(tries, ["flaky", "flaky", "bad", "bad", "good", "bad", "bad"]);
+  assert.deepEqual(recorded(ctx), ["step send", "step send#3", "sleep later"]);
+});

@@ -174,3 +174,33 @@ test("an old broker is named as the cause", async (t) => {
   const calls = [client.signal(task, "a"), client.steps(task), collect(client.output(task)), client.outputUrl(task)];
   await Promise.all(calls.map((call) => assert.rejects(call, { kind: "unsupported", message: /upgrade it/ })));
 });
+
+test("a sleep that ends during a step wins in the first run and in a replay", async (t) => {
+  const client = connect(t, broker);
+  const winners = new Set();
+  const task = await start(client, "deadline", async (ctx) => {
+    const slow = () => until(async () => (await client.steps(ctx.id)).length).then(() => sleep(20));
+    const calls = [ctx.step("slow", slow).then(() => "step"), ctx.sleep("nap", "1ms").then(() => "sleep")];
+    winners.add(await Promise.race(calls));
+    await ctx.wait("go");
+  });
+  await untilState(client, task, "parked");
+  await client.signal(task, "go");
+  await client.result(task);
+  assert.deepEqual([...winners], ["sleep"]);
+});
+
+test("no step runs after a part of the log has expired", async (t) => {
+  let reads = 0;
+  const client = observed(t, (_, url) =>
+    url.includes(":steps") && !reads++ ? json({ entries: [], len: 1, now: 0, is_expired: true }) : undefined,
+  );
+  const seen = [];
+  const handler = async (ctx) => {
+    await ctx.step("a", () => seen.push("ran")).catch(({ name }) => seen.push(name));
+    if (ctx.attempt === 1) throw new Error("again");
+    return ctx.step("b", () => ctx.attempt);
+  };
+  assert.equal(await client.result(await start(client, "expired", handler, { retries: 2, backoff: "1ms" })), 3);
+  assert.deepEqual(seen, ["ran", "LeaseLost"]);
+});

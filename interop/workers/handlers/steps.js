@@ -97,9 +97,8 @@ const handlers = {
     const child = await ctx.spawn("child", QUEUE, { do: "hang" });
     const joined = ctx.join(child, { returnErrors: true }).then(() => true);
     const winner = await Promise.race([joined, ctx.sleep("deadline", "1ms").then(() => false)]);
-    const isInTime = await ctx.step("in time", () => winner);
     await ctx.wait("go");
-    return isInTime;
+    return winner;
   },
 
   async large(ctx) {

@@ -117,9 +117,8 @@ async def race(ctx):
     for branch in pending:
         branch.cancel()
     await asyncio.gather(*done)
-    is_in_time = await ctx.step("in time", lambda: joined in done)
     await ctx.wait("go")
-    return is_in_time
+    return joined in done
 
 
 async def large(ctx):

@@ -28,7 +28,7 @@ async def a_handler_continues_from_its_log(lab):
         _a_permanent_error_is_recorded,
         _misuse_is_refused,
         _a_caught_error_is_not_recorded,
-        _a_step_keeps_the_winner_of_a_race,
+        _a_replay_keeps_the_winner_of_a_race,
     )
     await process.prints('skips a signal "limit" that does not fit its type')
     await process.prints('caught an unrecorded error of step "flaky", which runs again at each delivery')
@@ -222,7 +222,7 @@ async def _a_caught_error_is_not_recorded(lab):
     lab.test.assertEqual(_ran(lab, task), ["flaky", "flaky"])
 
 
-async def _a_step_keeps_the_winner_of_a_race(lab):
+async def _a_replay_keeps_the_winner_of_a_race(lab):
     task = await _submit(lab, "race")
     await _parks(lab, task, 'waiting for signal "go"')
     await lab.client.cancel((await _entry(lab, task, "spawned")).children[0])

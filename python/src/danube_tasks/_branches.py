@@ -6,18 +6,19 @@ Invariant: after the park is decided, no call succeeds, so a handler that catche
 import asyncio
 import copy
 import threading
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 from weakref import WeakKeyDictionary
 
 from ._errors import LeaseLost
-from ._io import Promise, log
+from ._io import Promise, is_blocking, log
 from ._outcome import Parked
-from ._replay import Need
+from ._replay import Moment, Need
 from ._step_errors import StepRefused
 from ._step_log import StepLog
+from ._turns import Turns
 
 # A branch that is between two calls cannot be seen, so it gets this long to reach the next one, in seconds.
 QUIET_S = 0.1
@@ -25,6 +26,8 @@ QUIET_S = 0.1
 _QUIET_STEPS = 10
 # The interval at which a waiting branch reads the log while a step of another branch runs, in seconds.
 _POLL_S = 1.0
+# The interval at which a call that has ended looks whether an earlier one is still to come, in seconds.
+_CATCH_UP_S = 0.001
 
 
 def current_branch() -> int:
@@ -70,6 +73,10 @@ class Branches:
         self._changes = 0
         # An ordered set. Its first waiter reads the log and decides for all.
         self._waiters: dict[_Waiter, None] = {}
+        self._turns: dict[asyncio.AbstractEventLoop, Turns] = {}
+        self._holds = 0
+        # The position and the time of the log when no waiter could continue.
+        self._all_waited_at = (0, 0)
 
     def enter(self, tag: str, name: str, is_exclusive: bool) -> None:
         branch = current_branch()
@@ -109,7 +116,7 @@ class Branches:
             self._count(-1)
             self._waiters[waiter] = None
         try:
-            while await self._take_turn(waiter):
+            while await self._wait_once(waiter):
                 pass
         finally:
             with self._lock:
@@ -118,6 +125,40 @@ class Branches:
                 self._wake_first()
                 if self._park:
                     self._unwinding.add(current_branch())
+
+    async def take_turn(self, end: Moment) -> None:
+        """Blocks a call that has ended until those that have ended before it have returned. Threads are not ordered."""
+        if is_blocking():
+            return
+        if not self._has_others and self._log.replay.has_read(end.entries):
+            # A task that the handler has just created makes its first call.
+            await asyncio.sleep(0)
+        if self._has_others:
+            loop = asyncio.get_running_loop()
+            if loop not in self._turns:
+                self._turns[loop] = Turns(self._catch_up)
+            await self._turns[loop].take(end)
+
+    async def take_turn_after_sleep(self, name: str) -> None:
+        """An entry that is being written may have a time before the end of the sleep."""
+        replay = self._log.replay
+        if self._has_others and not replay.has_read(replay.end_of_sleep(name).entries + 1):
+            with self.holding_turns():
+                await self._log.drain(has_running_calls=False)
+                if not replay.has_read(replay.next_index):
+                    await self._log.read()
+        await self.take_turn(replay.end_of_sleep(name))
+
+    @contextmanager
+    def holding_turns(self) -> Iterator[None]:
+        """Lets no call return while this one finds out when it has ended."""
+        with self._lock:
+            self._holds += 1
+        try:
+            yield
+        finally:
+            with self._lock:
+                self._holds -= 1
 
     async def end(self, waits_for_steps: bool) -> None:
         """Lets no further call begin."""
@@ -138,7 +179,28 @@ class Branches:
             self._last_uses[tag, name] = use
         self._open.add((tag, name))
 
-    async def _take_turn(self, waiter: _Waiter) -> bool:
+    async def _catch_up(self, end: Moment) -> bool:
+        replay = self._log.replay
+        with self._lock:
+            if self._has_ended:
+                return False
+            is_behind = self._holds > 0
+            if self._all_waited_at != (replay.seen, replay.now):
+                if any(waiter.need() is None for waiter in self._waiters):
+                    self._decide(may_park=False)
+                    is_behind = True
+                else:
+                    self._all_waited_at = (replay.seen, replay.now)
+            # A sleep or a join may have ended before an entry that this run has written. A wait ends with an entry of its own.
+            needs = (waiter.need() for waiter in self._waiters)
+            must_read = not replay.has_read(end.entries) and any(need and not need.signals for need in needs)
+        if is_behind:
+            await _pause(_CATCH_UP_S)
+        elif must_read:
+            await self._log.read()
+        return is_behind or must_read
+
+    async def _wait_once(self, waiter: _Waiter) -> bool:
         """Returns whether the waiter still needs something."""
         with self._lock:
             self._check()

@@ -2,6 +2,7 @@
 
 import json
 import math
+from bisect import bisect_left
 from collections import Counter
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
@@ -30,6 +31,14 @@ class SignalKey(NamedTuple):
     """From 1, among the signals of this name."""
 
 
+class Moment(NamedTuple):
+    """When a call has ended: the number of the workers' entries up to then, and for ties a time and a position."""
+
+    entries: int
+    at: float = 0
+    position: int = 0
+
+
 class Replay:
     """The log as one run of a handler knows it. Entries are `StepEntry` messages."""
 
@@ -44,6 +53,9 @@ class Replay:
         self._uses: Counter[tuple[str, str]] = Counter()
         self._recorded: dict[tuple[str, str], Any] = {}
         self._outcomes: dict[tuple[int, int], Any] = {}
+        self._outcome_ends: dict[int, Moment] = {}
+        # The times of the workers' entries that were read. They never decrease.
+        self._times: list[int] = []
         self._signals: dict[str, list[Any]] = {}
         self._signal_ids: set[tuple[str, str]] = set()
         self._taken: set[SignalKey] = set()
@@ -57,10 +69,13 @@ class Replay:
             self._add_signal(entry)
         elif entry.kind == "outcome":
             self._outcomes[entry.index, entry.child] = entry
+            self._outcome_ends[entry.position] = Moment(len(self._times), entry.at, entry.position)
         elif entry.kind in ("step", "spawn"):
             if entry.index >= self.next_index:
                 self._children += entry.count
                 self.next_index = entry.index + 1
+            if entry.position:
+                self._times.append(max(entry.at, self._times[-1] if self._times else 0))
             if entry.position or (entry.tag, entry.name) not in self._recorded:
                 self._recorded[entry.tag, entry.name] = entry
             if entry.tag == "timer":
@@ -99,6 +114,29 @@ class Replay:
     def find(self, tag: str, name: str) -> Any:
         """Returns a recorded entry, or None."""
         return self._recorded.get((tag, name))
+
+    def end_of(self, tag: str, name: str) -> Moment:
+        """Returns when an entry was recorded, or the beginning if there is none."""
+        entry = self.find(tag, name)
+        return Moment(entry.index + 1 if entry else 0)
+
+    def end_of_sleep(self, name: str) -> Moment:
+        """A sleep ends before the entries that have its deadline as their time."""
+        entry = self._recorded["sleep", name]
+        deadline = entry.at + json.loads(entry.value)["ms"]
+        return Moment(bisect_left(self._times, deadline, entry.index + 1), deadline, entry.position)
+
+    def end_of_join(self, outcomes: Sequence[Any], failed: str | None) -> Moment:
+        """`failed` names the entry that the join has recorded, if any."""
+        recorded = self.end_of("join", failed) if failed else Moment(0)
+        return max([recorded, *(self._outcome_ends[outcome.position] for outcome in outcomes)])
+
+    def end_of_read(self) -> Moment:
+        return Moment(len(self._times), math.inf)
+
+    def has_read(self, entries: int) -> bool:
+        """Returns whether that many of the workers' entries were read, with all that came before them."""
+        return entries <= len(self._times)
 
     def need_of_sleep(self, name: str) -> Need | None:
         left_ms = self._left_ms(self._recorded["sleep", name])

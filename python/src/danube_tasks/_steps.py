@@ -4,6 +4,7 @@ import asyncio
 import json
 import time
 from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import suppress
 from contextvars import ContextVar
 from typing import Any, NamedTuple
 
@@ -67,6 +68,8 @@ class Steps:
         self._with_ack_len = 0
         # The steps that have failed without a record, as an ordered set.
         self._unrecorded: dict[str, None] = {}
+        # By name, the numbered name and the work of the last step, if it has failed in that way.
+        self._last_tries: dict[str, tuple[str, object]] = {}
 
     @property
     def current(self) -> str | None:
@@ -78,10 +81,17 @@ class Steps:
         if outer := self.current:
             raise StepRefused(name, "Invalid", f'it is inside the step "{outer}", which a replay skips; call it from the handler')
 
-    async def step(self, name: str, kind: Any, call: Callable[[], Awaitable[Any]]) -> Any:
+    async def step(self, name: str, kind: Any, call: Callable[[], Awaitable[Any]], work: object) -> Any:
+        """`work` is equal for two tries of one step."""
         with self._call("step", name):
-            name = await self._number("step", name)
-            cause = None if self._replay.find("step", name) else await self._run(name, call)
+            given, name = name, self._name_of_retry(name, work) or await self._number("step", name)
+            try:
+                cause = None if self._replay.find("step", name) else await self._run(name, call)
+            except Exception:
+                if name in self._unrecorded:
+                    self._last_tries[given] = name, work
+                raise
+            await self._branches.take_turn(self._replay.end_of("step", name))
         entry = self._replay.find("step", name)
         if entry.is_failure:
             failure = json.loads(entry.value)
@@ -94,6 +104,7 @@ class Steps:
         with self._lock:
             self._replay.release("step", name)
             self._unrecorded.pop(name, None)
+            self._last_tries.pop(name, None)
 
     async def sleep(self, name: str, duration_ms: int) -> None:
         with self._call("sleep", name):
@@ -101,6 +112,7 @@ class Steps:
             if not self._replay.find("sleep", name):
                 await self._record(_json_step("sleep", name, {"ms": duration_ms}))
             await self._branches.until(lambda: self._replay.need_of_sleep(name))
+            await self._branches.take_turn_after_sleep(name)
 
     async def wait(self, signals: Sequence[str], timeout_ms: int | None, kind: Any, may_time_out: bool) -> Signal | None:
         """Returns None after a timeout, if it `may_time_out`."""
@@ -110,7 +122,10 @@ class Steps:
         with self._call("wait", name):
             name = await self._number("wait", name)
             if not self._replay.find("wait", name):
+                # If it has lost a race in an earlier run, it is cancelled again before it can take a signal.
+                await self._branches.take_turn(self._replay.end_of_read())
                 await self._record_wait(name, await self._await_signal(name, signals, timeout_ms, kind), may_time_out)
+            await self._branches.take_turn(self._replay.end_of("wait", name))
         ended = json.loads(self._replay.find("wait", name).value)
         if "signal" in ended:
             entry = self._replay.signal(SignalKey(ended["signal"], ended["number"]))
@@ -140,6 +155,7 @@ class Steps:
                 piece = await self._number("spawn", f"{name}/{pieces}")
             if unrecorded:
                 await self._restart_if_testing(name)
+            await self._branches.take_turn(self._replay.end_of("spawn", piece))
         return children
 
     async def join(self, children: Sequence[Child[Any]], return_errors: bool, kind: Any) -> list[Any]:
@@ -151,8 +167,9 @@ class Steps:
             failures = list(map(_children.failure_of, children, outcomes))
             if first := next(filter(None, failures), None):
                 await self._record_failed_join(first.step, first.type or first.state, first.message)
-                if not return_errors:
-                    raise first
+            await self._branches.take_turn(self._replay.end_of_join(outcomes, first.step if first else None))
+        if first and not return_errors:
+            raise first
         ended = zip(children, outcomes, failures, strict=True)
         return [failure or _children.result_of(child, outcome, kind) for child, outcome, failure in ended]
 
@@ -232,9 +249,22 @@ class Steps:
         if self._store.unsupported:
             raise StepRefused(name, "Unsupported", self._store.unsupported)
 
+    def _name_of_retry(self, name: str, work: object) -> str | None:
+        """Only the same work is another try. Other work may be for the next item of a loop, which needs its own key."""
+        if last := self._last_tries.pop(name, None):
+            numbered, earlier = last
+            # Some values, such as arrays, raise when they are compared.
+            with suppress(Exception):
+                if earlier == work:
+                    with self._lock:
+                        del self._unrecorded[numbered]
+                    return numbered
+        return None
+
     async def _number(self, tag: str, name: str) -> str:
         if not self.log.is_loaded:
-            await self.log.load()
+            with self._branches.holding_turns():
+                await self.log.load()
         with self._lock:
             return self._replay.number(tag, name)
 

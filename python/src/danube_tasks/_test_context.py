@@ -30,6 +30,8 @@ from ._worker import Worker
 R = TypeVar("R")
 
 _NOT_RESUMED: Any = object()
+# Carries the delay of a child in virtual milliseconds, since its time of delivery is by the real clock.
+_DELAY = PREFIX + "test-delay-ms"
 
 
 @dataclass(frozen=True)
@@ -184,6 +186,10 @@ class TestContext(Context[Any]):
 
     async def _child_messages(self, target: Any, options: Options, items: Sequence[Any]) -> list[Any]:
         messages = await super()._child_messages(target, options, items)
+        for message in messages:
+            if at := message.attributes.get(PREFIX + "deliver-at-ms"):
+                delay = options.get("delay")
+                message.attributes[_DELAY] = str(max(0, int(at) - self._store.now) if delay is None else millis(delay))
         self.submitted += [Submitted(name_of(target), data, options) for data in items]
         return messages
 
@@ -245,7 +251,7 @@ class TestContext(Context[Any]):
         topic, outcome = spawned.entry.topic, None
         child = TestContext(id=spawned.id, replies=self._replies, client=self.client, workers=workers.values())
         child.payload, child.attributes = spawned.message.payload, dict(spawned.message.attributes)
-        child._store.now = spawned.entry.at
+        child._store.now = spawned.entry.at + int(child.attributes.pop(_DELAY, 0))
         if topic in self._replies:
             reply = self._replies[topic]
             outcome = of_exception(reply) if isinstance(reply, BaseException) else of_return(reply, False, True)
