@@ -173,7 +173,7 @@ test("a replay finds a handler whose calls depend on something unrecorded", asyn
 
 test("a full log is a permanent error that names the step", async () => {
   const ctx = new TestContext();
-  await assert.rejects(ctx.spawnMany("all", "parts", range(10_000)), { step: "all/10", type: "StepLogFull" });
+  await assert.rejects(ctx.spawnMany("all", "parts", range(10_000)), { step: "all", type: "StepLogFull" });
 });
 
 test("a replay does not restart a wait that has failed", async () => {
