@@ -1,4 +1,4 @@
-"""Races, retry loops and delays of durable handlers give the same result in every run."""
+"""Races, caught errors and delays of durable handlers give the same result in every run."""
 
 import asyncio
 import unittest
@@ -89,28 +89,29 @@ class Order(unittest.IsolatedAsyncioTestCase):
         ctx.signal("go", 7, after=2)
         self.assertEqual(await self.run_handler(handler, ctx), (["sleep"], ("go", 7)))
 
-    async def test_only_another_try_of_the_same_work_gets_the_number_of_a_failed_step(self) -> None:
-        tries = []
-
-        def send(item: str) -> str:
-            tries.append(item)
-            if item == "bad" or tries == ["flaky"]:
-                raise ConnectionError
-            return item
+    async def test_a_step_after_a_caught_error_has_its_own_name_and_key(self) -> None:
+        keys = {}
 
         async def handler(ctx: Context) -> list[str]:
+            current = {}
+
+            def send() -> str:
+                keys[current["item"]] = ctx.step_key
+                if current["item"] == "bad":
+                    raise ConnectionError
+                return current["item"]
+
             sent = []
-            for item in ("flaky", "bad", "good"):
-                for _ in range(2):
-                    with suppress(ConnectionError):
-                        sent.append(await ctx.step("send", send, item))
-                        break
+            for item in ("bad", "good"):
+                current["item"] = item
+                with suppress(ConnectionError):
+                    sent.append(await ctx.step("send", send))
             await ctx.sleep("later", 1)
             return sent
 
-        self.assertEqual(await self.run_handler(handler, ctx := TestContext()), ["flaky", "good"])
-        self.assertEqual(tries, ["flaky", "flaky", "bad", "bad", "good", "bad", "bad"])
-        self.assertEqual([entry.name for entry in ctx.steps], ["send", "send#3", "later"])
+        self.assertEqual(await self.run_handler(handler, ctx := TestContext()), ["good"])
+        self.assertNotEqual(keys["bad"], keys["good"])
+        self.assertEqual([entry.name for entry in ctx.steps], ["send#2", "later"])
 
     async def test_a_child_starts_after_its_delay(self) -> None:
         async def handler(ctx: Context) -> None:

@@ -60,10 +60,8 @@ export class Steps {
   readonly #inUse = new Set<string>();
   readonly #recordedJoins = new Map<string, Promise<void>>();
   readonly #withAck = new Map<string, NewMessage[]>();
-  /** The numbered names of the steps that have failed without a record. */
-  readonly #unrecorded = new Set<string>();
-  /** The last call of each step's name, until it is recorded. */
-  readonly #lastSteps = new Map<string, { numbered: string; fn: () => unknown }>();
+  /** The first step that has failed without a record. */
+  #unrecorded: string | undefined;
   #hasFinished = false;
 
   constructor(
@@ -80,25 +78,15 @@ export class Steps {
   step<R>(name: string, fn: () => unknown, options: StepOptions<R>): Promise<R> {
     checkNames(options, ["resultType"]);
     if (typeof fn !== "function") throw new TypeError("a step takes a function: write ctx.step(name, () => ...)");
-    // Only the same function is another try. Another one may be for the next item of a loop, which needs its own key.
-    const number = () => {
-      const last = this.#lastSteps.get(name);
-      const isRetry = last?.fn === fn && this.#unrecorded.delete(last.numbered);
-      const numbered = isRetry ? last.numbered : this.names.next("step", name);
-      this.#lastSteps.set(name, { numbered, fn });
-      return numbered;
-    };
-    const work = async (step: string): Promise<R> => {
+    return this.#named("step", name, async (step) => {
       const found = this.run.log.find("step", step);
       const { entry, cause } = found ? { entry: found, cause: undefined } : await this.#execute(step, fn);
-      this.#lastSteps.delete(name);
       await this.run.takeTurn(step, this.run.log.endOf("step", step));
       if (!entry.is_failure) return this.#typed(step, entry.value, options.resultType);
       // The first run gets the same class as a replay, so that both take the same branch.
       const { type, message } = fieldsOf(entry);
       throw new StepFailed(step, String(type), String(message), cause);
-    };
-    return this.#named("step", name, work, number);
+    });
   }
 
   sleep(name: string, duration: Duration): Promise<void> {
@@ -223,10 +211,9 @@ export class Steps {
 
   /** Call it when the task waits. */
   warnOfCaughtError(): void {
-    const [step] = this.#unrecorded;
-    if (step === undefined) return;
+    if (this.#unrecorded === undefined) return;
     this.run.host.warn(
-      `caught an unrecorded error of step ${JSON.stringify(step)}, which runs again at each delivery; ` +
+      `caught an unrecorded error of step ${JSON.stringify(this.#unrecorded)}, which runs again at each delivery; ` +
         "catch it inside the step",
     );
   }
@@ -243,19 +230,14 @@ export class Steps {
     return this.run.call(name, work);
   }
 
-  async #named<T>(
-    tag: Tag,
-    name: string,
-    work: (numbered: string) => Promise<T>,
-    number = () => this.names.next(tag, name),
-  ): Promise<T> {
+  async #named<T>(tag: Tag, name: string, work: (numbered: string) => Promise<T>): Promise<T> {
     checkName(name);
     this.checkOutsideStep(name);
     const key = `${tag} ${name}`;
     // Their numbers would depend on timing.
     if (this.#inUse.has(key))
       throw new StepRefused(name, "Invalid", "two calls use it at the same time; give each a name");
-    const numbered = number();
+    const numbered = this.names.next(tag, name);
     this.#inUse.add(key);
     try {
       return await this.run.call(numbered, () => work(numbered));
@@ -283,7 +265,7 @@ export class Steps {
       stored = storedValue(await runAsStep(step, fn));
     } catch (error) {
       if (!isPermanent(error)) {
-        this.#unrecorded.add(name);
+        this.#unrecorded ??= name;
         throw error;
       }
       stored = storedFailure(failureOf(error));

@@ -219,23 +219,21 @@ test("branches that take turns keep their values, and unused entries hold back n
   assert.deepEqual(seen, Array(2).fill(["fast", "slow", "fast"]));
 });
 
-test("only another try of the same function gets the number of a failed step", async () => {
-  const tries = [];
+test("a step after a caught error has its own name and key", async () => {
+  const keys = {};
   const ctx = new TestContext();
   const result = await ctx.run(async (ctx) => {
+    let item;
+    const send = () => {
+      keys[item] = ctx.stepKey;
+      return item === "bad" ? Promise.reject(new Error("down")) : item;
+    };
     const sent = [];
-    for (const item of ["flaky", "bad", "good"]) {
-      const send = () => (tries.push(item) === 1 || item === "bad" ? Promise.reject(new Error("down")) : item);
-      const attempt = () => ctx.step("send", send);
-      const value = await attempt()
-        .catch(attempt)
-        .catch(() => "skipped");
-      sent.push(value);
-    }
+    for (item of ["bad", "good"]) sent.push(await ctx.step("send", send).catch(() => "skipped"));
     await ctx.sleep("later", 1);
     return sent;
   });
-  assert.deepEqual(result, ["flaky", "skipped", "good"]);
-  assert.deepEqual(tries, ["flaky", "flaky", "bad", "bad", "good", "bad", "bad"]);
-  assert.deepEqual(recorded(ctx), ["step send", "step send#3", "sleep later"]);
+  assert.deepEqual(result, ["skipped", "good"]);
+  assert.notEqual(keys.bad, keys.good);
+  assert.deepEqual(recorded(ctx), ["step send#2", "sleep later"]);
 });

@@ -214,8 +214,7 @@ class Context(Generic[T]):
 
         The value is decoded by the return annotation of `fn`, the first time too. A `PermanentError` is recorded, and raised as
         `StepFailed`. A plain `def` runs on a thread."""
-        work = (fn, args, kwargs)
-        value: R = await self._durable().step(name, return_type(fn), partial(call_step_function, *work), work)
+        value: R = await self._durable().step(name, return_type(fn), partial(call_step_function, fn, args, kwargs))
         return value
 
     @property

@@ -4,7 +4,6 @@ import asyncio
 import json
 import time
 from collections.abc import Awaitable, Callable, Iterator, Sequence
-from contextlib import suppress
 from contextvars import ContextVar
 from typing import Any, NamedTuple
 
@@ -68,8 +67,6 @@ class Steps:
         self._with_ack_len = 0
         # The steps that have failed without a record, as an ordered set.
         self._unrecorded: dict[str, None] = {}
-        # By name, the numbered name and the work of the last step, if it has failed in that way.
-        self._last_tries: dict[str, tuple[str, object]] = {}
 
     @property
     def current(self) -> str | None:
@@ -81,16 +78,10 @@ class Steps:
         if outer := self.current:
             raise StepRefused(name, "Invalid", f'it is inside the step "{outer}", which a replay skips; call it from the handler')
 
-    async def step(self, name: str, kind: Any, call: Callable[[], Awaitable[Any]], work: object) -> Any:
-        """`work` is equal for two tries of one step."""
+    async def step(self, name: str, kind: Any, call: Callable[[], Awaitable[Any]]) -> Any:
         with self._call("step", name):
-            given, name = name, self._name_of_retry(name, work) or await self._number("step", name)
-            try:
-                cause = None if self._replay.find("step", name) else await self._run(name, call)
-            except Exception:
-                if name in self._unrecorded:
-                    self._last_tries[given] = name, work
-                raise
+            name = await self._number("step", name)
+            cause = None if self._replay.find("step", name) else await self._run(name, call)
             await self._branches.take_turn(self._replay.end_of("step", name))
         entry = self._replay.find("step", name)
         if entry.is_failure:
@@ -104,7 +95,6 @@ class Steps:
         with self._lock:
             self._replay.release("step", name)
             self._unrecorded.pop(name, None)
-            self._last_tries.pop(name, None)
 
     async def sleep(self, name: str, duration_ms: int) -> None:
         with self._call("sleep", name):
@@ -248,18 +238,6 @@ class Steps:
     def _check_supported(self, name: str) -> None:
         if self._store.unsupported:
             raise StepRefused(name, "Unsupported", self._store.unsupported)
-
-    def _name_of_retry(self, name: str, work: object) -> str | None:
-        """Only the same work is another try. Other work may be for the next item of a loop, which needs its own key."""
-        if last := self._last_tries.pop(name, None):
-            numbered, earlier = last
-            # Some values, such as arrays, raise when they are compared.
-            with suppress(Exception):
-                if earlier == work:
-                    with self._lock:
-                        del self._unrecorded[numbered]
-                    return numbered
-        return None
 
     async def _number(self, tag: str, name: str) -> str:
         if not self.log.is_loaded:
