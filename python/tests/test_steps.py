@@ -33,7 +33,7 @@ from danube_tasks import (
     around_submit,
     worker,
 )
-from danube_tasks._lease import Refusal
+from danube_tasks._lease import Lease, Refusal
 from danube_tasks._session import Queue as SessionQueue
 from danube_tasks.testing import Parked, TestContext
 from support import PATIENCE_S, Case, soon
@@ -513,6 +513,26 @@ class WithBroker(Case):
             self.assertEqual((await client.result(task), list(parts.values())), (6, [[0], [1], [2], [3]]))
         self.assertEqual(ran[:3], [0, 1, 2])
         self.assertEqual((ran.count(0), ran.count(1)), (1, 1))
+
+    async def test_a_busy_broker_delays_a_step_and_is_logged_once(self) -> None:
+        ask, tries = Lease._ask, itertools.count(1)
+
+        async def ask_busy(lease: Lease, *arguments: Any) -> tuple[Any, Any]:
+            if next(tries) <= 4:
+                return mock.Mock(stale=False), Refusal("Busy", "the disk is full")
+            return await ask(lease, *arguments)
+
+        @worker("jobs", retries=0)
+        async def job(ctx: Context) -> int:
+            with mock.patch.object(Lease, "_ask", ask_busy):
+                return await ctx.step("plan", lambda: 1)
+
+        with self.assertLogs("danube_tasks", "WARNING") as logs:
+            async with self.client.working(job):
+                task = await self.client.submit(job)
+                self.assertEqual(await soon(self.client.result(task)), 1)
+        warnings = [record.getMessage() for record in logs.records if "cannot store" in record.getMessage()]
+        self.assertEqual(warnings, [f"task {task} cannot store steps or output, retrying: the disk is full"])
 
     async def test_an_old_broker_fails_the_task_before_the_step_runs(self) -> None:
         join = SessionQueue.__init__

@@ -10,6 +10,8 @@ import type { Actions, Entries, Leased, Refusal } from "./wire.js";
 /** A worker learns of a cancellation only from a renewal, so long leases are renewed this often too. */
 const RENEWAL_MS_MAX = 2_000;
 const RENEWAL_MS_MIN = 10;
+/** The number of `Busy` answers in a row after which a task logs them, once. */
+const BUSY_WARNING_AFTER = 3;
 
 class EntriesRefused extends DanubeError {
   constructor(readonly refusal: Refusal) {
@@ -26,6 +28,7 @@ export class Lease {
   ownWaits = 0;
   onOwnWait: ((lease: Lease) => void) | undefined;
   #isRenewed = true;
+  #hasWarned = false;
   #cancelTimer: (() => void) | undefined;
   #last: Promise<unknown> = Promise.resolve();
   #unsent: { fields: Actions["extend"]; isApplied: Promise<boolean> } | undefined;
@@ -138,6 +141,11 @@ export class Lease {
         return await this.#send(action, fields);
       } catch (error) {
         if (!(error instanceof EntriesRefused && error.refusal.type === "Busy")) throw error;
+        if (failures + 1 === BUSY_WARNING_AFTER && !this.#hasWarned) {
+          this.#hasWarned = true;
+          const { logger } = this.settler.transport;
+          logger.warn(`task ${this.message.id} cannot store steps or output, retrying: ${error.message}`);
+        }
       }
       await sleep(backoffMs(failures));
     }

@@ -55,7 +55,7 @@ export class Settler {
   onLease: ((change: LeaseChange) => void) | undefined;
   readonly #waiting: Entry[] = [];
 
-  constructor(private readonly transport: Transport) {}
+  constructor(readonly transport: Transport) {}
 
   /** Sends a settlement until it is confirmed or its lease has ended. A lease may have only one under way. */
   send<A extends keyof Actions>(holder: Holder, action: A, fields: Actions[A]): Promise<Settled> {

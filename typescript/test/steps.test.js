@@ -90,8 +90,8 @@ test("a busy broker or a lost response delays a step, and refused output does no
   let sent = 0;
   const client = observed(t, async ({ record, emit }, url, init) => {
     if (emit) return refusing(emit[0], "OutputTooLarge");
-    if (record && ++sent === 1) return refusing(record[0], "Busy");
-    if (record && sent === 2) await fetch(url, init).then(() => Promise.reject(new Error("lost")));
+    if (record && ++sent <= 4) return refusing(record[0], "Busy");
+    if (record && sent === 5) await fetch(url, init).then(() => Promise.reject(new Error("lost")));
     return undefined;
   });
   const task = await start(client, "busy", async (ctx) => {
@@ -99,6 +99,10 @@ test("a busy broker or a lost response delays a step, and refused output does no
     return ctx.step("b", () => ctx.emit("refused").catch(({ name }) => name));
   });
   assert.equal(await client.result(task), "OutputTooLarge");
+  assert.deepEqual(
+    client.logged.filter((line) => line.includes("cannot store")),
+    [`task ${task} cannot store steps or output, retrying: as a test`],
+  );
   assert.deepEqual(
     (await client.steps(task)).map(({ name }) => name),
     ["a", "b"],

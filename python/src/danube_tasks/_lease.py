@@ -5,6 +5,7 @@ Law: a lease is lost only when the broker says so.
 """
 
 import asyncio
+import itertools
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
@@ -17,6 +18,8 @@ from ._session import Queue
 AGAIN_S = 0.1
 # How long all slots of a worker wait for tasks of its own queue before that is logged, in seconds.
 STUCK_S = 1.0
+# The number of `Busy` answers in a row after which a task logs them, once.
+_BUSY_WARNING_AFTER = 3
 NO_STEPS = "the broker is too old for steps and output; upgrade it"
 
 
@@ -45,6 +48,7 @@ class Lease:
         self.account = queue.account
         self.is_lost = False
         self.has_started = False
+        self._has_warned = False
         # Whether nothing runs for it any more, so that only its settlement is left.
         self.is_settling = False
         self.on_lost: Callable[[], None] | None = None
@@ -145,6 +149,7 @@ class Lease:
             settle.MergeFromString(settlement)
 
         pause_s = AGAIN_S
+        tries = itertools.count(1)
         while True:
             try:
                 settled, refusal = await self._ask(add, len(settlement))
@@ -156,6 +161,9 @@ class Lease:
                 return Refusal("", "")
             if refusal.type != "Busy":
                 return Refusal(refusal.type, refusal.message)
+            if next(tries) == _BUSY_WARNING_AFTER and not self._has_warned:
+                self._has_warned = True
+                log.warning("task %s@%d cannot store steps or output, retrying: %s", self.topic, self.offset, refusal.message)
             await asyncio.sleep(pause_s)
             pause_s = min(2 * pause_s, 1.0)
 
