@@ -188,6 +188,7 @@ const handlers = {
       wait: await refusal(ctx.step("waits", () => ctx.wait("inner"))),
       name: await refusal(run(ctx, "")),
       fan_out: await refusal(ctx.spawnMany("ask", PARTS, Array(9_990).fill(0))),
+      target: await refusal(ctx.spawn("reserved", "/system/steps/1", 1)),
       chunk: await refusal(ctx.emit("x".repeat(257 << 10))),
     };
   },

@@ -219,6 +219,7 @@ async def misuse(ctx):
         "wait": await refusal(ctx.step("waits", lambda: ctx.wait("inner"))),
         "name": await refusal(run(ctx, "")),
         "fan_out": await refusal(ctx.spawn_many("ask", PARTS, range(9_990))),
+        "target": await refusal(ctx.spawn("reserved", "/system/steps/1", 1)),
         "chunk": await refusal(ctx.emit("x" * (257 << 10))),
     }
 

@@ -331,6 +331,7 @@ async def _misuse_is_refused(lab):
     lab.test.assertRegex(found["nested"], '^StepFailed: step "outer" failed: StepRefused: step "inner" was refused: Invalid: ')
     lab.test.assertRegex(found["wait"], '^StepFailed: step "waits" failed: StepRefused: step "inner" was refused: Invalid: ')
     lab.test.assertRegex(found["name"], "^StepRefused: .* Invalid: ")
+    lab.test.assertRegex(found["target"], "^StepRefused: .* Invalid: .*only brokers write to it")
     lab.test.assertRegex(found["chunk"], "^OutputTooLarge: ")
 
 
