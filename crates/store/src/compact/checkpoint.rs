@@ -83,10 +83,10 @@ pub(crate) fn store_using_reserve(
     checkpoint: &Checkpoint,
 ) -> io::Result<u64> {
     store(disk, dir, checkpoint).or_else(|error| {
-        if !is_full(&error) {
+        // An earlier attempt may have used up the reserve.
+        if !is_full(&error) || disk.remove(&reserve_path(dir)).is_err() {
             return Err(error);
         }
-        disk.remove(&reserve_path(dir))?;
         store(disk, dir, checkpoint)
     })
 }

@@ -2,6 +2,9 @@
 
 use super::failing_disk::{Condition, FailingDisk};
 use super::*;
+use crate::compact::checkpoint::{Checkpoint, store_using_reserve};
+use crate::format::directory::TopicDirectory;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 #[test]
@@ -52,4 +55,21 @@ fn a_sync_that_failed_once_is_remembered() {
     append(&log, "after", WalSyncMode::FsyncBatch).expect("stored");
     assert_eq!(store.disk_failure(), None);
     assert!(store.since_io_failure().is_some());
+}
+
+#[test]
+fn a_checkpoint_without_a_reserve_reports_the_full_disk() {
+    let dir = tempfile::tempdir().expect("directory");
+    let disk = FailingDisk::default();
+    disk.set(|condition| condition.fail_create = true);
+    let checkpoint = Checkpoint {
+        id: 1,
+        incarnation: 1,
+        journal_from: 1,
+        journal_lsn: 1,
+        files: BTreeMap::new(),
+        topics: TopicDirectory::default(),
+    };
+    let error = store_using_reserve(&disk, dir.path(), &checkpoint).expect_err("the disk is full");
+    assert!(crate::disk::is_full(&error), "{error}");
 }
