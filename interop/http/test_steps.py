@@ -66,7 +66,7 @@ class StepsCase(BrokerCase):
 
 class Recording(StepsCase):
     def test_the_next_delivery_reads_what_was_recorded(self) -> None:
-        self.api.publish(self.topic, headers={"Danube-Attr-X-Danube-Steps": "7"})
+        self.api.publish(self.topic, headers={"Danube-Attr-X-Delivery-Steps": "7"})
         pulled = self.api.post(f"{self.path}:pull", json={"subscription": "workers", "wait_ms": 60_000, "backoff_ms": 1})
         self.assertEqual(pulled.headers["X-Danube-Steps"], "true")
         (first,) = ok(pulled)["messages"]

@@ -49,8 +49,9 @@ ANCESTORS_LEN_MAX = 1024
 # A handler may pass on all its attributes, but these describe only its own task.
 _OWN_ATTRIBUTES = (
     *(PREFIX + name for name in ("parent-msg-id", "ancestors", "deliver-at-ms", "expires-at-ms", "checkpoint-b64", "answer-b64")),
-    *(PREFIX + name for name in ("reply-to", "correlation-id", "replayed-from-dlq", "replayed-subscription", "steps")),
+    *(PREFIX + name for name in ("reply-to", "correlation-id", "replayed-from-dlq", "replayed-subscription")),
     *("x-reply-as-result", "x-original-idempotency-key", "x-replayed-from", "x-replay-count", "x-delivery-attempt"),
+    "x-delivery-steps",
 )
 
 

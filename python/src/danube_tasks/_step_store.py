@@ -5,7 +5,6 @@ from typing import TYPE_CHECKING, Any, Protocol
 from ._backend import TASKS
 from ._errors import LeaseLost
 from ._lease import NO_STEPS, Lease, Refusal
-from ._message import PREFIX
 from ._registry import TopicSchema
 
 if TYPE_CHECKING:
@@ -37,7 +36,7 @@ class BrokerStore:
         self._backend, self._lease = client._backend(), lease
         self._task = {"task": f"{lease.topic}@{lease.offset}", "subscription": subscription}
         self.range = lease.range
-        self.has_entries = PREFIX + "steps" in lease.message.attributes
+        self.has_entries = "x-delivery-steps" in lease.message.attributes
         self.unsupported = ""
         if not lease.knows_steps:
             self.unsupported = NO_STEPS

@@ -28,7 +28,7 @@ pub const CHECKPOINT: &str = "x-danube-checkpoint-b64";
 /// Base64. Set by the broker.
 pub const ANSWER: &str = "x-danube-answer-b64";
 /// Attribute with the number of entries in the task's step log, if it has any. Set by the broker.
-pub const STEPS: &str = "x-danube-steps";
+pub const STEPS: &str = "x-delivery-steps";
 /// Attribute with the name of the recurring schedule that published the message. Set by the broker.
 pub const SCHEDULE: &str = "x-danube-schedule";
 /// Attribute with the time at which a schedule was due to publish the message, in Unix
@@ -64,7 +64,7 @@ pub const DEDUP_KEEP: &str = "x-danube-dedup-keep";
 pub const DEDUP_WINDOW: &str = "x-danube-dedup-window-ms";
 
 /// Every task attribute.
-pub const ALL: [&str; 23] = [
+pub const ALL: [&str; 22] = [
     CORRELATION_ID,
     REPLY_TO,
     PARENT,
@@ -73,7 +73,6 @@ pub const ALL: [&str; 23] = [
     COST,
     CHECKPOINT,
     ANSWER,
-    STEPS,
     SCHEDULE,
     SCHEDULED_FOR,
     ANCESTORS,

@@ -3,7 +3,7 @@
 //!
 //! Invariant: these attributes are stripped from client publishes, so clients cannot forge them.
 
-use danube_core::task::attribute::{ANSWER, CHECKPOINT, SCHEDULE, SCHEDULED_FOR, STEPS};
+use danube_core::task::attribute::{ANSWER, CHECKPOINT, SCHEDULE, SCHEDULED_FOR};
 
 /// Attribute with the topic in which a dead letter first failed.
 pub const ORIGINAL_TOPIC: &str = "x-original-topic";
@@ -55,8 +55,7 @@ const RESERVED_PREFIXES: [&str; 7] = [
     "x-danube-replayed-",
     RECOVERED_FROM,
 ];
-const RESERVED_NAMES: [&str; 6] =
-    ["x-task-path", CHECKPOINT, ANSWER, STEPS, SCHEDULE, SCHEDULED_FOR];
+const RESERVED_NAMES: [&str; 5] = ["x-task-path", CHECKPOINT, ANSWER, SCHEDULE, SCHEDULED_FOR];
 
 /// Checks whether the attribute `key` is reserved for the broker and is stripped from client
 /// publishes.
