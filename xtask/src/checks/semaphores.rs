@@ -25,6 +25,9 @@ const UNSHARED: &[&str] = &[
     "tier/src/tiered_disk.rs",
     // Its users take turns, and nobody is refused.
     "access/src/shares/turns.rs",
+    // Each namespace has a line of its own, which leaves a turn to the others. No call is refused.
+    "topics/src/topics/rewrite_turns.rs",
+    "topics/src/topics/rewrite_turns.rs",
     // Each holder has its own.
     "access/src/shares/reads.rs",
     // Each topic has its own.
