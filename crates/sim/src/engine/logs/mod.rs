@@ -152,7 +152,7 @@ impl History {
         }
         task.holder = None;
         let outcome = self.driver.send(events);
-        check_applied(outcome, offset, holder)?;
+        check_outcome(outcome, EventOutcome::Applied, offset, holder)?;
         self.check_retries(offset)
     }
 
@@ -192,7 +192,8 @@ impl History {
         for offset in self.open_tasks() {
             if let Some(attempt) = self.task(offset).holder {
                 let outcome = self.driver.extend(Receipt { offset, attempt }, LEASE_MS);
-                check_applied(outcome, offset, attempt)?;
+                let expected = EventOutcome::Extended { for_ms: LEASE_MS };
+                check_outcome(outcome, expected, offset, attempt)?;
             }
         }
         Ok(())
@@ -224,8 +225,13 @@ impl History {
     }
 }
 
-fn check_applied(outcome: EventOutcome, offset: Offset, holder: AttemptId) -> Verdict {
-    check(outcome == EventOutcome::Applied, LEASES, || {
+fn check_outcome(
+    outcome: EventOutcome,
+    expected: EventOutcome,
+    offset: Offset,
+    holder: AttemptId,
+) -> Verdict {
+    check(outcome == expected, LEASES, || {
         format!("a request of {holder:?}, which holds {offset}, was {outcome:?}")
     })
 }
