@@ -7,7 +7,8 @@ use danube_core::task::answer;
 use danube_core::{Fault, SubscriptionName};
 
 impl ReliableTopic {
-    /// Refuses an answer or a default answer to a yes-or-no question that is neither.
+    /// Refuses an answer or a default answer to a yes-or-no question that is neither, and any
+    /// answer for a task that waits for its step log.
     pub(super) fn check_answer(
         &self,
         subscription: &SubscriptionName,
@@ -26,6 +27,16 @@ impl ReliableTopic {
                 if sub.engine.awaits_yes_or_no(offset) =>
             {
                 ("answer", answer::parse(given))
+            }
+            // The libraries send JSON's `null` if they are given no answer.
+            ClientDisposition::Resume { answer: given, .. }
+                if sub.engine.is_waiting(offset) && !matches!(&**given, b"" | b"null") =>
+            {
+                let task = format!("{}@{offset}", self.topic.name);
+                return Err(Fault::precondition(format!(
+                    "task `{task}` waits for a signal, its children or a time, and takes no \
+                     answer; to send it a value, use danube ctl tasks signal"
+                )));
             }
             _ => return Ok(()),
         };
